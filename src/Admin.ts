@@ -2,7 +2,7 @@
  * Operations that inspect and repair a tenant without the application's definitions. The CLI and the dashboard are
  * built on this module, and operator scripts can use it directly.
  *
- * The operations are grouped as `servers`, `deadLetters`, `jobs`, `schedules`, `durableActions` and `tenants`. A server
+ * The operations are grouped as `servers`, `deadLetters`, `indexes`, `jobs`, `schedules`, `durableActions` and `tenants`. A server
  * is addressed by the name of its definition and its tuid: `Admin.servers.get("Cart", ["ada"])`.
  *
  * **Transactions.** Run an operation that requires `Transaction` with `Tenant.transact`. Queries use bounded snapshot

@@ -21,9 +21,12 @@ describe("secondary indexes", () => {
   it.effect("awaitIdle waits for a backfill under TestClock and strict mode, and metrics count its work", () =>
     Effect.gen(function*() {
       const count = (name: string) =>
-        Effect.map(Metric.snapshot, (all) =>
-          all.filter(({ attributes, id }) => id === name && attributes?.["index"] === "email")
-            .reduce((sum, { state }) => sum + Number((state as { readonly count: number }).count), 0))
+        Effect.map(
+          Metric.snapshot,
+          (all) =>
+            all.filter(({ attributes, id }) => id === name && attributes?.["index"] === "email")
+              .reduce((sum, { state }) => sum + Number((state as { readonly count: number }).count), 0)
+        )
       yield* Effect.all([Unindexed.write("ada", "a@"), Unindexed.write("bob", "throw")])
       yield* Layer.build(Current.layer())
       yield* DgenTest.awaitIdle()
@@ -37,8 +40,13 @@ describe("secondary indexes", () => {
   it.effect("a remote caller learns no tuid and no key from a UniqueViolation", () =>
     Effect.gen(function*() {
       yield* Current.write("ada", "secret@")
-      const error = yield* Effect.flip(Tenant.transact(Current.behaviour.callTx("SetEmail", "secret@", { tuid: ["bob"] })))
-      const sent = yield* sanitizeCause({ server: "User", tag: "SetEmail", address: 7, key: undefined }, Cause.fail(error))
+      const error = yield* Effect.flip(
+        Tenant.transact(Current.behaviour.callTx("SetEmail", "secret@", { tuid: ["bob"] }))
+      )
+      const sent = yield* sanitizeCause(
+        { server: "User", tag: "SetEmail", address: 7, key: undefined },
+        Cause.fail(error)
+      )
       assert.deepStrictEqual(sent, new DgenServer.UniqueViolation({ server: "User", tuid: "7", index: "email" }))
     }).pipe(Effect.provide(DgenTest.layer())))
 })

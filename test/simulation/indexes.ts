@@ -30,7 +30,9 @@ const makeVersion = (version: number) => {
     (state: typeof options.state.Type) => state.seat === null ? [] : [[state.seat]],
     { unique: true, version: Math.max(1, version) }
   )
-  class Guest extends DgenServer.Service<Guest>()("Guest", { ...options, indexes: version > 0 ? { seat } : {} as never }) {}
+  class Guest
+    extends DgenServer.Service<Guest>()("Guest", { ...options, indexes: version > 0 ? { seat } : {} as never })
+  {}
   const behaviour = Guest.behaviour({
     init: Effect.succeed({ seat: null }),
     handlers: {
@@ -110,7 +112,7 @@ export const settle = (world: World, observed: Observations) =>
     yield* world.stopFaults
     yield* Effect.sleep("2 minutes")
     // A crash or a restore can have interrupted the drop.
-    const [first] = (yield* Tenant.transact(Admin.indexes.list("Guest"))).filter(({ version }) => version === 1)
+    const first = (yield* Tenant.transact(Admin.indexes.list("Guest"))).find(({ version }) => version === 1)
     if (first?.status === "dropping") yield* Admin.indexes.drop("Guest", "seat", 1)
     const { behaviour } = versions[0]!
     const taken = new Set<number | null>()

@@ -4,7 +4,7 @@ import { Deferred, Effect, Fiber } from "effect"
 import { Admin, Tenant, Tuple } from "effect-dgen"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { conflict, interceptedTenant, inTenant, makeTests, overwrite, rowsUnder, until } from "../server/support.ts"
+import { conflict, inTenant, interceptedTenant, makeTests, overwrite, rowsUnder, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { Current, findings, Unindexed } from "./users.ts"
 
@@ -31,7 +31,8 @@ storeSuite((name, backend) => {
         yield* Current.startHost
         yield* until(statuses, (found) => found === "email problems, tags ready")
         assert.deepInclude((yield* list)[0], { version: 1, unique: true, problems: { count: 2, isAtLeast: false } })
-        const page = (cursor?: string) => Tenant.transact(Admin.indexes.problems("User", "email", 1, { limit: 1, cursor }))
+        const page = (cursor?: string) =>
+          Tenant.transact(Admin.indexes.problems("User", "email", 1, { limit: 1, cursor }))
         const first = yield* page()
         const second = yield* page(first.cursor)
         const [duplicate, invalid] = [first.items[0]!, second.items[0]!]
@@ -39,7 +40,7 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual([duplicate.kind, invalid.kind, second.cursor], ["duplicate", "invalidKeys", undefined])
         assert.notInclude(JSON.stringify([first, second]), "secret")
         const missing = yield* Effect.flip(Admin.indexes.drop("User", "email", 2))
-        assert.include(missing.message, "\"email\" 1")
+        assert.include(missing.message, "[\"email\",1]")
         assert.strictEqual((yield* Effect.flip(Tenant.transact(Admin.indexes.list("Usr"))))._tag, "NameNotFound")
       })
     )
@@ -59,7 +60,10 @@ storeSuite((name, backend) => {
         const drop = Admin.indexes.drop("User", "email", 1)
         const fiber = yield* Effect.forkChild(inTenant(tenant)(drop))
         yield* Effect.andThen(Deferred.await(stuck), Fiber.interrupt(fiber))
-        assert.deepStrictEqual([yield* statuses, yield* Current.status], ["email dropping, tags unindexed", "unregistered"])
+        assert.deepStrictEqual([yield* statuses, yield* Current.status], [
+          "email dropping, tags unindexed",
+          "unregistered"
+        ])
         yield* Effect.all([Current.write("eve", "late@"), Current.write("new", "new@")])
         assert.deepStrictEqual(yield* findings, [])
         yield* drop
@@ -89,7 +93,9 @@ storeSuite((name, backend) => {
         const lose = (...parts: ReadonlyArray<string>) =>
           Effect.flatMap(rowsWith("email@1"), (rows) =>
             overwrite(
-              rows.filter(({ key }) => parts.every((part) => Buffer.from(key).includes(Buffer.from(Tuple.pack([part])))))
+              rows.filter(({ key }) =>
+                parts.every((part) => Buffer.from(key).includes(Buffer.from(Tuple.pack([part]))))
+              )
                 .map(({ key }) => ({ op: "clear", key }))
             ))
         yield* Effect.all([lose("entry", "ada"), lose("indexKey", "bob"), lose("mark", "eve")])

@@ -194,7 +194,7 @@ storeSuite((name, backend) => {
           assert.deepStrictEqual(errors.map(({ _tag }) => _tag), ["DeadLettered", "DeadLettered", "HandlerCrashed"])
           for (const { message } of errors) assert.isTrue(/index "email"/.test(message) && !/secret/.test(message))
         }
-        const many = Array.from({ length: 20_000 }, (_, i) => ["tag", i] as const)
+        const many = Array.from({ length: 300 }, (_, i) => ["tag".repeat(700), i] as const)
         assert.include((yield* Effect.flip(ada.call("SetTags", many))).message, "\"tags\" returned too many keys")
         assert.lengthOf(yield* Current.deadLetters("ada"), 3 * invalid.length + 1)
         assert.deepStrictEqual(yield* ada.state, { email: "a@", tags: [], count: 0 })

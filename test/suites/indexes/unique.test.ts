@@ -104,12 +104,13 @@ storeSuite((name, backend) => {
         const twin = yield* client("twin2")
         const keyed = twin.call("Bump", { idempotencyKey: "once" })
         const remote = (yield* inTenant(yield* otherTenantLayer)(client("twin2"))).call("Bump")
-        for (const call of [keyed, keyed, remote, twin.call("Defer"), twin.call("LockedCall", "t@")]) {
+        for (const call of [keyed, remote, twin.call("Defer"), twin.call("LockedCall", "t@")]) {
           assert.deepStrictEqual(yield* Effect.flip(call), violation("twin2"))
         }
         assert.isUndefined(yield* twin.state)
         assert.isUndefined(yield* Tenant.transact(Transaction.get(["init", "twin2"])))
         yield* twin.call("SetEmail", "t@")
+        assert.deepStrictEqual(yield* Effect.flip(keyed), violation("twin2"))
       })
     )
 

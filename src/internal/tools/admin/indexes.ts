@@ -30,7 +30,7 @@ import {
   validateOptions
 } from "./pagination.ts"
 import type { Count } from "./stats.ts"
-import { toTuidRow, type Tuid } from "./tupleSyntax.ts"
+import { formatElement, toTuidRow, type Tuid } from "./tupleSyntax.ts"
 
 /**
  * One version of a secondary index. `status` is `ready`, `dropping`, or the `reason` of `IndexNotReady`.
@@ -125,8 +125,8 @@ const requireIndex = Effect.fnUntraced(function*(
   const catalog = yield* readDefinitionCatalog(tx, definition)
   const index = catalog.find((registered) => registered.name === name && registered.version === version)
   if (index !== undefined) return index
-  const missing = `${formatValue(name)} ${version}`
-  const names = catalog.map((registered) => `${formatValue(registered.name)} ${registered.version}`)
+  const missing = formatElement([name.toWellFormed(), version])
+  const names = catalog.map((registered) => formatElement([registered.name, registered.version]))
   return yield* new NameNotFound({ kind: "index", missing, suggestions: closestNames(missing, names) })
 })
 
