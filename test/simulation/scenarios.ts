@@ -3,6 +3,7 @@ import { Clock, Effect, Fiber, Random, Stream } from "effect"
 import { Admin, type Backend, Tenant } from "effect-dgen"
 import type * as Scope from "effect/Scope"
 import { allFaults, type Faults, run, type SimulationStuck, type World } from "../../src/testing/Simulation.ts"
+import * as Bank from "./bank.ts"
 import * as Bursts from "./bursts.ts"
 import * as Callers from "./callers.ts"
 import * as Contention from "./contention.ts"
@@ -290,6 +291,21 @@ const hosting = (name: string, faults: Faults, host = Hosting.host): Scenario =>
     })
   })
 
+const bank = (name: string, faults: Faults): Scenario =>
+  scenario({
+    name,
+    tenant: "bank",
+    faults,
+    makeObservations: Bank.makeObservations,
+    check: (_, problems: ReadonlyArray<string>) => problems,
+    program: Effect.fnUntraced(function*(world, observed) {
+      yield* world.spawn("host one", Bank.host(observed), RESTART)
+      yield* world.spawn("host two", Bank.host(observed), RESTART)
+      yield* awaitAll(world, { a: Bank.send(observed, 15), b: Bank.send(observed, 15) })
+      return yield* Bank.settle(world, observed)
+    })
+  })
+
 const idempotency = (name: string, faults: Faults, isHosted: boolean): Scenario =>
   scenario({
     name,
@@ -424,6 +440,7 @@ export const scenarios: ReadonlyArray<Scenario> = [
   hosting("hosting", allFaults),
   hosting("hosting-clocks", allFaults, Hosting.hostWithClockJumps),
   hosting("hosting-no-crashes", noCrashes),
+  bank("bank", allFaults),
   idempotency("idempotency", allFaults, false),
   idempotency("idempotency-no-crashes", noCrashes, false),
   idempotency("idempotency-hosted", allFaults, true),

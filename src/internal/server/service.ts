@@ -295,11 +295,12 @@ const makeBehaviour = (
     callTx: (tag: string, ...args: ReadonlyArray<unknown>): Effect.Effect<unknown, unknown, Transaction> => {
       const [payload, address] = splitCastArguments(definition, tag, args)
       // A missing address must not select the default tuid.
-      return withTuid(
-        definition,
-        { tuid: (address as Address | undefined)?.tuid ?? [] },
-        (tuid) => callTx(behaviour, tuid, tag, payload)
-      )
+      const tuid = (address as Address | undefined)?.tuid ?? []
+      return withTuid(definition, { tuid }, () =>
+        Effect.flatMapEager(
+          rejectIdempotencyKey(definition, "callTx", address),
+          () => callTx(behaviour, tuid, tag, payload)
+        ))
     }
   }
   return behaviour
@@ -332,7 +333,7 @@ const withCallOptions = (
   )
 }
 
-/** Fails if the options contain an idempotency key, which out-of-band messages do not support. */
+/** Fails if the options contain an idempotency key, which out-of-band messages and `callTx` do not support. */
 const rejectIdempotencyKey = ({ name }: Model.Definition, operation: string, options: unknown) =>
   Predicate.isObject(options) && (options as CallOptions).idempotencyKey !== undefined
     ? invalidOption(name, "idempotencyKey", `is not supported by ${operation}; use call instead`)

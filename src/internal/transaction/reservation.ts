@@ -90,7 +90,7 @@ export class Reservation {
 
   /** Waits until the next attempt may start. `clearKeys` commits the request to back off (invariant 6). */
   awaitTurn(clearKeys: (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<void>): Effect.Effect<void> {
-    return this.#conflicts > STARVATION_CONFLICTS && this.#conflicts % ATTEMPTS_PER_DELAY === 1
+    return this.#conflicts > STARVATION_CONFLICTS
       ? Effect.andThen(
         this.#turn(),
         () => clearKeys(Array.from(this.#objects.values(), ({ backoffKey }) => backoffKey))

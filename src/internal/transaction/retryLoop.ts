@@ -292,7 +292,8 @@ const contentionMillis = <A, E>(state: RetryState<A, E>, contention: Contention)
 
 /** Waits for the transaction's next turn (invariant 8). */
 const awaitTurn = <A, E>(state: RetryState<A, E>, reservation: Reservation): Effect.Effect<void> => {
-  const delayMillis = reservation.recordConflict(attemptMillis(state), attemptRandom(state))
+  const backoff = reservation.recordConflict(attemptMillis(state), attemptRandom(state))
+  const delayMillis = isManualClock(state.clock) ? 0 : backoff
   state.spentMillis += delayMillis
   // Repeating this commit is harmless, so it needs no commit marker.
   const clearKeys = (keys: ReadonlyArray<Uint8Array>) =>
@@ -310,7 +311,7 @@ const awaitTurn = <A, E>(state: RetryState<A, E>, reservation: Reservation): Eff
 /** Commits an attempt, or makes it conflict if it is not its turn (invariant 8). */
 const commitInTurn = <A, E>(tx: Attempt, value: A, state: RetryState<A, E>): Effect.Effect<AttemptOutcome<A, E>> => {
   const objects = tx.contendedObjects
-  if (objects === undefined || !tx.hasWrites || tx.failure !== undefined || isManualClock(state.clock)) {
+  if (objects === undefined || !tx.hasWrites || tx.failure !== undefined) {
     return commitAttempt(tx, value, state)
   }
   if ((state.reservation ??= new Reservation(state.target, state.clock)).admit(tx, objects)) {

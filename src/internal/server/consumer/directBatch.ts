@@ -13,7 +13,8 @@
  *    order. The queue is checked with a snapshot read, so a concurrently enqueued message is ordered after them.
  * 4. After a conflict, a lone inline call is enqueued. Several calls run inline again, because the queue of a started
  *    server would handle them one by one. They and out-of-band messages are retried with the delays of
- *    `transaction/contention.ts`.
+ *    `transaction/contention.ts`. So is a lone call of a definition with transactional calls, because a transaction may
+ *    have asked it to back off (`transaction/reservation.ts`).
  * 5. For the same reason, many concurrent calls to a server without adaptive batches wait in their list while its queue
  *    is being drained. Otherwise each answered caller would enqueue its next call, and the queue would never be empty.
  * 6. A message whose locked handler or actions would exceed a limit of its host writes nothing. An inline call is then
@@ -241,7 +242,7 @@ const runBatch = (list: WaitList): Effect.Effect<void> => {
   const run = transact(
     server.tenant,
     withAttempt((tx, context) => batchBody(list, tx, context, senders, progress)),
-    isInline && list.senders.size === 1
+    isInline && list.senders.size === 1 && !server.definition.hasTransactionalCalls
       ? { runsUserCode: true, maxAttempts: 1 }
       : { runsUserCode: true, onRetry, contention: server.contention }
   )

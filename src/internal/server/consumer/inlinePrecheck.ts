@@ -6,6 +6,8 @@
  *    This saves a round trip.
  * 2. Any other result resets the streak. A wrong assumption costs an extra run of the handler, so a call speculates
  *    only after `MIN_HIT_STREAK` consecutive hits.
+ * 3. A definition with transactional calls never speculates. A speculative attempt is retried without a delay, and is so
+ *    short that a transaction that calls the server could never commit between two of them.
  */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../encoding/bytes.ts"
@@ -23,9 +25,9 @@ const hitStreaks = new WeakMap<ServerInstance, { readonly hits: number; readonly
 
 /** Reads a server's header and first queued message, speculatively if possible (invariant 1). */
 export const readHeaderAndQueueHead = (server: ServerInstance, tx: Attempt): Effect.Effect<PrecheckResult> => {
-  const { cache, keys } = server
+  const { cache, definition, keys } = server
   const read = () => allReads([tx.get(keys.header), Queue.peek(tx, keys, 1)])
-  if (tx.driver.speculativeReads === undefined || cache === undefined) return read()
+  if (tx.driver.speculativeReads === undefined || cache === undefined || definition.hasTransactionalCalls) return read()
   const streak = hitStreaks.get(server)
   if (streak !== undefined && streak.hits >= MIN_HIT_STREAK) {
     speculate(tx, Bytes.singleKeyRange(keys.header), Header.encode({ ...streak.header, version: cache.version }))
