@@ -5,7 +5,7 @@
  * - Among 10 accounts, four processes should keep at least a quarter of the rate of one process.
  *
  * ```sh
- * npm run bench:transfers -- [--store postgres|sqlite|URL] [--seconds 3] [--folder .data]
+ * npm run bench:transfers -- [--store postgres|sqlite|URL] [--seconds 2.5] [--folder .data]
  * ```
  */
 import * as fs from "node:fs"
@@ -18,7 +18,7 @@ import { openStore, type Store, uniqueName } from "./fleet/stores.ts"
 const options = parseArgs({
   options: {
     store: { type: "string", multiple: true, default: ["postgres", "sqlite"] },
-    seconds: { type: "string", default: "3" },
+    seconds: { type: "string", default: "2.5" },
     folder: { type: "string", default: ".data" }
   }
 }).values
@@ -36,7 +36,9 @@ const measure = async (store: Store, shape: string, rows: ReadonlyArray<Row>): P
   const deployment = await deploy(shape, role, store.variables)
   const results: Array<Measurement> = []
   for (const { title, ...row } of rows) {
-    await deployment.measure({ ...row, workload: "calls", id: nextId++, millis: millis / 3 })
+    // Without contention, every process runs enough transfers to compile its code. They share the cores meanwhile.
+    const warmUpMillis = millis * deployment.callingProcesses / 2
+    await deployment.measure({ ...row, servers: 1_000, workload: "calls", id: nextId++, millis: warmUpMillis })
     const result = await deployment.measure({ ...row, workload: "calls", id: nextId++, millis })
     const latency = `median ${result.p50Millis.toFixed(1)} ms, p99 ${result.p99Millis.toFixed(0)} ms`
     const cost = `${result.cpuMicros.toFixed(0)} µs of CPU`

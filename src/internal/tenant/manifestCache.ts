@@ -3,13 +3,15 @@
  * checked or updated, so that the layer reads each manifest only once per epoch of the store.
  */
 import type { Attempt } from "../transaction/attempt.ts"
+import { isRunTwice } from "../transaction/strictMode.ts"
 
 export class ManifestCache {
   /** The epoch in which each manifest was up to date, by keyspace and subject. */
   readonly #epochs = new WeakMap<object, WeakMap<object, number>>()
 
   isDone(tx: Attempt, subject: object): boolean {
-    return this.#epochs.get(tx.keyspace)?.get(subject) === tx.epoch
+    // Another transaction can fill the cache between the two runs of strict mode, which would then write different keys.
+    return this.#epochs.get(tx.keyspace)?.get(subject) === tx.epoch && !isRunTwice(tx)
   }
 
   /**

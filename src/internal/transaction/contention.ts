@@ -22,12 +22,19 @@ const MEMORY_MILLIS = 1_000
 export class Contention {
   #recentConflicts = 0
   #lastMillis = 0
+  readonly #scale: number
+
+  /** `scale` multiplies all times. */
+  constructor(scale = 1) {
+    this.#scale = scale
+  }
 
   /** Records the conflict of attempt number `attempts` and returns the delay. `random` is from 0 to 1. */
   delayMillis(attempts: number, attemptMillis: number, nowMillis: number, random: number): number {
-    if (Math.abs(nowMillis - this.#lastMillis) > MEMORY_MILLIS) this.#recentConflicts = 0
+    if (Math.abs(nowMillis - this.#lastMillis) > this.#scale * MEMORY_MILLIS) this.#recentConflicts = 0
     this.#lastMillis = nowMillis
     const factor = Math.min(MAX_DELAY_FACTOR, this.#recentConflicts++)
-    return attempts % ATTEMPTS_PER_DELAY === 1 ? random * Math.min(MAX_DELAY_MILLIS, factor * attemptMillis) : 0
+    if (attempts % ATTEMPTS_PER_DELAY !== 1) return 0
+    return this.#scale * random * Math.min(MAX_DELAY_MILLIS, factor * attemptMillis)
   }
 }

@@ -8,12 +8,16 @@
  *    any of its lists conflicts with it. Readers do not conflict with each other.
  * 2. A transaction joins all of its lists at once, and waits only between two attempts. Waiting therefore cannot deadlock.
  * 3. A first attempt runs without waiting, and joins when it is about to commit. If it is not its turn, it has probably
- *    read a value that is about to change, so it conflicts without asking the store.
- * 4. A transaction keeps its position until its writes are visible. If it conflicts although it was its turn, the cause is
- *    elsewhere, and it backs off with the delays of `contention.ts`. Later transactions wait behind it.
- * 5. A turn that lasts longer than `MAX_TURN_MILLIS` ends, so a transaction that waits for something else blocks no other.
+ *    read a value that is about to change, so it conflicts without asking the store. An in-process store has no such
+ *    values, because its commits are visible at once. There, an attempt needs its turn only after a conflict (invariant 5).
+ * 4. A transaction keeps its position until its writes are visible. If the store rejects it, the cause is elsewhere, and it
+ *    backs off with the delays of `contention.ts`. Later transactions wait behind it. Attempts that were in flight together
+ *    count as one conflict, and overlapping delays use one random number, so the transactions of a process resume together.
+ * 5. After a conflict, the object's next transaction keeps its position until it is durable. Where commits are visible
+ *    earlier, the store would otherwise reject all the transactions behind it again.
  * 6. A transaction that keeps conflicting clears the backoff keys of its objects in a separate commit, which cannot
  *    conflict. Every writer of an object has a read conflict on that key, so the others conflict and back off in turn.
+ * 7. A turn that lasts longer than `MAX_TURN_MILLIS` ends, so a transaction that waits for something else blocks no other.
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -25,76 +29,99 @@ import { ATTEMPTS_PER_DELAY, Contention } from "./contention.ts"
 
 const MAX_TURN_MILLIS = 1_000
 
-/** Number of conflicts in its own turns after which a transaction makes the other writers back off (invariant 6). */
+/** Delays are longer than those of a batch, because each change of the committing process discards more work. */
+const DELAY_SCALE = 5
+
+/** Number of conflicts in the store after which a transaction makes the other writers back off (invariant 6). */
 const STARVATION_CONFLICTS = 3 * ATTEMPTS_PER_DELAY
 
 interface WaitList {
   /** The waiting and running transactions in arrival order, and whether each writes the object. */
   readonly entries: Map<Reservation, boolean>
   readonly contention: Contention
+  /** Number of conflicts since the latest commit. */
+  conflicts: number
+  /** The value of `admissions` at the latest conflict. */
+  admissionsAtConflict: number
+  resumeMillis: number
   /** Number of open reservations that have used the list. */
   users: number
 }
 
-const getWaitLists = memoize((_services: Keyspace["services"]) => new Map<string, WaitList>())
+const getShared = memoize((_services: Keyspace["services"]) => ({
+  lists: new Map<string, WaitList>(),
+  /** Number of attempts that were sent to the store. */
+  admissions: 0,
+  /** The random number of the current delays, and the time at which the last of them ends (invariant 4). */
+  random: 0,
+  resumeMillis: -Infinity
+}))
 
 export class Reservation {
-  readonly #allLists: Map<string, WaitList>
+  readonly #shared: ReturnType<typeof getShared>
   readonly #clock: Clock.Clock
   /** The objects of all attempts so far. */
   readonly #objects = new Map<string, ContendedObject & { readonly list: WaitList }>()
   #hasJoined = false
   /** The start of the current turn. */
   #turnMillis = Infinity
-  /** Whether the latest attempt has had its turn from its beginning. */
-  #hadTurn = false
+  /** The sequence number of the latest attempt, if it was sent to the store. */
+  #admission: number | undefined
   #conflicts = 0
   #wake: (() => void) | undefined
 
   constructor(keyspace: Keyspace, clock: Clock.Clock) {
-    this.#allLists = getWaitLists(keyspace.services)
+    this.#shared = getShared(keyspace.services)
     this.#clock = clock
   }
 
   /** Returns whether an attempt that writes may commit now (invariant 3). */
   admit(tx: Attempt, objects: ReadonlyMap<string, ContendedObject>): boolean {
-    this.#hadTurn = this.#hasJoined
+    let hasNewObjects = false
     for (const [id, object] of objects) {
       if (object.isWritten) tx.addReadConflict(Bytes.singleKeyRange(object.backoffKey))
       const known = this.#objects.get(id)
       if (known !== undefined && (known.isWritten || !object.isWritten)) continue
-      this.#hadTurn = false
+      hasNewObjects = true
       this.#objects.set(id, { ...object, list: known?.list ?? this.#openList(id) })
     }
-    if (!this.#hadTurn) this.leave()
+    if (hasNewObjects) this.leave()
     this.#join()
-    if (!this.#tryTurn()) return false
+    const contended = [...this.#objects.values()].filter(({ list }) => list.conflicts > 0)
+    if (!this.#tryTurn() && (tx.keyspace.backend.isRemote || contended.length > 0)) return false
+    this.#admission = ++this.#shared.admissions
+    if (contended.length > 0) tx.onCommit.push(() => contended.forEach(({ list }) => list.conflicts = 0))
     // This hook must be the last, so that the next transaction finds the caches up to date.
-    tx.beforeCommit.push(() => tx.onPreCommitted.push(() => this.leave()))
+    else tx.beforeCommit.push(() => tx.onPreCommitted.push(() => this.leave()))
     return true
   }
 
   /** Records a conflict, and returns the delay that precedes `awaitTurn` (invariant 4). `random` is from 0 to 1. */
   recordConflict(attemptMillis: number, random: number): number {
     this.#join()
-    if (!this.#hadTurn) return 0
-    this.#hadTurn = false
-    const conflicts = ++this.#conflicts
-    const nowMillis = monotonicMillis(this.#clock)
-    let delayMillis = 0
+    const [admission, shared, nowMillis] = [this.#admission, this.#shared, monotonicMillis(this.#clock)]
+    if (admission === undefined) return 0
+    this.#admission = undefined
+    this.#conflicts++
+    if (nowMillis >= shared.resumeMillis) shared.random = random
+    let resumeMillis = nowMillis
     for (const { list } of this.#objects.values()) {
-      delayMillis = Math.max(delayMillis, list.contention.delayMillis(conflicts, attemptMillis, nowMillis, random))
+      if (admission > list.admissionsAtConflict) {
+        list.admissionsAtConflict = shared.admissions
+        list.resumeMillis = nowMillis +
+          list.contention.delayMillis(++list.conflicts, attemptMillis, nowMillis, shared.random)
+      }
+      resumeMillis = Math.max(resumeMillis, list.resumeMillis)
     }
-    return delayMillis
+    shared.resumeMillis = Math.max(shared.resumeMillis, resumeMillis)
+    // The other writers back off further only if the requests follow each other closely (invariant 6).
+    return (resumeMillis - nowMillis) / (this.#conflicts > STARVATION_CONFLICTS ? DELAY_SCALE : 1)
   }
 
   /** Waits until the next attempt may start. `clearKeys` commits the request to back off (invariant 6). */
   awaitTurn(clearKeys: (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<void>): Effect.Effect<void> {
     return this.#conflicts > STARVATION_CONFLICTS
-      ? Effect.andThen(
-        this.#turn(),
-        () => clearKeys(Array.from(this.#objects.values(), ({ backoffKey }) => backoffKey))
-      )
+      ? Effect.andThen(this.#turn(), () => clearKeys(Array.from(this.#objects.values(), ({ backoffKey }) => backoffKey)))
       : this.#turn()
   }
 
@@ -116,12 +143,13 @@ export class Reservation {
 
   close(): void {
     this.leave()
-    for (const [id, { list }] of this.#objects) if (--list.users === 0) this.#allLists.delete(id)
+    for (const [id, { list }] of this.#objects) if (--list.users === 0) this.#shared.lists.delete(id)
   }
 
   #openList(id: string): WaitList {
-    const list = this.#allLists.get(id) ?? { entries: new Map(), contention: new Contention(), users: 0 }
-    if (list.users++ === 0) this.#allLists.set(id, list)
+    const list = this.#shared.lists.get(id) ?? {
+ entries: new Map(), contention: new Contention(DELAY_SCALE), conflicts: 0, admissionsAtConflict: 0, resumeMillis: 0, users: 0 }
+    if (list.users++ === 0) this.#shared.lists.set(id, list)
     return list
   }
 

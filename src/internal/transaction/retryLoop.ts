@@ -308,6 +308,10 @@ const awaitTurn = <A, E>(state: RetryState<A, E>, reservation: Reservation): Eff
   )
 }
 
+const NOT_IN_TURN = new BackendError({
+  reason: new Conflict({ message: "another transaction of this process is changing the same server" })
+})
+
 /** Commits an attempt, or makes it conflict if it is not its turn (invariant 8). */
 const commitInTurn = <A, E>(tx: Attempt, value: A, state: RetryState<A, E>): Effect.Effect<AttemptOutcome<A, E>> => {
   const objects = tx.contendedObjects
@@ -317,8 +321,7 @@ const commitInTurn = <A, E>(tx: Attempt, value: A, state: RetryState<A, E>): Eff
   if ((state.reservation ??= new Reservation(state.target, state.clock)).admit(tx, objects)) {
     return commitAttempt(tx, value, state)
   }
-  const reason = new Conflict({ message: "another transaction of this process is changing the same server" })
-  return Effect.succeed(failed(new BackendError({ reason }), false))
+  return Effect.succeed(failed(NOT_IN_TURN, false))
 }
 
 const backoffMillis = (error: BackendError, attempts: number): number => {

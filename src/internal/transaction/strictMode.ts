@@ -83,6 +83,9 @@ export const traceToStore = (tx: Attempt, trace: TraceContext | undefined): Trac
   return trace
 }
 
+/** Returns whether an attempt is one of the two runs of strict mode. */
+export const isRunTwice = (tx: Attempt): boolean => tx.getLocal(RECORDING) !== undefined
+
 /** Runs `body` as a dry run and then in `tx`. Dies if both runs succeed and their writes differ. */
 export const runTwiceAndCompare = <A, E>(tx: Attempt, body: Effect.Effect<A, E, Transaction>): Effect.Effect<A, E> => {
   const dryRun = new Attempt(tx.driver, tx)
