@@ -67,7 +67,7 @@ describe("callTx", () => {
   })
 
   it("a transactional call can also be sent with call", () => {
-    Effect.gen(function*() {
+    void Effect.gen(function*() {
       const client = yield* Account.client(address)
       expect(client.call("Balance")).type.toBe<Effect.Effect<number, DgenServer.CallError>>()
     })

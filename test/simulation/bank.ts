@@ -38,7 +38,10 @@ export const account: DgenServer.Behaviour<Account> = Account.behaviour({
     Add: (amount, state) =>
       state.balance + amount < 0
         ? Effect.fail("overdrawn" as const)
-        : DgenServer.reply(state.balance + amount, amount === 0 ? state : { ...state, balance: state.balance + amount }),
+        : DgenServer.reply(
+          state.balance + amount,
+          amount === 0 ? state : { ...state, balance: state.balance + amount }
+        ),
     Pay: Effect.fnUntraced(function*({ amount, id, to }, state) {
       yield* Effect.all([account.callTx("Add", amount, at(to)), Transaction.add([id], 1)], { concurrency: 2 })
       if (amount > state.balance) return yield* Effect.fail("overdrawn" as const)
@@ -52,7 +55,9 @@ export const account: DgenServer.Behaviour<Account> = Account.behaviour({
 export const tenant = Tenant.layer(["bank"])
 
 export const hostLayer = Account.layerHost(account, { lockTimeout: "5 seconds" }).pipe(
-  Layer.provide(Account.layerLocked({ Hold: (_, state) => Effect.delay(Effect.succeed(DgenServer.noReply(state)), 500) }))
+  Layer.provide(
+    Account.layerLocked({ Hold: (_, state) => Effect.delay(Effect.succeed(DgenServer.noReply(state)), 500) })
+  )
 )
 
 export interface Observations {
@@ -119,7 +124,9 @@ export const settle = (world: World, observed: Observations) =>
     const expected = ACCOUNTS.map(() => INITIAL_BALANCE)
     for (const { amount, applied, from, id, to } of observed.transfers) {
       const count = (yield* Tenant.transact(Transaction.get([id])))?.[0] ?? 0
-      if (count > 1 || applied === (count === 0)) problems.push(`transfer ${id} (${applied}) was applied ${count} times`)
+      if (count > 1 || applied === (count === 0)) {
+        problems.push(`transfer ${id} (${applied}) was applied ${count} times`)
+      }
       expected[from]! -= count * amount
       expected[to]! += count * amount
     }

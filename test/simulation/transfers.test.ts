@@ -37,7 +37,8 @@ const rateOf = (processes: number, conflicts: Conflicts = new Map()) =>
           Effect.flatten(exit)),
       { concurrency: "unbounded" }
     )
-    return Effect.map(durationOf(all), (millis) => 64 * processes / millis)
+    return Effect.map(durationOf(all), (millis) =>
+      64 * processes / millis)
   })
 
 it.live("contended transfers of one process wait for each other, and four processes keep a quarter of its rate", () =>
@@ -49,24 +50,27 @@ it.live("contended transfers of one process wait for each other, and four proces
     assert.isAbove(four, one / 4)
   }))
 
-it.live.each([1, 8])("a slow transaction completes while a host commits continuously for %d callers", (callers) =>
-  simulate(Effect.fnUntraced(function*(world) {
-    let touches = 0
-    const busy = Effect.gen(function*() {
-      yield* Layer.build(hostLayer)
-      const client = yield* Account.client(at(0))
-      const caller = Effect.forever(Effect.map(client.call("Touch"), () => touches++))
-      yield* Effect.replicateEffect(caller, callers, { concurrency: "unbounded" })
-    })
-    yield* world.spawn("host", Effect.provide(Effect.scoped(busy), tenant))
-    yield* Effect.repeat(Effect.sleep(10), { until: () => touches > 20 })
-    const reads = Effect.forEach(Array(10).keys(), (key) => Transaction.get([key]))
-    const slow = Effect.replicateEffect(Tenant.transact(Effect.andThen(transfer(0, 1), reads)), 3)
-    const before = touches
-    const { exit } = yield* world.spawn("caller", Effect.provide(slow, tenant))
-    assert.isBelow(yield* durationOf(Effect.flatten(exit)), 10_000)
-    assert.isAbove(touches, before + 10)
-  })))
+it.live.each([1, 8])(
+  "a slow transaction completes while a host commits continuously for %d callers",
+  (callers) =>
+    simulate(Effect.fnUntraced(function*(world) {
+      let touches = 0
+      const busy = Effect.gen(function*() {
+        yield* Layer.build(hostLayer)
+        const client = yield* Account.client(at(0))
+        const caller = Effect.forever(Effect.map(client.call("Touch"), () => touches++))
+        yield* Effect.replicateEffect(caller, callers, { concurrency: "unbounded" })
+      })
+      yield* world.spawn("host", Effect.provide(Effect.scoped(busy), tenant))
+      yield* Effect.repeat(Effect.sleep(10), { until: () => touches > 20 })
+      const reads = Effect.forEach(Array(10).keys(), (key) => Transaction.get([key]))
+      const slow = Effect.replicateEffect(Tenant.transact(Effect.andThen(transfer(0, 1), reads)), 3)
+      const before = touches
+      const { exit } = yield* world.spawn("caller", Effect.provide(slow, tenant))
+      assert.isBelow(yield* durationOf(Effect.flatten(exit)), 10_000)
+      assert.isAbove(touches, before + 10)
+    }))
+)
 
 it.live("a transaction that waits for something else in its turn delays others for a limited time", () =>
   simulate(Effect.fnUntraced(function*(world) {

@@ -121,7 +121,10 @@ export class Reservation {
   /** Waits until the next attempt may start. `clearKeys` commits the request to back off (invariant 6). */
   awaitTurn(clearKeys: (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<void>): Effect.Effect<void> {
     return this.#conflicts > STARVATION_CONFLICTS
-      ? Effect.andThen(this.#turn(), () => clearKeys(Array.from(this.#objects.values(), ({ backoffKey }) => backoffKey)))
+      ? Effect.andThen(
+        this.#turn(),
+        () => clearKeys(Array.from(this.#objects.values(), ({ backoffKey }) => backoffKey))
+      )
       : this.#turn()
   }
 
@@ -148,7 +151,13 @@ export class Reservation {
 
   #openList(id: string): WaitList {
     const list = this.#shared.lists.get(id) ?? {
- entries: new Map(), contention: new Contention(DELAY_SCALE), conflicts: 0, admissionsAtConflict: 0, resumeMillis: 0, users: 0 }
+      entries: new Map(),
+      contention: new Contention(DELAY_SCALE),
+      conflicts: 0,
+      admissionsAtConflict: 0,
+      resumeMillis: 0,
+      users: 0
+    }
     if (list.users++ === 0) this.#shared.lists.set(id, list)
     return list
   }

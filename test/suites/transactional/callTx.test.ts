@@ -4,7 +4,7 @@ import { Clock, Effect, Exit, Fiber, Option, Random, Redacted, Schema, Stream, T
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
 import { serverRows } from "../host/accounts.ts"
-import { captureLogs, conflict, defectOf, interceptedTenant, inTenant, makeTests, until } from "../server/support.ts"
+import { captureLogs, conflict, defectOf, inTenant, interceptedTenant, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { Account, accountOptions, at, balances, makeBank, Overdrawn } from "./bank.ts"
 
@@ -170,7 +170,10 @@ storeSuite((name, backend) => {
         assert.include(defectOf(exit), text)
       }
       const handle = yield* Effect.provide(Odd.start(odd, at("a")), Odd.layerActions({ Beep: () => Effect.void }))
-      assert.include((yield* Effect.flip(handle.priorityCall("Do", "must not terminate"))).message, "must not terminate")
+      assert.include(
+        (yield* Effect.flip(handle.priorityCall("Do", "must not terminate"))).message,
+        "must not terminate"
+      )
     })
 
     gen("invalid input to callTx is a defect that says what is wrong", function*() {
@@ -264,7 +267,9 @@ storeSuite((name, backend) => {
       yield* Effect.withTracer(Effect.withSpan(transact(account.callTx("Run", "pay", at("a"))), "root"), tracer)
       const names = ["DgenServer.callTx", "DgenServer.handler"]
       assert.deepStrictEqual(spans.map((span) => span.name), ["root", ...names, ...names])
-      spans.slice(1).forEach((span, index) => assert.strictEqual(Option.getOrThrow(span.parent).spanId, spans[index]!.spanId))
+      spans.slice(1).forEach((span, index) =>
+        assert.strictEqual(Option.getOrThrow(span.parent).spanId, spans[index]!.spanId)
+      )
     })
 
     gen("a host runs the timers and durable actions of callees, and sees the states that they wrote", function*() {
@@ -285,6 +290,49 @@ storeSuite((name, backend) => {
       yield* Stream.runDrain(Stream.takeUntil(client.changes, (state) => state?.balance === 115))
       yield* until(Effect.void, () => actionIds.length === 6)
       assert.strictEqual(new Set(actionIds).size, 6)
+    })
+
+    gen("indexes and events follow a call, and a unique violation undoes that call only", function*() {
+      class User extends DgenServer.Service<User>()("User", {
+        hosted: true,
+        state: Schema.String,
+        messages: { Rename: DgenServer.call({ payload: Schema.String, transactional: true }) },
+        events: Schema.String,
+        indexes: { name: DgenServer.index((state: string) => state === "" ? [] : [[state]], { unique: true }) }
+      }) {}
+      const user = User.behaviour({
+        init: Effect.succeed(""),
+        handlers: { Rename: (next) => Effect.as(User.emitSelfTx(next), DgenServer.reply(undefined, next)) }
+      })
+      const rename = (id: string, next: string) =>
+        Effect.match(user.callTx("Rename", next, at(id)), { onSuccess: () => "ok", onFailure: ({ _tag }) => _tag })
+      const first = [rename("a", "ada"), rename("b", "ada"), rename("b", "bob"), rename("c", "bob")]
+      assert.deepStrictEqual(yield* transact(Effect.all(first)), ["ok", "UniqueViolation", "ok", "UniqueViolation"])
+      const swap = [rename("a", "bob"), rename("a", "tmp"), rename("b", "ada"), rename("a", "bob")]
+      assert.deepStrictEqual(yield* transact(Effect.all(swap)), ["UniqueViolation", "ok", "ok", "ok"])
+      const found = yield* transact(User.find("name"))
+      assert.deepStrictEqual(found.items.map(({ key, tuid }) => `${key} ${tuid}`), ["ada b", "bob a"])
+      const logs = yield* transact(Effect.forEach(["a", "b", "c"], (id) => User.readEvents(at(id))))
+      assert.deepStrictEqual(logs.map(({ items }) => items.map(({ event }) => event).join()), [
+        "ada,tmp,bob",
+        "bob,ada",
+        ""
+      ])
+      assert.deepStrictEqual(yield* Stream.runCollect(Admin.tenants.check()), [])
+    })
+
+    gen("concurrent transfers among a few accounts all complete, and every snapshot has the same sum", function*() {
+      const { add } = makeBank()
+      const layers = [yield* interceptedTenant({}), yield* interceptedTenant({})]
+      const sum = transact(Effect.forEach([0, 1, 2], (index) => add(index, 0), { concurrency: "unbounded" }))
+      const transfer = (index: number) =>
+        transact(Effect.all([add(index % 3, -1), Effect.yieldNow, add((index + 1) % 3, 1)])).pipe(
+          Effect.andThen(sum),
+          Effect.map(([a, b, c]) => assert.strictEqual(a! + b! + c!, 300)),
+          inTenant(layers[index % 2]!)
+        )
+      yield* Effect.forEach(Array(31).keys(), transfer, { concurrency: "unbounded" })
+      assert.deepStrictEqual(yield* sum, [99, 101, 100])
     })
 
     gen("a transfer between cached servers is one commit that reads only their headers", function*() {

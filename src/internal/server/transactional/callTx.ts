@@ -1,5 +1,5 @@
 /**
- * `callTx`: handles one call inside the caller's transaction, as a batch of one in the message pipeline (rules X1 to X4).
+ * `callTx`: handles one call inside the caller's transaction, as a batch of one in the message pipeline (rules X1 to X5).
  *
  * Owner: the caller's transaction attempt. The callee's instance exists only for the call.
  *
