@@ -15,16 +15,16 @@ import { partitionLockId } from "../../src/internal/backend/postgres/partitions.
 import { PartitionWatches, WatchRegistry } from "../../src/internal/backend/postgres/watches.ts"
 import { between, bytes, commit, get, outcome, point, put, withDriver, write } from "../support/driver.ts"
 import { withoutFallbackTimers, withoutTimersFrom } from "../support/fallbackTimers.ts"
-import { untilTrue } from "../support/until.ts"
+import { until, untilTrue } from "../support/until.ts"
 import { backends, freshSchema, run, server, session, untilRows } from "./support.ts"
 
 type Service = Backend.Backend["Service"]
 
 /** Reads a key and watches it. Returns a `Deferred` that completes when the watch fires. */
-const watch = (backend: Service, key: string) => {
+const watch = (backend: Service, key: string, isSubscription = false) => {
   const fired = Deferred.makeUnsafe<void>()
   const fire = () => void Deferred.doneUnsafe(fired, Exit.void)
-  const watches = [{ key: bytes(key), fire, fail: () => {}, onCancel: undefined }]
+  const watches = [{ key: bytes(key), fire, fail: () => {}, onCancel: undefined, isSubscription }]
   return Effect.as(
     withDriver(backend, (driver) => Effect.andThen(get(driver, key), commit(driver, [], { watches }))),
     fired
@@ -93,6 +93,29 @@ describe("PostgreSQL notifications", () => {
       assert.isFalse(yield* Deferred.isDone(last))
       for (const mutation of many.slice(0, 31)) yield* write(writer, mutation)
       yield* Deferred.await(last)
+    }))
+
+  it.live("a writer notifies of every commit of a series once the watch of a subscription has fired in another layer", () =>
+    Effect.gen(function*() {
+      const { lockId, reader, writer } = yield* writerAndReader()
+      // Only a layer that has watches listens.
+      yield* watch(writer, "untouched")
+      const { payloads } = yield* listenAsOutsider(lockId)
+      // With a stopped clock, the interval between the notifications of a series never ends.
+      yield* Effect.acquireRelease(
+        Effect.sync(() => vi.spyOn(performance, "now").mockReturnValue(performance.now())),
+        (spy) => Effect.sync(() => spy.mockRestore())
+      )
+      const countNotified = Effect.gen(function*() {
+        payloads.length = 0
+        yield* Effect.replicateEffect(write(writer, put("series", "")), 10)
+        yield* Effect.andThen(run(`NOTIFY ${channelName(lockId)}, 'end'`), untilTrue(() => payloads.includes("end")))
+        return payloads.filter((payload) => payload.split(" ").length === 5).length
+      })
+      assert.isBelow(yield* countNotified, 10)
+      const fired = yield* watch(reader, "state", true)
+      yield* Effect.andThen(write(writer, put("state", "")), Deferred.await(fired))
+      yield* until(countNotified, (count) => count === 10)
     }))
 
   it.live("a watch fires for the last commit of a series whose writer is killed before it notifies", () =>

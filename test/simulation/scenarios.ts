@@ -16,6 +16,7 @@ import * as Jobs from "./jobs.ts"
 import * as Journal from "./journal.ts"
 import * as Kill from "./kill.ts"
 import * as Linearizability from "./linearizability.ts"
+import * as Live from "./live.ts"
 import * as Poison from "./poison.ts"
 import * as Projections from "./projections.ts"
 import * as Rewind from "./rewind.ts"
@@ -412,6 +413,25 @@ const indexes = (name: string, faults: Faults): Scenario =>
     })
   })
 
+const live = (name: string, faults: Faults): Scenario =>
+  scenario({
+    name,
+    tenant: "live",
+    faults,
+    makeObservations: Live.makeObservations,
+    check: (_, problems: ReadonlyArray<string>) => problems,
+    program: Effect.fnUntraced(function*(world, observed) {
+      yield* world.spawn("server", Live.serve(world), RESTART)
+      for (const name of ["subscriber one", "subscriber two"]) {
+        yield* world.spawn(name, Live.watch(world, observed, name), RESTART)
+      }
+      const sender = yield* Effect.forkChild(awaitAll(world, { sender: Live.send(world, observed, 20) }))
+      const restore = yield* Effect.delay(world.backup, (yield* Random.next) * 10_000)
+      yield* Fiber.join(sender)
+      return yield* Live.settle(world, observed, restore)
+    })
+  })
+
 /** Faults that are rare enough for a process to build a hit streak and speculate. */
 export const rareFaults: Faults = {
   ...allFaults,
@@ -445,6 +465,7 @@ export const scenarios: ReadonlyArray<Scenario> = [
   idempotency("idempotency-no-crashes", noCrashes, false),
   idempotency("idempotency-hosted", allFaults, true),
   idempotency("idempotency-hosted-no-crashes", noCrashes, true),
+  live("live", allFaults),
   rewind("rewind", allFaults),
   rewind("rewind-no-crashes", noCrashesOrPauses),
   projections("projections", { ...allFaults, death: 0.003, pause: 0.003 }),

@@ -18,12 +18,13 @@ import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import * as Latch from "effect/Latch"
 import * as Scope from "effect/Scope"
-import { KEY_LIMIT_BYTES, KEY_PREFIX_ALLOWANCE_BYTES, type WatchRequest } from "../../Backend.ts"
+import type { WatchRequest } from "../../Backend.ts"
 import { BackendError, Closed } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Counters from "../encoding/counters.ts"
 import { backgroundLoop, whenRequested } from "../runtime/backgroundLoop.ts"
 import { allReads } from "../runtime/eager.ts"
+import { arePollsPaused, setTimeoutAfterWrite } from "../runtime/polling.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../runtime/sharedTimers.ts"
 import { recordMetricSync } from "../telemetry/metrics.ts"
 import { captureContext } from "../telemetry/userContext.ts"
@@ -135,9 +136,7 @@ export class KeyWatcher {
 
   /** Calls `listener` whenever `key` may have changed. Returns a function that ends the subscription. */
   listen(key: Uint8Array, listener: () => void): () => void {
-    // A key that is too long is never written, and would fail the transaction that it shares with other keys.
-    const isTooLong = key.length - this.#target.prefix.length + KEY_PREFIX_ALLOWANCE_BYTES > KEY_LIMIT_BYTES
-    if (isTooLong || this.closedError !== undefined) return () => {}
+    if (this.closedError !== undefined) return () => {}
     if (!this.#isStarted) this.startLoop("watching the keys of subscriptions", this.#hasWork, this.#armNext)
     this.#isStarted = true
     const entry = this.#getEntry(toWatchedKey(this.#target, key))
@@ -203,15 +202,19 @@ export class KeyWatcher {
 
   #pollLater(group: PollGroup, entry: Entry): void {
     group.entries.add(entry)
+    if (group.cancelTimer !== undefined) return
     const { context } = this
     const clock = Context.get(context, Clock.Clock)
-    group.cancelTimer ??= setSharedTimeout(clock, context, group.delayMillis, EXACT_RESOLUTION, () => {
+    const poll = () => {
       recordMetricSync(fallbacks, 1, context)
       for (const due of group.entries) this.#polled.add(due)
       group.entries.clear()
       group.cancelTimer = undefined
       this.#hasWork.openUnsafe()
-    })
+    }
+    group.cancelTimer = arePollsPaused(clock, POLL_INTERVAL_MILLIS)
+      ? setTimeoutAfterWrite(clock, context, group.delayMillis, poll)
+      : setSharedTimeout(clock, context, group.delayMillis, EXACT_RESOLUTION, poll)
   }
 
   #cancelWatch(entry: Entry): void {

@@ -27,6 +27,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { yieldIfTimeSliceOver } from "../../runtime/timeSlice.ts"
 import { counter, recordMetricSync, series } from "../../telemetry/metrics.ts"
+import { traced } from "../../telemetry/tracing.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { isCausedByTransaction } from "../../transaction/failures.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
@@ -145,9 +146,9 @@ class FeedLoader {
       feed.startedLoads++
     }
     if (this.#due.size > 0) this.#hasWork.openUnsafe()
-    return batch.length === 0
-      ? Effect.void
-      : Effect.onError(this.#load(batch), () => Effect.sync(() => batch.forEach((feed) => this.#request(feed))))
+    if (batch.length === 0) return Effect.void
+    const load = traced(this.#load(batch), "DgenServer.changes", () => ({ attributes: { servers: batch.length } }))
+    return Effect.onError(load, () => Effect.sync(() => batch.forEach((feed) => this.#request(feed))))
   })
 
   /** Loads and publishes the states. A batch is halved if one of its states may be the cause of a failure. */
