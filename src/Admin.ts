@@ -57,6 +57,7 @@ import * as JobAdmin from "./internal/tools/admin/jobs.ts"
 import type { ListOptions } from "./internal/tools/admin/pagination.ts"
 import { type ProjectionAdmin, projectionAdmin } from "./internal/tools/admin/projections.ts"
 import type { ScanPage } from "./internal/tools/admin/scan.ts"
+import type { PurgeOptions } from "./internal/server/definition/purge.ts"
 import * as ServerAdmin from "./internal/tools/admin/serverAdmin.ts"
 import * as ServerDetail from "./internal/tools/admin/serverDetail.ts"
 import * as ServerList from "./internal/tools/admin/serverList.ts"
@@ -247,6 +248,16 @@ export const servers: {
   ) => Effect.Effect<void, ServerLookupError | BackendError, Tenant>
 
   /**
+   * Permanently deletes everything that is stored for the servers whose tuid starts with `prefix`, like the `purge` of
+   * a definition, and returns their number. Fails with `NameNotFound` for an unknown definition. Runs its own
+   * transactions.
+   */
+  readonly purge: (
+    definition: string,
+    options: PurgeOptions
+  ) => Effect.Effect<number, ServerLookupError | BackendError, Tenant>
+
+  /**
    * Casts a message to a server. `payload` is the JSON encoding of the payload, or `undefined` if the message has none.
    *
    * The server must exist, so that a misspelt tuid creates nothing. With `create: true`, a server of a hosted
@@ -287,6 +298,7 @@ export const servers: {
   lock: ServerAdmin.lock,
   unlock: ServerAdmin.unlock,
   kill: ServerAdmin.kill,
+  purge: ServerAdmin.purge,
   cast: ServerAdmin.cast,
   cancelTimer: ServerAdmin.cancelTimer
 }

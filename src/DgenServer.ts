@@ -66,6 +66,7 @@ export type {
   DurableOptions,
   DurableWorkerOptions
 } from "./internal/server/definition/durable.ts"
+export type { PurgeOptions } from "./internal/server/definition/purge.ts"
 export {
   ActionTimeout,
   CallTimeout,

@@ -10,6 +10,8 @@ import { temporaryFolder } from "../support/temporary.ts"
 
 const filename = path.join(temporaryFolder(), "addresses.db")
 
+const Store = Tenant.layer(["app"]).pipe(Layer.provideMerge(SqliteBackend.layer({ filename })))
+
 /** Creates `Cart ["ada"]` and `Mailbox ["ada"]`, each with its definition's name as its state. */
 const createTwoServers = Effect.forEach(
   ["Cart", "Mailbox"],
@@ -29,10 +31,17 @@ it.live("the CLI shows and kills only the server of the named definition when tw
     assert.deepStrictEqual((yield* runJson("server", "Mailbox", "ada"))[0].state.value, ["Mailbox"])
     yield* runJson("kill", "Cart", "ada", "--yes")
     assert.deepStrictEqual(yield* Effect.forEach(servers, ({ state }) => state), [undefined, ["Mailbox"]])
-  }).pipe(
-    Effect.scoped,
-    Effect.provide(Tenant.layer(["app"]).pipe(Layer.provideMerge(SqliteBackend.layer({ filename }))))
-  ))
+  }).pipe(Effect.scoped, Effect.provide(Store)))
+
+it.live("the CLI purges only the servers of the named definition, and only after confirmation", () =>
+  Effect.gen(function*() {
+    const [cart, mailbox] = yield* createTwoServers
+    assert.strictEqual((yield* Effect.flip(runJson("purge", "Cart", "ada")))._tag, "NotConfirmed")
+    assert.isDefined(yield* cart!.state)
+    assert.deepStrictEqual(yield* runJson("purge", "Cart", "ada", "--yes"), [{ purged: 1 }])
+    assert.isUndefined(yield* cart!.state)
+    assert.isDefined(yield* mailbox!.state)
+  }).pipe(Effect.scoped, Effect.provide(Store)))
 
 test(
   "the dashboard shows and kills only the server of the named definition when two servers share a tuid",

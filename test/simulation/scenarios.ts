@@ -9,6 +9,7 @@ import * as Callers from "./callers.ts"
 import * as Contention from "./contention.ts"
 import * as Continuations from "./continuations.ts"
 import * as Events from "./events.ts"
+import * as Erasure from "./erasure.ts"
 import * as Hosting from "./hosting.ts"
 import * as Idempotency from "./idempotency.ts"
 import * as Indexes from "./indexes.ts"
@@ -162,6 +163,22 @@ const kill = (name: string, faults: Faults): Scenario =>
       while (observed.started < 2) yield* Effect.sleep("1 second")
       yield* awaitAll(world, { a: Kill.use(observed), b: Kill.use(observed), killer: Kill.end(observed) })
       return yield* Kill.settle(world)
+    })
+  })
+
+const erasure = (name: string, faults: Faults): Scenario =>
+  scenario({
+    name,
+    tenant: "tickets",
+    faults,
+    makeObservations: Erasure.makeObservations,
+    check: Erasure.check,
+    program: Effect.fnUntraced(function*(world, observed) {
+      yield* world.spawn("host one", Erasure.host(observed), RESTART)
+      yield* world.spawn("host two", Erasure.host(observed), RESTART)
+      yield* awaitAll(world, { a: Erasure.send(observed, Erasure.ERASED), b: Erasure.send(observed, Erasure.KEPT) })
+      yield* awaitAll(world, { purger: Erasure.purge(observed) }, true)
+      return yield* Erasure.settle(world)
     })
   })
 
@@ -452,6 +469,7 @@ export const scenarios: ReadonlyArray<Scenario> = [
   callers("callers", { ...noCrashesOrPauses, death: 0.001 }, false),
   callers("call-timeouts", knownCommitsOnly, true),
   kill("kill", noCrashesOrPauses),
+  erasure("erasure", allFaults),
   linearizability("linearizability", allFaults),
   bursts("bursts", rareFaults, false),
   bursts("bursts-hosted", rareFaults, true),

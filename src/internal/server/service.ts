@@ -39,6 +39,7 @@ import { remove } from "./lifecycle/kill.ts"
 import { list } from "./lifecycle/list.ts"
 import { startOutboxWorker } from "./outbox/worker.ts"
 import { makeProjectionMethods } from "./projections/layer.ts"
+import { purge } from "./purge.ts"
 import { serverQueueRef } from "./storage/layout.ts"
 import { cancelTimerTx, castLaterTx, makeTimerClient, splitCastArguments } from "./timers/client.ts"
 import { callTx } from "./transactional/callTx.ts"
@@ -225,6 +226,7 @@ const make = (definition: Model.Definition): object => {
       )),
     find: (index: unknown, options?: FindOptions) => find(definition, index, options),
     findAll: (index: unknown, options?: FindOptions) => findAll(definition, index, options),
+    purge: (options: unknown) => purge(name, options),
     castSelfTx: (tag: string, payload?: unknown, options?: unknown) =>
       withOwnTuid(
         definition,

@@ -24,6 +24,7 @@ import type { Address, AddressArgs, HostedAddress, HostOptions, Options, TimerOp
 import type { ActionRequest } from "./outcome.ts"
 import type { ProjectionOperations } from "./projections.ts"
 import type * as ProtocolTypes from "./protocol.ts"
+import type { PurgeMethod } from "./purge.ts"
 import type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Requirements } from "./requirements.ts"
 import type { ActionServer, CallTx, HostedMessages } from "./transactional.ts"
 import type { TransactionError } from "./transactionError.ts"
@@ -424,6 +425,7 @@ export interface ServiceClass<
   ProjectionOperations<Event>,
   ContinuationOperations<M, IsHosted>,
   IndexOperations<IndexName>,
+  PurgeMethod,
   ProtocolTypes.Protocol<Name, M>
 {
   /**

@@ -31,6 +31,8 @@ const conflicts = Metrics.counter("effect_dgen_conflicts", "Transaction retries 
 
 const deadLetters = Metrics.counter("effect_dgen_dead_letters", "Messages that were dead-lettered")
 
+const purged = Metrics.counter("effect_dgen_purged", "Servers that were purged")
+
 const consumersEnded = Metrics.counter(
   "effect_dgen_consumers_ended",
   "Consumers that stopped because their restart schedule was exhausted"
@@ -59,6 +61,7 @@ export interface ServerMetrics {
   readonly retries: Metric.Counter<number>
   readonly conflicts: Metric.Counter<number>
   readonly deadLetters: Metric.Counter<number>
+  readonly purged: Metric.Counter<number>
   readonly consumersEnded: Metric.Counter<number>
   readonly limitReached: (limit: string) => Metric.Counter<number>
   readonly batchSize: Metric.Histogram<number>
@@ -85,6 +88,7 @@ export const getServerMetrics = (server: string): ServerMetrics => {
       retries: Metrics.series(retries, attributes),
       conflicts: Metrics.series(conflicts, attributes),
       deadLetters: Metrics.series(deadLetters, attributes),
+      purged: Metrics.series(purged, attributes),
       consumersEnded: Metrics.series(consumersEnded, attributes),
       limitReached: (limit) => Metrics.series(limitsReached, { server, limit }),
       batchSize: Metrics.series(batchSize, attributes),

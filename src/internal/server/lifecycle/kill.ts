@@ -58,16 +58,30 @@ export const kill = (server: ServerInstance): Effect.Effect<void, BackendError> 
 
 /** Deletes a server from the store. */
 export const remove = (server: KillTarget): Effect.Effect<void, BackendError> =>
-  Effect.catchTag(
-    transact(server.tenant, deleteServer(server), { maxAttempts: MAX_ATTEMPTS }),
+  Effect.map(
+    removeAll(server.tenant, [server], Effect.void),
+    ([withEvents]) => withEvents.length > 0 ? requestEventCleanup(server.tenant, server.definition.name) : undefined
+  )
+
+/**
+ * Deletes several servers in one commit, which also contains the writes of `body`. Returns the servers whose events are
+ * hidden but not yet deleted, and the result of `body`.
+ */
+export const removeAll = <A>(
+  tenant: TenantRuntime,
+  servers: ReadonlyArray<KillTarget>,
+  body: Effect.Effect<A, never, Transaction>
+): Effect.Effect<readonly [ReadonlyArray<KillTarget>, A], BackendError> => {
+  const deletion = Effect.zip(Effect.filter(servers, deleteServer, { concurrency: "unbounded" }), body)
+  return Effect.catchTag(
+    transact(tenant, deletion, { maxAttempts: MAX_ATTEMPTS }),
     "BackendError",
     (error) =>
       error.isRetryable
-        ? Effect.andThen(transact(server.tenant, blindDelete(server)), transact(server.tenant, deleteServer(server)))
+        ? Effect.andThen(transact(tenant, Effect.forEach(servers, blindDelete)), transact(tenant, deletion))
         : Effect.fail(error)
-  ).pipe(
-    Effect.map((hasEvents) => hasEvents ? requestEventCleanup(server.tenant, server.definition.name) : undefined)
   )
+}
 
 /**
  * Deletes all keys of a server except its alarm and its waiting markers, which `deleteServer` must read. Only a change of

@@ -150,6 +150,12 @@ export const decodeOutboxRow = (
   return { tuid: Array.isArray(tuid) ? tuid : [], entry: decode(row) }
 }
 
+/** Returns the job scope of an action's tag, for operations that need no definition. */
+export const genericJobScope = (tx: Attempt, name: string, tag: string): JobScope => {
+  const type = actionJobType(name, tag)
+  return { model: genericModel(type), tx, keys: getJobKeys(tx.prefix, type) }
+}
+
 /** Adds the job for an action and records it as the head of the outbox (invariant 1). */
 const makeHead = (
   tx: Attempt,
@@ -158,11 +164,9 @@ const makeHead = (
   tuid: Tuple.Tuple,
   { data, id, onEnd, tag, trace }: OutboxEntry
 ): Effect.Effect<void> => {
-  const type = actionJobType(name, tag)
-  const jobScope: JobScope = { model: genericModel(type), tx, keys: getJobKeys(tx.prefix, type) }
   tx.set(keys.head(tuid), packValue([tag, id]))
   tx.set(Tuple.pack([tag], keys.tags), EMPTY)
-  return addEncoded(jobScope, id, { data, trace, onEnd, requester: tuid })
+  return addEncoded(genericJobScope(tx, name, tag), id, { data, trace, onEnd, requester: tuid })
 }
 
 /** Decodes the next sequence number. If the value is damaged, derives the number from the last row. */

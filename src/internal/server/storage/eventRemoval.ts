@@ -141,20 +141,6 @@ export const cleanKilledLogs = Effect.fnUntracedEager(function*(tx: Attempt, key
   return { removed, isDone: rows.length < MAX_KILLED_LOGS } satisfies CleanResult
 })
 
-/** Returns the first server that has any row of a log in a range under `keys.logs`, with a snapshot read. */
-export const firstLog = (
-  tx: Attempt,
-  keys: DefinitionEventKeys,
-  { begin, end }: Tuple.KeyRange
-): Effect.Effect<EventLogKeys | undefined> =>
-  Effect.flatMapEager(tx.getRange(begin, end, { limit: 1, snapshot: true }), ([row]) => {
-    if (row === undefined) return Effect.undefined
-    const tuid = decodeIndexTuid(row.key, keys.logs, 0)
-    return tuid === undefined
-      ? firstLog(tx, keys, { begin: Bytes.keyAfter(row.key), end })
-      : Effect.succeed(new EventLogKeys(keys, tuid))
-  })
-
 // --- retention ---
 
 export interface TrimResult {

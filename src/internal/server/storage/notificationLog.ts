@@ -79,11 +79,11 @@ const append = (tx: Attempt, keys: LogKeys, value: Uint8Array): void => {
   Context.get(tx.keyspace.services, CurrentLogTrimmer)?.recordAppend(keys.log, limitLog)
 }
 
-/** Invariant 4. */
-const limitLog = (tx: Attempt, log: Uint8Array): Effect.Effect<void> =>
+/** Trims the log to its `count` latest entries (invariant 4). */
+export const limitLog = (tx: Attempt, log: Uint8Array, count = MAX_RETAINED_ENTRIES): Effect.Effect<void> =>
   Effect.map(
-    tx.getRange(log, Ranges.endOf(log), { limit: MAX_RETAINED_ENTRIES + 1, reverse: true, snapshot: true }),
-    (rows) => rows.length > MAX_RETAINED_ENTRIES ? trimLog(tx, { log }, rows.at(-1)!.key) : undefined
+    tx.getRange(log, Ranges.endOf(log), { limit: count + 1, reverse: true, snapshot: true }),
+    (rows) => rows.length > count ? trimLog(tx, { log }, rows.at(-1)!.key) : undefined
   )
 
 const changeWatchKey = (tx: Attempt, key: Uint8Array, count: number): void => {

@@ -20,6 +20,8 @@ import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { MAX_MESSAGE_BYTES, transactionSendMetadata } from "../../server/client/enqueue.ts"
+import type { PurgeOptions } from "../../server/definition/purge.ts"
+import * as Purge from "../../server/purge.ts"
 import { remove } from "../../server/lifecycle/kill.ts"
 import * as LockAdmin from "../../server/recovery/lockAdmin.ts"
 import { push } from "../../server/storage/inbox.ts"
@@ -160,6 +162,15 @@ export const kill = Effect.fnUntraced(function*(
   // therefore treated as hosted, and the manifest is not needed.
   const definition = { name, hosted: true }
   yield* remove({ definition, tenant, keys: new ServerKeys(tenant.prefix, tuid, definition) })
+})
+
+export const purge = Effect.fnUntraced(function*(
+  name: string,
+  options: PurgeOptions
+): Effect.fn.Return<number, ServerLookupError | BackendError, Tenant> {
+  yield* validateAddress(name, yield* Purge.checkPurgeOptions(name, options))
+  yield* transact(yield* CurrentTenant, Effect.flatMap(CurrentAttempt, (tx) => requireDefinition(tx, name)))
+  return yield* Purge.purge(name, options)
 })
 
 /**

@@ -13,6 +13,9 @@ import { CurrentTenant } from "../../tenant/service.ts"
 import type { ServerLookupError } from "../admin/errors.ts"
 import { AdaptivePageSize, collectPages, type PageReader, type ScanPage } from "../admin/scan.ts"
 import { serverPageReader } from "../admin/serverList.ts"
+import { withAttempt } from "../../transaction/service.ts"
+import { requireDefinition } from "../admin/lookup.ts"
+import { formatElement } from "../admin/tupleSyntax.ts"
 import * as Arguments from "./arguments.ts"
 import { deleteWithConfirmation } from "./confirmation.ts"
 import { failUsage, UsageError } from "./errors.ts"
@@ -405,7 +408,31 @@ const kill = Command.make(
     )
     yield* printResult(options.json, "killed", { killed: true })
   })
-).pipe(Command.withDescription("Permanently delete a server and all its data"))
+).pipe(Command.withDescription("Permanently delete a server, except for its durable actions"))
+
+const purge = Command.make(
+  "purge",
+  {
+    ...Arguments.tenantFlags,
+    definition: Arguments.address.definition,
+    prefix: Argument.String("prefix").pipe(Argument.withDescription("A tuid or its first elements, such as [\"ada\"]")),
+    yes: Arguments.yes
+  },
+  Effect.fnUntraced(function*(options) {
+    const { definition, json, yes } = options
+    const prefix = yield* Arguments.parseTuid(options.prefix)
+    const count = yield* inTenant(
+      options,
+      Effect.gen(function*() {
+        yield* Tenant.transact(withAttempt((tx) => requireDefinition(tx, definition)))
+        const servers = `every server of ${formatElement(definition)} whose tuid starts with ${formatElement(prefix)}`
+        yield* confirm(`Permanently delete ${servers}, with its events and durable actions?`, yes)
+        return yield* Admin.servers.purge(definition, { prefix })
+      })
+    )
+    yield* printResult(json, `servers purged: ${count}`, { purged: count })
+  })
+).pipe(Command.withDescription("Permanently delete everything that is stored for the servers under a tuid prefix"))
 
 const cast = Command.make(
   "cast",
@@ -466,6 +493,7 @@ export const serverCommands = [
   remove,
   unlock,
   kill,
+  purge,
   cast,
   cancelTimer
 ] as const

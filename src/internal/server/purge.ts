@@ -1,0 +1,192 @@
+/**
+ * Erases the servers under a tuid prefix (rule R29).
+ *
+ * Owner: the calling fiber. A purge stores no progress: the rows that are left are the work that remains, so running it
+ * again resumes it.
+ *
+ * 1. Servers are purged in groups. Each transaction kills the servers of a group and deletes their durable actions, and
+ *    is repeated for the servers that had too many. A handler or an action that commits concurrently therefore
+ *    conflicts, and cannot leave a message or an action behind.
+ * 2. Servers are found through every key range that names a tuid, because a server can have rows but no state.
+ * 3. A server of a later group can send a message to a server that is already purged. The scan is therefore repeated until it finds
+ *    nothing, but at most `MAX_PASSES` times, because new messages create new servers.
+ */
+import * as Effect from "effect/Effect"
+import type { BackendError } from "../../BackendError.ts"
+import * as Tuple from "../../Tuple.ts"
+import * as Bytes from "../encoding/bytes.ts"
+import { validateFilterOptions } from "../encoding/filterOptions.ts"
+import * as Ranges from "../encoding/tuple/ranges.ts"
+import { recordMetric } from "../telemetry/defects.ts"
+import { traced } from "../telemetry/tracing.ts"
+import { CurrentTenant, type Tenant, type TenantRuntime } from "../tenant/service.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import { isCausedByTransaction } from "../transaction/failures.ts"
+import { forbidInHandler } from "../transaction/handlerGuard.ts"
+import { transact } from "../transaction/retryLoop.ts"
+import { withAttempt } from "../transaction/service.ts"
+import type { InvalidOption } from "./definition/errors.ts"
+import { invalidOption } from "./definition/parse.ts"
+import { getServerMetrics } from "./dispatch/metrics.ts"
+import { decodeProblem, IndexLayout, readCatalog, ServerEntries } from "./indexes/storage.ts"
+import { removeAll } from "./lifecycle/kill.ts"
+import { outboxTuidPrefixes, purgeOutbox } from "./outbox/purge.ts"
+import { getEventKeys, getEventLogKeys } from "./storage/eventLayout.ts"
+import { cleanKilledLog } from "./storage/eventRemoval.ts"
+import { ServerKeys, serversPrefix, validateTuid } from "./storage/layout.ts"
+import { limitLog } from "./storage/notificationLog.ts"
+import { decodeIndexTuid, getIndexKeys, SHARD_COUNT } from "./storage/readyIndex.ts"
+
+/** Invariant 3. */
+const MAX_PASSES = 3
+
+/** Maximum number of servers in a group, and of rows per read of the scan. */
+const GROUP_SIZE = 32
+
+/** Number of durable actions that one transaction deletes. It reads each, with up to 100 kB. */
+const MAX_ACTIONS = 128
+
+/** Number of index problems that one transaction reads. */
+const PROBLEMS_PER_PAGE = 200
+
+/** The part of a key range that the scan has not read. A tuid follows `parent` in each key. */
+interface Scan extends Tuple.KeyRange {
+  readonly parent: Uint8Array
+}
+
+/** Invariant 2. */
+const makeScans = Effect.fnUntraced(function*(tx: Attempt, name: string, prefix: Tuple.Tuple) {
+  const indexes = getIndexKeys(tx.prefix, name)
+  const parents = [
+    Tuple.pack([name], serversPrefix(tx.prefix)),
+    getEventKeys(tx.prefix, name).logs,
+    ...yield* outboxTuidPrefixes(tx, name),
+    ...Array.from({ length: SHARD_COUNT }, (_, shard) => indexes.shardPrefix(shard))
+  ]
+  const scans = parents.map((parent): Scan => ({ parent, ...Ranges.nestedSubtree(prefix, parent) }))
+  return yield* Effect.filter(
+    scans,
+    ({ begin, end }) => Effect.map(tx.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => rows.length > 0),
+    { concurrency: "unbounded" }
+  )
+})
+
+/** Reads the next group of tuids, and the rest of the scan if there is one. Skips the other rows of each server. */
+const readGroup = Effect.fnUntraced(function*(tx: Attempt, { begin, end, parent }: Scan) {
+  const tuids: Array<Tuple.Tuple> = []
+  while (tuids.length < GROUP_SIZE) {
+    const limit = GROUP_SIZE - tuids.length
+    const rows = yield* tx.getRange(begin, end, { limit, snapshot: true })
+    for (const { key } of rows) {
+      if (Buffer.compare(key, begin) < 0) continue
+      const tuid = decodeIndexTuid(key, parent, 0)
+      if (tuid !== undefined) tuids.push(tuid)
+      begin = tuid === undefined ? Bytes.keyAfter(key) : Ranges.endOf(Tuple.pack([tuid], parent))
+    }
+    if (rows.length < limit) return { tuids, rest: undefined }
+  }
+  return { tuids, rest: { begin, end, parent } }
+})
+
+/** Deletes the events that a kill has hidden. */
+const deleteEvents = (tenant: TenantRuntime, name: string, tuid: Tuple.Tuple) =>
+  Effect.repeat(transact(tenant, withAttempt((tx) => cleanKilledLog(tx, getEventLogKeys(tx.prefix, name, tuid)))), {
+    until: ({ isDone }) => isDone
+  })
+
+/** Invariant 1. Clearing the index entries of a hosted server is harmless for a started one. */
+const purgeGroup = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, tuids: ReadonlyArray<Tuple.Tuple>) {
+  const definition = { name, hosted: true }
+  let servers = tuids.map((tuid) => ({ definition, tenant, keys: new ServerKeys(tenant.prefix, tuid, definition) }))
+  while (servers.length > 0) {
+    const group = servers
+    const limit = Math.floor(MAX_ACTIONS / group.length)
+    const unfinished = withAttempt((tx) =>
+      Effect.filter(group, ({ keys }) => Effect.map(purgeOutbox(tx, name, keys.tuid, limit), (isDone) => !isDone), {
+        concurrency: "unbounded"
+      })
+    )
+    const [withEvents, rest] = yield* removeAll(tenant, group, unfinished)
+    yield* Effect.forEach(withEvents, ({ keys }) => deleteEvents(tenant, name, keys.tuid), { concurrency: 8 })
+    servers = rest
+  }
+})
+
+/** Purges a group. If its index entries or waiting calls exceed one transaction, purges each server alone. */
+const purgeGroupOrEach = (tenant: TenantRuntime, name: string, tuids: ReadonlyArray<Tuple.Tuple>) =>
+  Effect.catchIf(
+    purgeGroup(tenant, name, tuids),
+    (error) => tuids.length > 1 && (isCausedByTransaction(error) || error.reason._tag === "TransactionTooOld"),
+    () => Effect.forEach(tuids, (tuid) => purgeGroup(tenant, name, [tuid]), { discard: true })
+  )
+
+/**
+ * Replaces the index problems that name a purged server as the holder of a key with marks, so that a host examines
+ * those servers again.
+ */
+const forgetKeyHolders = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, prefix: Tuple.Tuple) {
+  const packedPrefix = Tuple.pack(prefix)
+  for (const { id } of yield* transact(tenant, withAttempt((tx) => readCatalog(tx, name, true)))) {
+    const { problems } = new IndexLayout(tenant.prefix, name, id)
+    const page = Effect.fnUntraced(function*(tx: Attempt, begin: Uint8Array) {
+      const rows = yield* tx.getRange(begin, Ranges.endOf(problems), { limit: PROBLEMS_PER_PAGE })
+      for (const { key, value } of rows) {
+        const [tuid, holder] = [decodeIndexTuid(key, problems, 0), decodeProblem(value)?.holder]
+        if (tuid === undefined || holder === undefined || !Ranges.inSubtree(Tuple.pack(holder), packedPrefix)) continue
+        tx.clear(key)
+        new ServerEntries(tx, new ServerKeys(tx.prefix, tuid, { name, hosted: true }), id).mark()
+      }
+      return rows.length < PROBLEMS_PER_PAGE ? undefined : Bytes.keyAfter(rows.at(-1)!.key)
+    })
+    for (let begin: Uint8Array | undefined = problems; begin !== undefined;) {
+      const current: Uint8Array = begin
+      begin = yield* transact(tenant, withAttempt((tx) => page(tx, current)))
+    }
+  }
+})
+
+/** Purges the servers that one scan finds, and returns their number. */
+const runPass = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, prefix: Tuple.Tuple) {
+  let count = 0
+  for (const first of yield* transact(tenant, withAttempt((tx) => makeScans(tx, name, prefix)))) {
+    let scan: Scan | undefined = first
+    while (scan !== undefined) {
+      const current: Scan = scan
+      const { rest, tuids } = yield* transact(tenant, withAttempt((tx) => readGroup(tx, current)))
+      yield* purgeGroupOrEach(tenant, name, tuids)
+      yield* recordMetric(getServerMetrics(name).purged, tuids.length)
+      count += tuids.length
+      scan = rest
+    }
+  }
+  return count
+})
+
+/** Validates the options of a purge. A missing or misspelled prefix must not select all servers. */
+export const checkPurgeOptions = (name: string, options: unknown): Effect.Effect<Tuple.Tuple, InvalidOption> => {
+  const invalid = validateFilterOptions(options, ["prefix"])
+  if (invalid !== undefined) return invalidOption(name, invalid.option, invalid.problem)
+  const { prefix } = options as { readonly prefix: Tuple.Tuple }
+  const problem = validateTuid(prefix)
+  return problem === undefined
+    ? Effect.succeed(prefix)
+    : invalidOption(name, "prefix", `must be a tuid or its first elements: ${problem}`)
+}
+
+/** Implements `purge`. Returns the number of servers that the first pass found. */
+export const purge = (name: string, options: unknown): Effect.Effect<number, InvalidOption | BackendError, Tenant> => {
+  const run = Effect.fnUntraced(function*(tenant: TenantRuntime) {
+    const prefix = yield* checkPurgeOptions(name, options)
+    const count = yield* runPass(tenant, name, prefix)
+    for (let passes = 1, found = count; found > 0 && passes < MAX_PASSES; passes++) {
+      found = yield* runPass(tenant, name, prefix)
+    }
+    yield* forgetKeyHolders(tenant, name, prefix)
+    // The notification log contains tuids.
+    yield* transact(tenant, withAttempt((tx) => limitLog(tx, getIndexKeys(tx.prefix, name).log, 0)))
+    return count
+  })
+  // The span omits the prefix, because it identifies the data that is being erased.
+  const span = () => ({ attributes: { server: name } })
+  return forbidInHandler("purge", Effect.flatMap(CurrentTenant, (tenant) => traced(run(tenant), "DgenServer.purge", span)))
+}
