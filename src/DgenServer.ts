@@ -66,7 +66,6 @@ export type {
   DurableOptions,
   DurableWorkerOptions
 } from "./internal/server/definition/durable.ts"
-export type { PurgeOptions } from "./internal/server/definition/purge.ts"
 export {
   ActionTimeout,
   CallTimeout,
@@ -131,6 +130,7 @@ export type {
   LockedContext,
   TransactionalCall
 } from "./internal/server/definition/protocol.ts"
+export type { PurgeOptions } from "./internal/server/definition/purge.ts"
 export type {
   ActionsOf,
   DeadLettersOf,

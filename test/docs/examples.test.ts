@@ -77,7 +77,7 @@ const expectedOutput: Readonly<Record<string, ReadonlyArray<string>>> = {
     "caller 2 has the permit",
     "caller 3 has the permit"
   ],
-  chat: [
+  chatRoom: [
     "  notification: ada: soup?",
     "  notification: bob: pizza!",
     "ada edits bob's message: NotAuthor",

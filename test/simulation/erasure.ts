@@ -36,7 +36,8 @@ export const send = (observed: Observations, customer: string) =>
     Effect.fnUntraced(function*(number) {
       const ticket = yield* Ticket.client({ tuid: [customer, number] })
       const text = `${customer} ${number}`
-      const retried = <A, E>(effect: Effect.Effect<A, E>) => Effect.retry(effect, { schedule: retryOnBackendError.schedule })
+      const retried = <A, E>(effect: Effect.Effect<A, E>) =>
+        Effect.retry(effect, { schedule: retryOnBackendError.schedule })
       yield* retried(ticket.call("Comment", text, { idempotencyKey: "comment" }))
       if (customer === KEPT) observed.kept.push(text)
       yield* retried(ticket.cast("Crash", text))

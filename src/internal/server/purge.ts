@@ -188,5 +188,8 @@ export const purge = (name: string, options: unknown): Effect.Effect<number, Inv
   })
   // The span omits the prefix, because it identifies the data that is being erased.
   const span = () => ({ attributes: { server: name } })
-  return forbidInHandler("purge", Effect.flatMap(CurrentTenant, (tenant) => traced(run(tenant), "DgenServer.purge", span)))
+  return forbidInHandler(
+    "purge",
+    Effect.flatMap(CurrentTenant, (tenant) => traced(run(tenant), "DgenServer.purge", span))
+  )
 }

@@ -103,7 +103,9 @@ storeSuite((store, backend) => {
       "a locked handler that is running during a purge cannot commit",
       Effect.gen(function*() {
         const [started, purged] = [yield* Deferred.make<void>(), yield* Deferred.make<void>()]
-        const work = Effect.uninterruptible(Effect.andThen(Deferred.succeed(started, undefined), Deferred.await(purged)))
+        const work = Effect.uninterruptible(
+          Effect.andThen(Deferred.succeed(started, undefined), Deferred.await(purged))
+        )
         yield* Layer.build(layerTickets({ work: () => work }))
         const open = yield* ticket(ADA)
         const call = yield* Effect.forkChild(open.call("Work", ADA))
@@ -132,8 +134,11 @@ storeSuite((store, backend) => {
       Effect.gen(function*() {
         yield* Layer.build(layerTickets({ pay }))
         const fill = (number: number) =>
-          Effect.tap(ticket(ADA, number), (open) =>
-            Effect.andThen(open.call("Comment", ADA), open.call("Refund", Array(number % 9).fill(`hang ${ADA}`))))
+          Effect.tap(
+            ticket(ADA, number),
+            (open) =>
+              Effect.andThen(open.call("Comment", ADA), open.call("Refund", Array(number % 9).fill(`hang ${ADA}`)))
+          )
         yield* Effect.forEach(Array.from({ length: 70 }, (_, number) => number), fill, { concurrency: "unbounded" })
         const reason = new BackendError.Unavailable({ message: "injected by a test" })
         let remaining = Infinity
@@ -179,11 +184,15 @@ storeSuite((store, backend) => {
       Effect.gen(function*() {
         const define = (indexes: Record<string, DgenServer.Index<string>>) => {
           const messages = { Set: DgenServer.call({ payload: Schema.String, transactional: true }) }
-          class User extends DgenServer.Service<User>()("User", { hosted: true, state: Schema.String, messages, indexes }) {}
+          class User
+            extends DgenServer.Service<User>()("User", { hosted: true, state: Schema.String, messages, indexes })
+          {}
           const handlers = { Set: (email: string) => DgenServer.reply(undefined, email) }
           return { User, behaviour: User.behaviour({ init: Effect.succeed(""), handlers }) }
         }
-        for (const id of [ADA, "zoe"]) yield* Tenant.transact(define({}).behaviour.callTx("Set", "same", { tuid: [id] }))
+        for (const id of [ADA, "zoe"]) {
+          yield* Tenant.transact(define({}).behaviour.callTx("Set", "same", { tuid: [id] }))
+        }
         const { behaviour, User } = define({ email: DgenServer.index((email) => [[email]], { unique: true }) })
         yield* Effect.provide(until(rowsContaining("duplicate"), (rows) => rows.length > 0), User.layerHost(behaviour))
         yield* User.purge({ prefix: [ADA] })
