@@ -16,6 +16,10 @@ const COMPACT_THRESHOLD = 1_000_000
 export const number = (value: number): string =>
   value < COMPACT_THRESHOLD ? count.format(Math.round(value)) : compact.format(value)
 
+/** Formats a count that may have stopped at its limit. */
+export const boundedCount = ({ count, isAtLeast }: { readonly count: number; readonly isAtLeast: boolean }): string =>
+  `${number(count)}${isAtLeast ? "+" : ""}`
+
 /** Formats a number in full, without compact notation. */
 export const exact = (value: number): string => count.format(value)
 

@@ -1,10 +1,11 @@
 // The overview: totals, throughput, the age of the oldest message, and stuck servers.
-import type { Count as BoundedCount, Overview as Data } from "../../src/internal/tools/dashboard/apiTypes.ts"
+import type { Overview as Data } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { usePolled } from "../api.ts"
 import { Chart } from "../chart.tsx"
 import { Age, Card, Count, Loading, None, Page, StaleWarning, Table, Tile } from "../components.tsx"
-import { age, number, plural, rate, shortAge } from "../format.ts"
+import { age, boundedCount, number, plural, rate, shortAge } from "../format.ts"
 import { routeUrl } from "../route.ts"
+import { Indexes, Projections } from "./derivedData.tsx"
 import { JobTypes } from "./jobTypes.tsx"
 import { ServerTable } from "./serverTable.tsx"
 
@@ -41,6 +42,8 @@ export const Overview = () => {
             />
           </Card>
           <Definitions data={data} />
+          <Projections data={data} />
+          <Indexes data={data} />
           {data.jobs.length === 0 ? null : (
             <Card title="Jobs">
               <JobTypes types={data.jobs} />
@@ -56,8 +59,6 @@ const formatSubtitle = ({ isComplete, scanned }: Data) =>
   isComplete
     ? `Statistics cover ${plural(scanned, "server")} and refresh continuously`
     : `Scan in progress: statistics cover ${plural(scanned, "server")} so far`
-
-const formatCount = ({ count, isAtLeast }: BoundedCount) => `${number(count)}${isAtLeast ? "+" : ""}`
 
 const Tiles = ({ data }: { readonly data: Data }) => {
   const { definitions, history, jobs, now } = data
@@ -153,8 +154,8 @@ const Definitions = ({ data }: { readonly data: Data }) => (
         key: row.name,
         cells: [
           <a key="name" href={routeUrl("servers", { definition: row.name })}>{row.name}</a>,
-          formatCount(row.servers),
-          row.hosted === true ? formatCount(row.ready) : <None key="ready" />,
+          boundedCount(row.servers),
+          row.hosted === true ? boundedCount(row.ready) : <None key="ready" />,
           row.notificationsPerSecond === undefined ? <None key="notifications" /> : rate(row.notificationsPerSecond),
           row.hosted === true ? <Count key="hosts" value={row.hosts} /> : <None key="hosts" />,
           <Count key="waiting" value={row.waiting} />,

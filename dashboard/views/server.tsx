@@ -1,4 +1,4 @@
-// The detail view of one server: its summary, state, timers, queue and dead letters, with the admin operations.
+// The detail view of one server: its summary, state, timers, queue, dead letters and events, with the admin operations.
 import type { ComponentChildren } from "preact"
 import { useRef, useState } from "preact/hooks"
 import type { DeadLetter, Message, ServerList, ServerPage } from "../../src/internal/tools/dashboard/apiTypes.ts"
@@ -68,6 +68,7 @@ export const Server = ({ canWrite, route }: { readonly route: Route; readonly ca
       </div>
       <Queue {...viewProps} />
       <DeadLetters {...viewProps} />
+      <Events data={data} />
     </Page>
   )
 }
@@ -313,6 +314,29 @@ const Queue = ({ data, params }: ServerViewProps) => (
     <ListPager data={data} params={params} list="queue" listName="queue" />
   </Card>
 )
+
+const Events = ({ data: { events, now } }: { readonly data: ServerPage }) =>
+  events.length === 0 ? null : (
+    <Card title="Latest events">
+      <Table
+        label="Latest events"
+        empty="No events."
+        columns={[{ title: "Event" }, { title: "Emitted", alignEnd: true }]}
+        rows={events.map(({ at, cursor, event }) => ({
+          key: cursor,
+          cells: [
+            <details key="event">
+              <summary>
+                <span class="mono">{cursor}</span>
+              </summary>
+              <StoredText label={`Event ${cursor}`} text={event} />
+            </details>,
+            <RelativeTime key="at" at={at} now={now} />
+          ]
+        }))}
+      />
+    </Card>
+  )
 
 const DeadLetters = ({ refresh, canWrite, data, params }: ServerViewProps) => {
   const { definition, tuid } = data.server

@@ -108,6 +108,8 @@ export interface ServerPage {
   readonly queue: ReadonlyArray<Message>
   readonly deadLetters: ReadonlyArray<DeadLetter>
   readonly timers: ReadonlyArray<Timer>
+  /** The latest events, newest first. */
+  readonly events: ReadonlyArray<{ readonly cursor: string; readonly at: number; readonly event: string }>
   /** Cursor of each list's next page. Absent on the last page. */
   readonly cursor: { readonly [L in ServerList]: string | undefined }
   /** Tags of the messages that can be cast. Empty if the definition has no manifest. */
@@ -194,6 +196,23 @@ export interface History {
   readonly jobsPerSecond: ReadonlyArray<number | null>
 }
 
+export interface ProjectionRow {
+  readonly definition: string
+  readonly name: string
+  readonly pending: Count
+  readonly oldestAt: number | undefined
+  readonly error: { readonly message: string; readonly attempts: number } | undefined
+}
+
+export interface IndexRow {
+  readonly definition: string
+  readonly name: string
+  readonly version: number
+  readonly status: string
+  readonly unindexed: Count
+  readonly problems: Count
+}
+
 export interface Overview {
   readonly now: number
   readonly definitions: ReadonlyArray<DefinitionRow>
@@ -204,5 +223,7 @@ export interface Overview {
   readonly stuckCount: number
   readonly stuck: ReadonlyArray<ServerRow>
   readonly jobs: ReadonlyArray<JobTypeRow>
+  readonly projections: ReadonlyArray<ProjectionRow>
+  readonly indexes: ReadonlyArray<IndexRow>
   readonly history: History
 }

@@ -13,10 +13,12 @@ import { serverPageReader } from "../admin/serverList.ts"
 import type { StuckReason } from "../admin/serverList.ts"
 import type {
   DeadLetter,
+  IndexRow,
   JobRow,
   JobsPage,
   JobTypeRow,
   Message,
+  ProjectionRow,
   SchedulesPage,
   ServerList,
   ServerPage,
@@ -29,6 +31,7 @@ import type { JobsQuery, ServerQuery, ServersQuery } from "./requests.ts"
 /** Size limits of the dashboard's lists. */
 const SERVER_PAGE_BOUNDS = { limit: 50, scanLimit: 1_000, timeLimitMillis: 2_000 }
 const MAX_MESSAGES = 25
+const MAX_EVENTS = 25
 const MAX_TIMERS = 100
 const MAX_JOBS = 50
 const MAX_JOB_TYPES = 200
@@ -151,11 +154,13 @@ export const server = (
 ): Effect.Effect<ServerPage, DashboardFailure, Tenant> =>
   Effect.gen(function*() {
     const page = (list: ServerList, limit: number) => ({ ...display, limit, cursor: cursors[list] })
-    const [detail, queue, deadLetters, timers] = yield* transact(Effect.all([
+    const [detail, queue, deadLetters, timers, events] = yield* transact(Effect.all([
       Admin.servers.get(name, tuid, display),
       Admin.servers.queue(name, tuid, page("queue", MAX_MESSAGES)),
       Admin.deadLetters.list(name, tuid, page("dead", MAX_MESSAGES)),
-      Admin.servers.timers(name, tuid, page("timers", MAX_TIMERS))
+      Admin.servers.timers(name, tuid, page("timers", MAX_TIMERS)),
+      // A read without a cursor has none that could expire.
+      Effect.catchTag(Admin.servers.events(name, tuid, { ...display, limit: MAX_EVENTS, reverse: true }), "CursorExpired", (error) => Effect.die(error))
     ]))
     const { definition, lock, lockedMessage, state } = detail
     return {
@@ -185,10 +190,32 @@ export const server = (
         at: due.epochMilliseconds,
         recurrence: formatRecurrence(recurrence)
       })),
+      events: events.items.map(({ cursor, event, time }) => ({ cursor, at: time.epochMilliseconds, event: formatValue(event) })),
       cursor: { queue: queue.cursor, dead: deadLetters.cursor, timers: timers.cursor },
       casts: definition?.messages.filter(({ kind }) => kind === "cast").map(({ tag }) => tag) ?? []
     }
   })
+
+/** Reads the first page of projections. */
+export const projections: Effect.Effect<ReadonlyArray<ProjectionRow>, DashboardFailure, Tenant> = Effect.map(
+  transact(Admin.projections.list()),
+  ({ items }) =>
+    items.map(({ definition, lastError, name, oldestPendingAt, pending }) => ({
+      definition,
+      name,
+      pending,
+      oldestAt: oldestPendingAt?.epochMilliseconds,
+      error: lastError && { message: lastError.message, attempts: lastError.attempts }
+    }))
+)
+
+/** Reads the indexes of a definition. */
+export const indexes = (definition: string): Effect.Effect<ReadonlyArray<IndexRow>, DashboardFailure, Tenant> =>
+  Effect.map(
+    transact(Admin.indexes.list(definition)),
+    (rows) =>
+      rows.map(({ name, problems, status, unindexed, version }) => ({ definition, name, version, status, unindexed, problems }))
+  )
 
 export const toJobTypeRow = ({ counts, isPaused, oldestDueAt, type }: Admin.JobTypeRow): JobTypeRow => ({
   type: type.text,

@@ -3,8 +3,8 @@
  *
  * Owner: only that fiber writes the samples. Queries read them.
  *
- * 1. A round reads a bounded amount: the tenant's statistics, the job types and one page of servers. The pause between
- *    rounds limits sampling to a fiftieth of the elapsed time, on any store and machine.
+ * 1. A round reads a bounded amount: the tenant's statistics, the job types, projections and indexes, and one page of
+ *    servers. The pause between rounds limits sampling to a fiftieth of the elapsed time, on any store and machine.
  * 2. Sampling stops some time after the last query. The next query restarts it and waits for a fresh round.
  * 3. Server statistics come from the last complete scan of all servers. Until the first scan completes, they cover the
  *    servers scanned so far.
@@ -20,7 +20,7 @@ import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { AdaptivePageSize } from "../admin/scan.ts"
 import type { DefinitionRow, Overview } from "./apiTypes.ts"
 import type { DashboardFailure } from "./errors.ts"
-import { MAX_SERVERS_PER_TRANSACTION, scanServers, toJobTypeRow } from "./queries.ts"
+import { indexes, MAX_SERVERS_PER_TRANSACTION, projections, scanServers, toJobTypeRow } from "./queries.ts"
 import * as Stats from "./stats.ts"
 
 const MIN_PAUSE_MILLIS = 2_000
@@ -50,6 +50,8 @@ export interface Sampler {
 class SamplerState {
   stats: Admin.Stats | undefined
   types: ReadonlyArray<Admin.JobTypeRow> = []
+  projections: Overview["projections"] = []
+  indexes: Overview["indexes"] = []
   failure: DashboardFailure | undefined
   lastQueryAt = -Infinity
   /** The scan in progress. `cursor` is its position, and `completedScan` is the last complete scan (invariant 3). */
@@ -87,6 +89,9 @@ const runRound = Effect.fnUntraced(function*(state: SamplerState) {
   const startedAt = yield* Clock.currentTimeMillis
   state.stats = yield* transact(Admin.tenants.stats())
   state.types = (yield* transact(Admin.jobs.types({ limit: MAX_JOB_TYPES }))).items
+  state.projections = yield* projections
+  const hosted = state.stats.definitions.filter(({ definition }) => definition?.hosted === true)
+  state.indexes = (yield* Effect.forEach(hosted, ({ name }) => indexes(name))).flat()
   const page = yield* scanServers({ cursor: state.cursor }, SCAN_BOUNDS, state.pageSize)
   const now = yield* Clock.currentTimeMillis
   state.currentScan.add(page.items)
@@ -142,6 +147,8 @@ const toOverview = (state: SamplerState, now: number): Overview => ({
   stuckCount: state.displayedScan.stuckCount,
   stuck: state.displayedScan.stuck,
   jobs: state.types.map(toJobTypeRow),
+  projections: state.projections,
+  indexes: state.indexes,
   history: state.samples.history
 })
 

@@ -1,0 +1,36 @@
+/** The dashboard shows events, projections and indexes. */
+import { assert } from "@effect/vitest"
+import { Effect, Layer, Redacted, Schema } from "effect"
+import { DgenServer } from "effect-dgen"
+import { until } from "../support/until.ts"
+import { serveAndSignIn, test, tuidParam } from "./support.ts"
+
+class Chat extends DgenServer.Service<Chat>()("Chat", {
+  hosted: true,
+  state: Schema.Int,
+  messages: { Close: DgenServer.cast() },
+  events: Schema.Struct({ text: Schema.String, token: Schema.Redacted(Schema.String) }),
+  indexes: { count: DgenServer.index((count: number) => [[count]]) }
+}) {}
+
+const behaviour = Chat.behaviour({ init: Effect.succeed(0), handlers: { Close: (_, n) => DgenServer.noReply(n) } })
+
+test(
+  "the dashboard shows a server's latest events with redaction, the errors of projections and the status of indexes",
+  Effect.gen(function*() {
+    yield* Layer.build(Layer.merge(Chat.layerHost(behaviour), Chat.layerProjection("search", () => Effect.fail("down"))))
+    const chat = yield* Chat.client({ tuid: ["ada"] })
+    for (const text of ["first", "second"]) yield* chat.emit({ text, token: Redacted.make("hunter2") })
+    const { query } = yield* serveAndSignIn()
+    const { events } = (yield* query(`server?definition=Chat&tuid=${tuidParam("ada")}`)).json
+    assert.deepStrictEqual(events.map(({ event }: any) => JSON.parse(event).text), ["second", "first"])
+    assert.notInclude(JSON.stringify(events), "hunter2")
+    const { json } = yield* until(
+      query("overview"),
+      ({ json }) => json.projections[0]?.error !== undefined && json.indexes[0]?.status === "ready"
+    )
+    assert.deepInclude(json.projections[0], { name: "search", pending: { count: 2, isAtLeast: false } })
+    assert.include(json.projections[0].error.message, "down")
+    assert.deepInclude(json.indexes[0], { definition: "Chat", name: "count" })
+  })
+)
