@@ -57,7 +57,9 @@ export const Indexes = ({ data: { indexes } }: { readonly data: Overview }) =>
             definition,
             <span key="name" class="mono">{name}</span>,
             String(version),
-            <Badge key="status" tone={status === "ready" ? "good" : problems.count > 0 ? "bad" : "busy"}>{status}</Badge>,
+            <Badge key="status" tone={status === "ready" ? "good" : problems.count > 0 ? "bad" : "busy"}>
+              {status}
+            </Badge>,
             boundedCount(unindexed),
             boundedCount(problems)
           ]

@@ -18,7 +18,9 @@ const behaviour = Chat.behaviour({ init: Effect.succeed(0), handlers: { Close: (
 test(
   "the dashboard shows a server's latest events with redaction, the errors of projections and the status of indexes",
   Effect.gen(function*() {
-    yield* Layer.build(Layer.merge(Chat.layerHost(behaviour), Chat.layerProjection("search", () => Effect.fail("down"))))
+    yield* Layer.build(
+      Layer.merge(Chat.layerHost(behaviour), Chat.layerProjection("search", () => Effect.fail("down")))
+    )
     const chat = yield* Chat.client({ tuid: ["ada"] })
     for (const text of ["first", "second"]) yield* chat.emit({ text, token: Redacted.make("hunter2") })
     const { query } = yield* serveAndSignIn()

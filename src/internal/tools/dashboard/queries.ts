@@ -154,13 +154,16 @@ export const server = (
 ): Effect.Effect<ServerPage, DashboardFailure, Tenant> =>
   Effect.gen(function*() {
     const page = (list: ServerList, limit: number) => ({ ...display, limit, cursor: cursors[list] })
+    // A read without a cursor has none that could expire.
+    const latestEvents = Admin.servers.events(name, tuid, { ...display, limit: MAX_EVENTS, reverse: true }).pipe(
+      Effect.catchTag("CursorExpired", (error) => Effect.die(error))
+    )
     const [detail, queue, deadLetters, timers, events] = yield* transact(Effect.all([
       Admin.servers.get(name, tuid, display),
       Admin.servers.queue(name, tuid, page("queue", MAX_MESSAGES)),
       Admin.deadLetters.list(name, tuid, page("dead", MAX_MESSAGES)),
       Admin.servers.timers(name, tuid, page("timers", MAX_TIMERS)),
-      // A read without a cursor has none that could expire.
-      Effect.catchTag(Admin.servers.events(name, tuid, { ...display, limit: MAX_EVENTS, reverse: true }), "CursorExpired", (error) => Effect.die(error))
+      latestEvents
     ]))
     const { definition, lock, lockedMessage, state } = detail
     return {
@@ -190,7 +193,11 @@ export const server = (
         at: due.epochMilliseconds,
         recurrence: formatRecurrence(recurrence)
       })),
-      events: events.items.map(({ cursor, event, time }) => ({ cursor, at: time.epochMilliseconds, event: formatValue(event) })),
+      events: events.items.map(({ cursor, event, time }) => ({
+        cursor,
+        at: time.epochMilliseconds,
+        event: formatValue(event)
+      })),
       cursor: { queue: queue.cursor, dead: deadLetters.cursor, timers: timers.cursor },
       casts: definition?.messages.filter(({ kind }) => kind === "cast").map(({ tag }) => tag) ?? []
     }
@@ -214,7 +221,14 @@ export const indexes = (definition: string): Effect.Effect<ReadonlyArray<IndexRo
   Effect.map(
     transact(Admin.indexes.list(definition)),
     (rows) =>
-      rows.map(({ name, problems, status, unindexed, version }) => ({ definition, name, version, status, unindexed, problems }))
+      rows.map(({ name, problems, status, unindexed, version }) => ({
+        definition,
+        name,
+        version,
+        status,
+        unindexed,
+        problems
+      }))
   )
 
 export const toJobTypeRow = ({ counts, isPaused, oldestDueAt, type }: Admin.JobTypeRow): JobTypeRow => ({
