@@ -103,6 +103,8 @@ export class Reservation {
     if (admission === undefined) return 0
     this.#admission = undefined
     this.#conflicts++
+    // The backoff is not part of a turn (invariant 7).
+    this.#turnMillis = Infinity
     if (nowMillis >= shared.resumeMillis) shared.random = random
     let resumeMillis = nowMillis
     for (const { list } of this.#objects.values()) {
