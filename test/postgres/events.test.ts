@@ -16,9 +16,9 @@ describe("event logs with transactWith", () => {
         const follower = yield* follow((yield* chat).events())
         for (const end of ["ROLLBACK", "COMMIT"]) {
           yield* run(`BEGIN ISOLATION LEVEL ${level}`)
-          for (const n of [1, 2]) yield* PostgresBackend.transactWith(pg, Chat.emitTx(`${end} ${n}`, { tuid }))
           const { items } = yield* PostgresBackend.transactWith(pg, Chat.readEvents({ tuid }))
           assert.deepStrictEqual(eventsOf(items), ["first"])
+          for (const n of [1, 2]) yield* PostgresBackend.transactWith(pg, Chat.emitTx(`${end} ${n}`, { tuid }))
           yield* run(end)
         }
         assert.deepStrictEqual(yield* follower.take(3), ["first", "COMMIT 1", "COMMIT 2"])

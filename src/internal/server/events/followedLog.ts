@@ -27,6 +27,8 @@ import type { CursorExpired } from "../definition/eventErrors.ts"
 import type { EventId } from "../storage/eventEntry.ts"
 import type { EventLogKeys } from "../storage/eventLayout.ts"
 import { type LogPage, readLog } from "../storage/eventLog.ts"
+import { getEventMetrics } from "./metrics.ts"
+import { tryOr } from "../../diagnostics/formatValue.ts"
 
 /** The size of a stream's page, in events and in bytes. */
 const PAGE = { limit: 256, maxBytes: 1_000_000 }
@@ -102,7 +104,7 @@ class FollowedLog {
   /** Adds a follower, which must later call `leave`. */
   join(): NextPage {
     const firstRead = this.#reads
-    this.#followers++
+    this.#countFollowers(1)
     return (after) =>
       Effect.suspend(() => {
         const { closedError } = this.#tenant.keyWatcher
@@ -119,7 +121,8 @@ class FollowedLog {
   }
 
   leave(): void {
-    if (--this.#followers === this.#waiting) this.#evict(0)
+    this.#countFollowers(-1)
+    if (this.#followers === this.#waiting) this.#evict(0)
   }
 
   /** Wakes the followers, because the head may have changed. */
@@ -129,6 +132,12 @@ class FollowedLog {
     const changed = this.#changed
     this.#changed = Deferred.makeUnsafe()
     Deferred.doneUnsafe(changed, Exit.void)
+  }
+
+  #countFollowers(change: number): void {
+    this.#followers += change
+    const { followers } = getEventMetrics(this.#log.shared.name)
+    tryOr(() => followers.modifyUnsafe(change, this.#tenant.keyWatcher.context), undefined)
   }
 
   /** Invariants 3 and 4. */

@@ -2,7 +2,6 @@
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
-import * as Metric from "effect/Metric"
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
 import * as Result from "effect/Result"
@@ -27,7 +26,6 @@ import { cursorExpired, readLog } from "../storage/eventLog.ts"
 import { formatTuid } from "../storage/layout.ts"
 import { requireEvents } from "./emit.ts"
 import { followLog, type NextPage, type PageError, readPage } from "./followedLog.ts"
-import { getEventMetrics } from "./metrics.ts"
 
 const { boolean, integer, optional } = Options
 
@@ -117,9 +115,6 @@ export const streamEvents = ({ definition, keys, tenant }: ClientTarget, options
       const log = getEventLogKeys(tenant.prefix, definition.name, keys.tuid)
       const start = yield* checkCursor(log, options)
       const nextPage: NextPage = follow ? yield* followLog(tenant, log) : (after) => readPage(tenant, log, after)
-      const { followers } = getEventMetrics(definition.name)
-      const count = (change: number) => Effect.ignoreCause(Metric.modify(followers, change))
-      if (follow) yield* Effect.acquireRelease(count(1), () => count(-1))
       return Stream.fromPull(Effect.succeed(makePull(events, log, start, nextPage)))
     })
   ))
