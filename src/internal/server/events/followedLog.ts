@@ -17,6 +17,7 @@ import * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
 import * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
+import { tryOr } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
@@ -28,7 +29,6 @@ import type { EventId } from "../storage/eventEntry.ts"
 import type { EventLogKeys } from "../storage/eventLayout.ts"
 import { type LogPage, readLog } from "../storage/eventLog.ts"
 import { getEventMetrics } from "./metrics.ts"
-import { tryOr } from "../../diagnostics/formatValue.ts"
 
 /** The size of a stream's page, in events and in bytes. */
 const PAGE = { limit: 256, maxBytes: 1_000_000 }
