@@ -176,9 +176,9 @@ describe("layerLocked", () => {
     Counter.layerLocked({ Sync, Import: () => DgenServer.update((fresh) => DgenServer.reply("1", fresh)) })
     // @ts-expect-error Type 'string' is not assignable to type 'number'
     Counter.layerLocked({ Sync, Import: () => DgenServer.update(() => DgenServer.reply(1, { count: "1" })) })
-    // @ts-expect-error Type 'string' is not assignable to type 'Overflow'
+    // @ts-expect-error the handler of Import can fail with an error without a _tag
     Counter.layerLocked({ Sync, Import: () => Effect.fail("overflow") })
-    // @ts-expect-error Type 'string' is not assignable to type
+    // @ts-expect-error the handler of Import can fail with an error without a _tag
     Counter.layerLocked({ Sync, Import: () => DgenServer.update(() => Effect.fail("overflow")) })
     const shout = Other.action("Shout", { text: "hello" })
     // @ts-expect-error Type '"Other"' is not assignable to type '"Counter"'

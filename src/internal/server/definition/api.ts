@@ -454,11 +454,13 @@ export interface ServiceClass<
    * Provides the locked handlers, which can require any services. They run outside any transaction, and can run more
    * than once for the same message.
    */
-  readonly layerLocked: <H extends ProtocolTypes.LockedHandlers<M, State, Name, any>>(
-    handlers:
-      & H
-      & ProtocolTypes.LockedHandlers<M, State, Name, any>
-      & ProtocolTypes.NoExtraKeys<H, ProtocolTypes.LockingTag<M>>
+  readonly layerLocked: <H extends object = ProtocolTypes.LockedHandlers<M, State, Name, any>>(
+    handlers: ExplainErrors<
+      H,
+      M,
+      never,
+      ProtocolTypes.LockedHandlers<M, State, Name, any> & ProtocolTypes.NoExtraKeys<H, ProtocolTypes.LockingTag<M>>
+    >
   ) => Layer.Layer<LockedOf<Name>, never, ProtocolTypes.ServicesOf<H>>
   /** Provides an optional handler that is called when a message is dead-lettered. It can require any services. */
   readonly layerDeadLetter: <R>(

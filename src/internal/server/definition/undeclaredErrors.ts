@@ -8,7 +8,9 @@ import type { Update } from "./outcome.ts"
 import type { ErrorOf } from "./protocol.ts"
 import type { TransactionError } from "./transactionError.ts"
 
-type UpdateError<Outcome> = Outcome extends Update<never, unknown, infer E> ? Exclude<E, TransactionError> : never
+type UpdateError<Outcome> = 0 extends 1 & Outcome ? never
+  : Outcome extends Update<never, unknown, infer E> ? Exclude<E, TransactionError>
+  : never
 
 type ResultError<Result, Allowed> = Result extends Effect.Effect<infer Outcome, infer E, any>
   ? Exclude<E, Allowed> | UpdateError<Outcome>
