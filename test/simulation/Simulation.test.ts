@@ -12,10 +12,11 @@ const quiet = Effect.provide(Logger.layer([]))
 
 /**
  * Seeds that once exposed bugs: fractional clocks, a merge that lost a count, a lost notification, an outage during
- * start, and a commit that arrived late.
+ * start, a commit that arrived late, and a worker that polled without pause for a suspected poison job.
  */
 const regressionSeeds = [
   ["jobs-steady", 3],
+  ["continuations", 17],
   ["call-timeouts", 9],
   ["call-timeouts", 16],
   ["call-timeouts", 19],

@@ -77,6 +77,8 @@ export class PoisonIsolator {
   #isolation: Isolation | undefined
   #drainTimeoutMillis = 0
   #cooldownUntilMillis = -Infinity
+  /** Whether a worker has found a suspect during the cooldown. */
+  #isSuspectWaiting = false
 
   add(worker: IsolationMember): void {
     this.#workers.add(worker)
@@ -88,16 +90,22 @@ export class PoisonIsolator {
     else this.#isolation?.worker.wake()
   }
 
-  /** Starts draining the workers for a suspect, unless an isolation or a cooldown is in progress. */
+  /**
+   * Starts draining the workers for a suspect, unless an isolation or a cooldown is in progress. In a cooldown, returns
+   * the time at which it ends. The worker then waits until that time, or until no worker has a job.
+   */
   requestIsolation(
     worker: IsolationMember,
     suspect: PoisonSuspect,
     nowMillis: number,
     leaseTimeoutMillis: number
-  ): void {
-    if (this.#isolation !== undefined || nowMillis < this.#cooldownUntilMillis) return
+  ): number | undefined {
+    if (this.#isolation !== undefined) return undefined
+    this.#isSuspectWaiting = nowMillis < this.#cooldownUntilMillis
+    if (this.#isSuspectWaiting) return this.#cooldownUntilMillis
     this.#drainTimeoutMillis = Math.max(leaseTimeoutMillis, this.#drainTimeoutMillis)
     this.#isolation = { worker, suspect, untilMillis: nowMillis + this.#drainTimeoutMillis }
+    return undefined
   }
 
   /** Returns the permit for a worker whose next transaction completes `completing` of its jobs. */
@@ -142,13 +150,15 @@ export class PoisonIsolator {
   /** Advances the isolation after a worker has removed one of its jobs. */
   onJobRemoved(worker: IsolationMember): void {
     const isolation = this.#isolation
-    if (isolation === undefined) return
-    if (isolation.suspect !== undefined) isolation.worker.wake()
+    if (isolation === undefined) {
+      if (this.#isSuspectWaiting && !this.isBusy(0)) this.#endIsolation()
+    } else if (isolation.suspect !== undefined) isolation.worker.wake()
     else if (isolation.worker === worker && worker.leaseCount === 0) this.#endIsolation()
   }
 
   #endIsolation(): void {
     this.#isolation = undefined
+    this.#isSuspectWaiting = false
     for (const worker of this.#workers) worker.wake()
   }
 }

@@ -376,7 +376,8 @@ export class Worker<E> implements IsolationMember {
       this.#startHandlers()
       if (result.hasMore || (result.jobs.length > 0 && result.suspect !== undefined)) return Effect.void
       if (result.suspect !== undefined) {
-        this.#isolator.requestIsolation(this, result.suspect, this.#now, result.leaseTimeoutMillis)
+        const retryMillis = this.#isolator.requestIsolation(this, result.suspect, this.#now, result.leaseTimeoutMillis)
+        if (retryMillis !== undefined) return this.#awaitWork(awaitClaimable(this.#runtime, result), retryMillis)
         this.#runtime.pendingWatch.wakeAll()
         return Effect.void
       }
