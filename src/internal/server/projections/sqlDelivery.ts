@@ -11,6 +11,7 @@
  * 3. Each transaction holds the projection's advisory lock. A session that holds it when the next batch begins belongs
  *    to a paused process or a lost connection. It is terminated, because its row locks would block the handler.
  */
+import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import type * as Scope from "effect/Scope"
@@ -47,7 +48,10 @@ const withTransaction = <A, E>(sql: SqlClient, timeoutMillis: number, effect: Ef
     (fiber) =>
       Effect.timeoutOrElse(Fiber.join(fiber), {
         duration: timeoutMillis,
-        orElse: () => Effect.fail(new Error(`the SQL transaction exceeded the option "timeout" of ${timeoutMillis} ms`))
+        orElse: () =>
+          Effect.fail(
+            new Cause.TimeoutError(`the SQL transaction exceeded the option "timeout" of ${timeoutMillis} ms`)
+          )
       }),
     (fiber) =>
       fiber.pollUnsafe() !== undefined ? Effect.void : Effect.andThen(
