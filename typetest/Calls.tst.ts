@@ -103,6 +103,7 @@ describe("CallError", () => {
       | DgenServer.ServerKilled
       | DgenServer.ServerStopped
       | DgenServer.TooManyIdempotencyKeys
+      | DgenServer.UniqueViolation
       | DgenServer.UnknownMessage
       | DgenServer.WouldDeadlock
     >()

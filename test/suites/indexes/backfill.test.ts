@@ -51,7 +51,7 @@ storeSuite((name, backend) => {
         })
         yield* inTenant(next)(Layer.build(Emails.layer()))
         assert.deepStrictEqual(yield* emailsWhenReady, expected)
-        assert.isBelow(headerReads, 100)
+        assert.isBelow(headerReads, 200)
       })
     )
 

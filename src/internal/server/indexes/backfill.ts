@@ -15,6 +15,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
+import * as Semaphore from "effect/Semaphore"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
@@ -40,7 +41,7 @@ import type { Definition } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
 import * as Header from "../storage/header.ts"
 import { ServerKeys, validateTuid } from "../storage/layout.ts"
-import { decodeIndexTuid, getIndexKeys } from "../storage/readyIndex.ts"
+import { decodeIndexTuid, getIndexKeys, hash } from "../storage/readyIndex.ts"
 import { decodeHeader, readState, writeHeader } from "../storage/state.ts"
 import { readNotReady } from "./find.ts"
 import { CONCURRENCY, readTuids, scanServers } from "./scan.ts"
@@ -128,13 +129,16 @@ class Backfill {
   readonly #definition: Definition
   readonly #index: IndexVersion
   readonly #layout: Storage.IndexLayout
+  /** A visit indexes its server for all indexes, so the backfills of one host take turns, page by page. */
+  readonly #turn: Semaphore.Semaphore
   /** The monotonic time before which problems are not retried (invariant 4). */
   #retryAtMillis = -Infinity
   /** Number of consecutive passes in which a transaction failed. */
   #failures = 0
   #isBusy = false
 
-  constructor(tenant: TenantRuntime, definition: Definition, index: IndexVersion) {
+  constructor(tenant: TenantRuntime, definition: Definition, index: IndexVersion, turn: Semaphore.Semaphore) {
+    this.#turn = turn
     this.#tenant = tenant
     this.#definition = definition
     this.#index = index
@@ -169,7 +173,7 @@ class Backfill {
       if (work.hasBackfill) {
         yield* scanServers(this.#tenant, this.#definition.name, this.#index.id, {
           isWanted: (catalog) => Storage.isActive(catalog, this.#index.id),
-          visit: (tuids) => this.#visit(tuids)
+          visit: (tuids) => this.#turn.withPermit(Effect.flatMap(this.#unindexed(tuids), (rest) => this.#visit(rest)))
         })
       }
       if (work.hasBackfill || work.hasMarks) yield* this.#visitAll(this.#layout.marks, loop)
@@ -208,6 +212,15 @@ class Backfill {
     return new ServerKeys(this.#tenant.prefix, tuid, this.#definition)
   }
 
+  /** Returns the servers that the index does not cover. One transaction reads all their headers. */
+  #unindexed(tuids: ReadonlyArray<Tuple.Tuple>): Effect.Effect<ReadonlyArray<Tuple.Tuple>, BackendError> {
+    const read = withAttempt((tx) => allReads(tuids.map((tuid) => tx.get(this.#keysOf(tuid).header, true))))
+    return Effect.map(
+      transact(this.#tenant, read),
+      (headers) => tuids.filter((_, i) => Header.tryDecode(headers[i])?.indexes?.includes(this.#index.id) !== true)
+    )
+  }
+
   /** Visits all servers that have a mark, or all that have a problem. Schedules a retry if a transaction fails. */
   #visitAll(prefix: Uint8Array, loop: WatchLoop): Effect.Effect<void, BackendError> {
     return Effect.gen({ self: this }, function*() {
@@ -215,7 +228,7 @@ class Backfill {
       let after: Tuple.Tuple | undefined
       do {
         const page = yield* transact(this.#tenant, withAttempt((tx) => readTuids(tx, prefix, after)))
-        if ((yield* this.#visit(page.tuids)).length > 0) isComplete = false
+        if ((yield* this.#turn.withPermit(this.#visit(page.tuids))).length > 0) isComplete = false
         after = page.next
       } while (after !== undefined)
       this.#failures = isComplete ? 0 : this.#failures + 1
@@ -227,7 +240,9 @@ class Backfill {
   #visit(tuids: ReadonlyArray<Tuple.Tuple>): Effect.Effect<ReadonlyArray<ServerKeys>, BackendError> {
     if (tuids.length === 0) return Effect.succeed([])
     const attributes = { server: this.#definition.name, index: this.#index.name }
-    const servers = tuids.map((tuid) => this.#keysOf(tuid))
+    // Hosts that visit the same page start at different servers, so they share the work instead of conflicting.
+    const start = hash(this.#tenant.instance) % tuids.length
+    const servers = [...tuids.slice(start), ...tuids.slice(0, start)].map((tuid) => this.#keysOf(tuid))
     const run = Effect.gen({ self: this }, function*() {
       const visits = yield* Effect.forEach(servers, (keys) => this.#visitOne(keys), { concurrency: CONCURRENCY })
       yield* recordMetric(Metrics.series(backfilled, attributes), visits.filter((visit) => visit === "indexed").length)
@@ -273,8 +288,10 @@ export const registerHostIndexes = (tx: Attempt, definition: Definition): Effect
 export const startBackfills = (
   tenant: TenantRuntime,
   definition: Definition
-): Effect.Effect<void, never, Scope.Scope> =>
-  Effect.forEach(definition.indexes, (index) => {
-    const backfill = new Backfill(tenant, definition, index)
+): Effect.Effect<void, never, Scope.Scope> => {
+  const turn = Semaphore.makeUnsafe(1)
+  return Effect.forEach(definition.indexes, (index) => {
+    const backfill = new Backfill(tenant, definition, index, turn)
     return Effect.andThen(addIdleCheck(tenant, backfill.idleCheck), Effect.forkScoped(backfill.run))
   }, { discard: true })
+}
