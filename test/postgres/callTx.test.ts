@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
 import { PostgresBackend, Tenant } from "effect-dgen"
+import { emailIndex, makeUsers } from "../suites/indexes/users.ts"
 import { Account, at, balances, makeBank } from "../suites/transactional/bank.ts"
 import { until } from "../support/until.ts"
 import { client, ISOLATION_LEVELS, live } from "./userClient.ts"
@@ -36,5 +37,16 @@ describe.each(ISOLATION_LEVELS)("callTx in transactWith at %s", (level) => {
       assert.deepStrictEqual(yield* Tenant.transact(Effect.all([add("a", 0), add("b", 0)])), [82, 120])
       assert.strictEqual(yield* (yield* Account.client(at("a"))).call("Add", 1), 83)
       yield* until(Effect.void, () => new Set(actionIds).size === 4)
+    }))
+
+  live(`a call can change the key of an index that is not unique at ${level}`, () =>
+    Effect.gen(function*() {
+      const { behaviour, emails, write } = makeUsers({ email: emailIndex({ unique: false }) })
+      const { pg, run } = yield* client
+      yield* write("ada", "old@")
+      yield* run(`BEGIN ISOLATION LEVEL ${level}`)
+      yield* transactWith(pg, behaviour.callTx("SetEmail", "new@", at("ada")))
+      yield* run("COMMIT")
+      assert.deepStrictEqual(yield* emails, ["new@ ada"])
     }))
 })

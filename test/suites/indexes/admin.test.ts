@@ -66,6 +66,8 @@ storeSuite((name, backend) => {
         ])
         yield* Effect.all([Current.write("eve", "late@"), Current.write("new", "new@")])
         assert.deepStrictEqual(yield* findings, [])
+        yield* Current.User.purge({ prefix: ["ada"] })
+        assert.deepStrictEqual(yield* rowsWith("ada@"), [])
         yield* drop
         assert.deepStrictEqual([yield* statuses, yield* rowsWith("email@1")], ["tags unindexed", []])
         assert.deepStrictEqual(yield* findings, [])

@@ -2,9 +2,9 @@
  * Drops one version of an index (rule I3). Any number of operators can run it at the same time.
  *
  * 1. The first transaction flags the index in the catalog. After it, no header gains the index.
- * 2. Each server then loses the index from its header, and its `indexKey` rows. A later registration of the same
+ * 2. Each server then loses the index from its header, and its entries. A later registration of the same
  *    version can therefore trust every header. The position is stored where a backfill stores its own.
- * 3. The last transaction deletes the entries, the pending rows and the registration. Until then, a server that has not
+ * 3. The last transaction deletes the pending rows and the registration. Until then, a server that has not
  *    been visited can still write entries and marks.
  */
 import * as Effect from "effect/Effect"
@@ -35,20 +35,16 @@ const begin = (tx: Attempt, name: string, id: string): Effect.Effect<void> =>
 
 const dropFromServer = (tx: Attempt, name: string, id: string, tuid: Tuple.Tuple): Effect.Effect<void> => {
   const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
-  const { begin, end } = Ranges.subtree(new Storage.ServerEntries(tx, keys, id).storedKeys)
-  const reads = allReads([
-    Storage.readCatalog(tx, name),
-    tx.get(keys.header, true),
-    tx.getRange(begin, end, { limit: 1, snapshot: true })
-  ])
-  return Effect.map(reads, ([catalog, bytes, rows]) => {
+  const entries = new Storage.ServerEntries(tx, keys, id)
+  const reads = allReads([Storage.readCatalog(tx, name), tx.get(keys.header, true), entries.read(true)])
+  return Effect.map(reads, ([catalog, bytes, stored]) => {
     if (!isDropping(catalog, id)) return
     const header = Header.tryDecode(bytes)
     if (header?.indexes?.includes(id)) {
       tx.addReadConflict(Bytes.singleKeyRange(keys.header))
       writeHeader(tx, keys, { ...header, indexes: header.indexes.filter((other) => other !== id) })
     }
-    if (rows.length > 0) tx.clearRange(begin, end)
+    for (const key of stored) entries.remove(key)
   })
 }
 

@@ -110,10 +110,10 @@ export class ServerEntries {
     return Bytes.concat(this.storedKeys, Bytes.fromLatin1(key))
   }
 
-  read(): Effect.Effect<ReadonlySet<PackedKey>> {
+  read(snapshot: boolean): Effect.Effect<ReadonlySet<PackedKey>> {
     const { begin, end } = Ranges.descendants(this.storedKeys)
     return Effect.mapEager(
-      this.#tx.getRange(begin, end),
+      this.#tx.getRange(begin, end, { snapshot }),
       (rows) => new Set(rows.map(({ key }) => Bytes.toLatin1(key).slice(this.storedKeys.length)))
     )
   }

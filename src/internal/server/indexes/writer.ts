@@ -180,7 +180,8 @@ export class IndexWriter {
     }
     const entries = new ServerEntries(this.#tx, keys, index.id)
     const known = written ?? (this.indexes === undefined ? NO_KEYS : undefined)
-    return Effect.flatMapEager(known === undefined ? entries.read() : Effect.succeed(known), (stored) => {
+    // The keys of an indexed server change only together with its header.
+    return Effect.flatMapEager(known === undefined ? entries.read(isIndexed) : Effect.succeed(known), (stored) => {
       const claimed = index.unique ? [...next].filter((key) => !isIndexed || !stored.has(key)) : []
       return Effect.mapEager(allReads(claimed.map((key) => this.#findHolder(index, entries, key))), (holders): Plan => {
         if (claimed.some((key, i) => holders[i] !== undefined && (isIndexed || before?.has(key) !== true))) {
