@@ -259,6 +259,16 @@ storeSuite((name, backend) => {
       assert.deepStrictEqual(["outer", "inner", "failing"].map(logs.count), [2, 2, 1])
     })
 
+    gen("a caller may change its tuid array after a call", function*() {
+      const { account, scripts } = makeBank()
+      const address = at("a")
+      yield* transact(account.callTx("Add", 1, address))
+      address.tuid[0] = "b"
+      scripts.bonus = Account.castSelfTx("Bonus", 1)
+      yield* transact(account.callTx("Run", "bonus", at("a")))
+      assert.strictEqual(yield* (yield* Account.client(at("a"))).queueLength, 1)
+    })
+
     gen("the span of a callee's handler is a descendant of its caller's span", function*() {
       const { account, add, scripts } = makeBank()
       scripts.pay = add("b", 1)

@@ -65,7 +65,8 @@ export const callTx = (
 ): Effect.Effect<unknown, unknown, Transaction> =>
   withAttempt((tx) => {
     const { definition } = behaviour
-    const recipient = { definition, keys: new ServerKeys(tx.prefix, tuid, definition) }
+    // The keys are cached, and the caller may change its array.
+    const recipient = { definition, keys: new ServerKeys(tx.prefix, Tuple.unpack(Tuple.pack(tuid)), definition) }
     const call = Effect.flatMapEager(
       Effect.fromResult(checkCall(recipient, tag, payload)),
       (checked) => Effect.withFiber(({ context }) => runCall(tx, context, behaviour, recipient.keys, checked))
