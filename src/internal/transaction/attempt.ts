@@ -100,6 +100,8 @@ export class Aborted extends Error {
 export class Attempt {
   failure: BackendError.BackendError | undefined
   size = 0
+  /** Number of writes that have not been rolled back. */
+  writeCount = 0
   /** Number of store reads in flight. A body may suspend while this is above zero. */
   pendingReads = 0
   /** Called whenever an in-flight read completes. */
@@ -226,7 +228,7 @@ export class Attempt {
       this.onPreCommitted.length,
       this.onCommit.length
     ]
-    const watchCount = this.watches.length
+    const { watches: { length: watchCount }, writeCount } = this
     const rollbacks = this.#participants.map((participant) => participant())
     return () => {
       this.#participantResets.forEach((reset, index) => (rollbacks[index] ?? reset)())
@@ -234,6 +236,7 @@ export class Attempt {
       this.#versionstampedKeys.length = this.#unreadableRanges.length = versionstampedCount
       this.onPreCommitted.length = preCommittedHookCount
       this.onCommit.length = commitHookCount
+      this.writeCount = writeCount
       for (const watch of this.watches.splice(watchCount)) watch.onCancel?.()
     }
   }
@@ -519,6 +522,7 @@ export class Attempt {
 
   #checkWrite(key: Uint8Array, value: Uint8Array | undefined, reservedBytes = 0): boolean {
     if (this.isAborted() || !this.#checkKey(key)) return false
+    this.writeCount++
     const limit = VALUE_LIMIT_BYTES - reservedBytes
     if (value === undefined || value.length <= limit) return true
     this.fail(

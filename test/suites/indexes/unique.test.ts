@@ -115,6 +115,36 @@ storeSuite((name, backend) => {
     )
 
     test(
+      "a server that is stored because its init has written has the entries of its initial state",
+      Effect.gen(function*() {
+        yield* Layer.build(Current.layer())
+        const [twin, twin2] = [yield* client("twin"), yield* client("twin2")]
+        yield* twin.call("Peek")
+        assert.deepStrictEqual(yield* Effect.flip(twin2.call("Peek")), violation("twin2"))
+        assert.deepStrictEqual([yield* emails, yield* twin2.state], [["twin@ twin"], undefined])
+        // `init` cancels the timer whose message is being delivered, so no handler runs.
+        yield* twin.kill
+        yield* twin2.castLater("CastEmail", "late@", { delay: 0, id: "late" })
+        yield* until(emails, (found) => found.length > 0)
+        assert.deepStrictEqual([yield* emails, yield* findings], [["twin@ twin2"], []])
+      })
+    )
+
+    test(
+      "a duplicate message does not create a terminated server again, and leaves no write of init",
+      Effect.gen(function*() {
+        yield* Layer.build(Current.layer())
+        const twin = yield* client("twin")
+        const terminate = twin.call("Terminate", { idempotencyKey: "once" })
+        yield* terminate
+        yield* Tenant.transact(Transaction.clear(["init", "twin"]))
+        yield* Effect.andThen(twin.cast("CastEmail", null, { idempotencyKey: "once" }), terminate)
+        const key = yield* Tenant.transact(Transaction.get(["init", "twin"]))
+        assert.deepStrictEqual([key, yield* twin.state, yield* emails], [undefined, undefined, []])
+      })
+    )
+
+    test(
       "a transaction can swap unique keys, and can catch a violation of one callTx",
       Effect.gen(function*() {
         const caught = yield* Tenant.transact(Effect.gen(function*() {

@@ -27,11 +27,12 @@ const messages = {
   Bump: DgenServer.call({ success: Schema.Int }),
   /** Adds the number of entries in the email index to `count`. */
   CountEmails: DgenServer.cast(),
+  Peek: DgenServer.call(),
   Defer: DgenServer.call(),
   Terminate: DgenServer.call()
 }
 
-/** The user "twin" and the user "twin2" start with the same email, and their `init` writes a key. */
+/** The user "twin" and the user "twin2" start with the same email, and their `init` writes a key and cancels a timer. */
 const initialEmail = (tuid: Tuple.Tuple) => String(tuid[0]).startsWith("twin") ? "twin@" : null
 
 export const emailIndex = (options?: DgenServer.IndexOptions, normalize = (email: string) => email) =>
@@ -55,7 +56,9 @@ export const makeUsers = (indexes: Partial<Record<"email" | "tags", DgenServer.I
   const behaviour: DgenServer.Behaviour<AnyUser> = User.behaviour({
     init: ({ tuid }) =>
       Effect.as(
-        initialEmail(tuid) === null ? Effect.void : Transaction.set(["init", ...tuid], new Uint8Array(1)),
+        initialEmail(tuid) === null
+          ? Effect.void
+          : Effect.andThen(Transaction.set(["init", ...tuid], new Uint8Array(1)), User.cancelTimerTx("late", { tuid })),
         { email: initialEmail(tuid), tags: [], count: 0 }
       ),
     handlers: {
@@ -81,6 +84,7 @@ export const makeUsers = (indexes: Partial<Record<"email" | "tags", DgenServer.I
           User.find("email"),
           ({ items }) => DgenServer.noReply({ ...state, count: state.count + items.length })
         ),
+      Peek: (_, state) => DgenServer.reply(undefined, state),
       Defer: (_, state) => DgenServer.noReply(state),
       Terminate: () => DgenServer.reply(undefined, DgenServer.terminate)
     }

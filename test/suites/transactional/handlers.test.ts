@@ -65,6 +65,21 @@ storeSuite((name, backend) => {
       assert.include(defectOf(yield* Effect.exit(transact(add("c", 1)))), "\"init\" -> Account [\"c\"] \"Add\"")
     })
 
+    gen("a server whose init has written is stored, so that init's calls take effect once", function*() {
+      const { add, host, scripts } = makeBank()
+      yield* transact(add("bank", 1_000))
+      scripts.init = add("bank", -100)
+      yield* host()
+      for (let i = 0; i < 2; i++) {
+        yield* transact(add("a", 0))
+        yield* (yield* Account.client(at("b"))).call("Add", 0)
+        yield* Effect.flip((yield* Account.client(at("c"))).call("Add", -500))
+      }
+      scripts.init = Effect.andThen(add("bank", 0), Effect.ignore(add("bank", -5_000)))
+      yield* transact(add("reader", 0))
+      assert.deepStrictEqual(yield* balances("bank", "a", "b", "c", "reader"), [800, 100, 100, 100, undefined])
+    })
+
     gen("callTx overtakes a queued cast", function*() {
       const { add, host } = makeBank()
       yield* (yield* Account.client(at("a"))).cast("Bonus", 10)

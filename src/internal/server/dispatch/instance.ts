@@ -33,7 +33,6 @@ import { Occupancy } from "../client/occupancy.ts"
 import type { ClientTarget } from "../client/target.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Definition, Options, SideEffectHandlers } from "../definition/model.ts"
-import { countAppends } from "../storage/eventLog.ts"
 import * as Header from "../storage/header.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { addToList, decodeHeader, OutdatedState, readState, writeHeader } from "../storage/state.ts"
@@ -222,8 +221,8 @@ export interface LoadedState {
   readonly state: unknown
   /** `undefined` if the state comes from `init` and has not been stored yet. */
   readonly stored: Stored | OutdatedState | undefined
-  /** Whether `init` has emitted events. The state must then be stored, or the next message would emit them again. */
-  readonly hasEmitted?: boolean
+  /** Whether `init` has written. The state must then be stored, or the next message would repeat those writes. */
+  hasInitWrites?: boolean
 }
 
 export const decodeHeaderOrUnreadable = (bytes: Uint8Array): Effect.Effect<Header.ServerHeader, UnreadableState> =>
@@ -299,7 +298,7 @@ export const save = (
   change?: HeaderChange,
   mustCreate = change !== undefined
 ): Effect.Effect<SavedState, StateCodec.StateError | UnreadableState, Transaction> => {
-  if (loaded.state === state && (loaded.stored !== undefined || !mustCreate && loaded.hasEmitted !== true)) {
+  if (loaded.state === state && (loaded.stored !== undefined || !mustCreate)) {
     if (change !== undefined) writeHeader(tx, server.keys, { ...loaded.header, ...change })
     return Effect.succeed(
       cacheOnPreCommit(server, tx, { version: loaded.header.version, state, stored: loaded.stored })
@@ -372,14 +371,14 @@ const runInit = (
   tx: Attempt,
   runner: PureRunner
 ): Effect.Effect<LoadedState, never> => {
-  const appends = countAppends(tx)
+  const { writeCount } = tx
   return Effect.map(
     Effect.orDie(runner.run("init", suspendEager(() => server.behaviour.init({ tuid: server.tuid })))),
     ({ state }) => ({
       header: Header.initialHeader(server.definition),
       state: (server.codec.preview(server.keys.state, undefined, state) ?? { value: state }).value,
       stored: undefined,
-      hasEmitted: countAppends(tx) > appends
+      hasInitWrites: tx.writeCount > writeCount
     })
   )
 }

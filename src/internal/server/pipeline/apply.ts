@@ -40,7 +40,7 @@ import {
   type ServerInstance,
   type UnreadableState
 } from "../dispatch/instance.ts"
-import { encodeResultReply, handle, HandlerCrash, type HandlerResult } from "../dispatch/invoke.ts"
+import { encodeResultReply, handle, HandlerCrash, type HandlerResult, unchangedResult } from "../dispatch/invoke.ts"
 import type { Limit } from "../dispatch/limit.ts"
 import { LogBuffer, PureRunner } from "../dispatch/purity.ts"
 import { deduplicate, updateIdempotencyRecord } from "../idempotency/deduplicate.ts"
@@ -101,7 +101,8 @@ export const applyMessages = (
   progress.startedCount = 0
   progress.isFinishing = false
   setCurrentServer(tx, server.definition, server.tuid)
-  const undoInit = stored === undefined && server.definition.indexes.length > 0 ? tx.savepoint() : undefined
+  const mayUndoInit = stored === undefined && (server.definition.indexes.length > 0 || first.input.key !== undefined)
+  const undoInit = mayUndoInit ? tx.savepoint() : undefined
   const run = (loaded: LoadedState) => {
     const normalize = makeStateNormalizer(server, loaded)
     const batch = { server, tx, runner, progress, source, loaded, applied: [], normalize, indexWriter: undefined }
@@ -150,11 +151,12 @@ const applyAll = Effect.fnUntracedEager(
       progress.tag = delivery.input.message.tag
       const message = yield* applyInContext(batch, delivery, (previous ?? loaded).state)
       if (tx.failure !== undefined) return yield* Effect.die(tx.failure)
-      if (message.outcome === "rejected" && previous === undefined && undoInit !== undefined) {
-        // The rejected call must not leave the writes of `init` either. Only its reply is written again.
-        undoInit()
-        const rejected = { ...delivery, run: () => Effect.succeed(message.handled!) }
-        applied.push(yield* applyInContext(batch, rejected, loaded.state))
+      if (previous === undefined && loaded.hasInitWrites === true && changesNothing(message)) {
+        // The message must not leave the writes of `init` either. Only its reply is written again.
+        undoInit!()
+        loaded.hasInitWrites = false
+        const repeated = { ...delivery, run: () => Effect.succeed(message.handled!) }
+        applied.push(yield* applyInContext(batch, repeated, loaded.state))
         break
       }
       applied.push(message)
@@ -164,6 +166,10 @@ const applyAll = Effect.fnUntracedEager(
     return batch
   }
 )
+
+/** Returns whether a unique index or the message's idempotency key has refused the message. */
+const changesNothing = ({ outcome }: AppliedMessage): boolean =>
+  outcome === "rejected" || outcome === "duplicate" || outcome === "tooManyKeys"
 
 /** Returns whether no message may follow this one (invariant 2). A cast over the key limit must be dead-lettered. */
 const endsBatch = ({ handled, outcome }: AppliedMessage): boolean =>
@@ -188,6 +194,8 @@ const applyMessage = Effect.fnUntracedEager(function*(
   const { caller, key, message } = input
   if (source.kind === "direct") registerInlineCall(tx, caller)
   if (timer !== undefined && !(yield* acceptTimerMessage(tx, server.keys, timer))) {
+    // The writes of `init` can still create the server.
+    yield* updateIndexes(batch, input, state, unchangedResult(state))
     return { delivery, handled: undefined, outcome: "staleTimer", reply: undefined, actions: NO_ACTIONS, state }
   }
   if (key !== undefined && source.kind !== "lock") {

@@ -47,8 +47,8 @@ const writeResult = Effect.fnUntracedEager(function*(
   const change: HeaderChange | undefined = lock !== undefined || source.kind === "lock"
     ? { lock, ...keysChange }
     : keysChange
-  // A lock, an index row or a deferred reply requires a stored server, even if it still has its initial state.
-  const mustCreate = lock !== undefined || indexChange !== undefined ||
+  // A lock, an index row, a deferred reply or a write of `init` requires a stored server, even in its initial state.
+  const mustCreate = lock !== undefined || indexChange !== undefined || loaded.hasInitWrites === true ||
     applied.some((message) => message.reply === undefined && message.delivery.input.caller !== undefined)
   if (handled?.terminates === true && indexes !== undefined) yield* deleteIndexRows(tx, server.keys)
   const saved = handled?.terminates === true

@@ -22,8 +22,9 @@ export const updateIndexes = (
 ): Effect.Effect<HandlerResult, HandlerCrash> => {
   const { loaded, runner, server, tx } = batch
   const isNew = batch.indexWriter?.isNew ?? loaded.stored === undefined
-  // A lock or a deferred reply stores a new server although its state is unchanged (`finish.ts`).
-  const mayCreate = isNew && (handled.locks || caller !== undefined && handled.outcome === "noReply")
+  // A lock, a deferred reply or a write of `init` stores a new server although its state is unchanged (`finish.ts`).
+  const mayCreate = isNew &&
+    (loaded.hasInitWrites === true || handled.locks || caller !== undefined && handled.outcome === "noReply")
   const hasIndexes = server.definition.indexes.length > 0
   const isAffected = hasIndexes || isNew || (batch.indexWriter ?? loaded.header).indexes?.[0] !== undefined
   if (!isAffected || handled.terminates === true || handled.state === state && !mayCreate) {

@@ -51,11 +51,6 @@ export const changeWatchKey = (tx: Attempt, key: Uint8Array): void => {
   notifySubscribers(tx, key)
 }
 
-const APPEND_COUNT = Symbol("effect-dgen/server/appendedEvents")
-
-/** Returns the number of events that an attempt has appended so far, including those that it has rolled back. */
-export const countAppends = (tx: Attempt): number => tx.getLocal<number>(APPEND_COUNT) ?? 0
-
 /** Appends an event to a log (invariant 1). */
 export const appendEvent = (tx: Attempt, log: EventLogKeys, encoded: EncodedEvent): void => {
   const stamp = [Tuple.Versionstamp.incomplete(tx.nextUserVersion() & 0xffff)]
@@ -70,7 +65,6 @@ export const appendEvent = (tx: Attempt, log: EventLogKeys, encoded: EncodedEven
     const { bytes, position } = Tuple.packVersionstamped(stamp, log.bodies)
     Chunks.split(bytes, encoded.contents, (key, chunk) => tx.setVersionstampedKey(key, position, chunk))
   }
-  tx.setLocal(APPEND_COUNT, countAppends(tx) + 1)
   changeWatchKey(tx, log.head)
   changeWatchKey(tx, log.shared.appendWatch)
 }
