@@ -1,10 +1,10 @@
 /** Tests that index entries follow the state, and that `find` reads them. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer, Stream } from "effect"
-import { type Backend, type DgenServer, Tenant, Transaction } from "effect-dgen"
+import { type Backend, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { conflict, defectOf, inTenant, interceptedTenant, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
-import { Current, emailIndex, findings, makeUsers, Unindexed } from "./users.ts"
+import { Current, emailIndex, findings, makeUsers, type State, Unindexed } from "./users.ts"
 
 const { all, client, emails, User, write } = Current
 
@@ -199,6 +199,23 @@ storeSuite((name, backend) => {
         assert.lengthOf(yield* Current.deadLetters("ada"), 3 * invalid.length + 1)
         assert.deepStrictEqual(yield* ada.state, { email: "a@", tags: [], count: 0 })
         assert.deepStrictEqual(yield* emails, ["a@ ada"])
+      })
+    )
+
+    test(
+      "the indexes of a server share one size limit, and a new index cannot invalidate the keys of the others",
+      Effect.gen(function*() {
+        const tags = DgenServer.index((state: State) => state.tags)
+        const [one, two] = [makeUsers({ tags }), makeUsers({ email: tags, tags })]
+        const large = Array.from({ length: 100 }, (_, i) => ["x".repeat(3_000), i] as const)
+        const { stop } = yield* one.startHost
+        yield* (yield* one.client("ada")).call("SetTags", large)
+        yield* Effect.andThen(stop, two.startHost)
+        yield* until(two.status, (status) => status === "problems")
+        yield* (yield* two.client("ada")).call("Bump")
+        assert.lengthOf(yield* two.all("tags"), 100)
+        const error = yield* Effect.flip((yield* two.client("bob")).call("SetTags", large))
+        assert.include(error.message, "too many keys")
       })
     )
 

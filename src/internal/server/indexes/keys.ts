@@ -9,7 +9,7 @@ import type { PackedKey } from "./storage.ts"
 /** Maximum size of a packed key. The rest of an entry is reserved for the tuid and the two names. */
 export const MAX_KEY_BYTES = 4_096
 
-/** Maximum size of a server's entries in one index. Replacing all of them must fit in one transaction. */
+/** Maximum size of a server's entries in all indexes. Replacing or deleting them must fit in one transaction. */
 const MAX_ENTRIES_BYTES = 500_000
 
 /** Approximate size of an entry's prefix, without the two names. */
@@ -19,12 +19,13 @@ export type KeySet = ReadonlySet<PackedKey>
 
 /**
  * Returns the distinct keys of a state, or a description of the problem. The description does not quote a key, because
- * keys can be secret.
+ * keys can be secret. The size of the keys' entries is subtracted from `budget`.
  */
 export const computeKeys = (
   index: CompiledIndex,
   server: { readonly name: string; readonly packed: Uint8Array },
-  state: unknown
+  state: unknown,
+  budget = { bytes: MAX_ENTRIES_BYTES }
 ): Result.Result<KeySet, string> => {
   const invalid = (problem: string) => Result.fail(`the function of the index "${index.name}" ${problem}`)
   const overheadBytes = ENTRY_OVERHEAD_BYTES + server.name.length + index.id.length + server.packed.length
@@ -45,12 +46,31 @@ export const computeKeys = (
         return invalid(`returned a key of ${length} bytes, and the limit is ${MAX_KEY_BYTES}. Shorten or hash the key`)
       }
       if (keys.size < keys.add(Bytes.toLatin1(packed.success)).size) bytes += overheadBytes + length
-      if (bytes > MAX_ENTRIES_BYTES) {
+      if (bytes > budget.bytes) {
         return invalid(`returned too many keys: the entries of one server can have ${MAX_ENTRIES_BYTES} bytes at most`)
       }
     }
+    budget.bytes -= bytes
     return Result.succeed(keys)
   } catch (thrown) {
     return invalid(`threw: ${formatThrownMessage(thrown)}`)
   }
+}
+
+/** The result of `computeKeys` for each index. */
+export type StateKeys = ReadonlyMap<CompiledIndex, Result.Result<KeySet, string>>
+
+/**
+ * Computes the keys of a state in all indexes, which share the size limit. The indexes in `first` have priority, so a
+ * new index cannot make their keys invalid.
+ */
+export const computeAllKeys = (
+  indexes: ReadonlyArray<CompiledIndex>,
+  first: ReadonlyArray<string>,
+  server: Parameters<typeof computeKeys>[1],
+  state: unknown
+): StateKeys => {
+  const budget = { bytes: MAX_ENTRIES_BYTES }
+  const ordered = indexes.toSorted((a, b) => Number(first.includes(b.id)) - Number(first.includes(a.id)))
+  return new Map(ordered.map((index) => [index, computeKeys(index, server, state, budget)]))
 }

@@ -26,7 +26,7 @@ import * as Header from "../storage/header.ts"
 import { serverIdentity, ServerKeys } from "../storage/layout.ts"
 import { decodeIndexTuid } from "../storage/readyIndex.ts"
 import { readState } from "../storage/state.ts"
-import { computeKeys, type KeySet } from "./keys.ts"
+import { computeAllKeys, computeKeys, type KeySet, type StateKeys } from "./keys.ts"
 import {
   type IndexProblem,
   isActive,
@@ -65,8 +65,8 @@ export class IndexWriter {
   isNew: boolean
   readonly #server: Server
   readonly #tx: Attempt
-  /** The state before the next update, or `undefined` if it is unknown. */
-  #previous: { readonly state: unknown } | undefined
+  /** The keys of the state before the next update, or `undefined` if there is none or it is unknown. */
+  #previous: StateKeys | undefined
   /** Whether the entries were computed from another schema version of that state. */
   #isMigrated: boolean
   /** The keys that have entries, for each index that this writer has updated. */
@@ -83,7 +83,7 @@ export class IndexWriter {
     this.#tx = tx
     this.indexes = header.indexes
     this.isNew = header.version === ""
-    this.#previous = previous
+    this.#previous = previous === undefined || this.isNew ? undefined : this.#keysOf(previous.state)
     this.#isMigrated = header.stateVersion < Header.latestStateVersion(server.definition)
   }
 
@@ -110,7 +110,7 @@ export class IndexWriter {
     const missing = this.#server.definition.indexes.filter((index) =>
       isActive(catalog, index.id) && !this.#isIndexed(index.id)
     )
-    return Effect.map(allReads(missing.map((index) => this.#plan(index, this.#previous!.state))), (plans) => {
+    return Effect.map(allReads(missing.map((index) => this.#plan(index, this.#previous!))), (plans) => {
       for (const plan of plans) this.#write(plan)
       const indexed = plans.filter(({ problem, rejection }) => (problem ?? rejection) === undefined)
       if (indexed.length > 0 || this.indexes === undefined) {
@@ -124,7 +124,8 @@ export class IndexWriter {
 
   /** The server must be indexed or marked for each index in `required` afterwards. */
   #update(indexes: ReadonlyArray<CompiledIndex>, required: ReadonlyArray<string>, state: unknown) {
-    return Effect.mapEager(allReads(indexes.map((index) => this.#plan(index, state))), (plans) => {
+    const next = this.#keysOf(state)
+    return Effect.mapEager(allReads(indexes.map((index) => this.#plan(index, next))), (plans) => {
       const rejection = plans.find((plan) => plan.rejection !== undefined)?.rejection
       if (rejection !== undefined) return rejection
       for (const plan of plans) this.#write(plan)
@@ -135,9 +136,13 @@ export class IndexWriter {
         : this.indexes.length === indexed.length && indexed.every((id) => this.#isIndexed(id))
       if (!isSame) this.indexes = indexed
       this.isNew = false
-      this.#previous = { state }
+      this.#previous = next
       return undefined
     })
+  }
+
+  #keysOf(state: unknown): StateKeys {
+    return computeAllKeys(this.#server.definition.indexes, this.indexes ?? [], this.#server.keys.ref, state)
   }
 
   #isIndexed(id: string): boolean {
@@ -155,15 +160,13 @@ export class IndexWriter {
     this.#written.set(id, next)
   }
 
-  #plan(index: CompiledIndex, state: unknown): Effect.Effect<Plan> {
+  #plan(index: CompiledIndex, stateKeys: StateKeys): Effect.Effect<Plan> {
     const { keys } = this.#server
     const isIndexed = this.#isIndexed(index.id)
-    const computed = computeKeys(index, keys.ref, state)
+    const computed = stateKeys.get(index)!
     const written = this.#written.get(index.id)
-    const previous = this.isNew ? undefined : this.#previous
-    const before = isIndexed && written !== undefined
-      ? written
-      : previous && Result.getOrUndefined(computeKeys(index, keys.ref, previous.state))
+    const previous = this.#previous?.get(index)
+    const before = previous && Result.getOrUndefined(previous)
     if (Result.isFailure(computed)) {
       const text = computed.failure
       const { server, tuid } = serverIdentity(this.#server)
