@@ -7,6 +7,8 @@
  *    writes in the meantime therefore belongs to the section, and sections are either nested or disjoint.
  * 2. A section that fails or is interrupted is rolled back before any other fiber continues. Its read conflicts remain.
  * 3. The caller continues first, so a timeout around a section that has succeeded does not fire.
+ * 4. A fiber that outlives its scheduler's root cannot start a section, because the code that continues after the root
+ *    would not be paused.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -23,6 +25,9 @@ export const exclusiveSection = <A, E, R>(
   section: Effect.Effect<A, E, R>
 ): Effect.Effect<A, E> =>
   Effect.callback<A, E>((resume) => {
+    if (scheduler.root?.pollUnsafe() !== undefined) {
+      return resume(Effect.die(new TypeError("a fiber used callTx after its handler had ended. Join the fiber")))
+    }
     const rollback = tx.savepoint()
     // The reads of paused fibers stay pending, and must not hide that the section waits for something else.
     const { pendingReads } = tx

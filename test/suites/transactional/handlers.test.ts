@@ -80,6 +80,16 @@ storeSuite((name, backend) => {
       assert.deepStrictEqual(yield* balances("bank", "a", "b", "c", "reader"), [800, 100, 100, 100, undefined])
     })
 
+    gen("a call by a fiber that outlives its handler undoes no other write of the transaction", function*() {
+      const { account, add, scripts } = makeBank()
+      const yields = Effect.replicateEffect(Effect.yieldNow, 5)
+      scripts.fail = Effect.andThen(yields, Effect.fail(new Overdrawn({ balance: 0 })))
+      scripts.detach = Effect.forkDetach(account.callTx("Run", "fail", at("b")))
+      const deposits = Effect.replicateEffect(Effect.andThen(add("c", 1), Effect.yieldNow), 20)
+      yield* transact(Effect.andThen(account.callTx("Run", "detach", at("a")), deposits))
+      assert.deepStrictEqual(yield* balances("a", "b", "c"), [101, undefined, 120])
+    })
+
     gen("callTx overtakes a queued cast", function*() {
       const { add, host } = makeBank()
       yield* (yield* Account.client(at("a"))).cast("Bonus", 10)

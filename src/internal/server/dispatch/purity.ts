@@ -230,6 +230,7 @@ export class PureRunner {
       this.tag = tag
       // Only a handler that returns an effect can use the transaction, so only such a handler needs a savepoint.
       this.#rollback = this.#tx.savepoint()
+      this.scheduler.root = undefined
       const fiber = Effect.runForkWith(this.#makeContext(this.isTraced ? outer.context : this.#outer))(remaining)
       this.scheduler.root = fiber
       const exit = fiber.pollUnsafe()
