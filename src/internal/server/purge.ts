@@ -28,13 +28,14 @@ import { withAttempt } from "../transaction/service.ts"
 import type { InvalidOption } from "./definition/errors.ts"
 import { invalidOption } from "./definition/parse.ts"
 import { getServerMetrics } from "./dispatch/metrics.ts"
-import { decodeProblem, IndexLayout, readCatalog, ServerEntries } from "./indexes/storage.ts"
+import { decodeBackfill, decodeProblem, IndexLayout, readCatalog, ServerEntries, writeBackfill } from "./indexes/storage.ts"
 import { removeAll } from "./lifecycle/kill.ts"
 import { outboxTuidPrefixes, purgeOutbox } from "./outbox/purge.ts"
 import { getEventKeys, getEventLogKeys } from "./storage/eventLayout.ts"
 import { cleanKilledLog } from "./storage/eventRemoval.ts"
 import { ServerKeys, serversPrefix, validateTuid } from "./storage/layout.ts"
 import { limitLog } from "./storage/notificationLog.ts"
+import { eraseProjectionErrors } from "./storage/projectionRows.ts"
 import { decodeIndexTuid, getIndexKeys, SHARD_COUNT } from "./storage/readyIndex.ts"
 
 /** Invariant 3. */
@@ -120,14 +121,26 @@ const purgeGroupOrEach = (tenant: TenantRuntime, name: string, tuids: ReadonlyAr
     () => Effect.forEach(tuids, (tuid) => purgeGroup(tenant, name, [tuid]), { discard: true })
   )
 
+/** Moves the position of a backfill or a drop to the server before the prefix, if it names a purged server. */
+const rewindScan = Effect.fnUntraced(function*(tx: Attempt, name: string, layout: IndexLayout, prefix: Tuple.Tuple) {
+  const position = yield* tx.get(layout.backfill)
+  const last = position && decodeBackfill(position)
+  if (last === undefined || !Ranges.inSubtree(Tuple.pack(last), Tuple.pack(prefix))) return
+  const { list } = getIndexKeys(tx.prefix, name)
+  const [previous] = yield* tx.getRange(list, Ranges.nestedSubtree(prefix, list).begin, { limit: 1, reverse: true })
+  writeBackfill(tx, layout, previous && decodeIndexTuid(previous.key, list, 0))
+})
+
 /**
- * Replaces the index problems that name a purged server as the holder of a key with marks, so that a host examines
- * those servers again.
+ * Removes the purged tuids from the pending rows of the indexes. A problem that names a purged server as the holder of a
+ * key is replaced with a mark, so that a host examines that problem's server again.
  */
-const forgetKeyHolders = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, prefix: Tuple.Tuple) {
+const cleanIndexes = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, prefix: Tuple.Tuple) {
   const packedPrefix = Tuple.pack(prefix)
   for (const { id } of yield* transact(tenant, withAttempt((tx) => readCatalog(tx, name, true)))) {
-    const { problems } = new IndexLayout(tenant.prefix, name, id)
+    const layout = new IndexLayout(tenant.prefix, name, id)
+    const { problems } = layout
+    yield* transact(tenant, withAttempt((tx) => rewindScan(tx, name, layout, prefix)))
     const page = Effect.fnUntraced(function*(tx: Attempt, begin: Uint8Array) {
       const rows = yield* tx.getRange(begin, Ranges.endOf(problems), { limit: PROBLEMS_PER_PAGE })
       for (const { key, value } of rows) {
@@ -181,7 +194,9 @@ export const purge = (name: string, options: unknown): Effect.Effect<number, Inv
     for (let passes = 1, found = count; found > 0 && passes < MAX_PASSES; passes++) {
       found = yield* runPass(tenant, name, prefix)
     }
-    yield* forgetKeyHolders(tenant, name, prefix)
+    yield* cleanIndexes(tenant, name, prefix)
+    yield* transact(tenant, withAttempt((tx) => eraseProjectionErrors(tx, name)))
+    yield* tenant.pendingReplies.trim
     // The notification log contains tuids.
     yield* transact(tenant, withAttempt((tx) => limitLog(tx, getIndexKeys(tx.prefix, name).log, 0)))
     return count

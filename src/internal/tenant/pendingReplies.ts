@@ -133,7 +133,8 @@ export class PendingReplies {
       const loop = <E>(name: string, step: Effect.Effect<unknown, E>) =>
         backgroundLoop({ component: "replies", name }, step)
       yield* Effect.forkScoped(withWatchLoop(target, (watches) => loop("reading replies", pending.#read(watches))))
-      yield* Effect.forkScoped(loop("deleting replies", whenRequested(pending.#needsTrim, pending.#trim)))
+      const trimLater = Effect.delay(pending.trim, TRIM_DELAY_MILLIS)
+      yield* Effect.forkScoped(loop("deleting replies", whenRequested(pending.#needsTrim, trimLater)))
       return pending
     })
   }
@@ -180,6 +181,20 @@ export class PendingReplies {
     this.#cursor = this.#trimmedUntil = replyLogKeys(this.#target.prefix, this.#instance).log
   }
 
+  /** Deletes the entries that have been delivered. */
+  get trim() {
+    const clear = withAttempt((tx) =>
+      Effect.sync(() => {
+        const [begin, end] = [this.#trimmedUntil, Bytes.keyAfter(this.#cursor)]
+        tx.clearRange(begin, end)
+        tx.onCommit.push(() => {
+          if (this.#trimmedUntil === begin) this.#trimmedUntil = end
+        })
+      })
+    )
+    return transact(this.#target, clear)
+  }
+
   #stopAll(): void {
     for (const deferred of this.#waiting.values()) Deferred.doneUnsafe(deferred, Exit.fail("stopped"))
   }
@@ -194,34 +209,22 @@ export class PendingReplies {
     const deliver = Effect.map(transact(this.#target, read), (rows) => {
       if (rows === undefined || rows.length === PAGE_ROWS) loop.wake()
       if (rows === undefined) this.resetCursor()
-      else this.#cursor = this.#deliver(rows) ?? this.#cursor
+      else this.#deliver(rows)
     })
     return Effect.andThen(this.#hasWaiters.await, loop.iterate(deliver))
   }
 
   /**
-   * Delivers the complete entries among `rows`, and returns the key of their last row. The replies are durable, because
+   * Delivers the complete entries among `rows`, and moves the cursor to their last row. The replies are durable, because
    * the transaction that read them has committed.
    */
-  #deliver(rows: ReadonlyArray<KeyValue>): Uint8Array | undefined {
+  #deliver(rows: ReadonlyArray<KeyValue>): void {
     const entries = Chunks.assemble(rows, rows.length < PAGE_ROWS)
+    // A caller resumes synchronously, and may call `trim`.
+    this.#cursor = entries.at(-1)?.keys.at(-1) ?? this.#cursor
     for (const entry of entries) {
       for (const [reply, ids] of decodeEntry(entry)) for (const id of ids) this.resolve(id, Exit.succeed(reply))
     }
     if (entries.length > 0) this.#needsTrim.openUnsafe()
-    return entries.at(-1)?.keys.at(-1)
-  }
-
-  get #trim() {
-    const clear = withAttempt((tx) =>
-      Effect.sync(() => {
-        const [begin, end] = [this.#trimmedUntil, Bytes.keyAfter(this.#cursor)]
-        tx.clearRange(begin, end)
-        tx.onCommit.push(() => {
-          if (this.#trimmedUntil === begin) this.#trimmedUntil = end
-        })
-      })
-    )
-    return Effect.delay(transact(this.#target, clear), TRIM_DELAY_MILLIS)
   }
 }

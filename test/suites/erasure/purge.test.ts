@@ -1,8 +1,11 @@
 import { assert, describe } from "@effect/vitest"
-import { Deferred, Effect, Layer, Schema, Stream } from "effect"
+import { Deferred, Effect, Layer, Schedule, Schema, Stream } from "effect"
 import { Admin, BackendError, DgenServer, Tenant, type Tuple } from "effect-dgen"
+import { decodeBackfill, IndexLayout, writeBackfill } from "../../../src/internal/server/indexes/storage.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { withAttempt } from "../../../src/internal/transaction/service.ts"
 import { accounts } from "../host/accounts.ts"
-import { failureOf, inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../server/support.ts"
+import { failureOf, inTenant, interceptedTenant, makeTests, otherTenantLayer, rowsUnder, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { layerTickets, rowsContaining, Ticket } from "./tickets.ts"
 
@@ -204,6 +207,51 @@ storeSuite((store, backend) => {
     )
 
     test(
+      "purge erases the last error of a projection, also if the batch fails after the purge",
+      Effect.gen(function*() {
+        const [started, purged] = [yield* Deferred.make<void>(), yield* Deferred.make<void>()]
+        const failAfter = (name: string, wait: Effect.Effect<void>) =>
+          Layer.build(Ticket.layerProjection(name, ([first]) => Effect.andThen(wait, Effect.fail(first!.event)), {
+            retry: Schedule.spaced("1 hour")
+          }))
+        const lastError = (name: string) =>
+          until(Tenant.transact(Admin.projections.get("Ticket", name)), ({ lastError }) => lastError !== undefined)
+        yield* (yield* ticket(ADA)).emit(ADA)
+        yield* failAfter("early", Effect.void)
+        yield* failAfter("late", Effect.andThen(Deferred.succeed(started, undefined), Deferred.await(purged)))
+        yield* lastError("early")
+        yield* Deferred.await(started)
+        yield* purgeAda
+        yield* Deferred.succeed(purged, undefined)
+        yield* lastError("late")
+        yield* assertErased
+      })
+    )
+
+    test(
+      "purge deletes the replies that its process has received from another process",
+      Effect.gen(function*() {
+        yield* inTenant(yield* otherTenantLayer)(Layer.build(layerTickets()))
+        yield* (yield* ticket(ADA)).call("Comment", ADA)
+        yield* purgeAda
+        yield* assertErased
+      })
+    )
+
+    test(
+      "purge moves an interrupted backfill to the server before the purged one",
+      Effect.gen(function*() {
+        const fill = (customer: string) => Effect.tap(ticket(customer), (open) => open.call("Comment", customer))
+        yield* Effect.provide(Effect.forEach(["abe", ADA, "zoe"], fill), layerTickets())
+        const layout = new IndexLayout((yield* CurrentTenant).prefix, "Ticket", "text@1")
+        yield* Tenant.transact(withAttempt((tx) => Effect.sync(() => writeBackfill(tx, layout, [ADA]))))
+        yield* purgeAda
+        yield* assertErased
+        assert.deepStrictEqual(decodeBackfill((yield* rowsUnder(layout.pending))[0]!.value), ["abe"])
+      })
+    )
+
+    test(
       "purge of a started server stops its handle",
       Effect.gen(function*() {
         const account = yield* accounts("Account", false).open([ADA])
@@ -226,6 +274,7 @@ storeSuite((store, backend) => {
           assert.include(error.message, "Ticket")
         }
         assert.strictEqual((yield* Effect.flip(Admin.servers.purge("Tiket", { prefix: [ADA] })))._tag, "NameNotFound")
+        assert.strictEqual((yield* Effect.flip(Admin.servers.purge(7 as never, {} as never)))._tag, "InvalidOption")
         assert.strictEqual(yield* open.queueLength, 1)
       })
     )

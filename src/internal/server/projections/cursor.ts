@@ -12,8 +12,8 @@ import * as Tuple from "../../../Tuple.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { EventLogDefinition } from "../definition/model.ts"
-import { decodeProjectionRow, type ProjectionKeys, type ProjectionRow } from "../storage/projectionRows.ts"
-import { type LogPage, readLogPage } from "./log.ts"
+import { decodeProjectionRow, ERASED_MESSAGE, type ProjectionKeys, type ProjectionRow } from "../storage/projectionRows.ts"
+import { hasKilledServer, type LogPage, readLogPage } from "./log.ts"
 
 /** A page of the log that begins after the stored position `start`. */
 export interface Batch extends LogPage {
@@ -86,10 +86,12 @@ export class ProjectionCursor {
    * Stores the error of a batch and releases the lease, so that a process with other code or a working connection can
    * try. Returns `false`, and writes nothing, if invariant 1 forbids that.
    */
-  fail(tx: Attempt, batch: Batch, message: string): Effect.Effect<boolean> {
-    return Effect.map(this.#readRowOf(tx, batch), (row) => {
+  fail(tx: Attempt, batch: Batch, error: string): Effect.Effect<boolean> {
+    return Effect.zipWith(this.#readRowOf(tx, batch), hasKilledServer(tx, this.keys.events, batch), (row, isKilled) => {
       if (row === undefined) return false
       const attempts = (row.failure?.attempts ?? 0) + 1
+      // A purge may have erased the stored errors since the batch was read.
+      const message = isKilled ? ERASED_MESSAGE : error
       this.#release(tx, { ...row, failure: { message, timeMillis: tx.timeMillis, attempts } })
       return true
     })

@@ -17,7 +17,7 @@ const MAX_BATCH_BYTES = 1_000_000
 export interface LogPage {
   /** The decoded events. The page ends before the first event that cannot be decoded. */
   readonly events: ReadonlyArray<ProjectedEvent<unknown>>
-  /** The first event of each server. */
+  /** The first event of each server, or the event that `error` refers to. */
   readonly firstEvents: ReadonlyArray<StoredEvent>
   /** The position from which the next page is read. */
   readonly end: Uint8Array
@@ -63,9 +63,10 @@ export const readLogPage = Effect.fnUntraced(function*(
   let end = position
   for (const stored of read.success.events) {
     const entry = decodeEvent(schemas, stored)
-    if (Result.isFailure(entry)) return toPage(end, true, events.length === 0 ? entry.failure : undefined)
-    events.push({ tuid: stored.log.tuid, ...entry.success })
+    if (Result.isFailure(entry) && events.length > 0) return toPage(end, true)
     if (!firstEvents.has(stored.log)) firstEvents.set(stored.log, stored)
+    if (Result.isFailure(entry)) return toPage(end, true, entry.failure)
+    events.push({ tuid: stored.log.tuid, ...entry.success })
     end = positionOfId(stored.id)
   }
   return toPage(read.success.position ?? position, read.success.hasMore)

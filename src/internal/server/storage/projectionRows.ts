@@ -133,3 +133,19 @@ export const lowestProjectionPosition = (tx: Attempt, definition: string): Effec
     (rows) => rows.map(({ value }) => (decodeProjectionRow(value) ?? INITIAL_ROW).position).sort(Tuple.compareBytes)[0]
   )
 }
+
+/** The stored message of a failure whose error may quote an event of a deleted server. */
+export const ERASED_MESSAGE = "the error was erased, because it may quote an event of a killed or purged server"
+
+/** Erases the messages of the stored failures. The transaction conflicts only with projections that have one. */
+export const eraseProjectionErrors = (tx: Attempt, definition: string): Effect.Effect<void> => {
+  const { begin, end } = Tuple.range([], projectionRowsPrefix(tx.prefix, definition))
+  return Effect.map(tx.getRange(begin, end, { snapshot: true }), (rows) => {
+    for (const { key, value } of rows) {
+      const row = decodeProjectionRow(value)
+      if (row === undefined || row.failure === null) continue
+      tx.addReadConflict(Bytes.singleKeyRange(key))
+      tx.set(key, packValue({ ...row, failure: { ...row.failure, message: ERASED_MESSAGE } }))
+    }
+  })
+}

@@ -168,7 +168,7 @@ export const purge = Effect.fnUntraced(function*(
   name: string,
   options: PurgeOptions
 ): Effect.fn.Return<number, ServerLookupError | BackendError, Tenant> {
-  yield* validateAddress(name, yield* Purge.checkPurgeOptions(name, options))
+  yield* validateAddress(name, yield* Purge.checkPurgeOptions(formatValue(name), options))
   yield* transact(yield* CurrentTenant, Effect.flatMap(CurrentAttempt, (tx) => requireDefinition(tx, name)))
   return yield* Purge.purge(name, options)
 })
