@@ -147,8 +147,10 @@ storeSuite((name, backend) => {
           yield* set("second")
           yield* until(reminder.state, (state) => state?.log.length === 2)
           assert.deepStrictEqual(yield* reminder.call("GetLog"), ["first by a", "second by a"])
-          const invalid = reminder.castLater("Tick", { delay: 0, ifExists: "error" as "ignore" })
-          assert.deepInclude(yield* Effect.flip(invalid), { _tag: "InvalidOption", option: "ifExists" })
+          for (const options of [{ id: "d", ifExists: "error" as "ignore" }, { ifExists: "ignore" as const }]) {
+            const invalid = reminder.castLater("Tick", { delay: 0, ...options })
+            assert.deepInclude(yield* Effect.flip(invalid), { _tag: "InvalidOption", option: "ifExists" })
+          }
         })
       )
 

@@ -115,6 +115,9 @@ export const parseTimerOptions = (server: string, options: unknown): Result.Resu
   const allowed = new Set([kind, "id", "ifExists", "tuid", ...KINDS[kind]!.options])
   const unknown = Object.keys(options).find((name) => options[name] !== undefined && !allowed.has(name))
   if (unknown !== undefined) return invalid(unknown, `is not an option of a timer that uses ${kind}`)
+  if (options.ifExists === "ignore" && options.id === undefined) {
+    return invalid("ifExists", "requires the option id, because a timer without an id is always new")
+  }
   return Result.mapBoth(Result.all([Options.parse(ID_RULES, options), KINDS[kind]!.parse(options)]), {
     onFailure: (problem) => new InvalidOption({ server, ...problem }),
     onSuccess: ([identity, resolve]) => ({ ...identity, resolve })
