@@ -48,6 +48,7 @@ describe("a hosted definition", () => {
     expect(Cart.client).type.toBeCallableWith({ tuid: ["cart", 7] })
     expect(Cart.castTx).type.not.toBeCallableWith("Add", { sku: "ink" })
     expect(Cart.castTx).type.toBeCallableWith("Add", { sku: "ink" }, { tuid: ["cart", 7] })
+    expect(Cart.castTx).type.toBeCallableWith("Expire", { tuid: ["cart", 7] })
     expect(Cart.castTx).type.toBeCallableWith("Expire", undefined, { tuid: ["cart", 7] })
     expect(Cart.castSelfTx).type.toBeCallableWith("Add", { sku: "ink" })
     expect(Cart.castLaterTx).type.not.toBeCallableWith("Expire", { delay: "1 hour" })

@@ -159,7 +159,7 @@ describe("stack safety", () => {
       yield* Layer.build(
         Layer.provide(Greeter.layerHost(greeterBehaviour, { concurrency: 1 }), Greeter.layerActions({ Notify }))
       )
-      for (const n of numbers(LINKS)) yield* Tenant.transact(Greeter.castTx("Greet", undefined, { tuid: [n] }))
+      for (const n of numbers(LINKS)) yield* Tenant.transact(Greeter.castTx("Greet", { tuid: [n] }))
       yield* gate.open
       yield* all.await
     }).pipe(Effect.scoped, Effect.provide(InMemory)))

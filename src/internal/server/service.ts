@@ -245,12 +245,17 @@ const make = (definition: Model.Definition): object => {
       withTuid(definition, address, (tuid) => cancelTimerTx(definition, tuid, id)),
     cancelTimerSelfTx: (id: unknown) =>
       withOwnTuid(definition, "cancelTimerSelfTx", (tuid) => cancelTimerTx(definition, tuid, id)),
-    castTx: (tag: string, payload?: unknown, address?: Address) =>
-      withTuid(
+    castTx: (tag: string, ...args: ReadonlyArray<unknown>) => {
+      const [payload, address] = (definition.hosted ? splitCastArguments(definition, tag, args) : args) as [
+        unknown,
+        Address?
+      ]
+      return withTuid(
         definition,
         address,
         (tuid) => castAllTx(definition, tuid, "castTx", [[tag, payload, extractIdempotencyOptions(address)]])
-      ),
+      )
+    },
     castAllTx: (messages: any, address?: Address) =>
       withTuid(definition, address, (tuid) => castAllTx(definition, tuid, "castAllTx", messages)),
     emitTx: (event: unknown, address?: Address) =>

@@ -696,7 +696,7 @@ export interface ServiceClass<
   readonly castTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
     ...args: IsHosted extends true ?
-      ProtocolTypes.HostedArgs<ProtocolTypes.PayloadOf<M[T]>, HostedAddress & ProtocolTypes.IdempotencyOptions>
+      ProtocolTypes.TimerArgs<ProtocolTypes.PayloadOf<M[T]>, HostedAddress & ProtocolTypes.IdempotencyOptions>
       : ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>, [address?: Address & ProtocolTypes.IdempotencyOptions]>
   ) => Effect.Effect<void, CastTxError, Transaction>
   /** Sends several casts in the current transaction, in order. */

@@ -215,7 +215,7 @@ export type PayloadArgs<P, Rest extends ReadonlyArray<unknown> = []> = HasNoPayl
   ? [payload?: undefined, ...rest: Rest]
   : [payload: P, ...rest: Rest]
 
-/** The payload and options of a timer. The payload can be omitted if the message has none. */
+/** The payload and the required options, such as a timer's. The payload can be omitted if the message has none. */
 export type TimerArgs<P, Timing> = HasNoPayload<P> extends true ? [when: Timing] | [payload: undefined, when: Timing]
   : [payload: P, when: Timing]
 
@@ -299,10 +299,6 @@ export type Init<State, E> =
 export type HostedInit<State, E> =
   | Effect.Effect<State, E, Transaction>
   | ((options: { readonly tuid: Tuple.Tuple }) => Effect.Effect<State, E, Transaction>)
-
-/** The payload argument, followed by the required address. */
-export type HostedArgs<P, Address> = HasNoPayload<P> extends true ? [payload: undefined, address: Address]
-  : [payload: P, address: Address]
 
 /**
  * The third argument of an action handler: the server's `tuid`, and the `id` of the message that requested the action.
