@@ -15,7 +15,7 @@
  */
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
-import type * as Effect from "effect/Effect"
+import * as Effect from "effect/Effect"
 import type * as Layer from "effect/Layer"
 import type * as Option from "effect/Option"
 import type * as Schedule from "effect/Schedule"
@@ -334,8 +334,10 @@ export interface JobType<in out A> {
    *   Jobs whose concurrency key is at its limit come next, and jobs that wait for dependencies come last.
    * - `"finished"` and `"dead"`: by end time.
    * - `"running"` or no state: by id.
+   *
+   * A cursor can come from outside the application, so a malformed one fails with `InvalidOption` and is not a defect.
    */
-  list(options?: Listing.ListOptions): Effect.Effect<Page<Listing.ListedJob<A>>, never, Transaction>
+  list(options?: Listing.ListOptions): Effect.Effect<Page<Listing.ListedJob<A>>, InvalidOption, Transaction>
 
   /**
    * Returns a job's parents, which are the jobs in its `dependsOn`, with their states. The order is the same as in
@@ -553,7 +555,7 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
     fail: (job, error) => Operations.fail(model, job, error),
     release: (job) => Operations.release(model, job),
     counts: Listing.counts(model),
-    list: (options) => dieOnMistake(Listing.list(model, options)),
+    list: (options) => Effect.catchIf(Listing.list(model, options), ({ option }) => option !== "cursor", Effect.die),
     parents: (id) => dieOnMistake(Dependencies.parents(model, id)),
     results: (id, parentType) => dieOnMistake(Dependencies.results(model, id, parentType)),
     requeue: (id) => dieOnMistake(Operations.requeue(model, id)),

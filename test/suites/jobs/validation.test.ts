@@ -51,7 +51,6 @@ const badCalls: ReadonlyArray<readonly [string, () => Effect.Effect<any, any, an
   ["an infinite lease timeout", () => raw.setLeaseTimeout!("Infinity"), "InvalidOption", "leaseTimeout"],
   ["a lease timeout too short for heartbeats", () => raw.setLeaseTimeout!(1), "InvalidOption", "leaseTimeout"],
   ["a list limit of 0", () => raw.list!({ limit: 0 }), "InvalidOption", "limit"],
-  ["an invalid cursor", () => raw.list!({ cursor: "x" }), "InvalidOption", "cursor"],
   ["list options that are not an object", () => raw.list!(null), "InvalidOption", "options"],
   [
     "removeOldestDead options that are not an object",
@@ -77,6 +76,14 @@ jobsSuite("validation", ({ live, timed }) => {
       })
     )
   }
+
+  live(
+    "a malformed cursor of a job list is a typed error",
+    Effect.gen(function*() {
+      const error = yield* Effect.flip(transact(Work.list({ cursor: "x" })))
+      assert.deepInclude(error, { _tag: "InvalidOption", option: "cursor" })
+    })
+  )
 
   live(
     "invalid worker and schedule options fail with InvalidOption",

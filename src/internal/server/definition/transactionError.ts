@@ -20,7 +20,7 @@ const TRANSACTION_ERRORS = [
   StateError,
   Errors.PayloadTooLarge,
   Errors.TooManyTimers,
-  // `readEvents` and `find` report a garbled cursor as `InvalidOption`.
+  // `readEvents`, `find` and a job type's `list` report a garbled cursor as `InvalidOption`.
   Errors.InvalidOption,
   CursorExpired,
   UndecodableEvent,
