@@ -28,7 +28,14 @@ import { withAttempt } from "../transaction/service.ts"
 import type { InvalidOption } from "./definition/errors.ts"
 import { invalidOption } from "./definition/parse.ts"
 import { getServerMetrics } from "./dispatch/metrics.ts"
-import { decodeBackfill, decodeProblem, IndexLayout, readCatalog, ServerEntries, writeBackfill } from "./indexes/storage.ts"
+import {
+  decodeBackfill,
+  decodeProblem,
+  IndexLayout,
+  readCatalog,
+  ServerEntries,
+  writeBackfill
+} from "./indexes/storage.ts"
 import { removeAll } from "./lifecycle/kill.ts"
 import { outboxTuidPrefixes, purgeOutbox } from "./outbox/purge.ts"
 import { getEventKeys, getEventLogKeys } from "./storage/eventLayout.ts"

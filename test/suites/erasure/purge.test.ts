@@ -5,7 +5,15 @@ import { decodeBackfill, IndexLayout, writeBackfill } from "../../../src/interna
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { withAttempt } from "../../../src/internal/transaction/service.ts"
 import { accounts } from "../host/accounts.ts"
-import { failureOf, inTenant, interceptedTenant, makeTests, otherTenantLayer, rowsUnder, until } from "../server/support.ts"
+import {
+  failureOf,
+  inTenant,
+  interceptedTenant,
+  makeTests,
+  otherTenantLayer,
+  rowsUnder,
+  until
+} from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { layerTickets, rowsContaining, Ticket } from "./tickets.ts"
 

@@ -12,7 +12,12 @@ import * as Tuple from "../../../Tuple.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { EventLogDefinition } from "../definition/model.ts"
-import { decodeProjectionRow, ERASED_MESSAGE, type ProjectionKeys, type ProjectionRow } from "../storage/projectionRows.ts"
+import {
+  decodeProjectionRow,
+  ERASED_MESSAGE,
+  type ProjectionKeys,
+  type ProjectionRow
+} from "../storage/projectionRows.ts"
 import { hasKilledServer, type LogPage, readLogPage } from "./log.ts"
 
 /** A page of the log that begins after the stored position `start`. */
