@@ -35,3 +35,7 @@ export const isCausedByTransaction = (error: BackendError): boolean =>
 export const isStoreFailure = (error: unknown): boolean =>
   isBackendError(error) && !isCausedByTransaction(error) && error.reason._tag !== "Conflict" &&
   error.reason._tag !== "TransactionTooOld"
+
+/** Returns whether waiting for the store cannot help. Such an error ends a stream that resumes after any other. */
+export const isPermanentFailure = (error: BackendError): boolean =>
+  isCausedByTransaction(error) || ["Closed", "Corrupt", "FormatMismatch"].includes(error.reason._tag)

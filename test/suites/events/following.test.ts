@@ -7,7 +7,21 @@ import { inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from 
 import { storeSuite } from "../store.ts"
 import { chats, countEventReads, errorTag, eventsOf, follow, numbered } from "./support.ts"
 
-const { append, client, read } = chats()
+const { append, Chat, client, read } = chats()
+
+/** Returns a client in another tenant layer, whose transactions fail while `getReason` returns a reason. */
+const clientThatFails = Effect.fnUntraced(function*(getReason: () => BackendError.Reason | undefined) {
+  const real = yield* Backend.Backend
+  const begin = Effect.suspend(() => {
+    const reason = getReason()
+    return reason === undefined ? real.begin : Effect.fail(new BackendError.BackendError({ reason }))
+  })
+  const layer = yield* Layer.build(Layer.provide(
+    Layer.fresh(Tenant.layer((yield* Tenant.Tenant).path)),
+    Layer.succeed(Backend.Backend, { ...real, begin })
+  ))
+  return yield* inTenant(layer)(client)
+})
 
 storeSuite((store, backend) =>
   describe(`${store}: following events`, () => {
@@ -109,17 +123,45 @@ storeSuite((store, backend) =>
     )
 
     test(
+      "a paused follower gets no killed event from the pages that other followers have read",
+      Effect.gen(function*() {
+        const chat = yield* client
+        yield* append(["first"])
+        const paused = yield* Stream.toPull(chat.events())
+        const [{ cursor }] = yield* paused
+        yield* append(["secret"])
+        yield* Stream.runHead(chat.events({ cursor }))
+        // The kill has reached this process when a follower of another log has seen a later commit.
+        const other = yield* follow((yield* Chat.client({ tuid: ["bob"] })).events())
+        yield* Effect.andThen(append(["before"], ["bob"]), other.take())
+        yield* chat.kill
+        yield* Effect.andThen(append(["after"], ["bob"]), other.take())
+        assert.strictEqual(yield* errorTag(paused), "CursorExpired")
+      })
+    )
+
+    test(
+      "a stream of events fails if the store is corrupt, or if its tenant layer closes during an outage",
+      Effect.gen(function*() {
+        const corrupt = new BackendError.Corrupt({ message: "damaged" })
+        let reason: BackendError.Reason | undefined
+        const scope = yield* Scope.make()
+        const chat = yield* Scope.provide(clientThatFails(() => reason), scope)
+        const failure = (follow: boolean) => Effect.flip(Stream.runDrain(chat.events({ follow })))
+        reason = corrupt
+        for (const follow of [true, false]) assert.nestedPropertyVal(yield* failure(follow), "reason._tag", "Corrupt")
+        reason = new BackendError.InvalidArgument({ message: "permission denied" })
+        const waiting = yield* Effect.forkChild(failure(true))
+        yield* Effect.andThen(idle, Scope.close(scope, Exit.void))
+        assert.nestedPropertyVal(yield* Fiber.join(waiting), "reason._tag", "Closed")
+      })
+    )
+
+    test(
       "a follower resumes by itself after an outage of the store",
       Effect.gen(function*() {
-        const real = yield* Backend.Backend
-        const refused = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "refused" }) })
         let isDown = false
-        const begin = Effect.suspend(() => isDown ? Effect.fail(refused) : real.begin)
-        const layer = yield* Layer.build(Layer.provide(
-          Layer.fresh(Tenant.layer((yield* Tenant.Tenant).path)),
-          Layer.succeed(Backend.Backend, { ...real, begin })
-        ))
-        const chat = yield* inTenant(layer)(client)
+        const chat = yield* clientThatFails(() => isDown ? new BackendError.Unavailable({ message: "refused" }) : undefined)
         const early = yield* follow(chat.events())
         yield* append(["before"])
         yield* early.take()

@@ -29,7 +29,7 @@ import { yieldIfTimeSliceOver } from "../../runtime/timeSlice.ts"
 import { counter, recordMetricSync, series } from "../../telemetry/metrics.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
-import { isCausedByTransaction } from "../../transaction/failures.ts"
+import { isPermanentFailure } from "../../transaction/failures.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
@@ -47,10 +47,6 @@ const MAX_ATTEMPTS = 4
 const RESUME_BATCH_SIZE = 64
 
 type ChangesError = StateError | BackendError
-
-/** Returns whether waiting for the store cannot help a load (invariant 4). */
-const isPermanent = (error: BackendError): boolean =>
-  isCausedByTransaction(error) || ["Closed", "Corrupt", "FormatMismatch"].includes(error.reason._tag)
 
 /** The result of a load. */
 interface Snapshot {
@@ -178,13 +174,13 @@ class FeedLoader {
         }, { discard: true }),
       onFailure: (error) => {
         const half = batch.length >> 1
-        if (half > 0 && (isPermanent(error) || error.reason._tag === "TransactionTooOld")) {
+        if (half > 0 && (isPermanentFailure(error) || error.reason._tag === "TransactionTooOld")) {
           return Effect.flatMap(
             Effect.exit(this.#load(batch.slice(0, half))),
             (first) => Effect.andThen(this.#load(batch.slice(half)), first)
           )
         }
-        return isPermanent(error)
+        return isPermanentFailure(error)
           ? this.#publish(batch[0]!, { version: undefined, state: Exit.fail(error) })
           : Effect.fail(error)
       }

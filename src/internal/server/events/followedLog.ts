@@ -6,8 +6,8 @@
  * 1. A follower asks for the events after its position. Nothing is pushed, so a slow follower delays no other.
  * 2. Followers at the same position share one read. Its page stays in a bounded cache, where a follower at any of the
  *    page's events finds it. A follower that falls behind the cache causes reads of its own.
- * 3. A follower uses only reads that started after it joined, and in the current epoch (rule R28). It therefore sees the
- *    effect of every earlier commit, such as a kill.
+ * 3. A follower uses only reads that started after it joined, after the last known kill of one of the definition's
+ *    servers, and in the current epoch (rule R28). It therefore sees every earlier commit, and no erased event.
  * 4. A page that reaches the end of the log stands for "no more events" only until the log's head changes.
  * 5. The cache is emptied when all followers wait, so an idle log holds no events in memory.
  */
@@ -22,6 +22,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { acquireShared } from "../../tenant/sharedResources.ts"
+import { isPermanentFailure } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import type { CursorExpired } from "../definition/eventErrors.ts"
@@ -39,7 +40,7 @@ const OVERHEAD_BYTES = 1_000
 
 export type PageError = CursorExpired | BackendError
 
-/** Reads the page after a position. Retries for as long as the store is unavailable. */
+/** Reads the page after a position. Retries for as long as the store is unavailable and the tenant layer is open. */
 export const readPage = (
   tenant: TenantRuntime,
   log: EventLogKeys,
@@ -48,10 +49,10 @@ export const readPage = (
   transact(tenant, withAttempt((tx) => readLog(tx, log, { ...PAGE, after }))).pipe(
     Effect.matchEffect({
       onSuccess: (page) => Effect.succeed<Exit.Exit<LogPage, PageError>>(Exit.succeed(page)),
-      onFailure: (error) =>
-        error._tag === "CursorExpired" || error.reason._tag === "Closed"
-          ? Effect.succeed(Exit.fail(error))
-          : Effect.fail(error)
+      onFailure: (error) => {
+        const final = error._tag === "CursorExpired" || isPermanentFailure(error) ? error : tenant.keyWatcher.closedError
+        return final === undefined ? Effect.fail(error) : Effect.succeed(Exit.fail(final))
+      }
     }),
     (read) => retryUntilSuccess({ component: "events", name: `${log.shared.name}: reading an event log` }, read),
     Effect.flatten
@@ -91,6 +92,7 @@ class FollowedLog {
   readonly #cached = new Map<Read, { readonly bytes: number; readonly keys: ReadonlyArray<string> }>()
   #cachedBytes = 0
   #reads = 0
+  #firstReadAfterKill = 0
   #changes = 0
   #followers = 0
   #waiting = 0
@@ -110,7 +112,7 @@ class FollowedLog {
         const { closedError } = this.#tenant.keyWatcher
         if (closedError !== undefined) return Effect.fail(closedError)
         const slot = this.#slots.get(slotKey(after))
-        const { offset, read } = slot !== undefined && this.#isUsable(slot, firstRead)
+        const { offset, read } = slot !== undefined && this.#isUsable(slot, Math.max(firstRead, this.#firstReadAfterKill))
           ? slot
           : this.#startRead(after, slot?.read)
         return Effect.map(
@@ -132,6 +134,12 @@ class FollowedLog {
     const changed = this.#changed
     this.#changed = Deferred.makeUnsafe()
     Deferred.doneUnsafe(changed, Exit.void)
+  }
+
+  /** Discards what was read so far, because the log's server may have been killed (invariant 3). */
+  invalidate(): void {
+    this.#firstReadAfterKill = this.#reads
+    this.#evict(0)
   }
 
   #countFollowers(change: number): void {
@@ -179,12 +187,12 @@ class FollowedLog {
     return slot
   }
 
-  /** Caches a read that has ended (invariant 2). After an expired cursor, the earlier pages may be of a killed server. */
+  /** Caches a read that has ended (invariant 2). */
   #cache(key: string, read: Read): void {
     const { events = [], hasMore = false } = read.page ?? {}
     const keys = [key, ...events.slice(0, hasMore ? -1 : undefined).map(({ id }) => slotKey(id))]
     const bytes = events.reduce((sum, { size }) => sum + size + OVERHEAD_BYTES, OVERHEAD_BYTES)
-    this.#evict(read.page === undefined ? 0 : MAX_CACHE_BYTES - bytes)
+    this.#evict(MAX_CACHE_BYTES - bytes)
     keys.forEach((key, offset) => {
       if ((this.#slots.get(key)?.read.number ?? -1) < read.number) this.#slots.set(key, { read, offset })
     })
@@ -204,10 +212,11 @@ class FollowedLog {
 
 const makeFollowedLog = Effect.fnUntraced(function*(tenant: TenantRuntime, log: EventLogKeys) {
   const followed = new FollowedLog(tenant, log, yield* Scope.Scope)
-  yield* Effect.acquireRelease(
-    Effect.sync(() => tenant.keyWatcher.listen(log.head, () => followed.wake())),
-    Effect.sync
-  )
+  const listen = () => [
+    tenant.keyWatcher.listen(log.shared.killWatch, () => followed.invalidate()),
+    tenant.keyWatcher.listen(log.head, () => followed.wake())
+  ]
+  yield* Effect.acquireRelease(Effect.sync(listen), (stops) => Effect.sync(() => stops.forEach((stop) => stop())))
   return followed
 })
 
