@@ -54,6 +54,21 @@ storeSuite((store, backend) => {
     )
 
     test(
+      "a projection with a large batchSize reads the rows of each event about once",
+      Effect.gen(function*() {
+        class Texts extends DgenServer.Service<Texts>()("Feed", { ...feedOptions, events: Schema.String }) {}
+        const count = 1_000
+        yield* Tenant.transact(Effect.forEach(range(0, count), (n) => Texts.emitTx("x".repeat(3_900), { tuid: [n] })))
+        let [reads, seen] = [0, 0]
+        const layer = yield* interceptedTenant({ reads: () => reads++ })
+        const handler = ({ length }: ReadonlyArray<unknown>) => Effect.sync(() => seen += length)
+        yield* inTenant(layer)(run(Texts.layerProjection("p", handler, { batchSize: 10_000 })))
+        yield* untilTrue(() => seen === count)
+        assert.isBelow(reads, 1.2 * count)
+      })
+    )
+
+    test(
       "a projection continues at its stored cursor, and each name has its own cursor",
       Effect.gen(function*() {
         const [first, second] = [recorder(), recorder()]

@@ -183,12 +183,15 @@ export const readOrderedEvents = Effect.fnUntracedEager(function*(
   const rows = yield* tx.getRange(begin, end, { limit, snapshot: true })
   const decode = makeOrderRowDecoder(keys)
   const entries: Array<StoredEvent> = []
+  let rowBytes = 0
   for (const { key, value } of rows) {
+    if (rowBytes > maxBytes) break
     const row = decode(value)
     if (row === undefined) {
       const message = `${keys.name}: the order index of the events has a damaged row. Run the consistency check`
       return yield* new BackendError({ reason: new Corrupt({ message }) })
     }
+    rowBytes += Math.min(row.size, MAX_INLINE_BYTES)
     entries.push({ ...row, id: eventId(positionOf(key), value), version: 1, size: 0, contents: undefined })
   }
   const groups = Map.groupBy(entries, ({ log }) => log)
@@ -198,7 +201,8 @@ export const readOrderedEvents = Effect.fnUntracedEager(function*(
   const isCut = events.length < visible.length
   const last = (isCut ? events : entries).at(-1)
   const position = last === undefined ? after : positionOfId(last.id)
-  return { events, position, hasMore: isCut || rows.length === limit } satisfies OrderedEvents as OrderedEvents
+  const hasMore = isCut || entries.length < rows.length || rows.length === limit
+  return { events, position, hasMore } satisfies OrderedEvents as OrderedEvents
 })
 
 /** Replaces consecutive entries of one log with their event rows, and omits those below the floor. */
