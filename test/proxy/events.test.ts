@@ -106,6 +106,17 @@ describe("event logs over HTTP", () => {
   )
 
   test(
+    "no cache may store the refusal of a cursor, because a request without that cursor has the same URL",
+    Effect.gen(function*() {
+      yield* append(["a"])
+      const [cursor] = yield* cursors
+      yield* (yield* client).kill
+      const { headers, status } = yield* get("/events/own", undefined, { "last-event-id": cursor! })
+      assert.deepStrictEqual([status, headers.get("cache-control")], [410, "no-store"])
+    })
+  )
+
+  test(
     "authorization and toTuid apply to an event log, and another user's cursor is refused with 400",
     Effect.gen(function*() {
       yield* append(["a"])

@@ -108,6 +108,15 @@ describe("views over HTTP", () => {
       assert.strictEqual(yield* read("/own/summary/1", "ada"), `200 {"title":"first"}`)
     }))
 
+  test("no cache may store a view, because one URL addresses a different server for each user", () =>
+    Effect.gen(function*() {
+      yield* set("first")
+      for (const [user, expected] of [["ada", 200], ["bob", 404]] as const) {
+        const { headers, status } = yield* get("/own/summary/1", user)
+        assert.deepStrictEqual([status, headers.get("cache-control")], [expected, "no-store"])
+      }
+    }))
+
   test("server-sent events follow a view, and are sent only when its value changes", () =>
     Effect.gen(function*() {
       const { headers, next } = yield* get("/own/summary/1/changes", "ada")

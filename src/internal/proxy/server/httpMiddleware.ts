@@ -5,6 +5,7 @@
  * 1. The body is read here and cached for later readers. `bodyTimeout` therefore covers only this read, and not the
  *    wait for the server's reply.
  * 2. Any downstream failure that is not an error of the endpoint is a defect. The client receives only its error id.
+ * 3. No cache may store the response to a `GET`, not even an error. It depends on the user and on `Last-Event-ID`.
  */
 import * as ByteSize from "effect/ByteSize"
 import * as Cause from "effect/Cause"
@@ -110,7 +111,11 @@ export const httpMiddleware = <A, E, R>(
 ): Effect.Effect<A, any, R | HttpServerRequest | HttpRouter.RouteContext> => {
   const exposure = Context.getUnsafe(endpoint.annotations as Context.Context<Exposed>, Exposed)
   return Effect.flatMap(currentAddress, (address) => {
-    const guarded = endpoint.payload.size > 0 ? Effect.andThen(readBody(exposure, address), handler) : handler
+    const guarded = endpoint.method === "GET"
+      ? Effect.andThen(setHeader("cache-control", "no-store"), handler)
+      : endpoint.payload.size > 0
+      ? Effect.andThen(readBody(exposure, address), handler)
+      : handler
     return Effect.catchCause(
       guarded,
       (cause) => Effect.flatMap(Effect.tap(toResponseError(exposure, address, cause), setRetryAfter), Effect.fail)
@@ -118,14 +123,13 @@ export const httpMiddleware = <A, E, R>(
   })
 }
 
+const setHeader = (name: string, value: string) =>
+  HttpEffect.appendPreResponseHandler((_, response) => Effect.succeed(HttpServerResponse.setHeader(response, name, value)))
+
 /** Sets the `Retry-After` header if the error is retryable. */
 const setRetryAfter = (error: unknown) => {
   const seconds = retryAfter(error)
-  return seconds === undefined ?
-    Effect.void :
-    HttpEffect.appendPreResponseHandler((_, response) =>
-      Effect.succeed(HttpServerResponse.setHeader(response, "retry-after", String(seconds)))
-    )
+  return seconds === undefined ? Effect.void : setHeader("retry-after", String(seconds))
 }
 
 /** Returns the error that the client receives for a failure. */

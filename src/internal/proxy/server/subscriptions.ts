@@ -87,8 +87,8 @@ export const toRpcStream = (exposure: Exposure, subscription: Subscription) =>
 /** Node.js sends the headers with the first bytes of the body, and the first element may be far off. */
 const OPENING_COMMENT = Stream.make(new TextEncoder().encode(": open\n\n"))
 
-/** Headers that keep caches and reverse proxies from holding events back. */
-const SSE_HEADERS = { "cache-control": "no-store", "x-accel-buffering": "no" }
+/** Keeps reverse proxies from holding events back. */
+const SSE_HEADERS = { "x-accel-buffering": "no" }
 
 /** Returns the result of an HTTP handler whose success schema is `serverSentEvents`. */
 export const toServerSentEvents = (
