@@ -158,6 +158,11 @@ export interface CommitRequest {
    * other processes must not delay the notification of such a commit. Default: `false`.
    */
   readonly isAwaited?: boolean | undefined
+  /**
+   * A hint that a written key can have subscriptions (`WatchRequest.isSubscription`). A driver that would not learn of
+   * those in other processes must treat the commit as awaited. Default: `false`.
+   */
+  readonly mayHaveSubscribers?: boolean | undefined
 }
 
 /**

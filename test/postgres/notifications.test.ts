@@ -1,8 +1,8 @@
 // @module-tag slow
 /** How watches learn of commits, and how many queries that costs. */
 import { assert, describe, it } from "@effect/vitest"
-import { Deferred, Effect, Exit } from "effect"
-import type { Backend } from "effect-dgen"
+import { Deferred, Effect, Exit, Layer } from "effect"
+import { Backend, Tenant } from "effect-dgen"
 import { fork } from "node:child_process"
 import { once } from "node:events"
 import * as net from "node:net"
@@ -16,6 +16,7 @@ import { PartitionWatches, WatchRegistry } from "../../src/internal/backend/post
 import { between, bytes, commit, get, outcome, point, put, withDriver, write } from "../support/driver.ts"
 import { withoutFallbackTimers, withoutTimersFrom } from "../support/fallbackTimers.ts"
 import { until, untilTrue } from "../support/until.ts"
+import { increment } from "./counter.ts"
 import { backends, freshSchema, run, server, session, untilRows } from "./support.ts"
 
 type Service = Backend.Backend["Service"]
@@ -116,6 +117,18 @@ describe("PostgreSQL notifications", () => {
       const fired = yield* watch(reader, "state", true)
       yield* Effect.andThen(write(writer, put("state", "")), Deferred.await(fired))
       yield* until(countNotified, (count) => count === 10)
+    }))
+
+  it.live("a writer that has no watches, and so hears of no subscribers, notifies of every change of a state", () =>
+    Effect.gen(function*() {
+      const { writer } = yield* writerAndReader()
+      const tenant = yield* Layer.build(Layer.provide(Tenant.layer(["app"]), Layer.succeed(Backend.Backend, writer)))
+      const shouldNotify = yield* Effect.acquireRelease(
+        Effect.sync(() => vi.spyOn(CommitNotifier.prototype, "shouldNotify")),
+        (spy) => Effect.sync(() => spy.mockRestore())
+      )
+      yield* Effect.provide(Effect.replicateEffect(Tenant.transact(increment), 20), tenant)
+      assert.deepStrictEqual(shouldNotify.mock.calls.filter(([isAwaited]) => isAwaited).length, 20)
     }))
 
   it.live("a watch fires for the last commit of a series whose writer is killed before it notifies", () =>

@@ -57,8 +57,9 @@ const toWatchedKey = ({ backend, prefix }: Keyspace, key: Uint8Array): Uint8Arra
   return bucketKey(prefix, ((hash ^ hash >>> 16) >>> 0) % BUCKET_COUNT)
 }
 
-/** Makes a write of `key` visible to its subscribers. It costs nothing unless the backend limits its watches. */
+/** Makes a write of `key` visible to its subscribers. It writes nothing unless the backend limits its watches. */
 export const recordChange = (tx: Attempt, key: Uint8Array): void => {
+  tx.mayHaveSubscribers = true
   const watchedKey = toWatchedKey(tx.keyspace, key)
   if (watchedKey !== key) tx.add(watchedKey, Counters.PLUS_ONE)
 }

@@ -114,6 +114,8 @@ export class Attempt {
   hasSpeculated = false
   /** Whether another process is likely to be watching a written key (`signalKey` in `watch.ts`). */
   isAwaited = false
+  /** Whether a written key can have subscriptions (`recordChange` in `tenant/keyWatcher.ts`). */
+  mayHaveSubscribers = false
   /**
    * Hooks that run after the body succeeds. Used to defer versionstamped writes, which the body could not read back.
    */
@@ -443,7 +445,7 @@ export class Attempt {
     for (const mutation of this.#versionstampedKeys) mutations.push(mutation)
     const readConflicts = this.#readRanges === undefined ? [] : [...this.#readRanges.values()]
     this.#readKeys.forEach((key, keyString) => readConflicts.push(new Bytes.SingleKeyRange(key, keyString)))
-    return new AttemptCommitRequest(mutations, readConflicts, this.watches, this.isAwaited)
+    return new AttemptCommitRequest(mutations, readConflicts, this.watches, this.isAwaited, this.mayHaveSubscribers)
   }
 
   /** The version of the snapshot, which is the version of the newest commit visible to this attempt. */

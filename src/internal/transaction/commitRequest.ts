@@ -12,17 +12,20 @@ export class AttemptCommitRequest implements CommitRequest {
   readonly readConflicts: ReadonlyArray<KeyRange>
   readonly watches: ReadonlyArray<WatchRequest>
   readonly isAwaited: boolean
+  readonly mayHaveSubscribers: boolean
 
   constructor(
     mutations: ReadonlyArray<Mutation>,
     readConflicts: ReadonlyArray<KeyRange>,
     watches: ReadonlyArray<WatchRequest>,
-    isAwaited: boolean
+    isAwaited: boolean,
+    mayHaveSubscribers = false
   ) {
     this.mutations = mutations
     this.readConflicts = readConflicts
     this.watches = watches
     this.isAwaited = isAwaited
+    this.mayHaveSubscribers = mayHaveSubscribers
   }
 
   get writeConflicts(): ReadonlyArray<KeyRange> {
