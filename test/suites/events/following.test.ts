@@ -161,7 +161,9 @@ storeSuite((store, backend) =>
       "a follower resumes by itself after an outage of the store",
       Effect.gen(function*() {
         let isDown = false
-        const chat = yield* clientThatFails(() => isDown ? new BackendError.Unavailable({ message: "refused" }) : undefined)
+        const chat = yield* clientThatFails(() =>
+          isDown ? new BackendError.Unavailable({ message: "refused" }) : undefined
+        )
         const early = yield* follow(chat.events())
         yield* append(["before"])
         yield* early.take()

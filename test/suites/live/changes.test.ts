@@ -1,10 +1,18 @@
 /** Tests `changes`: what it emits, what it costs, and how it survives failures (rules L1 to L3). */
 import { assert, describe } from "@effect/vitest"
 import { type Context, Deferred, Effect, Exit, Fiber, Latch, Layer, Queue, Schema, Scope, Stream } from "effect"
-import { Admin, Backend, BackendError, DgenServer, Tenant } from "effect-dgen"
+import { Admin, Backend, BackendError, DgenServer, Tenant, Tuple } from "effect-dgen"
 import { idle } from "../../support/idle.ts"
 import { untilTrue } from "../../support/until.ts"
-import { defectOf, inTenant, makeTests, otherTenantLayer, serverKeys } from "../server/support.ts"
+import {
+  conflict,
+  defectOf,
+  inTenant,
+  interceptedTenant,
+  makeTests,
+  otherTenantLayer,
+  serverKeys
+} from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const State = Schema.Struct({ count: Schema.Int })
@@ -176,6 +184,46 @@ storeSuite((name, backend) => {
         yield* Effect.andThen(handle.call("Add"), expectBoth(1))
         yield* Effect.andThen(start({ reset: true }), expectBoth(0))
         yield* Effect.andThen(handle.kill, expectBoth(undefined))
+      })
+    )
+
+    test(
+      "changes emits undefined after a kill that keeps conflicting and falls back to a blind deletion",
+      Effect.gen(function*() {
+        const next = yield* Effect.andThen(add(), followIn(yield* otherTenantLayer))
+        yield* expectNext(next, 1)
+        let commits = 0
+        const finish = yield* Latch.make()
+        const { prefix } = yield* serverKeys([0], "Hosted")
+        const killer = yield* interceptedTenant({
+          before: ({ mutations }) => {
+            if (!mutations.some((m) => m.op === "clearRange" && Tuple.equalsBytes(m.begin, prefix))) return Effect.void
+            return ++commits <= 16 ? Effect.fail(conflict) : commits === 17 ? Effect.void : finish.await
+          }
+        })
+        const kill = yield* Effect.forkChild(Effect.flatMap(inTenant(killer)(client()), ({ kill }) => kill))
+        yield* expectNext(next, undefined)
+        yield* Effect.andThen(finish.open, Fiber.join(kill))
+        assert.strictEqual(commits, 18)
+      })
+    )
+
+    test(
+      "changes follows a state through its migration",
+      Effect.gen(function*() {
+        const state = DgenServer.versions(State).to(Schema.String, ({ count }) => `${count}`)
+        const Append = DgenServer.call({ transactional: true })
+        class Newer extends DgenServer.Service<Newer>()("Hosted", { hosted: true, state, messages: { Append } }) {}
+        const newer = Newer.behaviour({
+          init: Effect.succeed(""),
+          handlers: { Append: (_, text) => DgenServer.reply(undefined, `${text}!`) }
+        })
+        const pull = yield* Effect.andThen(add(), Stream.toPull((yield* Newer.client({ tuid: [0] })).changes))
+        assert.deepStrictEqual(yield* pull, ["1"])
+        yield* add()
+        assert.deepStrictEqual(yield* pull, ["2"])
+        yield* Tenant.transact(newer.callTx("Append", undefined, { tuid: [0] }))
+        assert.deepStrictEqual(yield* pull, ["2!"])
       })
     )
 

@@ -124,7 +124,9 @@ export const httpMiddleware = <A, E, R>(
 }
 
 const setHeader = (name: string, value: string) =>
-  HttpEffect.appendPreResponseHandler((_, response) => Effect.succeed(HttpServerResponse.setHeader(response, name, value)))
+  HttpEffect.appendPreResponseHandler((_, response) =>
+    Effect.succeed(HttpServerResponse.setHeader(response, name, value))
+  )
 
 /** Sets the `Retry-After` header if the error is retryable. */
 const setRetryAfter = (error: unknown) => {

@@ -50,7 +50,9 @@ export const readPage = (
     Effect.matchEffect({
       onSuccess: (page) => Effect.succeed<Exit.Exit<LogPage, PageError>>(Exit.succeed(page)),
       onFailure: (error) => {
-        const final = error._tag === "CursorExpired" || isPermanentFailure(error) ? error : tenant.keyWatcher.closedError
+        const final = error._tag === "CursorExpired" || isPermanentFailure(error)
+          ? error
+          : tenant.keyWatcher.closedError
         return final === undefined ? Effect.fail(error) : Effect.succeed(Exit.fail(final))
       }
     }),
@@ -112,9 +114,10 @@ class FollowedLog {
         const { closedError } = this.#tenant.keyWatcher
         if (closedError !== undefined) return Effect.fail(closedError)
         const slot = this.#slots.get(slotKey(after))
-        const { offset, read } = slot !== undefined && this.#isUsable(slot, Math.max(firstRead, this.#firstReadAfterKill))
-          ? slot
-          : this.#startRead(after, slot?.read)
+        const { offset, read } =
+          slot !== undefined && this.#isUsable(slot, Math.max(firstRead, this.#firstReadAfterKill))
+            ? slot
+            : this.#startRead(after, slot?.read)
         return Effect.map(
           Deferred.await(read.result),
           (page) => ({ ...page, events: page.events.slice(offset), changed: this.#awaitChange(read.changes) })
