@@ -120,6 +120,37 @@ storeSuite((name, backend) => {
       yield* untilBalances({ a: 101, b: 120, c: 101, d: 101 })
     })
 
+    gen("two locked servers that call each other both complete", function*() {
+      class Peer extends DgenServer.Service<Peer>()("Peer", {
+        hosted: true,
+        state: Schema.Int,
+        messages: {
+          Pay: DgenServer.call({ payload: Schema.String, locks: true }),
+          Receive: DgenServer.call({ transactional: true })
+        }
+      }) {}
+      const peer = Peer.behaviour({
+        init: Effect.succeed(0),
+        handlers: {
+          Pay: (_, state) => DgenServer.lock(state),
+          Receive: (_, state) => DgenServer.reply(undefined, state)
+        }
+      })
+      const locked = Peer.layerLocked({
+        Pay: (to) =>
+          Effect.as(
+            Effect.sleep(50),
+            DgenServer.update((state: number) =>
+              Effect.as(peer.callTx("Receive", at(to)), DgenServer.reply(undefined, state))
+            )
+          )
+      })
+      yield* Layer.build(Layer.provide(Peer.layerHost(peer, { lockTimeout: "1 minute" }), locked))
+      const pay = (from: string, to: string) =>
+        Effect.flatMap(Peer.client(at(from)), (client) => client.call("Pay", to, { timeout: "1 minute" }))
+      yield* Effect.all([pay("a", "b"), pay("b", "a")], { concurrency: 2 })
+    })
+
     gen("callTx succeeds once a host has broken an expired lock", function*() {
       const { add, host } = makeBank(Effect.never)
       yield* host({ lockTimeout: "2 seconds" })

@@ -12,11 +12,14 @@
  * 4. The delay ends when the server stops.
  * 5. A message whose locked handler crashed returns to the tail of the queue, so several such messages fail in turn.
  *    Only the first failure of each delivery attempt advances the schedule. The others repeat its delay.
+ * 6. Two locked servers that call each other with `callTx` both release their locks. A random addition to the delay
+ *    keeps them from locking at the same time repeatedly.
  */
 import * as Cause from "effect/Cause"
 import * as Deferred from "effect/Deferred"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
+import * as Random from "effect/Random"
 import * as Schedule from "effect/Schedule"
 import * as Semaphore from "effect/Semaphore"
 import type { BackendError } from "../../../BackendError.ts"
@@ -28,6 +31,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { waitUntil } from "../../transaction/watchLoop.ts"
+import { Locked } from "../definition/errors.ts"
 import { findPause } from "../dispatch/backpressure.ts"
 import type { ServerInstance, UnreadableState } from "../dispatch/instance.ts"
 import type { HandlerCrash } from "../dispatch/invoke.ts"
@@ -37,6 +41,9 @@ import { runLocked } from "./lockedHandler.ts"
 import { failedItem, handleTurnFailure, runTurn } from "./turn.ts"
 
 const DEFAULT_RESTART = cappedBackoff("50 millis", "30 seconds")
+
+/** Invariant 6. */
+const jitter = Effect.flatMap(Random.nextBetween(0, 100), (millis) => Effect.sleep(millis))
 
 /**
  * Limits the watches on failed messages, because FoundationDB allows 10,000 watches per process. A server without a
@@ -120,7 +127,10 @@ export class Supervisor {
     const untilStopped = (wait: Effect.Effect<void>) =>
       Effect.raceFirst(Effect.asVoid(Deferred.await(server.ended)), wait)
     if (error instanceof LockedHandlerCrash) {
-      if (findPause(error.cause) !== undefined) return untilStopped(delay)
+      const pause = findPause(error.cause)
+      if (pause !== undefined) {
+        return untilStopped(pause.error instanceof Locked ? Effect.andThen(delay, jitter) : delay)
+      }
       const wait = error.attempt > this.#lockedAttempt ? delay : Effect.sleep(this.#lastDelay)
       this.#lockedAttempt = Math.max(this.#lockedAttempt, error.attempt)
       return untilStopped(this.#delayUntil(wait, server.keys.pop, makeRequeuedCheck(server)))
