@@ -205,7 +205,7 @@ describe("client", () => {
     Counter.client({ tuid: "counter" })
   })
 
-  it("a client has only the members for calls, casts, timers and inspection", () => {
+  it("a client has only the members for calls, casts, timers, events and inspection", () => {
     const client = {} as Effect.Success<ReturnType<typeof Counter.client>>
     const service = {} as Counter["Service"]
     expect<typeof client.call>().type.toBe<typeof service.call>()
@@ -223,6 +223,9 @@ describe("client", () => {
       | "result"
       | "locked"
       | "state"
+      | "changes"
+      | "emit"
+      | "events"
     >()
     expect(service).type.toBeAssignableTo<typeof client>()
   })

@@ -1,6 +1,6 @@
 /** Type tests for hosted definitions, `terminate` and timers. */
 import { Effect, type Layer, Schema } from "effect"
-import { Admin, DgenServer, type Tenant, type Transaction } from "effect-dgen"
+import { Admin, type BackendError, DgenServer, type Tenant, type Transaction } from "effect-dgen"
 import { describe, expect, test } from "tstyche"
 
 class Cart extends DgenServer.Service<Cart>()("Cart", {
@@ -96,5 +96,17 @@ describe("timers", () => {
     expect(Started.castLaterTx).type.not.toBeCallableWith("Add", { by: 1 }, {})
     expect(Started.castLaterTx).type.not.toBeCallableWith("Add", { by: 1 }, { every: "1 hour", missed: "all" })
     expect(Cart.castLaterSelfTx).type.not.toBeCallableWith("Items", { delay: "1 hour" })
+  })
+})
+
+describe("purge", () => {
+  class Ticket extends DgenServer.Service<Ticket>()("Ticket", { hosted: true, state: Schema.Int, messages: {} }) {}
+
+  test("purge needs a prefix and a tenant, and returns a count", () => {
+    expect(Ticket.purge({ prefix: ["ada"] })).type.toBe<
+      Effect.Effect<number, DgenServer.InvalidOption | BackendError.BackendError, Tenant.Tenant>
+    >()
+    expect(Ticket.purge).type.not.toBeCallableWith()
+    expect(Ticket.purge).type.not.toBeCallableWith({ prefix: undefined })
   })
 })
