@@ -4,7 +4,7 @@
  * Operations that inspect and repair a tenant without the application's definitions. The CLI and the dashboard are
  * built on this module, and operator scripts can use it directly.
  *
- * The operations are grouped as `servers`, `deadLetters`, `jobs`, `schedules`, `durableActions` and `tenants`. A server
+ * The operations are grouped as `servers`, `deadLetters`, `indexes`, `jobs`, `schedules`, `durableActions` and `tenants`. A server
  * is addressed by the name of its definition and its tuid: `Admin.servers.get("Cart", ["ada"])`.
  *
  * **Transactions.** Run an operation that requires `Transaction` with `Tenant.transact`. Queries use bounded snapshot
@@ -87,6 +87,10 @@ export * as Dashboard from "./Dashboard.ts"
  * `DgenProxyServer` serves these groups. Like `Protocol`, this module does not depend on Node.js, so a browser can
  * build its client from the same group.
  *
+ * A group can also have views: named values that the serving process computes from a server's state. A client can read
+ * a view and subscribe to it, while the state itself stays private. In the same way, a group can expose a server's event
+ * log, as the events that a function of the serving process returns.
+ *
  * Access is denied by default: a message is exposed only if its tag is in `messages`, and only to requests that pass
  * `authorization`. Internal errors of the server or the store are logged, and the client receives only an error id.
  *
@@ -102,7 +106,7 @@ export * as DgenProxy from "./DgenProxy.ts"
 /**
  * Serves the groups that `DgenProxy` creates. Each request becomes a call or a cast to the addressed server. It is sent
  * through the layer's tenant, so the server can run in any process. The usual guarantees for idempotency keys,
- * durability and message order apply.
+ * durability and message order apply. A view is computed in the serving process, from the stored state.
  *
  * If a client disconnects, the proxy stops waiting for the reply, but the message may still be processed. In addition
  * to the responsibilities listed in `DgenProxy`, the application must limit the number of concurrent requests per
