@@ -240,12 +240,12 @@ storeSuite((name, backend) => {
       live(
         `the actions of a ${operation} run even if the caller times out or is interrupted`,
         Effect.gen(function*() {
-          const { header } = yield* serverKeys(["ActionServer"])
+          const { header, prefix } = yield* serverKeys(["ActionServer"])
           const begun = yield* Ref.make(yield* Deferred.make<void>())
           const go = yield* Ref.make(yield* Deferred.make<void>())
           const tenant = yield* interceptedTenant({
             before: ({ mutations }) =>
-              mutations.some(touches(header)) && !mutations.some((mutation) => mutation.op === "add")
+              mutations.some(touches(header)) && !mutations.some((m) => m.op === "add" && touches(prefix)(m))
                 ? Effect.gen(function*() {
                   yield* Deferred.succeed(yield* Ref.get(begun), undefined)
                   yield* Deferred.await(yield* Ref.get(go))

@@ -258,10 +258,10 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const begun = yield* Deferred.make<void>()
           const go = yield* Deferred.make<void>()
-          const { header } = yield* serverKeys(["Gate"])
+          const { header, prefix } = yield* serverKeys(["Gate"])
           const tenant = yield* interceptedTenant({
             before: ({ mutations }) =>
-              mutations.some(touches(header)) && !mutations.some((m) => m.op === "add")
+              mutations.some(touches(header)) && !mutations.some((m) => m.op === "add" && touches(prefix)(m))
                 ? Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go))
                 : Effect.void
           })
