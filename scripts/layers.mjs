@@ -49,6 +49,8 @@ const LAYERS = [
   ["internal/jobs/worker", "claiming, running and completing jobs; lease renewal"],
   ["internal/jobs/schedules", "cron schedules"],
   ["Jobs.ts", "public API: jobs"],
+  ["internal/persistence", "stores for Effect's persisted queues, key-value stores, caches and rate limiters"],
+  ["DgenPersistence.ts", "public API: Effect's persistence interfaces"],
   ["internal/server/definition", "server definitions, outcomes, errors and public types"],
   ["Protocol.ts", "public API: message protocols (browser-safe)"],
   ["internal/proxy/definition", "proxy options, and errors with their HTTP statuses"],

@@ -82,6 +82,17 @@ export * as BackendError from "./BackendError.ts"
 export * as Dashboard from "./Dashboard.ts"
 
 /**
+ * Stores for the interfaces of `effect/persistence`: persisted queues, key-value stores, persisted caches and rate limiters.
+ * Each layer requires only a `Tenant`, so these modules work on every backend without Redis or tables of their own.
+ *
+ * All processes of a tenant share the data. Each operation runs its own transactions and is durable when it succeeds, so
+ * a server's handler cannot use it. A queue delivers each element at least once, so its handlers must be idempotent.
+ *
+ * @since 0.1.0
+ */
+export * as DgenPersistence from "./DgenPersistence.ts"
+
+/**
  * Exposes servers to browsers and other services. This module derives a group of procedures (`effect/rpc`) or HTTP
  * endpoints (`effect/http-api`) from a definition, with the payloads, replies and errors of its messages.
  * `DgenProxyServer` serves these groups. Like `Protocol`, this module does not depend on Node.js, so a browser can

@@ -25,6 +25,7 @@ export type InternalErrorSource =
   | "hosts"
   | "jobs"
   | "message"
+  | "persistence"
   | "projections"
   | "replies"
   | "subscriptions"

@@ -30,6 +30,7 @@ import { checkEvents } from "./events.ts"
 import { type CheckProgress, type Finding, Findings } from "./finding.ts"
 import { checkJobCounters, checkJobs } from "./jobs.ts"
 import { atNextOutbox, checkOutboxCounter, checkOutboxes } from "./outbox.ts"
+import { checkPersistence } from "./persistence.ts"
 import { checkServer } from "./server.ts"
 
 /** The valid first elements of the library's keys. */
@@ -39,6 +40,7 @@ const TOP_LEVEL_KINDS: ReadonlySet<unknown> = new Set([
   "h",
   "m",
   "w",
+  "v",
   "d",
   "reconciler",
   "s",
@@ -183,6 +185,7 @@ const atNextJobType = (inspect: (type: Tuple.Element) => Effect.Effect<ReadonlyA
 const PHASES: ReadonlyArray<Phase> = [
   { step: checkTopLevelKeys },
   { step: checkProcesses },
+  { step: checkPersistence },
   {
     step: atNextServer(checkServer),
     skip: atNextServer((_, { name, tuid }) => Effect.succeed(tooBusyFinding("server", formatAddress(name, tuid)))),

@@ -1,0 +1,187 @@
+/**
+ * Effect's `KeyValueStore`. Keys and values are in separate ranges (`layout.ts`), so listing the keys reads no values.
+ * The first byte of a stored value is its format.
+ */
+import * as Effect from "effect/Effect"
+import * as Base64 from "effect/encoding/Base64"
+import * as KeyValueStore from "effect/persistence/KeyValueStore"
+import * as Result from "effect/Result"
+import type { BackendError } from "../../BackendError.ts"
+import * as Tuple from "../../Tuple.ts"
+import * as Bytes from "../encoding/bytes.ts"
+import * as Ranges from "../encoding/tuple/ranges.ts"
+import type { TenantRuntime } from "../tenant/service.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import * as Chunks from "../transaction/chunks.ts"
+import { transact } from "../transaction/retryLoop.ts"
+import { withAttempt } from "../transaction/service.ts"
+import {
+  decodeText,
+  digestOf,
+  formatName,
+  HEAD_LENGTH,
+  headOf,
+  headRange,
+  packKey,
+  persistencePrefix,
+  unescapeHead,
+  validateSize
+} from "./layout.ts"
+import { makeUpdater } from "./updater.ts"
+
+/** Maximum number of keys that one transaction lists or removes one by one. */
+const PAGE_KEYS = 500
+
+const BINARY = 0
+const UTF8 = 1
+/** The format of a string with a lone surrogate, which UTF-8 cannot represent. */
+const UTF16 = 2
+
+type Value = string | Uint8Array
+
+/** The reason why an operation failed: an error of the store, or the description of a problem with the value. */
+type Problem = BackendError | string
+
+/** A stored value with its format. It is empty if the value is damaged, and `undefined` if there is none. */
+type Stored = Uint8Array | undefined
+
+const encode = (key: string, value: Value): Result.Result<Uint8Array, string> => {
+  const format = typeof value !== "string" ? BINARY : value.isWellFormed() ? UTF8 : UTF16
+  const bytes = typeof value === "string" ? Buffer.from(value, format === UTF8 ? "utf8" : "utf16le") : value
+  const problem = validateSize(bytes.length + 2 * Math.max(0, key.length - HEAD_LENGTH))
+  return problem === undefined ? Result.succeed(Bytes.concat(Uint8Array.of(format), bytes)) : Result.fail(problem)
+}
+
+const decode = (stored: Uint8Array): Result.Result<Value, string> => {
+  const [format] = stored
+  if (format === BINARY) return Result.succeed(new Uint8Array(stored.subarray(1)))
+  return format === UTF8 || format === UTF16
+    ? Result.succeed(decodeText(stored.subarray(1), format === UTF8 ? "utf8" : "utf16le"))
+    : Result.fail("the stored value is damaged. Set or remove the key")
+}
+
+const asString = (value: Value): string => typeof value === "string" ? value : Base64.encode(value)
+
+const asBytes = (value: Value): Uint8Array => typeof value === "string" ? new TextEncoder().encode(value) : value
+
+const storeKey = (tx: Attempt, area: "key" | "value", key: string): Uint8Array =>
+  packKey(tx.prefix, area, headOf(key), key.length > HEAD_LENGTH ? digestOf(key) : null)
+
+const read = (tx: Attempt, key: string): Effect.Effect<Stored> =>
+  Effect.map(Chunks.read(tx, storeKey(tx, "value", key)), (value) => value && Chunks.bytesIfIntact(value))
+
+/** Writes without reading, so that concurrent writers do not conflict. */
+const write = (tx: Attempt, key: string, stored: Stored): void => {
+  Chunks.clear(tx, storeKey(tx, "value", key))
+  if (stored === undefined) return Chunks.clear(tx, storeKey(tx, "key", key))
+  Chunks.write(tx, storeKey(tx, "key", key), new Uint8Array(Buffer.from(key.slice(HEAD_LENGTH), "utf16le")))
+  Chunks.write(tx, storeKey(tx, "value", key), stored)
+}
+
+/** Returns the key that a row lists, or no key if the row is damaged. */
+const decodeKey = (tx: Attempt, row: Chunks.ChunkedValue): ReadonlyArray<string> => {
+  const [, head] = Result.getOrElse(Tuple.unpackResult(row.keys[0]!, persistencePrefix(tx.prefix).length), () => [])
+  return typeof head === "string" && row.problem === undefined
+    ? [unescapeHead(head) + decodeText(row.bytes, "utf16le")]
+    : []
+}
+
+/** Runs one transaction per page of the keys with a prefix, and returns the results of `use`. */
+const mapPages = Effect.fnUntraced(function*<A>(
+  tenant: TenantRuntime,
+  prefix: string,
+  use: (keys: ReadonlyArray<string>, tx: Attempt) => A
+): Effect.fn.Return<ReadonlyArray<A>, BackendError> {
+  const { begin: first, end } = headRange(tenant.prefix, "key", prefix)
+  const results: Array<A> = []
+  for (let begin: Uint8Array | undefined = first; begin !== undefined;) {
+    const from: Uint8Array = begin
+    const body = withAttempt(Effect.fnUntraced(function*(tx: Attempt) {
+      const rows = yield* Chunks.peek(tx, { begin: from, end }, PAGE_KEYS)
+      const next = rows.length === 0 ? end : Bytes.keyAfter(rows.at(-1)!.keys.at(-1)!)
+      const following = yield* tx.getRange(next, end, { limit: 1, snapshot: true })
+      const keys = rows.flatMap((row) => decodeKey(tx, row)).filter((key) => key.startsWith(prefix))
+      return { result: use(keys, tx), next: following.length === 0 ? undefined : next }
+    }))
+    const page = yield* transact(tenant, body)
+    results.push(page.result)
+    begin = page.next
+  }
+  return results
+})
+
+const clearPrefix = (tenant: TenantRuntime, prefix: string): Effect.Effect<void, BackendError> =>
+  prefix.length > HEAD_LENGTH
+    ? Effect.asVoid(mapPages(tenant, prefix, (keys, tx) => keys.forEach((key) => write(tx, key, undefined))))
+    : transact(
+      tenant,
+      withAttempt((tx) =>
+        Effect.sync(() => {
+          for (const area of ["key", "value"] as const) {
+            const { begin, end } = headRange(tx.prefix, area, prefix)
+            tx.clearRange(begin, end)
+          }
+        })
+      )
+    )
+
+const operation = <A>(method: string, key: string | undefined, effect: Effect.Effect<A, Problem>) =>
+  Effect.mapError(effect, (problem) =>
+    new KeyValueStore.KeyValueStoreError({
+      method,
+      message: `KeyValueStore.${method}${key === undefined ? "" : `(${formatName(key)})`} failed: ${
+        typeof problem === "string" ? problem : problem.message
+      }`,
+      ...key === undefined ? {} : { key },
+      ...typeof problem === "string" ? {} : { cause: problem }
+    }))
+
+export const makeKeyValueStore = (tenant: TenantRuntime): KeyValueStore.KeyValueStore => {
+  const run = <A>(body: (tx: Attempt) => Effect.Effect<A>) => transact(tenant, withAttempt(body))
+  const update = makeUpdater<Stored>(tenant, { read, write: (tx, key, _, after) => write(tx, key, after) })
+  const put = (key: string, stored: Stored) => run((tx) => Effect.sync(() => write(tx, key, stored)))
+  const hasRows = (range: (tx: Attempt) => Tuple.KeyRange) =>
+    run((tx) => {
+      const { begin, end } = range(tx)
+      return Effect.map(tx.getRange(begin, end, { limit: 1 }), (rows) => rows.length > 0)
+    })
+  const get = <A>(key: string, convert: (value: Value) => A): Effect.Effect<A | undefined, Problem> =>
+    Effect.flatMap(
+      run((tx) => read(tx, key)),
+      (stored) => stored === undefined ? Effect.undefined : Effect.fromResult(Result.map(decode(stored), convert))
+    )
+  const modify = <A extends Value>(key: string, convert: (value: Value) => A, change: (value: A) => A) =>
+    Effect.flatten(update(key, (stored): readonly [Effect.Effect<A | undefined, Problem>, Stored] => {
+      if (stored === undefined) return [Effect.undefined, stored]
+      const changed = Result.map(decode(stored), (value) => change(convert(value)))
+      const encoded = Result.flatMap(changed, (value) => encode(key, value))
+      return Result.isFailure(encoded)
+        ? [Effect.fail(encoded.failure), stored]
+        : [Effect.fromResult(changed), encoded.success]
+    }))
+  return KeyValueStore.make({
+    get: (key) => operation("get", key, get(key, asString)),
+    getUint8Array: (key) => operation("getUint8Array", key, get(key, asBytes)),
+    has: (key) => operation("has", key, hasRows((tx) => Ranges.subtree(storeKey(tx, "key", key)))),
+    set: (key, value) => {
+      const encoded = Effect.suspend(() => Effect.fromResult(encode(key, value)))
+      return operation("set", key, Effect.flatMap(encoded, (stored) => put(key, stored)))
+    },
+    modify: (key, change) => operation("modify", key, modify(key, asString, change)),
+    modifyUint8Array: (key, change) => operation("modifyUint8Array", key, modify(key, asBytes, change)),
+    remove: (key) => operation("remove", key, put(key, undefined)),
+    clear: operation("clear", undefined, clearPrefix(tenant, "")),
+    clearPrefix: (prefix) => operation("clearPrefix", prefix, clearPrefix(tenant, prefix)),
+    isEmpty: operation(
+      "isEmpty",
+      undefined,
+      Effect.map(hasRows((tx) => headRange(tx.prefix, "key", "")), (hasKeys) => !hasKeys)
+    ),
+    keys: operation("keys", undefined, Effect.map(mapPages(tenant, "", (keys) => keys), (pages) => pages.flat())),
+    size: operation(
+      "size",
+      undefined,
+      Effect.map(mapPages(tenant, "", (keys) => keys.length), (counts) => counts.reduce((sum, count) => sum + count))
+    )
+  })
+}

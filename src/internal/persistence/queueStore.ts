@@ -1,0 +1,149 @@
+/**
+ * Effect's `PersistedQueueStore`. A queue is the job type `["PersistedQueue", name]`, and an element is a job. A completed
+ * element is a finished job and a failed one is a dead job. Both remain, and reserve their id, until `cleanup` removes them.
+ *
+ * The types have no manifest. The store does not know which parts of an element are redacted, so admin tools hide it.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import { PersistedQueueError, PersistedQueueStore } from "effect/persistence/PersistedQueue"
+import * as RcMap from "effect/RcMap"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import * as Scope from "effect/Scope"
+import type { BackendError } from "../../BackendError.ts"
+import type { Tenant } from "../../Tenant.ts"
+import * as Tuple from "../../Tuple.ts"
+import * as Bytes from "../encoding/bytes.ts"
+import * as Ranges from "../encoding/tuple/ranges.ts"
+import * as Model from "../jobs/definition/model.ts"
+import { addInScope } from "../jobs/operations/operations.ts"
+import { load, prefetchRows, tryLoad } from "../jobs/storage/indexes.ts"
+import { hasEnded } from "../jobs/storage/parents.ts"
+import { removeEnded } from "../jobs/storage/removal.ts"
+import { captureContext } from "../telemetry/userContext.ts"
+import { libraryPrefix } from "../tenant/layout.ts"
+import { CurrentTenant, type TenantRuntime } from "../tenant/service.ts"
+import { forbidInHandler } from "../transaction/handlerGuard.ts"
+import { transact } from "../transaction/retryLoop.ts"
+import { withAttempt } from "../transaction/service.ts"
+import { formatName, nameToElement } from "./layout.ts"
+import { QueueConsumer } from "./queueConsumer.ts"
+
+type Store = PersistedQueueStore["Service"]
+
+const TYPE_PREFIX = "PersistedQueue"
+
+/** Time for which a consumer outlives its last taker, so that a loop of takes reuses it. */
+const CONSUMER_IDLE_MILLIS = 30_000
+
+/** Maximum number of jobs that one transaction of `cleanup` removes. */
+const CLEANUP_BATCH_JOBS = 200
+
+/** The data is JSON text, which can represent lone surrogates. It contains the id, because the job's id may be a digest. */
+const Data = Schema.fromJsonString(Schema.Struct({ id: Schema.String, element: Schema.optional(Schema.Unknown) }))
+
+const modelOf = (template: Model.JobTypeModel, name: string): Model.JobTypeModel => ({
+  ...template,
+  type: [TYPE_PREFIX, nameToElement(name)]
+})
+
+const failure = (operation: string, cause: { readonly message: string }) =>
+  new PersistedQueueError({ message: `${operation} failed: ${cause.message}`, cause })
+
+const offer = (model: Model.JobTypeModel, { deduplicate, delay, element, id }: Parameters<Store["offer"]>[0]) =>
+  Model.withJobScope(model, (jobScope, context) =>
+    Effect.gen(function*() {
+      const jobId = nameToElement(id)
+      const row = deduplicate === "untilExecuted" ? yield* load(jobScope, jobId) : undefined
+      const ifExists = row !== undefined && hasEnded(row.state) ? "resubmit" : "ignore"
+      const scheduledAt = delay &&
+        Math.min(Model.MAX_TIME_MILLIS, Math.ceil(jobScope.tx.timeMillis + Duration.toMillis(delay)))
+      yield* addInScope(jobScope, jobId, { id, element }, { ifExists, scheduledAt }, context)
+    }))
+
+/** Lists the job types of all queues, including those that this process has never used. */
+const listTypes = Effect.fnUntraced(function*(tenant: TenantRuntime) {
+  const prefix = Tuple.pack(["j"], libraryPrefix(tenant.prefix))
+  const { begin, end } = Ranges.nestedSubtree([TYPE_PREFIX], prefix)
+  const readFirst = (from: Uint8Array) =>
+    transact(tenant, withAttempt((tx) => tx.getRange(from, end, { limit: 1, snapshot: true })))
+  const types: Array<Tuple.Element> = []
+  for (let [row] = yield* readFirst(begin); row !== undefined;) {
+    const [type] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
+    if (type !== undefined) types.push(type)
+    row = (yield* readFirst(type === undefined ? Bytes.keyAfter(row.key) : Ranges.endOf(Tuple.pack([type], prefix))))[0]
+  }
+  return types
+})
+
+/** Removes the jobs that entered `state` at or before `cutoffMillis`. Damaged jobs are skipped. */
+const removeEndedJobs = Effect.fnUntraced(function*(
+  tenant: TenantRuntime,
+  model: Model.JobTypeModel,
+  state: "finished" | "dead",
+  cutoffMillis: number
+): Effect.fn.Return<void, BackendError> {
+  if (cutoffMillis < -Model.MAX_TIME_MILLIS) return
+  const keys = Model.getJobKeys(tenant.prefix, model.type)
+  const end = keys.endedBefore(state, Math.floor(Math.min(cutoffMillis, Model.MAX_TIME_MILLIS)) + 1)
+  const removeBatch = (begin: Uint8Array) =>
+    Model.withJobScope(model, (jobScope) =>
+      Effect.gen(function*() {
+        const rows = yield* jobScope.tx.getRange(begin, end, { limit: CLEANUP_BATCH_JOBS, snapshot: true })
+        const entries = rows.flatMap(({ key }) => {
+          const id = keys.lastElement(key, keys.ended)
+          return id === undefined ? [] : [{ id, key }]
+        })
+        yield* prefetchRows(jobScope, () => entries.map(({ id }) => id), false)
+        for (const { id, key } of entries) {
+          const row = yield* tryLoad(jobScope, id)
+          if (row !== "unreadable") yield* removeEnded(jobScope, id, row, key, state)
+        }
+        return rows.length < CLEANUP_BATCH_JOBS ? undefined : Bytes.keyAfter(rows.at(-1)!.key)
+      }))
+  let next: Uint8Array | undefined = keys.endedRange(state).begin
+  while (next !== undefined) next = yield* transact(tenant, removeBatch(next))
+})
+
+export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> = Effect.gen(function*() {
+  const tenant = yield* CurrentTenant
+  const context = captureContext(yield* Effect.context<Tenant>())
+  const template = Model.make(TYPE_PREFIX, { data: Data, retention: { finished: Infinity, dead: Infinity } })
+  const consumers = yield* RcMap.make({
+    // A consumer outlives the taker that starts it, so it must not inherit that taker's services.
+    lookup: ({ maxAttempts, name }: { readonly name: string; readonly maxAttempts: number }) =>
+      Effect.flatMap(Scope.Scope, (scope) =>
+        Effect.setContext(
+          QueueConsumer.start({ ...modelOf(template, name), maxAttempts }),
+          Context.add(context, Scope.Scope, scope)
+        )),
+    idleTimeToLive: CONSUMER_IDLE_MILLIS
+  })
+  return PersistedQueueStore.of({
+    offer: (options) =>
+      Effect.mapError(
+        transact(tenant, offer(modelOf(template, options.name), options)),
+        (error) => failure(`PersistedQueue ${formatName(options.name)}: offer`, error)
+      ),
+    take: Effect.fnUntraced(function*({ maxAttempts, name, retryDelay }) {
+      if (!(maxAttempts >= 1)) {
+        const message = `PersistedQueue ${formatName(name)}: maxAttempts must be at least 1, not ${maxAttempts}`
+        return yield* new PersistedQueueError({ message })
+      }
+      const consumer = yield* RcMap.get(consumers, { name, maxAttempts })
+      const job = yield* consumer.take(retryDelay)
+      const { element, id } = job.data as typeof Data.Type
+      return { id, attempts: job.attempt, element }
+    }, (take) => forbidInHandler("PersistedQueue.take", take)),
+    cleanup: Effect.fnUntraced(function*({ failedTimeToLive = Duration.infinity, timeToLive }) {
+      const now = yield* Clock.currentTimeMillis
+      for (const type of yield* listTypes(tenant)) {
+        yield* removeEndedJobs(tenant, { ...template, type }, "finished", now - Duration.toMillis(timeToLive))
+        yield* removeEndedJobs(tenant, { ...template, type }, "dead", now - Duration.toMillis(failedTimeToLive))
+      }
+    }, Effect.mapError((error) => failure("PersistedQueue: cleanup", error)))
+  })
+})

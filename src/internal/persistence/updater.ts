@@ -1,0 +1,88 @@
+/**
+ * Atomic updates of stored values that many fibers change at the same time. Separate transactions would conflict with
+ * each other, so the waiting updates of one value share a transaction.
+ *
+ * Owner: each value with waiting updates has one fiber, which ends with the last of them.
+ *
+ * 1. The updates of a value are applied in the order of their arrival, and each sees the result of the previous one.
+ * 2. A caller gets its result when the transaction is durable. If its step throws, only that caller dies.
+ * 3. The update of an interrupted caller is dropped, unless its transaction has started.
+ */
+import * as Clock from "effect/Clock"
+import * as Deferred from "effect/Deferred"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import type { BackendError } from "../../BackendError.ts"
+import type { TenantRuntime } from "../tenant/service.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import { Contention } from "../transaction/contention.ts"
+import { forbidInHandler } from "../transaction/handlerGuard.ts"
+import { transact } from "../transaction/retryLoop.ts"
+import { withAttempt } from "../transaction/service.ts"
+
+/** Maximum number of updates in one transaction. Their steps must end well within its time limit. */
+const MAX_BATCH_UPDATES = 100
+
+/** Reads and writes the value of a key. */
+export interface Storage<S> {
+  readonly read: (tx: Attempt, key: string) => Effect.Effect<S>
+  readonly write: (tx: Attempt, key: string, before: S, after: S) => void
+}
+
+/** Returns a result and the new value. Returning the same value writes nothing. A step can run more than once. */
+export type Step<S, A> = (value: S, nowMillis: number) => readonly [result: A, value: S]
+
+export type Updater<S> = <A>(key: string, step: Step<S, A>) => Effect.Effect<A, BackendError>
+
+interface Update<S> {
+  readonly step: Step<S, unknown>
+  readonly result: Deferred.Deferred<any, BackendError>
+}
+
+export const makeUpdater = <S>(tenant: TenantRuntime, storage: Storage<S>): Updater<S> => {
+  const waitingByKey = new Map<string, Set<Update<S>>>()
+
+  const apply = Effect.fnUntraced(function*(tx: Attempt, key: string, batch: ReadonlyArray<Update<S>>) {
+    const before = yield* storage.read(tx, key)
+    // The time follows the read, so that it is not earlier than a time in the value.
+    const nowMillis = yield* Clock.currentTimeMillis
+    let value = before
+    const exits: Array<Exit.Exit<unknown>> = []
+    for (const { step } of batch) {
+      const exit = yield* Effect.exit(Effect.sync(() => step(value, nowMillis)))
+      if (Exit.isSuccess(exit)) value = exit.value[1]
+      exits.push(Exit.map(exit, ([result]) => result))
+    }
+    if (value !== before) storage.write(tx, key, before, value)
+    return exits
+  })
+
+  const drain = Effect.fnUntraced(function*(key: string, waiting: Set<Update<S>>) {
+    const contention = new Contention()
+    while (waiting.size > 0) {
+      const batch: Array<Update<S>> = []
+      for (const update of waiting) if (batch.push(update) === MAX_BATCH_UPDATES) break
+      for (const update of batch) waiting.delete(update)
+      const exit = yield* Effect.exit(transact(tenant, withAttempt((tx) => apply(tx, key, batch)), { contention }))
+      batch.forEach(({ result }, index) =>
+        Deferred.doneUnsafe(result, Exit.isSuccess(exit) ? exit.value[index]! : Exit.failCause(exit.cause))
+      )
+    }
+    waitingByKey.delete(key)
+  })
+
+  return <A>(key: string, step: Step<S, A>) =>
+    forbidInHandler(
+      "a separate transaction",
+      Effect.withFiber(({ context }) => {
+        const update = { step, result: Deferred.makeUnsafe<A, BackendError>() }
+        const running = waitingByKey.get(key)
+        const waiting = (running ?? new Set<Update<S>>()).add(update)
+        if (running === undefined) {
+          waitingByKey.set(key, waiting)
+          Effect.runForkWith(context)(drain(key, waiting))
+        }
+        return Effect.onInterrupt(Deferred.await(update.result), () => Effect.sync(() => waiting.delete(update)))
+      })
+    )
+}
