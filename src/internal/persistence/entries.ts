@@ -20,6 +20,7 @@ import { backgroundLoop, cappedBackoff } from "../runtime/backgroundLoop.ts"
 import { sleepUntil } from "../runtime/clock.ts"
 import { allReads } from "../runtime/eager.ts"
 import { sleepBeforePoll } from "../runtime/polling.ts"
+import { addIdleCheck } from "../tenant/idleChecks.ts"
 import { withTenantScope } from "../tenant/lifetime.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import { acquireShared } from "../tenant/sharedResources.ts"
@@ -110,6 +111,15 @@ const deleteExpired = Effect.fnUntraced(function*(tx: Attempt) {
   return rows[due.length]?.dueAt ?? Infinity
 })
 
+/** Reports the entries that the cleaner should already have deleted, to a test that waits until everything is idle. */
+const describeOverdue = (tx: Attempt): Effect.Effect<ReadonlyArray<string>> => {
+  const end = packKey(tx.prefix, "expiry", Math.floor(tx.timeMillis - CLEANER_INTERVAL_MILLIS))
+  return Effect.map(
+    tx.getRange(packKey(tx.prefix, "expiry"), end, { limit: 1, snapshot: true }),
+    (rows) => rows.map(() => "DgenPersistence: expired entries are being deleted")
+  )
+}
+
 /** Runs the cleaner until the scope closes. */
 export const startCleaner = (tenant: TenantRuntime): Effect.Effect<void, never, Scope.Scope> => {
   const step = Effect.gen(function*() {
@@ -124,5 +134,9 @@ export const startCleaner = (tenant: TenantRuntime): Effect.Effect<void, never, 
   })
   const retry = cappedBackoff("1 second", CLEANER_INTERVAL_MILLIS)
   const loop = backgroundLoop({ component: "persistence", name: "the deletion of expired entries", retry }, step)
-  return acquireShared(tenant, "expired entries", withTenantScope(tenant, Effect.asVoid(Effect.forkScoped(loop))))
+  const start = Effect.andThen(
+    Effect.forkScoped(loop),
+    addIdleCheck(tenant, transact(tenant, withAttempt(describeOverdue)))
+  )
+  return acquireShared(tenant, "expired entries", withTenantScope(tenant, start))
 }

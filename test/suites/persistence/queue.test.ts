@@ -21,6 +21,7 @@ import { Admin, BackendError, DgenPersistence, Jobs, Tenant } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
 import { PersistedQueue, Persistence } from "effect/persistence"
 import { TestClock } from "effect/testing"
+import { idle } from "../../support/idle.ts"
 import { interruptAtEveryStep } from "../../support/interrupting.ts"
 import { until } from "../../support/until.ts"
 import { allKeys, harness } from "../jobs/support.ts"
@@ -38,7 +39,7 @@ const open = Effect.fnUntraced(function*(
   const queue = yield* Context.get(context, PersistedQueue.PersistedQueueFactory).make({
     name: "mails",
     schema: Schema.String,
-    retrySchedule: Schedule.exponential("10 seconds"),
+    retrySchedule: Schedule.exponential("2 seconds"),
     ...options
   })
   const next = queue.take((value, metadata) => Effect.succeed({ value, ...metadata }))
@@ -46,7 +47,7 @@ const open = Effect.fnUntraced(function*(
     queue,
     next,
     store: Context.get(context, PersistedQueue.PersistedQueueStore),
-    poll: Effect.map(Effect.timeoutOption(next, "2 seconds"), Option.getOrUndefined),
+    poll: Effect.map(Effect.timeoutOption(next, "400 millis"), Option.getOrUndefined),
     /** Starts a take whose handler runs until it is told how to end. */
     hold: Effect.gen(function*() {
       const [taken, end] = [yield* Deferred.make<void>(), yield* Deferred.make<void, string>()]
@@ -87,19 +88,19 @@ const scenario = Effect.fnUntraced(function*(layer: StoreLayer) {
   const held = yield* hold
   yield* Effect.all([queue.offer("while running", again), look])
   yield* held.end(Exit.fail("failure"))
-  yield* Effect.all([queue.offer("while waiting", again), look, Effect.sleep("10 seconds")])
+  yield* Effect.all([queue.offer("while waiting", again), look, Effect.sleep("2 seconds")])
   yield* (yield* hold).end(Exit.die("defect"))
-  yield* Effect.all([Effect.sleep("15 seconds"), look, Effect.sleep("5 seconds"), look])
+  yield* Effect.all([Effect.sleep("2500 millis"), look, Effect.sleep("2 seconds"), look])
   yield* Effect.all([queue.offer("when completed", { id: "a" }), look])
   yield* Effect.all([queue.offer("earlier", { id: "b" }), queue.offer("reopened", again), look, look])
-  yield* Effect.all([queue.offer("delayed", { ...again, delay: "3 seconds" }), look, look])
+  yield* Effect.all([queue.offer("delayed", { ...again, delay: "600 millis" }), look, look])
   yield* store.offer({ name: "mails", id: "undecodable", element: 1, isCustomId: true })
   yield* queue.offer("failing", { id: "c" })
   for (let attempt = 1; attempt <= 3; attempt++) yield* (yield* hold).end(Exit.fail("failure"))
-  yield* Effect.all([Effect.sleep("1 minute"), look])
+  yield* Effect.all([Effect.sleep("12 seconds"), look])
   const offerAll = Effect.forEach(["a", "undecodable", "c"], (id) => Effect.andThen(queue.offer("new", { id }), look))
   yield* Effect.all([store.cleanup({ timeToLive: Duration.days(1), failedTimeToLive: Duration.days(1) }), offerAll])
-  yield* Effect.all([store.cleanup({ timeToLive: Duration.seconds(30), failedTimeToLive: undefined }), offerAll])
+  yield* Effect.all([store.cleanup({ timeToLive: Duration.seconds(6), failedTimeToLive: undefined }), offerAll])
   yield* Effect.all([store.cleanup({ timeToLive: Duration.infinity, failedTimeToLive: Duration.zero }), offerAll])
   return seen
 })
@@ -108,7 +109,7 @@ storeSuite((name, backend) => {
   const { live } = harness(backend)
 
   describe(`PersistedQueue on ${name}`, () => {
-    // These tests wait for minutes, which needs virtual time.
+    // These tests wait for leases and timeouts, which needs virtual time.
     const virtual: (...test: Parameters<typeof live>) => void = hasRemoteWatches() ? () => {} : live
 
     virtual(
@@ -161,7 +162,7 @@ storeSuite((name, backend) => {
         yield* first.queue.offer("mail", { id: "a" })
         const stale = yield* first.hold
         const waiting = yield* Effect.forkScoped(second.hold)
-        yield* Effect.sleep("2 minutes")
+        yield* Effect.sleep("50 seconds")
         assert.isUndefined(waiting.pollUnsafe())
         yield* latch.close
         const current = yield* Fiber.join(waiting)
@@ -215,7 +216,7 @@ storeSuite((name, backend) => {
         yield* offer
         yield* interruptAtEveryStep(queue.take(() => Effect.void), (operations) =>
           Effect.gen(function*() {
-            yield* Effect.sleep("1 second")
+            yield* idle
             assert.include(yield* counts, { running: 0, dead: 0 }, `after ${operations} operations`)
             yield* offer
           }))
@@ -233,6 +234,7 @@ storeSuite((name, backend) => {
         const taker = yield* Effect.forkScoped(next)
         yield* DgenTest.awaitIdle({ timeout: "1 minute" })
         yield* TestClock.adjust("29 days")
+        yield* DgenTest.awaitIdle({ timeout: "1 minute" })
         assert.isUndefined(taker.pollUnsafe())
         assert.strictEqual((yield* allKeys).length, rows)
         yield* TestClock.adjust("1 day")

@@ -201,7 +201,7 @@ storeSuite((name, backend) => {
           const store = yield* (yield* openBacking).make("large")
           yield* store.setMany(entries as Arr.NonEmptyArray<typeof entries[number]>)
           const values = yield* store.getMany(entries.map(([key]) => key) as Arr.NonEmptyArray<string>)
-          assert.deepStrictEqual(values, entries.map(([, value]) => value))
+          assert.deepStrictEqual([...values], entries.map(([, value]) => value))
           yield* store.set("20", { isKept: true }, undefined)
         }))
         yield* pass("150 seconds")
