@@ -24,6 +24,7 @@ import type { Tenant } from "../../Tenant.ts"
 import type { Transaction } from "../../Transaction.ts"
 import { formatElement } from "../diagnostics/formatElement.ts"
 import { formatCause } from "../diagnostics/formatError.ts"
+import type { InvalidData } from "../jobs/definition/errors.ts"
 import { type JobTypeModel, MAX_TIME_MILLIS, withJobScope } from "../jobs/definition/model.ts"
 import { startMaintenance } from "../jobs/maintenance/rescuer.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../jobs/maintenance/typeRuntime.ts"
@@ -52,7 +53,7 @@ const SETTLE_RETRY = Schedule.upTo(cappedBackoff("100 millis", "5 seconds"), { d
 type RetryDelay = (attempts: number) => Effect.Effect<Duration.Duration>
 
 /** A transaction effect that ends a job attempt. */
-type Settlement = Effect.Effect<unknown, unknown, Transaction>
+type Settlement = Effect.Effect<unknown, Operations.LeaseError | InvalidData, Transaction>
 
 interface Taker {
   readonly result: Deferred.Deferred<LeasedJob, PersistedQueueError>

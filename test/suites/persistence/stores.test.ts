@@ -33,10 +33,9 @@ const storedRows = Tenant.transact(withAttempt((tx) => {
 const findings = Effect.map(Stream.runCollect(Admin.tenants.check()), (all) => all.map(({ kind }) => kind))
 
 const LONG = "k".repeat(256)
-const KEYS = [
-  ...["", "a", "a\0", "a\0b", "ab", "%", "%25;", "😀", "\ud83d", "\ud83e", "\uffff", "\ufeffa"],
-  ...[LONG, `${LONG}a`, `${LONG}ab`, `${LONG}\ud83d`, `${LONG.slice(1)}😀`, "k".repeat(60_000)]
-]
+const SHORT_KEYS = ["", "a", "a\0", "a\0b", "ab", "%", "%25;", "😀", "\ud83d", "\ud83e", "\uffff", "\ufeffa"]
+const LONG_KEYS = [LONG, `${LONG}a`, `${LONG}ab`, `${LONG}\ud83d`, `${LONG.slice(1)}😀`, "k".repeat(60_000)]
+const KEYS = [...SHORT_KEYS, ...LONG_KEYS]
 const VALUES = [
   "",
   "text",
