@@ -118,7 +118,8 @@ const QUICK_TIER = [
       "jobs/{cron,lifecycle,subscriptions,workers}",
       "idempotency/idempotency",
       "server/{actions,basics,calls,deadLetters,lifecycle,locks,order,state,stateVersions}",
-      "timers/timers"
+      "timers/timers",
+      "workflows/{engine,transactions}"
     )
   ),
   ...hasPostgres ? [onStore("postgres", suites("backend/backend", "server/basics", "jobs/subscriptions"))] : [],

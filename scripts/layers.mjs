@@ -72,6 +72,8 @@ const LAYERS = [
   ["internal/server/projections", "projections: their leases, cursors and the delivery of batches"],
   ["internal/server", "option validation and assembly of a definition's service"],
   ["DgenServer.ts", "public API: servers"],
+  ["internal/workflows", "the workflow engine: executions, runs and activities"],
+  ["DgenWorkflow.ts", "public API: workflows"],
   ["internal/proxy/server", "forwarding RPC and HTTP requests to servers"],
   ["DgenProxyServer.ts", "public API: RPC and HTTP handlers"],
   ["internal/tools/admin", "admin operations, which work without the application's definitions"],

@@ -166,6 +166,19 @@ export * as DgenQueue from "./DgenQueue.ts"
 export * as DgenServer from "./DgenServer.ts"
 
 /**
+ * A durable engine for Effect's workflows (`effect/workflow`). Define workflows, activities, clocks and deferreds with
+ * Effect's own API, and provide `DgenWorkflow.layer`. Executions are stored in the tenant and survive crashes and
+ * deployments. One process runs an execution at a time, and a suspended execution costs only its storage.
+ *
+ * A workflow's function is replayed from its start after each suspension or crash, so its side effects belong in
+ * activities. An ordinary activity runs at least once and must be idempotent. An `activityTx` takes effect exactly once.
+ * `startTx` and `completeTx` start or signal a workflow in the commit of a handler or of any other transaction.
+ *
+ * @since 0.1.0
+ */
+export * as DgenWorkflow from "./DgenWorkflow.ts"
+
+/**
  * The distributed backend: a FoundationDB cluster, shared by any number of processes on any number of machines. An
  * acknowledged commit survives as many machine failures as the cluster's redundancy mode allows.
  *

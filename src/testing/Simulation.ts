@@ -16,6 +16,7 @@
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
+import { WebCrypto } from "effect/crypto/WebCrypto"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
@@ -31,6 +32,7 @@ import { type Faults as StoreFaults, withFaults } from "../internal/simulation/f
 import { SeededRandom } from "../internal/simulation/random.ts"
 import { StoreHistory } from "../internal/simulation/storeHistory.ts"
 import { ProcessRuntime, VirtualTime } from "../internal/simulation/virtualTime.ts"
+import { makeWebCrypto } from "../internal/simulation/webCrypto.ts"
 
 /**
  * The fault rates, as probabilities from 0 to 1. Unless stated otherwise, a rate applies to each step of a process,
@@ -199,6 +201,7 @@ class SimulationState {
     return this.context.pipe(
       Context.add(Clock.Clock, runtime.clock),
       Context.add(Scheduler.Scheduler, runtime.scheduler),
+      Context.add(WebCrypto, makeWebCrypto((task) => this.time.schedule(() => runtime.dispatch(task)))),
       Context.add(Random.Random, {
         nextDoubleUnsafe: () => random.next(),
         nextIntUnsafe: () => random.between(Number.MIN_SAFE_INTEGER, Number.MAX_SAFE_INTEGER)

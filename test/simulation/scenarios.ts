@@ -21,6 +21,7 @@ import * as Live from "./live.ts"
 import * as Poison from "./poison.ts"
 import * as Projections from "./projections.ts"
 import * as Rewind from "./rewind.ts"
+import * as Workflows from "./workflows.ts"
 
 /** The result of running a scenario with one seed. */
 export interface Outcome {
@@ -282,6 +283,20 @@ const continuations = (name: string, faults: Faults): Scenario =>
     })
   })
 
+const workflows = (name: string, faults: Faults): Scenario =>
+  scenario({
+    name,
+    tenant: "orders",
+    faults,
+    makeObservations: () => undefined,
+    check: (_, problems: ReadonlyArray<string>) => problems,
+    program: Effect.fnUntraced(function*(world) {
+      for (const index of [1, 2]) yield* world.spawn(`worker ${index}`, Workflows.work, RESTART)
+      yield* awaitAll(world, { a: Workflows.send(0), b: Workflows.send(1) }, true)
+      return yield* Workflows.settle(world, faults.rewind !== undefined)
+    })
+  })
+
 const hosting = (name: string, faults: Faults, host = Hosting.host): Scenario =>
   scenario({
     name,
@@ -489,6 +504,8 @@ export const scenarios: ReadonlyArray<Scenario> = [
   projections("projections", { ...allFaults, death: 0.003, pause: 0.003 }),
   projections("projections-rewind", { ...allFaults, rewind: 0.002 }),
   continuations("continuations", { ...allFaults, death: 0.003 }),
+  workflows("workflows", allFaults),
+  workflows("workflows-rewind", { ...allFaults, rewind: 0.002 }),
   events("events", allFaults),
   indexes("indexes", allFaults),
   indexes("indexes-rewind", { ...allFaults, rewind: 0.002 }),

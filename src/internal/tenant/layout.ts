@@ -18,6 +18,7 @@
  * LIBRARY "s" <name> (<tuid>) ...   servers                             server/storage/layout.ts
  * LIBRARY "e" <name> ...            event logs                          server/storage/eventLayout.ts
  * LIBRARY "j" <type> ...            jobs                                jobs/definition/layout.ts
+ * LIBRARY "f" <workflow> ...        workflow executions                 workflows/layout.ts
  * LIBRARY "a" <name> ...            outboxes of durable actions         server/outbox/storage.ts
  * ```
  */

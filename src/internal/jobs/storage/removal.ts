@@ -14,6 +14,9 @@ import { clearOrphan, clearZeroRunningCount, isCurrentIndexKey, tryLoad, unpark,
 import { hasEnded } from "./parents.ts"
 import { salvageConcurrencyKey, type StoredJobRow } from "./row.ts"
 
+/** A job that `onExpired` keeps is retained for another period, which is at least this many milliseconds. */
+const MIN_EXTENSION_MILLIS = 1_000
+
 /** Removes a job in any state. If the job is running, its lease is revoked. */
 export const removeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<void> => {
   if (row.state === "running") deferredWrites(jobScope.tx).notify(jobScope.keys.revokedWatchKey)
@@ -48,8 +51,17 @@ export const removeEnded = (
   row: StoredJobRow | undefined,
   entry: Uint8Array,
   state: State
-): Effect.Effect<void> =>
-  isCurrentIndexKey(jobScope.keys, id, row, entry) ? removeJob(jobScope, id, row!) : clearOrphan(jobScope, entry, state)
+): Effect.Effect<void> => {
+  const { keys, model: { onExpired, retentionMillis }, tx } = jobScope
+  if (!isCurrentIndexKey(keys, id, row, entry)) return clearOrphan(jobScope, entry, state)
+  if (onExpired === undefined) return removeJob(jobScope, id, row!)
+  const endedAt = tx.timeMillis + Math.max(0, MIN_EXTENSION_MILLIS - retentionMillis)
+  return Effect.flatMap(
+    onExpired(jobScope, id),
+    (canRemove) =>
+      canRemove ? removeJob(jobScope, id, row!) : writeJobAndUnpark(jobScope, id, row!, { ...row!, endedAt })
+  )
+}
 
 /**
  * Removes a job whose row is damaged, with its data and its heartbeat key. If the row's concurrency key can still be

@@ -124,7 +124,7 @@ const tryWriteManifest = (runtime: JobTypeRuntime, model: JobTypeModel): Effect.
  * Runs a worker until the scope closes. `makeRun` receives an effect that completes when shutdown starts. Handlers run
  * with the services of the current context.
  */
-const startWorker = Effect.fnUntraced(function*<E, R>(
+export const startWorker = Effect.fnUntraced(function*<E, R>(
   runtime: JobTypeRuntime,
   model: JobTypeModel,
   config: WorkerConfig,
@@ -161,6 +161,7 @@ const startWorker = Effect.fnUntraced(function*<E, R>(
   for (const loop of worker.loops) yield* Effect.forkScoped(loop)
   // Finalizers run in reverse order, so the loops keep running until the drain has finished.
   yield* Effect.addFinalizer(() => worker.drain(config.graceMillis))
+  return worker
 }, (effect, runtime) => withTenantScope(runtime.tenant, effect))
 
 /** Returns a layer that runs a worker until the layer's scope closes. */

@@ -32,6 +32,7 @@ import { checkJobCounters, checkJobs } from "./jobs.ts"
 import { atNextOutbox, checkOutboxCounter, checkOutboxes } from "./outbox.ts"
 import { checkPersistence } from "./persistence.ts"
 import { checkServer } from "./server.ts"
+import { checkWorkflows } from "./workflows.ts"
 
 /** The valid first elements of the library's keys. */
 const TOP_LEVEL_KINDS: ReadonlySet<unknown> = new Set([
@@ -46,6 +47,7 @@ const TOP_LEVEL_KINDS: ReadonlySet<unknown> = new Set([
   "s",
   "e",
   "j",
+  "f",
   "a"
 ])
 
@@ -198,6 +200,7 @@ const PHASES: ReadonlyArray<Phase> = [
     step: atNextJobType(checkJobCounters),
     skip: atNextJobType((type) => Effect.succeed(tooBusyFinding("jobs", formatElement(type))))
   },
+  { step: checkWorkflows },
   { step: checkOutboxes, progressField: "definitions" },
   {
     step: atNextOutbox(checkOutboxCounter),

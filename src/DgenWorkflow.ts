@@ -1,0 +1,248 @@
+/**
+ * A durable engine for Effect's workflows (`effect/workflow`). Define workflows, activities, clocks and deferreds with
+ * Effect's own API, and provide `DgenWorkflow.layer`. Executions are stored in the tenant and survive crashes and
+ * deployments. One process runs an execution at a time, and a suspended execution costs only its storage.
+ *
+ * A workflow's function is replayed from its start after each suspension or crash, so its side effects belong in
+ * activities. An ordinary activity runs at least once and must be idempotent. An `activityTx` takes effect exactly once.
+ * `startTx` and `completeTx` start or signal a workflow in the commit of a handler or of any other transaction.
+ *
+ * @since 0.1.0
+ */
+import * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import type * as Exit from "effect/Exit"
+import * as Layer from "effect/Layer"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import * as Activity from "effect/workflow/Activity"
+import * as DurableDeferred from "effect/workflow/DurableDeferred"
+import type * as Workflow from "effect/workflow/Workflow"
+import { WorkflowEngine, type WorkflowInstance } from "effect/workflow/WorkflowEngine"
+import type { BackendError } from "./BackendError.ts"
+import { InvalidOption } from "./internal/diagnostics/invalidOption.ts"
+import * as Options from "./internal/encoding/options.ts"
+import { ATTEMPT_RULES } from "./internal/jobs/definition/model.ts"
+import type { TransactionError } from "./internal/server/definition/transactionError.ts"
+import { currentTraceContext } from "./internal/telemetry/traceContext.ts"
+import { CurrentTenant } from "./internal/tenant/service.ts"
+import { withAttempt } from "./internal/transaction/service.ts"
+import { traceToStore } from "./internal/transaction/strictMode.ts"
+import { transactionalBody } from "./internal/workflows/activities.ts"
+import { makeEngine } from "./internal/workflows/engine.ts"
+import * as Executions from "./internal/workflows/executions.ts"
+import * as Values from "./internal/workflows/values.ts"
+import type { Tenant } from "./Tenant.ts"
+import type { Transaction } from "./Transaction.ts"
+
+/**
+ * The options of `layer`. They apply to the workflows that are registered with that layer.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface LayerOptions {
+  /**
+   * How long a finished execution is kept. Until then, executing it again returns its result. Afterwards, its id starts a
+   * new execution. Defaults to 7 days.
+   */
+  readonly retention?: Duration.Input | undefined
+  /**
+   * Maximum number of executions of each workflow that this process runs at a time. Executions that are suspended, or
+   * that wait for a child or a `DurableClock`, do not count. Defaults to 200.
+   */
+  readonly concurrency?: number | undefined
+  /** The time without a heartbeat after which another process takes over an execution. Defaults to 30 seconds. */
+  readonly leaseTimeout?: Duration.Input | undefined
+  /** Time that activities in progress have to end during a shutdown. Defaults to 2 seconds. */
+  readonly shutdownGrace?: Duration.Input | undefined
+}
+
+const RULES = {
+  retentionMillis: Options.optional(
+    Options.rule(Options.MillisBetween(1), "a duration of at least 1 ms"),
+    Duration.toMillis("7 days")
+  ),
+  concurrency: Options.optional(Options.integer(1, 5_000), 200),
+  leaseTimeoutMillis: ATTEMPT_RULES.leaseTimeoutMillis,
+  shutdownGraceMillis: Options.optional(Options.duration, 2_000)
+}
+
+/**
+ * Provides Effect's `WorkflowEngine` on the current tenant. The process runs the workflows whose `toLayer` it builds. It
+ * can start, await, signal and interrupt any other workflow of the tenant. Failures of the store are retried. An invalid
+ * option is a defect.
+ *
+ * **Example** (Running a workflow)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Layer, Schema } from "effect"
+ * import { DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
+ * import { Activity, Workflow } from "effect/workflow"
+ *
+ * const Greet = Workflow.make("Greet", {
+ *   payload: { name: Schema.String },
+ *   success: Schema.String,
+ *   idempotencyKey: ({ name }) => name
+ * })
+ *
+ * const App = Greet.toLayer(({ name }) =>
+ *   Activity.make({ name: "compose", success: Schema.String, execute: Effect.succeed(`Hello, ${name}`) })
+ * ).pipe(
+ *   Layer.provideMerge(DgenWorkflow.layer()),
+ *   Layer.provide(Tenant.layer(["docs"])),
+ *   Layer.provide(MemoryBackend.layer)
+ * )
+ *
+ * await Effect.runPromise(Effect.provide(Greet.execute({ name: "Ada" }), App))
+ * // => "Hello, Ada"
+ * ```
+ *
+ * @since 0.1.0
+ * @category layers
+ */
+export const layer = (options?: LayerOptions): Layer.Layer<WorkflowEngine, BackendError, Tenant> =>
+  Layer.effect(
+    WorkflowEngine,
+    Effect.flatMap(CurrentTenant, (tenant) =>
+      Result.match(Options.parse(RULES, options), {
+        onFailure: (problem) => Effect.die(new InvalidOption(problem)),
+        onSuccess: (settings) => makeEngine(tenant, settings)
+      }))
+  )
+
+/**
+ * Starts an execution in the current transaction, and succeeds with its id. It does nothing if the execution exists. The
+ * id is the one that `workflow.executionId` returns, so tokens can be derived from it. A payload that is invalid or
+ * larger than 4 MB is a defect.
+ *
+ * **Example** (Starting and signalling a workflow in one commit)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Exit, Layer, Schema } from "effect"
+ * import { DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
+ * import { DurableDeferred, Workflow } from "effect/workflow"
+ *
+ * const Approval = DurableDeferred.make("approval", { success: Schema.Boolean })
+ * const Order = Workflow.make("Order", {
+ *   payload: { id: Schema.String },
+ *   success: Schema.Boolean,
+ *   idempotencyKey: ({ id }) => id
+ * })
+ *
+ * const startApproved = Effect.gen(function*() {
+ *   const executionId = yield* DgenWorkflow.startTx(Order, { id: "a" })
+ *   const token = DurableDeferred.tokenFromExecutionId(Approval, { workflow: Order, executionId })
+ *   yield* DgenWorkflow.completeTx(Approval, { token, exit: Exit.succeed(true) })
+ * })
+ *
+ * const program = Effect.andThen(Tenant.transact(startApproved), Order.execute({ id: "a" }))
+ * const App = Order.toLayer(() => DurableDeferred.await(Approval)).pipe(
+ *   Layer.provideMerge(DgenWorkflow.layer()),
+ *   Layer.provideMerge(Tenant.layer(["docs"])),
+ *   Layer.provide(MemoryBackend.layer)
+ * )
+ *
+ * await Effect.runPromise(Effect.provide(program, App))
+ * // => true
+ * ```
+ *
+ * @since 0.1.0
+ * @category transactions
+ */
+export const startTx = <
+  Name extends string,
+  Payload extends Workflow.AnyStructSchema,
+  Success extends Schema.Top,
+  Error extends Schema.Top
+>(
+  workflow: Workflow.Workflow<Name, Payload, Success, Error>,
+  payload: Payload["~type.make.in"]
+): Effect.Effect<string, never, Transaction | Payload["EncodingServices"]> =>
+  withAttempt((tx, context) => {
+    const value = workflow.payloadSchema.make(payload)
+    const address = { workflow: workflow._tag, id: Values.computeExecutionId(workflow, value) }
+    const trace = traceToStore(tx, currentTraceContext(context))
+    return Effect.flatMap(
+      Values.encodePayload(workflow, address, value),
+      (encoded) => Effect.as(Executions.start(tx, address, encoded, trace), address.id)
+    )
+  })
+
+/**
+ * Completes a deferred in the current transaction, and wakes its execution. The first exit stays. The execution need not
+ * exist yet. An invalid token, or an exit that does not match the deferred's schemas, is a defect. An exit that is larger
+ * than 4 MB completes the deferred with a defect that says so. See `startTx` for an example.
+ *
+ * @since 0.1.0
+ * @category transactions
+ */
+export const completeTx = <Success extends Schema.Constraint, Error extends Schema.Constraint>(
+  deferred: DurableDeferred.DurableDeferred<Success, Error>,
+  options: { readonly token: DurableDeferred.Token; readonly exit: Exit.Exit<Success["Type"], Error["Type"]> }
+): Effect.Effect<void, never, Transaction | Success["EncodingServices"] | Error["EncodingServices"]> =>
+  withAttempt(Effect.fnUntraced(function*(tx) {
+    const { deferredName, executionId: id, workflowName: workflow } = DurableDeferred.TokenParsed.fromString(
+      options.token
+    )
+    const address = { workflow, id }
+    const subject = { address, name: `the exit of the deferred "${deferredName}"` }
+    const exit = yield* Effect.orDie(Values.encodeExitValues(subject, deferred, options.exit))
+    const stored = yield* Values.orDefectExit(Values.checkStorable(subject, exit))
+    yield* Executions.writeOnce(tx, address, ["deferred", deferredName], stored)
+  }))
+
+/**
+ * Creates an activity whose body is a transaction effect. Its writes, its result and the check of the execution's lease
+ * are one commit, so it takes effect exactly once. It can cast, call with `callTx`, add jobs and write keys. Like any
+ * transaction effect, `execute` can run many times and must have no other side effects.
+ *
+ * A failure discards the writes and is recorded as the activity's result. An error that `error` does not declare is a
+ * defect, except that the activity waits and runs again after an error that would pause a message, such as `QueueFull`.
+ *
+ * **Example** (Adding a job exactly once)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Layer, Schema } from "effect"
+ * import { DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+ * import { Workflow } from "effect/workflow"
+ *
+ * const Mails = Jobs.make("mails", { data: Schema.String })
+ * const Welcome = Workflow.make("Welcome", { payload: { to: Schema.String }, idempotencyKey: ({ to }) => to })
+ *
+ * const App = Welcome.toLayer(({ to }) =>
+ *   DgenWorkflow.activityTx({ name: "mail", execute: Effect.asVoid(Mails.add(to, "Welcome!")) })
+ * ).pipe(
+ *   Layer.provideMerge(DgenWorkflow.layer()),
+ *   Layer.provideMerge(Tenant.layer(["docs"])),
+ *   Layer.provide(MemoryBackend.layer)
+ * )
+ *
+ * const program = Effect.andThen(Welcome.execute({ to: "ada" }), Tenant.transact(Mails.getState("ada")))
+ *
+ * await Effect.runPromise(Effect.provide(program, App))
+ * // => "pending"
+ * ```
+ *
+ * @since 0.1.0
+ * @category transactions
+ */
+export const activityTx = <
+  Success extends Schema.Constraint = Schema.Void,
+  Error extends Schema.Constraint = Schema.Never
+>(options: {
+  readonly name: string
+  readonly success?: Success | undefined
+  readonly error?: Error | undefined
+  readonly execute: Effect.Effect<Success["Type"], Error["Type"] | TransactionError, Transaction>
+}): Activity.Activity<Success, Error> => {
+  const { error, execute, name, success } = options
+  const schemas = { successSchema: success ?? Schema.Void, errorSchema: error ?? Schema.Never }
+  const body = transactionalBody(name, schemas, execute)
+  return Activity.make({
+    name,
+    success,
+    error,
+    execute: body as Effect.Effect<Success["Type"], Error["Type"], WorkflowInstance>
+  })
+}

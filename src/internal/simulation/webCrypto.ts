@@ -1,0 +1,31 @@
+/**
+ * Web Crypto for simulated processes. Effect hashes the ids of workflow executions with `subtle.digest`, which runs on
+ * another thread in real time. Virtual time would move on without it, and a run would not be deterministic.
+ */
+import { hash } from "node:crypto"
+
+type Crypto = typeof globalThis.crypto
+
+/** Returns `target` with some members replaced. Methods stay bound to `target`, which Web Crypto requires. */
+const override = <A extends object>(target: A, members: Partial<A>): A =>
+  new Proxy(target, {
+    get: (_, name) => {
+      const member: unknown = members[name as keyof A] ?? target[name as keyof A]
+      return typeof member === "function" ? member.bind(target) : member
+    }
+  })
+
+/** Returns a Web Crypto whose digests complete in a task that `schedule` runs. */
+export const makeWebCrypto = (schedule: (task: () => void) => void): Crypto => {
+  const digest: Crypto["subtle"]["digest"] = (algorithm, data) =>
+    // @effect-diagnostics-next-line newPromise:off
+    new Promise((resolve) => {
+      const name = typeof algorithm === "string" ? algorithm : algorithm.name
+      const bytes = ArrayBuffer.isView(data)
+        ? new Uint8Array(data.buffer, data.byteOffset, data.byteLength)
+        : new Uint8Array(data)
+      const { buffer } = new Uint8Array(hash(name.replace("-", ""), bytes, "buffer"))
+      schedule(() => resolve(buffer))
+    })
+  return override(globalThis.crypto, { subtle: override(globalThis.crypto.subtle, { digest }) })
+}

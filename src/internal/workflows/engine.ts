@@ -1,0 +1,226 @@
+/**
+ * The `WorkflowEngine` service. Every operation is a transaction on the store, so a process can start, await and signal
+ * executions that only other processes run.
+ *
+ * Owner: the layer's scope. When it closes, callers that still wait for an execution are interrupted.
+ */
+import type * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
+import * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Latch from "effect/Latch"
+import * as Option from "effect/Option"
+import * as Schedule from "effect/Schedule"
+import type * as Scope from "effect/Scope"
+import type { DurableClock } from "effect/workflow/DurableClock"
+import type * as DurableDeferred from "effect/workflow/DurableDeferred"
+import * as Workflow from "effect/workflow/Workflow"
+import * as WorkflowEngine from "effect/workflow/WorkflowEngine"
+import { MAX_TIME_MILLIS } from "../jobs/definition/model.ts"
+import { allReads } from "../runtime/eager.ts"
+import { logWarning } from "../telemetry/logging.ts"
+import { currentTraceContext } from "../telemetry/traceContext.ts"
+import { subscribeToKey } from "../tenant/keyWatcher.ts"
+import type { TenantRuntime } from "../tenant/service.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import { executeActivity } from "./activities.ts"
+import * as Executions from "./executions.ts"
+import { type Address, formatAddress, isFinished, keyOf, readEntry, readState, type State } from "./layout.ts"
+import { addressOf, findRun, persist, type Run } from "./run.ts"
+import { type Settings, startRunner } from "./runner.ts"
+import * as Values from "./values.ts"
+
+type Outcome = Workflow.Result<unknown, unknown>
+
+/** Replaces Effect's default schedule for the callers of a suspended execution. `awaitComplete` misses no result. */
+const NO_POLLING = Schedule.spaced(Duration.infinity)
+
+interface Engine {
+  readonly tenant: TenantRuntime
+  readonly closed: Latch.Latch
+}
+
+/** The state of an execution, and its stored exit or the cause of its suspension. */
+interface Status {
+  readonly state: State | undefined
+  readonly result: unknown
+}
+
+const readStatus = (tx: Attempt, address: Address): Effect.Effect<Status> =>
+  Effect.map(
+    allReads([readState(tx, address), readEntry(tx, address, "result")]),
+    ([state, result]) => ({ state, result: result?.value })
+  )
+
+const decodeResult = (workflow: Workflow.Any, address: Address, result: unknown): Effect.Effect<Values.AnyExit> =>
+  Values.decodeExit({ address, name: "the result" }, workflow, result)
+
+const toOutcome = (workflow: Workflow.Any, address: Address, { result, state }: Status): Effect.Effect<Outcome> => {
+  if (state === undefined) return Effect.die(new Error(`${formatAddress(address)}: the execution no longer exists`))
+  if (isFinished(state)) {
+    return Effect.map(decodeResult(workflow, address, result), (exit) => new Workflow.Complete({ exit }))
+  }
+  const exit = result === undefined ? Exit.void : Values.fromStoredExit(result, Values.decodeDefect)
+  const cause = Exit.isFailure(exit) ? exit.cause as Cause.Cause<never> : undefined
+  return Effect.succeed(new Workflow.Suspended(state.status === "stopped" ? { cause, failed: true } : { cause }))
+}
+
+/** Waits until an execution's state satisfies `isDone`, or the execution does not exist. */
+const awaitStatus = (
+  { closed, tenant }: Engine,
+  address: Address,
+  isDone: (state: State) => boolean
+): Effect.Effect<Status> =>
+  Effect.gen(function*() {
+    const changed = yield* subscribeToKey(tenant, keyOf(tenant, address, "state"))
+    for (;;) {
+      const status = yield* persist(tenant, address, (tx) => readStatus(tx, address))
+      if (status.state === undefined || isDone(status.state)) return status
+      yield* changed
+    }
+  }).pipe(Effect.scoped, Effect.raceFirst(Effect.andThen(closed.await, Effect.interrupt)))
+
+const isSettled = (state: State): boolean => state.status !== "running"
+
+/** Starts an execution unless it exists, and returns its status. */
+type Start = (tx: Attempt) => Effect.Effect<Status>
+
+const prepareStart = Effect.fnUntraced(function*(workflow: Workflow.Any, address: Address, payload: unknown) {
+  const encoded = yield* Values.encodePayload(workflow, address, payload)
+  const trace = currentTraceContext(yield* Effect.context<never>())
+  const start: Start = (tx) =>
+    Effect.flatMap(
+      Executions.start(tx, address, encoded, trace),
+      (state) => isSettled(state) ? readStatus(tx, address) : Effect.succeed({ state, result: undefined })
+    )
+  return start
+})
+
+/** Starts a child under its parent's lease. The parent keeps a copy of the child's exit, so a replay does not read it. */
+const startChild = (parent: Run, child: Address, start: Start): Effect.Effect<Status> => {
+  const path = ["child", child.workflow, child.id] as const
+  return parent.commit(() => Effect.void, (tx) =>
+    Effect.map(start(tx), (status) => {
+      const exit = isFinished(status.state!) ? status.result : undefined
+      if (exit === undefined && parent.get(path) !== undefined) return status
+      const entry = Executions.linkChild(tx, parent.address, child, exit)
+      tx.onCommit.push(() => parent.remember(path, entry))
+      return status
+    }))
+}
+
+/** Waits until a child finishes or suspends, or the parent is interrupted. Unless it has finished, the parent suspends. */
+const awaitChild = Effect.fnUntraced(function*(engine: Engine, parent: Run, child: Address, start: Start) {
+  let status = yield* startChild(parent, child, start)
+  if (!isSettled(status.state!)) {
+    const settled = Effect.raceFirst(awaitStatus(engine, child, isSettled), Effect.as(parent.awaitInterrupt, status))
+    status = yield* parent.withoutSlot(settled, Effect.succeed(status))
+    // This copies the exit. If a restore has removed the child, it abandons the run.
+    if (status.state === undefined || isFinished(status.state)) status = yield* startChild(parent, child, start)
+  }
+  if (!isFinished(status.state!)) parent.addWait(["child", child.workflow, child.id], () => true)
+  return status
+})
+
+const execute = Effect.fnUntraced(function*(
+  engine: Engine,
+  workflow: Workflow.Any,
+  options: Parameters<WorkflowEngine.Encoded["execute"]>[1]
+) {
+  const address = { workflow: workflow._tag, id: options.executionId }
+  const parent = options.parent && options.detached !== true ? yield* findRun(addressOf(options.parent)) : undefined
+  const known = parent?.get(["child", address.workflow, address.id])
+  if (known !== undefined && options.discard) return
+  if (known?.value !== undefined) {
+    return new Workflow.Complete({ exit: yield* decodeResult(workflow, address, known.value) })
+  }
+  const start = yield* prepareStart(workflow, address, options.payload)
+  if (parent !== undefined && !parent.isRunOf(address)) {
+    if (options.discard) return yield* Effect.asVoid(startChild(parent, address, start))
+    return yield* toOutcome(workflow, address, yield* awaitChild(engine, parent, address, start))
+  }
+  const { timeline } = engine.tenant.backend
+  const { epoch } = timeline
+  const status = yield* persist(engine.tenant, address, start)
+  if (options.discard) return
+  const settled = isSettled(status.state!) ? status : yield* awaitStatus(engine, address, isSettled)
+  // A restore has removed the execution. Effect then executes it again.
+  if (settled.state === undefined && timeline.epoch !== epoch) return new Workflow.Suspended({})
+  return yield* toOutcome(workflow, address, settled)
+})
+
+const deferredResult = Effect.fnUntraced(function*({ tenant }: Engine, { name }: DurableDeferred.Any) {
+  const instance = yield* WorkflowEngine.WorkflowInstance
+  const address = addressOf(instance)
+  const run = yield* findRun(address)
+  const entry = yield* run?.findDeferred(name, instance) ??
+    persist(tenant, address, (tx) => readEntry(tx, address, "history", ["deferred", name]))
+  return entry === undefined ? Option.none() : Option.some(Values.fromStoredExit(entry.value))
+})
+
+const deferredDone = Effect.fnUntraced(function*(
+  { tenant }: Engine,
+  { deferredName, executionId, exit, workflowName }: Parameters<WorkflowEngine.Encoded["deferredDone"]>[0]
+) {
+  const address = { workflow: workflowName, id: executionId }
+  const run = yield* findRun(address)
+  const checked = yield* Effect.result(Values.toDeferredExit(address, deferredName, exit))
+  const stored = checked._tag === "Success" ? checked.success : Values.defectExit(checked.failure)
+  yield* run?.complete(deferredName, stored) ??
+    persist(tenant, address, (tx) => Executions.writeOnce(tx, address, ["deferred", deferredName], stored))
+  if (checked._tag === "Success") return
+  // A run must not continue with a value that its replay would not get.
+  yield* run === undefined ? logWarning(checked.failure.message) : Effect.die(checked.failure)
+})
+
+const scheduleClock = Effect.fnUntraced(function*({ tenant }: Engine, address: Address, clock: DurableClock) {
+  const { name } = clock.deferred
+  const now = yield* Clock.currentTimeMillis
+  const deadline = Math.min(MAX_TIME_MILLIS, Math.ceil(now + Duration.toMillis(clock.duration)))
+  const run = yield* findRun(address)
+  yield* run?.scheduleClock(name, deadline) ??
+    persist(tenant, address, (tx) => Executions.writeOnce(tx, address, ["clock", name], deadline))
+})
+
+export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, settings: Settings) {
+  const engine: Engine = { tenant, closed: Latch.makeUnsafe(false) }
+  yield* Effect.addFinalizer(() => engine.closed.open)
+  const transactOn =
+    <A>(body: (tx: Attempt, address: Address) => Effect.Effect<A>) => ({ _tag: workflow }: Workflow.Any, id: string) =>
+      persist(tenant, { workflow, id }, (tx) => body(tx, { workflow, id }))
+  const base = WorkflowEngine.makeUnsafe({
+    register: (workflow, run): Effect.Effect<void, never, Scope.Scope> =>
+      startRunner(
+        tenant,
+        settings,
+        workflow,
+        // @effect-diagnostics-next-line anyUnknownInErrorContext:off
+        (payload, id) => Effect.provideService(run(payload, id), WorkflowEngine.WorkflowEngine, service)
+      ),
+    // The result depends on `discard`, which the compiler cannot follow.
+    execute: (workflow, options) => execute(engine, workflow, options) as Effect.Effect<never>,
+    poll: (workflow, id) =>
+      Effect.flatMap(
+        transactOn(readStatus)(workflow, id),
+        (status) =>
+          status.state !== undefined && isSettled(status.state)
+            ? Effect.asSome(toOutcome(workflow, { workflow: workflow._tag, id }, status))
+            : Effect.succeedNone
+      ),
+    interrupt: transactOn((tx, address) => Executions.interrupt(tx, address, "safe")),
+    interruptUnsafe: transactOn((tx, address) => Executions.interrupt(tx, address, "unsafe")),
+    resume: transactOn(Executions.resume),
+    awaitComplete: ({ _tag: workflow }, id) => Effect.asVoid(awaitStatus(engine, { workflow, id }, isFinished)),
+    activityExecute: executeActivity,
+    deferredResult: (deferred) => deferredResult(engine, deferred),
+    deferredDone: (options) => deferredDone(engine, options),
+    scheduleClock: ({ _tag: workflow }, { clock, executionId: id }) => scheduleClock(engine, { workflow, id }, clock)
+  })
+  const service: WorkflowEngine.WorkflowEngine["Service"] = {
+    ...base,
+    execute: (workflow, options) =>
+      base.execute(workflow, { ...options, suspendedRetrySchedule: options.suspendedRetrySchedule ?? NO_POLLING })
+  }
+  return service
+})

@@ -1,0 +1,260 @@
+/**
+ * The state transitions of an execution. Each runs within a transaction, and needs no definition of the workflow.
+ *
+ * 1. A running execution has a job that is due or leased. A suspended one has a job that is due at its earliest
+ *    deadline, or no job if it has no deadline. A finished one has a finished job, whose retention removes its rows. So
+ *    do the deferreds of an execution that does not exist.
+ * 2. `suspend` reads everything that the run waits for, and every transaction that completes one of those reads the
+ *    state row. One of the two therefore sees the other's write (rule W2).
+ * 3. Only `suspend` sets a due time in the future, and only for a leased job. A wake-up is therefore never postponed.
+ * 4. A step, a deferred and a clock are written once. The first value stays.
+ */
+import * as Effect from "effect/Effect"
+import * as Tuple from "../../Tuple.ts"
+import { packValue } from "../encoding/codec.ts"
+import * as Counters from "../encoding/counters.ts"
+import * as Ranges from "../encoding/tuple/ranges.ts"
+import { genericModel, getJobKeys, type JobScope, MAX_TIME_MILLIS } from "../jobs/definition/model.ts"
+import { deferredWrites } from "../jobs/storage/deferredWrites.ts"
+import * as Indexes from "../jobs/storage/indexes.ts"
+import type { StoredJobRow } from "../jobs/storage/row.ts"
+import { newRow } from "../jobs/storage/stateMachine.ts"
+import { allReads } from "../runtime/eager.ts"
+import type { TraceContext } from "../telemetry/traceContext.ts"
+import { notifySubscribers } from "../tenant/keyWatcher.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import * as Chunks from "../transaction/chunks.ts"
+import {
+  type Address,
+  type Entry,
+  isFinished,
+  keyOf,
+  type Path,
+  readEntry,
+  readState,
+  type State,
+  statusKey,
+  writeEntry
+} from "./layout.ts"
+import type { StoredExit } from "./values.ts"
+
+const EMPTY = new Uint8Array(0)
+
+/** The job has no data. The payload is in the history, because a suspended execution may have no job. */
+const NO_DATA = packValue(null)
+
+/** Maximum number of waits that are stored for tools. */
+const MAX_STORED_WAITS = 100
+
+/** Nearly every execution has fewer parents. */
+const PREFETCHED_PARENTS = 16
+
+export const jobTypeOf = (workflow: string): Tuple.Element => ["effect-dgen/workflow", workflow]
+
+export const jobScopeOf = (tx: Attempt, { workflow }: Address): JobScope => {
+  const type = jobTypeOf(workflow)
+  return { model: genericModel(type), tx, keys: getJobKeys(tx.prefix, type) }
+}
+
+/** What the job of an execution becomes: due now, due at a time, finished, or removed (invariant 1). */
+type JobTarget = "due" | number | "finished" | "none"
+
+/** Replaces the job of an execution. This ends its lease, if it has one. */
+const setJob = Effect.fnUntraced(function*(tx: Attempt, address: Address, target: JobTarget, trace?: TraceContext) {
+  const jobScope = jobScopeOf(tx, address)
+  const before = yield* Indexes.load(jobScope, address.id)
+  const row: StoredJobRow = {
+    ...newRow({
+      data: NO_DATA,
+      priority: 0,
+      concurrencyKey: undefined,
+      scheduledAt: typeof target === "number" ? target : tx.timeMillis,
+      addedAt: before?.addedAt ?? tx.timeMillis,
+      order: target === "due" ? yield* Indexes.currentOrder(jobScope) : undefined,
+      trace: trace ?? before?.trace
+    }),
+    revision: before === undefined ? 0 : before.revision + 1
+  }
+  const after = target === "finished" ? { ...row, state: target, endedAt: tx.timeMillis } : row
+  Indexes.writeJob(jobScope, address.id, before, target === "none" ? undefined : after)
+  // The cleaner may be idle, and a new job does not notify it.
+  if (target === "finished") deferredWrites(tx).notify(jobScope.keys.changedWatchKey)
+})
+
+const writeState = (tx: Attempt, address: Address, before: State | undefined, change: Partial<State>): State => {
+  const after: State = {
+    ...before ?? { status: "running", startedAt: tx.timeMillis, interrupt: "none", isResumed: false },
+    ...change,
+    updatedAt: tx.timeMillis,
+    revision: (before?.revision ?? 0) + 1
+  }
+  const key = keyOf(tx, address, "state")
+  tx.set(key, packValue(after))
+  notifySubscribers(tx, key)
+  if (before?.status === after.status) return after
+  if (before !== undefined) tx.clear(statusKey(tx, address, before))
+  tx.set(statusKey(tx, address, after), EMPTY)
+  return after
+}
+
+/** Tells the current run that a deferred is complete or that it must be interrupted. */
+const signal = (tx: Attempt, address: Address): void => {
+  const key = keyOf(tx, address, "signal")
+  tx.add(key, Counters.PLUS_ONE)
+  notifySubscribers(tx, key)
+}
+
+/** Marks a suspended or stopped execution as running. */
+export const markRunning = (tx: Attempt, address: Address, state: State, change?: Partial<State>): void => {
+  writeState(tx, address, state, { ...change, status: "running" })
+  Chunks.clear(tx, keyOf(tx, address, "waits"))
+  Chunks.clear(tx, keyOf(tx, address, "result"))
+}
+
+const wake = (tx: Attempt, address: Address, state: State, change?: Partial<State>): Effect.Effect<void> =>
+  Effect.map(setJob(tx, address, "due"), () => markRunning(tx, address, state, change))
+
+/** Starts an execution unless it exists, and returns its state. */
+export const start = Effect.fnUntraced(function*(
+  tx: Attempt,
+  address: Address,
+  payload: unknown,
+  trace: TraceContext | undefined
+) {
+  const [state] = yield* allReads([
+    readState(tx, address),
+    Indexes.prefetchRows(jobScopeOf(tx, address), () => [address.id], false)
+  ])
+  if (state !== undefined) return state
+  yield* setJob(tx, address, "due", trace)
+  writeEntry(tx, keyOf(tx, address, "history", ["payload"]), { at: tx.timeMillis, value: payload })
+  return writeState(tx, address, undefined, {})
+})
+
+/** Records a child of `parent`, with its exit if it has finished. */
+export const linkChild = (tx: Attempt, parent: Address, child: Address, exit: unknown): Entry => {
+  tx.set(keyOf(tx, child, "parent", [parent.workflow, parent.id]), EMPTY)
+  const key = keyOf(tx, parent, "history", ["child", child.workflow, child.id])
+  Chunks.clear(tx, key)
+  return writeEntry(tx, key, exit === undefined ? { at: tx.timeMillis } : { at: tx.timeMillis, value: exit })
+}
+
+/**
+ * Writes a deferred or a clock unless it exists, wakes the execution, and returns the entry that stays (invariant 4).
+ * Returns `undefined` if the execution has finished. With `isOwn`, the writer is the execution's run, which needs no signal.
+ */
+export const writeOnce = Effect.fnUntraced(function*(
+  tx: Attempt,
+  address: Address,
+  path: Path,
+  value: unknown,
+  isOwn = false
+) {
+  const [state, existing] = yield* allReads([readState(tx, address), readEntry(tx, address, "history", path)])
+  if (existing !== undefined || (state !== undefined && isFinished(state))) return existing
+  if (state === undefined) yield* setJob(tx, address, "finished")
+  else if (state.status === "suspended") yield* wake(tx, address, state)
+  else if (state.status === "running" && !isOwn) signal(tx, address)
+  return writeEntry(tx, keyOf(tx, address, "history", path), { at: tx.timeMillis, value })
+})
+
+export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Address, mode: "safe" | "unsafe") {
+  const state = yield* readState(tx, address)
+  if (state === undefined || isFinished(state) || state.interrupt === "unsafe" || state.interrupt === mode) return
+  if (state.status !== "running") return yield* wake(tx, address, state, { interrupt: mode })
+  writeState(tx, address, state, { interrupt: mode })
+  if (mode === "safe") return signal(tx, address)
+  // Revoking the lease abandons the run, in whichever process it is. The replay applies the interrupt.
+  yield* setJob(tx, address, "due")
+  deferredWrites(tx).notify(jobScopeOf(tx, address).keys.revokedWatchKey)
+})
+
+export const resume = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
+  const state = yield* readState(tx, address)
+  if (state === undefined || isFinished(state)) return
+  if (state.status !== "running") return yield* wake(tx, address, state)
+  const job = yield* Indexes.load(jobScopeOf(tx, address), address.id)
+  if (job?.state === "running") writeState(tx, address, state, { isResumed: true })
+  // The job may be waiting for a retry, or an operator may have removed it.
+  else if (job?.state !== "pending" || job.order === undefined) yield* setJob(tx, address, "due")
+})
+
+/** Returns the time at which a wait ends: `-Infinity` if it has ended, and `Infinity` if it has no deadline. */
+const readWakeTime = (tx: Attempt, address: Address, path: Path): Effect.Effect<number> =>
+  path[0] === "child"
+    ? Effect.map(
+      readState(tx, { workflow: path[1], id: path[2] }),
+      (child) => child === undefined || isFinished(child) ? -Infinity : Infinity
+    )
+    : Effect.map(
+      allReads([readEntry(tx, address, "history", path), readEntry(tx, address, "history", ["clock", path[1]!])]),
+      ([deferred, clock]) => deferred !== undefined ? -Infinity : clock?.value as number | undefined ?? Infinity
+    )
+
+/** Reads the state row, and prefetches the other rows that ending a run needs. */
+export const readToEndRun = (tx: Attempt, address: Address): Effect.Effect<State | undefined> =>
+  Effect.map(
+    allReads([
+      readState(tx, address),
+      Indexes.prefetchRows(jobScopeOf(tx, address), () => [address.id], true),
+      tx.prefetchRows(Ranges.subtree(keyOf(tx, address, "parent")), PREFETCHED_PARENTS)
+    ]),
+    ([state]) => state
+  )
+
+export interface Suspension {
+  readonly waits: ReadonlyArray<Path>
+  /** Whether `SuspendOnFailure` has stopped the execution. */
+  readonly isStopped: boolean
+  readonly cause: StoredExit | undefined
+  /** Whether the run has applied an interrupt, and was then suspended by a finalizer. */
+  readonly isInterrupted: boolean
+}
+
+/** Ends a run that must wait. If the wait is already over, the execution runs again (invariant 2). */
+export const suspend = Effect.fnUntraced(function*(tx: Attempt, address: Address, state: State, run: Suspension) {
+  const times = run.isStopped ? [] : yield* allReads(run.waits.map((path) => readWakeTime(tx, address, path)))
+  const wakeAt = times.reduce((earliest, time) => Math.min(earliest, time), Infinity)
+  if (wakeAt <= tx.timeMillis || state.isResumed || (state.interrupt !== "none" && !run.isInterrupted)) {
+    if (state.isResumed) writeState(tx, address, state, { isResumed: false })
+    return yield* setJob(tx, address, "due")
+  }
+  yield* setJob(tx, address, wakeAt < MAX_TIME_MILLIS ? wakeAt : "none")
+  writeState(tx, address, state, { status: run.isStopped ? "stopped" : "suspended" })
+  writeEntry(tx, keyOf(tx, address, "waits"), { at: tx.timeMillis, value: run.waits.slice(0, MAX_STORED_WAITS) })
+  if (run.cause !== undefined) writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: run.cause })
+})
+
+/** Reads the parents that still exist, with their states. */
+const readParents = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
+  const prefix = keyOf(tx, address, "parent")
+  const parents = (yield* tx.getRange(prefix, Ranges.endOf(prefix))).map(({ key }): Address => {
+    const [workflow, id] = Tuple.unpack(key, prefix.length) as [string, string]
+    return { workflow, id }
+  })
+  const states = yield* allReads(parents.map((parent) => readState(tx, parent)))
+  return parents.flatMap((parent, index) => states[index] === undefined ? [] : [{ parent, state: states[index] }])
+})
+
+/** Records the exit of an execution, and wakes its parents. */
+export const finish = Effect.fnUntraced(function*(tx: Attempt, address: Address, state: State, exit: StoredExit) {
+  const [parents] = yield* allReads([readParents(tx, address), setJob(tx, address, "finished")])
+  const isInterrupted = exit._tag === "Failure" && exit.cause.every(({ _tag }) => _tag === "Interrupt")
+  const status = exit._tag === "Success" ? "succeeded" : isInterrupted ? "interrupted" : "failed"
+  writeState(tx, address, state, { status })
+  writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: exit })
+  const suspended = parents.filter(({ state }) => state.status === "suspended")
+  yield* allReads(suspended.map(({ parent, state }) => wake(tx, parent, state)))
+})
+
+/** Removes the rows of an execution whose retention has ended. Returns `false` while a parent is unfinished (rule W5). */
+export const expire = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
+  const [state, parents] = yield* allReads([readState(tx, address), readParents(tx, address)])
+  if (parents.some(({ state }) => !isFinished(state)) || (state !== undefined && !isFinished(state))) return false
+  for (const kind of ["signal", "parent", "result", "history"] as const) Chunks.clear(tx, keyOf(tx, address, kind))
+  if (state === undefined) return true
+  tx.clear(statusKey(tx, address, state))
+  tx.clear(keyOf(tx, address, "state"))
+  notifySubscribers(tx, keyOf(tx, address, "state"))
+  return true
+})

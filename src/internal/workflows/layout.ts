@@ -1,0 +1,129 @@
+/**
+ * The keys and rows of workflow executions. All keys follow `LIBRARY "f" <workflow>`:
+ *
+ * ```
+ * "state" <id>                             the state row, which callers watch
+ * "status" <status> <start time> <id>      the executions by status
+ * "signal" <id>                            a counter that tells a run to read its signals again
+ * "parent" <id> <workflow> <id>            the parents of an execution
+ * "result" <id> ...                        the exit, or the cause with which the execution is suspended
+ * "waits" <id> ...                         what a suspended execution waits for
+ * "history" <id> "payload" ...             the payload
+ * "history" <id> "step" <name> <n> ...     the exit of attempt n of an activity
+ * "history" <id> "deferred" <name> ...     the exit of a deferred
+ * "history" <id> "clock" <deferred> ...    the deadline of a clock
+ * "history" <id> "child" <workflow> <id>   a child, and its exit once the parent has seen it
+ * ```
+ *
+ * The history is everything that a replay reads, so it is one range. Its values and the result are entries, in chunks.
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import * as Tuple from "../../Tuple.ts"
+import { formatElement } from "../diagnostics/formatElement.ts"
+import { packValue, unpackValue } from "../encoding/codec.ts"
+import { libraryPrefix } from "../tenant/layout.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import * as Chunks from "../transaction/chunks.ts"
+
+/** Identifies an execution within a tenant. */
+export interface Address {
+  readonly workflow: string
+  readonly id: string
+}
+
+export const formatAddress = ({ id, workflow }: Address): string =>
+  `workflow ${formatElement(workflow)}, execution ${formatElement(id)}`
+
+export const workflowsPrefix = (tenantPrefix: Uint8Array): Uint8Array => Tuple.pack(["f"], libraryPrefix(tenantPrefix))
+
+type Kind = "state" | "signal" | "parent" | "result" | "waits" | "history"
+
+/** Returns the key of an execution's row, or the prefix of its rows of one kind. */
+export const keyOf = (
+  { prefix }: { readonly prefix: Uint8Array },
+  { id, workflow }: Address,
+  kind: Kind,
+  path: Tuple.Tuple = []
+): Uint8Array => Tuple.pack(["f", workflow, kind, id, ...path], libraryPrefix(prefix))
+
+export const statusKey = ({ prefix }: Attempt, { id, workflow }: Address, state: State): Uint8Array =>
+  Tuple.pack([workflow, "status", state.status, Math.floor(state.startedAt), id], workflowsPrefix(prefix))
+
+/** The position of an entry in the history. */
+export type Path =
+  | readonly ["payload"]
+  | readonly ["step", name: string, attempt: number]
+  | readonly ["deferred" | "clock", name: string]
+  | readonly ["child", workflow: string, id: string]
+
+const State = Schema.Struct({
+  /** A `"running"` execution has a job that is due or leased. A `"stopped"` one was suspended by `SuspendOnFailure`. */
+  status: Schema.Literals(["running", "suspended", "stopped", "succeeded", "failed", "interrupted"]),
+  startedAt: Schema.Finite,
+  updatedAt: Schema.Finite,
+  /** Makes every version of the row different, which watches need. */
+  revision: Schema.Int,
+  interrupt: Schema.Literals(["none", "safe", "unsafe"]),
+  /** Whether `resume` was called during the current run. */
+  isResumed: Schema.Boolean
+})
+
+export type State = typeof State.Type
+
+export const isFinished = ({ status }: State): boolean =>
+  status === "succeeded" || status === "failed" || status === "interrupted"
+
+const isState = Schema.is(State)
+
+/** Returns `undefined` if the row is damaged. */
+export const decodeState = (bytes: Uint8Array): State | undefined => {
+  const state = Result.getOrUndefined(unpackValue(bytes))
+  return isState(state) ? state : undefined
+}
+
+const damaged = (address: Address) =>
+  Effect.die(new Error(`${formatAddress(address)}: a stored row is damaged. Run the consistency check`))
+
+export const readState = (tx: Attempt, address: Address, snapshot = false): Effect.Effect<State | undefined> =>
+  Effect.flatMapEager(tx.get(keyOf(tx, address, "state"), snapshot), (bytes) => {
+    const state = bytes && decodeState(bytes)
+    return bytes !== undefined && state === undefined ? damaged(address) : Effect.succeed(state)
+  })
+
+/** A stored value with its times. The value is JSON, and is absent only for an unfinished child. */
+export interface Entry {
+  readonly at: number
+  /** The time at which a step began. */
+  readonly startedAt?: number
+  readonly value?: unknown
+}
+
+/** Returns `undefined` if the value is damaged. */
+export const decodeEntry = (value: Chunks.ChunkedValue): Entry | undefined => {
+  const entry = Result.getOrUndefined(unpackValue(Chunks.bytesIfIntact(value))) as Entry | null | undefined
+  return typeof entry?.at === "number" ? entry : undefined
+}
+
+export const requireEntry = (address: Address, value: Chunks.ChunkedValue): Effect.Effect<Entry> => {
+  const entry = decodeEntry(value)
+  return entry === undefined ? damaged(address) : Effect.succeed(entry)
+}
+
+export const readEntry = (
+  tx: Attempt,
+  address: Address,
+  kind: "history" | "result",
+  path?: Path
+): Effect.Effect<Entry | undefined> =>
+  Effect.flatMap(
+    Chunks.read(tx, keyOf(tx, address, kind, path)),
+    (value) => value === undefined ? Effect.undefined : requireEntry(address, value)
+  )
+
+/** Writes an entry. Any earlier entry at `key` must have been cleared. */
+export const writeEntry = (tx: Attempt, key: Uint8Array, entry: Entry): Entry => {
+  Chunks.write(tx, key, packValue(entry))
+  return entry
+}

@@ -1,0 +1,440 @@
+/**
+ * One run of an execution: its copy of the history, what it waits for, and its writes under the job's lease.
+ *
+ * Owner: the job handler (`runner.ts`). The run's timers and its watch end with the handler's scope.
+ *
+ * 1. Every write of a run first checks the fencing token (rule W3). If the lease is lost or the store has changed, the
+ *    run is abandoned: its fibers are interrupted, it runs no more compensations and it writes nothing more.
+ * 2. A failure of the store is retried, or abandons the run. The workflow's code never sees it.
+ * 3. Only the lease owner writes steps, so the history that was loaded stays complete. Other processes complete deferreds
+ *    and request interrupts. `refresh` reads those, and one call serves all the fibers that were waiting for it.
+ * 4. A deferred that was found missing is a wait. If it completes while the workflow still awaits it, the run is
+ *    preempted: it is suspended at once, and the replay sees the value.
+ * 5. A run watches its signal key only after its first wait, so a run without waits costs no watch.
+ */
+import type * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import type * as Fiber from "effect/Fiber"
+import * as Latch from "effect/Latch"
+import type * as Scope from "effect/Scope"
+import * as Semaphore from "effect/Semaphore"
+import type * as Workflow from "effect/workflow/Workflow"
+import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
+import { type BackendError, isBackendError } from "../../BackendError.ts"
+import * as Tuple from "../../Tuple.ts"
+import * as Bytes from "../encoding/bytes.ts"
+import * as Ranges from "../encoding/tuple/ranges.ts"
+import { isLeasedWith } from "../jobs/storage/indexes.ts"
+import { decodeRow } from "../jobs/storage/row.ts"
+import { monotonicMillis, sleepUntil } from "../runtime/clock.ts"
+import { allReads } from "../runtime/eager.ts"
+import { logWarning } from "../telemetry/logging.ts"
+import { subscribeToKey } from "../tenant/keyWatcher.ts"
+import type { TenantRuntime } from "../tenant/service.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import * as Chunks from "../transaction/chunks.ts"
+import { isCausedByTransaction, isPermanentFailure } from "../transaction/failures.ts"
+import { transact } from "../transaction/retryLoop.ts"
+import { type Transaction, withAttempt } from "../transaction/service.ts"
+import { jobScopeOf, markRunning, writeOnce } from "./executions.ts"
+import {
+  type Address,
+  type Entry,
+  formatAddress,
+  isFinished,
+  keyOf,
+  type Path,
+  readEntry,
+  readState,
+  requireEntry,
+  type State
+} from "./layout.ts"
+import type { StoredExit } from "./values.ts"
+
+export type Instance = WorkflowInstance["Service"]
+
+/** The run to which the current fiber belongs. */
+export const CurrentRun = Context.Reference<Run | undefined>("effect-dgen/workflows/CurrentRun", {
+  defaultValue: () => undefined
+})
+
+/** Number of history rows per transaction. A retry reads fewer, in case the rows are large. */
+const PAGE_ROWS = 2_048
+
+/** More than the number of chunks of the largest entry. */
+const MIN_PAGE_ROWS = 64
+
+/** Age after which a run reads the state row again before it starts an activity, in milliseconds. */
+const MAX_STATE_AGE_MILLIS = 100
+
+const MAX_RETRY_MILLIS = 1_000
+
+const CLOCK_EXIT: StoredExit = { _tag: "Success", value: null }
+
+/** Sleeps before the retry that follows `failures` earlier retries. */
+export const backOff = (failures: number): Effect.Effect<void> =>
+  Effect.sleep(Math.min(MAX_RETRY_MILLIS, 100 * 2 ** failures))
+
+/**
+ * Runs a transaction until the store accepts it (invariant 2). The body must be idempotent, because an attempt with an
+ * unknown result is repeated. The body's own errors must not be of type `BackendError`.
+ */
+export const persist = <A, E = never>(
+  tenant: TenantRuntime,
+  address: Address,
+  body: (tx: Attempt) => Effect.Effect<A, E, Transaction>,
+  runsUserCode = false
+): Effect.Effect<A, E> => {
+  const retry = (error: BackendError, failures: number) =>
+    Effect.withFiber((fiber): Effect.Effect<A, E> => {
+      const run = fiber.getRef(CurrentRun)
+      if (isCausedByTransaction(error)) return Effect.die(error)
+      const isPermanent = isPermanentFailure(error) || tenant.recovery.isStopped
+      if (run?.isAbandoned === true) return run.abort
+      if (isPermanent && run?.isEnded === false) {
+        return Effect.andThen(logWarning(`${formatAddress(run.address)}: the run is abandoned`, error), run.abort)
+      }
+      if (isPermanent) return Effect.die(error)
+      const log = logWarning(`${formatAddress(address)}: a transaction failed and will be retried`, error)
+      return Effect.andThen(Effect.andThen(log, backOff(failures)), attempt(failures + 1))
+    })
+  const attempt = (failures: number): Effect.Effect<A, E> =>
+    Effect.catch(
+      transact(tenant, withAttempt(body), { runsUserCode }),
+      (error) => isBackendError(error) ? retry(error, failures) : Effect.fail(error as E)
+    )
+  return attempt(0)
+}
+
+const LEASE_LOST = Symbol("lease lost")
+
+const toMapKey = (path: Tuple.Tuple): string => JSON.stringify(path)
+
+interface Wait {
+  readonly path: Path
+  /** Returns whether the workflow still waits. The losing branch of a race does not. */
+  readonly isActive: () => boolean
+}
+
+/** The part of a worker that its runs use. */
+export interface RunOwner {
+  readonly tenant: TenantRuntime
+  readonly workflow: Workflow.Any
+  /** Adds a slot to the worker, for a run that only waits (rule W6). Returns `false` if there are too many. */
+  readonly addSlot: () => boolean
+  readonly removeSlot: () => void
+}
+
+export class Run {
+  readonly tenant: TenantRuntime
+  readonly address: Address
+  readonly instance: Instance
+  interrupt: State["interrupt"] = "none"
+  isAbandoned = false
+  /** Whether the worker is shutting down. The run then starts no activity. */
+  isStopping = false
+  /** Whether the handler has ended. A fiber that outlives it is then an ordinary client. */
+  isEnded = false
+  /** The fiber of the workflow's function, and the fiber that runs it and then its finalizers. */
+  body: Fiber.Fiber<unknown, unknown> | undefined
+  root: Fiber.Fiber<unknown, unknown> | undefined
+  readonly #owner: RunOwner
+  readonly #token: Uint8Array
+  readonly #scope: Scope.Scope
+  readonly #clock: Clock.Clock
+  readonly #epoch: number
+  readonly #history = new Map<string, Entry>()
+  readonly #waits = new Map<string, Array<Wait>>()
+  /** The deferreds that the next refresh reads. */
+  readonly #missing = new Set<string>()
+  readonly #timers = new Set<string>()
+  readonly #refreshLock = Semaphore.makeUnsafe(1)
+  #refreshRequests = 0
+  #servedRequests = 0
+  #stateReadAtMillis = -Infinity
+  #signalCount = 0
+  #isWatching = false
+  #waitingFibers = 0
+  #activities = 0
+  readonly #interrupted = Latch.makeUnsafe(false)
+  readonly #noActivities = Latch.makeUnsafe(true)
+
+  constructor(owner: RunOwner, id: string, token: Uint8Array, scope: Scope.Scope, clock: Clock.Clock) {
+    this.tenant = owner.tenant
+    this.address = { workflow: owner.workflow._tag, id }
+    this.#owner = owner
+    this.#token = token
+    this.#scope = scope
+    this.#clock = clock
+    this.#epoch = owner.tenant.backend.timeline.epoch
+    this.instance = this.makeInstance()
+  }
+
+  /** Returns an instance that counts as abandoned once the run is, whatever Effect assigns to it (invariant 1). */
+  makeInstance(): Instance {
+    let isAbandoned = false
+    return Object.defineProperty(WorkflowInstance.initial(this.#owner.workflow, this.address.id), "abandoned", {
+      enumerable: true,
+      get: () => isAbandoned || this.isAbandoned,
+      set: (value: boolean) => {
+        isAbandoned = value
+      }
+    })
+  }
+
+  isRunOf({ id, workflow }: Address): boolean {
+    return id === this.address.id && workflow === this.address.workflow && (this.isAbandoned || !this.isEnded)
+  }
+
+  abandon(): void {
+    this.isAbandoned = true
+    const fiber = this.body !== undefined && this.body.pollUnsafe() === undefined ? this.body : this.root
+    fiber?.interruptUnsafe()
+  }
+
+  /** Abandons the run and interrupts the current fiber. */
+  get abort(): Effect.Effect<never> {
+    return Effect.andThen(Effect.sync(() => this.abandon()), Effect.interrupt)
+  }
+
+  /** Runs an effect in the background until the run ends. */
+  fork(effect: Effect.Effect<unknown>): Effect.Effect<void> {
+    return Effect.asVoid(Effect.forkIn(Effect.interruptible(effect), this.#scope))
+  }
+
+  get(path: Path): Entry | undefined {
+    return this.#history.get(toMapKey(path))
+  }
+
+  remember(path: Path, entry: Entry): void {
+    this.#history.set(toMapKey(path), entry)
+  }
+
+  /** Runs a transaction under the lease (invariant 1). `read` shares the round trip that checks the lease. */
+  commit<B, A, E = never>(
+    read: (tx: Attempt) => Effect.Effect<B>,
+    write: (tx: Attempt, value: B) => Effect.Effect<A, E, Transaction>,
+    runsUserCode = false
+  ): Effect.Effect<A, E> {
+    const body = (tx: Attempt) =>
+      Effect.flatMap(
+        // The lease key is not read, so that a heartbeat causes no conflict.
+        allReads([tx.get(jobScopeOf(tx, this.address).keys.job(this.address.id)), this.#readState(tx), read(tx)]),
+        ([job, observe, value]): Effect.Effect<A, E | typeof LEASE_LOST, Transaction> => {
+          if (this.isAbandoned || tx.epoch !== this.#epoch || !isLeasedWith(job && decodeRow(job), this.#token)) {
+            return Effect.fail(LEASE_LOST)
+          }
+          tx.onCommit.push(observe)
+          return write(tx, value)
+        }
+      )
+    return Effect.catch(
+      persist(this.tenant, this.address, body, runsUserCode),
+      (error) => error === LEASE_LOST ? this.abort : Effect.fail(error as E)
+    )
+  }
+
+  /** Records the signals of this process, which need no watch. Returns a function that ends the subscription. */
+  listen(): () => void {
+    return this.tenant.backend.notifier.listen(Bytes.toLatin1(keyOf(this.tenant, this.address, "signal")), () => {
+      this.#signalCount++
+      this.#stateReadAtMillis = -Infinity
+    })
+  }
+
+  /** Reads the history, and completes the clocks that are due. Returns `false` if there is nothing to run. */
+  load(): Effect.Effect<boolean> {
+    return Effect.gen({ self: this }, function*() {
+      const prefix = keyOf(this.tenant, this.address, "history")
+      const clocks: Array<string> = []
+      for (let cursor = prefix;;) {
+        const [state, { isEnd, values }] = yield* this.commit((tx) => {
+          const limit = Math.max(MIN_PAGE_ROWS, PAGE_ROWS >> Math.min(8, 2 * (tx.attemptNumber - 1)))
+          const page = Effect.map(tx.getRange(cursor, Ranges.endOf(prefix), { limit, snapshot: true }), (rows) => {
+            const isEnd = rows.length < limit
+            return { isEnd, values: Chunks.assemble(rows, isEnd) }
+          })
+          return allReads([readState(tx, this.address, true), page])
+        }, (tx, read) =>
+          Effect.sync(() => {
+            // A deadline makes the job due without a change to the state row.
+            const [state] = read
+            if (state?.status === "suspended" || state?.status === "stopped") markRunning(tx, this.address, state)
+            return read
+          }))
+        if (state === undefined || isFinished(state)) return false
+        for (const value of values) {
+          const path = Tuple.unpack(Chunks.keyOf(value), prefix.length) as unknown as Path
+          this.remember(path, yield* requireEntry(this.address, value))
+          if (path[0] === "clock") clocks.push(path[1])
+        }
+        if (!isEnd) {
+          cursor = Bytes.keyAfter(values.at(-1)!.keys.at(-1)!)
+          continue
+        }
+        const now = this.#clock.currentTimeMillisUnsafe()
+        const due = clocks.filter((name) => this.get(["clock", name])!.value as number <= now)
+        yield* Effect.forEach(due, (name) => this.complete(name, CLOCK_EXIT), { concurrency: 64, discard: true })
+        return true
+      }
+    })
+  }
+
+  /** Whether an interrupt has been requested. */
+  get hasInterrupt(): Effect.Effect<boolean> {
+    return Effect.suspend(() =>
+      this.interrupt !== "none" || monotonicMillis(this.#clock) - this.#stateReadAtMillis <= MAX_STATE_AGE_MILLIS
+        ? Effect.succeed(this.interrupt !== "none")
+        : Effect.map(this.#refresh, () => this.interrupt !== "none")
+    )
+  }
+
+  /** Completes when an interrupt is requested. It never completes for the finalizers, which run after the interrupt. */
+  get awaitInterrupt(): Effect.Effect<void> {
+    return Effect.suspend(() =>
+      this.body?.pollUnsafe() === undefined ? Effect.andThen(this.#watch, this.#interrupted.await) : Effect.never
+    )
+  }
+
+  /** Returns a deferred's entry. If there is none, the deferred becomes a wait (invariant 4). */
+  findDeferred(name: string, instance: Instance): Effect.Effect<Entry | undefined> {
+    return Effect.gen({ self: this }, function*() {
+      const path = ["deferred", name] as const
+      if (this.get(path) !== undefined) return this.get(path)
+      const isAwaited = instance.awaitedDeferreds.has(name)
+      // A race looks for its own earlier result, which only a run writes.
+      if (!isAwaited && name.startsWith("raceAll/")) return undefined
+      this.#missing.add(name)
+      yield* Effect.tapDefect(this.#refresh, () => Effect.sync(() => this.#missing.delete(name)))
+      if (this.get(path) !== undefined) return this.get(path)
+      this.addWait(path, () => !isAwaited || instance.awaitedDeferreds.has(name))
+      yield* this.#watch
+      return undefined
+    })
+  }
+
+  addWait(path: Path, isActive: () => boolean): void {
+    const key = toMapKey(path)
+    this.#waits.set(key, [...(this.#waits.get(key) ?? []).filter((wait) => wait.isActive()), { path, isActive }])
+  }
+
+  get waits(): ReadonlyArray<Path> {
+    return [...this.#waits.values()].flatMap((waits) => waits.some((wait) => wait.isActive()) ? [waits[0]!.path] : [])
+  }
+
+  /** Completes a deferred of this execution. */
+  complete(name: string, exit: StoredExit): Effect.Effect<void> {
+    const path = ["deferred", name] as const
+    return Effect.suspend(() =>
+      this.get(path) !== undefined
+        ? Effect.void
+        : Effect.flatMap(this.#writeOnce(path, exit), (entry) => this.#onCompleted(name, entry))
+    )
+  }
+
+  /** Stores the deadline of a clock unless it has one, and completes the clock's deferred if the run lasts that long. */
+  scheduleClock(name: string, deadline: number): Effect.Effect<void> {
+    return Effect.gen({ self: this }, function*() {
+      const path = ["clock", name] as const
+      if (this.get(["deferred", name]) !== undefined || this.#timers.has(name)) return
+      const entry = this.get(path) ?? (yield* this.#writeOnce(path, deadline))
+      const dueAt = entry.value as number
+      const isDue = Effect.sync(() => this.#clock.currentTimeMillisUnsafe() >= dueAt)
+      const sleep = Effect.repeat(Effect.andThen(sleepUntil(dueAt), isDue), { until: (hasEnded) => hasEnded })
+      this.#timers.add(name)
+      yield* this.fork(Effect.andThen(sleep, this.complete(name, CLOCK_EXIT)))
+    })
+  }
+
+  /** Runs `wait` without occupying one of the worker's slots. Runs `orElse` if too many runs are waiting. */
+  withoutSlot<A, E, R>(wait: Effect.Effect<A, E, R>, orElse: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
+    return Effect.acquireUseRelease(
+      Effect.sync(() => (this.#waitingFibers > 0 || this.#owner.addSlot()) && ++this.#waitingFibers > 0),
+      (hasSlot) => hasSlot ? wait : orElse,
+      (hasSlot) => Effect.sync(() => void (hasSlot && --this.#waitingFibers === 0 && this.#owner.removeSlot()))
+    )
+  }
+
+  /** Runs an activity, which a shutdown waits for. */
+  trackActivity<A, E, R>(activity: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
+    return Effect.acquireUseRelease(
+      Effect.sync(() => void (this.#activities++ === 0 && this.#noActivities.closeUnsafe())),
+      () => activity,
+      () => Effect.sync(() => void (--this.#activities === 0 && this.#noActivities.openUnsafe()))
+    )
+  }
+
+  get awaitActivities(): Effect.Effect<void> {
+    return this.#noActivities.await
+  }
+
+  // --- internal ---
+
+  #writeOnce(path: Path, value: unknown): Effect.Effect<Entry> {
+    // A leased execution is unfinished, so there is always an entry.
+    return this.commit((tx) => writeOnce(tx, this.address, path, value, true), (_, entry) => Effect.succeed(entry!))
+  }
+
+  /** Reads the state row. Returns a function that records what was read, once it is known to be durable. */
+  #readState(tx: Attempt): Effect.Effect<() => void> {
+    const signalCount = this.#signalCount
+    return Effect.map(readState(tx, this.address, true), (state) => () => {
+      if (signalCount === this.#signalCount) this.#stateReadAtMillis = monotonicMillis(this.#clock)
+      if (state === undefined || state.interrupt === "none") return
+      this.interrupt = state.interrupt
+      this.#interrupted.openUnsafe()
+    })
+  }
+
+  /** Reads the state row and the missing deferreds (invariant 3). */
+  get #refresh(): Effect.Effect<void> {
+    return Effect.suspend(() => {
+      const request = ++this.#refreshRequests
+      return this.#refreshLock.withPermits(1)(Effect.gen({ self: this }, function*() {
+        if (request <= this.#servedRequests) return
+        const [served, names] = [this.#refreshRequests, [...this.#missing]]
+        const entries = yield* this.commit(
+          (tx) => allReads(names.map((name) => readEntry(tx, this.address, "history", ["deferred", name]))),
+          (_, read) => Effect.succeed(read)
+        )
+        for (const [index, entry] of entries.entries()) if (entry) yield* this.#onCompleted(names[index]!, entry)
+        this.#servedRequests = served
+      }))
+    })
+  }
+
+  #onCompleted(name: string, entry: Entry): Effect.Effect<void> {
+    const path = ["deferred", name] as const
+    this.remember(path, entry)
+    this.#missing.delete(name)
+    // Another fiber preempts the run, because the current one may be part of it.
+    return !this.#waits.has(toMapKey(path)) ? Effect.void : this.fork(Effect.sync(() => {
+      if (!this.instance.awaitedDeferreds.has(name) || this.body?.pollUnsafe() !== undefined) return
+      this.instance.suspended = true
+      this.body?.interruptUnsafe()
+    }))
+  }
+
+  /** Refreshes the run after each signal (invariant 5). */
+  get #watch(): Effect.Effect<void> {
+    if (this.#isWatching) return Effect.void
+    this.#isWatching = true
+    const subscribe = subscribeToKey(this.tenant, keyOf(this.tenant, this.address, "signal"))
+    return this.fork(
+      Effect.scoped(Effect.flatMap(subscribe, (changed) => Effect.forever(Effect.andThen(this.#refresh, changed))))
+    )
+  }
+}
+
+/** Returns the run of the current fiber, if it is a run of the given execution. */
+export const findRun = (address: Address): Effect.Effect<Run | undefined> =>
+  Effect.withFiber((fiber) => {
+    const run = fiber.getRef(CurrentRun)
+    return Effect.succeed(run?.isRunOf(address) === true ? run : undefined)
+  })
+
+export const addressOf = ({ executionId, workflow }: Instance): Address => ({
+  workflow: workflow._tag,
+  id: executionId
+})

@@ -1,0 +1,196 @@
+/**
+ * Runs the executions of one workflow, as the handler of a job worker.
+ *
+ * Owner: the scope in which the workflow was registered.
+ *
+ * 1. A run ends its own job, in the transaction that suspends or finishes the execution. A run that ends in any other way
+ *    is abandoned, and its job runs again. The job has no limit on attempts.
+ * 2. The workflow's function has its own fiber. The run interrupts that fiber, and then decides what the exit means before
+ *    Effect runs any compensation.
+ * 3. A run that waits for a child or a short sleep adds a slot to the worker (rule W6). Beyond `MAX_WAITING_RUNS`, a parent
+ *    suspends instead. A sleep then keeps its slot, but ends without help.
+ * 4. A shutdown abandons a run as soon as none of its activities is in progress, and at the latest after the grace period.
+ */
+import * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Fiber from "effect/Fiber"
+import * as Schema from "effect/Schema"
+import * as Scope from "effect/Scope"
+import * as Workflow from "effect/workflow/Workflow"
+import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
+import { Halt } from "../jobs/definition/errors.ts"
+import * as Jobs from "../jobs/definition/model.ts"
+import { acquireTypeRuntime } from "../jobs/maintenance/typeRuntime.ts"
+import { release } from "../jobs/operations/operations.ts"
+import { getFencingToken, type Job, trackLocalCompletion } from "../jobs/storage/job.ts"
+import { startWorker } from "../jobs/worker/layer.ts"
+import type { Worker } from "../jobs/worker/worker.ts"
+import { cappedBackoff } from "../runtime/backgroundLoop.ts"
+import { suspendUserEffect } from "../telemetry/defects.ts"
+import { CurrentTenant, type TenantRuntime } from "../tenant/service.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import { transact } from "../transaction/retryLoop.ts"
+import { releaseInstance } from "./activities.ts"
+import * as Executions from "./executions.ts"
+import type { State } from "./layout.ts"
+import { CurrentRun, Run, type RunOwner } from "./run.ts"
+import * as Values from "./values.ts"
+
+/** Maximum number of runs per worker that wait without a slot. Each has a fiber and a lease. */
+const MAX_WAITING_RUNS = 5_000
+
+/** Time in which the replay after `interruptUnsafe` can register its compensations, in milliseconds. */
+const UNSAFE_REPLAY_MILLIS = 1_000
+
+export interface Settings {
+  readonly concurrency: number
+  readonly retentionMillis: number
+  readonly leaseTimeoutMillis: number
+  readonly shutdownGraceMillis: number
+}
+
+/** The workflow's function, with all its services except the instance. */
+type Execute<E> = (payload: object, executionId: string) => Effect.Effect<unknown, E, WorkflowInstance>
+
+type Outcome = Workflow.Result<unknown, unknown>
+
+/** Runs the workflow's function, and applies an abandonment or an interrupt to its exit (invariant 2). */
+const runBody = Effect.fnUntraced(function*<E>(run: Run, body: Effect.Effect<unknown, E, WorkflowInstance>) {
+  const { instance } = run
+  const fiber = run.body = yield* Effect.forkChild(body)
+  if (run.isAbandoned) run.abandon()
+  if (run.interrupt === "unsafe") yield* run.fork(Effect.delay(Fiber.interrupt(fiber), UNSAFE_REPLAY_MILLIS))
+  const exit = yield* Fiber.await(fiber)
+  const isStopped = Exit.isFailure(exit) && Context.get(instance.workflow.annotations, Workflow.SuspendOnFailure)
+  const isInterrupted = run.interrupt === "unsafe" || (run.interrupt === "safe" && (instance.suspended || isStopped))
+  if (!isInterrupted && !run.isAbandoned) return yield* exit
+  instance.suspended = false
+  instance.interrupted = !run.isAbandoned
+  return yield* Effect.interrupt
+})
+
+/** Runs the workflow's function and, unless the run is suspended, its finalizers. */
+const runToOutcome = Effect.fnUntraced(function*<E>(run: Run, body: Effect.Effect<unknown, E, WorkflowInstance>) {
+  const { instance } = run
+  if (run.isAbandoned) return yield* Effect.interrupt
+  const root = run.root = yield* Workflow.intoResult(runBody(run, body)).pipe(
+    Effect.provideService(WorkflowInstance, instance),
+    Effect.forkChild({ startImmediately: true })
+  )
+  const abandon = Effect.andThen(Effect.sync(() => run.abandon()), Fiber.await(root))
+  const exit = yield* Effect.onInterrupt(Fiber.await(root), () => abandon).pipe(
+    Effect.ensuring(
+      Effect.suspend(() => instance.scope.state._tag === "Closed" ? Effect.void : releaseInstance(instance))
+    )
+  )
+  if (run.isAbandoned) return yield* Effect.interrupt
+  if (Exit.isSuccess(exit)) return exit.value as Outcome
+  // A finalizer that suspends interrupts the root fiber.
+  const isSuspended = instance.suspended && Cause.hasInterruptsOnly(exit.cause)
+  return isSuspended ? new Workflow.Suspended({ failed: instance.failed }) : new Workflow.Complete({ exit })
+})
+
+/** Commits the end of a run (invariant 1). */
+const commitOutcome = Effect.fnUntraced(function*(run: Run, token: Uint8Array, outcome: Outcome) {
+  const { address, instance } = run
+  const encode = (exit: Values.AnyExit) =>
+    Values.orDefectExit(Values.encodeExit({ address, name: "the result" }, instance.workflow, exit))
+  let end: (tx: Attempt, state: State) => Effect.Effect<void>
+  if (outcome._tag === "Complete") {
+    const exit = yield* encode(outcome.exit)
+    end = (tx, state) => Executions.finish(tx, address, state, exit)
+  } else {
+    const suspension = {
+      waits: run.waits,
+      isStopped: outcome.failed === true,
+      cause: outcome.cause && (yield* encode(Exit.failCause(outcome.cause))),
+      isInterrupted: instance.interrupted
+    }
+    end = (tx, state) => Executions.suspend(tx, address, state, suspension)
+  }
+  yield* run.commit(
+    (tx) => Executions.readToEndRun(tx, address),
+    (tx, state) => Effect.map(end(tx, state!), () => trackLocalCompletion(tx, token))
+  )
+})
+
+const runExecution = Effect.fnUntraced(function*<E>(run: Run, token: Uint8Array, execute: Execute<E>) {
+  const { address, instance: { workflow } } = run
+  // If an operator has resubmitted the job of a finished execution, the worker finishes the job again.
+  if (!(yield* run.load())) return
+  const subject = { address, name: "the payload" }
+  const payload = yield* Effect.result(Values.decodeValue(subject, workflow.payloadSchema, run.get(["payload"])?.value))
+  // Another version of the application may be able to decode the payload, so the job is retried.
+  if (payload._tag === "Failure" && run.interrupt === "none") return yield* Effect.fail(payload.failure)
+  const outcome = payload._tag === "Failure"
+    ? new Workflow.Complete({ exit: Exit.interrupt() })
+    : yield* runToOutcome(run, suspendUserEffect(() => execute(payload.success as object, address.id)))
+  yield* commitOutcome(run, token, outcome)
+})
+
+const handleJob = Effect.fnUntraced(function*<E>(
+  owner: RunOwner,
+  model: Jobs.JobTypeModel,
+  execute: Execute<E>,
+  stopping: Effect.Effect<void>,
+  job: Job<unknown>
+) {
+  const token = getFencingToken(job)!
+  const run = new Run(owner, String(job.id), token, yield* Scope.Scope, yield* Clock.Clock)
+  const stopListening = run.listen()
+  yield* Effect.addFinalizer(() => Effect.sync(() => (run.isEnded = true, stopListening())))
+  const stop = Effect.gen(function*() {
+    run.isStopping = true
+    yield* run.awaitActivities
+    // A run whose function has ended is about to commit its result.
+    if (run.root?.pollUnsafe() === undefined) run.abandon()
+  })
+  yield* run.fork(Effect.andThen(stopping, stop))
+  const exit = yield* Effect.exit(Effect.provideService(runExecution(run, token, execute), CurrentRun, run))
+  if (Exit.isSuccess(exit) || !run.isAbandoned) return yield* exit
+  // After a shutdown, another process continues at once. Any other job that is still leased is retried with a backoff.
+  if (run.isStopping) yield* Effect.ignore(transact(owner.tenant, release(model, job)))
+  return yield* new Halt({ type: job.type, id: job.id })
+}, Effect.scoped)
+
+/** Runs the executions of a workflow until the scope closes. */
+export const startRunner = Effect.fnUntraced(function*<E>(
+  tenant: TenantRuntime,
+  settings: Settings,
+  workflow: Workflow.Any,
+  execute: Execute<E>
+) {
+  const { concurrency, leaseTimeoutMillis, retentionMillis, shutdownGraceMillis } = settings
+  const model: Jobs.JobTypeModel = {
+    ...Jobs.make(Executions.jobTypeOf(workflow._tag), {
+      data: Schema.Null,
+      leaseTimeout: leaseTimeoutMillis,
+      retry: cappedBackoff("1 second", "30 seconds")
+    }),
+    retentionMillis,
+    onExpired: ({ tx }, id) => Executions.expire(tx, { workflow: workflow._tag, id: String(id) })
+  }
+  let waitingRuns = 0
+  let worker: Worker<unknown> | undefined = undefined
+  const owner: RunOwner = {
+    tenant,
+    workflow,
+    addSlot: () => {
+      if (waitingRuns >= MAX_WAITING_RUNS) return false
+      waitingRuns++
+      if (worker !== undefined && worker.leaseCount >= concurrency) worker.wake()
+      return true
+    },
+    removeSlot: () => void waitingRuns--
+  }
+  worker = yield* startWorker<unknown, never>(
+    yield* Effect.provideService(acquireTypeRuntime(model), CurrentTenant, tenant),
+    model,
+    { model, concurrency, graceMillis: shutdownGraceMillis },
+    { jobs: () => concurrency + waitingRuns, isBatched: false },
+    (stopping) => (job) => handleJob(owner, model, execute, stopping, job)
+  )
+})

@@ -1,0 +1,165 @@
+/** Converts payloads and exits to the JSON that is stored, and back. */
+import * as Cause from "effect/Cause"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import { identity, memoize } from "effect/Function"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import type * as Workflow from "effect/workflow/Workflow"
+import { hash } from "node:crypto"
+import { formatThrownMessage } from "../diagnostics/formatError.ts"
+import { tryOr } from "../diagnostics/formatValue.ts"
+import { formatSchemaDefect, schemaErrorToProblem, tryPackValue, unpackValue } from "../encoding/codec.ts"
+import { hasSecret } from "../encoding/redaction.ts"
+import { DATA_LIMIT_BYTES } from "../jobs/definition/model.ts"
+import { type Address, formatAddress } from "./layout.ts"
+
+export type AnyExit = Exit.Exit<unknown, unknown>
+
+type StoredReason =
+  | { readonly _tag: "Fail"; readonly error: unknown }
+  | { readonly _tag: "Die"; readonly defect: unknown }
+  | { readonly _tag: "Interrupt" }
+
+export type StoredExit =
+  | { readonly _tag: "Success"; readonly value: unknown }
+  | { readonly _tag: "Failure"; readonly cause: ReadonlyArray<StoredReason> }
+
+/** Returns the id that `workflow.executionId` computes, without waiting for a promise (rule W7). */
+export const computeExecutionId = (workflow: Workflow.Any, payload: unknown): string =>
+  hash("sha256", `${workflow._tag.length}:${workflow._tag}:${workflow.idempotencyKey(payload)}`, "hex").slice(0, 32)
+
+/** The value that is being converted, for error messages. */
+export interface Subject {
+  readonly address: Address
+  readonly name: string
+}
+
+const invalid = ({ address, name }: Subject, problem: string): Error =>
+  new Error(`${formatAddress(address)}: ${name} ${problem}`)
+
+const inField = ({ field, problem }: { readonly field: string; readonly problem: string }): string =>
+  field === "" ? problem : `${problem} at ${field}`
+
+/** Returns a copy of `json` as a later read returns it. Fails if the store cannot hold it. */
+export const checkStorable = <A>(subject: Subject, json: A): Effect.Effect<A, Error> => {
+  const packed = tryPackValue(json)
+  if (Result.isFailure(packed)) return Effect.fail(invalid(subject, `cannot be encoded: ${inField(packed.failure)}`))
+  const { length } = packed.success
+  const advice = "Store the data elsewhere and pass a reference"
+  return length > DATA_LIMIT_BYTES
+    ? Effect.fail(invalid(subject, `is too large: ${length} bytes, and the limit is ${DATA_LIMIT_BYTES}. ${advice}`))
+    : Effect.succeed(Result.getOrThrow(unpackValue(packed.success)) as A)
+}
+
+const codecOf = memoize((schema: Schema.Constraint) => {
+  const json = Schema.toCodecJson(schema as Schema.Codec<unknown, unknown>)
+  return { encoded: Schema.encodeUnknownEffect(json), decoded: Schema.decodeUnknownEffect(json) }
+})
+
+/** The services of the schema are taken from the fiber. The types of Effect's workflow API ensure that it has them. */
+const convert =
+  (direction: "encoded" | "decoded") =>
+  (subject: Subject, schema: Schema.Constraint, value: unknown): Effect.Effect<unknown, Error> =>
+    Effect.catchCauseIf(
+      Effect.suspend(() => codecOf(schema)[direction](value)),
+      (cause) => !Cause.hasInterruptsOnly(cause),
+      (cause) => {
+        const error = Cause.squash(cause)
+        const problem = hasSecret(schema as Schema.Top)
+          ? "details are hidden because the schema has redacted fields"
+          : Schema.isSchemaError(error)
+          ? inField(schemaErrorToProblem(error))
+          : formatSchemaDefect(error)
+        return Effect.fail(invalid(subject, `cannot be ${direction}: ${problem}`))
+      }
+    )
+
+export const encodeValue = convert("encoded")
+export const decodeValue = convert("decoded")
+
+const encodeDefectOrThrow = Schema.encodeUnknownSync(Schema.Defect())
+
+export const encodeDefect = (defect: unknown): unknown =>
+  tryOr(() => encodeDefectOrThrow(defect), undefined) ?? formatThrownMessage(defect)
+
+export const decodeDefect: (json: unknown) => unknown = Schema.decodeUnknownSync(Schema.Defect())
+
+/** Converts an exit whose value and errors are already encoded. */
+export const toStoredExit = (exit: AnyExit, mapDefect: (defect: unknown) => unknown = identity): StoredExit =>
+  Exit.isSuccess(exit) ? { _tag: "Success", value: exit.value ?? null } : {
+    _tag: "Failure",
+    cause: exit.cause.reasons.map((reason): StoredReason =>
+      reason._tag === "Fail"
+        ? { _tag: "Fail", error: reason.error ?? null }
+        : reason._tag === "Die"
+        ? { _tag: "Die", defect: mapDefect(reason.defect) ?? null }
+        : { _tag: "Interrupt" }
+    )
+  }
+
+/** Returns an exit whose value and errors are still encoded. */
+export const fromStoredExit = (json: unknown, mapDefect: (defect: unknown) => unknown = identity): AnyExit => {
+  const stored = json as StoredExit
+  return stored._tag === "Success" ? Exit.succeed(stored.value) : Exit.failCause(Cause.fromReasons(
+    stored.cause.map((reason) =>
+      reason._tag === "Fail"
+        ? Cause.makeFailReason(reason.error)
+        : reason._tag === "Die"
+        ? Cause.makeDieReason(mapDefect(reason.defect))
+        : Cause.makeInterruptReason()
+    )
+  ))
+}
+
+export const defectExit = (defect: unknown): StoredExit => toStoredExit(Exit.die(defect), encodeDefect)
+
+/** The schemas of a workflow or an activity. */
+export interface ExitSchemas {
+  readonly successSchema: Schema.Constraint
+  readonly errorSchema: Schema.Constraint
+}
+
+const convertExit = (
+  convertValue: typeof encodeValue,
+  subject: Subject,
+  { errorSchema, successSchema }: ExitSchemas,
+  exit: AnyExit
+): Effect.Effect<AnyExit, Error> =>
+  Exit.isSuccess(exit) ? Effect.map(convertValue(subject, successSchema, exit.value), Exit.succeed) : Effect.map(
+    Effect.forEach(exit.cause.reasons, (reason): Effect.Effect<Cause.Reason<unknown>, Error> =>
+      reason._tag === "Fail"
+        ? Effect.map(convertValue(subject, errorSchema, reason.error), Cause.makeFailReason)
+        : Effect.succeed(reason)),
+    (reasons) => Exit.failCause(Cause.fromReasons(reasons))
+  )
+
+/** Encodes an exit with its schemas, without checking that the store can hold it. */
+export const encodeExitValues = (
+  subject: Subject,
+  schemas: ExitSchemas,
+  exit: AnyExit
+): Effect.Effect<StoredExit, Error> =>
+  Effect.map(convertExit(encodeValue, subject, schemas, exit), (encoded) => toStoredExit(encoded, encodeDefect))
+
+export const encodeExit = (subject: Subject, schemas: ExitSchemas, exit: AnyExit): Effect.Effect<StoredExit, Error> =>
+  Effect.flatMap(encodeExitValues(subject, schemas, exit), (stored) => checkStorable(subject, stored))
+
+export const decodeExit = (subject: Subject, schemas: ExitSchemas, json: unknown): Effect.Effect<AnyExit> =>
+  Effect.orDie(convertExit(decodeValue, subject, schemas, fromStoredExit(json, decodeDefect)))
+
+/** Encodes a payload. One that cannot be stored is a defect. */
+export const encodePayload = (workflow: Workflow.Any, address: Address, payload: unknown): Effect.Effect<unknown> => {
+  const subject = { address, name: "the payload" }
+  return Effect.orDie(
+    Effect.flatMap(encodeValue(subject, workflow.payloadSchema, payload), (json) => checkStorable(subject, json))
+  )
+}
+
+/** Replaces an exit that cannot be stored with a defect that says why. */
+export const orDefectExit = (exit: Effect.Effect<StoredExit, Error>): Effect.Effect<StoredExit> =>
+  Effect.catch(exit, (error) => Effect.succeed(defectExit(error)))
+
+/** Converts the encoded exit of a deferred. */
+export const toDeferredExit = (address: Address, name: string, exit: AnyExit): Effect.Effect<StoredExit, Error> =>
+  checkStorable({ address, name: `the exit of the deferred "${name}"` }, toStoredExit(exit))

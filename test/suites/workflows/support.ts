@@ -1,0 +1,98 @@
+/** Helpers for the workflow suites. */
+import { assert, describe } from "@effect/vitest"
+import { Cause, Effect, Exit, Layer, Option, Schema, Scope, Stream } from "effect"
+import { Admin, Backend, BackendError, DgenWorkflow, Tenant, Transaction } from "effect-dgen"
+import { WebCrypto } from "effect/crypto/WebCrypto"
+import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
+import { makeWebCrypto } from "../../../src/internal/simulation/webCrypto.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { until } from "../../support/until.ts"
+import { harness } from "../jobs/support.ts"
+import { storeSuite } from "../store.ts"
+
+type Engine = WorkflowEngine.WorkflowEngine
+type Test = Effect.Effect<void, unknown, Engine | Tenant.Tenant | Backend.Backend | Scope.Scope>
+
+/** Virtual time does not wait for the real digest. */
+export const withLocalDigest = Effect.provideService(WebCrypto, makeWebCrypto(setImmediate))
+
+const assertConsistent = Effect.map(
+  Stream.runCollect(Admin.tenants.check()),
+  (found) => assert.deepStrictEqual(found, [])
+)
+
+/** Declares a suite. Each test has an engine that runs no workflows, and ends with the consistency check. */
+export const workflowSuite = (area: string, define: (test: (title: string, body: Test) => void) => void): void =>
+  storeSuite((name, backend) => {
+    const { live } = harness(backend)
+    describe(`workflows on ${name}: ${area}`, () =>
+      define((title, body) =>
+        live(title, Effect.andThen(body, assertConsistent).pipe(Effect.provide(DgenWorkflow.layer()), withLocalDigest))
+      ))
+  })
+
+/** Defines a workflow whose payload is a number. */
+export const define = (name: string) =>
+  Workflow.make(name, {
+    payload: { n: Schema.Int },
+    success: Schema.String,
+    error: Schema.String,
+    idempotencyKey: ({ n }) => String(n)
+  })
+
+export type Flow = ReturnType<typeof define>
+
+export const Gate = DurableDeferred.make("gate", { success: Schema.String })
+
+export const tokenOf = (workflow: Flow, n: number) =>
+  DurableDeferred.tokenFromPayload(Gate, { workflow, payload: { n } })
+
+export const openGate = (workflow: Flow, n: number, value = "open") =>
+  Effect.flatMap(tokenOf(workflow, n), (token) => DurableDeferred.succeed(Gate, { token, value }))
+
+/** An activity that appends its name to `log` and returns it. */
+export const step = (log: Array<string>, name: string, before: Effect.Effect<unknown, string> = Effect.void) =>
+  Activity.make({
+    name,
+    success: Schema.String,
+    error: Schema.String,
+    execute: Effect.as(Effect.andThen(Effect.sync(() => log.push(name)), before), name)
+  })
+
+export const readCounter = (key: string) => Effect.map(Transaction.get([key]), (bytes) => bytes?.[0] ?? 0)
+
+export const increment = (key: string) =>
+  Effect.tap(Effect.map(readCounter(key), (n) => n + 1), (n) => Transaction.set([key], Uint8Array.of(n)))
+
+/** Waits until `poll` returns a result with the given tag. */
+export const untilResult = (workflow: Flow, n: number, tag: "Suspended" | "Complete") =>
+  Effect.flatMap(
+    workflow.executionId({ n }),
+    (id) => until(Effect.map(workflow.poll(id), Option.getOrUndefined), (result) => result?._tag === tag)
+  )
+
+/** Returns the message of the defect with which an effect ends. */
+export const defectOf = <R>(effect: Effect.Effect<unknown, unknown, R>) =>
+  Effect.map(Effect.exit(effect), (exit) => {
+    assert.isTrue(Exit.hasDies(exit), `expected a defect, not ${exit}`)
+    return String(Cause.squash((exit as Exit.Failure<unknown, unknown>).cause))
+  })
+
+/** Starts another process that runs `workflows`. While `store.isDown`, the process cannot begin a transaction. */
+export const startProcess = Effect.fnUntraced(function*<E>(
+  workflows: Layer.Layer<never, E, Engine | Tenant.Tenant>,
+  options?: DgenWorkflow.LayerOptions
+) {
+  const [{ path }, backend] = [yield* CurrentTenant, yield* Backend.Backend]
+  const store = { isDown: false, transactions: 0 }
+  const down = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "the store is down" }) })
+  const begin = Effect.suspend(() => (store.transactions++, store.isDown ? Effect.fail(down) : backend.begin))
+  const scope = yield* Scope.fork(yield* Effect.scope)
+  const layer = workflows.pipe(
+    Layer.provideMerge(DgenWorkflow.layer(options)),
+    Layer.provideMerge(Tenant.layer(path)),
+    Layer.provide(Layer.succeed(Backend.Backend, { ...backend, begin }))
+  )
+  yield* Layer.buildWithScope(Layer.fresh(layer), scope)
+  return { store, stop: Scope.close(scope, Exit.void) }
+})
