@@ -1,5 +1,5 @@
 import { assert, describe } from "@effect/vitest"
-import { Deferred, Effect, Layer, Schedule, Schema, Stream } from "effect"
+import { Deferred, Effect, identity, Layer, Schedule, Schema, Stream } from "effect"
 import { Admin, BackendError, DgenServer, Tenant, type Tuple } from "effect-dgen"
 import { decodeBackfill, IndexLayout, writeBackfill } from "../../../src/internal/server/indexes/storage.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
@@ -51,6 +51,8 @@ const populate = Effect.fnUntraced(function*(customer: string) {
 
 storeSuite((store, backend) => {
   const test = makeTests(backend, "purge")
+  // Time slicing is off in virtual time, so servers that never pause could starve the test.
+  const inRealTime = makeTests(backend, "purge in real time", identity)
 
   describe(`${store}: purge`, () => {
     test(
@@ -129,7 +131,7 @@ storeSuite((store, backend) => {
       })
     )
 
-    test(
+    inRealTime(
       "servers that keep sending messages to each other do not survive a purge",
       Effect.gen(function*() {
         yield* Layer.build(layerTickets())
