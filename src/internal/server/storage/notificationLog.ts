@@ -86,7 +86,7 @@ export const limitLog = (tx: Attempt, log: Uint8Array, count = MAX_RETAINED_ENTR
     (rows) => rows.length > count ? trimLog(tx, { log }, rows.at(-1)!.key) : undefined
   )
 
-const changeWatchKey = (tx: Attempt, key: Uint8Array, count: number): void => {
+const incrementWatchKey = (tx: Attempt, key: Uint8Array, count: number): void => {
   tx.add(key, Counters.encode(count))
   signalKey(tx.keyspace, tx, key)
 }
@@ -105,8 +105,8 @@ const appendNotifications = (tx: Attempt, keys: LogKeys, notifications: Readonly
     tuids = []
     bytes = 0
   }
-  if (countsByShard.size > MAX_NOTIFIED_SHARDS) return changeWatchKey(tx, keys.allShardsKey, notifications.length)
-  for (const [shard, count] of countsByShard) changeWatchKey(tx, keys.watchKey(shard), count)
+  if (countsByShard.size > MAX_NOTIFIED_SHARDS) return incrementWatchKey(tx, keys.allShardsKey, notifications.length)
+  for (const [shard, count] of countsByShard) incrementWatchKey(tx, keys.watchKey(shard), count)
 }
 
 /** Delivers or logs the notifications for one definition (invariant 1). */
@@ -140,7 +140,7 @@ export const notifyHosts = (tx: Attempt, server: NotifiedServer, alarmMillis?: n
 /** Makes all hosts scan the indexes (invariant 2). */
 export const requestScan = (tx: Attempt, keys: LogKeys): void => {
   append(tx, keys, MISSED_NOTIFICATIONS)
-  changeWatchKey(tx, keys.allShardsKey, 1)
+  incrementWatchKey(tx, keys.allShardsKey, 1)
 }
 
 /** Deletes the entries up to and including the entry with the key `last` (invariant 3). */
