@@ -21,7 +21,7 @@ import { recordMetric } from "../telemetry/defects.ts"
 import { traced } from "../telemetry/tracing.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
-import { isCausedByTransaction } from "../transaction/failures.ts"
+import { exceedsStoreLimits } from "../transaction/failures.ts"
 import { forbidInHandler } from "../transaction/handlerGuard.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
@@ -37,7 +37,7 @@ import {
   writeBackfill
 } from "./indexes/storage.ts"
 import { removeAll } from "./lifecycle/kill.ts"
-import { outboxTuidPrefixes, purgeOutbox } from "./outbox/purge.ts"
+import { outboxTuidPrefixes, purgeOutbox, readJobScopes } from "./outbox/purge.ts"
 import { getEventKeys, getEventLogKeys } from "./storage/eventLayout.ts"
 import { cleanKilledLog } from "./storage/eventRemoval.ts"
 import { ServerKeys, serversPrefix, validateTuid } from "./storage/layout.ts"
@@ -109,11 +109,13 @@ const purgeGroup = Effect.fnUntraced(function*(tenant: TenantRuntime, name: stri
   while (servers.length > 0) {
     const group = servers
     const limit = Math.floor(MAX_ACTIONS / group.length)
-    const unfinished = withAttempt((tx) =>
-      Effect.filter(group, ({ keys }) => Effect.map(purgeOutbox(tx, name, keys.tuid, limit), (isDone) => !isDone), {
+    const unfinished = withAttempt(Effect.fnUntraced(function*(tx: Attempt) {
+      const jobScopes = yield* readJobScopes(tx, name)
+      const isDone = yield* Effect.forEach(group, ({ keys }) => purgeOutbox(tx, name, jobScopes, keys.tuid, limit), {
         concurrency: "unbounded"
       })
-    )
+      return group.filter((_, index) => !isDone[index])
+    }))
     const [withEvents, rest] = yield* removeAll(tenant, group, unfinished)
     yield* Effect.forEach(withEvents, ({ keys }) => deleteEvents(tenant, name, keys.tuid), { concurrency: 8 })
     servers = rest
@@ -124,7 +126,7 @@ const purgeGroup = Effect.fnUntraced(function*(tenant: TenantRuntime, name: stri
 const purgeGroupOrEach = (tenant: TenantRuntime, name: string, tuids: ReadonlyArray<Tuple.Tuple>) =>
   Effect.catchIf(
     purgeGroup(tenant, name, tuids),
-    (error) => tuids.length > 1 && (isCausedByTransaction(error) || error.reason._tag === "TransactionTooOld"),
+    (error) => tuids.length > 1 && exceedsStoreLimits(error),
     () => Effect.forEach(tuids, (tuid) => purgeGroup(tenant, name, [tuid]), { discard: true })
   )
 

@@ -39,3 +39,7 @@ export const isStoreFailure = (error: unknown): boolean =>
 /** Returns whether waiting for the store cannot help. Such an error ends a stream that resumes after any other. */
 export const isPermanentFailure = (error: BackendError): boolean =>
   isCausedByTransaction(error) || ["Closed", "Corrupt", "FormatMismatch"].includes(error.reason._tag)
+
+/** Returns whether a transaction that does less could succeed: the store rejected its contents, or it took too long. */
+export const exceedsStoreLimits = (error: BackendError): boolean =>
+  isCausedByTransaction(error) || error.reason._tag === "TransactionTooOld"

@@ -14,7 +14,7 @@ import { formatCause } from "../../diagnostics/formatError.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { isCausedByTransaction, isStoreFailure } from "../../transaction/failures.ts"
+import { exceedsStoreLimits, isStoreFailure } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
@@ -168,10 +168,6 @@ const logCrash = (
 
 /** Delay between retries while the store is unavailable or full. */
 const STORE_RETRY_MILLIS = 500
-
-/** Returns whether the handler's outcome exceeds a size or time limit of the store. */
-const exceedsStoreLimits = (error: BackendError): boolean =>
-  isCausedByTransaction(error) || error.reason._tag === "TransactionTooOld"
 
 /** Returns whether the transaction may succeed once the store is available or has free space. */
 const isTransientFailure = (error: BackendError): boolean =>

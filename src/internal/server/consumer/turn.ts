@@ -16,7 +16,7 @@ import { formatCause } from "../../diagnostics/formatError.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { traced } from "../../telemetry/tracing.ts"
-import { isCausedByTransaction, isStoreFailure } from "../../transaction/failures.ts"
+import { exceedsStoreLimits, isCausedByTransaction, isStoreFailure } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { ImpureTransaction, StrictMode } from "../../transaction/strictMode.ts"
 import type { WatchLoop } from "../../transaction/watchLoop.ts"
@@ -196,7 +196,7 @@ const recordFailure = (
   const item = failedItem(consumer)
   const isAtFault = error._tag === "Crash"
     ? error.pause === undefined
-    : isCausedByTransaction(error) || error.reason._tag === "TransactionTooOld"
+    : exceedsStoreLimits(error)
   if (item === undefined || !isAtFault) return Effect.void
   return error._tag === "Crash"
     ? recordDeliveryFailure(server, item, formatCause(error.cause), thresholdFor(server, error.cause))

@@ -11,7 +11,7 @@ import { readStoredTags } from "./admin.ts"
 import { decodeOutboxHead, genericJobScope, OutboxKeys } from "./storage.ts"
 
 /** Reads the job type of each tag. A new tag conflicts through the outbox keys of the server that uses it. */
-const readJobScopes = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<JobScope>> =>
+export const readJobScopes = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<JobScope>> =>
   Effect.map(readStoredTags(tx, name), (tags) => tags.map((tag) => genericJobScope(tx, name, tag)))
 
 /** Returns the key prefixes that are followed by the tuid of each server that has a durable action. */
@@ -50,13 +50,13 @@ const deleteJobs = Effect.fnUntraced(function*(jobScope: JobScope, tuid: Tuple.T
 export const purgeOutbox = Effect.fnUntraced(function*(
   tx: Attempt,
   name: string,
+  jobScopes: ReadonlyArray<JobScope>,
   tuid: Tuple.Tuple,
   limit: number
 ): Effect.fn.Return<boolean> {
   const keys = new OutboxKeys(tx.prefix, name)
-  const [hasNoRows, jobScopes, headBytes] = yield* Effect.all([
+  const [hasNoRows, headBytes] = yield* Effect.all([
     deleteLastRows(tx, keys, tuid, limit),
-    readJobScopes(tx, name),
     tx.get(keys.head(tuid))
   ], { concurrency: "unbounded" })
   if (!hasNoRows) return false

@@ -23,7 +23,7 @@ import { preciseMonotonicMillis } from "../../runtime/clock.ts"
 import { isResolved } from "../../runtime/eager.ts"
 import { isTimeSliceUsedUp, nextTimeSlice } from "../../runtime/timeSlice.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { isCausedByTransaction } from "../../transaction/failures.ts"
+import { exceedsStoreLimits } from "../../transaction/failures.ts"
 import { setCurrentServer } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
 import {
@@ -252,7 +252,7 @@ export const shorterBatchSize = (
   error: BackendError | { readonly _tag: "Crash" | "Unreadable" | "ServerKilled" }
 ): number | undefined => {
   const dependsOnBatch = error._tag === "BackendError"
-    ? isCausedByTransaction(error) || error.reason._tag === "TransactionTooOld"
+    ? exceedsStoreLimits(error)
     : error._tag === "Crash"
   if (!dependsOnBatch || startedCount < 2) return undefined
   return isFinishing ? Math.floor(startedCount / 2) : startedCount - 1
