@@ -1,0 +1,223 @@
+/** A scenario that leaves a tenant with rows of every feature. It must run in a simulation, on virtual time. */
+import { Duration, Effect, Layer, Option, Redacted, Schedule, Schema } from "effect"
+import { DgenPersistence, DgenQueue, DgenServer, DgenWorkflow, Jobs, Tenant, Transaction } from "effect-dgen"
+import { KeyValueStore, PersistedQueue, Persistence, RateLimiter } from "effect/persistence"
+import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
+
+const { transact } = Tenant
+
+export const PATH = ["format"]
+
+/** Long enough to be stored in two chunks. */
+export const LARGE = "x".repeat(100_000)
+
+/** Lets all processes finish what they can do at the current time. */
+const settle = Effect.sleep("1 second")
+
+// --- servers ---
+
+export class Order extends DgenServer.Service<Order>()("Order", {
+  hosted: true,
+  history: 2,
+  maxQueueLength: 10,
+  state: Schema.Struct({ card: Schema.Redacted(Schema.String), lines: Schema.Array(Schema.String) }),
+  messages: {
+    Add: DgenServer.cast({ payload: Schema.String }),
+    Echo: DgenServer.call({ payload: Schema.Int, success: Schema.String }),
+    Defer: DgenServer.call(),
+    Crash: DgenServer.cast(),
+    Audit: DgenServer.cast({ locks: true }),
+    Confirm: DgenServer.cast({ payload: Schema.Array(Schema.String) }),
+    Sent: DgenServer.cast({ payload: DgenServer.ActionEnded() }),
+    Ended: DgenServer.cast({ payload: Jobs.Ended(Schema.String) }),
+    Close: DgenServer.cast()
+  },
+  actions: { Email: DgenServer.durable({ payload: Schema.String, retry: Schedule.spaced("1 hour"), onEnd: "Sent" }) },
+  events: Schema.String,
+  indexes: { first: DgenServer.index(({ lines }) => lines.slice(0, 1).map((line) => [line])) }
+}) {}
+
+const orderBehaviour = Order.behaviour({
+  init: Effect.succeed({ card: Redacted.make("4111"), lines: [] }),
+  handlers: {
+    Add: (line, state) => DgenServer.noReply({ ...state, lines: [...state.lines, line] }),
+    Echo: (length, state) => DgenServer.reply("x".repeat(length), state),
+    Defer: (_, state) => DgenServer.noReply(state),
+    Crash: () => Effect.die("crash"),
+    Audit: (_, state) => DgenServer.lock(state),
+    Confirm: (subjects, state) => DgenServer.noReply(state, subjects.map((subject) => Order.action("Email", subject))),
+    Sent: (_, state) => DgenServer.noReply(state),
+    Ended: ({ id }, state) => DgenServer.noReply({ ...state, lines: [...state.lines, `${id} ended`] }),
+    Close: () => DgenServer.noReply(DgenServer.terminate)
+  }
+})
+
+export const orderHost = (sendEmail: (subject: string) => Effect.Effect<void, string>) =>
+  Order.layerHost(orderBehaviour, { deadLetterThreshold: 1, lockTimeout: "1 hour", shutdownGrace: 0 }).pipe(
+    Layer.provide([Order.layerLocked({ Audit: () => Effect.never }), Order.layerActions({ Email: sendEmail })])
+  )
+
+export const order = (name: string) => Order.client({ tuid: [name] })
+
+const hostedServers = Effect.gen(function*() {
+  yield* Layer.build(Layer.mergeAll(
+    orderHost((subject) => subject === "sent" ? Effect.void : Effect.fail("the mail server is down")),
+    Order.layerProjectionTx("lines", (batch) => Transaction.add(["lines"], batch.length)),
+    Order.layerProjection("failing", () => Effect.fail("the warehouse is down"))
+  ))
+  yield* settle
+  const ada = yield* order("ada")
+  yield* ada.cast("Add", "tea")
+  yield* ada.cast("Crash")
+  yield* settle
+  yield* ada.call("Echo", 1, { idempotencyKey: "short" })
+  yield* ada.call("Echo", LARGE.length, { idempotencyKey: "long" })
+  yield* Effect.forkScoped(ada.call("Defer", undefined, { idempotencyKey: "open", timeout: "1 hour" }))
+  yield* ada.castLater("Add", "reminder", { delay: "1 hour", id: "once" })
+  yield* ada.castLater("Add", "daily", { cron: "0 3 * * *", id: "daily" })
+  yield* Effect.andThen(ada.emit("placed"), ada.emit(LARGE))
+  yield* (yield* order("blocked")).cast("Confirm", ["sent", "receipt", "survey", LARGE])
+  const closed = yield* order("closed")
+  yield* Effect.andThen(closed.emit("closing"), closed.cast("Close"))
+  const locked = yield* order("locked")
+  yield* locked.cast("Audit")
+  yield* settle
+  yield* locked.cast("Add", LARGE, { idempotencyKey: "queued", timeToLive: "1 day" })
+  yield* locked.castLater("Add", "tick", { every: "50 seconds", id: "tick" })
+})
+
+const counterOptions = { state: Schema.Int, messages: { Add: DgenServer.cast({ payload: Schema.Int }) } } as const
+
+export class Counter extends DgenServer.Service<Counter>()("Counter", counterOptions) {}
+
+export const counterBehaviour = Counter.behaviour({
+  init: Effect.succeed(0),
+  handlers: { Add: (amount, sum) => DgenServer.noReply(sum + amount) }
+})
+
+class Note extends DgenServer.Service<Note>()("Note", { ...counterOptions, hosted: true }) {}
+
+const otherServers = Effect.gen(function*() {
+  yield* Effect.scoped(Effect.gen(function*() {
+    yield* (yield* Counter.start(counterBehaviour, { tuid: ["views", 1] })).cast("Add", 1)
+    yield* settle
+  }))
+  yield* (yield* Counter.client({ tuid: ["moved"] })).cast("Add", 2)
+  yield* transact(Effect.flatMap(
+    DgenQueue.consume(Counter.queue({ tuid: ["moved"] }), 1),
+    (items) => DgenQueue.pushAll(Counter.queue({ tuid: ["views", 1] }), items.map(({ bytes }) => bytes))
+  ))
+
+  // The second host of `Note` cannot load the state that the first one wrote.
+  const Text = DgenServer.Service<Note>()("Note", { ...counterOptions, hosted: true, state: Schema.String })
+  const hosts = [
+    Note.layerHost(Note.behaviour({ init: Effect.succeed(0), handlers: { Add: (n) => DgenServer.noReply(n) } })),
+    Text.layerHost(Text.behaviour({ init: Effect.succeed(""), handlers: { Add: () => DgenServer.noReply("") } }))
+  ]
+  const note = yield* Note.client({ tuid: ["n"] })
+  for (const host of hosts) {
+    const process = Layer.fresh(Layer.provide(host, Tenant.layer(PATH)))
+    yield* Effect.provide(Effect.all([settle, note.cast("Add", 1), settle]), process)
+  }
+})
+
+// --- jobs ---
+
+const data = Schema.String
+
+export const Emails = Jobs.make("emails", { data, maxAttempts: 2, retry: Schedule.spaced("1 hour") })
+
+export const Reports = Jobs.make(["reports", 1], { data, maxAttempts: 1, maxRunningPerConcurrencyKey: 1 })
+
+const rate = { limit: 2, window: "1 hour" } as const
+
+const Prompts = Jobs.make("prompts", {
+  data: Schema.Redacted(data),
+  rateLimit: { ...rate, limit: 10 },
+  rateLimitPerConcurrencyKey: rate
+})
+
+const accept = <A>(type: Jobs.JobType<A>) => Effect.map(type.accept(), Option.getOrThrow)
+
+const jobs = Effect.gen(function*() {
+  yield* transact(Effect.all([Emails.setLeaseTimeout("1 hour"), Reports.setLeaseTimeout("1 hour")]))
+  yield* transact(Emails.add("finished", "hello"))
+  yield* transact(Emails.finish(yield* accept(Emails), "result"))
+  yield* transact(Emails.add("retrying", "hello"))
+  yield* transact(Emails.fail(yield* accept(Emails), "refused"))
+  yield* transact(Emails.add("running", "hello"))
+  yield* accept(Emails)
+  yield* transact(Emails.resubmit("running", { data: "again" }))
+  yield* transact(Emails.add("large", LARGE, { priority: 5, onEnd: Order.continuation("Ended", { tuid: ["ada"] }) }))
+  yield* transact(Emails.add(7, "later", { delay: "1 day", priority: -1 }))
+  yield* Layer.build(Emails.layerCron("nightly", { cron: "0 3 * * *", data: "digest" }))
+
+  yield* transact(Reports.add("dead", "broken"))
+  yield* transact(Reports.fail(yield* accept(Reports), "broken"))
+  const dependsOn = ["finished", "large"].map((id) => ({ job: Emails, id }))
+  yield* transact(Reports.add("waiting", "summary", { dependsOn }))
+  yield* transact(Reports.add("running", "first", { concurrencyKey: "ada" }))
+  yield* transact(Reports.add("parked", "second", { concurrencyKey: "ada" }))
+  yield* transact(Reports.add("parked later", "third", { concurrencyKey: "ada", delay: 500 }))
+  yield* settle
+  yield* Effect.andThen(accept(Reports), Reports.accept({ timeout: 0 }))
+
+  for (const id of [1, 2, 3]) yield* transact(Prompts.add(id, Redacted.make("secret"), { concurrencyKey: "ada" }))
+  yield* Effect.provide(settle, Prompts.layerWorker(() => Effect.void, { concurrency: 1 }))
+  yield* transact(Prompts.pause)
+})
+
+// --- workflows and persistence ---
+
+const workflow = { payload: { n: Schema.Int }, idempotencyKey: ({ n }: { readonly n: number }) => String(n) }
+
+export const Checkout = Workflow.make("Checkout", { ...workflow, success: Schema.Int })
+const Shipment = Workflow.make("Shipment", workflow)
+
+const pickup = DurableDeferred.raceAll({
+  name: "pickup",
+  success: Schema.Void,
+  error: Schema.Never,
+  effects: [
+    DurableDeferred.await(DurableDeferred.make("pickup")),
+    DurableClock.sleep({ name: "timeout", duration: "1 hour" })
+  ]
+})
+
+export const workflowWorkers = Layer.merge(
+  Checkout.toLayer(Effect.fnUntraced(function*({ n }) {
+    const price = yield* Activity.make({ name: "price", success: Schema.Int, execute: Effect.succeed(n * 10) })
+    if (n > 1) yield* Shipment.execute({ n })
+    return price
+  })),
+  Shipment.toLayer(() => pickup)
+).pipe(Layer.provideMerge(DgenWorkflow.layer()))
+
+const workflows = Effect.gen(function*() {
+  yield* Layer.build(workflowWorkers)
+  for (const n of [1, 2]) yield* Effect.andThen(transact(DgenWorkflow.startTx(Checkout, { n })), settle)
+})
+
+export const stores = Layer.mergeAll(
+  Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue),
+  DgenPersistence.layerKeyValueStore,
+  DgenPersistence.layerBackingPersistence,
+  DgenPersistence.layerRateLimiter
+)
+
+export const openQueue = PersistedQueue.make({ name: "work", schema: Schema.Int })
+
+const persistence = Effect.gen(function*() {
+  yield* (yield* openQueue).offer(42, { id: "answer" })
+  yield* (yield* KeyValueStore.KeyValueStore).set("greeting", "hello")
+  yield* (yield* (yield* Persistence.BackingPersistence).make("cache")).set("latest", { n: 1 }, Duration.days(1))
+  const request = { key: "api", tokens: 1, limit: 10, refillRate: Duration.days(1), allowOverflow: false }
+  yield* (yield* RateLimiter.RateLimiterStore).tokenBucket(request)
+}).pipe(Effect.scoped, Effect.provide(stores))
+
+/** Writes the rows. The hosts and workers run until the scope closes, so that their own rows exist too. */
+export const scenario = Effect.gen(function*() {
+  yield* Effect.all([hostedServers, otherServers, jobs, workflows, persistence])
+  // The activity is written once a minute.
+  yield* Effect.sleep("90 seconds")
+})
