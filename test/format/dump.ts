@@ -59,10 +59,12 @@ const VARIABLE_PARTS = [
   ["nonce", `(dependents%00<version>)(?:%19${BYTE}{5}|%1A${BYTE}{6})`],
   ["span", "(trace%93%D9%20)[0-9a-f]{32}%B0[0-9a-f]{16}"],
   ["machine", `(hostname).*pid.*(?=%ADstartedMillis)`],
-  // The counters of watch keys, the heartbeat counter of a host, and the position of the reconciler.
+  // The counters of watch keys, the heartbeat counter of a host.
   ["count", `(%02watch%00.*\t)${BYTE}(?:%00){7}$`],
   ["count", `(^%15%01%02h%00.*\t%94)${BYTE}`],
-  ["position", "(^%15%01%02reconciler%00\t).*"]
+  // The longest wait in a queue, which is the sixth counter of the activity.
+  ["wait", `(^%15%01%02r%00%17.*\t${BYTE}{40})${BYTE}{8}`],
+  ["reconciler", "(^%15%01%02reconciler%00\t).*"]
 ].map(([name, pattern]) => ({ name, pattern: new RegExp(pattern!, "gm") }))
 
 /** Returns the lines of a dump with placeholders for its variable parts, in an order that does not depend on them. */
