@@ -1,10 +1,10 @@
-// Draws the README's chart from the first table of calls on PostgreSQL in docs/SPEED.md.
+// Draws the README's chart from the first table of calls on PostgreSQL in docs/reference/benchmarks.md.
 //
 //   node scripts/benchmarkChart.mjs           writes docs/images/benchmark.svg
 //   node scripts/benchmarkChart.mjs --check   fails if that file is out of date
 import { readFileSync, writeFileSync } from "node:fs"
 
-const SOURCE = new URL("../docs/SPEED.md", import.meta.url)
+const SOURCE = new URL("../docs/reference/benchmarks.md", import.meta.url)
 const TARGET = new URL("../docs/images/benchmark.svg", import.meta.url)
 
 /** The name of each row in the table, its label in the chart, and the class of its bar. */
@@ -31,7 +31,7 @@ const [header, ...cells] = table.trim().split("\n").map((line) => line.split("|"
 
 const rateOf = (name, column) => {
   const rate = Number.parseInt(cells.find((row) => row[0] === name)?.[column].replaceAll(",", ""))
-  if (Number.isNaN(rate)) throw new Error(`docs/SPEED.md has no figure for ${name}, ${header[column]}`)
+  if (Number.isNaN(rate)) throw new Error(`docs/reference/benchmarks.md has no figure for ${name}, ${header[column]}`)
   return rate
 }
 
@@ -78,6 +78,6 @@ ${
 
 if (!process.argv.includes("--check")) writeFileSync(TARGET, svg)
 else if (readFileSync(TARGET, "utf8") !== svg) {
-  console.error("docs/images/benchmark.svg does not match docs/SPEED.md. Run node scripts/benchmarkChart.mjs.")
+  console.error("docs/images/benchmark.svg does not match docs/reference/benchmarks.md. Run node scripts/benchmarkChart.mjs.")
   process.exitCode = 1
 }

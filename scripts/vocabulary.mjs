@@ -1,5 +1,5 @@
 // Fails if a banned word appears in a text file or a file name, and prints the term to use instead. The terms are defined
-// in docs/GLOSSARY.md. Identifiers are split at camelCase and snake_case boundaries, and phrases may wrap across lines.
+// in docs/reference/glossary.md. Identifiers are split at camelCase and snake_case boundaries, and phrases may wrap across lines.
 //
 //   node scripts/vocabulary.mjs                     checks the whole project
 //   node scripts/vocabulary.mjs src/internal/jobs   checks the given files and folders
@@ -118,6 +118,6 @@ for (const file of files) {
   for (const finding of findBanned(contents.toString())) report(`${name}:${finding.line}`, finding)
 }
 if (count > 0) {
-  console.error(`Banned words found: ${count}. See docs/GLOSSARY.md for the terms to use.`)
+  console.error(`Banned words found: ${count}. See docs/reference/glossary.md for the terms to use.`)
   process.exitCode = 1
 }

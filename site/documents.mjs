@@ -25,7 +25,7 @@ const SECTIONS = [
 ]
 
 /** Sidebar titles of the documents whose first heading would be unclear there. */
-const TITLES = { "README.md": "Introduction", "docs/GUIDE.md": "Servers", "AGENTS.md": "Notes for coding agents" }
+const TITLES = { "README.md": "Introduction", "docs/guides/servers.md": "Servers", "AGENTS.md": "Notes for coding agents" }
 
 const sectionOf = (file) =>
   SECTIONS.find(({ files }) => files?.includes(file)) ??

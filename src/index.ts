@@ -190,7 +190,7 @@ export * as DgenWorkflow from "./DgenWorkflow.ts"
  * - Node's main thread. The package does not work in a worker thread.
  *
  * If a requirement is missing or the cluster does not respond, the layer fails with an error that says what to install
- * or check. It never waits indefinitely. See `docs/OPERATING.md` for details.
+ * or check. It never waits indefinitely. See `docs/operations/foundationdb.md` for details.
  *
  * @since 0.1.0
  */

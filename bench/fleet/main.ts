@@ -1,5 +1,5 @@
 /**
- * Measures deployments of several processes on one store. `docs/SPEED.md` describes the method, and
+ * Measures deployments of several processes on one store. `docs/reference/benchmarks.md` describes the method, and
  * `npm run bench:fleet -- --help` lists the options. The tables go to stdout, and each measurement to stderr. The exit
  * code is 1 if a correctness check fails.
  */

@@ -11,7 +11,7 @@ import { temporaryFolder } from "../support/temporary.ts"
 import { SLOW } from "../support/tier.ts"
 import { until } from "../support/until.ts"
 
-const guide = fs.readFileSync(path.join(import.meta.dirname, "../../docs/TROUBLESHOOTING.md"), "utf8")
+const guide = fs.readFileSync(path.join(import.meta.dirname, "../../docs/operations/troubleshooting.md"), "utf8")
 
 const folder = temporaryFolder()
 

@@ -192,7 +192,7 @@ describe("tests cited in documents", () => {
     })
   }
   it("every quoted string in GUARANTEES.md is recognized as a test citation", () => {
-    const guarantees = path.join("docs", "GUARANTEES.md")
+    const guarantees = path.join("docs", "reference", "guarantees.md")
     const quoted = read(guarantees).match(/"/g)!.length / 2
     assert.isAbove(quoted, 0)
     assert.strictEqual(citedTests(guarantees).length, quoted)
@@ -237,14 +237,14 @@ describe("rule citations", () => {
   })
 })
 
-describe("telemetry names in the guide", () => {
-  const named = (row: RegExp) => [...read(path.join("docs", "GUIDE.md")).matchAll(row)].map((match) => match[1]!)
+describe("documented telemetry names", () => {
+  const named = (row: RegExp) => [...read(path.join("docs", "reference", "telemetry.md")).matchAll(row)].map((match) => match[1]!)
   const code = sources.map(read).join("\n")
 
   for (
     const [kind, row] of [["spans", /^\| `(DgenServer\.\w+)` /gm], ["metrics", /^\| `(effect_dgen_\w+)` /gm]] as const
   ) {
-    it(`all ${kind} listed in the guide exist in the sources`, () => {
+    it(`all ${kind} listed in the reference exist in the sources`, () => {
       const names = named(row)
       assert.isAbove(names.length, 0)
       assert.deepStrictEqual(names.filter((name) => !code.includes(`"${name}"`)), [])

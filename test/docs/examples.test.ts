@@ -1,4 +1,4 @@
-/** Checks the output of the examples, and that docs/EXAMPLES.md shows the same output. */
+/** Checks the output of the examples, and that docs/guides/examples.md shows the same output. */
 import { execFile } from "node:child_process"
 import * as path from "node:path"
 import { promisify } from "node:util"
@@ -20,7 +20,7 @@ const runExample = async (name: string, ...args: ReadonlyArray<string>): Promise
 }
 
 const documentedOutput = (info: string): ReadonlyArray<string> =>
-  markdownBlocks(path.join("docs", "EXAMPLES.md")).find((block) => block.info === info)!.code.trimEnd().split("\n")
+  markdownBlocks(path.join("docs", "guides", "examples.md")).find((block) => block.info === info)!.code.trimEnd().split("\n")
 
 /** Returns the expected output of a counter run that starts from `count`. */
 const counterOutput = (count: number, filename: string): ReadonlyArray<string> => [

@@ -4,10 +4,10 @@
  * and `$start` builds a layer and closes it.
  */
 export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> = {
-  "docs/CONTINUATIONS.md": { AgentActions: "await $start(AgentActions)" },
-  "docs/DEPLOYING.md": { StoreFromEnv: "await $start(StoreFromEnv)" },
-  "docs/ERASURE.md": { erase: "await $run(erase)" },
-  "docs/GUIDE.md": {
+  "docs/guides/continuations.md": { AgentActions: "await $start(AgentActions)" },
+  "docs/operations/deploying.md": { StoreFromEnv: "await $start(StoreFromEnv)" },
+  "docs/how-to/erasure.md": { erase: "await $run(erase)" },
+  "docs/guides/servers.md": {
     requeueDeadActions: "await $run(requeueDeadActions, OrdersHost)",
     startProduct: `await $run(Effect.andThen(startProduct("A-17"), fromAnotherProcess), StockHandlers)`,
     readItemsNow: "await $run(readItemsNow, Store)",
@@ -30,19 +30,19 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       Wallet.layerHost(Wallet.behaviour({ init: Effect.succeed(0), handlers: { Deposit: (n) => DgenServer.noReply(n) } }))
     )`
   },
-  "docs/INDEXES.md": { waitingBefore: `await $run(waitingBefore("ada", 1000), ChatHost)` },
-  "docs/MIGRATIONS.md": { checkSamples: "await $run(program)" },
-  "docs/PROJECTIONS.md": {
+  "docs/guides/indexes.md": { waitingBefore: `await $run(waitingBefore("ada", 1000), ChatHost)` },
+  "docs/guides/migrations.md": { checkSamples: "await $run(program)" },
+  "docs/guides/projections.md": {
     SearchProjection:
       "await $start(Layer.provide(SearchProjection, Layer.succeed(Search, { upsert: () => Effect.void })))",
     LatestByAuthor: "await $start(LatestByAuthor)"
   },
-  "docs/TESTING.md": {
+  "docs/guides/testing.md": {
     store: "await $start(store)",
     failing: "await $start(failing(1))",
     simulate: "await $run(simulate(1))"
   },
-  "docs/TRANSACTIONS.md": {
+  "docs/guides/transactions.md": {
     payFromEither: "await $run(Effect.catchTag(payFromEither(1), \"Overdrawn\", () => Effect.void))",
     wallet: `await $run(
       Effect.flatMap(Wallet.client({ tuid: ["ada"] }), (ada) => ada.call("Pay", { to: "bob", amount: 0 })),

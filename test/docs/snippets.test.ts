@@ -10,7 +10,7 @@ import { documentOf, documents, files, hasAssertions, moduleName, snippets, sour
 import { USAGE, USAGE_HELPERS } from "./snippetUsage.ts"
 
 /** The number of blocks with a `<!-- not run: reason -->` comment in each document. */
-const NOT_RUN: Readonly<Record<string, number>> = { "docs/how-to/orms.md": 1 }
+const NOT_RUN: Readonly<Record<string, number>> = { "docs/how-to/sql-transactions.md": 1 }
 
 const TIME_LIMIT_MILLIS = 100_000
 
@@ -106,7 +106,7 @@ describe("snippets in the documentation", () => {
   })
 
   it("only the documents that tutorial.test.ts follows have blocks that are files", () => {
-    assert.deepStrictEqual([...new Set(files.map(documentOf))], ["docs/TUTORIAL.md", "docs/how-to/deployment.md"])
+    assert.deepStrictEqual([...new Set(files.map(documentOf))], ["docs/guides/tutorial.md", "docs/operations/deploying.md"])
   })
 
   it("no block uses declare in place of a value", () => {

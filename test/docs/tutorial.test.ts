@@ -52,7 +52,7 @@ const startHost = (cwd: string) => {
 }
 
 describe("the tutorial", () => {
-  const document = path.join("docs", "TUTORIAL.md")
+  const document = path.join("docs", "guides", "tutorial.md")
 
   it("the tutorial's commands print the documented output", { ...SLOW, timeout: 180_000 }, async () => {
     const { cwd, shell, step } = openProject(document)
@@ -77,7 +77,7 @@ describe("the tutorial", () => {
 
 describe("the deployment guide", () => {
   it("the rolling deploy prints the documented output", { ...SLOW, timeout: 180_000 }, async () => {
-    const { shell, step } = openProject(path.join("docs", "how-to", "deployment.md"))
+    const { shell, step } = openProject(path.join("docs", "operations", "deploying.md"))
     const { output, script } = step("ready()")
     const ports: Record<string, number> = { 3001: await freePort(), 3002: await freePort() }
     const onFreePorts = script.replaceAll(/300[12]/g, (port) => String(ports[port]))
@@ -86,7 +86,7 @@ describe("the deployment guide", () => {
 })
 
 describe("the README and llms.txt", () => {
-  it("the README's chart shows the figures of docs/SPEED.md", async () => {
+  it("the README's chart shows the figures of docs/reference/benchmarks.md", async () => {
     await run(process.execPath, [path.join("scripts", "benchmarkChart.mjs"), "--check"], { cwd: root })
   })
 

@@ -1,4 +1,4 @@
-/** Runs the program of docs/how-to/orms.md. */
+/** Runs the program of docs/how-to/sql-transactions.md. */
 import { execFile } from "node:child_process"
 import * as path from "node:path"
 import { promisify } from "node:util"
@@ -8,7 +8,7 @@ import { SLOW } from "../support/tier.ts"
 import { server } from "./support.ts"
 
 it("the program of the ORM guide prints the documented output", SLOW, async () => {
-  const [program, output] = markdownBlocks(path.join("docs", "how-to", "orms.md"))
+  const [program, output] = markdownBlocks(path.join("docs", "how-to", "sql-transactions.md"))
   const { stdout } = await promisify(execFile)(
     process.execPath,
     ["--input-type=module-typescript", "--eval", program!.code],

@@ -1,5 +1,5 @@
 // @module-tag slow
-/** Runs the code blocks under "PostgreSQL procedures" in `docs/OPERATING.md`, while an application uses the store. */
+/** Runs the code blocks of `docs/operations/postgresql-procedures.md`, while an application uses the store. */
 import { assert, describe, it } from "@effect/vitest"
 import { ConfigProvider, Effect, Fiber, Layer, Logger, Schedule, type Scope } from "effect"
 import { type Backend, PostgresBackend, Tenant } from "effect-dgen"
@@ -24,19 +24,17 @@ import {
   startStandby
 } from "./throwawayServer.ts"
 
-const DOCUMENT = "docs/OPERATING.md"
+const DOCUMENT = "docs/operations/postgresql-procedures.md"
 const TENANT = "shop"
 
 /** The code blocks of each procedure, by heading. */
 const procedures = (() => {
   const lines = read(DOCUMENT).split("\n")
-  const headingAbove = (line: number, marks: string) =>
-    lines.slice(0, line).findLast((text) => text.startsWith(`${marks} `))?.slice(marks.length + 1)
+  const headingAbove = (line: number) => lines.slice(0, line).findLast((text) => text.startsWith("## "))?.slice(3)
   const found = new Map<string, Array<string>>()
   for (const { code, location } of markdownBlocks(DOCUMENT)) {
     const line = Number(location.split(":")[1])
-    if (headingAbove(line, "##") !== "PostgreSQL procedures") continue
-    const heading = headingAbove(line, "###")!
+    const heading = headingAbove(line)!
     found.set(heading, [...found.get(heading) ?? [], code])
   }
   return found

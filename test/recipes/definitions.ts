@@ -1,4 +1,4 @@
-/** The recipes of docs/MIGRATIONS.md. Each has an old and a new application version, which host the same definition. */
+/** The recipes of docs/guides/migrations.md. Each has an old and a new application version, which host the same definition. */
 import { Effect, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 

@@ -1,6 +1,6 @@
 // @module-tag slow
 /**
- * Tests the recipes of docs/MIGRATIONS.md. The old and the new application version run in two processes on one SQLite
+ * Tests the recipes of docs/guides/migrations.md. The old and the new application version run in two processes on one SQLite
  * file, and then the new version is rolled back. Both processes host the server, so either can handle a message from
  * the other. A recipe that needs the new version uses servers that are placed on each of the two hosts.
  */

@@ -18,7 +18,7 @@ const folder = temporaryFolder()
 
 const MEGABYTE = 1_048_576
 
-/** WAL size limits from docs/OPERATING.md, in bytes: without readers, and with overlapping readers. */
+/** WAL size limits from docs/operations/sqlite.md, in bytes: without readers, and with overlapping readers. */
 const IDLE_WAL_BYTES = 8 * MEGABYTE
 const PINNED_WAL_BYTES = 64 * MEGABYTE
 
@@ -107,7 +107,7 @@ describe("SqliteBackend WAL size", () => {
     }), SLOW)
 })
 
-/** Runs the maintenance statements from docs/OPERATING.md on a separate connection. */
+/** Runs the maintenance statements from docs/operations/sqlite.md on a separate connection. */
 const vacuum = (filename: string, sql: string) => {
   const db = new DatabaseSync(filename, { timeout: 1_000 })
   db.exec(sql)

@@ -168,7 +168,7 @@ export const readVersion = (filename: string, statement: StatementSync): number 
 /**
  * Creates the tables of a new database in one transaction, so other processes see either an empty file or a valid
  * database. `auto_vacuum` must be set before the first page exists. Taking the write lock creates that page, so the
- * transaction starts without the lock. Incremental vacuum lets operators reclaim free pages (see docs/OPERATING.md).
+ * transaction starts without the lock. Incremental vacuum lets operators reclaim free pages (see docs/operations/sqlite.md).
  */
 export const ensureTables = (filename: string, db: DatabaseSync): void => {
   if (pragma(db, "page_count") === 0) {

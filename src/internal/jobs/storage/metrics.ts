@@ -1,4 +1,4 @@
-/** Job metrics, labelled by job type. docs/JOBS.md lists them. */
+/** Job metrics, labelled by job type. docs/guides/jobs.md lists them. */
 import * as Effect from "effect/Effect"
 import * as Metric from "effect/Metric"
 import type * as Tuple from "../../../Tuple.ts"

@@ -1,4 +1,4 @@
-/** Server metrics, labelled by definition name. docs/GUIDE.md lists them with their units. */
+/** Server metrics, labelled by definition name. docs/reference/telemetry.md lists them with their units. */
 import type * as Context from "effect/Context"
 import * as Metric from "effect/Metric"
 import type { BackendError } from "../../../BackendError.ts"

@@ -1,4 +1,4 @@
-/** Event log metrics, labelled by definition name. docs/GUIDE.md lists them. */
+/** Event log metrics, labelled by definition name. docs/reference/telemetry.md lists them. */
 import * as Metric from "effect/Metric"
 import * as Metrics from "../../telemetry/metrics.ts"
 

@@ -128,7 +128,7 @@ const check = Command.make(
     else yield* writeLine(summary)
     if (problems > 0) {
       return yield* new CheckFailed({
-        message: `problems found: ${problems}. See docs/TROUBLESHOOTING.md for how to repair them`
+        message: `problems found: ${problems}. See docs/operations/troubleshooting.md for how to repair them`
       })
     }
     if (!options.json) yield* writeLine("no problems found")
