@@ -78,6 +78,8 @@ ${
 
 if (!process.argv.includes("--check")) writeFileSync(TARGET, svg)
 else if (readFileSync(TARGET, "utf8") !== svg) {
-  console.error("docs/images/benchmark.svg does not match docs/reference/benchmarks.md. Run node scripts/benchmarkChart.mjs.")
+  console.error(
+    "docs/images/benchmark.svg does not match docs/reference/benchmarks.md. Run node scripts/benchmarkChart.mjs."
+  )
   process.exitCode = 1
 }

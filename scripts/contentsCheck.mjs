@@ -5,7 +5,7 @@ import { anchorLinks, headingAnchors } from "../test/docs/anchors.ts"
 
 const ALLOWED = [
   /^(?:package\.json|LICENSE|llms\.txt|(?:README|AGENTS|CHANGELOG|SECURITY)\.md)$/,
-  /^docs\/(?:concepts\/|how-to\/)?[\w-]+\.md$/,
+  /^docs\/(?:README|(?:concepts|guides|how-to|operations|reference)\/[\w-]+)\.md$/,
   /^dist\/.+\.(?:js|d\.ts)$/,
   /^dist\/dashboard\/[\w.]+$/,
   /^starter\//

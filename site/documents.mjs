@@ -3,38 +3,37 @@ import { existsSync, readdirSync } from "node:fs"
 import { join, sep } from "node:path"
 import { read, root } from "./project.mjs"
 
-const docs = (...names) => names.map((name) => `docs/${name}.md`)
-
 /**
  * A section lists its `files` first, followed by the other documents in its `folder`. A document in no section's folder
- * goes to the guides, so the sidebar cannot omit a page.
+ * goes to the internals, so the sidebar cannot omit a page.
  */
 const SECTIONS = [
-  { text: "Getting started", files: ["README.md", ...docs("TUTORIAL", "EXAMPLES", "COMPARISON")] },
-  { text: "Concepts", folder: "docs/concepts/" },
-  { text: "How-to guides", folder: "docs/how-to/" },
   {
-    text: "Guides",
-    folder: "docs/",
-    files: docs("GUIDE", "JOBS", "WORKFLOWS", "TRANSACTIONS", "EVENTS", "PROJECTIONS", "INDEXES", "LIVE-STATE")
+    text: "Getting started",
+    files: ["README.md", "docs/guides/tutorial.md", "docs/guides/examples.md", "docs/README.md"]
   },
-  { text: "Operating", files: docs("DEPLOYING", "OPERATING", "TROUBLESHOOTING", "RUNTIMES", "SPEED") },
-  { text: "Reference", files: [...docs("GUARANTEES", "GLOSSARY"), "AGENTS.md", "CHANGELOG.md"] },
-  { text: "Project", files: ["ARCHITECTURE.md", ...docs("BACKENDS"), "CONTRIBUTING.md", "SECURITY.md"] },
+  { text: "Concepts", folder: "docs/concepts/" },
+  { text: "Guides", folder: "docs/guides/" },
+  { text: "How-to guides", folder: "docs/how-to/" },
+  { text: "Operations", folder: "docs/operations/" },
+  { text: "Reference", folder: "docs/reference/", files: ["CHANGELOG.md", "AGENTS.md"] },
+  { text: "Internals", folder: "docs/internals/", files: ["ARCHITECTURE.md", "CONTRIBUTING.md", "SECURITY.md"] },
   { text: "Decision records", folder: "docs/decisions/", collapsed: true }
 ]
 
 /** Sidebar titles of the documents whose first heading would be unclear there. */
-const TITLES = { "README.md": "Introduction", "docs/guides/servers.md": "Servers", "AGENTS.md": "Notes for coding agents" }
+const TITLES = { "README.md": "Introduction", "docs/README.md": "All pages", "AGENTS.md": "Notes for coding agents" }
+
+/** The route `index` belongs to the home page. */
+const ROUTES = { "README.md": "introduction", "docs/README.md": "contents" }
 
 const sectionOf = (file) =>
   SECTIONS.find(({ files }) => files?.includes(file)) ??
     SECTIONS.filter(({ folder }) => folder !== undefined && file.startsWith(folder))
       .sort((a, b) => b.folder.length - a.folder.length)[0] ??
-    SECTIONS.find(({ text }) => text === "Project")
+    SECTIONS.find(({ text }) => text === "Internals")
 
-const routeOf = (file) =>
-  file === "README.md" ? "introduction" : file.replace(/^docs\/|\.md$/g, "").toLowerCase().replace(/readme$/, "index")
+const routeOf = (file) => ROUTES[file] ?? file.replace(/^docs\/|\.md$/g, "").toLowerCase()
 
 /** Returns the documents in alphabetical order. `file` is relative to the repository. */
 export const findDocuments = () =>

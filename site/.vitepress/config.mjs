@@ -26,11 +26,11 @@ export default {
   themeConfig: {
     logo: "/icon.svg",
     nav: [
-      { text: "Tutorial", link: "/tutorial" },
-      { text: "Guides", link: "/guide" },
-      { text: "Operating", link: "/operating" },
+      { text: "Tutorial", link: "/guides/tutorial" },
+      { text: "Guides", link: "/guides/servers" },
+      { text: "Operations", link: "/operations/deploying" },
       { text: "API", link: "/api/", activeMatch: "^/api/" },
-      { text: "Comparison", link: "/comparison" },
+      { text: "Comparison", link: "/reference/comparison" },
       // The development server would load the icon of a `socialLinks` entry from a third party.
       { text: "GitHub", link: repositoryUrl }
     ],

@@ -159,7 +159,7 @@ describe("output of documented programs", () => {
     const blocks = named("ts", name)
     if (blocks.some((block) => block.whyNotRun !== undefined)) continue
     // Each program starts a process, so the quick tier runs only those that a new user tries first.
-    const tags = /README|TUTORIAL/.test(blocks[0]!.location) ? [] : ["slow"]
+    const tags = /README|tutorial/.test(blocks[0]!.location) ? [] : ["slow"]
     it(`the program ${name} prints the documented output`, { tags }, async () => {
       const file = write(path.join(folder, "run", `${name}.ts`), programSource(name))
       const { stderr, stdout } = await run(process.execPath, [file], {
@@ -173,9 +173,9 @@ describe("output of documented programs", () => {
 })
 
 /** Returns the tests that a document cites, as pairs of test file and verbatim title. */
-const citedTests = (file: string): ReadonlyArray<{ readonly source: string; readonly title: string }> =>
+const citedTests = (text: string): ReadonlyArray<{ readonly source: string; readonly title: string }> =>
   [
-    ...read(file).replaceAll(/\s+/g, " ").matchAll(
+    ...text.replaceAll(/\s+/g, " ").matchAll(
       /`((?:test|src)\/[\w./]+\.ts)`(?: \([^)]*\))?: ((?:"[^"]+"(?:; )?)+)/g
     )
   ]
@@ -187,15 +187,24 @@ const testExists = ({ source, title }: { readonly source: string; readonly title
 describe("tests cited in documents", () => {
   for (const file of markdown) {
     it(`every test cited in ${file} exists`, () => {
-      const missing = citedTests(file).filter((test) => !testExists(test))
+      const missing = citedTests(read(file)).filter((test) => !testExists(test))
       assert.deepStrictEqual(missing, [])
     })
   }
-  it("every quoted string in GUARANTEES.md is recognized as a test citation", () => {
-    const guarantees = path.join("docs", "reference", "guarantees.md")
-    const quoted = read(guarantees).match(/"/g)!.length / 2
-    assert.isAbove(quoted, 0)
-    assert.strictEqual(citedTests(guarantees).length, quoted)
+})
+
+describe("the tests of the guarantees", () => {
+  const listing = path.join("test", "guarantees.md")
+  const sections = read(listing).split(/^## /m).slice(1)
+
+  it("every guarantee has a section with tests, and every section has a guarantee", () => {
+    const guarantees = read(path.join("docs", "reference", "guarantees.md")).match(/(?<=^### ).+/gm)!
+    const tested = sections.filter((text) => citedTests(text).length > 0).map((text) => text.split("\n")[0]!)
+    assert.sameMembers(tested, guarantees)
+    assert.lengthOf(sections, guarantees.length)
+  })
+  it("every quoted string in test/guarantees.md is recognized as a test citation", () => {
+    assert.lengthOf(citedTests(read(listing)), read(listing).match(/"/g)!.length / 2)
   })
 })
 
@@ -238,7 +247,8 @@ describe("rule citations", () => {
 })
 
 describe("documented telemetry names", () => {
-  const named = (row: RegExp) => [...read(path.join("docs", "reference", "telemetry.md")).matchAll(row)].map((match) => match[1]!)
+  const named = (row: RegExp) =>
+    [...read(path.join("docs", "reference", "telemetry.md")).matchAll(row)].map((match) => match[1]!)
   const code = sources.map(read).join("\n")
 
   for (

@@ -20,7 +20,9 @@ const runExample = async (name: string, ...args: ReadonlyArray<string>): Promise
 }
 
 const documentedOutput = (info: string): ReadonlyArray<string> =>
-  markdownBlocks(path.join("docs", "guides", "examples.md")).find((block) => block.info === info)!.code.trimEnd().split("\n")
+  markdownBlocks(path.join("docs", "guides", "examples.md")).find((block) => block.info === info)!.code.trimEnd().split(
+    "\n"
+  )
 
 /** Returns the expected output of a counter run that starts from `count`. */
 const counterOutput = (count: number, filename: string): ReadonlyArray<string> => [

@@ -7,24 +7,29 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
   "docs/guides/continuations.md": { AgentActions: "await $start(AgentActions)" },
   "docs/operations/deploying.md": { StoreFromEnv: "await $start(StoreFromEnv)" },
   "docs/how-to/erasure.md": { erase: "await $run(erase)" },
-  "docs/guides/servers.md": {
-    requeueDeadActions: "await $run(requeueDeadActions, OrdersHost)",
-    startProduct: `await $run(Effect.andThen(startProduct("A-17"), fromAnotherProcess), StockHandlers)`,
-    readItemsNow: "await $run(readItemsNow, Store)",
-    setTimers: "await $run(Effect.andThen(setTimers, setTimersInTransaction))",
-    recordDelivery: `await $run(recordDelivery("1", ["A-17"]))`,
-    bypassQueue:
-      `await $run(Effect.andThen(Stock.use((s) => s.call("Take", { quantity: 0 })), bypassQueue), StockLive)`,
-    takeOne: "await $run(takeOne, StockLive)",
-    orderWithRetry: "await $run(orderWithRetry, StockLive)",
-    open: `await $run(open, Door.layer(Door.behaviour({
+  "docs/guides/actions.md": { requeueDeadActions: "await $run(requeueDeadActions, OrdersHost)" },
+  "docs/guides/timers.md": { setTimers: "await $run(Effect.andThen(setTimers, setTimersInTransaction))" },
+  "docs/guides/messages.md": {
+    gate: `await $run(Effect.gen(function*() {
+      const client = yield* Gate.client({ tuid: ["a"] })
+      yield* Effect.raceFirst(client.call("Wait"), Effect.forever(Effect.delay(client.cast("Open"), 10)))
+    }), Gate.layerHost(gate))`,
+    bypassQueue: "await $run(bypassQueue, StockLive)",
+    open: `await $run(open, Door.layerHost(Door.behaviour({
       init: Effect.succeed(false),
       handlers: { Open: () => DgenServer.reply(undefined, true) }
-    })))`,
+    })))`
+  },
+  "docs/guides/idempotency-keys.md": {
+    takeWithRetry: `await $run(Effect.catchTag(takeWithRetry, "OutOfStock", () => Effect.void), StockLive)`
+  },
+  "docs/guides/errors.md": {
+    takeOne: "await $run(takeOne, StockLive)",
     StockWithDeadLetters: "await $start(StockWithDeadLetters)",
-    removeAll: "await $run(Effect.all([list, count, removeAll]))",
-    breakLock:
-      `await $run(Effect.all([Stock.start(behaviour, { tuid: ["stock", "A-17"] }), currentLock, breakLock]), StockHandlers)`,
+    removeAll: "await $run(Effect.all([list, count, removeAll]))"
+  },
+  "docs/operations/cli.md": { breakLock: "await $run(Effect.all([currentLock, breakLock]), StockLive)" },
+  "docs/operations/monitoring.md": {
     latestOutcomes: `await $run(
       Effect.andThen(Tenant.transact(Wallet.castTx("Deposit", 1, { tuid: ["ada"] })), latestOutcomes),
       Wallet.layerHost(Wallet.behaviour({ init: Effect.succeed(0), handlers: { Deposit: (n) => DgenServer.noReply(n) } }))
@@ -43,6 +48,7 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
     simulate: "await $run(simulate(1))"
   },
   "docs/guides/transactions.md": {
+    recordDelivery: `await $run(recordDelivery("1", ["A-17"]))`,
     payFromEither: "await $run(Effect.catchTag(payFromEither(1), \"Overdrawn\", () => Effect.void))",
     wallet: `await $run(
       Effect.flatMap(Wallet.client({ tuid: ["ada"] }), (ada) => ada.call("Pay", { to: "bob", amount: 0 })),

@@ -106,7 +106,10 @@ describe("snippets in the documentation", () => {
   })
 
   it("only the documents that tutorial.test.ts follows have blocks that are files", () => {
-    assert.deepStrictEqual([...new Set(files.map(documentOf))], ["docs/guides/tutorial.md", "docs/operations/deploying.md"])
+    assert.deepStrictEqual([...new Set(files.map(documentOf))], [
+      "docs/guides/tutorial.md",
+      "docs/operations/deploying.md"
+    ])
   })
 
   it("no block uses declare in place of a value", () => {

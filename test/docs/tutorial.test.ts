@@ -85,14 +85,14 @@ describe("the deployment guide", () => {
   })
 })
 
-describe("the README and llms.txt", () => {
+describe("the README and the indexes", () => {
   it("the README's chart shows the figures of docs/reference/benchmarks.md", async () => {
     await run(process.execPath, [path.join("scripts", "benchmarkChart.mjs"), "--check"], { cwd: root })
   })
 
-  it("llms.txt links to every page of the documentation, and only to files that exist", () => {
-    const linked = [...read("llms.txt").matchAll(/\]\(([^)]+)\)/g)].map((match) => path.normalize(match[1]!))
-    const pages = fs.globSync(["docs/*.md", "docs/{concepts,how-to}/*.md"], { cwd: root })
+  it.each(["llms.txt", "docs/README.md"])("%s links to every page, and only to files that exist", (index) => {
+    const linked = [...read(index).matchAll(/\]\(([^)#]+)/g)].map((match) => path.join(path.dirname(index), match[1]!))
+    const pages = fs.globSync("docs/*/*.md", { cwd: root, exclude: ["docs/decisions"] })
     assert.deepStrictEqual(pages.filter((page) => !linked.includes(page)), [])
     assert.deepStrictEqual(linked.filter((file) => !fs.existsSync(path.join(root, file))), [])
   })
