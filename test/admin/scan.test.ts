@@ -2,9 +2,10 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type Backend, BackendError, MemoryBackend, Tenant } from "effect-dgen"
+import { BatchSize } from "../../src/internal/runtime/batchSize.ts"
 import { withRole } from "../../src/internal/tenant/registry.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { AdaptivePageSize, collectPages } from "../../src/internal/tools/admin/scan.ts"
+import { collectPages } from "../../src/internal/tools/admin/scan.ts"
 import { serverPageReader } from "../../src/internal/tools/admin/serverList.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { Journal } from "./busyServer.ts"
@@ -55,7 +56,7 @@ describe("server scans", () => {
       // Without a live host, every server would be stuck.
       yield* withRole(yield* CurrentTenant, ["host", "Journal"], Tenant.transact)
       const stuck = serverPageReader({ server: "Journal", stuck: true, olderThan: 3_600_000 })
-      const found = yield* collectPages(tenant, new AdaptivePageSize(100), stuck, { ...all, limit: 1 })
+      const found = yield* collectPages(tenant, new BatchSize(100), stuck, { ...all, limit: 1 })
       assert.deepStrictEqual([found.items.length, found.scanned, found.cursor], [0, SERVERS, undefined])
       assert.isAtMost(store.transactions, SERVERS / 100 + 1)
     }).pipe(Effect.scoped)
@@ -67,7 +68,7 @@ describe("server scans", () => {
       const seen: Array<string> = []
       let cursor: string | undefined
       do {
-        const page = yield* collectPages(tenant, new AdaptivePageSize(100), serverPageReader(), {
+        const page = yield* collectPages(tenant, new BatchSize(100), serverPageReader(), {
           ...all,
           limit: 30,
           cursor
@@ -84,7 +85,7 @@ describe("server scans", () => {
     Effect.gen(function*() {
       const { store, tenant } = yield* instrumentedTenant
       store.reads = 50
-      const { items } = yield* collectPages(tenant, new AdaptivePageSize(1_000), serverPageReader(), {
+      const { items } = yield* collectPages(tenant, new BatchSize(1_000), serverPageReader(), {
         ...all,
         limit: Infinity
       })

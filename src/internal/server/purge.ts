@@ -17,6 +17,7 @@ import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { validateFilterOptions } from "../encoding/filterOptions.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
+import { BatchSize } from "../runtime/batchSize.ts"
 import { recordMetric } from "../telemetry/defects.ts"
 import { traced } from "../telemetry/tracing.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "../tenant/service.ts"
@@ -122,13 +123,14 @@ const purgeGroup = Effect.fnUntraced(function*(tenant: TenantRuntime, name: stri
   }
 })
 
-/** Purges a group. If its index entries or waiting calls exceed one transaction, purges each server alone. */
-const purgeGroupOrEach = (tenant: TenantRuntime, name: string, tuids: ReadonlyArray<Tuple.Tuple>) =>
-  Effect.catchIf(
-    purgeGroup(tenant, name, tuids),
-    (error) => tuids.length > 1 && exceedsStoreLimits(error),
-    () => Effect.forEach(tuids, (tuid) => purgeGroup(tenant, name, [tuid]), { discard: true })
-  )
+/** Purges servers. Groups become smaller if their index entries or waiting calls exceed one transaction. */
+const purgeAll = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, tuids: ReadonlyArray<Tuple.Tuple>) {
+  const size = new BatchSize(tuids.length)
+  for (let done = 0; done < tuids.length;) {
+    const purgeNext = (limit: number) => Effect.as(purgeGroup(tenant, name, tuids.slice(done, done + limit)), limit)
+    done += yield* size.fit(purgeNext, exceedsStoreLimits)
+  }
+})
 
 /** Moves the position of a backfill or a drop to the server before the prefix, if it names a purged server. */
 const rewindScan = Effect.fnUntraced(function*(tx: Attempt, name: string, layout: IndexLayout, prefix: Tuple.Tuple) {
@@ -175,7 +177,7 @@ const runPass = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string,
     while (scan !== undefined) {
       const current: Scan = scan
       const { rest, tuids } = yield* transact(tenant, withAttempt((tx) => readGroup(tx, current)))
-      yield* purgeGroupOrEach(tenant, name, tuids)
+      yield* purgeAll(tenant, name, tuids)
       yield* recordMetric(getServerMetrics(name).purged, tuids.length)
       count += tuids.length
       scan = rest

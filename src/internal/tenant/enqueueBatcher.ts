@@ -21,10 +21,10 @@ import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
-import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import { BackendError, Closed } from "../../BackendError.ts"
 import { monotonicMillis } from "../runtime/clock.ts"
+import { WaitGroup } from "../runtime/waitGroup.ts"
 import { withFinalizer } from "../runtime/withFinalizer.ts"
 import { reportInternalError } from "../telemetry/defects.ts"
 import type { Attempt } from "../transaction/attempt.ts"
@@ -73,9 +73,8 @@ export class EnqueueBatcher {
   /** Whether the latest batch waited for another commit or had several members (invariant 7). */
   #isConcurrent = false
   #closed = false
-  /** Number of transactions and attempts that have not ended. */
-  #inFlight = 0
-  readonly #hasNoneInFlight = Latch.makeUnsafe(true)
+  /** The transactions and attempts that have not ended. */
+  readonly #inFlight = new WaitGroup()
   readonly #clock: Clock.Clock
   readonly #target: TransactionTarget
   readonly #run: (effect: Effect.Effect<void>) => void
@@ -112,14 +111,8 @@ export class EnqueueBatcher {
 
   /** Completes when no transaction is in flight, including those that have outlasted their callers. */
   get awaitTransactions(): Effect.Effect<void> {
-    return this.#hasNoneInFlight.await
+    return this.#inFlight.idle
   }
-
-  #enter(): void {
-    if (this.#inFlight++ === 0) this.#hasNoneInFlight.closeUnsafe()
-  }
-
-  readonly #leave = (): undefined => void (--this.#inFlight === 0 && this.#hasNoneInFlight.openUnsafe())
 
   /** The caller's fiber can yield before this effect starts, so the effect checks the batcher's state again. */
   #wait(request: EnqueueRequest, bytes: number): Effect.Effect<void, BackendError | Rejection> {
@@ -159,18 +152,14 @@ export class EnqueueBatcher {
   #commit(requests: ReadonlyArray<EnqueueRequest>): Effect.Effect<Rejections, BackendError> {
     const body = withAttempt((tx) => {
       // The commit of an attempt continues if the caller is interrupted.
-      this.#enter()
-      tx.onEnd.push(this.#leave)
+      this.#inFlight.enter()
+      tx.onEnd.push(() => this.#inFlight.leave())
       return Effect.flatMapEager(
         writeAll(tx, requests),
         (rejections) => tx.failure === undefined ? Effect.succeed(rejections) : Effect.die(tx.failure)
       )
     })
-    return withFinalizer((setFinalizer) => {
-      this.#enter()
-      setFinalizer(this.#leave)
-      return transact(this.#target, body)
-    })
+    return this.#inFlight.track(transact(this.#target, body))
   }
 
   /** Commits the next batch of waiters in a background fiber, or goes idle if there are none. */

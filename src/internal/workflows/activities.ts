@@ -84,7 +84,7 @@ export const executeActivity = Effect.fnUntraced(function*(activity: Activity.An
   if (recorded !== undefined) return toResult(recorded)
   yield* run.order.awaitIdle
   if (run.isAbandoned) return yield* run.abort
-  if (run.isStopping) return yield* Effect.andThen(run.awaitActivities, run.abort)
+  if (run.isStopping) return yield* Effect.andThen(run.activities.idle, run.abort)
   if (yield* run.hasInterrupt) return new Workflow.Suspended({})
   const own = Object.assign(run.makeInstance(), { interrupted: instance.interrupted })
   const startedAt = yield* Clock.currentTimeMillis
@@ -104,7 +104,7 @@ export const executeActivity = Effect.fnUntraced(function*(activity: Activity.An
   const step = Effect.uninterruptibleMask((restore) =>
     Effect.flatMap(restore(Effect.provideService(body, WorkflowInstance, own)), record)
   )
-  return yield* activity.name.startsWith(SLEEP_PREFIX) ? run.withoutSlot(step, step) : run.trackActivity(step)
+  return yield* activity.name.startsWith(SLEEP_PREFIX) ? run.withoutSlot(step, step) : run.activities.track(step)
 })
 
 /**

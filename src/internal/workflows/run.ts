@@ -32,6 +32,7 @@ import { isLeasedWith } from "../jobs/storage/indexes.ts"
 import { decodeRow } from "../jobs/storage/row.ts"
 import { monotonicMillis, sleepUntil } from "../runtime/clock.ts"
 import { allReads } from "../runtime/eager.ts"
+import { WaitGroup } from "../runtime/waitGroup.ts"
 import { logWarning } from "../telemetry/logging.ts"
 import { subscribeToKey } from "../tenant/keyWatcher.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
@@ -182,9 +183,9 @@ export class Run {
   #signalCount = 0
   #isWatching = false
   #waitingFibers = 0
-  #activities = 0
+  /** The running activities, which a shutdown waits for. */
+  readonly activities = new WaitGroup()
   readonly #interrupted = Latch.makeUnsafe(false)
-  readonly #noActivities = Latch.makeUnsafe(true)
 
   constructor(owner: RunOwner, id: string, token: Uint8Array, scope: Scope.Scope, clock: Clock.Clock) {
     this.tenant = owner.tenant
@@ -429,19 +430,6 @@ export class Run {
       (hasSlot) => hasSlot ? wait : orElse,
       (hasSlot) => Effect.sync(() => void (hasSlot && --this.#waitingFibers === 0 && this.#owner.removeSlot()))
     )
-  }
-
-  /** Runs an activity, which a shutdown waits for. */
-  trackActivity<A, E, R>(activity: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
-    return Effect.acquireUseRelease(
-      Effect.sync(() => void (this.#activities++ === 0 && this.#noActivities.closeUnsafe())),
-      () => activity,
-      () => Effect.sync(() => void (--this.#activities === 0 && this.#noActivities.openUnsafe()))
-    )
-  }
-
-  get awaitActivities(): Effect.Effect<void> {
-    return this.#noActivities.await
   }
 
   // --- internal ---

@@ -233,7 +233,7 @@ const handleJob = Effect.fnUntraced(function*<E>(
   yield* Effect.addFinalizer(() => Effect.sync(() => (run.isEnded = true, stopListening())))
   const stop = Effect.gen(function*() {
     run.isStopping = true
-    yield* run.awaitActivities
+    yield* run.activities.idle
     // A run whose function has ended is about to commit its result.
     if (run.root?.pollUnsafe() === undefined) run.abandon()
   })

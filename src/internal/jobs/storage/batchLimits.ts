@@ -5,6 +5,7 @@ import * as Effect from "effect/Effect"
 import * as Schedule from "effect/Schedule"
 import type { BackendError } from "../../../BackendError.ts"
 import { type RetryOptions, retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
+import { BatchSize } from "../../runtime/batchSize.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { isCausedByTransaction } from "../../transaction/failures.ts"
 import { type TransactionTarget, transactReportingFailures } from "../../transaction/retryLoop.ts"
@@ -38,42 +39,10 @@ export class BatchBudget {
   }
 }
 
-/**
- * Number of successful batches after which a reduced batch size doubles. Growing slowly keeps it rare that a batch is
- * too large and fails again.
- */
-const SUCCESSES_PER_DOUBLING = 4
-
 /** Returns whether a batch would fail again on a healthy store, or the store is closed. */
 export const isPermanentFailure = (cause: Cause.Cause<BackendError>): boolean => {
   const error = cause.reasons.find(Cause.isFailReason)?.error
   return error === undefined || isCausedByTransaction(error) || error.reason._tag === "Closed"
-}
-
-/** A batch size that halves after a failure and grows again while batches succeed. */
-export class AdaptiveBatchSize {
-  jobs = MAX_BATCH_JOBS
-  /** Number of successful batches since the last failure. */
-  #successes = 0
-
-  recordSuccess(): void {
-    this.#successes++
-    if (this.#successes % SUCCESSES_PER_DOUBLING === 0) this.jobs = Math.min(MAX_BATCH_JOBS, this.jobs * 2)
-  }
-
-  /** Sets the size to half of `jobs`, the size of the batch that failed. */
-  recordFailure(jobs: number): void {
-    this.#successes = 0
-    this.jobs = Math.max(1, Math.floor(jobs / 2))
-  }
-
-  /**
-   * Restores the maximum size. Call this method once the backlog is empty, because the jobs that made a batch fail are
-   * then gone.
-   */
-  reset(): void {
-    this.jobs = MAX_BATCH_JOBS
-  }
 }
 
 /** The delay after a failed batch. It is constant, because finding one bad job takes several failures in a row. */
@@ -94,17 +63,17 @@ export const runBatches = Effect.fnUntraced(function*<Cursor extends BatchCursor
   cursor: Cursor,
   runBatch: (tx: Attempt, cursor: Cursor, limit: number) => Effect.Effect<Cursor | undefined>
 ) {
-  const size = new AdaptiveBatchSize()
+  const size = new BatchSize(MAX_BATCH_JOBS)
   const onError = (cause: Cause.Cause<BackendError>) =>
     Effect.sync(() => {
-      if (size.jobs === 1 && isPermanentFailure(cause)) cursor = { ...cursor, skip: cursor.skip + 1 }
-      size.recordFailure(size.jobs)
+      if (size.limit === 1 && isPermanentFailure(cause)) cursor = { ...cursor, skip: cursor.skip + 1 }
+      size.shrink()
     })
-  const body = withAttempt((tx) => runBatch(tx, cursor, size.jobs))
+  const body = withAttempt((tx) => runBatch(tx, cursor, size.limit))
   const run = Effect.onError(transactReportingFailures(target, body, () => options.onStoreFailure?.()), onError)
   const batch = retryUntilSuccess({ ...options, retry: BATCH_RETRY }, run)
   for (let next = yield* batch; next !== undefined; next = yield* batch) {
     cursor = next
-    size.recordSuccess()
+    size.grow()
   }
 })

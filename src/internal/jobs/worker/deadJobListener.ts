@@ -10,7 +10,6 @@
  */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
-import * as Latch from "effect/Latch"
 import * as Layer from "effect/Layer"
 import * as Queue from "effect/Queue"
 import * as Result from "effect/Result"
@@ -18,6 +17,7 @@ import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
+import { WaitGroup } from "../../runtime/waitGroup.ts"
 import { suspendUserEffect } from "../../telemetry/defects.ts"
 import { logError } from "../../telemetry/logging.ts"
 import { withGuardedContext } from "../../telemetry/userContext.ts"
@@ -70,7 +70,7 @@ export const layerDeadJob = <A, R>(
     let bufferedBytes = 0
     let dropped = 0
     const logPrefix = `jobs of type ${formatElement(model.type)}: the dead job handler`
-    const empty = Latch.makeUnsafe(true)
+    const undelivered = new WaitGroup()
     const deliver = ({ encodedData, ...dead }: DeadJobEvent) =>
       Effect.catchCause(
         runDetached(
@@ -86,9 +86,8 @@ export const layerDeadJob = <A, R>(
       const event = yield* Queue.take(buffer)
       yield* deliver(event)
       bufferedBytes -= estimateBytes(event)
-      if (bufferedBytes > 0) return
-      empty.openUnsafe()
-      if (dropped === 0) return
+      undelivered.leave()
+      if (bufferedBytes > 0 || dropped === 0) return
       const message =
         `${logPrefix} fell behind; notifications dropped: ${dropped}. List the jobs in state "dead" to find them`
       dropped = 0
@@ -96,17 +95,17 @@ export const layerDeadJob = <A, R>(
     })
     yield* Effect.forkScoped(withGuardedContext(backgroundLoop(loopOptions(model.type, "the dead job listener"), step)))
     yield* Effect.addFinalizer(Effect.fnUntraced(function*() {
-      if (yield* awaitDuringShutdown(tenant.backend, empty.await, SHUTDOWN_GRACE_MILLIS)) return
+      if (yield* awaitDuringShutdown(tenant.backend, undelivered.idle, SHUTDOWN_GRACE_MILLIS)) return
       yield* tenant.cleanupQueue.awaitAfterGrace(Effect.void, SHUTDOWN_GRACE_MILLIS)
     }))
-    yield* addIdleCheck(tenant, Effect.sync(() => empty.isOpen() ? [] : [`${logPrefix} is running`]))
+    yield* addIdleCheck(tenant, Effect.sync(() => undelivered.isIdle ? [] : [`${logPrefix} is running`]))
     yield* listenForDeadJobs(tenant, model.type, (event) => {
       if (bufferedBytes > 0 && bufferedBytes + estimateBytes(event) > MAX_BUFFER_BYTES) {
         dropped++
         return
       }
       bufferedBytes += estimateBytes(event)
-      empty.closeUnsafe()
+      undelivered.enter()
       Queue.offerUnsafe(buffer, event)
     })
   }))

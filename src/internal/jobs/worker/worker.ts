@@ -37,7 +37,9 @@ import * as Random from "effect/Random"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
+import { BatchSize } from "../../runtime/batchSize.ts"
 import { completesWithin, monotonicTimeMillis, preciseMonotonicMillis } from "../../runtime/clock.ts"
+import { WaitGroup } from "../../runtime/waitGroup.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
@@ -47,7 +49,7 @@ import { isStoreFailure } from "../../transaction/failures.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
 import { compareClaimOrder, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
-import { AdaptiveBatchSize, isPermanentFailure, MAX_BATCH_BYTES } from "../storage/batchLimits.ts"
+import { isPermanentFailure, MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/batchLimits.ts"
 import { getFencingToken, type Job, wasCompletedLocally } from "../storage/job.ts"
 import { getJobMetrics, type JobMetrics, recordJobActivity } from "../storage/metrics.ts"
 import type { StoredJobRow } from "../storage/row.ts"
@@ -140,16 +142,15 @@ export class Worker<E> implements IsolationMember {
   readonly #needsSample = Latch.makeUnsafe(false)
   readonly #stopping = Latch.makeUnsafe(false)
   /** Limits the number of jobs that one iteration completes (invariant 3). */
-  readonly #completionBatchSize = new AdaptiveBatchSize()
+  readonly #completionBatchSize = new BatchSize(MAX_BATCH_JOBS)
   /** Whether the last iteration failed. If so, the next iteration that completes jobs does not claim any. */
   #lastIterationFailed = false
   /** The result of the latest claim that found no further jobs, without its jobs. */
   #lastScan: Pick<ClaimResult, "nextDueAt" | "observed"> | undefined
   /** Whether the latest scan left no due job behind (invariant 9). Free capacity is then no reason to scan again. */
   #isQueueDrained = false
-  /** Number of slots that are reserved for eager starts, and a latch that is open while there are none. */
-  #reservedSlots = 0
-  readonly #noReservations = Latch.makeUnsafe(true)
+  /** The slots that are reserved for eager starts. */
+  readonly #reservedSlots = new WaitGroup()
   /** Closed during an iteration. */
   readonly #betweenIterations = Latch.makeUnsafe(true)
   /** Opened when the loop has local work, such as a result to write or newly freed capacity. */
@@ -223,11 +224,10 @@ export class Worker<E> implements IsolationMember {
     const release = () => {
       if (!isReserved) return
       isReserved = false
-      if (--this.#reservedSlots === 0) this.#noReservations.openUnsafe()
+      this.#reservedSlots.leave()
       this.onSlotFreed()
     }
-    this.#reservedSlots++
-    this.#noReservations.closeUnsafe()
+    this.#reservedSlots.enter()
     tx.onEnd.push(release)
     return (job, row, leaseTimeoutMillis, onDone) => {
       this.#leases.setTimeout(leaseTimeoutMillis, this.#now)
@@ -270,7 +270,7 @@ export class Worker<E> implements IsolationMember {
       this.#releasePrefetched()
       this.#wakeup.openUnsafe()
       const { backend, cleanupQueue } = this.#runtime.tenant
-      const idle = Effect.all([this.#noReservations.await, this.#betweenIterations.await, this.#leases.awaitIdle])
+      const idle = Effect.all([this.#reservedSlots.idle, this.#betweenIterations.await, this.#leases.awaitIdle])
       if (this.#leases.size === 0) return yield* awaitStoreDuringShutdown(backend, idle)
       if (yield* awaitDuringShutdown(backend, idle, graceMillis)) return
       for (const leased of this.#leases.jobs) this.#interrupt(leased, "shutdown")
@@ -386,7 +386,7 @@ export class Worker<E> implements IsolationMember {
     let count = 0
     for (const completion of this.#completions) {
       bytes += estimateCompletionBytes(completion)
-      if (count > 0 && (bytes > MAX_BATCH_BYTES || count >= this.#completionBatchSize.jobs)) break
+      if (count > 0 && (bytes > MAX_BATCH_BYTES || count >= this.#completionBatchSize.limit)) break
       count++
     }
     return this.#completions.splice(0, count)
@@ -406,7 +406,7 @@ export class Worker<E> implements IsolationMember {
       this.#removeJob(completions[0]!.leased)
     }
     this.#lastIterationFailed = true
-    if (completions.length > 0) this.#completionBatchSize.recordFailure(completions.length)
+    if (completions.length > 0) this.#completionBatchSize.shrink(completions.length)
     return Effect.failCause(cause)
   }
 
@@ -417,7 +417,7 @@ export class Worker<E> implements IsolationMember {
     txStartMillis: number
   ): Effect.Effect<Effect.Effect<void>> {
     this.#lastIterationFailed = false
-    this.#completionBatchSize.recordSuccess()
+    this.#completionBatchSize.grow()
     for (const { leased } of completions) this.#removeJob(leased)
     this.#needsSample.openUnsafe()
     if (result === undefined) return Effect.succeed(Effect.void)
@@ -544,7 +544,7 @@ export class Worker<E> implements IsolationMember {
   }
 
   get #usedSlots(): number {
-    return this.#leases.size + this.#reservedSlots
+    return this.#leases.size + this.#reservedSlots.count
   }
 
   /** Frees a job's capacity and releases the job without waiting for its handler, which may still be running. */

@@ -17,7 +17,6 @@ import type * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
-import * as Latch from "effect/Latch"
 import * as StateCodec from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
@@ -25,6 +24,7 @@ import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { allReads, suspendEager } from "../../runtime/eager.ts"
 import type { LinkedList } from "../../runtime/linkedList.ts"
+import { WaitGroup } from "../../runtime/waitGroup.ts"
 import { CHANGED_IN_PLACE } from "../../state/listDiff.ts"
 import { logError } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -57,7 +57,11 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   readonly options: Options
   readonly tuid: Tuple.Tuple
   readonly codec: StateCodec.StateCodec<unknown>
-  readonly inFlight: InFlightWork
+  /**
+   * The running work: the consumer and direct messages. Shutdown waits for this group and not for scoped fibers, because
+   * the wait must be bounded, and because a fiber may close its scope before it first suspends and is attached to it.
+   */
+  readonly inFlight: WaitGroup
   readonly permit: Permit
   readonly contention: Contention
   /** True if the queue had messages or the server was locked when this process last looked. Calls are then enqueued. */
@@ -120,37 +124,6 @@ export interface StopInfo {
   readonly killed: boolean
 }
 
-/**
- * Counts a handle's running work: its consumer and its direct messages. Shutdown waits on this counter instead of on
- * scoped fibers, for two reasons. First, the wait must be bounded. Second, a fiber is attached to its scope only after
- * it first suspends, and the fiber may close the scope before then.
- */
-class InFlightWork {
-  #count = 0
-  readonly #idle = Latch.makeUnsafe(true)
-
-  enter(): void {
-    if (this.#count++ === 0) this.#idle.closeUnsafe()
-  }
-
-  leave(): void {
-    if (--this.#count === 0) this.#idle.openUnsafe()
-  }
-
-  get count(): number {
-    return this.#count
-  }
-
-  get isIdle(): boolean {
-    return this.#count === 0
-  }
-
-  /** Completes when no work is running. */
-  get idle(): Effect.Effect<void> {
-    return this.#idle.await
-  }
-}
-
 /** Creates a server instance. The instance of a `callTx` exists only for that call, and takes no other messages. */
 export const make = (
   parts: Pick<ServerInstance, keyof ClientTarget | "behaviour" | "effects" | "options" | "context" | "host"> & {
@@ -169,7 +142,7 @@ export const make = (
   host: parts.host,
   name: `${parts.definition.name} ${parts.keys.tuidText}`,
   codec: StateCodec.make(parts.definition.state),
-  inFlight: new InFlightWork(),
+  inFlight: new WaitGroup(),
   permit: new Permit(),
   contention: new Contention(),
   hasBacklog: false,

@@ -5,6 +5,7 @@ import type * as Scope from "effect/Scope"
 import { type BackendError, isBackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
+import type { BatchSize } from "../../runtime/batchSize.ts"
 import { runInChildFiber, suspendUserEffect } from "../../telemetry/defects.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -12,7 +13,6 @@ import { withAttempt } from "../../transaction/service.ts"
 import { HandlerTimeout } from "../definition/errors.ts"
 import type { ProjectedEvent } from "../definition/projections.ts"
 import { PureRunner } from "../dispatch/purity.ts"
-import type { BatchSize } from "./batchSize.ts"
 import type { Batch, NoBatch, ProjectionCursor } from "./cursor.ts"
 import { conflictWithKills } from "./log.ts"
 
@@ -105,7 +105,7 @@ export const deliverInTransaction = (handler: Handler<Transaction>): Delivery =>
     }))
     const onRetry = (error: BackendError, attempts: number) => {
       const isContended = error.reason._tag === "Conflict" && attempts >= MAX_UNSPLIT_ATTEMPTS
-      if (latest !== undefined && (isContended || exceedsLimits(error))) size.split(latest.batch.events.length)
+      if (latest !== undefined && (isContended || exceedsLimits(error))) size.shrink(latest.batch.events.length)
     }
     return Effect.catchCause(
       transact(tenant, body, { onRetry, runsUserCode: true }),
@@ -114,7 +114,7 @@ export const deliverInTransaction = (handler: Handler<Transaction>): Delivery =>
         if (latest === undefined) return Effect.failCause(cause as Cause.Cause<BackendError>)
         const { batch, runner } = latest
         if (batch.events.length > 1 && exceedsLimits(Cause.squash(cause))) {
-          size.split(batch.events.length)
+          size.shrink(batch.events.length)
           return Effect.succeed(toOutcome(batch, false))
         }
         runner.logs.flush()

@@ -25,6 +25,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatThrownMessage, sanitizeCause } from "../../diagnostics/formatError.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
+import { BatchSize } from "../../runtime/batchSize.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { counter, recordMetricSync, series } from "../../telemetry/metrics.ts"
@@ -33,7 +34,6 @@ import { isStoreFailure } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
-import { BatchSize } from "./batchSize.ts"
 import type { Batch, ProjectionCursor } from "./cursor.ts"
 import type { Delivery, Outcome } from "./delivery.ts"
 import { type Backoff, type Changes, Lease } from "./lease.ts"
@@ -209,7 +209,8 @@ export class Runner {
   #nextDelay(batch: Batch, error: unknown): Effect.Effect<number> {
     return Effect.gen({ self: this }, function*() {
       const retry = this.#retry ??= { step: yield* Schedule.toStep(this.#options.retry), failures: 0 }
-      this.#size.isolate(batch.events.length, ++retry.failures)
+      // The batches shrink faster with each failure, until the event that fails is alone and those before it are delivered.
+      this.#size.shrink(batch.events.length / 2 ** retry.failures++)
       const [, delay] = yield* retry.step(yield* Clock.currentTimeMillis, error)
       return Duration.toMillis(delay)
     }).pipe(Effect.catchCause(() => Effect.succeed(Infinity)))

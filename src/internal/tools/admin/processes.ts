@@ -8,6 +8,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import type { Page } from "../../encoding/page.ts"
 import { genericModel, toDateTime } from "../../jobs/definition/model.ts"
 import * as Listing from "../../jobs/operations/list.ts"
+import { BatchSize } from "../../runtime/batchSize.ts"
 import { decodeProjectionRow, ProjectionKeys } from "../../server/storage/projectionRows.ts"
 import { registryPrefix } from "../../tenant/layout.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "../../tenant/service.ts"
@@ -20,7 +21,7 @@ import { type ProcessRef, readRegistryFrom, type RegisteredProcess, type Registr
 import { readManifest } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
 import { type ElementRow, toElementRow } from "./problem.ts"
-import { AdaptivePageSize, collectPages, readAdaptively } from "./scan.ts"
+import { collectPages, readAdaptively } from "./scan.ts"
 import { serverPageReader } from "./serverList.ts"
 import { formatElement, type Tuid } from "./tupleSyntax.ts"
 
@@ -90,7 +91,7 @@ const readLocks = Effect.fnUntraced(function*(tenant: TenantRuntime, server: str
   if (manifest?.messages.some(({ locks }) => locks) !== true) return { held: [], isTruncated: false }
   // With an age of zero, every lock makes its server stuck.
   const readPage = serverPageReader({ server, stuck: true, olderThan: 0 })
-  const { cursor, items } = yield* collectPages(tenant, new AdaptivePageSize(200), readPage, LOCK_SEARCH).pipe(
+  const { cursor, items } = yield* collectPages(tenant, new BatchSize(200), readPage, LOCK_SEARCH).pipe(
     Effect.catchTag(["InvalidOption", "NameNotFound"], () => Effect.succeed({ items: [], cursor: undefined }))
   )
   const held = items.flatMap(({ lock, tuid }) =>
@@ -101,7 +102,7 @@ const readLocks = Effect.fnUntraced(function*(tenant: TenantRuntime, server: str
 
 const readLeases = (tenant: TenantRuntime, registry: Registry, type: Tuple.Element) => {
   const readPage = (limit: number) => Effect.orDie(Listing.readPage(genericModel(type), { state: "running", limit }))
-  return Effect.map(readAdaptively(tenant, new AdaptivePageSize(Listing.PAGE_LIMIT), readPage), ({ cursor, rows }) => ({
+  return Effect.map(readAdaptively(tenant, new BatchSize(Listing.PAGE_LIMIT), readPage), ({ cursor, rows }) => ({
     held: rows.map(({ id, row }) => ({
       owner: registry.findOwner(Bytes.toHex(row.token!), Infinity, ["worker", type])?.id,
       item: { type: toElementRow(type), id: toElementRow(id) }

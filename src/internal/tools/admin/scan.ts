@@ -17,29 +17,12 @@ import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import type { Page } from "../../encoding/page.ts"
+import { BatchSize } from "../../runtime/batchSize.ts"
 import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 
 /** Number of transaction attempts before the page size is reduced. */
-const ATTEMPTS_PER_PAGE_SIZE = 3
-
-/** A page size that shrinks to a quarter after a failure and grows by a quarter after a success. */
-export class AdaptivePageSize {
-  current: number
-  readonly #max: number
-
-  constructor(max: number) {
-    this.current = this.#max = max
-  }
-
-  shrink(): void {
-    this.current = Math.max(1, Math.floor(this.current / 4))
-  }
-
-  grow(): void {
-    this.current = Math.min(this.#max, this.current + Math.ceil(this.current / 4))
-  }
-}
+const ATTEMPTS_PER_PAGE_SIZE = 2
 
 export const isTooOld = (error: unknown): boolean =>
   isInstanceOf(error, BackendError) && error.reason._tag === "TransactionTooOld"
@@ -50,18 +33,13 @@ export const isTooOld = (error: unknown): boolean =>
  */
 export const readAdaptively = <A, E>(
   tenant: TenantRuntime,
-  pageSize: AdaptivePageSize,
+  pageSize: BatchSize,
   readPage: (size: number) => Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A, E | BackendError> =>
-  Effect.suspend((): Effect.Effect<A, E | BackendError> => {
-    const { current } = pageSize
-    const run = transact(tenant, readPage(current), current === 1 ? {} : { maxAttempts: ATTEMPTS_PER_PAGE_SIZE })
-    return Effect.catch(Effect.tap(run, () => Effect.sync(() => pageSize.grow())), (error) => {
-      if (current === 1 || !(isInstanceOf(error, BackendError) && error.isRetryable)) return Effect.fail(error)
-      pageSize.shrink()
-      return readAdaptively(tenant, pageSize, readPage)
-    })
-  })
+  pageSize.fit(
+    (size) => transact(tenant, readPage(size), size === 1 ? {} : { maxAttempts: ATTEMPTS_PER_PAGE_SIZE }),
+    (error) => isInstanceOf(error, BackendError) && error.isRetryable
+  )
 
 /** Caps a requested limit at `size`. An invalid limit is returned unchanged, so that validation rejects it. */
 export const capLimit = (requested: number | undefined, size: number): number =>
@@ -98,7 +76,7 @@ export interface ScanBounds {
 /** Reads pages and merges them into a single page, until the list ends or one of the bounds is reached. */
 export const collectPages = Effect.fnUntraced(function*<Row, E>(
   tenant: TenantRuntime,
-  pageSize: AdaptivePageSize,
+  pageSize: BatchSize,
   readPage: PageReader<Row, E>,
   { cursor: start, limit, scanLimit, timeLimitMillis }: ScanBounds & { readonly cursor: string | undefined }
 ): Effect.fn.Return<ScanPage<Row>, E | BackendError> {
@@ -128,7 +106,7 @@ export const streamPages = <Row, E>(
   readPage: PageReader<Row, E>
 ): Stream.Stream<Row, E | BackendError, Tenant> =>
   Stream.unwrap(Effect.map(CurrentTenant, (tenant) => {
-    const pageSize = new AdaptivePageSize(max)
+    const pageSize = new BatchSize(max)
     return Stream.paginate(undefined as string | undefined, (position) =>
       Effect.map(
         readAdaptively(tenant, pageSize, (size) => readPage(size, position, size)),

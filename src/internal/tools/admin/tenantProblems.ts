@@ -13,6 +13,7 @@ import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { genericModel, getJobKeys, toDateTime } from "../../jobs/definition/model.ts"
 import * as Listing from "../../jobs/operations/list.ts"
 import { decodeRow } from "../../jobs/storage/row.ts"
+import { BatchSize } from "../../runtime/batchSize.ts"
 import { getIndexKeys } from "../../server/storage/readyIndex.ts"
 import { CurrentTenant, type Tenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -28,7 +29,7 @@ import * as Pagination from "./pagination.ts"
 import { DEFAULT_OLDER_THAN_MILLIS, plural, type Problem, type StuckReason, type Subject } from "./problem.ts"
 import { workflowOf } from "./processes.ts"
 import { projectionAdmin, type ProjectionRow } from "./projections.ts"
-import { AdaptivePageSize, collectPages, type PageReader } from "./scan.ts"
+import { collectPages, type PageReader } from "./scan.ts"
 import { serverPageReader } from "./serverList.ts"
 import { readDefinitionNames } from "./serverScan.ts"
 import { parseElementArgument } from "./tupleSyntax.ts"
@@ -318,7 +319,7 @@ export const problems = Effect.fnUntraced(function*(
   let { isTruncated } = definitions
   const bounds = { limit, scanLimit: Infinity, timeLimitMillis: TIME_LIMIT_MILLIS, cursor: undefined }
   const collect = <Row, E>(readPage: PageReader<Row, E>) =>
-    Effect.map(collectPages(tenant, new AdaptivePageSize(100), readPage, bounds), ({ cursor, items }) => {
+    Effect.map(collectPages(tenant, new BatchSize(100), readPage, bounds), ({ cursor, items }) => {
       isTruncated ||= cursor !== undefined || items.length > limit
       return items.slice(0, limit)
     })

@@ -1,7 +1,8 @@
 /** Prints lists that span several transactions, as selected by `--limit`, `--all` and `--cursor`. */
 import * as Effect from "effect/Effect"
+import { BatchSize } from "../../runtime/batchSize.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
-import { AdaptivePageSize, collectPages, type PageReader, type ScanPage } from "../admin/scan.ts"
+import { collectPages, type PageReader, type ScanPage } from "../admin/scan.ts"
 import { failUsage, type UsageError } from "./errors.ts"
 import { type Column, progress, writeJson, writeNote, writeRows } from "./output.ts"
 import { inTenant } from "./stores.ts"
@@ -41,7 +42,7 @@ export const printPages = <Row, E>(flags: PageFlags, list: List<Row, E>) =>
 const printUpTo = Effect.fnUntraced(function*<Row, E>(limit: number, { cursor, json }: PageFlags, list: List<Row, E>) {
   const tenant = yield* CurrentTenant
   const bar = yield* progress
-  const pageSize = new AdaptivePageSize(list.pageLimit)
+  const pageSize = new BatchSize(list.pageLimit)
   let scanned = 0
   let shown = 0
   do {

@@ -17,7 +17,7 @@ import type * as Scope from "effect/Scope"
 import * as Admin from "../../../Admin.ts"
 import { type Tenant, transact } from "../../../Tenant.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
-import { AdaptivePageSize } from "../admin/scan.ts"
+import { BatchSize } from "../../runtime/batchSize.ts"
 import type { DashboardFailure } from "./api/errors.ts"
 import { MAX_JOB_TYPES, MAX_SERVERS_PER_TRANSACTION, scanServers, toJobTypeRow } from "./api/rows.ts"
 import type { DefinitionRow, Overview } from "./api/types.ts"
@@ -53,7 +53,7 @@ class SamplerState {
   /** The scan in progress. `cursor` is its position, and `completedScan` is the last complete scan (invariant 3). */
   currentScan = new Stats.ServerScan()
   cursor: string | undefined
-  readonly pageSize = new AdaptivePageSize(MAX_SERVERS_PER_TRANSACTION)
+  readonly pageSize = new BatchSize(MAX_SERVERS_PER_TRANSACTION)
   completedScan: Stats.ServerScan | undefined
   readonly notificationRates = new Map<string, Stats.RateMeter>()
   readonly notificationsPerSecond = new Map<string, number | undefined>()

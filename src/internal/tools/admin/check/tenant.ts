@@ -16,6 +16,7 @@ import * as Bytes from "../../../encoding/bytes.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../../encoding/unpackOrEmpty.ts"
 import { jobTypesPrefix } from "../../../jobs/definition/layout.ts"
+import { BatchSize } from "../../../runtime/batchSize.ts"
 import { type Address, firstServer, serversPrefix } from "../../../server/storage/layout.ts"
 import { libraryPrefix, processesPrefix, registryPrefix } from "../../../tenant/layout.ts"
 import { heartbeatKey } from "../../../tenant/processHeartbeat.ts"
@@ -24,7 +25,7 @@ import type { Attempt } from "../../../transaction/attempt.ts"
 import { transact } from "../../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
 import { scanJobTypes } from "../jobTypes.ts"
-import { AdaptivePageSize, isTooOld, readAdaptively } from "../scan.ts"
+import { isTooOld, readAdaptively } from "../scan.ts"
 import { formatAddress, formatElement } from "../tupleSyntax.ts"
 import { checkActivity } from "./activity.ts"
 import { checkDefinitions, type CheckPage } from "./definitions.ts"
@@ -220,7 +221,7 @@ const PHASES: ReadonlyArray<Phase> = [
  */
 const runStep = (
   tenant: TenantRuntime,
-  pageSize: AdaptivePageSize,
+  pageSize: BatchSize,
   { skip, step }: Phase,
   from: Uint8Array | undefined
 ) => {
@@ -239,7 +240,7 @@ export const check = (
 ): Stream.Stream<Finding, BackendError, Tenant> =>
   Stream.unwrap(Effect.map(CurrentTenant, (tenant) => {
     const progress = { servers: 0, definitions: 0, jobs: 0 }
-    const pageSize = new AdaptivePageSize(PAGE_ROWS)
+    const pageSize = new BatchSize(PAGE_ROWS)
     return Stream.paginate({ at: 0, from: undefined as Uint8Array | undefined }, ({ at, from }) => {
       const phase = PHASES[at]!
       return Effect.map(runStep(tenant, pageSize, phase, from), ({ findings, checkedCount, next }) => {

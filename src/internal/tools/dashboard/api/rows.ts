@@ -2,8 +2,9 @@
 import * as Effect from "effect/Effect"
 import type * as Admin from "../../../../Admin.ts"
 import type { Tenant } from "../../../../Tenant.ts"
+import { BatchSize } from "../../../runtime/batchSize.ts"
 import { CurrentTenant } from "../../../tenant/service.ts"
-import { AdaptivePageSize, collectPages, type ScanBounds, type ScanPage } from "../../admin/scan.ts"
+import { collectPages, type ScanBounds, type ScanPage } from "../../admin/scan.ts"
 import { serverPageReader } from "../../admin/serverList.ts"
 import type { DashboardFailure } from "./errors.ts"
 import type { JobRef, JobTypeRow, Problem, ProblemKind, ServerRow } from "./types.ts"
@@ -77,7 +78,7 @@ export const formatValue = (value: Admin.Value): string => {
 export const scanServers = Effect.fnUntraced(function*(
   options: Admin.ServerListOptions,
   bounds: ScanBounds,
-  pageSize = new AdaptivePageSize(MAX_SERVERS_PER_TRANSACTION)
+  pageSize = new BatchSize(MAX_SERVERS_PER_TRANSACTION)
 ): Effect.fn.Return<ScanPage<Admin.ServerRow>, DashboardFailure, Tenant> {
   const tenant = yield* CurrentTenant
   return yield* collectPages(tenant, pageSize, serverPageReader(options), { ...bounds, cursor: options.cursor })
