@@ -55,6 +55,7 @@ const suites = (...names: Array<string>) => names.map((name) => `test/suites/${n
 const STORE_INDEPENDENT = suites(
   "server/badArguments",
   "server/excessProperties",
+  "server/hostable",
   "server/hostileErrors",
   "server/options",
   "server/purity",

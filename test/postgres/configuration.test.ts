@@ -4,13 +4,13 @@ import { assert, describe, it } from "@effect/vitest"
 import { Config, Context, Effect, Fiber, Layer, Redacted } from "effect"
 import { FoundationDbBackend, PostgresBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
 import type { Backend, BackendError } from "effect-dgen"
-import { spawnSync } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { inspect } from "node:util"
 import { defaults, types } from "pg"
 import { afterEach, beforeAll, vi } from "vitest"
 import { toSettings } from "../../src/internal/backend/postgres/settings.ts"
+import { runIfInstalled } from "../support/installed.ts"
 import { untilTrue } from "../support/until.ts"
 import { scopedProxy } from "./proxy.ts"
 import { freshSchema, run, server, untilRows } from "./support.ts"
@@ -22,14 +22,14 @@ const url = `postgres://app@${address}/postgres`
 
 /** The certificate is self-signed, so it is its own CA. */
 const [certificate, key] = [path.join(server.folder, "server.crt"), path.join(server.folder, "server.key")]
-const hasOpenSsl = spawnSync("openssl", [
+const hasOpenSsl = runIfInstalled("openssl", [
   ..."req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1"
     .split(" "),
   "-out",
   certificate,
   "-keyout",
   key
-], asUser).status === 0
+], asUser)
 
 beforeAll(async () => {
   await server.run(

@@ -1,14 +1,15 @@
 /** A temporary PgBouncer. */
 import { Effect } from "effect"
-import { type ChildProcess, spawn, spawnSync } from "node:child_process"
+import { type ChildProcess, spawn } from "node:child_process"
 import { once } from "node:events"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { Client } from "pg"
+import { runIfInstalled } from "../support/installed.ts"
 import { until } from "../support/until.ts"
 import { asUser } from "./throwawayServer.ts"
 
-export const isPgBouncerInstalled = spawnSync("pgbouncer", ["--version"]).status === 0
+export const isPgBouncerInstalled = runIfInstalled("pgbouncer", ["--version"])
 
 const acceptsQueries = (url: string) =>
   Effect.promise(async () => {

@@ -4,7 +4,7 @@
  * In a hosted project, `Service` makes every definition hosted, and its `start` runs a host and returns an inline
  * client. Tests of guarantees that only `start` gives are declared with `startedOnly`.
  */
-import { Context, Effect, Exit, Layer, Scope } from "effect"
+import { type Cause, Context, Effect, Exit, Layer, Scope } from "effect"
 import { DgenServer } from "effect-dgen"
 import { inject } from "vitest"
 
@@ -17,6 +17,13 @@ const Unhosted = Context.Reference("test/Unhosted", { defaultValue: () => false 
  * server to only one of two hosts, and which one is random.
  */
 export const withoutHost = <A, E, R>(start: Effect.Effect<A, E, R>) => Effect.provideService(start, Unhosted, true)
+
+/**
+ * A tenant layer hosts a definition only once, so a second consumer falls back to `start`. Every other failure of the
+ * host's layer must fail the test, which would otherwise pass without a host.
+ */
+const isAlreadyHosted = (reason: Cause.Reason<unknown>): boolean =>
+  reason._tag === "Fail" && reason.error instanceof DgenServer.InvalidOption && reason.error.option === "layerHost"
 
 const hostedService = () => (name: string, definition: object) => {
   const Base = (DgenServer.Service as any)()(name, { ...definition, hosted: true })
@@ -33,14 +40,14 @@ const hostedService = () => (name: string, definition: object) => {
       const scope = yield* Scope.fork(yield* Scope.Scope)
       const layer = Base.layerHost(behaviour, { ...rest, lockTimeout: rest.lockTimeout ?? "1 hour" })
       const built = yield* Effect.exit(Layer.buildWithScope(Layer.fresh(layer), scope))
-      // A tenant layer hosts a definition only once, so a second consumer falls back to `start`.
-      if (Exit.isFailure(built)) {
-        return yield* start(behaviour, options)
-      }
-      const inlineClient: any = yield* Effect.provideContext(Base.hosted({ tuid }), built.value as any)
+      if (Exit.isFailure(built) && built.cause.reasons.every(isAlreadyHosted)) return yield* start(behaviour, options)
+      const inlineClient: any = yield* Effect.provideContext(Base.hosted({ tuid }), (yield* built) as any)
       return { ...inlineClient, stop: () => Scope.close(scope, Exit.void) }
     })
   return Base
 }
 
-export const Service: typeof DgenServer.Service = inject("hosted") ? hostedService as any : DgenServer.Service
+/** The `Service` of the hosted projects. */
+export const HostedService: typeof DgenServer.Service = hostedService as any
+
+export const Service: typeof DgenServer.Service = inject("hosted") ? HostedService : DgenServer.Service

@@ -45,7 +45,8 @@ export const makeTests = (backend: Store, area: string, withClock = withSuiteTim
       ), { tags })
   return Object.assign(tagged([]), {
     slow: tagged(["slow"]),
-    startedOnly: (_reason: string, when = true) => when && inject("hosted") ? () => {} : tagged([])
+    startedOnly: (reason: string, when = true) =>
+      when && inject("hosted") ? (title: string) => it.skip(`${title} (skipped: ${reason})`, () => {}) : tagged([])
   })
 }
 
