@@ -12,14 +12,12 @@
  *    version of the application, it blocks the queue.
  */
 import * as Cause from "effect/Cause"
-import * as Clock from "effect/Clock"
-import * as Context from "effect/Context"
+import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { capSleep } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { recordActivity } from "../../tenant/activityRecorder.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -44,23 +42,14 @@ import { deadLetterItem } from "../recovery/attempts.ts"
 import type { ServerHeader } from "../storage/header.ts"
 import { prefetchHistory } from "../storage/history.ts"
 import { clearQueuedKey } from "../storage/queuedKeys.ts"
-import { acceptTimerMessage, fireDueTimers } from "../timers/fire.ts"
-import { type BatchResult, type ConsumerState, millisUntilNextTimer } from "./consumerState.ts"
+import { acceptTimerMessage } from "../timers/fire.ts"
+import type { BatchResult, ConsumerState } from "./consumerState.ts"
 import { awaitOrBreakLock } from "./lockWait.ts"
-import { readAlarmMillis, tryClearReadyMarker } from "./readyMarker.ts"
+import { tryClearReadyMarker } from "./readyMarker.ts"
+import { checkTimers, millisUntilNextCheck, shouldCheckTimers } from "./timerCheck.ts"
 import { decodeItem, nextPauseMillis } from "./undecodable.ts"
 
-/**
- * Interval between measurements of the queue length. A measurement of a long queue costs a round trip, and one per second
- * is enough for dashboards.
- */
-const QUEUE_LENGTH_INTERVAL_MILLIS = 1_000
-
-/** Interval at which a busy consumer checks for timers that other transactions have set. */
-const TIMER_CHECK_INTERVAL_MILLIS = 1_000
-
-/** Interval at which an idle consumer checks for idempotency records that other transactions have completed. */
-const EXPIRY_CHECK_INTERVAL_MILLIS = 60 * 60_000
+const CONTINUE: BatchResult = { _tag: "Continue", deadLetter: undefined }
 
 /** Returns the transaction body of one batch. */
 export const batchBody = (
@@ -76,7 +65,30 @@ const runBatch = Effect.fnUntracedEager(function*(
   consumer: ConsumerState
 ): Effect.fn.Return<BatchResult, HandlerCrash | UnreadableState, Transaction> {
   const isTimerCheckDue = shouldCheckTimers(consumer, tx.timeMillis)
-  const [headerBytes, head, length] = yield* allReads([
+  const [headerBytes, head, length] = yield* readHeaderAndQueue(server, tx, consumer, isTimerCheckDue)
+  if (headerBytes === undefined && !server.isHosted) return { _tag: "Killed" }
+  if (isEnded(server)) return leaveToNextConsumer(tx)
+  server.occupancy?.recordStored(length)
+  const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
+  const isEmpty = head.items.length === 0
+  const isLocked = header?.lock !== undefined
+  const isBusy = !isEmpty && !isLocked
+
+  if (shouldMeasureQueue(consumer, tx.timeMillis)) yield* measureQueue(server, tx, consumer, head, isLocked)
+  recordQueueHead(server, head)
+  server.hasBacklog = isLocked || !isEmpty
+
+  const hasFiredTimers = (isTimerCheckDue || !isBusy) && (yield* checkTimers(server, tx, consumer, header, isBusy))
+  if (hasFiredTimers) return CONTINUE
+  if (isLocked) return yield* awaitOrBreakLock(server, tx, consumer, header, header.lock)
+  if (isEmpty) return yield* becomeIdle(server, tx, consumer, header)
+  const dropped = mustCheckExpiry(header, head) ? yield* dropExpiredHead(server, tx, head) : undefined
+  return dropped ?? (yield* processItems(server, tx, context, consumer, header, head))
+})
+
+/** Reads the header, the head of the queue and its length. Prefetches, in the same round trip, what later steps read. */
+const readHeaderAndQueue = (server: ServerInstance, tx: Attempt, consumer: ConsumerState, isTimerCheckDue: boolean) =>
+  allReads([
     tx.get(server.keys.header),
     Queue.peekBatch(tx, server.keys, consumer.batchLimit),
     server.occupancy === undefined ? Effect.succeed(0) : Queue.length(tx, server.keys),
@@ -88,95 +100,29 @@ const runBatch = Effect.fnUntracedEager(function*(
       ? tx.prefetch(() => [server.keys.alarm])
       : Effect.void
   ])
-  if (headerBytes === undefined && !server.isHosted) return { _tag: "Killed" }
-  // The server stopped during the reads. Leave the messages for the next consumer.
-  if (isEnded(server)) {
-    exemptFromComparison(tx)
-    return { _tag: "Continue", deadLetter: undefined }
-  }
-  server.occupancy?.recordStored(length)
-  const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
-  if (tx.timeMillis - consumer.queueMeasuredMillis >= QUEUE_LENGTH_INTERVAL_MILLIS) {
-    const isWholeQueue = head.isEnd && header?.lock === undefined
-    updateGauges(server, { queueLength: isWholeQueue ? head.items.length : yield* Queue.length(tx, server.keys) })
-    consumer.queueMeasuredMillis = tx.timeMillis
-  }
-  // A short backlog can end before the queue is measured.
-  recordActivity(server.tenant, "server", server.definition.name, "maxQueueLength", head.items.length)
-  const isEmpty = head.items.length === 0
-  server.hasBacklog = header?.lock !== undefined || !isEmpty
-  const isLockedOrEmpty = header?.lock !== undefined || isEmpty
-  const needsTimerCheck = isTimerCheckDue || isLockedOrEmpty
-  // A hosted server's alarm covers all its timers, and was read together with the queue.
-  const alarmMillis = needsTimerCheck && server.isHosted ? yield* readAlarmMillis(server, tx, true) : 0
-  if (alarmMillis === Infinity || alarmMillis > tx.timeMillis && !isLockedOrEmpty) {
-    consumer.timers = { dueMillis: Infinity, checkedMillis: tx.timeMillis }
-  } else if (needsTimerCheck) {
-    const { processedCount, dueMillis, keysDueMillis } = yield* fireDueTimers(
-      server,
-      tx,
-      header?.hasIdempotencyRecords === true,
-      consumer
-    )
-    consumer.timers = { dueMillis: processedCount > 0 ? 0 : dueMillis, checkedMillis: tx.timeMillis }
-    server.nextExpiryMillis = keysDueMillis
-    if (tx.hasWrites) exemptFromComparison(tx)
-    if (processedCount > 0) return { _tag: "Continue", deadLetter: undefined }
-  }
-  if (header?.lock !== undefined) return yield* awaitOrBreakLock(server, tx, consumer, header, header.lock)
-  if (isEmpty) resetGauges(server)
-  if (isEmpty && server.isHosted) {
-    return { _tag: "Empty", isMarkerCleared: yield* tryClearReadyMarker(server, tx, consumer, undefined) }
-  }
-  if (isEmpty) {
-    const dueMillis = Math.min(
-      millisUntilNextTimer(server, consumer, tx.timeMillis),
-      millisUntilNextExpiry(server, header, tx.timeMillis)
-    )
-    consumer.watchLoop?.watch(tx, server.keys.push)
-    return { _tag: "Idle", dueMillis }
-  }
-  // An expired message must not run `init`, which may crash. One that has crashed becomes a dead letter.
-  const first = head.items[0]!
-  const dropped = header === undefined || first.attempts > 0 ? yield* dropIfExpired(server, tx, first) : undefined
-  if (dropped !== undefined) {
-    for (const item of isolateFailedItem(head.items).slice(1)) if (!(yield* dropIfExpired(server, tx, item))) break
-    return { _tag: "Continue", ...dropped }
-  }
-  return yield* processItems(server, tx, context, consumer, header, head)
-})
 
-/** Returns whether a known timer is due, or enough time has passed that an earlier timer may have been set. */
-const shouldCheckTimers = ({ timers }: ConsumerState, nowMillis: number): boolean =>
-  nowMillis >= timers.dueMillis || Math.abs(nowMillis - timers.checkedMillis) >= TIMER_CHECK_INTERVAL_MILLIS
-
-/**
- * Returns the time until the next check for expired idempotency records. The wait is capped, because other transactions
- * can complete records whose expiry this consumer does not know. A late check only delays their deletion.
- */
-const millisUntilNextExpiry = (
-  { context, nextExpiryMillis }: ServerInstance,
-  header: ServerHeader | undefined,
-  nowMillis: number
-): number => {
-  if (nextExpiryMillis === Infinity && header?.hasIdempotencyRecords !== true) return Infinity
-  const millis = Math.max(1, nextExpiryMillis - nowMillis)
-  return capSleep(Context.get(context, Clock.Clock), millis, EXPIRY_CHECK_INTERVAL_MILLIS)
+/** Ends the batch of a server that stopped during the reads. */
+const leaveToNextConsumer = (tx: Attempt): BatchResult => {
+  exemptFromComparison(tx)
+  return CONTINUE
 }
 
-/** Updates the server's gauges, unless the server has stopped in this process. */
-const updateGauges = (server: ServerInstance, values: Partial<QueueSample>): void => {
-  if (!isEnded(server)) recordGauges(server, values)
+/** Ends a batch that found no message. A started server watches its queue, and a hosted one clears its ready marker. */
+const becomeIdle = (
+  server: ServerInstance,
+  tx: Attempt,
+  consumer: ConsumerState,
+  header: ServerHeader | undefined
+): Effect.Effect<BatchResult> => {
+  resetGauges(server)
+  if (server.isHosted) return Effect.mapEager(tryClearReadyMarker(server, tx, consumer, undefined), toEmptyResult)
+  consumer.watchLoop?.watch(tx, server.keys.push)
+  return Effect.succeed({ _tag: "Idle", dueMillis: millisUntilNextCheck(server, consumer, header, tx.timeMillis) })
 }
 
-/**
- * Returns the items that precede the first item with a failed delivery attempt. If that item is at the head of the
- * queue, returns it alone (invariant 3).
- */
-const isolateFailedItem = (items: ReadonlyArray<Queue.Item>): ReadonlyArray<Queue.Item> => {
-  const failedIndex = items.findIndex((item) => item.attempts > 0)
-  return failedIndex === -1 ? items : items.slice(0, Math.max(1, failedIndex))
-}
+const toEmptyResult = (isMarkerCleared: boolean): BatchResult => ({ _tag: "Empty", isMarkerCleared })
+
+// --- Handling messages ---
 
 type DecodedEnvelope = Result.Result<Envelopes.Envelope, string>
 
@@ -194,18 +140,13 @@ const processItems = Effect.fnUntracedEager(function*(
   const envelopeAt = (index: number) => envelopes[index] ??= Envelopes.decode(items[index]!.message)
   const first = decodeItem(server, items[0]!, envelopeAt(0))
   if (Result.isFailure(first)) return yield* handleUndecodable(server, tx, consumer, envelopeAt(0), first.failure)
-  const mayRun = (input: IncomingMessage) => {
-    const isRefused = input.message.locks && !Envelopes.isExpired(input, tx.timeMillis) &&
-      consumer.lockPermit?.tryAcquire() === false
-    if (isRefused) exemptFromComparison(tx)
-    return !isRefused
-  }
-  if (!mayRun(first.success)) return { _tag: "NoLockPermit" }
-  updateGauges(server, { oldestMillis: Math.max(0, tx.timeMillis - Result.getOrThrow(envelopeAt(0)).millis) })
+  if (!mayRun(tx, consumer, first.success)) return { _tag: "NoLockPermit" }
+  recordQueueWait(server, tx, Result.getOrThrow(envelopeAt(0)))
+
   const next = (index: number): Delivery | undefined => {
     const item = items[index]
     const input = index === 0 ? first : item && decodeItem(server, item, envelopeAt(index))
-    if (input === undefined || Result.isFailure(input) || !mayRun(input.success)) return undefined
+    if (input === undefined || Result.isFailure(input) || !mayRun(tx, consumer, input.success)) return undefined
     const { millis, payload, timer } = Result.getOrThrow(envelopeAt(index))
     return { input: input.success, data: payload, seed: millis, timer, toEnvelope: () => item!.message }
   }
@@ -213,11 +154,9 @@ const processItems = Effect.fnUntracedEager(function*(
   const batch = yield* applyMessages(server, tx, context, header, { kind: "queue", next }, consumer)
   const count = batch.applied.length
   const lastItem = items[count - 1]!
-  Queue.take(tx, server.keys, items.slice(0, count))
-  for (let index = 0; index < count; index++) clearQueuedKey(tx, server.keys, Result.getOrThrow(envelopeAt(index)))
-  const { occupancy } = server
-  if (occupancy !== undefined) tx.onCommit.unshift(() => occupancy.recordStored(occupancy.stored - count))
+  dequeue(server, tx, items.slice(0, count), envelopeAt)
   const { acquired, applied } = yield* finishTransaction(batch)
+
   const deadLetter = applied.at(-1)!.outcome === "tooManyKeys"
     ? yield* deadLetterItem(server, tx, lastItem, formatTooManyKeys(server))
     : undefined
@@ -226,6 +165,35 @@ const processItems = Effect.fnUntracedEager(function*(
   const isMarkerCleared = !server.hasBacklog && (yield* tryClearReadyMarker(server, tx, consumer, lastItem))
   return { _tag: "Processed", applied, acquired, deadLetter, isDrained, isMarkerCleared }
 })
+
+/**
+ * Returns the items that precede the first item with a failed delivery attempt. If that item is at the head of the
+ * queue, returns it alone (invariant 3).
+ */
+const isolateFailedItem = (items: ReadonlyArray<Queue.Item>): ReadonlyArray<Queue.Item> => {
+  const failedIndex = items.findIndex((item) => item.attempts > 0)
+  return failedIndex === -1 ? items : items.slice(0, Math.max(1, failedIndex))
+}
+
+/** Returns whether a message may run now. One that may lock takes the host's lock permit, if one is free. */
+const mayRun = (tx: Attempt, consumer: ConsumerState, input: IncomingMessage): boolean => {
+  const isRefused = input.message.locks && !Envelopes.isExpired(input, tx.timeMillis) &&
+    consumer.lockPermit?.tryAcquire() === false
+  if (isRefused) exemptFromComparison(tx)
+  return !isRefused
+}
+
+/** Removes the handled messages from the queue, and from what counts against its limit. */
+const dequeue = (
+  { keys, occupancy }: ServerInstance,
+  tx: Attempt,
+  items: ReadonlyArray<Queue.Item>,
+  envelopeAt: (index: number) => DecodedEnvelope
+): void => {
+  Queue.take(tx, keys, items)
+  for (let index = 0; index < items.length; index++) clearQueuedKey(tx, keys, Result.getOrThrow(envelopeAt(index)))
+  if (occupancy !== undefined) tx.onCommit.unshift(() => occupancy.recordStored(occupancy.stored - items.length))
+}
 
 const formatTooManyKeys = ({ definition: { maxIdempotencyKeys } }: ServerInstance): string =>
   `the server already has ${maxIdempotencyKeys} idempotency keys. Send the message again later, or shorten idempotencyRetention`
@@ -260,7 +228,7 @@ const handleUndecodable = Effect.fnUntraced(function*(
     return yield* Effect.fail(new HandlerCrash(undecodable.tag, Cause.die(new Error(undecodable.problem))))
   }
   Queue.take(tx, server.keys, [item])
-  return { _tag: "Continue", deadLetter: undefined }
+  return CONTINUE
 })
 
 /** Returns the keys of the batch's waiting markers and idempotency records, up to the first message that may lock. */
@@ -280,4 +248,64 @@ const keysToPrefetch = (
     if (server.definition.messages.get(tag)?.locks !== false) break
   }
   return [...keys, ...idempotencyPrefetchKeys(server, envelopes)]
+}
+
+// --- Expiry ---
+
+/**
+ * Returns whether the first message's expiry must be checked before the pipeline checks it. An expired message must not
+ * run `init`, which may crash, and one that has crashed becomes a dead letter.
+ */
+const mustCheckExpiry = (header: ServerHeader | undefined, head: Queue.QueueHead): boolean =>
+  header === undefined || head.items[0]!.attempts > 0
+
+/** Drops the expired messages at the head of the queue. Returns `undefined` if the first message has not expired. */
+const dropExpiredHead = Effect.fnUntracedEager(function*(
+  server: ServerInstance,
+  tx: Attempt,
+  { items }: Queue.QueueHead
+): Effect.fn.Return<BatchResult | undefined> {
+  const dropped = yield* dropIfExpired(server, tx, items[0]!)
+  if (dropped === undefined) return undefined
+  for (const item of isolateFailedItem(items).slice(1)) if (!(yield* dropIfExpired(server, tx, item))) break
+  return { _tag: "Continue", ...dropped }
+})
+
+// --- Gauges ---
+
+/**
+ * Interval between measurements of the queue length. A measurement of a long queue costs a round trip, and one per second
+ * is enough for dashboards.
+ */
+const QUEUE_LENGTH_INTERVAL_MILLIS = 1_000
+
+const shouldMeasureQueue = (consumer: ConsumerState, nowMillis: number): boolean =>
+  nowMillis - consumer.queueMeasuredMillis >= QUEUE_LENGTH_INTERVAL_MILLIS
+
+/** Updates the gauge of the queue length. Reads the length unless the batch has read the whole queue. */
+const measureQueue = (
+  server: ServerInstance,
+  tx: Attempt,
+  consumer: ConsumerState,
+  head: Queue.QueueHead,
+  isLocked: boolean
+): Effect.Effect<void> =>
+  Effect.mapEager(
+    head.isEnd && !isLocked ? Effect.succeed(head.items.length) : Queue.length(tx, server.keys),
+    (queueLength) => {
+      updateGauges(server, { queueLength })
+      consumer.queueMeasuredMillis = tx.timeMillis
+    }
+  )
+
+/** Records the number of messages that a batch has read, because a short backlog can end before the queue is measured. */
+const recordQueueHead = ({ definition, tenant }: ServerInstance, head: Queue.QueueHead): void =>
+  recordActivity(tenant, "server", definition.name, "maxQueueLength", head.items.length)
+
+const recordQueueWait = (server: ServerInstance, tx: Attempt, oldest: Envelopes.Envelope): void =>
+  updateGauges(server, { oldestMillis: Math.max(0, tx.timeMillis - oldest.millis) })
+
+/** Updates the server's gauges, unless the server has stopped in this process. */
+const updateGauges = (server: ServerInstance, values: Partial<QueueSample>): void => {
+  if (!isEnded(server)) recordGauges(server, values)
 }

@@ -70,53 +70,76 @@ export const runTurn = <E = never>(
   consumer: ConsumerState,
   runSection: RunLockedSection<E>
 ): Effect.Effect<BatchResult, HandlerCrash | UnreadableState | BackendError | E> => {
-  const resetAttempt = () => {
-    consumer.items = []
-    consumer.startedCount = 0
-  }
-  resetAttempt()
-  const attempt = transact(server.tenant, batchBody(server, consumer), {
+  const attempt = transactBatch(server, consumer)
+  const checked = Context.get(server.context, StrictMode) ? crashIfImpure(consumer, attempt) : attempt
+  const batch = Effect.catch(server.permit.run(checked), (error) => shortenBatchOrFail(server, consumer, error))
+  return Effect.flatMap(
+    traced(batch, "DgenServer.consume", () => ({ attributes: serverIdentity(server) })),
+    (result) => Effect.as(afterCommit(server, consumer, result, runSection), result)
+  )
+}
+
+const transactBatch = (server: ServerInstance, consumer: ConsumerState) => {
+  resetAttempt(consumer)
+  return transact(server.tenant, batchBody(server, consumer), {
     runsUserCode: true,
     // A hosted server has one consumer. Unless transactions call it, its conflicts are with enqueues, which the retry
     // avoids.
     contention: server.isHosted && !server.definition.hasTransactionalCalls ? undefined : server.contention,
-    onRetry: (error, attempts) => {
-      const { _tag } = error.reason
-      // Clearing the ready marker conflicts with concurrent enqueues. Skip it on the retry, so that a busy producer
-      // cannot starve the batch.
-      if (_tag === "Conflict") consumer.mayClearMarker = false
-      if (_tag === "TransactionTooOld" || _tag === "Conflict" && attempts > MAX_CONFLICTS) {
-        consumer.batchLimit = Math.max(1, Math.floor(consumer.startedCount / 2))
-      }
-      resetAttempt()
-      recordRetry(server, error)
-    }
+    onRetry: (error, attempts) => prepareRetry(server, consumer, error, attempts)
   })
-  const checked = Context.get(server.context, StrictMode) ? crashIfImpure(consumer, attempt) : attempt
-  const run = Effect.catch(server.permit.run(checked), (error): typeof attempt => {
-    const size = countsAgainstMessage(server, consumer, error) ? undefined : shorterBatchSize(consumer, error)
-    if (size === undefined) return Effect.fail(error)
-    consumer.batchLimit = size
-    return Effect.succeed({ _tag: "Continue", deadLetter: undefined })
-  })
-  return Effect.flatMap(
-    traced(run, "DgenServer.consume", () => ({ attributes: serverIdentity(server) })),
-    (batch): Effect.Effect<BatchResult, BackendError | UnreadableState | E> => {
-      consumer.hasStoreFailed = false
-      if (batch._tag !== "Processed" || batch.acquired === undefined) consumer.lockPermit?.release()
-      switch (batch._tag) {
-        case "Continue":
-          return Effect.as(reportDeadLetter(server, batch.deadLetter), batch)
-        case "Idle":
-          return Effect.as(logUndecodableOnce(server, consumer, batch), batch)
-        case "Processed":
-          consumer.batchLimit = nextBatchLimit(server, consumer, batch.applied.length)
-          return Effect.as(afterBatch(server, batch, runSection), batch)
-        default:
-          return Effect.succeed(batch)
-      }
-    }
-  )
+}
+
+const resetAttempt = (consumer: ConsumerState): void => {
+  consumer.items = []
+  consumer.startedCount = 0
+}
+
+/** Makes the next transaction attempt of a batch less likely to fail (invariant 2). */
+const prepareRetry = (server: ServerInstance, consumer: ConsumerState, error: BackendError, attempts: number): void => {
+  const { _tag } = error.reason
+  // Clearing the ready marker conflicts with concurrent enqueues. Skip it on the retry, so that a busy producer cannot
+  // starve the batch.
+  if (_tag === "Conflict") consumer.mayClearMarker = false
+  if (_tag === "TransactionTooOld" || _tag === "Conflict" && attempts > MAX_CONFLICTS) {
+    consumer.batchLimit = Math.max(1, Math.floor(consumer.startedCount / 2))
+  }
+  resetAttempt(consumer)
+  recordRetry(server, error)
+}
+
+/** Lets the next turn run a failed batch with fewer messages, if that can help (invariant 2). */
+const shortenBatchOrFail = (
+  server: ServerInstance,
+  consumer: ConsumerState,
+  error: TurnFailure | UnreadableState
+): Effect.Effect<BatchResult, TurnFailure | UnreadableState> => {
+  const size = countsAgainstMessage(server, consumer, error) ? undefined : shorterBatchSize(consumer, error)
+  if (size === undefined) return Effect.fail(error)
+  consumer.batchLimit = size
+  return Effect.succeed({ _tag: "Continue", deadLetter: undefined })
+}
+
+/** Runs the part of a turn that follows its transaction. */
+const afterCommit = <E>(
+  server: ServerInstance,
+  consumer: ConsumerState,
+  batch: BatchResult,
+  runSection: RunLockedSection<E>
+): Effect.Effect<void, BackendError | UnreadableState | E> => {
+  consumer.hasStoreFailed = false
+  if (batch._tag !== "Processed" || batch.acquired === undefined) consumer.lockPermit?.release()
+  switch (batch._tag) {
+    case "Processed":
+      consumer.batchLimit = nextBatchLimit(server, consumer, batch.applied.length)
+      return runActionsAndLockedSection(server, batch, runSection)
+    case "Continue":
+      return reportDeadLetter(server, batch.deadLetter)
+    case "Idle":
+      return logUndecodableOnce(server, consumer, batch)
+    default:
+      return Effect.void
+  }
 }
 
 /** Makes a violation of strict mode a crash, so that shorter batches find the message that is at fault (invariant 2). */
@@ -163,7 +186,7 @@ const countsAgainstMessage = (
   !isInstanceOf(Cause.squash(error.cause), HandlerTimeout) && !isRejection(error.cause)
 
 /** Runs the actions of a committed batch, and then its locked section. Actions receive the state after the batch. */
-const afterBatch = <E>(
+const runActionsAndLockedSection = <E>(
   server: ServerInstance,
   { acquired, applied, deadLetter }: Extract<BatchResult, { _tag: "Processed" }>,
   runSection: RunLockedSection<E>

@@ -236,76 +236,52 @@ export class Host implements LocalHost {
     while (!this.#isClosed && !this.#hostServices.actionLimit.isReached) {
       const activation = this.#runQueue.take()
       if (activation === undefined) break
-      if (!this.isPreferred(activation.hash) && !activation.isAwaitingLock && activation.delegation === undefined) {
-        this.#handOver(activation)
-        continue
-      }
-      activation.status = "running"
-      activation.wasNotified = false
-      const resident = this.#activations.getResident(activation)
-      resident.consumer.mayClearMarker = this.#now() >= activation.keepMarkerUntilMillis
-      resident.server.inFlight.enter()
-      trackStackDepth(resident.forkTurn ??= this.#makeForkTurn(activation, resident))
+      if (this.#mayRun(activation)) this.#startTurn(activation)
+      else this.#handOver(activation)
     }
     if (this.#runQueue.size < MAX_RUN_QUEUE_SIZE / 2) this.#watcher.onCapacity()
   }
 
-  /** Leaves a server that is now placed elsewhere to its new host, which will find its ready marker (invariant 6). */
-  #handOver(activation: Activation): void {
-    this.#runQueue.release(activation)
-    this.#watcher.handOver()
-    this.#leave(activation)
+  /** Returns whether a server gets turns on this host (invariants 6, 7). */
+  #mayRun(activation: Activation): boolean {
+    return this.isPreferred(activation.hash) || activation.isAwaitingLock || activation.delegation !== undefined
   }
 
-  /** Stops scheduling a server that is placed on another host. */
-  #leave(activation: Activation): void {
-    // The marker must count as new if the server returns to this host.
-    activation.readyMarker = ""
-    activation.declined = undefined
-    activation.isAwaitingLock = false
-    this.#activations.markIdle(activation)
+  #startTurn(activation: Activation): void {
+    activation.status = "running"
+    activation.wasNotified = false
+    const resident = this.#activations.getResident(activation)
+    resident.consumer.mayClearMarker = this.#now() >= activation.keepMarkerUntilMillis
+    resident.server.inFlight.enter()
+    trackStackDepth(resident.forkTurn ??= this.#makeForkTurn(activation, resident))
   }
 
-  #releaseSlot(activation: Activation): void {
-    this.#runQueue.release(activation)
-    this.#startTurns()
-  }
-
+  /** Returns the function that runs one turn of an activation in a new fiber (`consumer/turn.ts`). */
   #makeForkTurn(activation: Activation, resident: ResidentServer): () => void {
     const { consumer, server, supervisor } = resident
-    const permit = consumer.lockPermit = this.#hostServices.lockLimit.makePermit()
-    const endTurn = (result: BatchResult | number) => {
-      server.inFlight.leave()
-      this.#runQueue.release(activation)
-      permit.release()
-      const endsDelegation = this.#delegator.endTurn(
-        activation,
-        resident,
-        typeof result === "number" ? undefined : result
-      )
-      if (endsDelegation && !this.isPreferred(activation.hash)) this.#leave(activation)
-      else if (typeof result !== "number") this.#reschedule(activation, result)
-      else this.#suspend(activation, result)
-      this.#startTurns()
-      return Effect.void
-    }
-    const onInternalError = (cause: Cause.Cause<unknown>) => {
-      const message = `${server.name}: a turn failed with an internal error and will be retried`
-      return Effect.as(reportInternalError("hosts", message, cause), RETRY_MILLIS)
-    }
+    consumer.lockPermit = this.#hostServices.lockLimit.makePermit()
+    const endTurn = (result: BatchResult | number) => this.#endTurn(activation, resident, result)
     const turn = Effect.matchCauseEffect(supervisor.turn, {
       onSuccess: endTurn,
-      onFailure: (cause) => {
-        activation.isAwaitingLock = false
-        permit.release()
-        this.#releaseSlot(activation)
-        const recovery = Effect.suspend(() => this.#recover(activation, resident, cause))
-        return Effect.flatMap(Effect.catchCause(recovery, onInternalError), endTurn)
-      }
+      onFailure: (cause) => Effect.flatMap(this.#onTurnFailure(activation, resident, cause), endTurn)
     })
     const execution = { server, blocksQueue: true, isFinished: false, onWait: () => this.#releaseSlot(activation) }
     const fork = Effect.runForkWith(Context.add(this.#config.context, CurrentExecution, execution))
     return () => void fork(turn)
+  }
+
+  /** Frees what a turn holds, and schedules the next one. After a failure, `result` is the delay in milliseconds. */
+  #endTurn(activation: Activation, resident: ResidentServer, result: BatchResult | number): Effect.Effect<void> {
+    resident.server.inFlight.leave()
+    this.#runQueue.release(activation)
+    resident.consumer.lockPermit?.release()
+    const hasFailed = typeof result === "number"
+    const endsDelegation = this.#delegator.endTurn(activation, resident, hasFailed ? undefined : result)
+    if (endsDelegation && !this.isPreferred(activation.hash)) this.#leave(activation)
+    else if (hasFailed) this.#suspend(activation, result)
+    else this.#reschedule(activation, result)
+    this.#startTurns()
+    return Effect.void
   }
 
   /** Returns an activation to the run queue after a successful turn, suspends it, or marks it idle. */
@@ -327,7 +303,18 @@ export class Host implements LocalHost {
     this.#enqueue(activation)
   }
 
-  /** Handles a failed turn. Returns the time for which the activation is then suspended. */
+  /** Frees the slot of a failed turn, and recovers. Returns the time for which the activation is then suspended. */
+  #onTurnFailure(activation: Activation, resident: ResidentServer, cause: Cause.Cause<TurnError>) {
+    activation.isAwaitingLock = false
+    resident.consumer.lockPermit?.release()
+    this.#releaseSlot(activation)
+    return Effect.catchCause(Effect.suspend(() => this.#recover(activation, resident, cause)), (internal) => {
+      const message = `${resident.server.name}: a turn failed with an internal error and will be retried`
+      return Effect.as(reportInternalError("hosts", message, internal), RETRY_MILLIS)
+    })
+  }
+
+  /** Declines a server that needs another version of the application (invariant 7), or restarts it after a crash. */
   #recover(activation: Activation, resident: ResidentServer, cause: Cause.Cause<TurnError>): Effect.Effect<number> {
     const { server, supervisor } = resident
     const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error
@@ -357,6 +344,27 @@ export class Host implements LocalHost {
     if (millis === Infinity || this.#isClosed) return
     const delayMillis = Math.max(1, capSleep(this.#clock, millis))
     activation.cancelTimer = setSharedTimeout(this.#clock, this.#config.context, delayMillis, EXACT_RESOLUTION, resume)
+  }
+
+  /** Leaves a server that is now placed elsewhere to its new host, which will find its ready marker (invariant 6). */
+  #handOver(activation: Activation): void {
+    this.#runQueue.release(activation)
+    this.#watcher.handOver()
+    this.#leave(activation)
+  }
+
+  /** Stops scheduling a server that is placed on another host. */
+  #leave(activation: Activation): void {
+    // The marker must count as new if the server returns to this host.
+    activation.readyMarker = ""
+    activation.declined = undefined
+    activation.isAwaitingLock = false
+    this.#activations.markIdle(activation)
+  }
+
+  #releaseSlot(activation: Activation): void {
+    this.#runQueue.release(activation)
+    this.#startTurns()
   }
 
   // --- Direct messages ---
