@@ -100,7 +100,7 @@ export interface StoredAssigns {
   readonly tag: typeof ASSIGNS
   size: number
   hasMarker: boolean
-  readonly entries: Map<string, NodeSlot>
+  readonly entries: Map<string, NodeRef>
 }
 export interface StoredComponents {
   readonly tag: typeof COMPONENTS
@@ -110,10 +110,10 @@ export interface StoredComponents {
 }
 
 /** A mutable reference to a node, which is set when the node's first row is parsed. */
-export interface NodeSlot {
+export interface NodeRef {
   stored: StoredNode | undefined
 }
-export interface StoredItem extends NodeSlot {
+export interface StoredItem extends NodeRef {
   order: string | undefined
   /** The size of the key that holds `order`. */
   keyBytes: number
@@ -121,7 +121,7 @@ export interface StoredItem extends NodeSlot {
 
 /** Parses the rows under `prefix` into a tree. Throws `CodecError` if they do not follow the layout. */
 export const parseRows = (rows: ReadonlyArray<KeyValue>, prefix: Uint8Array): StoredNode => {
-  const root: NodeSlot = { stored: undefined }
+  const root: NodeRef = { stored: undefined }
   for (const row of unpack(rows, prefix).rows) {
     const elements = Tuple.unpackResult(row.key, prefix.length)
     if (Result.isFailure(elements)) throw new CodecError([], "invalid key in the stored state")
@@ -143,13 +143,13 @@ const addChildSizes = (node: StoredNode | undefined): number => {
   return node.size
 }
 
-const insertRow = (root: NodeSlot, elements: ReadonlyArray<Tuple.Element>, row: KeyValue, size: number): void => {
+const insertRow = (root: NodeRef, elements: ReadonlyArray<Tuple.Element>, row: KeyValue, size: number): void => {
   const { value } = row
   const path: Array<string> = []
-  let slot = root
+  let ref = root
   for (let index = 0; path.length <= MAX_DEPTH; index += 2) {
     const tag = elements[index]
-    const stored = slot.stored ??= emptyNode(tag, path)
+    const stored = ref.stored ??= emptyNode(tag, path)
     if (stored.tag !== tag) throw new CodecError(path, "the value is stored in two layouts at once")
     const element = elements[index + 1]
     const isLast = elements.length === index + 2
@@ -168,7 +168,7 @@ const insertRow = (root: NodeSlot, elements: ReadonlyArray<Tuple.Element>, row: 
     const name = element instanceof Uint8Array ? decodeWtf8(element) : element
     if (typeof name !== "string") throw new CodecError(path, "invalid key in the stored state")
     path.push(name)
-    if (stored.tag === ASSIGNS) slot = getOrCreate(stored.entries, name, () => ({ stored: undefined }))
+    if (stored.tag === ASSIGNS) ref = getOrCreate(stored.entries, name, () => ({ stored: undefined }))
     else {
       const item = getOrCreate(
         stored.items,
@@ -180,17 +180,17 @@ const insertRow = (root: NodeSlot, elements: ReadonlyArray<Tuple.Element>, row: 
         item.keyBytes = size - value.length
         return
       }
-      slot = item
+      ref = item
     }
     if (isLast) throw new CodecError(path, "invalid key in the stored state")
   }
   throw new CodecError(path, `entries are nested more than ${MAX_DEPTH} levels deep`)
 }
 
-const getOrCreate = <H extends NodeSlot>(slots: Map<string, H>, name: string, make: () => H): H => {
-  let slot = slots.get(name)
-  if (slot === undefined) slots.set(name, slot = make())
-  return slot
+const getOrCreate = <H extends NodeRef>(refs: Map<string, H>, name: string, make: () => H): H => {
+  let ref = refs.get(name)
+  if (ref === undefined) refs.set(name, ref = make())
+  return ref
 }
 
 const emptyNode = (tag: Tuple.Element | undefined, path: Path): StoredNode => {

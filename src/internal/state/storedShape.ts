@@ -153,14 +153,14 @@ export const movedShape = (parent: unknown, name: string): MovedShape | undefine
 
 const toAssignsShape = (plan: AssignsPlan, stored: StoredAssigns, value: unknown, path: Path): AssignsShape => {
   const entries = new Map<string, StoredShape>()
-  for (const [name, slot] of stored.entries) {
+  for (const [name, ref] of stored.entries) {
     const entry = plan.fields.get(name) ?? plan.rest
     const isKnown = entry !== undefined && Object.hasOwn(value as object, name)
     entries.set(
       name,
       isKnown
-        ? toStoredShape(entry.plan, slot.stored!, (value as Record<string, unknown>)[name], [...path, name])
-        : unknownEntry(slot.stored!.size)
+        ? toStoredShape(entry.plan, ref.stored!, (value as Record<string, unknown>)[name], [...path, name])
+        : unknownEntry(ref.stored!.size)
     )
   }
   return { kind: "assigns", size: stored.size, value, entries }

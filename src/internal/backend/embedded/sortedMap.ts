@@ -163,13 +163,13 @@ export class SortedMap<V> {
    * map must not be empty. The result is valid until the next call.
    */
   #find(key: string): EntryPosition {
-    const slot = 2 * (key.length % HINT_BUCKETS)
-    let position = this.#hints[slot]!
+    const hint = 2 * (key.length % HINT_BUCKETS)
+    let position = this.#hints[hint]!
     if (this.#isFloor(position, key)) return position
     if (!this.#isInChunk(position.index, key)) {
       const newer = position
-      position = this.#hints[slot] = this.#hints[slot + 1]!
-      this.#hints[slot + 1] = newer
+      position = this.#hints[hint] = this.#hints[hint + 1]!
+      this.#hints[hint + 1] = newer
       if (this.#isFloor(position, key)) return position
       if (!this.#isInChunk(position.index, key)) position.index = this.#findChunk(key)
     }

@@ -31,7 +31,7 @@ const SUSPECT_SECONDS = READ_TIMEOUT_SECONDS / 2
 
 const ACQUIRE_TIMEOUT_SECONDS = 30
 
-/** Idle connections are closed after this time, so that other processes can have their slots. */
+/** Idle connections are closed after this time, so that other processes can connect. */
 const IDLE_TIMEOUT_SECONDS = 5
 
 /** The pool does not give up its last connections, one for reads and one for commits. */
@@ -78,7 +78,7 @@ interface Users {
   abortError: Error | undefined
 }
 
-interface Slot {
+interface Usage {
   users: Users | undefined
   /** The connection's number of responses when the pool last saw it change, and the time of that. */
   responseCount: number
@@ -93,7 +93,7 @@ export class ConnectionPool {
   readonly #committers = makeUsers(QUERY_TIMEOUT_SECONDS)
   readonly reads = this.#poolFor(this.#readers)
   readonly commits = this.#poolFor(this.#committers)
-  readonly #slots = new Map<Connection, Slot>()
+  readonly #usages = new Map<Connection, Usage>()
   readonly #idle = new IdleConnections((connection) => this.#rollBack(connection))
   readonly #closing = new Set<Promise<void>>()
   readonly #lost: LostSessions
@@ -129,7 +129,7 @@ export class ConnectionPool {
     try {
       return this.#listener = await this.#options.openListener(this.#closed.signal)
     } catch (error) {
-      if (isTooManyConnections(error) && this.#slots.size > 0) this.#reduceLimit(error)
+      if (isTooManyConnections(error) && this.#usages.size > 0) this.#reduceLimit(error)
       throw error
     }
   }
@@ -162,7 +162,7 @@ export class ConnectionPool {
       abort: (error) => {
         users.abortError = error
         for (const { reject } of users.waiters.splice(0)) reject(error)
-        for (const [connection, slot] of this.#slots) if (slot.users === users) connection.destroy(error)
+        for (const [connection, usage] of this.#usages) if (usage.users === users) connection.destroy(error)
       }
     }
   }
@@ -176,7 +176,7 @@ export class ConnectionPool {
   }
 
   #assign(connection: Connection, users: Users): Connection {
-    this.#slots.get(connection)!.users = users
+    this.#usages.get(connection)!.users = users
     users.inUse++
     connection.timeoutSeconds = users.timeoutSeconds
     connection.mayCommit = users === this.#committers
@@ -184,11 +184,11 @@ export class ConnectionPool {
   }
 
   #release(connection: Connection, inTransaction: boolean): void {
-    const slot = this.#slots.get(connection)
-    if (slot === undefined) return
-    if (slot.users !== undefined) slot.users.inUse--
-    slot.users = undefined
-    if (this.#slots.size > this.#limit || this.#closed.signal.aborted) return connection.destroy(closedError())
+    const usage = this.#usages.get(connection)
+    if (usage === undefined) return
+    if (usage.users !== undefined) usage.users.inUse--
+    usage.users = undefined
+    if (this.#usages.size > this.#limit || this.#closed.signal.aborted) return connection.destroy(closedError())
     connection.needsRollback ||= inTransaction
     const next = this.#nextUsers()
     if (next !== undefined) next.waiters.shift()!.resolve(this.#assign(connection, next))
@@ -214,10 +214,10 @@ export class ConnectionPool {
       users.waiters.shift()!.resolve(this.#assign(connection, users))
     }
     if (this.#opening !== undefined || this.#readers.waiters.length + this.#committers.waiters.length === 0) return
-    const count = this.#slots.size + this.#closing.size + this.#lost.committingCount
+    const count = this.#usages.size + this.#closing.size + this.#lost.committingCount
     const size = this.#options.maxConnections - 1
     const mayRegrow = this.#limit < size && this.#seconds >= this.#regrowSeconds
-    if (count < size && (this.#slots.size === 0 || mayRegrow || (users !== undefined && count < this.#limit))) {
+    if (count < size && (this.#usages.size === 0 || mayRegrow || (users !== undefined && count < this.#limit))) {
       this.#opening = this.#options.open(this.#closed.signal).then(
         (connection) => this.#add(connection),
         (error) => this.#onOpenFailure(error)
@@ -227,8 +227,8 @@ export class ConnectionPool {
 
   #add(connection: Connection): void {
     this.#opening = this.#refusal = undefined
-    this.#slots.set(connection, { users: undefined, responseCount: 0, respondedSeconds: this.#seconds })
-    this.#limit = Math.max(this.#limit, this.#slots.size + this.#lost.committingCount)
+    this.#usages.set(connection, { users: undefined, responseCount: 0, respondedSeconds: this.#seconds })
+    this.#limit = Math.max(this.#limit, this.#usages.size + this.#lost.committingCount)
     connection.onLost((wasBusy) => this.#remove(connection, wasBusy))
     this.#release(connection, false)
   }
@@ -236,7 +236,7 @@ export class ConnectionPool {
   /** Invariant 5. */
   #onOpenFailure(error: BackendError): void {
     this.#opening = undefined
-    if (this.#slots.size > 0) return this.#reduceLimit(error)
+    if (this.#usages.size > 0) return this.#reduceLimit(error)
     if (isTooManyConnections(error)) {
       this.#refusal = error
       this.#warnAboutLimit(error)
@@ -248,7 +248,7 @@ export class ConnectionPool {
   }
 
   #reduceLimit(error: unknown): void {
-    const count = this.#slots.size + this.#lost.committingCount
+    const count = this.#usages.size + this.#lost.committingCount
     const isAtLimit = isTooManyConnections(error)
     this.#limit = isAtLimit && count > MIN_CONNECTIONS ? count - 1 : count
     this.#regrowSeconds = this.#seconds + REGROW_DELAY_SECONDS
@@ -256,7 +256,7 @@ export class ConnectionPool {
     else if (!this.#closed.signal.aborted) {
       this.#options.log.warn("could not open another connection. Continuing with those that are open", error)
     }
-    if (this.#slots.size > this.#limit) this.#idle.list()[0]?.destroy(closedError())
+    if (this.#usages.size > this.#limit) this.#idle.list()[0]?.destroy(closedError())
   }
 
   #warnAboutLimit(error: unknown): void {
@@ -269,8 +269,8 @@ export class ConnectionPool {
   }
 
   #remove(connection: Connection, wasBusy: boolean): void {
-    const { users } = this.#slots.get(connection)!
-    this.#slots.delete(connection)
+    const { users } = this.#usages.get(connection)!
+    this.#usages.delete(connection)
     if (users === undefined) this.#idle.remove(connection)
     else users.inUse--
     if (wasBusy && connection.mayCommit) this.#lost.addCommitting(connection)
@@ -298,18 +298,18 @@ export class ConnectionPool {
     const error = new ConnectionLost("the server did not respond on another connection, nor lately on this one")
     this.#options.log.warn("the server did not respond to a query in time. Replacing the connections that are silent")
     // No waiter may receive a suspect in the meantime.
-    const suspects = [...this.#slots.keys()].filter((connection) => this.#quietSeconds(connection) >= SUSPECT_SECONDS)
+    const suspects = [...this.#usages.keys()].filter((connection) => this.#quietSeconds(connection) >= SUSPECT_SECONDS)
     for (const connection of suspects) this.#idle.remove(connection)
     for (const connection of suspects) connection.destroy(error)
   }
 
   #quietSeconds(connection: Connection): number {
-    const slot = this.#slots.get(connection)!
-    if (slot.responseCount !== connection.responseCount) {
-      slot.responseCount = connection.responseCount
-      slot.respondedSeconds = this.#seconds
+    const usage = this.#usages.get(connection)!
+    if (usage.responseCount !== connection.responseCount) {
+      usage.responseCount = connection.responseCount
+      usage.respondedSeconds = this.#seconds
     }
-    return this.#seconds - slot.respondedSeconds
+    return this.#seconds - usage.respondedSeconds
   }
 
   #rollBack(connection: Connection): void {
@@ -330,7 +330,7 @@ export class ConnectionPool {
 
   #tick(): void {
     this.#seconds++
-    for (const connection of this.#slots.keys()) this.#quietSeconds(connection)
+    for (const connection of this.#usages.keys()) this.#quietSeconds(connection)
     for (const connection of this.#idle.list().slice(0, -MIN_CONNECTIONS)) {
       if (this.#quietSeconds(connection) >= IDLE_TIMEOUT_SECONDS) connection.destroy(closedError())
     }

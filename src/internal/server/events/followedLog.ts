@@ -72,7 +72,7 @@ interface Read {
 }
 
 /** The read that continues from a position, and the number of its events that precede that position. */
-interface Slot {
+interface CachedPage {
   readonly read: Read
   readonly offset: number
 }
@@ -82,15 +82,15 @@ export type NextPage = (
   after: EventId | undefined
 ) => Effect.Effect<LogPage & { readonly changed?: Effect.Effect<void> }, PageError>
 
-const slotKey = (id: EventId | undefined): string => id === undefined ? "" : Bytes.toLatin1(id)
+const positionKey = (id: EventId | undefined): string => id === undefined ? "" : Bytes.toLatin1(id)
 
 class FollowedLog {
   readonly #tenant: TenantRuntime
   readonly #log: EventLogKeys
   readonly #scope: Scope.Scope
   #changed = Deferred.makeUnsafe<void>()
-  readonly #slots = new Map<string, Slot>()
-  /** The reads that have ended, oldest first, with their size and the keys of their slots. */
+  readonly #cachedPages = new Map<string, CachedPage>()
+  /** The reads that have ended, oldest first, with their size and the keys of their cached pages. */
   readonly #cached = new Map<Read, { readonly bytes: number; readonly keys: ReadonlyArray<string> }>()
   #cachedBytes = 0
   #reads = 0
@@ -113,11 +113,11 @@ class FollowedLog {
       Effect.suspend(() => {
         const { closedError } = this.#tenant.keyWatcher
         if (closedError !== undefined) return Effect.fail(closedError)
-        const slot = this.#slots.get(slotKey(after))
+        const cached = this.#cachedPages.get(positionKey(after))
         const { offset, read } =
-          slot !== undefined && this.#isUsable(slot, Math.max(firstRead, this.#firstReadAfterKill))
-            ? slot
-            : this.#startRead(after, slot?.read)
+          cached !== undefined && this.#isUsable(cached, Math.max(firstRead, this.#firstReadAfterKill))
+            ? cached
+            : this.#startRead(after, cached?.read)
         return Effect.map(
           Deferred.await(read.result),
           (page) => ({ ...page, events: page.events.slice(offset), changed: this.#awaitChange(read.changes) })
@@ -152,7 +152,7 @@ class FollowedLog {
   }
 
   /** Invariants 3 and 4. */
-  #isUsable({ offset, read }: Slot, firstRead: number): boolean {
+  #isUsable({ offset, read }: CachedPage, firstRead: number): boolean {
     return read.number === Infinity || read.number >= firstRead && read.epoch === this.#tenant.backend.timeline.epoch &&
         (read.page?.events.length !== offset || read.changes === this.#changes)
   }
@@ -168,10 +168,10 @@ class FollowedLog {
   }
 
   /** Starts a read after the one that it replaces has ended. The followers that arrive until then share it. */
-  #startRead(after: EventId | undefined, previous: Read | undefined): Slot {
+  #startRead(after: EventId | undefined, previous: Read | undefined): CachedPage {
     const read: Read = { result: Deferred.makeUnsafe(), page: undefined, number: Infinity, epoch: 0, changes: 0 }
-    const slot = { read, offset: 0 }
-    this.#slots.set(slotKey(after), slot)
+    const cached = { read, offset: 0 }
+    this.#cachedPages.set(positionKey(after), cached)
     const run = Effect.gen({ self: this }, function*() {
       if (previous !== undefined) yield* Effect.exit(Deferred.await(previous.result))
       yield* Effect.yieldNow
@@ -184,20 +184,20 @@ class FollowedLog {
       return page
     })
     Fiber.runIn(Effect.runForkWith(this.#tenant.keyWatcher.context)(run), this.#scope).addObserver((exit) => {
-      this.#cache(slotKey(after), read)
+      this.#cache(positionKey(after), read)
       Deferred.doneUnsafe(read.result, exit)
     })
-    return slot
+    return cached
   }
 
   /** Caches a read that has ended (invariant 2). */
   #cache(key: string, read: Read): void {
     const { events = [], hasMore = false } = read.page ?? {}
-    const keys = [key, ...events.slice(0, hasMore ? -1 : undefined).map(({ id }) => slotKey(id))]
+    const keys = [key, ...events.slice(0, hasMore ? -1 : undefined).map(({ id }) => positionKey(id))]
     const bytes = events.reduce((sum, { size }) => sum + size + OVERHEAD_BYTES, OVERHEAD_BYTES)
     this.#evict(MAX_CACHE_BYTES - bytes)
     keys.forEach((key, offset) => {
-      if ((this.#slots.get(key)?.read.number ?? -1) < read.number) this.#slots.set(key, { read, offset })
+      if ((this.#cachedPages.get(key)?.read.number ?? -1) < read.number) this.#cachedPages.set(key, { read, offset })
     })
     this.#cached.set(read, { bytes, keys })
     this.#cachedBytes += bytes
@@ -206,7 +206,7 @@ class FollowedLog {
   #evict(maxBytes: number): void {
     for (const [read, { bytes, keys }] of this.#cached) {
       if (this.#cachedBytes <= maxBytes) return
-      for (const key of keys) if (this.#slots.get(key)?.read === read) this.#slots.delete(key)
+      for (const key of keys) if (this.#cachedPages.get(key)?.read === read) this.#cachedPages.delete(key)
       this.#cached.delete(read)
       this.#cachedBytes -= bytes
     }

@@ -2,16 +2,16 @@
  * Placement: the choice of each server's preferred host. Hosts that see the same live hosts compute the same placement.
  * Correctness does not depend on it: if two hosts run a server, their transactions conflict (rules R2, H4).
  *
- * The hash of a tuid selects a slot, and each slot is assigned by rendezvous hashing with bounded loads (Mirrokni, Thorup
- * and Zadimoghaddam, "Consistent Hashing with Bounded Loads"). No host gets more than its equal share of the slots,
- * rounded up, and most slots keep their host when another host joins or leaves. Up to eight hosts, a slot is a shard.
- * With more hosts, each shard is split into several slots.
+ * The hash of a tuid selects a segment, and each segment is assigned by rendezvous hashing with bounded loads
+ * (Mirrokni, Thorup and Zadimoghaddam, "Consistent Hashing with Bounded Loads"). No host gets more than its equal share
+ * of the segments, rounded up, and most segments keep their host when another host joins or leaves. Up to eight hosts,
+ * a segment is a shard. With more hosts, each shard is split into several segments.
  */
 import * as Bytes from "../../encoding/bytes.ts"
 import { hash, SHARD_COUNT } from "../storage/readyIndex.ts"
 
-/** With four slots per host, rounding up gives a host at most a quarter more than the average. */
-const MIN_SLOTS_PER_HOST = 4
+/** With four segments per host, rounding up gives a host at most a quarter more than the average. */
+const MIN_SEGMENTS_PER_HOST = 4
 
 export interface Placement {
   /** The shards that contain servers of this host, in ascending order. */
@@ -22,21 +22,24 @@ export interface Placement {
 
 /** Computes the placement as the host `selfId` sees it. `hostIds` is sorted and includes `selfId`. */
 export const place = (selfId: string, hostIds: ReadonlyArray<string>): Placement => {
-  let slotCount = SHARD_COUNT
-  while (slotCount < MIN_SLOTS_PER_HOST * hostIds.length) slotCount *= 2
-  const capacity = Math.ceil(slotCount / hostIds.length)
+  let segmentCount = SHARD_COUNT
+  while (segmentCount < MIN_SEGMENTS_PER_HOST * hostIds.length) segmentCount *= 2
+  const capacity = Math.ceil(segmentCount / hostIds.length)
   const hosts = hostIds.map((id) => ({ id, seed: hash(Bytes.fromLatin1(id)), load: 0 }))
-  const isOwnSlot = Array.from({ length: slotCount }, (_, slot) => {
-    const slotBytes = Uint8Array.of(slot, slot >>> 8)
+  const isOwnSegment = Array.from({ length: segmentCount }, (_, segment) => {
+    const segmentBytes = Uint8Array.of(segment, segment >>> 8)
     let best = hosts[0]!
     let bestScore = -1
     for (const host of hosts) {
-      const score = host.load < capacity ? hash(slotBytes, host.seed) : -1
+      const score = host.load < capacity ? hash(segmentBytes, host.seed) : -1
       if (score > bestScore) [best, bestScore] = [host, score]
     }
     best.load++
     return best.id === selfId
   })
-  const shards = new Set(isOwnSlot.flatMap((isOwn, slot) => isOwn ? [slot % SHARD_COUNT] : []))
-  return { shards: [...shards].sort((a, b) => a - b), isPreferred: (tuidHash) => isOwnSlot[tuidHash % slotCount]! }
+  const shards = new Set(isOwnSegment.flatMap((isOwn, segment) => isOwn ? [segment % SHARD_COUNT] : []))
+  return {
+    shards: [...shards].sort((a, b) => a - b),
+    isPreferred: (tuidHash) => isOwnSegment[tuidHash % segmentCount]!
+  }
 }
