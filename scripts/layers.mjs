@@ -10,7 +10,6 @@ import { dirname, join, relative, resolve } from "node:path"
 const LAYERS = [
   ["internal/encoding/tuple", "order-preserving tuple encoding and key ranges"],
   ["Tuple.ts", "public API: tuples"],
-  ["Subspace.ts", "public API: tuple prefixes"],
   ["internal/diagnostics", "formatting of values and errors as safe, bounded text"],
   ["internal/encoding", "byte helpers, MessagePack, counters, schema codecs and redaction masks"],
   ["internal/recurrence", "occurrences of intervals and cron expressions, time zones"],
@@ -118,7 +117,6 @@ const RAW_PREFIX = /\b(?:strinc|endOfRawPrefix|hasRawPrefix)\b/
 const RAW_PREFIX_USERS = new Set([
   "internal/encoding/tuple/ranges.ts",
   "Tuple.ts",
-  "Subspace.ts",
   "internal/backend/shared/directory.ts",
   "internal/backend/shared/formatMarker.ts",
   "internal/backend/postgres/partitions.ts",
@@ -193,9 +191,24 @@ const visit = (file) => {
 }
 for (const file of files) visit(file)
 
+/** Prints the lines of each folder without comments, imports and blank lines, so that growth is seen. */
+const printCodeLines = () => {
+  const counts = new Map()
+  for (const [file, text] of sources) {
+    const folder = /^(internal\/[^/]+|[^/]+)\//.exec(pathInSrc(file))?.[1] ?? "public modules"
+    const lines = text.replace(/^import\b[^"]*"[^"]*"/gm, "").split("\n").filter((line) => line.trim() !== "").length
+    for (const name of [folder, "total"]) counts.set(name, (counts.get(name) ?? 0) + lines)
+  }
+  console.log("\nLines of code")
+  for (const [name, lines] of [...counts].sort((a, b) => a[1] - b[1])) {
+    console.log(`${name.padEnd(24)}${String(lines).padStart(7)}`)
+  }
+}
+
 if (process.argv.includes("--draw")) {
   const width = Math.max(...LAYERS.map(([name]) => name.length))
   for (const [name, description] of LAYERS.toReversed()) console.log(`${name.padEnd(width)}  ${description}`)
+  printCodeLines()
 }
 for (const problem of problems) console.error(problem)
 if (problems.length > 0) process.exit(1)

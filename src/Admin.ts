@@ -25,6 +25,7 @@
  * `ScheduleNotFound`. The error's `suggestions` has the closest existing names, and nothing is created or changed. An
  * invalid argument fails with `InvalidOption`.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 import type * as Effect from "effect/Effect"

@@ -1,7 +1,7 @@
 /**
  * A durable FIFO queue with dead letters. Every server stores its messages in such a queue, and the `queue` method of
- * its definition returns it. All operations except `requeueAll` are transaction effects, so they commit atomically with
- * the other writes of their transaction.
+ * its definition returns it. All operations except `requeueAll` and `removeAll` are transaction effects, so they commit
+ * atomically with the other writes of their transaction.
  *
  * Items are ordered by commit, and within a commit by the order in which they were pushed. A push never conflicts with
  * another push or with a consumer. Two consumers that take the same item conflict, and one of them is retried.
@@ -9,6 +9,7 @@
  * Anything pushed to a server's queue must be an encoded message of that server. Send messages with `cast` or `castTx`,
  * and use this module to inspect the queue and to manage its dead letters.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 import * as DateTime from "effect/DateTime"
@@ -407,8 +408,10 @@ export const remove = (
 /**
  * Permanently deletes all dead letters and returns their number. The items in the queue are not affected.
  *
+ * The operation runs its own transaction. Fails with `BackendError`.
+ *
  * @since 0.1.0
  * @category dead letters
  */
-export const removeAll = (queue: DgenQueue): Effect.Effect<number, never, Transaction> =>
-  Effect.tap(deadLetterCount(queue), () => writeToQueue(queue, DeadLetters.purge))
+export const removeAll = (queue: DgenQueue): Effect.Effect<number, BackendError, Tenant> =>
+  transact(Effect.tap(deadLetterCount(queue), () => writeToQueue(queue, DeadLetters.purge)))

@@ -109,7 +109,7 @@ export { halt, terminate } from "./internal/server/definition/outcome.ts"
 export type {
   ActionRequest,
   At,
-  Halt,
+  HaltActions,
   Lock,
   NoReply,
   Reply,

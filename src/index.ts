@@ -27,6 +27,7 @@
  * `ScheduleNotFound`. The error's `suggestions` has the closest existing names, and nothing is created or changed. An
  * invalid argument fails with `InvalidOption`.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 export * as Admin from "./Admin.ts"
@@ -130,8 +131,8 @@ export * as DgenProxyServer from "./DgenProxyServer.ts"
 
 /**
  * A durable FIFO queue with dead letters. Every server stores its messages in such a queue, and the `queue` method of
- * its definition returns it. All operations except `requeueAll` are transaction effects, so they commit atomically with
- * the other writes of their transaction.
+ * its definition returns it. All operations except `requeueAll` and `removeAll` are transaction effects, so they commit
+ * atomically with the other writes of their transaction.
  *
  * Items are ordered by commit, and within a commit by the order in which they were pushed. A push never conflicts with
  * another push or with a consumer. Two consumers that take the same item conflict, and one of them is retried.
@@ -139,6 +140,7 @@ export * as DgenProxyServer from "./DgenProxyServer.ts"
  * Anything pushed to a server's queue must be an encoded message of that server. Send messages with `cast` or `castTx`,
  * and use this module to inspect the queue and to manage its dead letters.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 export * as DgenQueue from "./DgenQueue.ts"
@@ -306,17 +308,6 @@ export * as SqliteBackend from "./SqliteBackend.ts"
  * @since 0.1.0
  */
 export * as StateCodec from "./StateCodec.ts"
-
-/**
- * A subspace is the set of all keys with a common prefix. It packs tuples into keys under that prefix and unpacks them
- * again.
- *
- * Two subspaces share no keys unless one prefix starts with the other. A subspace is an immutable value and does not
- * access the store.
- *
- * @since 0.1.0
- */
-export * as Subspace from "./Subspace.ts"
 
 /**
  * A tenant is an isolated part of a store, identified by a directory path. Every transaction runs in one tenant and

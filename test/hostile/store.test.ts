@@ -170,7 +170,7 @@ describe(`corrupt rows (seed ${seed})`, () => {
         }
         yield* drainDeadLetters(random)
         assert.deepStrictEqual(yield* peek(10), [])
-        yield* Tenant.transact(DgenQueue.removeAll(Log.queue()))
+        yield* DgenQueue.removeAll(Log.queue())
       })
   )
 

@@ -302,7 +302,7 @@ storeSuite((name, backend) => {
           yield* remove(a!.id)
           assert.deepStrictEqual(names(yield* peek()), ["b", "c"])
           assert.strictEqual(yield* count, 2)
-          assert.strictEqual(yield* Tenant.transact(DgenQueue.removeAll(queue)), 2)
+          assert.strictEqual(yield* DgenQueue.removeAll(queue), 2)
           assert.deepStrictEqual(yield* peek(), [])
           assert.strictEqual(yield* count, 0)
           assert.isFalse((yield* scan(["FailureServer"])).some(([kind]) => kind === "dead" || kind === "deadCount"))

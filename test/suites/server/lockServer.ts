@@ -83,7 +83,7 @@ export const finishWork = (item: string, state: State, { attempt, kind }: Contex
 /** Returns the layers for the locked handlers and the action handler. */
 export const lockServerHandlers = (
   locked: LockedHandler,
-  onAction: (item: string, state: State) => Effect.Effect<void | DgenServer.Halt> = () => Effect.void
+  onAction: (item: string, state: State) => Effect.Effect<void | DgenServer.HaltActions> = () => Effect.void
 ) => {
   const run = ({ item }: { readonly item: string }, state: State, context: Context) =>
     locked(item, state, context) as Effect.Effect<any, never>

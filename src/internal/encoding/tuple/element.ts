@@ -19,7 +19,7 @@ export const maximumPackedBytes = 10_000_000
 export const maximumIntegerBytes = 255
 
 /**
- * A tuple could not be packed, bytes could not be unpacked, or a key is outside a subspace.
+ * A tuple could not be packed, or bytes could not be unpacked.
  *
  * **Details**
  *
@@ -41,7 +41,6 @@ export class TupleError extends Schema.TaggedError<TupleError>("effect-dgen/Tupl
     "TooLarge",
     "IncompleteVersionstamp",
     "MalformedBytes",
-    "OutsideSubspace",
     "NoSuccessor",
     "InvalidArgument"
   ]),

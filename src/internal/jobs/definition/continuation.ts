@@ -58,8 +58,13 @@ export interface ContinuationSource {
  * @category models
  */
 export interface Continuation<in Payload> {
-  readonly [ContinuationTypeId]: ContinuationSource & { readonly accepts?: (payload: Payload) => void }
+  readonly [ContinuationTypeId]: { readonly accepts?: (payload: Payload) => void }
 }
+
+/** Wraps a source in the opaque public type. */
+export const fromSource = (source: ContinuationSource): Continuation<unknown> => ({
+  [ContinuationTypeId]: source as object
+})
 
 /** Returns `undefined` if the value is not a continuation. */
 export const getContinuationSource = (value: unknown): ContinuationSource | undefined =>

@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
-import { type Continuation, ContinuationTypeId } from "../../jobs/definition/continuation.ts"
+import { type Continuation, fromSource } from "../../jobs/definition/continuation.ts"
 import { validateContinuationTag, validateEncodedPayload } from "../definition/continuations.ts"
 import { InvalidTuid, UnknownMessage } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
@@ -10,8 +10,8 @@ import { formatTuid, validateTuid } from "../storage/layout.ts"
 import { declareSecrets } from "../storage/manifest.ts"
 
 /** The arguments are validated by the transaction that stores the continuation. */
-export const makeContinuation = (definition: Definition, tag: string, tuid: Tuple.Tuple): Continuation<unknown> => ({
-  [ContinuationTypeId]: {
+export const makeContinuation = (definition: Definition, tag: string, tuid: Tuple.Tuple): Continuation<unknown> =>
+  fromSource({
     resolve: (tx) => {
       const { hosted, messages, name } = definition
       const tuidProblem = validateTuid(tuid, hosted)
@@ -23,5 +23,4 @@ export const makeContinuation = (definition: Definition, tag: string, tuid: Tupl
         : Effect.die(new UnknownMessage({ server: name, tuid: formatTuid(tuid), tag: formatValue(tag), problem }))
     },
     validate: (payload) => validateEncodedPayload(definition.messages, tag, payload)
-  }
-})
+  })

@@ -135,7 +135,7 @@ export type BareStateNotAllowed<State> = unknown extends State ? never : State &
   readonly "a handler must return an outcome such as DgenServer.noReply(state), not the state": never
 }
 
-const HaltTypeId = "~effect-dgen/DgenServer/Halt"
+const HaltTypeId = "~effect-dgen/DgenServer/HaltActions"
 
 /**
  * The type of `halt`.
@@ -143,7 +143,7 @@ const HaltTypeId = "~effect-dgen/DgenServer/Halt"
  * @since 0.1.0
  * @category models
  */
-export interface Halt {
+export interface HaltActions {
   readonly [HaltTypeId]: typeof HaltTypeId
 }
 
@@ -194,9 +194,9 @@ export interface Halt {
  * @since 0.1.0
  * @category outcomes
  */
-export const halt: Halt = { [HaltTypeId]: HaltTypeId }
+export const halt: HaltActions = { [HaltTypeId]: HaltTypeId }
 
-export const isHalt = (value: unknown): value is Halt => value === halt
+export const isHalt = (value: unknown): value is HaltActions => value === halt
 
 const TerminateTypeId = "~effect-dgen/DgenServer/Terminate"
 
