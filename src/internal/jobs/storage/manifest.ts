@@ -15,7 +15,8 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
-import { type Mask, SECRET, union, UNKNOWN } from "../../encoding/redactionMask.ts"
+import { mergeMasks } from "../../encoding/maskVersions.ts"
+import { type Mask, SECRET, UNKNOWN } from "../../encoding/redactionMask.ts"
 import { decodeMask, encodeMask, marksSecret } from "../../encoding/storedMask.ts"
 import { ManifestCache } from "../../tenant/manifestCache.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -90,7 +91,7 @@ const mergeMask = (tx: Attempt, model: JobTypeModel): Effect.Effect<void> => {
   if (manifestCache.isDone(tx, model.mask)) return Effect.void
   const key = manifestKey(tx.prefix, model.type)
   return Effect.map(tx.get(key), (bytes) => {
-    const merged = encode(union(decode(bytes) ?? UNKNOWN, model.mask()))
+    const merged = encode(mergeMasks(decode(bytes) ?? UNKNOWN, model.mask()))
     if (bytes === undefined || !Tuple.equalsBytes(bytes, merged)) tx.set(key, merged)
     manifestCache.markDone(tx, model.mask)
   })

@@ -20,8 +20,9 @@ import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
+import { mergeMasks } from "../../encoding/maskVersions.ts"
 import { getMask, hasSecret } from "../../encoding/redaction.ts"
-import { type Mask, SECRET, union, UNKNOWN } from "../../encoding/redactionMask.ts"
+import { type Mask, SECRET, UNKNOWN } from "../../encoding/redactionMask.ts"
 import { describeSchema } from "../../encoding/schemaDescription.ts"
 import { decodeMask, encodeMask, marksSecret } from "../../encoding/storedMask.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
@@ -137,7 +138,7 @@ const versionMasks = ({ previousVersions, schema }: Versioned): ReadonlyArray<Ma
   [...previousVersions.map((version) => version.schema), schema].map(getMask)
 
 const mergeVersionMasks = (a: ReadonlyArray<Mask>, b: ReadonlyArray<Mask>): ReadonlyArray<Mask> =>
-  Array.from({ length: Math.max(a.length, b.length) }, (_, index) => union(a[index] ?? UNKNOWN, b[index] ?? UNKNOWN))
+  Array.from({ length: Math.max(a.length, b.length) }, (_, index) => mergeMasks(a[index] ?? UNKNOWN, b[index] ?? UNKNOWN))
 
 /** Builds the manifest of a definition. The result is cached. */
 const buildManifest = memoize(({ events, hosted, messages, previousVersions, state }: Definition): ServerManifest => ({
@@ -164,7 +165,7 @@ const mergeSecrets = (current: ServerManifest, other: ServerManifest): ServerMan
   return [
     ...current.messages.map((message) => ({
       ...message,
-      mask: union(message.mask, masks.get(message.tag) ?? UNKNOWN)
+      mask: mergeMasks(message.mask, masks.get(message.tag) ?? UNKNOWN)
     })),
     ...other.messages.filter((message) => !tags.has(message.tag) && marksSecret(message.mask)).map(withoutDescription)
   ]

@@ -4,7 +4,7 @@ import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { Page } from "../../encoding/page.ts"
-import { UNKNOWN } from "../../encoding/redactionMask.ts"
+import { maskOfVersion } from "../../encoding/maskVersions.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
 import type { CursorExpired } from "../../server/definition/eventErrors.ts"
 import { parseOptions } from "../../server/definition/parse.ts"
@@ -63,7 +63,7 @@ export const listEvents = Effect.fnUntraced(function*(
     event: stored.contents === undefined
       ? { _tag: "Unreadable", problem: "its stored rows are damaged or missing", bytes: stored.size }
       : decodeDisplayValue(stored.contents, {
-        mask: manifest && (manifest.events[stored.version - 1] ?? UNKNOWN),
+        mask: manifest && maskOfVersion(manifest.events, stored.version),
         values: options?.values === true
       })
   }))

@@ -9,7 +9,8 @@ import { formatValue, tryOr } from "../../diagnostics/formatValue.ts"
 import { prefixOf, sanitizeText } from "../../diagnostics/sanitize.ts"
 import { packValue } from "../../encoding/codec.ts"
 import type { Page } from "../../encoding/page.ts"
-import { ANY, child, type Mask, match, union } from "../../encoding/redactionMask.ts"
+import { maskOfVersion } from "../../encoding/maskVersions.ts"
+import { ANY, child, type Mask, match } from "../../encoding/redactionMask.ts"
 import * as Header from "../../server/storage/header.ts"
 import type { ServerKeys } from "../../server/storage/layout.ts"
 import type { ServerManifest } from "../../server/storage/manifest.ts"
@@ -109,9 +110,7 @@ const readJson = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Result.Result<Part, Value>> {
   const bytes = header.stateSize ?? 0
   if (bytes > maxBytes) return Result.fail({ _tag: "TooLarge", bytes })
-  // A later state version may redact a field that the stored version does not. The field must be hidden even before the
-  // state is migrated, so the mask combines the stored version and all later versions.
-  const mask = manifest === undefined ? ANY : union(...manifest.states.slice(header.stateVersion - 1))
+  const mask = manifest === undefined ? ANY : maskOfVersion(manifest.states, header.stateVersion)
   if (manifest === undefined && !values) return Result.fail({ _tag: "Hidden", reason: NO_MANIFEST, bytes })
   // The size in a damaged header can be wrong. The rows repeat the ids of items, which that size counts once.
   const maxRowBytes = 3 * maxBytes

@@ -8,7 +8,8 @@ import { formatValue } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { Page } from "../../encoding/page.ts"
-import { ANY, child, type Mask, union, UNKNOWN } from "../../encoding/redactionMask.ts"
+import { mergeMasks } from "../../encoding/maskVersions.ts"
+import { ANY, child, type Mask, UNKNOWN } from "../../encoding/redactionMask.ts"
 import { decodeMask } from "../../encoding/storedMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
@@ -150,7 +151,7 @@ const unreadable = (bytes: number): Value => ({ _tag: "Unreadable", problem: "th
 /** A part is hidden if the writer's mask marks it as secret, or if `declared`, the mask of the workers, does. */
 const display = ({ values }: Reader, data: unknown, stored: unknown, bytes: number, declared = UNKNOWN): Value => {
   const own = data === null || stored === false ? ANY : stored === undefined ? UNKNOWN : decodeMask(stored)
-  const mask = union(own, declared)
+  const mask = mergeMasks(own, declared)
   return toDisplayValue(data, bytes, { mask: stored === undefined && mask.length === 0 ? undefined : mask, values })
 }
 
