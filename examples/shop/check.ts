@@ -16,9 +16,9 @@ export interface ExternalRecords {
 /** Returns the tuids of all servers of a definition, reading one page at a time. */
 const listTuids = Effect.fnUntraced(function*({ list }: Pick<typeof Order, "list">) {
   const tuids: Array<Tuple.Tuple> = []
-  let cursor: Tuple.Tuple | undefined
+  let cursor: string | undefined
   do {
-    const page: DgenServer.Page<Tuple.Tuple, Tuple.Tuple> = yield* Tenant.transact(list({ cursor }))
+    const page: DgenServer.Page<Tuple.Tuple> = yield* Tenant.transact(list({ cursor }))
     tuids.push(...page.items)
     cursor = page.cursor
   } while (cursor !== undefined)

@@ -4,8 +4,8 @@
  * @since 0.1.0
  * @category models
  */
-export interface Page<out A, out Cursor = string> {
+export interface Page<out A> {
   readonly items: ReadonlyArray<A>
   /** The position after the last item, or `undefined` on the last page. */
-  readonly cursor: Cursor | undefined
+  readonly cursor: string | undefined
 }

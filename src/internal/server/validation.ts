@@ -18,7 +18,7 @@ import { InvalidTuid } from "./definition/errors.ts"
 import * as Model from "./definition/model.ts"
 import type { Address, HostOptions, Options } from "./definition/options.ts"
 import { invalidOption, parseOptions } from "./definition/parse.ts"
-import type { ListQuery } from "./lifecycle/list.ts"
+import { isListCursor, type ListQuery } from "./lifecycle/list.ts"
 import { validateTuid } from "./storage/layout.ts"
 
 /** Default timeout of a call, the same as in Erlang. */
@@ -98,9 +98,10 @@ export const checkDurableWorkerOptions = (
 export const checkListOptions = (server: string, options: unknown = {}): Effect.Effect<ListQuery, InvalidOption> =>
   Effect.flatMap(parseOptions(server, LIST_RULES, options), ({ limit }) => {
     const { cursor, prefix } = options as ListQuery
-    for (const [option, value] of Object.entries({ prefix, cursor })) {
-      const problem = value === undefined ? undefined : validateTuid(value)
-      if (problem !== undefined) return invalidOption(server, option, `must be a tuple: ${problem}`)
+    const problem = prefix === undefined ? undefined : validateTuid(prefix)
+    if (problem !== undefined) return invalidOption(server, "prefix", `must be a tuple: ${problem}`)
+    if (cursor !== undefined && !isListCursor(cursor)) {
+      return invalidOption(server, "cursor", "must be the cursor of a previous page")
     }
     return Effect.succeed({ prefix, cursor, limit })
   })

@@ -162,13 +162,14 @@ storeSuite((name, backend) => {
         }
         const page = (options: Parameters<typeof Cart.list>[0]) => Tenant.transact(Cart.list(options))
         const list = (options: Parameters<typeof Cart.list>[0]) => Effect.map(page(options), ({ items }) => items)
-        assert.deepStrictEqual(yield* page({ limit: 2 }), { items: [["a", 9], ["b"]], cursor: ["b"] })
-        assert.isUndefined((yield* page({ cursor: ["b"], limit: 3 })).cursor)
+        const { cursor, items } = yield* page({ limit: 2 })
+        assert.deepStrictEqual(items, [["a", 9], ["b"]])
+        assert.isUndefined((yield* page({ cursor, limit: 3 })).cursor)
         assert.deepStrictEqual(yield* list({}), [["a", 9], ["b"], ["b", 1], ["b", 2], ["ba"]])
         assert.deepStrictEqual(yield* list({ prefix: ["b"] }), [["b"], ["b", 1], ["b", 2]])
-        assert.deepStrictEqual(yield* list({ cursor: ["b"], limit: 2 }), [["b", 1], ["b", 2]])
-        assert.deepStrictEqual(yield* list({ prefix: ["b"], cursor: ["b", 2] }), [])
-        for (const options of [{ limit: 0 }, { limit: 1.5 }, { prefix: "b" as never }, { cursor: [{}] as never }]) {
+        assert.deepStrictEqual(yield* list({ cursor, limit: 2 }), [["b", 1], ["b", 2]])
+        assert.deepStrictEqual(yield* list({ prefix: ["a"], cursor }), [])
+        for (const options of [{ limit: 0 }, { limit: 1.5 }, { prefix: "b" as never }, { cursor: "garbled" }]) {
           const error = yield* Effect.flip(failWithDefect(list(options)))
           assert.strictEqual(error._tag, "InvalidOption")
         }

@@ -639,10 +639,10 @@ export interface ServiceClass<
   readonly list: (
     options?: {
       readonly prefix?: Tuple.Tuple | undefined
-      readonly cursor?: Tuple.Tuple | undefined
+      readonly cursor?: string | undefined
       readonly limit?: number | undefined
     }
-  ) => Effect.Effect<Page<Tuple.Tuple, Tuple.Tuple>, never, Transaction>
+  ) => Effect.Effect<Page<Tuple.Tuple>, never, Transaction>
   /** Sets a timer in the current transaction and returns its id. The `tuid` option selects the server. */
   readonly castLaterTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,

@@ -99,7 +99,7 @@ export interface IndexOperations<IndexName extends string> {
   readonly listAll: (
     options?: {
       readonly prefix?: Tuple.Tuple | undefined
-      readonly cursor?: Tuple.Tuple | undefined
+      readonly cursor?: string | undefined
       readonly limit?: number | undefined
     }
   ) => Stream.Stream<Tuple.Tuple, InvalidOption | BackendError, Tenant>

@@ -150,9 +150,9 @@ export const find = (definition: Definition, name: unknown, options: FindOptions
   )
 
 /** Streams the items of all pages, and reads each page in its own transaction. */
-export const streamPages = <A, Cursor, E>(
-  first: Cursor | undefined,
-  read: (cursor: Cursor | undefined) => Effect.Effect<Page<A, Cursor>, E, Transaction>
+export const streamPages = <A, E>(
+  first: string | undefined,
+  read: (cursor: string | undefined) => Effect.Effect<Page<A>, E, Transaction>
 ): Stream.Stream<A, E | BackendError, Tenant> =>
   Stream.paginate(first, (cursor) =>
     Effect.map(
