@@ -324,7 +324,11 @@ export type ActionHandlers<A, State, R> = {
       payload: ActionPayload<A[T]>,
       context: DurableContext
     ) => Effect.Effect<PayloadType<Success>, unknown, R>
-    : (payload: ActionPayload<A[T]>, state: State, context: ActionContext) => Effect.Effect<void | HaltActions, never, R>
+    : (
+      payload: ActionPayload<A[T]>,
+      state: State,
+      context: ActionContext
+    ) => Effect.Effect<void | HaltActions, never, R>
 }
 
 /** Rejects handlers for undeclared tags. The string literal appears in the compiler's error message. */

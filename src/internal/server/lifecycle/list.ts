@@ -35,7 +35,9 @@ export const list = (
     const tx = yield* CurrentAttempt
     const indexes = getIndexKeys(tx.prefix, definition.name)
     const range = Ranges.nestedSubtree(prefix ?? [], indexes.list)
-    const afterCursor = cursor === undefined ? undefined : Bytes.keyAfter(Bytes.concat(indexes.list, Buffer.from(cursor, "base64url")))
+    const afterCursor = cursor === undefined
+      ? undefined
+      : Bytes.keyAfter(Bytes.concat(indexes.list, Buffer.from(cursor, "base64url")))
     let begin = afterCursor !== undefined && Buffer.compare(afterCursor, range.begin) > 0 ? afterCursor : range.begin
     const tuids: Array<Tuple.Tuple> = []
     // One extra tuid shows whether there is a next page.

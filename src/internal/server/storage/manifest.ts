@@ -138,7 +138,10 @@ const versionMasks = ({ previousVersions, schema }: Versioned): ReadonlyArray<Ma
   [...previousVersions.map((version) => version.schema), schema].map(getMask)
 
 const mergeVersionMasks = (a: ReadonlyArray<Mask>, b: ReadonlyArray<Mask>): ReadonlyArray<Mask> =>
-  Array.from({ length: Math.max(a.length, b.length) }, (_, index) => mergeMasks(a[index] ?? UNKNOWN, b[index] ?? UNKNOWN))
+  Array.from(
+    { length: Math.max(a.length, b.length) },
+    (_, index) => mergeMasks(a[index] ?? UNKNOWN, b[index] ?? UNKNOWN)
+  )
 
 /** Builds the manifest of a definition. The result is cached. */
 const buildManifest = memoize(({ events, hosted, messages, previousVersions, state }: Definition): ServerManifest => ({

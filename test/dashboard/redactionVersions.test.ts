@@ -1,0 +1,125 @@
+/** Tests that a field which a later version redacts is hidden in the values that earlier versions wrote. */
+import { assert, describe } from "@effect/vitest"
+import { Effect, Layer, Schema } from "effect"
+import { Admin, DgenServer, Jobs, SqliteBackend, Tenant } from "effect-dgen"
+import * as path from "node:path"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { run } from "../../src/internal/tools/cli/command.ts"
+import { otherTenantLayer } from "../suites/server/support.ts"
+import { temporaryFolder } from "../support/temporary.ts"
+import { serveAndSignIn, test, tuidParam, until } from "./support.ts"
+
+type Codec = Schema.Codec<any, any>
+
+const Secret = Schema.Redacted(Schema.String)
+const name = Schema.String
+const Plain = Schema.Struct({ name, token: Schema.String })
+const Hidden = Schema.Struct({ name, token: Secret })
+const value = { name: "Grace", token: "hunter2" }
+const tuid = ["ada"]
+
+const assertHidden = (shown: unknown) => {
+  assert.notInclude(JSON.stringify(shown), value.token)
+  assert.include(JSON.stringify(shown), value.name)
+}
+
+const define = (stored: unknown, payload: Codec = Plain) =>
+  (DgenServer.Service as any)()("Account", {
+    hosted: true,
+    state: stored,
+    events: stored,
+    messages: { Set: DgenServer.cast({ payload }) }
+  })
+
+/** Runs a host in another tenant layer for long enough to write its manifest. */
+const deploy = (Account: any) =>
+  Effect.scoped(Effect.flatMap(otherTenantLayer, (process) => {
+    const behaviour = Account.behaviour({
+      init: () => Effect.die("unused"),
+      handlers: { Set: () => Effect.die("unused") }
+    })
+    return Effect.provideContext(Layer.build(Account.layerHost(behaviour) as Layer.Layer<never>), process)
+  }))
+
+/** Stores a state and an event with version 1, deploys the later versions, and then rolls back. */
+const writeAndUpgrade = Effect.fnUntraced(function*(later: ReadonlyArray<Codec>) {
+  const Old = define(Plain)
+  const behaviour = Old.behaviour({ init: () => Effect.succeed(value), handlers: { Set: () => Effect.die("unused") } })
+  yield* Effect.scoped(Old.start(behaviour, { tuid, consume: false }) as Effect.Effect<void>)
+  yield* Tenant.transact(Old.emitTx(value, { tuid }) as Effect.Effect<void>)
+  yield* deploy(
+    define(
+      later.reduce((versions, schema) => versions.to(schema, (old: unknown) => old), DgenServer.versions(Plain) as any)
+    )
+  )
+  yield* deploy(Old)
+})
+
+const CHANGES: Record<string, Codec> = {
+  "redacts it": Hidden,
+  "redacts it inside an Option": Schema.Struct({ name, token: Schema.Option(Secret) }),
+  "redacts it inside an array": Schema.Struct({ name, token: Schema.Array(Secret) }),
+  "redacts it and adds a tag": Schema.TaggedStruct("User", { name, token: Secret })
+}
+
+const MIGRATIONS: Record<string, ReadonlyArray<Codec>> = {
+  ...Object.fromEntries(Object.entries(CHANGES).map(([change, schema]) => [change, [schema]])),
+  "renames and redacts it": [Schema.Struct({ name, key: Secret })],
+  "moves it into a redacted record": [Schema.Struct({ name, keys: Schema.Record(Schema.String, Secret) })],
+  "redacts it and the next one drops it": [Hidden, Schema.Struct({ name })],
+  "renames it and the next one redacts it": [Schema.Struct({ name, key: name }), Schema.Struct({ name, key: Secret })]
+}
+
+describe("redaction across versions", () => {
+  for (const [change, later] of Object.entries(MIGRATIONS)) {
+    test(
+      `a field of an old state or event is hidden if a later version ${change}`,
+      Effect.gen(function*() {
+        yield* writeAndUpgrade(later)
+        assertHidden(yield* Tenant.transact(Admin.servers.events("Account", tuid, { values: true })))
+        assertHidden(yield* Tenant.transact(Admin.servers.get("Account", tuid, { values: true })))
+      })
+    )
+  }
+
+  for (const [change, schema] of Object.entries(CHANGES)) {
+    test(
+      `a field of an old timer or job is hidden after a rollback from a deploy that ${change}`,
+      Effect.gen(function*() {
+        const Old = define(Plain)
+        yield* writeAndUpgrade([])
+        const client = yield* Old.client({ tuid }) as Effect.Effect<any>
+        yield* client.castLater("Set", value, { delay: "1 hour" }) as Effect.Effect<void>
+        yield* deploy(define(Plain, schema))
+        yield* deploy(Old)
+        assertHidden(yield* Tenant.transact(Admin.servers.timers("Account", tuid, { values: true })))
+
+        const Signups = Jobs.make("signups", { data: Plain })
+        yield* Tenant.transact(Signups.add("ada", value, { delay: "1 hour" }))
+        yield* Layer.build(Signups.layerWorker(() => Effect.void))
+        yield* until(Tenant.transact(Admin.jobs.types()), ({ items }) => items[0]?.hasManifest === true)
+        const process = yield* otherTenantLayer
+        const later = Jobs.make("signups", { data: Schema.NullOr(schema) }).add("bob", null, { delay: "1 hour" })
+        yield* Effect.provideContext(Tenant.transact(later), process)
+        assertHidden(yield* Tenant.transact(Admin.jobs.list("signups", { values: true })))
+      })
+    )
+  }
+
+  const filename = path.join(temporaryFolder(), "app.db")
+  test(
+    "the CLI and the dashboard hide a field of an old event that a later version redacts",
+    Effect.gen(function*() {
+      yield* writeAndUpgrade([Hidden])
+      const tenant = (yield* CurrentTenant).path.join("/")
+      const line = `events Account ada --store sqlite:${filename} --tenant ${tenant} --values`
+      for (const flags of [[], ["--json"]]) {
+        assertHidden(yield* run([...line.split(" "), ...flags], { write: () => {} }))
+      }
+      const { query } = yield* serveAndSignIn({ values: true })
+      const { json } = yield* query(`server?definition=Account&tuid=${tuidParam(...tuid)}`)
+      assertHidden((json as { readonly events: unknown }).events)
+    }),
+    SqliteBackend.layer({ filename })
+  )
+})
