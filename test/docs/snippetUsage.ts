@@ -5,8 +5,6 @@
  */
 export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   "docs/guides/continuations.md": { AgentActions: "await $start(AgentActions)" },
-  "docs/operations/deploying.md": { StoreFromEnv: "await $start(StoreFromEnv)" },
-  "docs/how-to/erasure.md": { erase: "await $run(erase)" },
   "docs/guides/actions.md": { requeueDeadActions: "await $run(requeueDeadActions, OrdersHost)" },
   "docs/guides/timers.md": { setTimers: "await $run(Effect.andThen(setTimers, setTimersInTransaction))" },
   "docs/guides/messages.md": {

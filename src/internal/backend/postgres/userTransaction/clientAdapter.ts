@@ -9,7 +9,7 @@ import { formatValue } from "../../../diagnostics/formatValue.ts"
 import { invalidArgumentError, isMissingObject, toBackendError } from "../errors.ts"
 
 /**
- * Connects `transactWith` to the transaction of any database library. The guide has adapters for Drizzle, Kysely, Knex
+ * Connects `transactWith` to the transaction of any database library. The docs have adapters for Drizzle, Kysely, Knex
  * and Prisma.
  *
  * @since 0.1.0
