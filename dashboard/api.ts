@@ -1,6 +1,7 @@
 // The HTTP client. Queries are polled while the tab is visible. Mutations carry a custom header that an HTML form
 // cannot send.
 import { useEffect, useState } from "preact/hooks"
+import type { Responses } from "../src/internal/tools/dashboard/api/types.ts"
 import { credentials } from "./session.ts"
 
 /** Request timeouts, in milliseconds. A bulk mutation needs many commits, so its timeout is longer. */
@@ -48,10 +49,14 @@ const request = async <A>(path: string, init: RequestInit, timeout: number, sign
   )
 }
 
+type Params = Readonly<Record<string, string | number | boolean | undefined>>
+
 /** Builds the path of a query. Undefined and empty parameters are omitted. */
-export const queryPath = (path: string, params: Record<string, string | undefined> = {}): string => {
+export const queryPath = (path: string, params: Params = {}): string => {
   const search = new URLSearchParams()
-  for (const [name, value] of Object.entries(params)) if (value !== undefined && value !== "") search.set(name, value)
+  for (const [name, value] of Object.entries(params)) {
+    if (value !== undefined && value !== "") search.set(name, String(value))
+  }
   const text = search.toString()
   return text === "" ? path : `${path}?${text}`
 }
@@ -118,3 +123,10 @@ export const usePolled = <A>(path: string, everyMillis: number = POLL_MILLIS): P
   const current = result?.path === path ? result : undefined
   return { data: current?.data, failed: current?.failed }
 }
+
+/** Polls a list or a query of `Admin`. The server rejects a parameter that the operation does not have. */
+export const useOperation = <Name extends keyof Responses>(name: Name, params: Params = {}, everyMillis?: number) =>
+  usePolled<Responses[Name]>(queryPath(name, params), everyMillis)
+
+/** A row of a list. */
+export type Row<Name extends keyof Responses> = Responses[Name] extends { items: ReadonlyArray<infer A> } ? A : never

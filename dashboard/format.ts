@@ -1,4 +1,5 @@
 // Formats numbers, durations and times for display.
+import type { Value } from "../src/Admin.ts"
 
 const count = new Intl.NumberFormat("en")
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 })
@@ -74,3 +75,19 @@ const MAX_PREVIEW_CHARS = 200
 /** Joins the start of an indented text into one line. A message without a payload has no preview. */
 export const preview = (text: string): string =>
   text === "null" ? "" : text.replace(/\n\s*/g, " ").slice(0, MAX_PREVIEW_CHARS)
+
+/** Formats a stored value, or the reason why it is not shown. */
+export const storedValue = (value: Value): string => {
+  switch (value._tag) {
+    case "Shown":
+      return `${JSON.stringify(value.value, undefined, 2)}${
+        value.isTruncated ? `\n… truncated from ${value.bytes} bytes` : ""
+      }`
+    case "Hidden":
+      return `hidden, ${value.bytes} bytes: ${value.reason}`
+    case "Unreadable":
+      return `unreadable, ${value.bytes} bytes: ${value.problem}`
+    case "TooLarge":
+      return `too large to show: ${value.bytes} bytes`
+  }
+}

@@ -10,9 +10,9 @@ export const ProblemBadge = ({ kind }: { readonly kind: ProblemKind }) => (
 
 /** The buttons and pages that replace the CLI commands in a remedy. */
 const CONTROLS = new Map([
-  ["retry-message", "Retry now"],
-  ["dead-letter-message", "Dead-letter"],
-  ["remove-message", "Delete"],
+  ["messages retry", "Retry now"],
+  ["messages dead-letter", "Dead-letter"],
+  ["messages remove", "Delete"],
   ["requeue-job", "Run now"],
   ["remove-job", "Remove"],
   ["unlock", "Unlock"],

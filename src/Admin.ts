@@ -60,11 +60,12 @@ import { type HistoryRow, listHistory } from "./internal/tools/admin/history.ts"
 import { type IndexAdmin, indexAdmin } from "./internal/tools/admin/indexes.ts"
 import * as JobAdmin from "./internal/tools/admin/jobs.ts"
 import { type JobTypeRow, listJobTypes } from "./internal/tools/admin/jobTypes.ts"
-import { type MessageAdmin, messageAdmin } from "./internal/tools/admin/messages.ts"
+import { type MessageAdmin, messageOperations } from "./internal/tools/admin/messages.ts"
+import { toFunctions } from "./internal/tools/admin/operation.ts"
 import type { ListOptions } from "./internal/tools/admin/pagination.ts"
 import * as Problems from "./internal/tools/admin/problem.ts"
 import { type ProcessAdmin, processAdmin } from "./internal/tools/admin/processes.ts"
-import { type ProjectionAdmin, projectionAdmin } from "./internal/tools/admin/projections.ts"
+import { type ProjectionAdmin, projectionOperations } from "./internal/tools/admin/projections.ts"
 import type { ScanPage } from "./internal/tools/admin/scan.ts"
 import * as ScheduleAdmin from "./internal/tools/admin/schedules.ts"
 import * as Search from "./internal/tools/admin/search.ts"
@@ -448,7 +449,7 @@ export const servers: {
  * @since 0.1.0
  * @category operations
  */
-export const messages: MessageAdmin = messageAdmin
+export const messages: MessageAdmin = toFunctions(messageOperations)
 
 /**
  * Operations on the dead letters of a server.
@@ -670,7 +671,7 @@ export const indexes: IndexAdmin = indexAdmin
  * @since 0.1.0
  * @category operations
  */
-export const projections: ProjectionAdmin = projectionAdmin
+export const projections: ProjectionAdmin = toFunctions(projectionOperations)
 
 /**
  * Operations on the executions of workflows: `types`, `list`, `listAll`, `find`, `get`, `interrupt`, `resume` and `remove`.

@@ -20,6 +20,7 @@ import * as Effect from "effect/Effect"
 import * as HttpRouter from "effect/http/HttpRouter"
 import { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as Layer from "effect/Layer"
+import type * as Redacted from "effect/Redacted"
 import type * as Scope from "effect/Scope"
 import { captureContext, withCapturedContext } from "./internal/telemetry/userContext.ts"
 import { denyOnFailure } from "./internal/tools/dashboard/api/authorization.ts"
@@ -79,6 +80,11 @@ export interface Options<E, R> {
   readonly values?: boolean | undefined
   /** The allowed values of the `Host` header, such as `admin.example.com`. Default: any host. */
   readonly hosts?: ReadonlyArray<string> | undefined
+  /**
+   * The secret that encrypts the cursors of lists, which can contain the names of denied objects. Give all processes
+   * behind one load balancer the same long, random secret. Default: a new one for each layer.
+   */
+  readonly cursorSecret?: Redacted.Redacted<string> | undefined
 }
 
 /**
@@ -120,10 +126,10 @@ export const layer = <E = never, R = never>(
   options: Options<E, R>
 ): Layer.Layer<never, never, HttpRouter.HttpRouter | Tenant | Exclude<R, HttpServerRequest | Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {
-    const { authorize, hosts, path = "/dgen", readOnly = false, values = false } = options
+    const { authorize, cursorSecret, hosts, path = "/dgen", readOnly = false, values = false } = options
     const router = yield* HttpRouter.HttpRouter
     const context = captureContext(yield* Effect.context<Exclude<R, HttpServerRequest | Scope.Scope>>())
-    const source = yield* Source.make({ values, store: "" })
+    const source = yield* Source.make({ values, store: "", cursorSecret })
     const policy: Authorization.AccessPolicy = {
       hosts: hosts === undefined ? undefined : new Set(hosts.map((host) => host.toLowerCase())),
       readOnly,

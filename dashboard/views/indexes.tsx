@@ -1,19 +1,20 @@
 // The secondary indexes, with the progress of their backfills and the servers that cannot be indexed.
 import { useState } from "preact/hooks"
-import type { IndexesPage, IndexProblemsPage, IndexRow } from "../../src/internal/tools/dashboard/pages/indexes.ts"
-import { queryPath, usePolled } from "../api.ts"
+import { type Row, useOperation } from "../api.ts"
 import { Badge, Button, Card, Loaded, None, Page, Table } from "../components.tsx"
 import { boundedCount } from "../format.ts"
 import { ServerLink } from "../links.tsx"
 import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
 import type { ViewProps } from "../route.ts"
 
+type IndexRow = Row<"indexes.list">
+
 const keyOf = ({ definition, name, version }: IndexRow) => JSON.stringify([definition, name, version])
 
 export const Indexes = ({ route: { params } }: ViewProps) => (
   <Page title="Indexes" subtitle="Secondary indexes over the states of hosted servers">
-    <Loaded polled={usePolled<IndexesPage>(queryPath("indexes", params))}>
-      {({ rows }) => (
+    <Loaded polled={useOperation("indexes.list", { definition: params["definition"] })}>
+      {({ items }) => (
         <>
           <Card title="Indexes">
             <Table
@@ -28,10 +29,10 @@ export const Indexes = ({ route: { params } }: ViewProps) => (
                 { title: "Problems", alignEnd: true },
                 ACTIONS_COLUMN
               ]}
-              rows={rows.map((row) => ({ key: keyOf(row), cells: cells(row) }))}
+              rows={items.map((row) => ({ key: keyOf(row), cells: cells(row) }))}
             />
           </Card>
-          {rows.filter(({ problems }) => problems.count > 0).map((row) => <Problems key={keyOf(row)} index={row} />)}
+          {items.filter(({ problems }) => problems.count > 0).map((row) => <Problems key={keyOf(row)} index={row} />)}
         </>
       )}
     </Loaded>
@@ -44,7 +45,7 @@ const cells = ({ backfilledTo, definition, name, problems, status, unindexed, un
   </span>,
   String(version),
   <Badge key="status" tone={status === "ready" ? "good" : problems.count > 0 ? "bad" : "busy"}>{status}</Badge>,
-  backfilledTo === undefined ? <None key="backfill" /> : <span key="backfill" class="mono">{backfilledTo}</span>,
+  backfilledTo === undefined ? <None key="backfill" /> : <span key="backfill" class="mono">{backfilledTo.text}</span>,
   boundedCount(unindexed),
   boundedCount(problems),
   <span key="actions" class="actions end">
@@ -53,7 +54,7 @@ const cells = ({ backfilledTo, definition, name, problems, status, unindexed, un
       verb="Drop"
       object={`${name} version ${version}`}
       question="Drop this index?"
-      body={{ operation: "drop-index", definition, name, version }}
+      body={{ operation: "indexes.drop", definition, index: name, version }}
     >
       Version {version} of <code>{name}</code> will be deleted from every server of{" "}
       <code>{definition}</code>. If a process still declares it, the hosts rebuild it. Until then <code>find</code>{" "}
@@ -64,9 +65,7 @@ const cells = ({ backfilledTo, definition, name, problems, status, unindexed, un
 
 const Problems = ({ index: { definition, name, version } }: { readonly index: IndexRow }) => {
   const [cursor, setCursor] = useState<string>()
-  const polled = usePolled<IndexProblemsPage>(
-    queryPath("index-problems", { definition, name, version: String(version), cursor })
-  )
+  const polled = useOperation("indexes.problems", { definition, index: name, version, cursor, limit: 25 })
   const title = `Problems of ${definition} ${name}, version ${version}`
   const next = polled.data?.cursor
   return (
@@ -81,19 +80,19 @@ const Problems = ({ index: { definition, name, version } }: { readonly index: In
       }
     >
       <Loaded polled={polled}>
-        {({ rows }) => (
+        {({ items }) => (
           <Table
             label={title}
             empty="None on this page."
             columns={[{ title: "Server" }, { title: "Problem" }, { title: "Has the same key as" }]}
-            rows={rows.map(({ holder, problem, tuid }) => ({
-              key: tuid,
+            rows={items.map(({ holder, problem, tuid }) => ({
+              key: tuid.text,
               cells: [
-                <ServerLink key="server" definition={definition} tuid={tuid} />,
+                <ServerLink key="server" definition={definition} tuid={tuid.text} />,
                 problem,
                 holder === undefined
                   ? <None key="holder" />
-                  : <ServerLink key="holder" definition={definition} tuid={holder} />
+                  : <ServerLink key="holder" definition={definition} tuid={holder.text} />
               ]
             }))}
           />

@@ -1,16 +1,23 @@
 // The projections, with their lag and last error.
-import type { ProjectionRow, ProjectionsPage } from "../../src/internal/tools/dashboard/pages/projections.ts"
-import { queryPath, usePolled } from "../api.ts"
+import { type Row, useOperation } from "../api.ts"
 import { Age, Badge, Card, Loaded, Page, Pager, RelativeTime, Table } from "../components.tsx"
 import { boundedCount, plural } from "../format.ts"
 import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
 import { ErrorLine } from "../problems.tsx"
 import { routeUrl, type ViewProps } from "../route.ts"
 
+type ProjectionRow = Row<"projections.list">
+
 export const Projections = ({ route: { params } }: ViewProps) => (
   <Page title="Projections" subtitle="Consumers of the events of a definition">
-    <Loaded polled={usePolled<ProjectionsPage>(queryPath("projections", params))}>
-      {({ cursor, now, rows }) => (
+    <Loaded
+      polled={useOperation("projections.list", {
+        definition: params["definition"],
+        cursor: params["cursor"],
+        limit: 50
+      })}
+    >
+      {({ cursor, items, now }) => (
         <Card title="Projections">
           <Table
             label="Projections"
@@ -22,13 +29,13 @@ export const Projections = ({ route: { params } }: ViewProps) => (
               { title: "Lag", alignEnd: true },
               ACTIONS_COLUMN
             ]}
-            rows={rows.map((row) => ({
+            rows={items.map((row) => ({
               key: JSON.stringify([row.definition, row.name]),
               cells: [
                 <Name key="name" row={row} now={now} />,
                 <Status key="status" row={row} />,
                 boundedCount(row.pending),
-                <Age key="lag" at={row.oldestAt} now={now} />,
+                <Age key="lag" at={row.oldestPendingAt} now={now} />,
                 <Buttons key="actions" row={row} />
               ]
             }))}
@@ -43,7 +50,9 @@ export const Projections = ({ route: { params } }: ViewProps) => (
   </Page>
 )
 
-const Name = ({ now, row: { definition, error, name } }: { readonly row: ProjectionRow; readonly now: number }) => (
+const Name = (
+  { now, row: { definition, lastError: error, name } }: { readonly row: ProjectionRow; readonly now: number }
+) => (
   <>
     {definition} <span class="mono">{name}</span>
     {error && (
@@ -58,7 +67,7 @@ const Name = ({ now, row: { definition, error, name } }: { readonly row: Project
 )
 
 const Status = ({ row }: { readonly row: ProjectionRow }) =>
-  row.error !== undefined
+  row.lastError !== undefined
     ? <Badge tone="bad">failing</Badge>
     : row.isActive
     ? <Badge tone="good">running</Badge>
@@ -70,7 +79,7 @@ const Buttons = ({ row: { definition, name } }: { readonly row: ProjectionRow })
       verb="Reset"
       object={name}
       question="Reset this projection?"
-      body={{ operation: "reset-projection", definition, name }}
+      body={{ operation: "projections.reset", definition, name }}
     >
       <code>{name}</code> will receive all retained events of <code>{definition}</code>{" "}
       again. The data that it has derived so far is not deleted.
@@ -80,7 +89,7 @@ const Buttons = ({ row: { definition, name } }: { readonly row: ProjectionRow })
       verb="Remove"
       object={name}
       question="Remove this projection?"
-      body={{ operation: "remove-projection", definition, name }}
+      body={{ operation: "projections.remove", definition, name }}
     >
       <code>{name}</code>{" "}
       will lose its cursor and receive no more events, and retention will no longer wait for it. A process that starts

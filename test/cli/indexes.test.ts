@@ -20,14 +20,14 @@ it.live("the CLI shows indexes and their problems without their keys, and drops 
     yield* Effect.all([Unindexed.write("ada", "secret@"), Unindexed.write("bob", "secret@")])
     const host = yield* Current.startHost
     yield* Effect.andThen(until(Current.status, (status) => status === "problems"), host.stop)
-    assert.match(yield* indexes("User"), /email +1 +yes +problems +0 +1/)
+    assert.match(yield* indexes("list", "--definition", "User"), /email +1 +yes +problems +0 +1/)
     const problems = yield* indexes("problems", "User", "email", "1")
     assert.isTrue(/\["\w+"] +duplicate +\["\w+"]/.test(problems) && !problems.includes("secret"), problems)
     assert.deepInclude(yield* Effect.flip(indexes("drop", "User", "email", "1")), { _tag: "NotConfirmed" })
     assert.deepInclude(yield* Effect.flip(indexes("drop", "User", "emial", "1")), { _tag: "NameNotFound" })
     assert.deepInclude(yield* Effect.flip(indexes("drop", "User", "email")), { _tag: "UsageError" })
     yield* indexes("drop", "User", "email", "1", "--yes")
-    assert.notInclude(yield* indexes("User", "--json"), "email")
+    assert.notInclude(yield* indexes("list", "--definition", "User", "--json"), "email")
   }).pipe(Effect.scoped, inStore(filename))
 })
 

@@ -10,7 +10,7 @@ import { temporaryFolder } from "../support/temporary.ts"
 it.live("the CLI leads with a failing message's error, and retries, dead-letters or removes the message", () => {
   const filename = path.join(temporaryFolder(), "messages.db")
   const cli = (command: string, ...args: ReadonlyArray<string>) =>
-    run([command, "Desk", `["Desk"]`, ...args, "--tenant", "app", "--store", `sqlite:${filename}`], {
+    run([...command.split(" "), "Desk", `["Desk"]`, ...args, "--tenant", "app", "--store", `sqlite:${filename}`], {
       write: () => true
     })
   return Effect.gen(function*() {
@@ -20,17 +20,17 @@ it.live("the CLI leads with a failing message's error, and retries, dead-letters
     const { id } = yield* failing()
     const shown = yield* cli("server")
     assert.match(shown, /^error +Error: crash 1 failed\n +at /)
-    for (const command of ["retry-message", "dead-letter-message", "remove-message"]) {
+    for (const command of ["messages retry", "messages dead-letter", "messages remove"]) {
       assert.include(shown, `effect-dgen ${command} Desk '["Desk"]' ${id}`)
     }
     assert.include(yield* cli("queue"), "crash 1 failed")
     assert.isDefined((yield* queued)[2]!.expiresAt)
-    yield* Effect.andThen(cli("retry-message", id), failing(2))
-    yield* cli("dead-letter-message", id)
+    yield* Effect.andThen(cli("messages retry", id), failing(2))
+    yield* cli("messages dead-letter", id)
     const second = yield* failing()
-    assert.deepInclude(yield* Effect.flip(cli("remove-message", id)), { _tag: "MessageNotFound" })
-    assert.deepInclude(yield* Effect.flip(cli("remove-message", second.id)), { _tag: "NotConfirmed" })
-    yield* cli("remove-message", second.id, "--yes")
+    assert.deepInclude(yield* Effect.flip(cli("messages remove", id)), { _tag: "MessageNotFound" })
+    assert.deepInclude(yield* Effect.flip(cli("messages remove", second.id)), { _tag: "NotConfirmed" })
+    yield* cli("messages remove", second.id, "--yes")
     assert.deepStrictEqual([yield* server.call("Ids"), (yield* deadLetters).length], [["last"], 1])
   }).pipe(
     Effect.scoped,

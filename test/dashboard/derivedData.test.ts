@@ -27,11 +27,12 @@ test(
     const { events } = (yield* query(`server?definition=Chat&tuid=${tuidParam("ada")}`)).json
     assert.deepStrictEqual(events.map(({ event }: any) => JSON.parse(event).text), ["second", "first"])
     assert.notInclude(JSON.stringify(events), "hunter2")
-    const [projection] = (yield* until(query("projections"), ({ json }) => json.rows[0]?.error !== undefined)).json.rows
+    const [projection] = (yield* until(query("projections.list"), ({ json }) =>
+      json.items[0]?.lastError !== undefined)).json.items
     assert.deepInclude(projection, { name: "search", pending: { count: 2, isAtLeast: false } })
-    assert.include(projection.error.message, "down")
-    const [index] = (yield* until(query("indexes"), ({ json }) => json.rows[0]?.status === "ready")).json.rows
+    assert.include(projection.lastError.message, "down")
+    const [index] = (yield* until(query("indexes.list"), ({ json }) => json.items[0]?.status === "ready")).json.items
     assert.deepInclude(index, { definition: "Chat", name: "count" })
-    assert.deepStrictEqual((yield* query("index-problems?definition=Chat&name=count&version=1")).json.rows, [])
+    assert.deepStrictEqual((yield* query("indexes.problems?definition=Chat&index=count&version=1")).json.items, [])
   })
 )

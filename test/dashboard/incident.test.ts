@@ -84,12 +84,15 @@ describe("the dashboard's API during an incident", () => {
       const named = { definition: "Order", name: "x" }
       for (
         const [body, subject] of [
-          [{ operation: "retry-message", ...POISONED, id: "00" }, message],
-          [{ operation: "dead-letter-message", ...POISONED, id: "00" }, message],
-          [{ operation: "remove-message", ...POISONED, id: "00" }, message],
-          [{ operation: "reset-projection", ...named }, { definition: "Order", projection: "x" }],
-          [{ operation: "remove-projection", ...named }, { definition: "Order", projection: "x" }],
-          [{ operation: "drop-index", ...named, version: 2 }, { definition: "Order", index: { name: "x", version: 2 } }]
+          [{ operation: "messages.retry", ...POISONED, id: "00" }, message],
+          [{ operation: "messages.deadLetter", ...POISONED, id: "00" }, message],
+          [{ operation: "messages.remove", ...POISONED, id: "00" }, message],
+          [{ operation: "projections.reset", ...named }, { definition: "Order", projection: "x" }],
+          [{ operation: "projections.remove", ...named }, { definition: "Order", projection: "x" }],
+          [{ operation: "indexes.drop", definition: "Order", index: "x", version: 2 }, {
+            definition: "Order",
+            index: { name: "x", version: 2 }
+          }]
         ] as const
       ) {
         assert.strictEqual((yield* mutate(body)).status, 401)
@@ -117,9 +120,9 @@ describe("the dashboard's API during an incident", () => {
       const { mutate, query } = yield* mount(() => true)
       assert.include((yield* query("problems")).text, "crashing")
       const { id } = JSON.parse((yield* query(orderRoute("poisoned"))).text).failing
-      assert.strictEqual((yield* mutate({ operation: "dead-letter-message", ...POISONED, id })).status, 200)
+      assert.strictEqual((yield* mutate({ operation: "messages.deadLetter", ...POISONED, id })).status, 200)
       assert.notInclude((yield* query("problems")).text, "crashing")
-      assert.strictEqual((yield* mutate({ operation: "remove-message", ...POISONED, id })).status, 404)
+      assert.strictEqual((yield* mutate({ operation: "messages.remove", ...POISONED, id })).status, 404)
       assert.strictEqual((yield* orderDetail("poisoned")).deadLetters, 1)
     })
   )

@@ -33,7 +33,7 @@ export const MessageButtons = ({ data, isFailing = false, message }: {
           tone="primary"
           verb="Retry now"
           question="Retry this message now?"
-          body={{ ...body, operation: "retry-message" }}
+          body={{ ...body, operation: "messages.retry" }}
         >
           {subject} will be handled again without waiting for its next retry.
         </MutationButton>
@@ -42,7 +42,7 @@ export const MessageButtons = ({ data, isFailing = false, message }: {
         {...shared}
         verb="Dead-letter"
         question="Dead-letter this message?"
-        body={{ ...body, operation: "dead-letter-message" }}
+        body={{ ...body, operation: "messages.deadLetter" }}
       >
         {subject}{" "}
         will move to the dead letters, from where you can requeue it. The messages behind it will be handled without
@@ -53,7 +53,7 @@ export const MessageButtons = ({ data, isFailing = false, message }: {
         tone="danger"
         verb="Delete"
         question="Delete this message?"
-        body={{ ...body, operation: "remove-message" }}
+        body={{ ...body, operation: "messages.remove" }}
       >
         {subject} will be permanently deleted without being handled.{caller}
       </MutationButton>

@@ -1,14 +1,14 @@
 /** Admin operations on secondary indexes. They never return an index key, because keys can be secret. */
 import * as Effect from "effect/Effect"
+import * as Schema from "effect/Schema"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { closestNames } from "../../diagnostics/closestNames.ts"
-import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import * as Options from "../../encoding/options.ts"
 import type { Page } from "../../encoding/page.ts"
 import { allReads } from "../../runtime/eager.ts"
-import { validateDefinitionName } from "../../server/definition/compile.ts"
 import type { IndexNotReady } from "../../server/definition/indexes.ts"
 import { dropIndex } from "../../server/indexes/drop.ts"
 import { readNotReady } from "../../server/indexes/find.ts"
@@ -19,15 +19,12 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import { type InvalidOption, NameNotFound } from "./errors.ts"
+import * as Input from "./input.ts"
 import { requireDefinition } from "./lookup.ts"
-import {
-  decodeCursor,
-  encodeCursor,
-  invalidOption,
-  type ListOptions,
-  validateLimit,
-  validateOptions
-} from "./pagination.ts"
+import * as Operation from "./operation.ts"
+import { decodeCursor, encodeCursor, type ListOptions } from "./pagination.ts"
+import { serverSubject } from "./problem.ts"
+import { readDefinitionNames } from "./serverScan.ts"
 import { type Count, countKeys } from "./stats.ts"
 import { formatElement, toTuidRow, type Tuid } from "./tupleSyntax.ts"
 
@@ -38,6 +35,7 @@ import { formatElement, toTuidRow, type Tuid } from "./tupleSyntax.ts"
  * @category models
  */
 export interface IndexRow {
+  readonly definition: string
   readonly name: string
   readonly version: number
   readonly unique: boolean
@@ -97,28 +95,20 @@ export interface IndexAdmin {
   ) => Effect.Effect<void, InvalidOption | NameNotFound | BackendError, Tenant>
 }
 
-const readDefinitionCatalog = (
-  tx: Attempt,
-  definition: string
-): Effect.Effect<ReadonlyArray<Storage.Registration>, InvalidOption | NameNotFound> => {
-  const problem = validateDefinitionName(definition)
-  return problem === undefined
-    ? Effect.andThen(requireDefinition(tx, definition), Storage.readCatalog(tx, definition, true))
-    : invalidOption("definition", problem)
+const readDefinitionCatalog = (tx: Attempt, definition: string) =>
+  Effect.andThen(requireDefinition(tx, definition), Storage.readCatalog(tx, definition, true))
+
+const INDEX = {
+  definition: Input.definition,
+  index: Input.text("Name of the index"),
+  version: Input.fromRule(Options.rule(Schema.Int, "an integer"), "integer", "Version of the index")
 }
 
+type Index = Input.Decoded<typeof INDEX>
+
 /** Returns a registered index, or fails with the closest registered ones. */
-const requireIndex = Effect.fnUntraced(function*(
-  tx: Attempt,
-  definition: string,
-  name: string,
-  version: number
-): Effect.fn.Return<Storage.Registration, InvalidOption | NameNotFound> {
-  if (typeof name !== "string") return yield* invalidOption("index", `must be a string, not ${formatValue(name)}`)
-  if (!Number.isInteger(version)) {
-    return yield* invalidOption("version", `must be an integer, not ${formatValue(version)}`)
-  }
-  const catalog = yield* readDefinitionCatalog(tx, definition)
+const requireIndex = Effect.fnUntraced(function*({ definition, index: name, version }: Index) {
+  const catalog = yield* readDefinitionCatalog(yield* CurrentAttempt, definition)
   const index = catalog.find((registered) => registered.name === name && registered.version === version)
   if (index !== undefined) return index
   const missing = formatElement([name.toWellFormed(), version])
@@ -138,46 +128,120 @@ const describeIndex = (tx: Attempt, definition: string, index: Storage.Registrat
   return Effect.map(reads, ([reason, position, unindexed, problems]) => {
     const last = isDropping ? undefined : position && Storage.decodeBackfill(position)
     const status = reason === "unregistered" ? "dropping" : reason ?? "ready"
-    return { name, version, unique, status, backfilledTo: last && toTuidRow(last), unindexed, problems }
+    return { definition, name, version, unique, status, backfilledTo: last && toTuidRow(last), unindexed, problems }
+  })
+}
+
+export const readIndexes = (definition: string): Effect.Effect<ReadonlyArray<IndexRow>, NameNotFound, Transaction> =>
+  withAttempt((tx) =>
+    Effect.flatMap(
+      readDefinitionCatalog(tx, definition),
+      (catalog) => Effect.forEach(catalog, (index) => describeIndex(tx, definition, index), { concurrency: 8 })
+    )
+  )
+
+const MAX_DEFINITIONS = 1_000
+
+/** Reads whole definitions until the page has `limit` indexes or more. The cursor is the name of the next definition. */
+const readIndexPage = Effect.fnUntraced(function*(
+  { cursor = "", definition, limit }: ListOptions & { readonly definition: string | undefined; readonly limit: number }
+) {
+  if (definition !== undefined) return { items: yield* readIndexes(definition), cursor: undefined }
+  const { names } = yield* readDefinitionNames(yield* CurrentAttempt, MAX_DEFINITIONS)
+  const items: Array<IndexRow> = []
+  for (const name of names.toSorted().filter((name) => name >= cursor)) {
+    if (items.length >= limit) return { items, cursor: name }
+    // The name of a definition can be damaged.
+    items.push(...yield* Effect.orElseSucceed(readIndexes(name), () => []))
+  }
+  return { items, cursor: undefined }
+})
+
+const readProblems = Effect.fnUntraced(function*(
+  { limit, ...options }: Index & ListOptions & { readonly limit: number }
+): Effect.fn.Return<Page<IndexProblemRow>, InvalidOption | NameNotFound, Transaction> {
+  const [tx, { definition }, { id }] = [yield* CurrentAttempt, options, yield* requireIndex(options)]
+  const prefix = new Storage.IndexLayout(tx.prefix, definition, id).problems
+  const range = Tuple.range([], prefix)
+  const begin = yield* decodeCursor(range, prefix, options.cursor)
+  const rows = yield* tx.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
+  const items = rows.slice(0, limit).flatMap(({ key, value }) => {
+    const [tuid, found] = [decodeIndexTuid(key, prefix, 0), Storage.decodeProblem(value)]
+    return tuid === undefined || found === undefined
+      ? []
+      : [{
+        tuid: toTuidRow(tuid),
+        kind: found.kind,
+        problem: found.text,
+        holder: found.holder && toTuidRow(found.holder)
+      }]
+  })
+  return {
+    items,
+    cursor: rows.length > limit ? encodeCursor(Bytes.keyAfter(rows[limit - 1]!.key), prefix) : undefined
+  }
+})
+
+const onOne = {
+  arguments: INDEX,
+  target: ({ definition, index, version }: Index) => ({ definition, index: { name: index, version } })
+}
+
+export const indexOperations = {
+  list: Operation.list("indexes.list", {
+    description: "List secondary indexes with the progress of their backfills",
+    options: { definition: Input.optional(Input.definition) },
+    limit: { default: 1_000, max: 1_000 },
+    target: ({ definition }) => ({ definition }),
+    run: readIndexPage,
+    reveals: ({ definition, name, version }) => [{ _tag: "Index", definition, name, version }],
+    redact: (row, mayRead) =>
+      row.backfilledTo === undefined ? Effect.succeed(row) : Effect.map(
+        mayRead(serverSubject(row.definition, row.backfilledTo)),
+        (isVisible) => isVisible ? row : { ...row, backfilledTo: undefined }
+      ),
+    columns: (row) => ({
+      DEFINITION: row.definition,
+      INDEX: row.name,
+      VERSION: row.version,
+      UNIQUE: row.unique,
+      STATUS: row.status,
+      UNINDEXED: row.unindexed,
+      PROBLEMS: row.problems,
+      "BACKFILLED TO": row.backfilledTo
+    })
+  }),
+  problems: Operation.list("indexes.problems", {
+    ...onOne,
+    description: "List the servers that keep an index from becoming ready",
+    limit: { default: 100, max: 1_000 },
+    run: readProblems,
+    reveals: ({ holder, tuid }, { definition }) =>
+      [tuid, ...holder ? [holder] : []].map((tuid) => serverSubject(definition, tuid)),
+    columns: ({ holder, kind, problem, tuid }) => ({ TUID: tuid, KIND: kind, "SAME KEY AS": holder, PROBLEM: problem })
+  }),
+  drop: Operation.mutation("indexes.drop", {
+    ...onOne,
+    description: "Delete one version of an index",
+    ownsTransactions: true,
+    confirm: (input) =>
+      Effect.as(
+        requireIndex(input),
+        `Drop version ${input.version} of the index ${input.index} of ${input.definition}?`
+      ),
+    run: Effect.fnUntraced(function*(input: Index) {
+      const tenant = yield* CurrentTenant
+      yield* dropIndex(tenant, input.definition, (yield* transact(tenant, requireIndex(input))).id)
+    }),
+    report: (_, { index, version }) => `Dropped version ${version} of the index ${index}.`
   })
 }
 
 export const indexAdmin: IndexAdmin = {
+  ...Operation.toFunctions(indexOperations),
   list: (definition) =>
-    withAttempt((tx) =>
-      Effect.flatMap(
-        readDefinitionCatalog(tx, definition),
-        (catalog) => Effect.forEach(catalog, (index) => describeIndex(tx, definition, index), { concurrency: 8 })
-      )
-    ),
-  problems: Effect.fnUntraced(function*(definition, index, version, input) {
-    const tx = yield* CurrentAttempt
-    const options = yield* validateOptions(input)
-    const limit = yield* validateLimit(options.limit, 100, 1_000)
-    const { id } = yield* requireIndex(tx, definition, index, version)
-    const prefix = new Storage.IndexLayout(tx.prefix, definition, id).problems
-    const range = Tuple.range([], prefix)
-    const begin = yield* decodeCursor(range, prefix, options.cursor)
-    const rows = yield* tx.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
-    const items = rows.slice(0, limit).flatMap(({ key, value }) => {
-      const [tuid, found] = [decodeIndexTuid(key, prefix, 0), Storage.decodeProblem(value)]
-      return tuid === undefined || found === undefined
-        ? []
-        : [{
-          tuid: toTuidRow(tuid),
-          kind: found.kind,
-          problem: found.text,
-          holder: found.holder && toTuidRow(found.holder)
-        }]
-    })
-    return {
-      items,
-      cursor: rows.length > limit ? encodeCursor(Bytes.keyAfter(rows[limit - 1]!.key), prefix) : undefined
-    }
-  }),
-  drop: Effect.fnUntraced(function*(definition, index, version) {
-    const tenant = yield* CurrentTenant
-    const { id } = yield* transact(tenant, withAttempt((tx) => requireIndex(tx, definition, index, version)))
-    yield* dropIndex(tenant, definition, id)
-  })
+    Effect.andThen(
+      Input.decodeCall({ arguments: { definition: Input.definition } }, [definition]),
+      readIndexes(definition)
+    )
 }

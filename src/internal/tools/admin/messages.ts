@@ -4,7 +4,6 @@ import * as Schema from "effect/Schema"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { closestNames, formatSuggestion, Suggestions } from "../../diagnostics/closestNames.ts"
-import { formatValue } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { formatId } from "../../queue/ids.ts"
 import * as Queue from "../../queue/queue.ts"
@@ -13,10 +12,10 @@ import { ServerKeys } from "../../server/storage/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ServerLookupError } from "./errors.ts"
-import { readManifest } from "./lookup.ts"
-import { invalidOption } from "./pagination.ts"
-import { findServer } from "./serverList.ts"
-import { formatElement } from "./tupleSyntax.ts"
+import * as Input from "./input.ts"
+import { readManifest, requireServer } from "./lookup.ts"
+import * as Operation from "./operation.ts"
+import { formatAddress, formatElement } from "./tupleSyntax.ts"
 
 /**
  * The server has no message with this id. It may have been handled, dead-lettered or removed, or have taken the lock,
@@ -27,14 +26,14 @@ import { formatElement } from "./tupleSyntax.ts"
  */
 export class MessageNotFound
   extends Schema.TaggedError<MessageNotFound>("effect-dgen/Admin/MessageNotFound")("MessageNotFound", {
-    server: Schema.String,
+    definition: Schema.String,
     tuid: Schema.String,
     id: Schema.String,
     suggestions: Suggestions
   })
 {
   override get message(): string {
-    return `${this.server} ${this.tuid}: there is no message ${this.id}: it has left the queue or taken the lock. ` +
+    return `${this.definition} ${this.tuid}: there is no message ${this.id}: it has left the queue or taken the lock. ` +
       `List the queue again${formatSuggestion(this.suggestions)}`
   }
 }
@@ -66,13 +65,14 @@ export interface MessageAdmin {
 /** Number of queue rows that are read for suggestions. */
 const MAX_SUGGESTION_CANDIDATES = 50
 
-const onMessage = <A>(
-  run: (tx: Attempt, keys: ServerKeys, found: Messages.FoundMessage) => Effect.Effect<A>
-): MessageOperation<A> =>
-  Effect.fnUntraced(function*(name, tuid, id) {
-    if (typeof id !== "string") return yield* invalidOption("id", `must be a message id, not ${formatValue(id)}`)
+const message = { ...Input.server, id: Input.text("Id of a message, as shown by `servers get` or `servers queue`") }
+
+type Message = Input.Decoded<typeof message>
+
+const onMessage = <A>(run: (tx: Attempt, keys: ServerKeys, found: Messages.FoundMessage) => Effect.Effect<A>) =>
+  Effect.fnUntraced(function*({ definition: name, id, tuid }: Message) {
     const tx = yield* CurrentAttempt
-    yield* findServer(tx, name, tuid)
+    yield* requireServer(tx, { name, tuid })
     // Without a manifest, no host has run the definition, so there is none to notify.
     const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: (yield* readManifest(tx, name))?.hosted === true })
     const found = yield* Messages.findMessage(tx, keys, id)
@@ -80,15 +80,38 @@ const onMessage = <A>(
     const missing = formatElement(sanitizeText(id, 100))
     const items = yield* Queue.peek(tx, keys, MAX_SUGGESTION_CANDIDATES)
     return yield* new MessageNotFound({
-      server: sanitizeText(name),
+      definition: sanitizeText(name),
       tuid: formatElement(tuid),
       id: missing,
       suggestions: closestNames(missing, items.map((item) => formatElement(formatId(keys.items, item))))
     })
   })
 
-export const messageAdmin: MessageAdmin = {
-  retry: onMessage(Messages.retryMessage),
-  deadLetter: onMessage(Messages.deadLetterMessage),
-  remove: onMessage(Messages.removeMessage)
+const retry = onMessage(Messages.retryMessage)
+
+const onOne = { arguments: message, target: ({ definition, id, tuid }: Message) => ({ definition, tuid, message: id }) }
+
+export const messageOperations = {
+  retry: Operation.mutation("messages.retry", {
+    ...onOne,
+    description: "Retry a failing message now",
+    run: retry,
+    report: (wasFailing, { definition, tuid }) =>
+      wasFailing
+        ? `Requested a retry from ${formatAddress(definition, tuid)}.`
+        : `The message of ${formatAddress(definition, tuid)} is not waiting for a retry.`
+  }),
+  deadLetter: Operation.mutation("messages.deadLetter", {
+    ...onOne,
+    description: "Move a queued message to the dead letters",
+    run: onMessage(Messages.deadLetterMessage),
+    report: (_, { definition, tuid }) => `Dead-lettered a message of ${formatAddress(definition, tuid)}.`
+  }),
+  remove: Operation.mutation("messages.remove", {
+    ...onOne,
+    description: "Permanently remove a queued message",
+    confirm: ({ definition, id, tuid }) => `Permanently remove message ${id} of ${formatAddress(definition, tuid)}?`,
+    run: onMessage(Messages.removeMessage),
+    report: (_, { definition, tuid }) => `Deleted a message of ${formatAddress(definition, tuid)}.`
+  })
 }

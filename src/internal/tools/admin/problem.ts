@@ -90,6 +90,8 @@ export type Subject =
   | { readonly _tag: "Workflow"; readonly workflow: string }
   | { readonly _tag: "Execution"; readonly workflow: string; readonly id: string }
 
+export const serverSubject = (definition: string, tuid: Tuid): Subject => ({ _tag: "Server", definition, tuid })
+
 /** Names a subject for display, such as `Cart ["ada"]`. */
 export const formatSubject = (subject: Subject): string => {
   switch (subject._tag) {

@@ -8,7 +8,6 @@ import * as Bytes from "../../encoding/bytes.ts"
 import type { Page } from "../../encoding/page.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
-import { validateDefinitionName } from "../../server/definition/compile.ts"
 import { readBacklog } from "../../server/projections/log.ts"
 import { eventsPrefix, getEventKeys } from "../../server/storage/eventLayout.ts"
 import { serversPrefix } from "../../server/storage/layout.ts"
@@ -22,13 +21,14 @@ import {
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { type InvalidOption, NameNotFound } from "./errors.ts"
+import { firstLine, formatDuration } from "./format.ts"
+import * as Input from "./input.ts"
 import { definitionsPrefix, requireName, suggestNames } from "./lookup.ts"
+import * as Operation from "./operation.ts"
 import * as Pagination from "./pagination.ts"
 import { type Count, MAX_COUNT, toCount } from "./stats.ts"
 import { formatElement } from "./tupleSyntax.ts"
 import { toOptionalDateTime } from "./values.ts"
-
-const MAX_PAGE_SIZE = 100
 
 /** Maximum number of definitions that one page searches for projections. */
 const MAX_DEFINITIONS = 100
@@ -51,7 +51,7 @@ export interface ProjectionRow {
   /** The age of the oldest pending event in milliseconds, or 0 if there is none. */
   readonly lagMillis: number
   /** The error of the latest of `attempts` consecutive failures. Progress clears it. */
-  readonly lastError: { readonly message: string; readonly time: DateTime.Utc; readonly attempts: number } | undefined
+  readonly lastError: { readonly message: string; readonly at: DateTime.Utc; readonly attempts: number } | undefined
 }
 
 /**
@@ -113,13 +113,8 @@ const toRow = (tx: Attempt, definition: string, name: string, bytes: Uint8Array)
     lagMillis: Math.max(0, tx.timeMillis - (oldestMillis ?? Infinity)),
     lastError: failure === null
       ? undefined
-      : { message: failure.message, time: DateTime.makeUnsafe(failure.timeMillis), attempts: failure.attempts }
+      : { message: failure.message, at: DateTime.makeUnsafe(failure.timeMillis), attempts: failure.attempts }
   }))
-}
-
-const validateDefinition = (definition: string): Effect.Effect<void, InvalidOption> => {
-  const problem = validateDefinitionName(definition)
-  return problem === undefined ? Effect.void : Pagination.invalidOption("definition", problem)
 }
 
 /** A process that only runs a projection writes nothing under the prefixes of definitions and servers. */
@@ -128,12 +123,11 @@ const requireDefinition = (tx: Attempt, name: string): Effect.Effect<void, NameN
 
 const firstElement = (key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined => unpackOrEmpty(key, prefix)[0]
 
-const list: ProjectionAdmin["list"] = Effect.fnUntraced(function*(input) {
-  const options = yield* Pagination.validateOptions(input)
-  const limit = yield* Pagination.validateLimit(options.limit, MAX_PAGE_SIZE, MAX_PAGE_SIZE)
+const readPage = Effect.fnUntraced(function*(
+  { definition: only, limit, ...options }: ProjectionListOptions & { readonly limit: number }
+): Effect.fn.Return<Page<ProjectionRow>, InvalidOption | NameNotFound, Transaction> {
   const tx = yield* CurrentAttempt
-  const only = options.definition
-  if (only !== undefined) yield* Effect.andThen(validateDefinition(only), () => requireDefinition(tx, only))
+  if (only !== undefined) yield* requireDefinition(tx, only)
   const prefix = eventsPrefix(tx.prefix)
   const range = Tuple.range(only === undefined ? [] : [only], prefix)
   let from = yield* Pagination.decodeCursor(range, prefix, options.cursor)
@@ -162,15 +156,20 @@ const list: ProjectionAdmin["list"] = Effect.fnUntraced(function*(input) {
   return { items, cursor: Pagination.encodeCursor(from, prefix) }
 })
 
-/** Returns an operation on a registered projection. Its read is a snapshot read, so progress does not conflict with it. */
-const onProjection = <A>(
-  use: (tx: Attempt, keys: ProjectionKeys, row: Uint8Array) => Effect.Effect<A>
-): ProjectionOperation<A> =>
-  Effect.fnUntraced(function*(definition, name) {
-    yield* validateDefinition(definition)
-    if (!isProjectionName(name)) {
-      return yield* Pagination.invalidOption("name", `must be ${PROJECTION_NAME_RULE}, not ${formatValue(name)}`)
-    }
+const projection = {
+  definition: Input.definition,
+  name: Input.fromValidator<string>(
+    (name) => isProjectionName(name) ? undefined : `must be ${PROJECTION_NAME_RULE}, not ${formatValue(name)}`,
+    "text",
+    "Name of the projection"
+  )
+}
+
+type Projection = Input.Decoded<typeof projection>
+
+/** Runs `use` on a registered projection. Its read is a snapshot read, so progress does not conflict with it. */
+const onProjection = <A>(use: (tx: Attempt, keys: ProjectionKeys, row: Uint8Array) => Effect.Effect<A>) =>
+  Effect.fnUntraced(function*({ definition, name }: Projection) {
     const tx = yield* CurrentAttempt
     const keys = new ProjectionKeys(tx.prefix, definition, name)
     const row = yield* tx.get(keys.row, true)
@@ -180,9 +179,49 @@ const onProjection = <A>(
     return yield* new NameNotFound({ kind: "projection", missing: formatElement(name), suggestions })
   })
 
-export const projectionAdmin: ProjectionAdmin = {
-  list,
-  get: onProjection((tx, keys, row) => toRow(tx, keys.events.name, keys.name, row)),
-  reset: onProjection((tx, keys) => Effect.sync(() => keys.initialize(tx))),
-  remove: onProjection((tx, keys) => Effect.sync(() => keys.remove(tx)))
+const onOne = {
+  arguments: projection,
+  target: ({ definition, name }: Projection) => ({ definition, projection: name })
+}
+
+export const projectionOperations = {
+  list: Operation.list("projections.list", {
+    description: "List projections with their lag and last error",
+    options: { definition: Input.optional(Input.definition) },
+    limit: { default: 100, max: 100 },
+    target: ({ definition }) => ({ definition }),
+    run: readPage,
+    reveals: ({ definition, name }) => [{ _tag: "Projection", definition, name }],
+    columns: (row) => ({
+      DEFINITION: row.definition,
+      NAME: row.name,
+      ACTIVE: row.isActive,
+      PENDING: row.pending,
+      LAG: row.pending.count === 0 ? "" : formatDuration(row.lagMillis),
+      ATTEMPTS: row.lastError?.attempts,
+      ERROR: firstLine(row.lastError?.message)
+    })
+  }),
+  get: Operation.query("projections.get", {
+    ...onOne,
+    description: "Show the lag and the last error of a projection",
+    run: onProjection((tx, keys, row) => toRow(tx, keys.events.name, keys.name, row)),
+    reveals: Operation.onlyTarget
+  }),
+  reset: Operation.mutation("projections.reset", {
+    ...onOne,
+    description: "Restart a projection at the oldest retained event",
+    confirm: ({ definition, name }) =>
+      `Reset the projection ${name} of ${definition}, and deliver every retained event again?`,
+    run: onProjection((tx, keys) => Effect.sync(() => keys.initialize(tx))),
+    report: (_, { name }) => `Reset the projection ${name}.`
+  }),
+  remove: Operation.mutation("projections.remove", {
+    ...onOne,
+    description: "Stop a projection and delete its cursor",
+    confirm: ({ definition, name }) =>
+      `Remove the projection ${name} of ${definition}? Its cursor will be lost, and retention will no longer wait for it.`,
+    run: onProjection((tx, keys) => Effect.sync(() => keys.remove(tx))),
+    report: (_, { name }) => `Removed the projection ${name}.`
+  })
 }

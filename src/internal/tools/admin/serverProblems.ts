@@ -119,7 +119,7 @@ type Rule = (facts: ServerFacts) => Problem | false | undefined
 const isOld = ({ nowMillis, olderThanMillis }: ServerFacts, time: DateTime.Utc | undefined): boolean =>
   time !== undefined && time.epochMilliseconds <= nowMillis - olderThanMillis
 
-const REPAIR_MESSAGE = "Otherwise skip the message with `dead-letter-message` or `remove-message`."
+const REPAIR_MESSAGE = "Otherwise skip the message with `messages dead-letter` or `messages remove`."
 
 const unloadableState: Rule = ({ loadFailure }) =>
   loadFailure && {
@@ -135,7 +135,7 @@ const crashing: Rule = ({ head }) =>
     _tag: "crashing",
     description: `The ${head.name} has ${plural(head.item.attempts, "failed attempt")} and blocks the queue.`,
     since: head.sentAt,
-    remedy: `Fix the handler or init, then run \`retry-message\`. ${REPAIR_MESSAGE}`,
+    remedy: `Fix the handler or init, then run \`messages retry\`. ${REPAIR_MESSAGE}`,
     error: head.item.failure && sanitizeText(head.item.failure.stack),
     messageId: head.id
   }
@@ -258,7 +258,7 @@ export const findProblems = (facts: ServerFacts): ReadonlyArray<Problem> => [
     _tag: "damaged",
     description: `Stored data is damaged: ${error}.`,
     since: undefined,
-    remedy: "Run `check`. Restore a backup, or delete the message with `remove-message` or the server with `kill`."
+    remedy: "Run `check`. Restore a backup, or delete the message with `messages remove` or the server with `kill`."
   })),
   ...RULES.flatMap((rule) => rule(facts) || [])
 ]

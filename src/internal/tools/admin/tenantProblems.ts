@@ -28,7 +28,7 @@ import { readManifest } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
 import { DEFAULT_OLDER_THAN_MILLIS, plural, type Problem, type StuckReason, type Subject } from "./problem.ts"
 import { workflowOf } from "./processes.ts"
-import { projectionAdmin, type ProjectionRow } from "./projections.ts"
+import { projectionOperations, type ProjectionRow } from "./projections.ts"
 import { collectPages, type PageReader } from "./scan.ts"
 import { serverPageReader } from "./serverList.ts"
 import { readDefinitionNames } from "./serverScan.ts"
@@ -165,7 +165,7 @@ const projectionProblems = (row: ProjectionRow, context: Context): ReadonlyArray
       _tag: "failingProjection",
       subject,
       description: `The projection has ${plural(lastError.attempts, "failed attempt")} and does not advance.`,
-      since: since ?? lastError.time,
+      since: since ?? lastError.at,
       remedy: "Fix its handler or the system that it writes to. It is retried automatically.",
       error: sanitizeText(lastError.message)
     }]
@@ -178,8 +178,8 @@ const projectionProblems = (row: ProjectionRow, context: Context): ReadonlyArray
     description: `The projection has old events to consume${hasNoRunner ? ", and no live process runs it" : ""}.`,
     since,
     remedy: hasNoRunner
-      ? "Start a process that provides its layer. If it is no longer needed, run `remove-projection`."
-      : "Watch its lag with `projections`. If the lag grows, make its handler faster."
+      ? "Start a process that provides its layer. If it is no longer needed, run `projections remove`."
+      : "Watch its lag with `projections list`. If the lag grows, make its handler faster."
   }]
 }
 
@@ -338,7 +338,7 @@ export const problems = Effect.fnUntraced(function*(
   })
   const found = yield* Effect.all([
     ...definitions.names.map(ofDefinition),
-    collect(problemReader(projectionAdmin.list, (row) => Effect.succeed(projectionProblems(row, context)))),
+    collect(problemReader(projectionOperations.list.call, (row) => Effect.succeed(projectionProblems(row, context)))),
     collect(problemReader(listJobTypes, (row) => jobTypeProblems(row, context)))
   ], { concurrency: 4 })
   return { at: toDateTime(nowMillis), items: found.flat(), isTruncated }

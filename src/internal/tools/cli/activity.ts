@@ -3,8 +3,9 @@ import * as Command from "effect/cli/Command"
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../Admin.ts"
 import * as Tenant from "../../../Tenant.ts"
+import { formatDuration, formatTime } from "../admin/format.ts"
 import * as Arguments from "./arguments.ts"
-import { type Column, formatDuration, formatTime, writeRows } from "./output.ts"
+import { type Column, writeRows } from "./output.ts"
 import { inTenant } from "./stores.ts"
 
 const formatWait = (millis: number): string => millis < 1_000 ? `${millis}ms` : formatDuration(millis)

@@ -39,7 +39,9 @@ export const json = flag("json", "Print one JSON object per line")
 
 export const values = flag("values", "Show values that have no redaction mask (they may contain secrets)")
 
-export const yes = flag("yes", "Delete without asking for confirmation")
+export const yes = flag("yes", "Do not ask for confirmation")
+
+export const all = flag("all", "List all rows, without a limit")
 
 export const olderThan = optionalString(
   "older-than",
@@ -62,7 +64,7 @@ export const tenantFlags = {
 export const paginationFlags = {
   limit: optionalInt("limit", "Maximum number of rows"),
   cursor: optionalString("cursor", "CURSOR", "Continue from the cursor that a previous page printed"),
-  all: flag("all", "List all rows, without a limit")
+  all
 }
 
 /** The address of a server: `DEFINITION TUID`. */

@@ -7,6 +7,7 @@ import * as GlobalFlag from "effect/cli/GlobalFlag"
 import * as Console from "effect/Console"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
+import { OPERATIONS } from "../admin/operations.ts"
 import { activityCommand } from "./activity.ts"
 import { toUsageError, withoutCredentials } from "./argumentErrors.ts"
 import { copyCommands } from "./copyCommands.ts"
@@ -15,13 +16,11 @@ import { diagnosisCommands } from "./diagnosis.ts"
 import { environment } from "./environment.ts"
 import type { NotFound, UsageError } from "./errors.ts"
 import { eventsCommand } from "./events.ts"
-import { indexesCommand } from "./indexes.ts"
 import { initCommand } from "./init.ts"
 import { jobCommands } from "./jobs.ts"
-import { messageCommands } from "./messages.ts"
+import { toCommands, type View } from "./operations.ts"
 import { CurrentOutput, type Output } from "./output.ts"
 import { readPackageJson } from "./packageFiles.ts"
-import { projectionCommands } from "./projections.ts"
 import { serverRepairCommands } from "./serverRepairs.ts"
 import { historyCommand, serverCommands } from "./servers.ts"
 import { stateCommand } from "./state.ts"
@@ -29,6 +28,16 @@ import { tenantCommands } from "./tenants.ts"
 import { workflowsCommand } from "./workflows.ts"
 
 export { UsageError } from "./errors.ts"
+
+/** The hand-written output of some operations. */
+const VIEWS: ReadonlyArray<View> = []
+
+const COMMANDS_BY_NOUN = Map.groupBy(toCommands(OPERATIONS, VIEWS), ([noun]) => noun)
+
+const NOUNS = Array.from(COMMANDS_BY_NOUN, ([noun, entries]) => {
+  const commands = entries.map(([, command]) => command)
+  return { noun, commands, verbs: commands.map(({ name }) => name).join(", ") }
+})
 
 export const USAGE = `effect-dgen COMMAND --store STORE --tenant PATH [--json]
 effect-dgen COMMAND --help
@@ -38,10 +47,9 @@ effect-dgen init FOLDER
 
 diagnose      problems, processes, search, actions
 inspect       tenants, stats, servers, server, state, queue, dead, timers, idempotency-keys, events, jobs, job,
-              schedules, history, activity, indexes, check, dashboard
+              schedules, history, activity, check, dashboard
 repair        requeue, remove, unlock, kill, purge, cast, cancel-timer, requeue-job, remove-job, pause, resume, vacuum
-messages      retry-message, dead-letter-message, remove-message
-projections   projections, reset-projection, remove-projection
+${NOUNS.map(({ noun, verbs }) => `${noun.padEnd(16)} ${verbs}`).join("\n")}
 workflows     workflows types, list, show, interrupt, resume or remove
 migrate       copy, sql
 
@@ -59,18 +67,18 @@ Exit codes: 0 success, 1 failure, 2 invalid arguments, 3 not found, 4 deletion n
 const root = Command.make("effect-dgen").pipe(
   Command.withDescription("Inspect and repair the servers, jobs and workflows in an effect-dgen store"),
   Command.withSubcommands([
+    ...NOUNS.map(({ commands, noun, verbs }) =>
+      Command.make(noun).pipe(Command.withDescription(verbs), Command.withSubcommands(commands))
+    ),
     ...diagnosisCommands,
     ...tenantCommands,
     activityCommand,
     ...serverCommands,
     ...serverRepairCommands,
-    ...messageCommands,
     stateCommand,
     eventsCommand,
     historyCommand,
-    indexesCommand,
     ...jobCommands,
-    ...projectionCommands,
     workflowsCommand,
     ...copyCommands,
     ...dashboardCommands,

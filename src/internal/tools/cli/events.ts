@@ -2,8 +2,9 @@
 import * as Command from "effect/cli/Command"
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../Admin.ts"
+import { formatTime } from "../admin/format.ts"
 import * as Arguments from "./arguments.ts"
-import { type Column, formatTime } from "./output.ts"
+import { type Column } from "./output.ts"
 import { printPages } from "./pages.ts"
 import { formatValueInline } from "./values.ts"
 

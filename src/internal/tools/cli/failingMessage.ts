@@ -1,6 +1,7 @@
 /** The first lines of the `server` command for a server with a failing message: its error and the repair commands. */
 import type * as Admin from "../../../Admin.ts"
-import { formatAge, formatTime, quoteArgument } from "./output.ts"
+import { formatAge, formatTime } from "../admin/format.ts"
+import { quoteArgument } from "./output.ts"
 
 export const failingMessageLines = (
   { failingMessage, server, tuid }: Admin.ServerDetail,
@@ -15,8 +16,8 @@ export const failingMessageLines = (
     ...error.map((line, index) => [index === 0 ? "error" : "", line] as const),
     ["failing", `${tag} ${id}, failed attempts: ${attempts}${age}`],
     ...(nextRetryAt === undefined ? [] : [["next retry", formatTime(nextRetryAt)] as const]),
-    ["repair", `effect-dgen retry-message ${address}`],
-    ["", `effect-dgen dead-letter-message ${address}`],
-    ["", `effect-dgen remove-message ${address}`]
+    ["repair", `effect-dgen messages retry ${address}`],
+    ["", `effect-dgen messages dead-letter ${address}`],
+    ["", `effect-dgen messages remove ${address}`]
   ]
 }

@@ -11,23 +11,13 @@ import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { STATES } from "../../jobs/definition/layout.ts"
 import { parseActionJobType } from "../../server/outbox/storage.ts"
+import { formatAge, formatTime } from "../admin/format.ts"
 import { jobPageReader } from "../admin/jobs.ts"
 import { formatElement } from "../admin/tupleSyntax.ts"
 import * as Arguments from "./arguments.ts"
 import { deleteWithConfirmation } from "./confirmation.ts"
 import { failUsage, type UsageError } from "./errors.ts"
-import {
-  type Column,
-  confirm,
-  formatAge,
-  formatTime,
-  printResult,
-  progress,
-  write,
-  writeJson,
-  writeLine,
-  writeRows
-} from "./output.ts"
+import { type Column, confirm, printResult, progress, write, writeJson, writeLine, writeRows } from "./output.ts"
 import { printPages } from "./pages.ts"
 import { inTenant } from "./stores.ts"
 import { formatValueBlock, formatValueInline } from "./values.ts"

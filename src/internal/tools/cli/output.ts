@@ -7,11 +7,9 @@
  */
 import { displayWidth } from "effect/cli/CliOutput"
 import * as Context from "effect/Context"
-import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as readline from "node:readline"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import type { Count } from "../admin/stats.ts"
 import { NotConfirmed } from "./errors.ts"
 
 /** An output stream, such as stdout. */
@@ -51,9 +49,6 @@ const INVISIBLE = /[\u00ad\u200b-\u200f\u2060-\u206f\ufff9-\ufffb]/g
 /** Prints the result of a change, as text or as JSON. */
 export const printResult = (json: boolean, text: string, result: object): Effect.Effect<void, never, Output> =>
   json ? writeJson(result) : writeLine(text)
-
-export const formatCount = ({ count, isAtLeast }: Count): string =>
-  `${count.toLocaleString("en")}${isAtLeast ? "+" : ""}`
 
 /** Quotes an argument for a POSIX shell. */
 export const quoteArgument = (text: string): string =>
@@ -205,25 +200,3 @@ const prompt = (input: NodeJS.ReadableStream, err: OutputStream, question: strin
     lines.once("close", () => resume(Effect.succeed("")))
     return Effect.sync(() => lines.close())
   })
-
-// --- times and durations ---
-
-/** Formats a time as ISO 8601, to the second. */
-export const formatTime = (time: DateTime.Utc | undefined): string =>
-  time === undefined ? "" : DateTime.formatIso(time).replace(/\.\d+Z$/, "Z")
-
-/** Formats the time elapsed since `time` in its two largest units. */
-export const formatAge = (time: DateTime.Utc | undefined, now: number): string =>
-  time === undefined ? "" : formatDuration(now - time.epochMilliseconds)
-
-/** Formats a duration in its two largest units. */
-export const formatDuration = (millis: number): string => {
-  const seconds = Math.max(0, Math.round(millis / 1_000))
-  const units: ReadonlyArray<readonly [string, number]> = [["d", 86_400], ["h", 3_600], ["m", 60], ["s", 1]]
-  const first = units.findIndex(([, size]) => seconds >= size)
-  if (first < 0) return "0s"
-  return units.slice(first, first + 2).reduce(
-    ({ rest, text }, [unit, size]) => ({ rest: rest % size, text: `${text}${Math.floor(rest / size)}${unit}` }),
-    { rest: seconds, text: "" }
-  ).text
-}

@@ -1,7 +1,8 @@
 /** Prints a problem as indented lines. */
 import * as Effect from "effect/Effect"
 import type * as Admin from "../../../Admin.ts"
-import { formatAge, type Output, quoteArgument, writeLine } from "./output.ts"
+import { formatAge } from "../admin/format.ts"
+import { type Output, quoteArgument, writeLine } from "./output.ts"
 
 /** Prints up to `errorLines` lines of the problem's error. */
 export const writeProblem = (

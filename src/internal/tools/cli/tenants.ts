@@ -6,20 +6,10 @@ import * as Stream from "effect/Stream"
 import * as Admin from "../../../Admin.ts"
 import { Backend } from "../../../Backend.ts"
 import * as Tenant from "../../../Tenant.ts"
+import { formatCount, formatTime } from "../admin/format.ts"
 import * as Arguments from "./arguments.ts"
 import { CheckFailed } from "./errors.ts"
-import {
-  type Column,
-  CurrentOutput,
-  formatCount,
-  formatTime,
-  progress,
-  write,
-  writeJson,
-  writeLine,
-  writeNote,
-  writeRows
-} from "./output.ts"
+import { type Column, CurrentOutput, progress, write, writeJson, writeLine, writeNote, writeRows } from "./output.ts"
 import { formatTenantPath, inTenant, openStore, parseTenantPath, withFormattedPaths } from "./stores.ts"
 
 const tenants = Command.make(

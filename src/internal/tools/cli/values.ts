@@ -1,6 +1,11 @@
 /** Formats stored values for table cells and detail views. */
+import * as Clock from "effect/Clock"
+import * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
 import type * as Admin from "../../../Admin.ts"
-import { formatJson } from "./output.ts"
+import { formatCount, formatTime } from "../admin/format.ts"
+import type { Cell } from "../admin/operation.ts"
+import { formatJson, type Output, writeRows } from "./output.ts"
 
 /** Formats a value on one line. */
 export const formatValueInline = (value: Admin.Value | undefined): string => {
@@ -25,3 +30,23 @@ export const formatValueBlock = (value: Admin.Value): string => {
   }
   return value._tag === "Hidden" ? `(hidden: ${value.reason})` : formatValueInline(value)
 }
+
+const formatCell = (cell: Cell): string | number | undefined => {
+  if (typeof cell === "boolean") return cell ? "yes" : "no"
+  if (typeof cell !== "object") return cell
+  if (DateTime.isDateTime(cell)) return formatTime(cell)
+  if ("count" in cell) return formatCount(cell)
+  return "text" in cell ? cell.text : formatValueInline(cell)
+}
+
+/** Writes rows as a table with the cells that `columns` returns, or as one JSON object per line. */
+export const writeTable = <Row>(
+  rows: ReadonlyArray<Row>,
+  columns: (row: Row, nowMillis: number) => Readonly<Record<string, Cell>>,
+  json: boolean
+): Effect.Effect<void, never, Output> =>
+  json ? writeRows(rows, [], true) : Effect.flatMap(Clock.currentTimeMillis, (now) => {
+    const cells = rows.map((row) => columns(row, now))
+    const titles = [...new Set(cells.flatMap(Object.keys))]
+    return writeRows(cells, titles.map((title) => [title, (row) => formatCell(row[title])]), false)
+  })

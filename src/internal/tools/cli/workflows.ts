@@ -7,21 +7,12 @@ import * as Option from "effect/Option"
 import * as Admin from "../../../Admin.ts"
 import { transact } from "../../../Tenant.ts"
 import { formatAddress, STATUSES } from "../../workflows/layout.ts"
+import { formatDuration, formatTime } from "../admin/format.ts"
 import { compareSteps, MAX_STEPS_PER_PAGE } from "../admin/workflowDetail.ts"
 import { executionPageReader, MAX_EXECUTIONS_PER_PAGE } from "../admin/workflowList.ts"
 import * as Arguments from "./arguments.ts"
 import { deleteWithConfirmation } from "./confirmation.ts"
-import {
-  type Column,
-  formatDuration,
-  formatTime,
-  printResult,
-  write,
-  writeJson,
-  writeLine,
-  writeNote,
-  writeRows
-} from "./output.ts"
+import { type Column, printResult, write, writeJson, writeLine, writeNote, writeRows } from "./output.ts"
 import { printPages, resolveLimit } from "./pages.ts"
 import { inTenant } from "./stores.ts"
 import { formatValueInline } from "./values.ts"

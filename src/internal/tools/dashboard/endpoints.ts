@@ -1,13 +1,13 @@
 /** The table of all queries and mutations. */
 import * as Effect from "effect/Effect"
+import { OPERATIONS } from "../admin/operations.ts"
 import type { RequestError } from "./api/authorization.ts"
 import { badRequest, type Plan } from "./api/endpoint.ts"
+import { toEndpoints } from "./api/operations.ts"
 import { endpoints as activity } from "./pages/activity.ts"
-import { endpoints as indexes } from "./pages/indexes.ts"
 import { endpoints as jobs } from "./pages/jobs.ts"
 import { endpoints as overview } from "./pages/overview.ts"
 import { endpoints as processes } from "./pages/processes.ts"
-import { endpoints as projections } from "./pages/projections.ts"
 import { endpoints as schedules } from "./pages/schedules.ts"
 import { endpoints as search } from "./pages/search.ts"
 import { endpoints as server } from "./pages/server.ts"
@@ -17,12 +17,11 @@ import { endpoints as state } from "./pages/state.ts"
 import { endpoints as workflows } from "./pages/workflows.ts"
 
 const ENDPOINTS = [
+  ...OPERATIONS.flatMap(toEndpoints),
   ...activity,
-  ...indexes,
   ...jobs,
   ...overview,
   ...processes,
-  ...projections,
   ...schedules,
   ...search,
   ...server,

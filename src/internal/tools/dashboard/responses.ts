@@ -2,6 +2,7 @@
  * Builds HTTP responses with security headers. The browser loads only the dashboard's own scripts, styles and images.
  * It does not frame the page, cache responses or send a referrer.
  */
+import * as DateTime from "effect/DateTime"
 import * as HttpServerResponse from "effect/http/HttpServerResponse"
 import type { RequestError } from "./api/authorization.ts"
 import type { Asset } from "./assets.ts"
@@ -33,8 +34,16 @@ const SECURITY_HEADERS = {
 /** Adds the security headers to a response. */
 export const withSecurityHeaders = HttpServerResponse.setHeaders(SECURITY_HEADERS)
 
+/** Writes a time as epoch milliseconds. `value` is the result of the time's `toJSON`, so the time is read from `this`. */
+function toJsonValue(this: Readonly<Record<string, unknown>>, key: string, value: unknown): unknown {
+  const original = this[key]
+  return DateTime.isDateTime(original) ? original.epochMilliseconds : typeof value === "bigint" ? String(value) : value
+}
+
 export const json = (body: object, status = 200): HttpServerResponse.HttpServerResponse =>
-  withSecurityHeaders(HttpServerResponse.text(JSON.stringify(body), { status, contentType: "application/json" }))
+  withSecurityHeaders(
+    HttpServerResponse.text(JSON.stringify(body, toJsonValue), { status, contentType: "application/json" })
+  )
 
 /** Responds with a static file, gzipped if the client accepts that encoding. */
 export const asset = ({ bytes, compressed, type }: Asset, acceptEncoding = ""): HttpServerResponse.HttpServerResponse =>

@@ -42,7 +42,7 @@ export interface MountOptions {
 const parseParams = ({ url }: HttpServerRequest): Params => {
   const entries = Array.from(new URLSearchParams(url.includes("?") ? url.slice(url.indexOf("?")) : ""))
   // The last entry of a name wins, so reverse them to keep the first.
-  return Object.fromEntries(entries.toReversed().map(([name, value]) => [name, value || undefined]))
+  return Object.fromEntries(entries.filter(([, value]) => value !== "").toReversed())
 }
 
 const INTERNAL_ERROR = new RequestError({

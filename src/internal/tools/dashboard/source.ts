@@ -1,8 +1,10 @@
 /** Connects the dashboard's routes to the queries and mutations of one tenant. */
 import * as Effect from "effect/Effect"
+import * as Redacted from "effect/Redacted"
 import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
+import { makeCursorCipher } from "./api/cursors.ts"
 import { sanitizeErrors } from "./api/errors.ts"
 import * as ProblemCache from "./problemCache.ts"
 import type { DashboardSource } from "./routes.ts"
@@ -13,6 +15,8 @@ export interface SourceOptions {
   readonly values: boolean
   /** The store's display name, without credentials. Empty if the application mounts the dashboard. */
   readonly store: string
+  /** The secret that encrypts cursors. Default: a random one. */
+  readonly cursorSecret?: Redacted.Redacted<string> | undefined
 }
 
 /** Creates the data source for the current tenant. Its sampler stops when the scope closes. */
@@ -25,6 +29,7 @@ export const make = Effect.fnUntraced(function*(
   const context = {
     problems: problems.get,
     values: options.values,
+    cursors: makeCursorCipher(options.cursorSecret && Redacted.value(options.cursorSecret)),
     overview: sampler.overview,
     definitionNames: sampler.names
   }

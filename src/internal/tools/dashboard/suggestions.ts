@@ -28,11 +28,11 @@ const toReadAccess = (access: Access, kind: Kind, name: Tuple.Element): Access =
     case "dead letter":
       return { ...read, operation: "server", deadLetter: name as string }
     case "projection":
-      return { ...read, operation: "projections" }
+      return { ...read, operation: "projections.get", projection: name as string }
     case "timer":
       return { ...read, operation: "server" }
     case "index":
-      return { ...read, operation: "indexes" }
+      return { ...read, operation: "indexes.list", index: { name: (name as any)[0], version: (name as any)[1] } }
     case "job type":
       return { ...read, operation: "jobs", job: { type: name, id: undefined } }
     case "job":

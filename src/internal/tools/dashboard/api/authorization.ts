@@ -11,36 +11,16 @@
 import * as Effect from "effect/Effect"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as Schema from "effect/Schema"
-import type * as Tuple from "../../../../Tuple.ts"
 import { runInChildFiber } from "../../../telemetry/defects.ts"
 import { logError } from "../../../telemetry/logging.ts"
+import type { Target } from "../../admin/operation.ts"
 import type { Operation } from "./types.ts"
 
-/** An operation and the objects that it reads or changes. A field that is `undefined` does not narrow the operation. */
-export interface Subject {
+/** An operation and the objects that it reads or changes. */
+export interface Subject extends Target {
   readonly operation: Operation
   /** Whether the operation changes the store. */
   readonly isWrite: boolean
-  /** The name of the server's definition. Together with `tuid`, it is the server's address. */
-  readonly definition: string | undefined
-  /** The server's tuid, if the operation targets one server. */
-  readonly tuid: Tuple.Tuple | undefined
-  /** The tag of the message that `cast` sends. */
-  readonly tag: string | undefined
-  /** The id of the dead letter that `requeue` or `remove` changes. */
-  readonly deadLetter: string | undefined
-  /** The id of the queued message that `retry-message`, `dead-letter-message` or `remove-message` changes. */
-  readonly message: string | undefined
-  /** The name of the projection to change. It belongs to `definition`. */
-  readonly projection: string | undefined
-  /** The targeted index of `definition`. */
-  readonly index: { readonly name: string; readonly version: number } | undefined
-  /** The targeted job, or all jobs of a type if `id` is `undefined`. */
-  readonly job: { readonly type: Tuple.Element; readonly id: Tuple.Element | undefined } | undefined
-  /** The name of the schedule to change. Its job type is in `job`. */
-  readonly schedule: string | undefined
-  /** The targeted execution, or all executions of a workflow if `id` is `undefined`. */
-  readonly workflow: { readonly name: string; readonly id: string | undefined } | undefined
 }
 
 /** A request with its subject. */

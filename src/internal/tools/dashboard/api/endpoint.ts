@@ -12,8 +12,10 @@ import type * as Admin from "../../../../Admin.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import { validateTuid } from "../../../server/storage/layout.ts"
+import type { Failure } from "../../admin/operation.ts"
 import { parseElement } from "../../admin/tupleSyntax.ts"
 import { RequestError, type Subject } from "./authorization.ts"
+import type { CursorCipher } from "./cursors.ts"
 import type { DashboardFailure } from "./errors.ts"
 import type { MutationOperation, Overview, QueryOperation } from "./types.ts"
 
@@ -24,6 +26,7 @@ export type Target = Partial<Omit<Subject, "operation" | "isWrite">>
 export interface RunContext {
   /** Whether to show values that have no redaction mask. */
   readonly values: boolean
+  readonly cursors: CursorCipher
   /** The latest statistics of the whole tenant. */
   readonly overview: Effect.Effect<Overview, DashboardFailure>
   /** The result of the latest search for problems in the whole tenant. */
@@ -34,7 +37,7 @@ export interface RunContext {
   readonly mayRead: (operation: QueryOperation, target: Target) => Effect.Effect<boolean>
 }
 
-type Run<A> = (context: RunContext) => Effect.Effect<A, DashboardFailure | RequestError, Tenant>
+type Run<A> = (context: RunContext) => Effect.Effect<A, Failure, Tenant>
 
 /** The result of an endpoint's parser. */
 export interface Parsed<A> {
@@ -65,7 +68,7 @@ export interface Mutation {
 
 export type Endpoint = Query | Mutation
 
-const NO_TARGET = {
+export const NO_TARGET = {
   definition: undefined,
   tuid: undefined,
   tag: undefined,

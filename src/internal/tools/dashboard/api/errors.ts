@@ -3,9 +3,10 @@
  * includes only the tag of the reason.
  */
 import * as Effect from "effect/Effect"
-import type { BackendError } from "../../../../BackendError.ts"
+import { BackendError } from "../../../../BackendError.ts"
 import type { DeadLetterNotFound } from "../../../../DgenQueue.ts"
 import { formatSuggestion } from "../../../diagnostics/closestNames.ts"
+import { isInstanceOf } from "../../../diagnostics/formatValue.ts"
 import type { InvalidId, JobNotFound, ScheduleNotFound } from "../../../jobs/definition/errors.ts"
 import { logWarning } from "../../../telemetry/logging.ts"
 import type {
@@ -16,6 +17,7 @@ import type {
   ServerNotFound
 } from "../../admin/errors.ts"
 import type { MessageNotFound } from "../../admin/messages.ts"
+import type { Failure } from "../../admin/operation.ts"
 import type { ExecutionInUse } from "../../admin/workflows.ts"
 import { RequestError } from "./authorization.ts"
 
@@ -34,14 +36,6 @@ export type DashboardFailure =
   | ScheduleNotFound
   | ServerNotFound
 
-const STATUS = {
-  DefinitionUnknown: 409,
-  ExecutionInUse: 409,
-  InvalidId: 400,
-  InvalidMessage: 400,
-  InvalidOption: 400
-} as const
-
 const KINDS = {
   DeadLetterNotFound: "dead letter",
   JobNotFound: "job",
@@ -50,8 +44,6 @@ const KINDS = {
 } as const
 
 type NotFoundFailure = Extract<DashboardFailure, { readonly _tag: `${string}NotFound` }>
-
-const isNotFound = (failure: DashboardFailure): failure is NotFoundFailure => failure._tag.endsWith("NotFound")
 
 /** Creates a 404 whose message omits the suggested name, because the requester may not be allowed to see it. */
 const notFound = (failure: NotFoundFailure): RequestError => {
@@ -68,13 +60,14 @@ const notFound = (failure: NotFoundFailure): RequestError => {
  * only logged.
  */
 export const sanitizeErrors = <A, R>(
-  effect: Effect.Effect<A, DashboardFailure | RequestError, R>
+  effect: Effect.Effect<A, Failure, R>
 ): Effect.Effect<A, RequestError, R> =>
   Effect.catch(effect, (failure) => {
-    if (failure._tag === "RequestError") return Effect.fail(failure)
-    if (isNotFound(failure)) return Effect.fail(notFound(failure))
-    if (failure._tag !== "BackendError") {
-      return Effect.fail(new RequestError({ status: STATUS[failure._tag], message: failure.message }))
+    if (failure instanceof RequestError) return Effect.fail(failure)
+    if (failure._tag.endsWith("NotFound")) return Effect.fail(notFound(failure as NotFoundFailure))
+    if (!isInstanceOf(failure, BackendError)) {
+      const status = failure._tag.startsWith("Invalid") ? 400 : 409
+      return Effect.fail(new RequestError({ status, message: failure.message }))
     }
     const message = `The store operation failed (${failure.reason._tag}). See the dashboard server's log for details.`
     return Effect.andThen(

@@ -15,12 +15,12 @@ export const mayOpen = ({ mayRead }: RunContext, subject: Admin.Subject): Effect
       case "Definition":
         return yield* mayRead("servers", { definition: subject.definition })
       case "Index":
-        return yield* mayRead("indexes", {
+        return yield* mayRead("indexes.list", {
           definition: subject.definition,
           index: { name: subject.name, version: subject.version }
         })
       case "Projection":
-        return yield* mayRead("projections", { definition: subject.definition })
+        return yield* mayRead("projections.get", { definition: subject.definition, projection: subject.name })
       case "JobType":
       case "Job": {
         const type = yield* parseElementField("type", subject.type.text)

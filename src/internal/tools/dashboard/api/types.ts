@@ -6,32 +6,29 @@
  * job ids are strings in the syntax of `Admin.parseTuid`, which identifies them exactly.
  */
 
+import type * as DateTime from "effect/DateTime"
+import type * as Effect from "effect/Effect"
 import type * as Admin from "../../../../Admin.ts"
+import type { DeclaredOperation } from "../../admin/operations.ts"
 
 /** The read operations. `page` loads the HTML page and its assets. */
 export type QueryOperation =
   | "page"
+  | Exclude<DeclaredOperation, { readonly kind: "mutation" }>["name"]
   | "overview"
   | "servers"
   | "server"
   | "jobs"
   | "schedules"
-  | "projections"
-  | "indexes"
   | "processes"
   | "search"
   | "workflows"
 
 /** The operations that change the store. */
 export type MutationOperation =
+  | Extract<DeclaredOperation, { readonly kind: "mutation" }>["name"]
   | "requeue"
   | "remove"
-  | "retry-message"
-  | "dead-letter-message"
-  | "remove-message"
-  | "reset-projection"
-  | "remove-projection"
-  | "drop-index"
   | "unlock"
   | "kill"
   | "cast"
@@ -48,6 +45,16 @@ export type MutationOperation =
   | "remove-execution"
 
 export type Operation = QueryOperation | MutationOperation
+
+/** A result of `Admin` as the page receives it: times have become numbers. */
+export type Json<A> = A extends DateTime.Utc ? number : A extends object ? { readonly [K in keyof A]: Json<A[K]> } : A
+
+/** The response of each list and query. */
+export type Responses = {
+  readonly [O in Exclude<DeclaredOperation, { readonly kind: "mutation" }> as O["name"]]:
+    & Json<Omit<Effect.Success<ReturnType<O["call"]>>, "scanned">>
+    & { readonly now: number }
+}
 
 /** The tenant and store that the dashboard shows, and whether it allows changes. */
 export interface About {

@@ -4,7 +4,6 @@ import { flow } from "effect/Function"
 import * as Schema from "effect/Schema"
 import * as Admin from "../../../../Admin.ts"
 import { type Tenant, transact } from "../../../../Tenant.ts"
-import type { Transaction } from "../../../../Transaction.ts"
 import type { Tuple } from "../../../../Tuple.ts"
 import { formatAddress } from "../../admin/tupleSyntax.ts"
 import { type Endpoint, mutation, parseAddress, type Target } from "../api/endpoint.ts"
@@ -47,29 +46,9 @@ const deadLetterMutations = (
   )
 ]
 
-const messageMutation = <A>(
-  action: "retry" | "dead-letter" | "remove",
-  run: (definition: string, tuid: Tuple, id: string) => Effect.Effect<A, DashboardFailure, Transaction>,
-  confirm: (name: string, result: A) => string
-) =>
-  mutation(
-    `${action}-message`,
-    ONE,
-    (body) =>
-      onServer(body, { message: body.id }, (definition, tuid) => transact(run(definition, tuid, body.id)), confirm)
-  )
-
 export const endpoints: ReadonlyArray<Endpoint> = [
   ...deadLetterMutations("requeue", "Requeued", Admin.deadLetters.requeueAll),
   ...deadLetterMutations("remove", "Removed", flow(Admin.deadLetters.removeAll, transact)),
-  messageMutation(
-    "retry",
-    Admin.messages.retry,
-    (name, wasFailing) =>
-      wasFailing ? `Requested a retry from ${name}.` : `The message of ${name} was no longer failing.`
-  ),
-  messageMutation("dead-letter", Admin.messages.deadLetter, (name) => `Dead-lettered a message of ${name}.`),
-  messageMutation("remove", Admin.messages.remove, (name) => `Deleted a message of ${name}.`),
   mutation("unlock", SERVER, (body) =>
     onServer(
       body,

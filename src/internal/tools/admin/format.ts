@@ -1,0 +1,31 @@
+/** Formats times, durations and counts for the columns and reports of operations. */
+import * as DateTime from "effect/DateTime"
+
+export const formatCount = ({ count, isAtLeast }: { readonly count: number; readonly isAtLeast: boolean }): string =>
+  `${count.toLocaleString("en")}${isAtLeast ? "+" : ""}`
+
+/** Formats a time as ISO 8601, to the second. */
+export const formatTime = (time: DateTime.Utc | undefined): string =>
+  time === undefined ? "" : DateTime.formatIso(time).replace(/\.\d+Z$/, "Z")
+
+/** Formats the time elapsed since `time` in its two largest units. */
+export const formatAge = (time: DateTime.Utc | undefined, now: number): string =>
+  time === undefined ? "" : formatDuration(now - time.epochMilliseconds)
+
+/** Formats a duration in its two largest units. */
+export const formatDuration = (millis: number): string => {
+  const seconds = Math.max(0, Math.round(millis / 1_000))
+  const units: ReadonlyArray<readonly [string, number]> = [["d", 86_400], ["h", 3_600], ["m", 60], ["s", 1]]
+  const first = units.findIndex(([, size]) => seconds >= size)
+  if (first < 0) return "0s"
+  return units.slice(first, first + 2).reduce(
+    ({ rest, text }, [unit, size]) => ({ rest: rest % size, text: `${text}${Math.floor(rest / size)}${unit}` }),
+    { rest: seconds, text: "" }
+  ).text
+}
+
+/** Formats a time in the past, such as "5m3s ago". */
+export const formatAgo = (time: DateTime.Utc | undefined, now: number): string =>
+  time === undefined ? "" : `${formatAge(time, now)} ago`
+
+export const firstLine = (text: string | undefined): string | undefined => text?.split("\n", 1)[0]

@@ -1,0 +1,12 @@
+/** The list of all admin operations. The CLI and the dashboard offer each of them. */
+import { indexOperations } from "./indexes.ts"
+import { messageOperations } from "./messages.ts"
+import { projectionOperations } from "./projections.ts"
+
+export const OPERATIONS = [
+  ...Object.values(indexOperations),
+  ...Object.values(messageOperations),
+  ...Object.values(projectionOperations)
+]
+
+export type DeclaredOperation = (typeof OPERATIONS)[number]
