@@ -12,8 +12,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { genericModel, getJobKeys, toDateTime } from "../../jobs/definition/model.ts"
 import * as Listing from "../../jobs/operations/list.ts"
-import { decodeRow } from "../../jobs/storage/row.ts"
-import { BatchSize } from "../../runtime/batchSize.ts"
+import { decodeRow, type StoredJobRow } from "../../jobs/storage/row.ts"
 import { getIndexKeys } from "../../server/storage/readyIndex.ts"
 import { CurrentTenant, type Tenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -25,14 +24,23 @@ import { indexAdmin, type IndexRow } from "./indexes.ts"
 import { type JobTypeRow, listJobTypes } from "./jobTypes.ts"
 import { readRegistry, type Registry, serverRoles } from "./liveness.ts"
 import { readManifest } from "./lookup.ts"
+import { type MayRead, mayReadAll } from "./operation.ts"
+import { adaptively, collect as collectRows, filterPages } from "./pages.ts"
 import * as Pagination from "./pagination.ts"
-import { DEFAULT_OLDER_THAN_MILLIS, plural, type Problem, type StuckReason, type Subject } from "./problem.ts"
+import {
+  DEFAULT_OLDER_THAN_MILLIS,
+  plural,
+  type Problem,
+  type StuckReason,
+  type Subject,
+  toElementRow
+} from "./problem.ts"
 import { workflowOf } from "./processes.ts"
 import { projectionOperations, type ProjectionRow } from "./projections.ts"
-import { collectPages, type PageReader } from "./scan.ts"
+import { type PageReader } from "./scan.ts"
 import { serverPageReader } from "./serverList.ts"
 import { readDefinitionNames } from "./serverScan.ts"
-import { parseElementArgument } from "./tupleSyntax.ts"
+import { parseElementArgument, toTuidRow } from "./tupleSyntax.ts"
 import { readStopCause } from "./workflowDetail.ts"
 import { readExecutionRow, statusPrefix } from "./workflowList.ts"
 
@@ -68,6 +76,8 @@ export interface TenantProblem extends
   >
 {
   readonly subject: Subject
+  /** The server or job to which `error` belongs, if it is not the subject. */
+  readonly errorSubject?: Subject | undefined
 }
 
 /**
@@ -132,7 +142,8 @@ const indexProblems = Effect.fnUntraced(function*(definition: string, index: Ind
     remedy: hasNoHost
       ? "Start a host whose definition declares it. If the version is obsolete, run `indexes drop`."
       : "List the servers with `indexes problems`, and change their states or the index function.",
-    error: first && sanitizeText(`${first.tuid.text}: ${first.problem}`)
+    error: first && sanitizeText(`${first.tuid.text}: ${first.problem}`),
+    errorSubject: first && { _tag: "Server", definition, tuid: first.tuid }
   }] satisfies Array<TenantProblem>
 })
 
@@ -257,6 +268,18 @@ const abandonedJobs = Effect.fnUntraced(function*(type: Tuple.Element, subject: 
   }] satisfies Array<TenantProblem>
 })
 
+/** The error of a durable action belongs to its server, and that of a workflow's job to its execution. */
+const deadJobSubject = (
+  { action, type }: JobTypeRow,
+  workflow: string | undefined,
+  { id, row: { requester } }: { readonly id: Tuple.Element; readonly row: StoredJobRow }
+): Subject =>
+  action !== undefined && requester !== undefined
+    ? { _tag: "Server", definition: action.server, tuid: toTuidRow(requester) }
+    : workflow === undefined
+    ? { _tag: "Job", type, id: toElementRow(id) }
+    : { _tag: "Execution", workflow, id: String(id) }
+
 const jobTypeProblems = Effect.fnUntraced(function*(row: JobTypeRow, context: Context) {
   const type = parseElementArgument(row.type.text)
   const workflow = workflowOf(type)
@@ -279,7 +302,8 @@ const jobTypeProblems = Effect.fnUntraced(function*(row: JobTypeRow, context: Co
       description: `There are dead ${row.action === undefined ? "jobs" : "durable actions"}: ${row.counts.dead}.`,
       since: oldest && toDateTime(oldest.row.endedAt),
       remedy: "Read the errors with `jobs --state dead`, then run `requeue-job` or `remove-job`.",
-      error: oldest && sanitizeText(oldest.row.error)
+      error: oldest && sanitizeText(oldest.row.error),
+      errorSubject: oldest && deadJobSubject(row, workflow, oldest)
     })
   }
   if (workflow === undefined) return problems
@@ -305,8 +329,12 @@ const problemReader = <Row, E>(
       (found) => ({ items: found.flat(), scanned: page.items.length, cursor: page.cursor })
     ))
 
-export const problems = Effect.fnUntraced(function*(
-  input?: ProblemOptions
+export const problems = (options?: ProblemOptions) => findProblems(options, mayReadAll)
+
+/** Finds the problems whose subjects the viewer may read. Denied subjects do not count towards the limit. */
+export const findProblems = Effect.fnUntraced(function*(
+  input: ProblemOptions | undefined,
+  mayRead: MayRead
 ): Effect.fn.Return<ProblemReport, InvalidOption | BackendError, Tenant> {
   const options = yield* Pagination.validateOptions(input)
   const limit = yield* Pagination.validateLimit(options.limit, 100, 1_000)
@@ -318,19 +346,25 @@ export const problems = Effect.fnUntraced(function*(
   const definitions = yield* transact(tenant, withAttempt((tx) => readDefinitionNames(tx, MAX_DEFINITIONS)))
   let { isTruncated } = definitions
   const bounds = { limit, scanLimit: Infinity, timeLimitMillis: TIME_LIMIT_MILLIS, cursor: undefined }
-  const collect = <Row, E>(readPage: PageReader<Row, E>) =>
-    Effect.map(collectPages(tenant, new BatchSize(100), readPage, bounds), ({ cursor, items }) => {
-      isTruncated ||= cursor !== undefined || items.length > limit
-      return items.slice(0, limit)
-    })
+  const collect = <Row, E>(readPage: PageReader<Row, E>, subjectOf: (row: Row) => Subject) =>
+    Effect.map(
+      collectRows(filterPages(adaptively(100, readPage), Effect.filter((row: Row) => mayRead(subjectOf(row)))), bounds),
+      ({ cursor, items }) => {
+        isTruncated ||= cursor !== undefined || items.length > limit
+        return items.slice(0, limit)
+      }
+    )
   const ofDefinition = Effect.fnUntraced(function*(definition: string) {
     const own = yield* transact(tenant, withAttempt((tx) => definitionProblems(tx, definition, context)))
     // The definition may have been deleted meanwhile, or have a damaged name.
-    const servers = yield* collect(serverPageReader({ server: definition, stuck: true, olderThan })).pipe(
+    const servers = yield* collect(
+      serverPageReader({ server: definition, stuck: true, olderThan }),
+      ({ tuid }) => ({ _tag: "Server", definition, tuid })
+    ).pipe(
       Effect.catchTag(["InvalidOption", "NameNotFound"], () => Effect.succeed([]))
     )
     return [
-      ...own,
+      ...yield* Effect.filter(own, ({ subject }) => mayRead(subject)),
       ...servers.flatMap(({ problems, tuid }) =>
         problems.map((problem): TenantProblem => ({ ...problem, subject: { _tag: "Server", definition, tuid } }))
       )
@@ -338,8 +372,11 @@ export const problems = Effect.fnUntraced(function*(
   })
   const found = yield* Effect.all([
     ...definitions.names.map(ofDefinition),
-    collect(problemReader(projectionOperations.list.call, (row) => Effect.succeed(projectionProblems(row, context)))),
-    collect(problemReader(listJobTypes, (row) => jobTypeProblems(row, context)))
+    collect(
+      problemReader(projectionOperations.list.call, (row) => Effect.succeed(projectionProblems(row, context))),
+      ({ subject }) => subject
+    ),
+    collect(problemReader(listJobTypes, (row) => jobTypeProblems(row, context)), ({ subject }) => subject)
   ], { concurrency: 4 })
   return { at: toDateTime(nowMillis), items: found.flat(), isTruncated }
 })

@@ -16,10 +16,8 @@ import type * as Scope from "effect/Scope"
 import * as Admin from "../../../Admin.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { DashboardFailure } from "./api/errors.ts"
+import { MAX_SUBJECTS } from "./api/rows.ts"
 import { MIN_PAUSE_MILLIS, PAUSE_FACTOR } from "./sampler.ts"
-
-/** Maximum number of stuck servers per definition, and of other subjects per kind. */
-const MAX_SUBJECTS = 25
 
 export interface ProblemCache {
   readonly get: Effect.Effect<Admin.ProblemReport, DashboardFailure, Tenant>

@@ -2,10 +2,9 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
-import type { Page } from "../../../encoding/page.ts"
 import * as Input from "../../admin/input.ts"
 import * as Operation from "../../admin/operation.ts"
-import { collect, filterPages } from "../../admin/pages.ts"
+import { collect, filterPages, type PageSource } from "../../admin/pages.ts"
 import { DENIED } from "./authorization.ts"
 import { badRequest, type Endpoint, NO_TARGET, type RunContext } from "./endpoint.ts"
 import { mayOpen } from "./subjects.ts"
@@ -13,18 +12,25 @@ import { mayOpen } from "./subjects.ts"
 /** The bounds of the scan for one page. If it reaches one, the page is shorter than its limit and has a cursor. */
 const SCAN_BOUNDS = { scanLimit: 1_000, timeLimitMillis: 2_000 }
 
-/** Reads a page of the rows that the viewer may see. Denied rows do not count towards the limit. */
-export const readVisiblePage = Effect.fnUntraced(function*<I, Row, E>(
-  list: Operation.List<string, I, Page<Row>, E>,
-  input: I & { readonly limit: number; readonly cursor: string | undefined },
-  mayRead: Operation.MayRead
+/** Reads a page from a source of the rows that the viewer may see. Its cursors are encrypted. */
+export const readVisiblePage = Effect.fnUntraced(function*<Row, E>(
+  source: PageSource<Row, E>,
+  { cursor: text, limit }: { readonly limit: number; readonly cursor: string | undefined },
+  { cursors }: RunContext
 ) {
-  const source = filterPages(Operation.pages(list, input), Operation.disclose(list, input, mayRead))
-  const { cursor, items } = yield* collect(source, { ...SCAN_BOUNDS, limit: input.limit, cursor: input.cursor })
-  if (cursor === undefined || items.length < input.limit) return { items, cursor }
+  const start = text && cursors.decrypt(text)
+  if (start === undefined && text !== undefined) {
+    return yield* badRequest("The cursor is invalid, or the dashboard has been restarted. Open the first page.")
+  }
+  const { cursor, items, scanned } = yield* collect(source, { ...SCAN_BOUNDS, limit, cursor: start })
+  if (cursor === undefined) return { items, scanned, cursor }
   // A cursor after the last visible row would reveal that denied rows follow.
-  const next = yield* collect(source, { ...SCAN_BOUNDS, limit: 1, cursor })
-  return { items, cursor: next.items.length === 0 && next.cursor === undefined ? undefined : cursor }
+  const next = items.length < limit ? undefined : yield* collect(source, { ...SCAN_BOUNDS, limit: 1, cursor })
+  return {
+    items,
+    scanned,
+    cursor: next?.items.length === 0 && next.cursor === undefined ? undefined : cursors.encrypt(cursor)
+  }
 })
 
 const read = Effect.fnUntraced(function*(operation: Operation.Query | Operation.List, input: any, context: RunContext) {
@@ -34,12 +40,9 @@ const read = Effect.fnUntraced(function*(operation: Operation.Query | Operation.
     const [visible] = yield* Operation.disclose(operation, input, mayRead)([result])
     return visible ?? (yield* DENIED)
   }
-  const start = input.cursor && context.cursors.decrypt(input.cursor)
-  if (start === undefined && input.cursor !== undefined) {
-    return yield* badRequest("The cursor is invalid, or the dashboard has been restarted. Open the first page.")
-  }
-  const { cursor, items } = yield* readVisiblePage(operation, { ...input, cursor: start }, mayRead)
-  return { items, cursor: cursor === undefined ? undefined : context.cursors.encrypt(cursor) }
+  const source = filterPages(Operation.pages(operation, input), Operation.disclose(operation, input, mayRead))
+  const { cursor, items } = yield* readVisiblePage(source, input, context)
+  return { items, cursor }
 })
 
 /** Returns the endpoint of an operation, or none if the operation has no target. */

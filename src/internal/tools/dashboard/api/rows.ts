@@ -12,6 +12,9 @@ import type { JobRef, JobTypeRow, Problem, ProblemKind, ServerRow } from "./type
 /** Maximum number of job types that a page lists. */
 export const MAX_JOB_TYPES = 200
 
+/** Maximum number of stuck servers per definition, and of other subjects per kind. */
+export const MAX_SUBJECTS = 25
+
 export const pluralize = (count: number, noun: string): string => `${count} ${noun}${count === 1 ? "" : "s"}`
 
 /** The problems in which something is slow or waiting, and nothing has failed. */

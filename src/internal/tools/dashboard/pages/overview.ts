@@ -1,8 +1,11 @@
 /** The overview: the tenant's problems and statistics. All viewers share the reads behind both. */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
+import { toElementRow } from "../../admin/problem.ts"
+import { findProblems } from "../../admin/tenantProblems.ts"
+import { parseElementArgument } from "../../admin/tupleSyntax.ts"
 import { type Endpoint, query, type RunContext } from "../api/endpoint.ts"
-import { toProblem } from "../api/rows.ts"
+import { MAX_SUBJECTS, toProblem } from "../api/rows.ts"
 import { mayOpen } from "../api/subjects.ts"
 import type { Problem, Subject } from "../api/types.ts"
 
@@ -19,10 +22,21 @@ export interface ProblemsPage {
 }
 
 const readProblems = Effect.fnUntraced(function*(context: RunContext) {
-  const { at, isTruncated, items } = yield* context.problems
-  // An error can quote stored data, so a problem is shown only to a requester that may open its subject.
-  const visible = yield* Effect.filter(items, ({ subject }) => mayOpen(context, subject))
-  const problems = visible.map((problem) => ({ ...toProblem(problem), subject: problem.subject }))
+  const mayRead = (subject: Subject) => mayOpen(context, subject)
+  const shared = yield* context.problems
+  const visible = yield* Effect.filter(shared.items, ({ subject }) => mayRead(subject))
+  // Denied subjects may have used up the limit of the shared search, so this viewer needs a search of its own.
+  const { at, isTruncated, items } = shared.isTruncated && visible.length < shared.items.length
+    ? yield* findProblems({ limit: MAX_SUBJECTS }, mayRead)
+    : { ...shared, items: visible }
+  const problems = yield* Effect.forEach(
+    items,
+    ({ errorSubject, ...problem }) =>
+      Effect.map(errorSubject === undefined ? Effect.succeed(true) : mayRead(errorSubject), (mayQuote) => ({
+        ...toProblem(mayQuote ? problem : { ...problem, error: undefined }),
+        subject: problem.subject
+      }))
+  )
   return {
     now: yield* Clock.currentTimeMillis,
     checkedAt: at.epochMilliseconds,
@@ -31,7 +45,22 @@ const readProblems = Effect.fnUntraced(function*(context: RunContext) {
   } satisfies ProblemsPage
 })
 
+/** The totals of a definition or a job type are shown to the viewers who may open its list. */
+const readOverview = Effect.fnUntraced(function*(context: RunContext) {
+  const overview = yield* context.overview
+  const definitions = yield* Effect.filter(
+    overview.definitions,
+    ({ name }) => mayOpen(context, { _tag: "Definition", definition: name })
+  )
+  const jobs = yield* Effect.filter(
+    overview.jobs,
+    ({ type }) => mayOpen(context, { _tag: "JobType", type: toElementRow(parseElementArgument(type)) })
+  )
+  const denied = overview.definitions.filter((row) => !definitions.includes(row))
+  return { ...overview, definitions, jobs, scanned: denied.reduce((rest, row) => rest - row.scanned, overview.scanned) }
+})
+
 export const endpoints: ReadonlyArray<Endpoint> = [
-  query("overview", "overview", () => Effect.succeed({ target: {}, run: ({ overview }) => overview })),
+  query("overview", "overview", () => Effect.succeed({ target: {}, run: readOverview })),
   query("problems", "overview", () => Effect.succeed({ target: {}, run: readProblems }))
 ]

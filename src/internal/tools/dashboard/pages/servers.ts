@@ -4,8 +4,13 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Admin from "../../../../Admin.ts"
 import type * as Tuple from "../../../../Tuple.ts"
+import { adaptively, filterPages } from "../../admin/pages.ts"
+import { serverSubject } from "../../admin/problem.ts"
+import { serverPageReader } from "../../admin/serverList.ts"
 import { type Endpoint, type Params, query, type RunContext } from "../api/endpoint.ts"
-import { scanServers, toServerRow } from "../api/rows.ts"
+import { readVisiblePage } from "../api/operations.ts"
+import { MAX_SERVERS_PER_TRANSACTION, toServerRow } from "../api/rows.ts"
+import { mayOpen } from "../api/subjects.ts"
 import type { ServerRow } from "../api/types.ts"
 
 export interface ServersPage {
@@ -19,7 +24,7 @@ export interface ServersPage {
   readonly definitions: ReadonlyArray<string>
 }
 
-const PAGE_BOUNDS = { limit: 50, scanLimit: 1_000, timeLimitMillis: 2_000 }
+const MAX_SERVERS = 50
 
 /** Parses a tuid prefix from the search field: a tuple, one element, or an unquoted string. */
 const parsePrefix = (text: string | undefined): Tuple.Tuple | undefined => {
@@ -32,9 +37,14 @@ const parsePrefix = (text: string | undefined): Tuple.Tuple | undefined => {
 
 const readPage = Effect.fnUntraced(function*({ cursor, definition, prefix, stuck }: Params, context: RunContext) {
   // A requester may be authorized for one definition only.
-  const definitions = definition === undefined ? yield* context.definitionNames : []
-  const options = { server: definition, prefix: parsePrefix(prefix), stuck: stuck === "1", cursor }
-  const page = yield* scanServers(options, PAGE_BOUNDS)
+  const names = definition === undefined ? yield* context.definitionNames : []
+  const definitions = yield* Effect.filter(names, (definition) => mayOpen(context, { _tag: "Definition", definition }))
+  const options = { server: definition, prefix: parsePrefix(prefix), stuck: stuck === "1" }
+  const source = filterPages(
+    adaptively(MAX_SERVERS_PER_TRANSACTION, serverPageReader(options)),
+    Effect.filter(({ server, tuid }: Admin.ServerRow) => mayOpen(context, serverSubject(server, tuid)))
+  )
+  const page = yield* readVisiblePage(source, { limit: MAX_SERVERS, cursor }, context)
   return {
     now: yield* Clock.currentTimeMillis,
     rows: page.items.map(toServerRow),
