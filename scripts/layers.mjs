@@ -29,6 +29,8 @@ const LAYERS = [
   ["FoundationDbBackend.ts", "public API: FoundationDB backend"],
   ["internal/transaction", "retry loop, attempts, overlay, commit markers, strict mode and watches"],
   ["Transaction.ts", "public API: transaction operations"],
+  ["internal/tenant/limits.ts", "limits of stored values"],
+  ["internal/table", "typed tables: declared keys, row codecs and paging"],
   ["internal/tenant", "tenant key layout, pending replies, enqueue batching and the process heartbeat"],
   ["Tenant.ts", "public API: tenants"],
   ["internal/backend/postgres/userTransaction", "caller-managed PostgreSQL transactions"],

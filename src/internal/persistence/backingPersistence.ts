@@ -1,4 +1,4 @@
-/** Effect's `BackingPersistence`. Each store id is a table of entries (`entries.ts`), whose contents are JSON. */
+/** Effect's `BackingPersistence`. Each store id has its own entries (`entries.ts`), whose contents are JSON. */
 import * as Arr from "effect/Array"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -11,16 +11,8 @@ import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
-import {
-  clearTable,
-  type Entry,
-  type EntryId,
-  MAX_BATCH_ENTRIES,
-  readEntry,
-  readEntryStart,
-  writeEntry
-} from "./entries.ts"
-import { decodeText, digestOf, formatName, nameToElement, validateSize } from "./layout.ts"
+import { type EntryId, MAX_BATCH_ENTRIES, readEntry, readEntryStart, writeEntry } from "./entries.ts"
+import { decodeText, digestOf, Entries, type Entry, formatName, nameToElement, validateSize } from "./layout.ts"
 
 /** The limits of the entries that one transaction writes. */
 const BATCH_LIMITS = { maxItems: MAX_BATCH_ENTRIES, maxBytes: 2_000_000 }
@@ -49,8 +41,8 @@ const parse = (entry: Entry | undefined): object | undefined =>
   entry && tryOr(() => JSON.parse(decodeText(entry.contents, "utf8")), undefined)
 
 export const makeBackingStore = (tenant: TenantRuntime, storeId: string): BackingPersistenceStore => {
-  const table = ["cache", nameToElement(storeId)]
-  const idOf = (key: string): EntryId => [table, digestOf(key)]
+  const store = ["cache", nameToElement(storeId)]
+  const idOf = (key: string): EntryId => [store, digestOf(key)]
   const failure = (operation: string, problem: string, cause?: unknown) =>
     new PersistenceError({
       message: `Persistence store ${formatName(storeId)}: ${operation} failed: ${problem}`,
@@ -101,6 +93,7 @@ export const makeBackingStore = (tenant: TenantRuntime, storeId: string): Backin
     set: (key, value, ttl) => setMany([[key, value, ttl]]),
     setMany,
     remove: (key) => run("removing", (tx) => applyWrites(tx, [{ id: idOf(key), contents: undefined, ttlMillis: 0 }])),
-    clear: run("clearing", (tx) => Effect.sync(() => clearTable(tx, table)))
+    // The rows of the expiry index remain until they are due.
+    clear: run("clearing", (tx) => Effect.sync(() => Entries.in(tx.prefix, []).clear(tx, [store])))
   }
 }

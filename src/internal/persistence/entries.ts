@@ -1,21 +1,17 @@
 /**
- * Entries that expire, for caches and the rate limiter. A stored entry is its expiry time as a 64-bit float, followed by
- * its contents. Keys are stored only as digests.
+ * Entries that expire, for caches and the rate limiter. Keys are stored only as digests.
  *
  * Owner: the layers of one tenant layer share one cleaner, which deletes expired entries. Every process may run one.
  *
  * 1. A reader compares the expiry time with its own clock. It never depends on the cleaner.
  * 2. An entry that expires has a row in the expiry index. A commit that clears this row also replaces or deletes the entry.
- * 3. The index can have outdated rows, because writers read the old entry without a conflict and a table is cleared
+ * 3. The index can have outdated rows, because writers read the old entry without a conflict and a store is cleared
  *    without reading it. The cleaner therefore reads each entry, with a conflict, before it deletes the entry.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
-import * as Tuple from "../../Tuple.ts"
-import * as Bytes from "../encoding/bytes.ts"
-import * as Ranges from "../encoding/tuple/ranges.ts"
+import type * as Tuple from "../../Tuple.ts"
 import { backgroundLoop, cappedBackoff } from "../runtime/backgroundLoop.ts"
 import { sleepUntil } from "../runtime/clock.ts"
 import { allReads } from "../runtime/eager.ts"
@@ -28,94 +24,71 @@ import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "../transaction/chunks.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
-import { packKey, persistencePrefix } from "./layout.ts"
+import { Entries, type Entry, Expiries } from "./layout.ts"
 
 /** Maximum number of entries in one transaction. It reads up to one chunk of each. */
 export const MAX_BATCH_ENTRIES = 200
 
 const CLEANER_INTERVAL_MILLIS = 60_000
 
-const TIME_BYTES = 8
-
-export type EntryId = readonly [table: Tuple.Element, digest: Tuple.Element]
-
-export interface Entry {
-  /** Milliseconds since the epoch, or `Infinity`. */
-  readonly expiresAt: number
-  readonly contents: Uint8Array
-}
+export type EntryId = readonly [store: Tuple.Element, digest: Tuple.Element]
 
 /** The first chunk of an entry. `contents` is incomplete unless `isComplete` is set. */
 export interface EntryStart extends Entry {
   readonly isComplete: boolean
 }
 
-export const decodeEntry = (bytes: Uint8Array): Entry | undefined =>
-  bytes.length < TIME_BYTES
-    ? undefined
-    : { expiresAt: Bytes.viewAt(bytes, 0).getFloat64(0), contents: bytes.subarray(TIME_BYTES) }
-
 /** Returns the key of an entry's row in the expiry index, or `undefined` if the entry never expires. */
-export const expiryKey = (tx: Attempt, id: EntryId, { expiresAt }: Entry): Uint8Array | undefined => {
+export const expiryKey = (id: EntryId, { expiresAt }: Entry) => {
   const millis = Math.ceil(expiresAt) + 0
-  return Number.isSafeInteger(millis) ? packKey(tx.prefix, "expiry", millis, ...id) : undefined
+  return Number.isSafeInteger(millis) ? [millis, ...id] as const : undefined
 }
 
 /** Reads an entry, even if it has expired. A damaged entry counts as missing. */
 export const readEntry = (tx: Attempt, id: EntryId): Effect.Effect<Entry | undefined> =>
-  Effect.map(Chunks.read(tx, packKey(tx.prefix, "entry", ...id)), (value) => decodeEntry(Chunks.bytesIfIntact(value)))
+  Entries.in(tx.prefix, []).get(tx, id)
 
 /** Reads the first chunk of an entry, which bounds the size of a transaction that reads many entries. */
 export const readEntryStart = (tx: Attempt, id: EntryId, snapshot: boolean): Effect.Effect<EntryStart | undefined> => {
-  const key = packKey(tx.prefix, "entry", ...id)
-  return Effect.mapEager(tx.getRange(key, Ranges.endOf(key), { limit: 1, snapshot }), ([row]) => {
-    const entry = row && decodeEntry(row.value)
+  const { begin, end } = Entries.in(tx.prefix, []).bounds({ within: id })
+  return Effect.mapEager(tx.getRange(begin, end, { limit: 1, snapshot }), ([row]) => {
+    const entry = row && Entries.value.decode(row.value)
     return entry && { ...entry, isComplete: Chunks.join([row!]).problem === undefined }
   })
 }
 
 /** Replaces an entry, or deletes it if `after` is `undefined` (invariant 2). */
 export const writeEntry = (tx: Attempt, id: EntryId, before: Entry | undefined, after: Entry | undefined): void => {
-  const key = packKey(tx.prefix, "entry", ...id)
-  const [oldExpiry, newExpiry] = [before, after].map((entry) => entry && expiryKey(tx, id, entry))
-  Chunks.clear(tx, key)
-  if (oldExpiry !== undefined) tx.clear(oldExpiry)
-  if (after !== undefined) Chunks.write(tx, key, Bytes.concat(Bytes.encodeFloat64(after.expiresAt), after.contents))
-  if (newExpiry !== undefined) tx.set(newExpiry, new Uint8Array(0))
-}
-
-/** Deletes all entries of a table. Their rows in the expiry index remain until they are due (invariant 3). */
-export const clearTable = (tx: Attempt, table: Tuple.Element): void => {
-  const { begin, end } = Ranges.subtree(packKey(tx.prefix, "entry", table))
-  tx.clearRange(begin, end)
+  const [entries, expiries] = [Entries.in(tx.prefix, []), Expiries.in(tx.prefix, [])]
+  const [oldExpiry, newExpiry] = [before, after].map((entry) => entry && expiryKey(id, entry))
+  entries.clear(tx, id)
+  if (oldExpiry !== undefined) expiries.clear(tx, oldExpiry)
+  if (after !== undefined) entries.set(tx, id, after)
+  if (newExpiry !== undefined) expiries.set(tx, newExpiry, null)
 }
 
 /** Deletes one batch of expired entries. Returns the time at which the next batch is due. */
 const deleteExpired = Effect.fnUntraced(function*(tx: Attempt) {
-  const { begin, end } = Ranges.descendants(packKey(tx.prefix, "expiry"))
-  const offset = persistencePrefix(tx.prefix).length
-  const rows = (yield* tx.getRange(begin, end, { limit: MAX_BATCH_ENTRIES + 1, snapshot: true })).map(({ key }) => {
-    const [, millis, table, digest] = Result.getOrElse(Tuple.unpackResult(key, offset), (): Tuple.Tuple => [])
-    // A malformed row is due immediately, so that it does not hide the rows after it.
-    return typeof millis === "number" && table !== undefined && digest !== undefined
-      ? { key, dueAt: millis, id: [table, digest] as const }
-      : { key, dueAt: -Infinity, id: undefined }
-  })
-  const due = rows.slice(0, MAX_BATCH_ENTRIES).filter(({ dueAt }) => dueAt <= tx.timeMillis)
-  const entries = yield* allReads(due.map(({ id }) => id ? readEntryStart(tx, id, false) : Effect.undefined))
-  due.forEach(({ id, key }, index) => {
+  const expiries = Expiries.in(tx.prefix, [])
+  const rows = yield* expiries.range(tx, { limit: MAX_BATCH_ENTRIES + 1, snapshot: true })
+  // A malformed row is due immediately, so that it does not hide the rows after it.
+  const dueAt = ({ key }: typeof rows[number]) => key?.[0] ?? -Infinity
+  const due = rows.slice(0, MAX_BATCH_ENTRIES).filter((row) => dueAt(row) <= tx.timeMillis)
+  const ids = due.map(({ key }): EntryId | undefined => key && [key[1], key[2]])
+  const entries = yield* allReads(ids.map((id) => id ? readEntryStart(tx, id, false) : Effect.undefined))
+  ids.forEach((id, index) => {
     const entry = entries[index]
-    tx.clear(key)
+    expiries.remove(tx, due[index]!)
     if (id !== undefined && !(entry && entry.expiresAt > tx.timeMillis)) writeEntry(tx, id, entry, undefined)
   })
-  return rows[due.length]?.dueAt ?? Infinity
+  return rows.length > due.length ? dueAt(rows[due.length]!) : Infinity
 })
 
 /** Reports the entries that the cleaner should already have deleted, to a test that waits until everything is idle. */
 const describeOverdue = (tx: Attempt): Effect.Effect<ReadonlyArray<string>> => {
-  const end = packKey(tx.prefix, "expiry", Math.floor(tx.timeMillis - CLEANER_INTERVAL_MILLIS))
+  const before = [Math.floor(tx.timeMillis - CLEANER_INTERVAL_MILLIS)] as const
   return Effect.map(
-    tx.getRange(packKey(tx.prefix, "expiry"), end, { limit: 1, snapshot: true }),
+    Expiries.in(tx.prefix, []).range(tx, { before, limit: 1, snapshot: true }),
     (rows) => rows.map(() => "DgenPersistence: expired entries are being deleted")
   )
 }

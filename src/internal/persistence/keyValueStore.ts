@@ -7,13 +7,10 @@ import * as Base64 from "effect/encoding/Base64"
 import * as KeyValueStore from "effect/persistence/KeyValueStore"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../BackendError.ts"
-import type * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import * as Ranges from "../encoding/tuple/ranges.ts"
-import { unpackOrEmpty } from "../encoding/unpackOrEmpty.ts"
+import { isIntact } from "../table/table.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
-import * as Chunks from "../transaction/chunks.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 import {
@@ -23,10 +20,10 @@ import {
   HEAD_LENGTH,
   headOf,
   headRange,
-  packKey,
-  persistencePrefix,
+  Keys,
   unescapeHead,
-  validateSize
+  validateSize,
+  Values
 } from "./layout.ts"
 import { makeUpdater } from "./updater.ts"
 
@@ -65,26 +62,18 @@ const asString = (value: Value): string => typeof value === "string" ? value : B
 
 const asBytes = (value: Value): Uint8Array => typeof value === "string" ? new TextEncoder().encode(value) : value
 
-const storeKey = (tx: Attempt, area: "key" | "value", key: string): Uint8Array =>
-  packKey(tx.prefix, area, headOf(key), key.length > HEAD_LENGTH ? digestOf(key) : null)
+const storeKey = (key: string) => [headOf(key), key.length > HEAD_LENGTH ? digestOf(key) : null] as const
 
 const read = (tx: Attempt, key: string): Effect.Effect<Stored> =>
-  Effect.map(Chunks.read(tx, storeKey(tx, "value", key)), (value) => value && Chunks.bytesIfIntact(value))
+  Effect.map(Values.in(tx.prefix, []).read(tx, storeKey(key)), (row) => row && (row.value ?? new Uint8Array(0)))
 
 /** Writes without reading, so that concurrent writers do not conflict. */
 const write = (tx: Attempt, key: string, stored: Stored): void => {
-  Chunks.clear(tx, storeKey(tx, "value", key))
-  if (stored === undefined) return Chunks.clear(tx, storeKey(tx, "key", key))
-  Chunks.write(tx, storeKey(tx, "key", key), new Uint8Array(Buffer.from(key.slice(HEAD_LENGTH), "utf16le")))
-  Chunks.write(tx, storeKey(tx, "value", key), stored)
-}
-
-/** Returns the key that a row lists, or no key if the row is damaged. */
-const decodeKey = (tx: Attempt, row: Chunks.ChunkedValue): ReadonlyArray<string> => {
-  const [, head] = unpackOrEmpty(row.keys[0]!, persistencePrefix(tx.prefix))
-  return typeof head === "string" && row.problem === undefined
-    ? [unescapeHead(head) + decodeText(row.bytes, "utf16le")]
-    : []
+  const [keys, values, id] = [Keys.in(tx.prefix, []), Values.in(tx.prefix, []), storeKey(key)]
+  values.clear(tx, id)
+  if (stored === undefined) return keys.clear(tx, id)
+  keys.set(tx, id, key.slice(HEAD_LENGTH))
+  values.set(tx, id, stored)
 }
 
 /** Runs one transaction per page of the keys with a prefix, and returns the results of `use`. */
@@ -93,21 +82,21 @@ const mapPages = Effect.fnUntraced(function*<A>(
   prefix: string,
   use: (keys: ReadonlyArray<string>, tx: Attempt) => A
 ): Effect.fn.Return<ReadonlyArray<A>, BackendError> {
-  const { begin: first, end } = headRange(tenant.prefix, "key", prefix)
+  const range = headRange(tenant.prefix, Keys, prefix)
   const results: Array<A> = []
-  for (let begin: Uint8Array | undefined = first; begin !== undefined;) {
-    const from: Uint8Array = begin
-    const body = withAttempt(Effect.fnUntraced(function*(tx: Attempt) {
-      const rows = yield* Chunks.peek(tx, { begin: from, end }, PAGE_KEYS)
-      const next = rows.length === 0 ? end : Bytes.keyAfter(rows.at(-1)!.keys.at(-1)!)
-      const following = yield* tx.getRange(next, end, { limit: 1, snapshot: true })
-      const keys = rows.flatMap((row) => decodeKey(tx, row)).filter((key) => key.startsWith(prefix))
-      return { result: use(keys, tx), next: following.length === 0 ? undefined : next }
-    }))
-    const page = yield* transact(tenant, body)
-    results.push(page.result)
-    begin = page.next
-  }
+  const readPage = (cursor: string | undefined) =>
+    withAttempt((tx) =>
+      Effect.map(Keys.in(tx.prefix, []).page(tx, { ...range, cursor, limit: PAGE_KEYS }), (page) => {
+        const keys = page.items.filter(isIntact).map(({ key: [head], value }) => unescapeHead(head) + value)
+        return [use(keys.filter((key) => key.startsWith(prefix)), tx), page.cursor] as const
+      })
+    )
+  let cursor: string | undefined
+  do {
+    const [result, next] = yield* transact(tenant, readPage(cursor))
+    results.push(result)
+    cursor = next
+  } while (cursor !== undefined)
   return results
 })
 
@@ -118,8 +107,8 @@ const clearPrefix = (tenant: TenantRuntime, prefix: string): Effect.Effect<void,
       tenant,
       withAttempt((tx) =>
         Effect.sync(() => {
-          for (const area of ["key", "value"] as const) {
-            const { begin, end } = headRange(tx.prefix, area, prefix)
+          for (const table of [Keys, Values]) {
+            const { begin, end } = headRange(tx.prefix, table, prefix)
             tx.clearRange(begin, end)
           }
         })
@@ -141,11 +130,7 @@ export const makeKeyValueStore = (tenant: TenantRuntime): KeyValueStore.KeyValue
   const run = <A>(body: (tx: Attempt) => Effect.Effect<A>) => transact(tenant, withAttempt(body))
   const update = makeUpdater<Stored>(tenant, { read, write: (tx, key, _, after) => write(tx, key, after) })
   const put = (key: string, stored: Stored) => run((tx) => Effect.sync(() => write(tx, key, stored)))
-  const hasRows = (range: (tx: Attempt) => Tuple.KeyRange) =>
-    run((tx) => {
-      const { begin, end } = range(tx)
-      return Effect.map(tx.getRange(begin, end, { limit: 1 }), (rows) => rows.length > 0)
-    })
+  const keys = Keys.in(tenant.prefix, [])
   const get = <A>(key: string, convert: (value: Value) => A): Effect.Effect<A | undefined, Problem> =>
     Effect.flatMap(
       run((tx) => read(tx, key)),
@@ -163,7 +148,7 @@ export const makeKeyValueStore = (tenant: TenantRuntime): KeyValueStore.KeyValue
   return KeyValueStore.make({
     get: (key) => operation("get", key, get(key, asString)),
     getUint8Array: (key) => operation("getUint8Array", key, get(key, asBytes)),
-    has: (key) => operation("has", key, hasRows((tx) => Ranges.subtree(storeKey(tx, "key", key)))),
+    has: (key) => operation("has", key, run((tx) => keys.has(tx, storeKey(key)))),
     set: (key, value) => {
       const encoded = Effect.suspend(() => Effect.fromResult(encode(key, value)))
       return operation("set", key, Effect.flatMap(encoded, (stored) => put(key, stored)))
@@ -173,11 +158,7 @@ export const makeKeyValueStore = (tenant: TenantRuntime): KeyValueStore.KeyValue
     remove: (key) => operation("remove", key, put(key, undefined)),
     clear: operation("clear", undefined, clearPrefix(tenant, "")),
     clearPrefix: (prefix) => operation("clearPrefix", prefix, clearPrefix(tenant, prefix)),
-    isEmpty: operation(
-      "isEmpty",
-      undefined,
-      Effect.map(hasRows((tx) => headRange(tx.prefix, "key", "")), (hasKeys) => !hasKeys)
-    ),
+    isEmpty: operation("isEmpty", undefined, Effect.map(run((tx) => keys.has(tx, [])), (hasKeys) => !hasKeys)),
     keys: operation("keys", undefined, Effect.map(mapPages(tenant, "", (keys) => keys), (pages) => pages.flat())),
     size: operation(
       "size",

@@ -1,4 +1,4 @@
-/** Effect's `RateLimiterStore`. Each algorithm has a table of entries (`entries.ts`), which hold the states of its keys. */
+/** Effect's `RateLimiterStore`. Each algorithm has its own entries (`entries.ts`), which hold the states of its keys. */
 import * as Effect from "effect/Effect"
 import { RateLimiterError, RateLimiterStore, RateLimitStoreError } from "effect/persistence/RateLimiter"
 import * as Result from "effect/Result"
@@ -6,8 +6,8 @@ import * as Schema from "effect/Schema"
 import { equalsBytes } from "../../Tuple.ts"
 import { packValue, unpackValue } from "../encoding/codec.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
-import { type Entry, type EntryId, readEntry, writeEntry } from "./entries.ts"
-import { digestOf, formatName } from "./layout.ts"
+import { type EntryId, readEntry, writeEntry } from "./entries.ts"
+import { digestOf, type Entry, formatName } from "./layout.ts"
 import * as Algorithms from "./rateAlgorithms.ts"
 import { makeUpdater } from "./updater.ts"
 

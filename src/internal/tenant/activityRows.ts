@@ -2,13 +2,6 @@
  * The stored roll-ups of a tenant's activity (`docs/decisions/0057-activity.md`). Hours and minutes are counted from the
  * Unix epoch.
  *
- * ```
- * <library> "r" "hours"                            the hours that have rows, in the order of their first write
- * <library> "r" <hour> "tenant" <minute>           the whole tenant, per minute
- * <library> "r" <hour> "server" <name> <minute>    one definition, per five minutes
- * <library> "r" <hour> "job" <type> <minute>       one job type, per five minutes
- * ```
- *
  * 1. A row has one 64-bit counter per field, and is changed only by atomic addition. A write conflicts with another only
  *    if it raises a maximum or begins an hour, and never with a transaction that does other work.
  * 2. The write that begins an hour deletes the hour that was begun `MAX_HOURS` hours earlier. No clock is compared with
@@ -16,14 +9,14 @@
  * 3. Nothing is written to a tenant that has no definition and no job type, because it may have been removed.
  */
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { packValue, unpackValue } from "../encoding/codec.ts"
 import * as Counters from "../encoding/counters.ts"
-import * as Ranges from "../encoding/tuple/ranges.ts"
-import { unpackOrEmpty } from "../encoding/unpackOrEmpty.ts"
 import { allReads } from "../runtime/eager.ts"
+import * as Key from "../table/key.ts"
+import * as Table from "../table/table.ts"
+import * as Value from "../table/value.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { libraryPrefix } from "./layout.ts"
 
@@ -71,23 +64,39 @@ const MAX_HOURS = 50
 
 const FIELD_BYTES = 8
 
-export const activityPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["r"], libraryPrefix(tenant))
+const Counts = Value.custom<Values>(
+  (values) => Bytes.concatAll(FIELDS.map((field) => Counters.encode(values[field]))),
+  (bytes) =>
+    Object.fromEntries(FIELDS.map((field, index) => [
+      field,
+      Math.max(0, Counters.decode(bytes.subarray(index * FIELD_BYTES, (index + 1) * FIELD_BYTES)))
+    ])) as Values
+)
 
-export const hoursKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["hours"], activityPrefix(tenant))
+export const Hours = Table.make(Table.Library, ["r", "hours"], {
+  key: [],
+  value: Value.schema(Schema.Array(Schema.Int)),
+  about: "The hours that have roll-ups of the activity, in the order of their first write."
+})
 
-/** Returns `undefined` if the list is missing or damaged. */
-export const decodeHours = (bytes: Uint8Array | undefined): ReadonlyArray<number> | undefined => {
-  const hours = bytes && Result.getOrUndefined(unpackValue(bytes))
-  return Array.isArray(hours) && hours.every(Number.isSafeInteger) ? hours : undefined
-}
+export const Hour = Table.space(Table.Library, "r", [Key.integer("hour")], "The roll-ups of one hour's activity")
 
-const decodeValues = (bytes: Uint8Array | undefined): Values => {
-  const values = emptyValues()
-  FIELDS.forEach((field, index) => {
-    values[field] = Math.max(0, Counters.decode(bytes?.subarray(index * FIELD_BYTES, (index + 1) * FIELD_BYTES)))
-  })
-  return values
-}
+export const TenantActivity = Table.make(Hour, "tenant", {
+  key: [Key.integer("minute")],
+  value: Counts,
+  about: "The whole tenant, per minute."
+})
+
+export const SubjectActivity = Table.make(Hour, [], {
+  key: [Key.oneOf("kind", ["server", "job"]), Key.element("name"), Key.integer("minute")],
+  value: Counts,
+  about: "One definition or job type, per five minutes."
+})
+
+const rowKey = (tx: Attempt, hour: number, subject: ActivitySubject, minute: number): Uint8Array =>
+  subject[0] === "tenant"
+    ? TenantActivity.in(tx.prefix, [hour]).pack([minute])
+    : SubjectActivity.in(tx.prefix, [hour]).pack([...subject, minute])
 
 /** Invariant 3. Every definition and job type in use has a key in one of these ranges. */
 const isInUse = (tx: Attempt): Effect.Effect<boolean> =>
@@ -101,11 +110,10 @@ const isInUse = (tx: Attempt): Effect.Effect<boolean> =>
 
 /** Invariant 2. */
 const beginHour = (tx: Attempt, hours: ReadonlyArray<number> | undefined, hour: number): void => {
-  const prefix = activityPrefix(tx.prefix)
   const all = [...hours ?? [], hour]
-  const expired = hours === undefined ? [prefix] : all.slice(0, -MAX_HOURS).map((old) => Tuple.pack([old], prefix))
-  for (const key of expired) tx.clearRange(key, Ranges.endOf(key))
-  tx.set(hoursKey(tx.prefix), packValue(all.slice(-MAX_HOURS)))
+  if (hours === undefined) Hour.clear(tx, [])
+  for (const old of all.slice(0, -MAX_HOURS)) Hour.clear(tx, [old])
+  Hours.in(tx.prefix, []).set(tx, [], all.slice(-MAX_HOURS))
 }
 
 /** Adds values to the rows of the minute that contains `millis`. */
@@ -118,26 +126,24 @@ export const writeActivity = Effect.fnUntraced(function*(
   const hour = Math.floor(minute / 60)
   const keys = rows.map(([subject]) => {
     const size = minutesPerRow(subject)
-    return Tuple.pack([hour, ...subject, Math.floor(minute / size) * size], activityPrefix(tx.prefix))
+    return rowKey(tx, hour, subject, Math.floor(minute / size) * size)
   })
   // The read conflict on the hours also detects a concurrent removal of the tenant.
-  const [hoursBytes, isUsed, storedRows] = yield* allReads([
-    tx.get(hoursKey(tx.prefix)),
+  const [hours, isUsed, storedRows] = yield* allReads([
+    Hours.in(tx.prefix, []).get(tx, []),
     isInUse(tx),
     allReads(keys.map((key) => tx.get(key, true)))
   ])
   if (!isUsed) return
-  const hours = decodeHours(hoursBytes)
   if (hours?.includes(hour) !== true) beginHour(tx, hours, hour)
   rows.forEach(([, values], index) => {
-    const stored = decodeValues(storedRows[index])
-    const operand = new Uint8Array(FIELDS.length * FIELD_BYTES)
-    FIELDS.forEach((field, position) => {
-      const amount = MAXIMA.has(field) ? Math.max(0, values[field] - stored[field]) : values[field]
-      if (amount > 0 && MAXIMA.has(field)) tx.addReadConflict(Bytes.singleKeyRange(keys[index]!))
-      operand.set(Counters.encode(amount), position * FIELD_BYTES)
-    })
-    tx.add(keys[index]!, operand)
+    const stored = Counts.decode(storedRows[index] ?? new Uint8Array(0))!
+    const amounts = { ...values }
+    for (const field of MAXIMA) {
+      amounts[field] = Math.max(0, values[field] - stored[field])
+      if (amounts[field] > 0) tx.addReadConflict(Bytes.singleKeyRange(keys[index]!))
+    }
+    tx.add(keys[index]!, Counts.encode(amounts))
   })
 })
 
@@ -149,14 +155,14 @@ export const readActivity = Effect.fnUntraced(function*(
   last: number
 ): Effect.fn.Return<ReadonlyArray<readonly [minute: number, Values]>> {
   const firstHour = Math.floor(first / 60)
-  const hours = yield* allReads(Array.from({ length: Math.floor(last / 60) - firstHour + 1 }, (_, index) => {
-    const prefix = Tuple.pack([firstHour + index, ...subject], activityPrefix(tx.prefix))
-    const read = tx.getRange(Tuple.pack([first], prefix), Tuple.pack([last + 1], prefix), { limit: 60, snapshot: true })
-    return Effect.map(read, (rows) =>
-      rows.flatMap(({ key, value }) => {
-        const [minute] = unpackOrEmpty(key, prefix)
-        return typeof minute === "number" ? [[minute, decodeValues(value)] as const] : []
-      }))
-  }))
-  return hours.flat()
+  const readHour = (hour: number): Effect.Effect<ReadonlyArray<Table.Row<Tuple.Tuple, Values>>> =>
+    (subject[0] === "tenant" ? TenantActivity : SubjectActivity).in(tx.prefix, [hour]).range(tx, {
+      begin: rowKey(tx, hour, subject, first),
+      end: rowKey(tx, hour, subject, last + 1),
+      limit: 60,
+      snapshot: true
+    })
+  const count = Math.floor(last / 60) - firstHour + 1
+  const hours = yield* allReads(Array.from({ length: count }, (_, index) => readHour(firstHour + index)))
+  return hours.flat().filter(Table.isIntact).map(({ key, value }) => [key.at(-1) as number, value])
 })

@@ -215,7 +215,7 @@ storeSuite((store, backend) => {
               "unknown key in the definition's indexes",
               Effect.succeed(set(Tuple.pack(["d", definitionName(kind), "other"], base), junk))
             ],
-            ["unknown key in the library's keyspace", Effect.succeed(set(Tuple.pack(["other"], base), junk))],
+            [`tenant unknown: unknown key ["other"]`, Effect.succeed(set(Tuple.pack(["other"], base), junk))],
             ["unknown key among the server keys", Effect.succeed(set(Tuple.pack(["s", 7], base), junk))],
             [
               "process 0x0102 has rows but no heartbeat",

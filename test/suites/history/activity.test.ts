@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Layer, Schedule, Schema, Stream } from "effect"
 import { Admin, BackendError, DgenWorkflow, Jobs, Tenant, Tuple } from "effect-dgen"
 import { Workflow } from "effect/workflow"
-import { accumulateAll, activityPrefix, emptyValues } from "../../../src/internal/tenant/activityRows.ts"
+import { accumulateAll, emptyValues, Hour } from "../../../src/internal/tenant/activityRows.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { withClockOffset } from "../../support/setClock.ts"
 import {
@@ -37,7 +37,7 @@ const totals = (options?: Admin.ActivityOptions) =>
 const inProcess = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
   Effect.scoped(Effect.flatMap(otherTenantLayer, (tenant) => inTenant(tenant)(effect)))
 
-const prefix = Effect.map(CurrentTenant, (tenant) => activityPrefix(tenant.prefix))
+const prefix = Effect.map(CurrentTenant, (tenant) => Hour.prefix(tenant.prefix, []))
 const findings = Stream.runCollect(Admin.tenants.check())
 
 storeSuite((store, backend) =>

@@ -4,7 +4,7 @@ import { type Array as Arr, Clock, Context, Duration, Effect, Exit, Layer, Strea
 import { Admin, BackendError, DgenPersistence, Tenant } from "effect-dgen"
 import { KeyValueStore, Persistence, RateLimiter } from "effect/persistence"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
-import { persistencePrefix } from "../../../src/internal/persistence/layout.ts"
+import { Persistence as PersistenceSpace } from "../../../src/internal/persistence/layout.ts"
 import { SeededRandom } from "../../../src/internal/simulation/random.ts"
 import { withAttempt } from "../../../src/internal/transaction/service.ts"
 import { byTier } from "../../support/tier.ts"
@@ -28,7 +28,7 @@ const inOtherProcess = <A, R>(effect: Effect.Effect<A, never, R>) =>
   Effect.flatMap(otherTenantLayer, (other) => inTenant(other)(effect))
 
 const storedRows = Tenant.transact(withAttempt((tx) => {
-  const { begin, end } = Ranges.subtree(persistencePrefix(tx.prefix))
+  const { begin, end } = Ranges.subtree(PersistenceSpace.prefix(tx.prefix, []))
   return tx.getRange(begin, end)
 }))
 

@@ -49,6 +49,29 @@ export const unpackTuple = (bytes: unknown, offset: number): Array<Element> => {
   return elements
 }
 
+/**
+ * Unpacks `count` elements from `offset`, and ignores the bytes that follow them. Returns the elements and the offset of
+ * those bytes, or `undefined` if the input is malformed or has fewer elements.
+ */
+export const unpackLeading = (
+  bytes: Uint8Array,
+  offset: number,
+  count: number
+): { readonly elements: Array<Element>; readonly offset: number } | undefined => {
+  const reader: Reader = { bytes, end: bytes.length, offset, hasIncompleteStamp: false }
+  const elements: Array<Element> = []
+  try {
+    while (elements.length < count) {
+      if (reader.offset >= reader.end) return undefined
+      elements.push(bytes[reader.offset] === Code.null ? readNull(reader) : readElement(reader, 0))
+    }
+  } catch (error) {
+    if (error instanceof TupleError) return undefined
+    throw error
+  }
+  return { elements, offset: reader.offset }
+}
+
 const fail = (offset: number, problem: string, reason: TupleErrorReason = "MalformedBytes"): TupleError =>
   new TupleError({
     reason,

@@ -3,19 +3,18 @@ import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
 import { allReads } from "../../../runtime/eager.ts"
-import { activityPrefix, decodeHours, hoursKey } from "../../../tenant/activityRows.ts"
+import { Hour, Hours } from "../../../tenant/activityRows.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
-import type { CheckPage } from "./definitions.ts"
-import { Findings } from "./finding.ts"
+import { type CheckPage, Findings } from "./finding.ts"
 
 export const checkActivity = Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Return<CheckPage> {
-  const prefix = activityPrefix(tx.prefix)
+  const prefix = Hour.prefix(tx.prefix, [])
   const findings = new Findings("tenant", "")
-  const listKey = hoursKey(tx.prefix)
-  const hours = decodeHours(yield* tx.get(listKey, true))
+  const list = Hours.in(tx.prefix, [])
+  const hours = yield* list.get(tx, [], true)
   const known = hours === undefined
     ? []
-    : [listKey, ...hours.map((hour) => Tuple.pack([hour], prefix))].sort(Tuple.compareBytes)
+    : [list.prefix, ...hours.map((hour) => Hour.prefix(tx.prefix, [hour]))].sort(Tuple.compareBytes)
   const gaps = [prefix, ...known.map(Ranges.endOf)].map((begin, index) =>
     tx.getRange(begin, known[index] ?? Ranges.endOf(prefix), { limit: 1, snapshot: true })
   )

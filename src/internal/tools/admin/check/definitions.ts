@@ -14,7 +14,7 @@ import { decodeIndexTuid, getIndexKeys } from "../../../server/storage/readyInde
 import { libraryPrefix } from "../../../tenant/layout.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { formatElement } from "../tupleSyntax.ts"
-import { type Finding, Findings } from "./finding.ts"
+import { type CheckPage, type Finding, Findings } from "./finding.ts"
 import { checkIndexRow } from "./indexes.ts"
 
 const KINDS: ReadonlySet<unknown> = new Set([
@@ -29,13 +29,6 @@ const KINDS: ReadonlySet<unknown> = new Set([
   "dead",
   "unloadable"
 ])
-
-/** The result of checking one page. `next` is the start of the next page. */
-export interface CheckPage {
-  readonly findings: ReadonlyArray<Finding>
-  readonly checkedCount: number
-  readonly next: Uint8Array | undefined
-}
 
 /** Checks one page of the index entries of all definitions. */
 export const checkDefinitions = Effect.fnUntraced(function*(

@@ -31,8 +31,7 @@ import { decodeProjectionRow, isProjectionName } from "../../../server/storage/p
 import type { Attempt } from "../../../transaction/attempt.ts"
 import * as Chunks from "../../../transaction/chunks.ts"
 import { formatAddress, formatElement } from "../tupleSyntax.ts"
-import type { CheckPage } from "./definitions.ts"
-import type { Finding, FindingKind } from "./finding.ts"
+import type { CheckPage, Finding, FindingKind } from "./finding.ts"
 
 type Problem = readonly [FindingKind, string] | undefined
 

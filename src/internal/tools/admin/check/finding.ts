@@ -42,6 +42,13 @@ export interface CheckProgress {
   readonly jobs: number
 }
 
+/** The result of checking one page. `next` is the start of the next page. */
+export interface CheckPage {
+  readonly findings: ReadonlyArray<Finding>
+  readonly checkedCount: number
+  readonly next: Uint8Array | undefined
+}
+
 /** Collects the findings for one subject, up to `MAX_FINDINGS`. */
 export class Findings {
   readonly all: Array<Finding> = []

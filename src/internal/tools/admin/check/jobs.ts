@@ -22,8 +22,7 @@ import type { Attempt } from "../../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
 import { parseJobTypeKey } from "../jobTypes.ts"
 import { formatElement } from "../tupleSyntax.ts"
-import type { CheckPage } from "./definitions.ts"
-import { type Finding, Findings } from "./finding.ts"
+import { type CheckPage, type Finding, Findings } from "./finding.ts"
 import { checkJobIsOutboxHead } from "./outbox.ts"
 
 /** Maximum number of index entries counted per range. */

@@ -28,8 +28,7 @@ import { isCount } from "../../../tenant/limits.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import * as Chunks from "../../../transaction/chunks.ts"
 import { formatAddress, formatElement } from "../tupleSyntax.ts"
-import type { CheckPage } from "./definitions.ts"
-import { type Finding, Findings } from "./finding.ts"
+import { type CheckPage, type Finding, Findings } from "./finding.ts"
 
 /** Maximum number of rows counted in one transaction. */
 const MAX_COUNTED_ROWS = 100_000

@@ -18,7 +18,7 @@ import { unpackOrEmpty } from "../../../encoding/unpackOrEmpty.ts"
 import { jobTypesPrefix } from "../../../jobs/definition/layout.ts"
 import { BatchSize } from "../../../runtime/batchSize.ts"
 import { type Address, firstServer, serversPrefix } from "../../../server/storage/layout.ts"
-import { libraryPrefix, processesPrefix, registryPrefix } from "../../../tenant/layout.ts"
+import { processesPrefix, registryPrefix } from "../../../tenant/layout.ts"
 import { heartbeatKey } from "../../../tenant/processHeartbeat.ts"
 import { CurrentTenant, type TenantRuntime } from "../../../tenant/service.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
@@ -28,38 +28,17 @@ import { scanJobTypes } from "../jobTypes.ts"
 import { isTooOld, readAdaptively } from "../scan.ts"
 import { formatAddress, formatElement } from "../tupleSyntax.ts"
 import { checkActivity } from "./activity.ts"
-import { checkDefinitions, type CheckPage } from "./definitions.ts"
+import { checkDefinitions } from "./definitions.ts"
 import { checkEvents } from "./events.ts"
-import { type CheckProgress, type Finding, Findings } from "./finding.ts"
+import { type CheckPage, type CheckProgress, type Finding, Findings } from "./finding.ts"
 import { checkJobCounters, checkJobs } from "./jobs.ts"
 import { atNextOutbox, checkOutboxCounter, checkOutboxes } from "./outbox.ts"
-import { checkPersistence } from "./persistence.ts"
 import { checkServer } from "./server.ts"
+import { checkTables } from "./tables.ts"
 import { checkWorkflows } from "./workflows.ts"
-
-/** The valid first elements of the library's keys. */
-const TOP_LEVEL_KINDS: ReadonlySet<unknown> = new Set([
-  "p",
-  "copy",
-  "h",
-  "m",
-  "w",
-  "v",
-  "r",
-  "d",
-  "reconciler",
-  "s",
-  "e",
-  "j",
-  "f",
-  "a"
-])
 
 /** Maximum number of processes checked per transaction. */
 const PROCESSES_PER_PAGE = 100
-
-/** Maximum number of reads in the search for unknown top-level keys. */
-const MAX_TOP_LEVEL_READS = 100
 
 type CheckStep = (
   tx: Attempt,
@@ -88,40 +67,6 @@ interface Phase {
   readonly skip?: CheckStep
   /** The progress counter that this phase increments. */
   readonly progressField?: keyof CheckProgress
-}
-
-/** Reports top-level keys in the library's keyspace that the library does not write. */
-const checkTopLevelKeys = Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Return<CheckPage> {
-  const prefix = libraryPrefix(tx.prefix)
-  const { end } = Tuple.range([], prefix)
-  const findings = new Findings("tenant", "")
-  let cursor = prefix
-  for (let checkedCount = 0; checkedCount < MAX_TOP_LEVEL_READS; checkedCount++) {
-    const [row] = yield* tx.getRange(cursor, end, { limit: 1, snapshot: true })
-    if (row === undefined) break
-    const [kind] = unpackOrEmpty(row.key, prefix)
-    // Some job keys end in raw bytes and cannot be unpacked as tuples.
-    const knownKind = kind === undefined
-      ? matchKindByPrefix(row.key, prefix)
-      : TOP_LEVEL_KINDS.has(kind)
-      ? kind
-      : undefined
-    if (knownKind === undefined) {
-      findings.add(
-        "unknown",
-        `unknown key in the library's keyspace: ${formatElement(new Uint8Array(row.key.subarray(prefix.length)))}`
-      )
-    }
-    cursor = knownKind === undefined ? Bytes.keyAfter(row.key) : Ranges.endOf(Tuple.pack([knownKind], prefix))
-  }
-  return { findings: findings.all, checkedCount: 0, next: undefined }
-})
-
-const matchKindByPrefix = (key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined => {
-  for (const kind of TOP_LEVEL_KINDS) {
-    if (Ranges.inSubtree(key, Tuple.pack([kind as string], prefix))) return kind as string
-  }
-  return undefined
 }
 
 /**
@@ -191,9 +136,8 @@ const atNextJobType = (inspect: (type: Tuple.Element) => Effect.Effect<ReadonlyA
 
 /** The phases of the check, in order. */
 const PHASES: ReadonlyArray<Phase> = [
-  { step: checkTopLevelKeys },
+  { step: checkTables },
   { step: checkProcesses },
-  { step: checkPersistence },
   { step: checkActivity },
   {
     step: atNextServer(checkServer),

@@ -8,8 +8,7 @@ import type { Attempt } from "../../../transaction/attempt.ts"
 import * as Chunks from "../../../transaction/chunks.ts"
 import { jobScopeOf } from "../../../workflows/executions.ts"
 import * as Layout from "../../../workflows/layout.ts"
-import type { CheckPage } from "./definitions.ts"
-import { type Finding, Findings } from "./finding.ts"
+import { type CheckPage, type Finding, Findings } from "./finding.ts"
 
 const ENTRY_KINDS: ReadonlySet<unknown> = new Set(["history", "result", "waits"])
 const KINDS: ReadonlySet<unknown> = new Set([...ENTRY_KINDS, "state", "status", "signal", "parent"])

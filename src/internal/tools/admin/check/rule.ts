@@ -1,0 +1,26 @@
+/** A rule relates the rows of one table to other rows. The check applies it to each intact row, in that row's snapshot. */
+import * as Effect from "effect/Effect"
+import type * as Tuple from "../../../../Tuple.ts"
+import type * as Table from "../../../table/table.ts"
+import type { Attempt } from "../../../transaction/attempt.ts"
+import type { FindingKind } from "./finding.ts"
+
+export interface CheckedRow<Path, K, V> extends Table.Intact<K, V> {
+  /** The key elements of the table's space, such as the name of a definition. */
+  readonly path: Path
+  /** Reports a finding about the server, definition or job type that owns the row. */
+  readonly report: (kind: FindingKind, problem: string) => void
+  /** Reports a finding unless a read returns `true`. */
+  readonly expect: (holds: Effect.Effect<boolean>, kind: FindingKind, problem: string) => Effect.Effect<void>
+}
+
+export interface Rule {
+  readonly table: Table.AnyTable
+  readonly apply: (tx: Attempt, row: CheckedRow<any, any, any>) => Effect.Effect<void>
+}
+
+/** Declares a rule. `apply` must use only snapshot reads. */
+export const rule = <S extends Table.AnySpace, K extends Tuple.Tuple, V>(
+  table: Table.Table<S, K, V>,
+  apply: (tx: Attempt, row: CheckedRow<Table.PathOf<S>, K, V>) => Effect.Effect<void> | undefined
+): Rule => ({ table, apply: (tx, row) => apply(tx, row) ?? Effect.void })

@@ -1,0 +1,120 @@
+/**
+ * Scans the library's keys. The declarations of the tables reveal unknown keys, values that cannot be decoded and missing
+ * chunks. Each intact row is then checked by the rules of its table.
+ */
+import * as Effect from "effect/Effect"
+import type { KeyValue } from "../../../../Backend.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import * as Bytes from "../../../encoding/bytes.ts"
+import * as Cursor from "../../../encoding/cursor.ts"
+import * as Ranges from "../../../encoding/tuple/ranges.ts"
+import { unpackLeading } from "../../../encoding/tuple/reader.ts"
+import { type Location, makeLocator } from "../../../table/catalog.ts"
+import * as Key from "../../../table/key.ts"
+import * as Table from "../../../table/table.ts"
+import * as Value from "../../../table/value.ts"
+import type { Attempt } from "../../../transaction/attempt.ts"
+import { formatAddress, formatElement } from "../tupleSyntax.ts"
+import { RULES, TABLES } from "./catalog.ts"
+import type { CheckPage, Finding, FindingKind } from "./finding.ts"
+
+const locate = makeLocator(TABLES)
+
+const rulesByTable = Map.groupBy(RULES, ({ table }) => table)
+
+/** Maximum number of key elements in a finding. */
+const MAX_ELEMENTS = 10
+
+/** Returns the object that owns a key, and the key's remaining elements. Bytes that are not a tuple are one element. */
+const describeKey = (library: Uint8Array, key: Uint8Array) => {
+  const elements: Array<Tuple.Element> = []
+  for (let offset = library.length; offset < key.length && elements.length < MAX_ELEMENTS;) {
+    const found = unpackLeading(key, offset, 1)
+    elements.push(found === undefined ? new Uint8Array(key.subarray(offset)) : found.elements[0]!)
+    offset = found?.offset ?? key.length
+  }
+  const owner = (scope: Finding["scope"], subject: string, length: number) => ({
+    scope,
+    subject,
+    rest: formatElement(elements.slice(length))
+  })
+  const [kind, name, tuid] = elements
+  if (kind === "j" && name !== undefined) return owner("jobs", formatElement(name), 2)
+  if (typeof name !== "string") return owner("tenant", "", 0)
+  if (kind === "s" && Key.tuid.is(tuid!)) return owner("server", formatAddress(name, tuid), 3)
+  return kind === "d" || kind === "e" || kind === "a" ? owner("definition", name, 2) : owner("tenant", "", 0)
+}
+
+/** Consecutive stored rows of one table under one prefix, or one row with an unknown key. */
+interface Run {
+  readonly location: Location | undefined
+  readonly stored: Array<KeyValue>
+}
+
+const splitIntoRuns = (tenant: Uint8Array, stored: ReadonlyArray<KeyValue>): ReadonlyArray<Run> => {
+  const runs: Array<Run> = []
+  for (const row of stored) {
+    const [location, last] = [locate(tenant, row.key), runs.at(-1)]
+    const isSame = location && last?.location?.table === location.table &&
+      Tuple.equalsBytes(last.location.rows.prefix, location.rows.prefix)
+    if (isSame) last.stored.push(row)
+    else runs.push({ location, stored: [row] })
+  }
+  return runs
+}
+
+/** Decodes the last run of a full page. Returns its rows, and the key at which the next page begins. */
+const decodeLastRun = Effect.fnUntraced(function*(tx: Attempt, { rows, table }: Location, stored: Run["stored"]) {
+  // The page may end within a chunked value. The next page begins with that value, unless it is the first of the run.
+  let decoded = rows.decode(stored, false)
+  if (decoded.length === 0) decoded = yield* rows.range(tx, { begin: stored[0]!.key, limit: 1, snapshot: true })
+  // Every row of a table with arbitrary keys and values is valid, and a state can have very many.
+  const isOpaque = table.value === Value.bytes && table.columns[0]?.isRaw === true && !rulesByTable.has(table)
+  const next = isOpaque ? Ranges.endOf(rows.prefix) : Cursor.decode(rows.cursorAfter(decoded.at(-1)!), rows.prefix)
+  return [decoded, next] as const
+})
+
+/** Checks one page of the library's keys. */
+export const checkTables = Effect.fnUntraced(function*(
+  tx: Attempt,
+  from: Uint8Array | undefined,
+  limit: number
+): Effect.fn.Return<CheckPage> {
+  const library = Table.Library.prefix(tx.prefix, [])
+  const stored = yield* tx.getRange(from ?? library, Ranges.endOf(library), { limit, snapshot: true })
+  let next = stored.length < limit ? undefined : Bytes.keyAfter(stored.at(-1)!.key)
+  // The rules run concurrently, so each row has a list of its own, which keeps the findings in key order.
+  const findings: Array<Array<Finding>> = []
+  const reporter = (key: Uint8Array) => {
+    const own = findings[findings.length] = [] as Array<Finding>
+    return (kind: FindingKind, problem: string | ((key: string) => string)): void => {
+      const { rest, scope, subject } = describeKey(library, key)
+      own.push({ kind, scope, subject, problem: typeof problem === "string" ? problem : problem(rest) })
+    }
+  }
+  const checks: Array<Effect.Effect<void>> = []
+  const checkRow = ({ path, table }: Location, row: Table.Row<Tuple.Tuple, unknown>) => {
+    const report = reporter(row.rawKey)
+    if (row.damage) return report(row.damage.kind, (key) => `the row ${key} is damaged: ${row.damage.problem}`)
+    const expect = (holds: Effect.Effect<boolean>, kind: FindingKind, problem: string) =>
+      Effect.map(holds, (isTrue) => isTrue ? undefined : report(kind, problem))
+    for (const { apply } of rulesByTable.get(table) ?? []) {
+      checks.push(Effect.suspend(() => apply(tx, { ...row, path, report, expect })))
+    }
+  }
+  const runs = splitIntoRuns(tx.prefix, stored)
+  for (const run of runs) {
+    const { location } = run
+    if (location === undefined) {
+      reporter(run.stored[0]!.key)("unknown", (key) => `unknown key ${key}`)
+      continue
+    }
+    const [rows, after] = next !== undefined && run === runs.at(-1)
+      ? yield* decodeLastRun(tx, location, run.stored)
+      : [location.rows.decode(run.stored), next]
+    next = after
+    for (const row of rows) checkRow(location, row)
+  }
+  yield* Effect.all(checks, { concurrency: "unbounded", discard: true })
+  return { findings: findings.flat(), checkedCount: stored.length, next }
+})
