@@ -4,8 +4,8 @@
  * made slower. Needs Linux and a C compiler.
  *
  * ```sh
- * npm run bench:commitLock
- * npm run bench:commitLock -- --processes 8 --sync-delay 10 --seconds 3 --standby
+ * npm run bench -- commitLock
+ * npm run bench -- commitLock --processes 8 --sync-delay 10 --seconds 3 --standby
  * ```
  *
  * `--sync-delay` is in milliseconds. `--standby` adds a synchronous standby, whose syncs are not delayed.

@@ -3,7 +3,7 @@
  * ratios should be close to 1. A second process fills each log and then follows it.
  *
  * ```sh
- * npm run bench:events -- [--store postgres|sqlite|URL] [--events 1000000] [--runs 300] [--folder .data]
+ * npm run bench -- events [--store postgres|sqlite|URL] [--events 1000000] [--runs 300] [--folder .data]
  * ```
  */
 import { Effect, Layer, ManagedRuntime, Schema, Stream } from "effect"

@@ -2,7 +2,7 @@
  * Compares durable calls on a FoundationDB cluster with bare transactions of the `foundationdb` package. All ratios
  * come from one run.
  *
- * Run it with `npm run bench:foundationdb`. It uses one process; `npm run bench:fleet` measures several.
+ * Run it with `npm run bench -- foundationdb`. It uses one process; `npm run bench -- fleet` measures several.
  */
 import { Effect, Layer, Schema } from "effect"
 import { DgenServer, FoundationDbBackend, Tenant } from "effect-dgen"

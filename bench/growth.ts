@@ -1,10 +1,10 @@
 /** Checks that the cost of a message does not grow with data size, by comparing the largest size with the smallest. */
 import { Effect, Fiber, HashMap, Layer, Schema, type Scope } from "effect"
 import { DgenServer, Jobs, SqliteBackend, StateCodec, Tenant } from "effect-dgen"
-import { Simulation } from "effect-dgen/testing"
 import * as path from "node:path"
 import * as Ranges from "../src/internal/encoding/tuple/ranges.ts"
 import { CurrentAttempt } from "../src/internal/transaction/service.ts"
+import { Simulation } from "../src/testing/index.ts"
 import { makeActivationRound } from "./hosting.ts"
 import { awaitNotes, behaviour, concurrently, Counter, folder, measure, options, times } from "./support.ts"
 

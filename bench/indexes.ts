@@ -3,7 +3,7 @@
  * to 1. A second process creates the servers, and then hosts them. A million servers take several minutes.
  *
  * ```sh
- * npm run bench:indexes -- [--store postgres|sqlite|URL] [--servers 30000] [--runs 500] [--folder .data]
+ * npm run bench -- indexes [--store postgres|sqlite|URL] [--servers 30000] [--runs 500] [--folder .data]
  * ```
  */
 import { Effect, Layer, ManagedRuntime, Schema } from "effect"

@@ -4,8 +4,8 @@
  * Each gets a payload of a few hundred bytes and an empty handler.
  *
  * ```sh
- * npm run bench:jobs
- * npm run bench:jobs -- --only "16 workers" --against bullmq
+ * npm run bench -- jobs
+ * npm run bench -- jobs --only "16 workers" --against bullmq
  * ```
  *
  * `--only` selects the rows whose title contains the given text. `--against` selects one library to compare with:
@@ -13,7 +13,8 @@
  * libraries that need it are reported as skipped.
  */
 import { parseArgs } from "node:util"
-import { jobContenders, startContenders } from "./jobsContenders.ts"
+import { jobContenders } from "./jobsCompetitors.ts"
+import { startContenders } from "./jobsContenders.ts"
 import { compare } from "./jobsMeasures.ts"
 
 const { against, only } = parseArgs({ options: { only: { type: "string" }, against: { type: "string" } } }).values

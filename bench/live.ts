@@ -1,5 +1,5 @@
 /**
- * Measures subscriptions with two processes: `npm run bench:live -- [store...]`. The stores are those of `bench:fleet`.
+ * Measures subscriptions with two processes: `npm run bench -- live [store...]`. The stores are those of `fleet`.
  * A child process hosts the servers and changes them. This process subscribes.
  */
 import { Deferred, Effect, Layer, ManagedRuntime, Schema, Stream } from "effect"

@@ -4,8 +4,8 @@
  * acknowledged writes survive a power failure.
  *
  * ```sh
- * npm run bench:peers
- * npm run bench:peers -- --only calls --against restate
+ * npm run bench -- peers
+ * npm run bench -- peers --only calls --against restate
  * ```
  *
  * `--only` selects the rows whose title contains the given text. `--against` selects one library to compare with:
@@ -15,7 +15,8 @@ import * as fs from "node:fs"
 import * as os from "node:os"
 import * as path from "node:path"
 import { parseArgs } from "node:util"
-import { jobContenders, startContenders } from "./jobsContenders.ts"
+import { jobContenders } from "./jobsCompetitors.ts"
+import { startContenders } from "./jobsContenders.ts"
 import { jobRates, printRates, type Rates } from "./jobsMeasures.ts"
 import { counterContenders, type Counters } from "./peersContenders.ts"
 

@@ -7,8 +7,8 @@
  * - `sizes` reports the sizes of the store's tables, with and without an unrelated long-running transaction.
  *
  * ```sh
- * npm run bench:postgres
- * npm run bench:postgres -- --only sizes --messages 1000000 --open 180
+ * npm run bench -- postgres
+ * npm run bench -- postgres --only sizes --messages 1000000 --open 180
  * ```
  *
  * `--only` selects one benchmark. For `sizes`, `--messages` is the number of messages to send, and `--open` is the
@@ -20,7 +20,8 @@ import * as os from "node:os"
 import { parseArgs } from "node:util"
 import { Client } from "pg"
 import { startServer } from "../test/postgres/throwawayServer.ts"
-import { effectDgen, graphileWorker, pgBoss } from "./jobsContenders.ts"
+import { graphileWorker, pgBoss } from "./jobsCompetitors.ts"
+import { effectDgen } from "./jobsContenders.ts"
 import { compare } from "./jobsMeasures.ts"
 import { pgConnection } from "./jobsServers.ts"
 import { median } from "./median.ts"

@@ -3,17 +3,17 @@
  * measurements of the same run.
  *
  * ```sh
- * npm run bench
- * npm run bench -- --only calls --folder /dev/shm
- * npm run bench -- --only backlog --backlog 1000000
- * npm run bench -- --only idle --servers 10000
- * npm run bench -- --only hosting --existing 1000000
- * npm run bench -- --only hosting --part timers
- * npm run bench -- --only clearing --messages 1000000
- * npm run bench -- --only keys
- * npm run bench -- --only work --part inline
- * npm run bench -- --only growth --existing 1000000
- * npm run bench -- --only dashboard
+ * npm run bench -- servers
+ * npm run bench -- servers --only calls --folder /dev/shm
+ * npm run bench -- servers --only backlog --backlog 1000000
+ * npm run bench -- servers --only idle --servers 10000
+ * npm run bench -- servers --only hosting --existing 1000000
+ * npm run bench -- servers --only hosting --part timers
+ * npm run bench -- servers --only clearing --messages 1000000
+ * npm run bench -- servers --only keys
+ * npm run bench -- servers --only work --part inline
+ * npm run bench -- servers --only growth --existing 1000000
+ * npm run bench -- servers --only dashboard
  * ```
  *
  * `flush ms` is the duration of one SQLite commit, including its sync. On a disk the sync dominates, so this column

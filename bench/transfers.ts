@@ -5,7 +5,7 @@
  * - Among 10 accounts, four processes should keep at least a quarter of the rate of one process.
  *
  * ```sh
- * npm run bench:transfers -- [--store postgres|sqlite|URL] [--seconds 2.5] [--folder .data]
+ * npm run bench -- transfers [--store postgres|sqlite|URL] [--seconds 2.5] [--folder .data]
  * ```
  */
 import { parseArgs } from "node:util"

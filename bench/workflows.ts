@@ -7,7 +7,7 @@
  * - `resume`: resuming after 1,000 steps takes a few transactions.
  *
  * ```sh
- * npm run bench:workflows -- [--only rates|suspended|resume] [--store postgres|sqlite|URL] [--engine dbos|cluster|local|remote]
+ * npm run bench -- workflows [--only rates|suspended|resume] [--store postgres|sqlite|URL] [--engine dbos|cluster|local|remote]
  *   [--callers 1] [--warm-up 10] [--seconds 2] [--rounds 3] [--executions 100000] [--steps 1000] [--folder .data]
  * ```
  */

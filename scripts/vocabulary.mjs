@@ -74,7 +74,9 @@ const script = fileURLToPath(import.meta.url)
 const root = dirname(dirname(script))
 const EXEMPT = new Set([
   script,
-  ...["LICENSE", "package-lock.json", "site/package-lock.json"].map((name) => join(root, name))
+  ...["LICENSE", "package-lock.json", "site/package-lock.json", "bench/package-lock.json"].map((name) =>
+    join(root, name)
+  )
 ])
 
 /** Mirrors .gitignore, for a tree without git. */

@@ -1,6 +1,6 @@
 /**
  * Measures deployments of several processes on one store. `docs/reference/benchmarks.md` describes the method, and
- * `npm run bench:fleet -- --help` lists the options. The tables go to stdout, and each measurement to stderr. The exit
+ * `npm run bench -- fleet --help` lists the options. The tables go to stdout, and each measurement to stderr. The exit
  * code is 1 if a correctness check fails.
  */
 import * as fs from "node:fs"
@@ -13,7 +13,7 @@ import { type Role, type Row, ROWS, type Workload, WORKLOADS } from "./load.ts"
 import { BASELINE, formatReport, formatResult, RESTATE, type Result, SQL, type StoreResults } from "./report.ts"
 import { type Conditions, defaultStores, openStore, type Store, uniqueName } from "./stores.ts"
 
-const USAGE = `npm run bench:fleet -- [options]          Lists are separated by commas.
+const USAGE = `npm run bench -- fleet [options]          Lists are separated by commas.
 
   --stores LIST      postgres, sqlite or foundationdb (started temporarily), a PostgreSQL URL whose user can create
                      databases, or fdb:CLUSTER_FILE (the data stays in the cluster). Default: all that can be started

@@ -1,0 +1,45 @@
+// The entry point of the benchmarks: `npm run bench -- NAME [options]`. Without a name, it lists them.
+import { spawnSync } from "node:child_process"
+import { join } from "node:path"
+import { installIfNeeded } from "../scripts/install.mjs"
+
+const folder = import.meta.dirname
+const source = (file, ...flags) => [...flags, "--conditions=effect-dgen-source", join(folder, file)]
+
+/** `node` holds the arguments of Node. A command with `hasCompetitors` needs the libraries in bench/package.json. */
+const COMMANDS = {
+  fleet: { node: source("fleet/main.ts"), about: "Several processes on one store" },
+  servers: { node: source("servers.ts", "--expose-gc"), about: "Servers in one process, beside bare SQLite commits" },
+  postgres: { node: source("postgres.ts"), about: "Calls, jobs and table sizes on PostgreSQL", hasCompetitors: true },
+  foundationdb: { node: source("foundationdb.ts"), about: "Calls beside bare FoundationDB transactions" },
+  commitLock: { node: source("commitLock.ts"), about: "Commit latency of several processes on PostgreSQL" },
+  events: { node: source("events.ts"), about: "Long event logs" },
+  indexes: { node: source("indexes.ts"), about: "Queries among many servers" },
+  live: { node: source("live.ts", "--expose-gc"), about: "Subscriptions across two processes" },
+  transfers: { node: source("transfers.ts"), about: "Transfers with callTx, with and without contention" },
+  jobs: { node: source("jobs.ts"), about: "Jobs beside BullMQ, pg-boss and graphile-worker", hasCompetitors: true },
+  peers: { node: source("peers.ts"), about: "Calls and jobs beside Restate and other systems", hasCompetitors: true },
+  workflows: {
+    node: source("workflows.ts", "--expose-gc"),
+    about: "Workflows beside DBOS and Effect's cluster engine",
+    hasCompetitors: true
+  },
+  check: {
+    node: [join(folder, "../node_modules/typescript/bin/tsc"), "-p", folder],
+    about: "No benchmark: type-checks all of bench/, including the files that use competing libraries",
+    hasCompetitors: true
+  }
+}
+
+const [name, ...args] = process.argv.slice(2)
+if (!Object.hasOwn(COMMANDS, name)) {
+  const isHelp = name === undefined || name === "--help"
+  if (!isHelp) console.error(`There is no benchmark "${name}".\n`)
+  console.log("npm run bench -- NAME [options]    The comment at the top of a benchmark's file lists its options.\n")
+  for (const [name, { about }] of Object.entries(COMMANDS)) console.log(`  ${name.padEnd(14)}${about}`)
+  process.exit(isHelp ? 0 : 2)
+}
+
+const { hasCompetitors, node } = COMMANDS[name]
+if (hasCompetitors) installIfNeeded(folder)
+process.exit(spawnSync(process.execPath, [...node, ...args], { stdio: "inherit" }).status ?? 1)

@@ -1,0 +1,19 @@
+// Installs the dependencies of a folder that is a package of its own, such as site/ and bench/.
+import { spawnSync } from "node:child_process"
+import { statSync, utimesSync } from "node:fs"
+import { basename, join } from "node:path"
+
+const modifiedAt = (file) => statSync(file, { throwIfNoEntry: false })?.mtimeMs ?? 0
+
+/** Does nothing if the installation is newer than the lock file. Ends the process if npm fails. */
+export const installIfNeeded = (folder) => {
+  const installed = join(folder, "node_modules", ".package-lock.json")
+  if (modifiedAt(installed) >= modifiedAt(join(folder, "package-lock.json"))) return
+  console.log(`Installing the dependencies of ${basename(folder)}/ ...`)
+  // `npm ci` would fail on a registry that lacks the optional packages of other platforms.
+  const args = ["install", "--no-save", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]
+  const { status } = spawnSync("npm", args, { cwd: folder, stdio: "inherit", shell: process.platform === "win32" })
+  if (status !== 0) process.exit(status ?? 1)
+  // npm does not write this file if nothing has changed.
+  utimesSync(installed, new Date(), new Date())
+}
