@@ -49,7 +49,7 @@ import type * as FailureEvents from "./internal/jobs/storage/failureEvents.ts"
 import type { Job } from "./internal/jobs/storage/job.ts"
 import * as Settings from "./internal/jobs/storage/settings.ts"
 import * as Subscriptions from "./internal/jobs/subscriptions/subscriptions.ts"
-import type { Change } from "./internal/jobs/subscriptions/wait.ts"
+import type { Change, FinalChange } from "./internal/jobs/subscriptions/wait.ts"
 import type { BatchResult } from "./internal/jobs/worker/batchWorker.ts"
 import * as Claim from "./internal/jobs/worker/claim.ts"
 import type { HandlerContext } from "./internal/jobs/worker/context.ts"
@@ -80,7 +80,7 @@ export type { CronOptions } from "./internal/jobs/schedules/options.ts"
 export type { DeadJob } from "./internal/jobs/storage/failureEvents.ts"
 export type { Job } from "./internal/jobs/storage/job.ts"
 export type { Subscription } from "./internal/jobs/subscriptions/subscriptions.ts"
-export type { Change } from "./internal/jobs/subscriptions/wait.ts"
+export type { Change, FinalChange } from "./internal/jobs/subscriptions/wait.ts"
 export type { BatchResult } from "./internal/jobs/worker/batchWorker.ts"
 export type { HandlerContext } from "./internal/jobs/worker/context.ts"
 export type { BatchContext, BatchWorkerOptions, WorkerOptions } from "./internal/jobs/worker/layer.ts"
@@ -392,6 +392,40 @@ export interface JobType<in out A> {
   }): Effect.Effect<Option.Option<Job<A>>, InvalidOption | BackendError, Tenant>
 
   /**
+   * Waits until a job is finished, dead or removed, and returns that state with the job's data. Returns immediately if
+   * the job has already ended. The wait continues through retries, and through the next run of a job that was
+   * resubmitted while it was running. It has no time limit, so add `Effect.timeout` if you need one.
+   *
+   * With a `retention` of 0, a job is removed as it finishes, so its state is `"removed"`.
+   *
+   * Fails with `JobNotFound` if the job does not exist, with `UndecodableData` if its data cannot be decoded, and with
+   * `BackendError` if the first read fails or the tenant layer closes.
+   *
+   * **Example** (Waiting for the result of a job)
+   *
+   * ```ts import.meta.vitest
+   * import { Effect, Layer, Schema } from "effect"
+   * import { Jobs, MemoryBackend, Tenant } from "effect-dgen"
+   *
+   * const Shout = Jobs.make("shout", { data: Schema.String })
+   * const Worker = Shout.layerWorker(({ data }) => Effect.succeed(data.toUpperCase()))
+   *
+   * const program = Effect.gen(function*() {
+   *   yield* Tenant.transact(Shout.add("first", "hello"))
+   *   const { data, state } = yield* Shout.awaitEnd("first")
+   *   return [state, data]
+   * })
+   *
+   * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
+   * await Effect.runPromise(Effect.provide(program, Layer.provideMerge(Worker, TestStore)))
+   * // => ["finished", "HELLO"]
+   * ```
+   */
+  awaitEnd(
+    id: Tuple.Element
+  ): Effect.Effect<FinalChange<A>, JobNotFound | UndecodableData | InvalidId | BackendError, Tenant>
+
+  /**
    * Subscribes to the changes of a job until the scope closes. The subscription holds the job's current state and data;
    * pass it to `Jobs.wait` for the next change. Intermediate states can be skipped, but the latest state and the
    * removal are always delivered.
@@ -562,6 +596,7 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
     removeAll: (options) => Bulk.removeAll(model, options),
     requeueAll: (options) => Bulk.requeueAll(model, options),
     accept: (options) => Claim.accept(model, options),
+    awaitEnd: (id) => Subscriptions.awaitEnd(model, id),
     subscribe: (id) => Subscriptions.subscribe(model, id),
     changes: (id) => Subscriptions.changes(model, id),
     layerWorker: (handler, options) => WorkerLayer.layerWorker(model, handler, options),

@@ -1,7 +1,11 @@
 /** Tests subscriptions to the changes of a job. */
 import { assert } from "@effect/vitest"
-import { Effect, Exit, Fiber, Option, Scope, Stream } from "effect"
-import { Jobs, Tenant } from "effect-dgen"
+import { Effect, Exit, Fiber, Option, Schedule, Scope, Stream } from "effect"
+import { Jobs, Tenant, Tuple } from "effect-dgen"
+import { vi } from "vitest"
+import { getJobKeys } from "../../../src/internal/jobs/definition/model.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { Attempt } from "../../../src/internal/transaction/attempt.ts"
 import { idle } from "../../support/idle.ts"
 import { jobsSuite } from "./suite.ts"
 import { Data, data, inOtherProcess } from "./support.ts"
@@ -162,6 +166,75 @@ jobsSuite("subscriptions", ({ live }) => {
       })
       assert.deepStrictEqual(both, [["finished", 7], ["finished", 7]])
       assert.isTrue(Option.isNone(yield* Jobs.wait(other, { timeout: "5 millis" })))
+    })
+  )
+
+  live(
+    "a change to one job does not read the other subscribed jobs",
+    Effect.gen(function*() {
+      const ids = Array.from({ length: 20 }, (_, i) => i)
+      yield* transact(Effect.forEach(ids, (id) => Work.add(id, data(0), { delay: "1 day" })))
+      const [first] = yield* Effect.forEach(ids, (id) => Work.subscribe(id))
+      yield* idle
+      const get = yield* Effect.acquireRelease(
+        Effect.sync(() => vi.spyOn(Attempt.prototype, "get")),
+        (spy) => Effect.sync(() => spy.mockRestore())
+      )
+      yield* inOtherProcess(transact(Work.resubmit(0, { data: data(1) })))
+      assert.deepStrictEqual(yield* next(first!), ["pending", 1])
+      yield* idle
+      const keys = getJobKeys((yield* CurrentTenant).prefix, "work")
+      const wasRead = (id: number) => get.mock.calls.some(([key]) => Tuple.equalsBytes(key, keys.job(id)))
+      assert.deepStrictEqual(ids.filter(wasRead), [0])
+    })
+  )
+
+  live(
+    "a subscriber receives a removal even if the id was added again before it waited, and a new one sees the new job",
+    Effect.gen(function*() {
+      yield* transact(Work.add("one", data(0)))
+      const [early, late] = yield* Effect.all([Work.subscribe("one"), Work.subscribe("one")])
+      yield* transact(Work.remove("one"))
+      assert.deepStrictEqual(yield* next(early), ["removed", undefined])
+      yield* transact(Work.add("one", data(1)))
+      const fresh = yield* Work.subscribe("one")
+      assert.deepStrictEqual(fresh.data, data(1))
+      yield* accepted
+      assert.deepStrictEqual(yield* next(fresh), ["running", 1])
+      assert.deepStrictEqual(yield* next(late), ["removed", undefined])
+    })
+  )
+
+  for (const [state, done] of [["finished", 1], ["dead", 0], ["removed", undefined]] as const) {
+    live(
+      `awaitEnd waits through a retry, and returns when another process has made the job ${state}`,
+      Effect.gen(function*() {
+        const Twice = Jobs.make("twice", { data: Data, maxAttempts: 2, retry: Schedule.spaced(0) })
+        const attempt = Effect.map(Twice.accept(), Option.getOrThrow)
+        yield* transact(Twice.add("one", data(0)))
+        const fiber = yield* Effect.forkChild(Twice.awaitEnd("one"))
+        yield* transact(Twice.fail(yield* attempt, "no"))
+        const job = yield* attempt
+        yield* idle
+        assert.isUndefined(fiber.pollUnsafe())
+        const end = { finished: Twice.finish(job, data(1)), dead: Twice.fail(job, "no"), removed: Twice.remove("one") }
+        yield* inOtherProcess(transact<unknown, unknown>(end[state]))
+        const change = yield* Fiber.join(fiber)
+        assert.deepStrictEqual([change.id, change.state, change.data?.done], ["one", state, done])
+        // The job has ended, so the next call does not wait.
+        const again = yield* Effect.catchTag(Twice.awaitEnd("one"), "JobNotFound", () => Effect.undefined)
+        assert.deepStrictEqual(again, state === "removed" ? undefined : change)
+      })
+    )
+  }
+
+  live(
+    "awaitEnd fails when its tenant layer closes",
+    Effect.gen(function*() {
+      yield* transact(Work.add("one", data(0)))
+      const fiber = yield* inOtherProcess(Effect.tap(Effect.forkDetach(Work.awaitEnd("one")), () => idle))
+      const error = yield* Effect.flip(Fiber.join(fiber))
+      assert.strictEqual(error._tag === "BackendError" && error.reason._tag, "Closed")
     })
   )
 

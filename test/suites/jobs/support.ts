@@ -1,11 +1,11 @@
 /** Shared fixtures and helpers of the job suites. */
 import { it } from "@effect/vitest"
 import { Clock, Effect, Exit, Layer, Logger, Option, Schema, Scope } from "effect"
-import { type Backend, type BackendError, type Jobs, Tenant } from "effect-dgen"
+import { type Backend, type BackendError, type Jobs, Tenant, Tuple } from "effect-dgen"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { getModel } from "../../../src/internal/jobs/definition/model.ts"
 import * as Listing from "../../../src/internal/jobs/operations/list.ts"
-import { processesPrefix } from "../../../src/internal/tenant/layout.ts"
+import { libraryPrefix, processesPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { tracked } from "../../support/idle.ts"
@@ -78,14 +78,14 @@ export const openLayer = <E, R>(layer: Layer.Layer<never, E, R>) =>
     return Scope.close(layerScope, Exit.void)
   })
 
-/** Every row of the tenant, except per-process rows such as commit markers. */
+/** Every row of the tenant, except per-process rows such as commit markers, and the buckets that subscriptions share. */
 export const allKeys = Tenant.transact(
   Effect.flatMap(CurrentAttempt, (tx) => {
-    const processes = Buffer.from(processesPrefix(tx.prefix))
+    const shared = [processesPrefix(tx.prefix), Tuple.pack(["w"], libraryPrefix(tx.prefix))]
     return Effect.map(
       // The prefix itself is the key of FoundationDB's format marker.
       tx.getRange(Ranges.descendants(tx.prefix).begin, Ranges.endOf(tx.prefix)),
-      (rows) => rows.filter((row) => !processes.equals(row.key.subarray(0, processes.length)))
+      (rows) => rows.filter(({ key }) => !shared.some((prefix) => Ranges.inSubtree(key, prefix)))
     )
   })
 )

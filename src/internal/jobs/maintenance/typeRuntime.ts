@@ -36,8 +36,6 @@ const MAX_UNREADABLE_WARNINGS = 1_000
 
 export class JobTypeRuntime {
   readonly tenant: TenantRuntime
-  /** The scope of the watches and the notifier. It closes with the runtime or with the tenant layer. */
-  readonly scope: Scope.Scope
   readonly type: Tuple.Element
   readonly keys: JobKeys
   readonly pendingWatch: SharedWatch
@@ -67,9 +65,9 @@ export class JobTypeRuntime {
   /** The active model while no worker is running. */
   #defaultModel: JobTypeModel
 
+  /** `scope` owns the watches. It closes with the runtime or with the tenant layer. */
   constructor(tenant: TenantRuntime, scope: Scope.Scope, model: JobTypeModel) {
     this.tenant = tenant
-    this.scope = scope
     this.type = model.type
     this.#defaultModel = model
     this.keys = getJobKeys(tenant.prefix, model.type)

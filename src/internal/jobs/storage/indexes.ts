@@ -14,12 +14,13 @@
  *    orphan clears it and updates the counters as if a job had left the entry's state. Orphans result only from damaged
  *    rows and their removal.
  * 5. The "pending" watch key is notified when a job enters the queue or capacity becomes free. "changed" is notified
- *    when a subscriber could see a difference. "revoked" is notified when a lease is revoked.
+ *    when a job's state or data changes. "revoked" is notified when a lease is revoked.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
+import { recordChange } from "../../tenant/keyWatcher.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { damagedRowError, Halt } from "../definition/errors.ts"
 import type { JobKeys, State } from "../definition/layout.ts"
@@ -153,6 +154,12 @@ export const clearOrphan = ({ keys, tx }: JobScope, entry: Uint8Array, from: Sta
     tx.add(keys.transition(from, "none"), Counters.PLUS_ONE)
   })
 
+/** Wakes the subscribers of a job, and the idle maintenance loops of its type (invariant 5). */
+export const notifyChange = (tx: Attempt, keys: JobKeys, id: Tuple.Element): void => {
+  recordChange(tx, keys.job(id))
+  deferredWrites(tx).notify(keys.changedWatchKey)
+}
+
 /** Replaces a job's row and updates the indexes, counters and watch keys (invariants 1 and 5). */
 export const writeJob = (
   { keys, model, tx }: JobScope,
@@ -172,7 +179,7 @@ export const writeJob = (
   if (before === undefined && after?.requester !== undefined) tx.set(keys.requestedJob(after.requester, id), EMPTY)
   if (after === undefined && before?.requester !== undefined) tx.clear(keys.requestedJob(before.requester, id))
   // A new job cannot have subscribers yet.
-  if (before !== undefined && before.revision !== after?.revision) deferredWrites(tx).notify(keys.changedWatchKey)
+  if (before !== undefined && before.revision !== after?.revision) notifyChange(tx, keys, id)
   if (from === "running" && to !== "running" && model.maxRunning !== Infinity) {
     deferredWrites(tx).notify(keys.pendingWatchKey)
   }

@@ -10,7 +10,15 @@ import type { State } from "../definition/layout.ts"
 import type { JobScope } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { clearParentLinks, propagateOutcome, resolveDependentsOfDamaged } from "./dependents.ts"
-import { clearOrphan, clearZeroRunningCount, isCurrentIndexKey, tryLoad, unpark, writeJobAndUnpark } from "./indexes.ts"
+import {
+  clearOrphan,
+  clearZeroRunningCount,
+  isCurrentIndexKey,
+  notifyChange,
+  tryLoad,
+  unpark,
+  writeJobAndUnpark
+} from "./indexes.ts"
 import { hasEnded } from "./parents.ts"
 import { salvageConcurrencyKey, type StoredJobRow } from "./row.ts"
 
@@ -79,7 +87,7 @@ export const removeDamaged = Effect.fnUntraced(function*(jobScope: JobScope, id:
   yield* writes.loadLease(keys, id)
   const wasRunning = writes.storedStamp(keys, id) !== undefined
   writes.updateLease(keys, id, false)
-  writes.notify(keys.changedWatchKey)
+  notifyChange(tx, keys, id)
   yield* resolveDependentsOfDamaged(jobScope, id)
   yield* clearParentLinks(jobScope, id)
   tx.clear(keys.job(id))

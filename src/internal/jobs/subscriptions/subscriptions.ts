@@ -1,6 +1,6 @@
 /**
  * The public subscription operations: subscribing within a scope, waiting for a change and streaming changes. The
- * updates come from `notifier.ts`.
+ * updates come from `subscriber.ts`.
  */
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -14,16 +14,16 @@ import type * as Tuple from "../../../Tuple.ts"
 import * as Options from "../../encoding/options.ts"
 import { type InvalidId, InvalidOption, type JobNotFound, type UndecodableData } from "../definition/errors.ts"
 import { type State, STATES } from "../definition/layout.ts"
-import { type JobTypeModel, parseOptions, WAIT_RULES } from "../definition/model.ts"
+import { checkId, type JobTypeModel, parseOptions, WAIT_RULES } from "../definition/model.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
 import { acquireTypeRuntime } from "../maintenance/typeRuntime.ts"
-import * as Notifier from "./notifier.ts"
+import { JobSubscriber } from "./subscriber.ts"
 import * as Wait from "./wait.ts"
 
 const TypeId = "~effect-dgen/Jobs/Subscription"
 
 interface SubscriptionInternals {
-  readonly subscriber: Notifier.JobSubscriber
+  readonly subscriber: JobSubscriber
   readonly end: Effect.Effect<void>
 }
 
@@ -48,7 +48,7 @@ const getInternals = (value: unknown): SubscriptionInternals | undefined => {
   const internals = typeof value === "object" && value !== null
     ? (value as Partial<Subscription<unknown>>)[TypeId] as SubscriptionInternals | undefined
     : undefined
-  return internals?.subscriber instanceof Notifier.JobSubscriber ? internals : undefined
+  return internals?.subscriber instanceof JobSubscriber ? internals : undefined
 }
 
 /** Returns the error for a value that is not a `Subscription`. The job type is unknown in that case. */
@@ -76,9 +76,10 @@ const openSubscription = Effect.fnUntraced(function*(
   id: Tuple.Element,
   end: Effect.Effect<void>
 ): Effect.fn.Return<Subscription<any>, SubscribeError, Tenant | Scope.Scope> {
+  yield* checkId(model, id)
   const runtime = yield* acquireTypeRuntime(model)
   yield* startMaintenance(runtime)
-  const subscriber = yield* Notifier.subscribe(runtime, model, id)
+  const subscriber = yield* JobSubscriber.make(runtime.tenant, model, id)
   const { data, state } = yield* Effect.fromResult(Wait.toChange(subscriber, subscriber.latest))
   return { [TypeId]: { subscriber, end }, type: model.type, id, state: state as State, data }
 })
@@ -96,11 +97,22 @@ export const changes = (
         isDone
           ? Effect.undefined
           : Effect.map(
-            Wait.wait([(subscription[TypeId] as SubscriptionInternals).subscriber], undefined, Infinity),
+            Wait.wait([getInternals(subscription)!.subscriber], undefined, Infinity),
             (change) => Option.isNone(change) ? undefined : [change.value, change.value.state === "removed"] as const
           ))
     )
   }))
+
+export const awaitEnd = (
+  model: JobTypeModel,
+  id: Tuple.Element
+): Effect.Effect<Wait.FinalChange<any>, SubscribeError, Tenant> =>
+  Effect.scoped(Effect.flatMap(subscribe(model, id), (subscription) =>
+    // Without a timeout, a wait for "finished" on an open subscription returns only when the job has ended or is removed.
+    Effect.map(
+      Wait.wait([getInternals(subscription)!.subscriber], "finished", Infinity),
+      (change) => Option.getOrThrow(change) as Wait.FinalChange<any>
+    )))
 
 interface WaitOptions {
   readonly state?: State | "removed" | undefined
@@ -117,7 +129,7 @@ export const wait = (
 ): Effect.Effect<Option.Option<Wait.Change<any>>, WaitError> =>
   Effect.suspend(() => {
     const values: ReadonlyArray<unknown> = Array.isArray(subscriptions) ? subscriptions : [subscriptions]
-    const subscribers: Array<Notifier.JobSubscriber> = []
+    const subscribers: Array<JobSubscriber> = []
     for (const value of values) {
       const internals = getInternals(value)
       if (internals === undefined) return Effect.fail(invalidSubscription("subscriptions"))

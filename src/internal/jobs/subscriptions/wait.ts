@@ -9,7 +9,7 @@ import { withinWait } from "../../transaction/storeWaits.ts"
 import type { UndecodableData } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
 import { decodeData } from "../definition/model.ts"
-import type { JobSnapshot, JobSubscriber } from "./notifier.ts"
+import type { JobSnapshot, JobSubscriber } from "./subscriber.ts"
 
 /**
  * A change that a subscriber receives: the job's state and data, or its removal.
@@ -22,20 +22,22 @@ export type Change<A> = {
   readonly id: Tuple.Element
 } & ({ readonly state: State; readonly data: A } | { readonly state: "removed"; readonly data: undefined })
 
+/**
+ * The result of `awaitEnd`: a job that is finished, dead or removed.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export type FinalChange<A> = Change<A> & { readonly state: "finished" | "dead" | "removed" }
+
 /** Decodes a snapshot into a `Change`. */
 export const toChange = (
-  subscriber: JobSubscriber,
-  snapshot: JobSnapshot
-): Result.Result<Change<any>, UndecodableData> => {
-  const { id, model } = subscriber
-  const identity = { type: model.type, id }
-  return snapshot.state === "removed" || snapshot.data === undefined
-    ? Result.succeed({ ...identity, state: "removed", data: undefined })
-    : Result.map(
-      decodeData(model, id, snapshot.data),
-      (data) => ({ ...identity, state: snapshot.state as State, data })
-    )
-}
+  { id, model }: JobSubscriber,
+  { value }: JobSnapshot
+): Result.Result<Change<any>, UndecodableData> =>
+  value.state === "removed"
+    ? Result.succeed({ type: model.type, id, state: value.state, data: undefined })
+    : Result.map(decodeData(model, id, value.data), (data) => ({ type: model.type, id, state: value.state, data }))
 
 /** Returns whether a job stays in this state until it is resubmitted, requeued or removed. */
 const isTerminal = (state: State | "removed"): boolean => state === "finished" || state === "dead"
@@ -50,17 +52,17 @@ const hasUndeliveredChange = (
   { latest, deliveredVersion, stateWaitVersion }: JobSubscriber,
   state: State | "removed" | undefined
 ): boolean =>
-  state === undefined || latest.state === "removed"
+  state === undefined || latest.value.state === "removed"
     ? latest.version !== deliveredVersion
-    : (latest.state === state || (isTerminal(latest.state) && state !== "removed")) &&
+    : (latest.value.state === state || (isTerminal(latest.value.state) && state !== "removed")) &&
       latest.version !== stateWaitVersion
 
 /**
  * Returns whether the job seems to have ended in a state other than the requested one. It must then be read again,
- * because it may have been resubmitted since the notifier's last pass.
+ * because it may have been resubmitted since its feed's last load.
  */
 const needsRefresh = (subscriber: JobSubscriber, state: State | "removed" | undefined): boolean =>
-  state !== undefined && subscriber.latest.state !== state && hasUndeliveredChange(subscriber, state)
+  state !== undefined && subscriber.latest.value.state !== state && hasUndeliveredChange(subscriber, state)
 
 /** Returns the subscriber's undelivered change, if there is one, and marks it as delivered. */
 const takeChange = (subscriber: JobSubscriber, state: State | "removed" | undefined): JobSnapshot | undefined => {

@@ -1,0 +1,126 @@
+/**
+ * Keeps the latest state of one job for one subscription (rule J4). The states come from the feed of the job's row.
+ *
+ * Owner: the scope of the subscription.
+ *
+ * 1. A subscriber joins the feed after its initial read, and the feed starts it with a load that began later. The
+ *    subscriber therefore never receives a state older than the one it read.
+ * 2. A job's version consists of its revision and the time at which it was added. It also covers the state and the data,
+ *    because revisions repeat after the store has lost commits.
+ * 3. Intermediate states can be missed. No update follows a removal, and a damaged row produces no update.
+ */
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Latch from "effect/Latch"
+import type * as Scope from "effect/Scope"
+import * as Stream from "effect/Stream"
+import { crc32 } from "node:zlib"
+import type { BackendError } from "../../../BackendError.ts"
+import type * as Tuple from "../../../Tuple.ts"
+import * as Feed from "../../tenant/feed.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import { withAttempt } from "../../transaction/service.ts"
+import { damagedRowError, JobNotFound } from "../definition/errors.ts"
+import type { State } from "../definition/layout.ts"
+import { getJobKeys, type JobTypeModel } from "../definition/model.ts"
+import { decodeRow, readData } from "../storage/row.ts"
+
+/** A job's state and its encoded data. */
+export type JobSnapshot = Feed.Snapshot<
+  { readonly state: State; readonly data: Uint8Array } | { readonly state: "removed" }
+>
+
+const REMOVED: JobSnapshot = { version: "removed", value: { state: "removed" } }
+const DAMAGED: JobSnapshot = { ...REMOVED, version: "damaged" }
+
+type JobSource = Feed.Source<JobSnapshot["value"], never>
+
+const jobSource = (tenant: TenantRuntime, model: JobTypeModel, id: Tuple.Element): JobSource => {
+  const keys = getJobKeys(tenant.prefix, model.type)
+  return {
+    definition: model,
+    key: keys.job(id),
+    load: (tx, bytes) => {
+      const row = bytes && decodeRow(bytes)
+      if (row === undefined) return Effect.succeed(bytes === undefined ? REMOVED : DAMAGED)
+      const { addedAt, revision, state } = row
+      return Effect.map(
+        readData(tx, keys, id, row),
+        ({ data }) => ({ version: `${addedAt}/${revision}/${state}/${crc32(data)}`, value: { state, data } })
+      )
+    }
+  }
+}
+
+export class JobSubscriber {
+  readonly model: JobTypeModel
+  readonly id: Tuple.Element
+  /** Completes when `latest` is at least as recent as the start of this effect (`feed.ts`, invariant 2). */
+  readonly refresh: Effect.Effect<unknown, BackendError>
+  latest: JobSnapshot
+  /** The version that the last wait returned. Before the first wait, it is the version that the initial read found. */
+  deliveredVersion: string
+  /** The version that was last returned by a wait with the `state` option. */
+  stateWaitVersion = ""
+  isOpen = true
+  /** Set if the feed has failed, for example because the tenant layer has closed. */
+  failure: Effect.Effect<never, BackendError> | undefined
+  #changed = Latch.makeUnsafe(false)
+
+  private constructor(model: JobTypeModel, id: Tuple.Element, initial: JobSnapshot, refresh: JobSubscriber["refresh"]) {
+    this.model = model
+    this.id = id
+    this.refresh = refresh
+    this.latest = initial
+    this.deliveredVersion = initial.version
+  }
+
+  /** Subscribes to an existing job until the scope closes. Unlike the feed, the initial read fails in an outage. */
+  static make(
+    tenant: TenantRuntime,
+    model: JobTypeModel,
+    id: Tuple.Element
+  ): Effect.Effect<JobSubscriber, JobNotFound | BackendError, Scope.Scope> {
+    return Effect.gen(function*() {
+      const source = jobSource(tenant, model, id)
+      const initial = yield* transact(
+        tenant,
+        withAttempt((tx) => Effect.flatMap(tx.get(source.key, true), (bytes) => source.load(tx, bytes, undefined)))
+      )
+      if (initial === DAMAGED) return yield* Effect.die(damagedRowError(model.type, id))
+      if (initial === REMOVED) return yield* new JobNotFound({ type: model.type, id })
+      const subscriber = new JobSubscriber(model, id, initial, Stream.runHead(Feed.stream(tenant, source)))
+      yield* Effect.addFinalizer(() => Effect.sync(() => subscriber.#end()))
+      yield* Feed.subscribe(tenant, source, (update) => subscriber.#update(update))
+      return subscriber
+    })
+  }
+
+  /** Completes when `latest` may have another version than `version`, or the subscription ends. */
+  awaitChange(version: string): Effect.Effect<void> {
+    return Effect.suspend(() => this.latest.version !== version || !this.isOpen ? Effect.void : this.#changed.await)
+  }
+
+  #update(update: Feed.Update<JobSnapshot["value"], never>): void {
+    if (Exit.isFailure(update)) {
+      this.failure = Exit.failCause(update.cause)
+      return this.#end()
+    }
+    // Invariant 3.
+    if (this.latest === REMOVED || update.value === DAMAGED) return
+    this.latest = update.value
+    this.#wake()
+  }
+
+  #end(): void {
+    this.isOpen = false
+    this.#wake()
+  }
+
+  #wake(): void {
+    const changed = this.#changed
+    this.#changed = Latch.makeUnsafe(false)
+    changed.openUnsafe()
+  }
+}
