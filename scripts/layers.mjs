@@ -60,7 +60,7 @@ const LAYERS = [
   ["internal/server/client", "clients: enqueuing messages, delivering and awaiting replies"],
   ["internal/server/events", "event logs: emitting, reading, following and retention"],
   ["internal/server/dispatch", "invoking one handler: purity and actions"],
-  ["internal/server/recovery", "delivery attempts, requeuing, breaking locks and clearing stale calls"],
+  ["internal/server/recovery", "delivery attempts, requeuing and breaking locks"],
   ["internal/server/lifecycle", "listing, terminating and killing servers"],
   ["internal/server/timers", "storing, setting and firing timers"],
   ["internal/server/idempotency", "deduplicating messages by idempotency key"],

@@ -1,12 +1,12 @@
-/** Tests the pacing, retries and error reports of background loops. */
+/** Tests the retries and error reports of background loops. */
 import { assert, describe, it } from "@effect/vitest"
 import { Clock, Effect, Fiber, Logger, Schedule } from "effect"
 import { TestClock } from "effect/testing"
-import { backgroundLoop, type BackgroundLoopOptions } from "../../src/internal/runtime/backgroundLoop.ts"
+import { backgroundLoop, type RetryOptions } from "../../src/internal/runtime/backgroundLoop.ts"
 
 /** Runs the steps in a loop for a minute, and returns the time of each step and the level of each log line. */
 const runSteps = Effect.fnUntraced(function*(
-  options: Partial<BackgroundLoopOptions>,
+  options: Partial<RetryOptions>,
   steps: ReadonlyArray<Effect.Effect<unknown, unknown>>
 ) {
   const times: Array<number> = []
@@ -37,10 +37,10 @@ describe("a background loop", () => {
       assert.lengthOf(times, 4)
     }))
 
-  it.effect("paces its steps and retries by a schedule", () =>
+  it.effect("retries by a schedule", () =>
     Effect.gen(function*() {
-      const { times } = yield* runSteps({ pace: Schedule.spaced(5_000), startsWithDelay: true }, [Effect.void, fail])
-      assert.deepStrictEqual(times, [5_000, 10_000, 15_000])
+      const { times } = yield* runSteps({ retry: Schedule.spaced(5_000) }, [fail, fail])
+      assert.deepStrictEqual(times, [0, 5_000, 10_000])
     }))
 
   it.effect("keeps retrying with a delay after its schedule has ended", () =>

@@ -8,18 +8,15 @@
  * 3. The index can have outdated rows, because writers read the old entry without a conflict and a store is cleared
  *    without reading it. The cleaner therefore reads each entry, with a conflict, before it deletes the entry.
  */
-import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import type * as Tuple from "../../Tuple.ts"
-import { backgroundLoop, cappedBackoff } from "../runtime/backgroundLoop.ts"
-import { sleepUntil } from "../runtime/clock.ts"
 import { allReads } from "../runtime/eager.ts"
-import { sleepBeforePoll } from "../runtime/polling.ts"
 import { addIdleCheck } from "../tenant/idleChecks.ts"
 import { withTenantScope } from "../tenant/lifetime.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import { acquireShared } from "../tenant/sharedResources.ts"
+import { startSweeper } from "../tenant/sweeper.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "../transaction/chunks.ts"
 import { transact } from "../transaction/retryLoop.ts"
@@ -68,12 +65,12 @@ export const writeEntry = (tx: Attempt, id: EntryId, before: Entry | undefined, 
 }
 
 /** Deletes one batch of expired entries. Returns the time at which the next batch is due. */
-const deleteExpired = Effect.fnUntraced(function*(tx: Attempt) {
+const deleteExpired = Effect.fnUntraced(function*(tx: Attempt, limit: number) {
   const expiries = Expiries.in(tx.prefix, [])
-  const rows = yield* expiries.range(tx, { limit: MAX_BATCH_ENTRIES + 1, snapshot: true })
+  const rows = yield* expiries.range(tx, { limit: limit + 1, snapshot: true })
   // A malformed row is due immediately, so that it does not hide the rows after it.
   const dueAt = ({ key }: typeof rows[number]) => key?.[0] ?? -Infinity
-  const due = rows.slice(0, MAX_BATCH_ENTRIES).filter((row) => dueAt(row) <= tx.timeMillis)
+  const due = rows.slice(0, limit).filter((row) => dueAt(row) <= tx.timeMillis)
   const ids = due.map(({ key }): EntryId | undefined => key && [key[1], key[2]])
   const entries = yield* allReads(ids.map((id) => id ? readEntryStart(tx, id, false) : Effect.undefined))
   ids.forEach((id, index) => {
@@ -95,20 +92,16 @@ const describeOverdue = (tx: Attempt): Effect.Effect<ReadonlyArray<string>> => {
 
 /** Runs the cleaner until the scope closes. */
 export const startCleaner = (tenant: TenantRuntime): Effect.Effect<void, never, Scope.Scope> => {
-  const step = Effect.gen(function*() {
-    const startMillis = yield* Clock.currentTimeMillis
-    const dueAt = yield* transact(tenant, withAttempt(deleteExpired))
-    if (dueAt <= startMillis) return
-    const poll = sleepBeforePoll(CLEANER_INTERVAL_MILLIS)
-    // Polls pause under a `TestClock`, so a known expiry has its own timer.
-    yield* dueAt === Infinity
-      ? poll
-      : Effect.raceFirst(poll, sleepUntil(Math.max(dueAt, startMillis + CLEANER_INTERVAL_MILLIS)))
+  const sweeper = startSweeper(tenant, {
+    component: "persistence",
+    name: "the deletion of expired entries",
+    batchSize: MAX_BATCH_ENTRIES,
+    pollMillis: CLEANER_INTERVAL_MILLIS,
+    minPauseMillis: CLEANER_INTERVAL_MILLIS,
+    pass: (batch) => batch(deleteExpired)
   })
-  const retry = cappedBackoff("1 second", CLEANER_INTERVAL_MILLIS)
-  const loop = backgroundLoop({ component: "persistence", name: "the deletion of expired entries", retry }, step)
   const start = Effect.andThen(
-    Effect.forkScoped(loop),
+    sweeper,
     addIdleCheck(tenant, transact(tenant, withAttempt(describeOverdue)))
   )
   return acquireShared(tenant, "expired entries", withTenantScope(tenant, start))

@@ -14,7 +14,6 @@ import type * as Latch from "effect/Latch"
 import * as Schedule from "effect/Schedule"
 import { type InternalErrorSource, reportInternalError } from "../telemetry/defects.ts"
 import { logWarning } from "../telemetry/logging.ts"
-import { awaitPollsResumed } from "./polling.ts"
 
 /** Exponential backoff from `base`, capped at `max`. The schedule never ends. */
 export const cappedBackoff = (base: Duration.Input, max: Duration.Input): Schedule.Schedule<unknown, unknown> =>
@@ -30,17 +29,6 @@ export interface RetryOptions {
   readonly name: string
   /** The delays between consecutive failures. Default: exponential from 100 ms, capped at one second. */
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
-}
-
-export interface BackgroundLoopOptions extends RetryOptions {
-  /**
-   * The delays between steps, and the default for `retry`. Without it, the step itself must wait for work.
-   */
-  readonly pace?: Schedule.Schedule<unknown, unknown> | undefined
-  /** Whether the first delay of `pace` precedes the first step. */
-  readonly startsWithDelay?: boolean | undefined
-  /** Returns whether further steps can find nothing until the store changes. The loop is then a poll (`polling.ts`). */
-  readonly isCaughtUp?: (() => boolean) | undefined
 }
 
 /** Returns an effect that sleeps for the schedule's next delay each time it runs, even if the schedule has ended. */
@@ -71,23 +59,14 @@ export const retryUntilSuccess = <A, E, R>(
   )
 }
 
-/** Repeats `step` until the fiber is interrupted. The loop is interruptible even if it is forked during acquisition. */
+/**
+ * Repeats `step`, which must itself wait for work, until the fiber is interrupted. The loop is interruptible even if it
+ * is forked during acquisition.
+ */
 export const backgroundLoop = <E, R>(
-  options: BackgroundLoopOptions,
+  options: RetryOptions,
   step: Effect.Effect<unknown, E, R>
-): Effect.Effect<never, never, R> => {
-  const { isCaughtUp, pace, retry = pace, startsWithDelay = false } = options
-  const run = retryUntilSuccess({ ...options, retry }, step)
-  return Effect.interruptible(
-    pace === undefined ? Effect.forever(run) : Effect.flatMap(
-      Effect.map(
-        makePause(pace),
-        (pause) => Effect.suspend(() => isCaughtUp?.() === true ? Effect.andThen(awaitPollsResumed, pause) : pause)
-      ),
-      (pause) => Effect.forever(startsWithDelay ? Effect.andThen(pause, run) : Effect.andThen(run, pause))
-    )
-  )
-}
+): Effect.Effect<never, never, R> => Effect.interruptible(Effect.forever(retryUntilSuccess(options, step)))
 
 /**
  * Returns a step that waits until `request` is open, closes it and runs `work`. Requests that arrive during the work

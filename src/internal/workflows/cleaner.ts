@@ -16,11 +16,9 @@ import { genericModel, getJobKeys, type JobTypeModel } from "../jobs/definition/
 import { nextRemovalTime, removeExpired } from "../jobs/maintenance/rescuer.ts"
 import { readRetention, writeRetention } from "../jobs/storage/manifest.ts"
 import { listTypeNames } from "../jobs/storage/typeFamilies.ts"
-import { backgroundLoop, cappedBackoff } from "../runtime/backgroundLoop.ts"
-import { sleepUntil } from "../runtime/clock.ts"
-import { sleepBeforePoll } from "../runtime/polling.ts"
 import { withTenantScope } from "../tenant/lifetime.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
+import { runSweeper } from "../tenant/sweeper.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
@@ -67,13 +65,11 @@ export const startCleaner = (
   const pass = Effect.gen(function*() {
     const workflows = (yield* listTypeNames(tenant, JOB_TYPE_PREFIX)).filter(Predicate.isString)
     const dueAt = (yield* Effect.forEach(workflows, clean)).reduce((a, b) => Math.min(a, b), Infinity)
-    const earliest = (yield* Clock.currentTimeMillis) + limit(MIN_PAUSE_MILLIS)
-    const poll = sleepBeforePoll(limit(MAX_PAUSE_MILLIS))
-    // Polls pause under a `TestClock`, so a known expiry has its own timer.
-    yield* dueAt === Infinity ? poll : Effect.raceFirst(poll, sleepUntil(Math.max(dueAt, earliest)))
+    // An execution that cannot be removed stays due, and must not start the next pass at once.
+    return Math.max(dueAt, (yield* Clock.currentTimeMillis) + limit(MIN_PAUSE_MILLIS))
   })
-  const retry = cappedBackoff(FLOOR_MILLIS, MIN_PAUSE_MILLIS)
-  const loop = backgroundLoop({ component: "jobs", name: "the removal of expired workflow executions", retry }, pass)
-  const delayed = Effect.interruptible(Effect.delay(loop, limit(MIN_PAUSE_MILLIS)))
+  const name = "the removal of expired workflow executions"
+  const sweeper = runSweeper(tenant, { component: "jobs", name, pollMillis: limit(MAX_PAUSE_MILLIS), pass: () => pass })
+  const delayed = Effect.interruptible(Effect.delay(sweeper, limit(MIN_PAUSE_MILLIS)))
   return Effect.asVoid(withTenantScope(tenant, Effect.forkScoped(delayed)))
 }

@@ -17,6 +17,7 @@ import { CurrentPendingReplies, writeReply } from "../../tenant/pendingReplies.t
 import { CurrentProcessHeartbeat } from "../../tenant/processHeartbeat.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { ServerKeys } from "../storage/layout.ts"
+import { scheduleMarkerExpiry } from "../storage/markerExpiry.ts"
 
 /**
  * Values of a waiting marker: the call has not been handled yet, or it has been handled and awaits a deferred reply.
@@ -66,7 +67,11 @@ export const prefetchWaitingMarkers = (tx: Attempt, keys: ServerKeys, batchLimit
 /** Marks a handled call as awaiting a deferred reply, if its caller is still waiting. */
 export const markDeferred = (tx: Attempt, keys: ServerKeys, caller: Caller): Effect.Effect<void> => {
   const key = keys.waitingKey(caller.millis, caller.instance, caller.id)
-  return Effect.map(tx.get(key), (waiting) => waiting === undefined ? undefined : tx.set(key, DEFERRED))
+  return Effect.flatMap(tx.get(key), (waiting) => {
+    if (waiting === undefined) return Effect.void
+    tx.set(key, DEFERRED)
+    return scheduleMarkerExpiry(tx, keys, caller.millis)
+  })
 }
 
 /** Reads the waiting markers of the calls that await a deferred reply. */

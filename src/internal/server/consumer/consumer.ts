@@ -10,7 +10,6 @@
  * 3. The consumer never ends silently. Any other failure is logged, is counted as an internal error, and stops the
  *    handle.
  */
-import * as Clock from "effect/Clock"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -29,16 +28,12 @@ import {
   UnreadableState
 } from "../dispatch/instance.ts"
 import { record } from "../dispatch/metrics.ts"
-import { sweepStaleCalls } from "../recovery/staleCalls.ts"
 import type { BatchResult } from "./consumerState.ts"
 import { Supervisor, type TurnError } from "./supervisor.ts"
 import { makeConsumerState } from "./turn.ts"
 
 /** Delay before the consumer reads the queue again after a watch has failed. */
 const WATCH_RETRY_MILLIS = 500
-
-/** Interval between a consumer's sweeps for stale calls. A sweep is one small transaction and need not be punctual. */
-const STALE_CALL_SWEEP_MILLIS = 10 * 60_000
 
 /** Runs a server's consumer. An internal error is reported and stops the handle (invariant 3). */
 export const consume = (server: ServerInstance): Effect.Effect<void> =>
@@ -56,24 +51,19 @@ export const consume = (server: ServerInstance): Effect.Effect<void> =>
 const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: WatchLoop) {
   const supervisor = new Supervisor(server, makeConsumerState(server, 0, loop))
   yield* supervisor.prepareSchedule
-  const clock = yield* Clock.Clock
-  let sweptMillis = clock.currentTimeMillisUnsafe()
   server.wakeIdle = () => loop.wake()
   loop.listen(server.keys.push)
-  const prepareWait = (batch: BatchResult): Effect.Effect<void> => {
+  const prepareWait = (batch: BatchResult): void => {
     if (batch._tag === "Killed") stopKilled(server)
     if (isEnded(server)) loop.wake()
-    if (batch._tag !== "Idle" || isEnded(server)) return Effect.void
+    if (batch._tag !== "Idle" || isEnded(server)) return
     loop.wakeAfter(batch.dueMillis)
     server.isConsumerIdle = true
-    if (clock.currentTimeMillisUnsafe() - sweptMillis <= STALE_CALL_SWEEP_MILLIS) return Effect.void
-    sweptMillis = clock.currentTimeMillisUnsafe()
-    return sweepStaleCalls(server)
   }
   const turnAndWait = Effect.catch(
     loop.iterate(Effect.tap(
       Effect.uninterruptible(Effect.exit(supervisor.turn)),
-      (exit) => Exit.isSuccess(exit) ? prepareWait(exit.value) : Effect.void
+      (exit) => Effect.sync(() => Exit.isSuccess(exit) && prepareWait(exit.value))
     )),
     (error) => Effect.as(pauseAfterWatchFailure(server, error), Exit.void)
   )

@@ -213,7 +213,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
         "the queue is blocked until an operator unlocks the server. Set lockTimeout"
     )
   }
-  if (!definition.hosted) yield* startExpiry(tenant, definition.name)
+  yield* startExpiry(tenant, definition)
   yield* Scope.provide(startEventMaintenance(tenant, definition), scope)
   if (options.consume) yield* runConsumer(server)
   return ServerHandle.make(server)

@@ -12,73 +12,52 @@
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
-import type { Transaction } from "../../../Transaction.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { backgroundLoop, type RetryOptions, retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
+import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { recordMetric } from "../../telemetry/defects.ts"
 import { addIdleCheck } from "../../tenant/idleChecks.ts"
 import { withTenantScope } from "../../tenant/lifetime.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { acquireShared } from "../../tenant/sharedResources.ts"
+import { makeBatchRunner, type RunBatch, startSweeper } from "../../tenant/sweeper.ts"
 import { requestTaskUnsafe } from "../../tenant/tasks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
+import type { WatchLoop } from "../../transaction/watchLoop.ts"
 import type { Definition } from "../definition/model.ts"
 import { type DefinitionEventKeys, getEventKeys } from "../storage/eventLayout.ts"
-import { cleanKilledLogs, findTrimmable, trimExpired } from "../storage/eventRemoval.ts"
+import { cleanKilledLogs, findTrimmable, MAX_EVENTS, trimExpired } from "../storage/eventRemoval.ts"
 import { getEventMetrics } from "./metrics.ts"
-
-/** The number of attempts after which a process pauses, and the length of the pause (invariant 2). */
-const MAX_ATTEMPTS = 3
-const CONTENTION_PAUSE_MILLIS = 1_000
 
 /** The minimum time between two trims, so that a steady stream of events is trimmed in batches. */
 const trimIntervalMillis = (retentionMillis: number): number => Math.min(retentionMillis / 10, 1_000)
 
-const transactOrPause = <A>(
-  tenant: TenantRuntime,
-  body: Effect.Effect<A, never, Transaction>
-): Effect.Effect<A, BackendError> =>
-  Effect.catchIf(
-    transact(tenant, body, { maxAttempts: MAX_ATTEMPTS }),
-    // Another process's range clear can also make this transaction's snapshot too old.
-    ({ reason }) => reason._tag === "Conflict" || reason._tag === "TransactionTooOld",
-    () => Effect.andThen(Effect.sleep(CONTENTION_PAUSE_MILLIS), transactOrPause(tenant, body))
-  )
-
 /** Runs one transaction of the cleaner, and returns whether it has finished. `loop` then waits for the next kill. */
-const clean = (tenant: TenantRuntime, keys: DefinitionEventKeys, loop?: WatchLoop) => {
-  const body = withAttempt((tx) =>
-    Effect.mapEager(cleanKilledLogs(tx, keys), (result) => {
+const clean = Effect.fnUntraced(function*(batch: RunBatch, keys: DefinitionEventKeys, loop?: WatchLoop) {
+  const { isDone, removed } = yield* batch((tx, limit) =>
+    Effect.mapEager(cleanKilledLogs(tx, keys, limit), (result) => {
       if (result.isDone) loop?.watch(tx, keys.killWatch)
       return result
     })
   )
-  return Effect.flatMap(
-    transactOrPause(tenant, body),
-    ({ isDone, removed }) => Effect.as(recordMetric(getEventMetrics(keys.name).removedByKill, removed), isDone)
-  )
-}
-
-const trim = Effect.fnUntraced(function*(
-  tenant: TenantRuntime,
-  keys: DefinitionEventKeys,
-  retentionMillis: number,
-  loop: WatchLoop
-) {
-  const body = withAttempt((tx) =>
-    Effect.mapEager(trimExpired(tx, keys, retentionMillis), ({ next, removed }) => {
-      if (typeof next === "number") return { removed, waitMillis: next - tx.timeMillis }
-      loop.watch(tx, next === "append" ? keys.appendWatch : keys.progressWatch)
-      return { removed, waitMillis: 0 }
-    })
-  )
-  const { removed, waitMillis } = yield* transactOrPause(tenant, body)
-  yield* recordMetric(getEventMetrics(keys.name).removedByRetention, removed)
-  if (waitMillis > 0) loop.wakeAfter(Math.max(waitMillis, trimIntervalMillis(retentionMillis)))
+  yield* recordMetric(getEventMetrics(keys.name).removedByKill, removed)
+  return isDone
 })
+
+const trim = Effect.fnUntraced(
+  function*(batch: RunBatch, keys: DefinitionEventKeys, retentionMillis: number, loop: WatchLoop) {
+    const { next, removed } = yield* batch((tx, limit) =>
+      Effect.mapEager(trimExpired(tx, keys, retentionMillis, limit), (result) => {
+        const { next } = result
+        if (typeof next === "string") loop.watch(tx, next === "append" ? keys.appendWatch : keys.progressWatch)
+        return result
+      })
+    )
+    yield* recordMetric(getEventMetrics(keys.name).removedByRetention, removed)
+    return typeof next === "number" ? next : Infinity
+  }
+)
 
 /** Describes the events that are due to be deleted, for a test that waits until everything is idle. */
 const describeDueWork = Effect.fnUntraced(function*(tx: Attempt, keys: DefinitionEventKeys, retentionMillis: number) {
@@ -100,24 +79,33 @@ export const startEventMaintenance = (
 ): Effect.Effect<void, never, Scope.Scope> => {
   if (events === undefined) return Effect.void
   const keys = getEventKeys(tenant.prefix, name)
-  const fork = (options: RetryOptions, step: (loop: WatchLoop) => Effect.Effect<unknown, BackendError>) =>
-    Effect.forkScoped(withWatchLoop(tenant, (loop) => backgroundLoop(options, loop.iterate(step(loop)))))
   const start = Effect.gen(function*() {
     yield* addIdleCheck(
       tenant,
       transact(tenant, withAttempt((tx) => describeDueWork(tx, keys, events.retentionMillis)))
     )
-    yield* fork(cleanerOptions(name), (loop) => clean(tenant, keys, loop))
+    yield* startSweeper(tenant, {
+      ...cleanerOptions(name),
+      batchSize: MAX_EVENTS,
+      pass: (batch, loop) => Effect.map(clean(batch, keys, loop), (isDone) => isDone ? Infinity : -Infinity)
+    })
     if (events.retentionMillis === Infinity) return
-    const options = { component: "events", name: `${name}: the retention of events` } as const
-    yield* fork(options, (loop) => trim(tenant, keys, events.retentionMillis, loop))
+    yield* startSweeper(tenant, {
+      component: "events",
+      name: `${name}: the retention of events`,
+      batchSize: MAX_EVENTS,
+      minPauseMillis: trimIntervalMillis(events.retentionMillis),
+      pass: (batch, loop) => trim(batch, keys, events.retentionMillis, loop)
+    })
   })
   return acquireShared(tenant, events, withTenantScope(tenant, start))
 }
 
 /** Deletes the events of a definition's killed servers. */
 export const cleanKilledEvents = (tenant: TenantRuntime, name: string): Effect.Effect<unknown, BackendError> =>
-  Effect.repeat(clean(tenant, getEventKeys(tenant.prefix, name)), { until: (isDone) => isDone })
+  Effect.repeat(clean(makeBatchRunner(tenant, MAX_EVENTS), getEventKeys(tenant.prefix, name)), {
+    until: (isDone) => isDone
+  })
 
 /** Runs `cleanKilledEvents` in the background (invariant 3). */
 export const requestEventCleanup = (tenant: TenantRuntime, name: string): void =>

@@ -1,7 +1,7 @@
 /**
  * A slow background scan for work that no notification would reveal: servers with pending work but no ready marker,
- * servers with a timer but no alarm, and skewed alarms. An alarm is skewed if a process whose clock was ahead set a
- * repeating timer further into the future than its interval or cron expression allows.
+ * servers with a timer or a waiting marker but no alarm, and skewed alarms. An alarm is skewed if a process whose clock
+ * was ahead set a repeating timer further into the future than its interval or cron expression allows.
  *
  * Owner: one fiber per tenant layer. It starts with the layer's first host, runs in the layer's scope and survives
  * store failures.
@@ -11,29 +11,30 @@
  *    was set back, the pass reads all alarms.
  * 2. The cursor of the server scan is stored and is read with a read conflict. Only one process advances it at a time,
  *    and every server is eventually checked (rule H10).
- * 3. The reconciler only marks servers ready. The host then finds the actual work. Marking a server that has no work
+ * 3. The reconciler only marks servers ready and sets alarms. The host then finds the actual work. Marking a server that has no work
  *    costs one empty batch.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import * as Schedule from "effect/Schedule"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
+import * as Ranges from "../../encoding/tuple/ranges.ts"
 import * as Queue from "../../queue/queue.ts"
 import { MAX_CLOCK_SKEW_MILLIS } from "../../recurrence/missed.ts"
-import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { monotonicMillis } from "../../runtime/clock.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
+import { runSweeper } from "../../tenant/sweeper.ts"
 import { requestTask } from "../../tenant/tasks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { decodeAlarm, fireAlarm } from "../storage/alarmIndex.ts"
+import { decodeAlarm, ensureAlarmDueBy, fireAlarm } from "../storage/alarmIndex.ts"
 import * as Header from "../storage/header.ts"
 import { type Address, firstServer, ServerKeys, serversPrefix } from "../storage/layout.ts"
+import { nextMarkerExpiry } from "../storage/markerExpiry.ts"
 import { decodeIndexTuid, getIndexKeys, markReady } from "../storage/readyIndex.ts"
 import { findSkewedTimers, readFirstTimer } from "../timers/fire.ts"
 
@@ -71,9 +72,15 @@ const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect
     }
     previousOffset = offset
   })
-  const pace = Schedule.jittered(Schedule.spaced(PASS_INTERVAL_MILLIS))
-  const options = { component: "hosts", name: "the reconciler", pace, startsWithDelay: true } as const
-  return yield* backgroundLoop({ ...options, isCaughtUp: () => isCaughtUp }, pass)
+  return yield* runSweeper(tenant, {
+    component: "hosts",
+    name: "the reconciler",
+    pollMillis: PASS_INTERVAL_MILLIS,
+    isJittered: true,
+    startsWithDelay: true,
+    isCaughtUp: () => isCaughtUp,
+    pass: () => Effect.as(pass, Infinity)
+  })
 })
 
 /** Wall-clock time minus monotonic time. The value changes when the wall clock is adjusted. */
@@ -107,14 +114,21 @@ const reconcileServers = Effect.fnUntraced(
 /** Marks a server ready if it has pending work but no ready marker, or a timer but no alarm. */
 const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
   const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
-  const [readyMarker, header, [item], timer] = yield* Effect.all([
+  const [readyMarker, header, [item], [timerOrMarker]] = yield* Effect.all([
     tx.get(keys.ref.readyKey, true),
     tx.get(keys.header, true),
     Queue.peek(tx, keys, 1),
-    readFirstTimer(tx, keys)
+    // Timers and waiting markers are the last keys of a server, so one read shows that it has neither.
+    tx.getRange(keys.timers, Ranges.endOf(keys.prefix), { limit: 1, reverse: true, snapshot: true })
   ], { concurrency: "unbounded" })
+  if (timerOrMarker !== undefined && Ranges.inSubtree(timerOrMarker.key, keys.waiting)) {
+    const expiryMillis = yield* nextMarkerExpiry(tx, keys)
+    // The markers of a ready server are normally about to be cleared by their replies.
+    if (readyMarker === undefined || expiryMillis <= tx.timeMillis) yield* ensureAlarmDueBy(tx, keys, expiryMillis)
+  }
   if (readyMarker !== undefined) return
   if (item !== undefined || Header.countLockedMessages(Header.tryDecode(header)) > 0) return markReady(tx, keys.ref)
+  const timer = timerOrMarker && (yield* readFirstTimer(tx, keys))
   if (timer === undefined) return
   const alarmMillis = decodeAlarm(yield* tx.get(keys.alarm, true))
   const alarmKey = keys.ref.indexes.alarmKey(alarmMillis ?? 0, tuid)

@@ -1,9 +1,9 @@
 /**
- * Deletes the expired idempotency records of started servers that have terminated, and so have no consumer or host to
- * do it. Termination writes an alarm to the definition's alarm index, and the next start of the server deletes that
- * alarm.
+ * Deletes the expired waiting markers of started servers, and the expired idempotency records that no consumer deletes
+ * because the server has terminated or does not run. The definition's alarm index says when. A termination and a deferred
+ * call set an alarm, and a slow scan of the servers sets any that is missing.
  *
- * Owner: one fiber per definition and tenant layer. It runs in the layer's scope, from the first start of one of the
+ * Owner: two sweepers per definition and tenant layer. They run in the layer's scope, from the first start of one of the
  * definition's servers.
  *
  * 1. A server's alarm is read with a read conflict, so only one of several processes handles it.
@@ -11,21 +11,19 @@
  *    timers.
  */
 import * as Effect from "effect/Effect"
-import { memoize } from "effect/Function"
-import * as Latch from "effect/Latch"
-import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import { backgroundLoop, cappedBackoff } from "../../runtime/backgroundLoop.ts"
-import { sleepBeforePoll } from "../../runtime/polling.ts"
+import * as Bytes from "../../encoding/bytes.ts"
+import { allReads } from "../../runtime/eager.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
+import { runSweeper } from "../../tenant/sweeper.ts"
 import { requestTask } from "../../tenant/tasks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
-import { decodeAlarm, decodeAlarmKey, moveAlarm } from "../storage/alarmIndex.ts"
-import { sweep } from "../storage/idempotencyRecords.ts"
-import { ServerKeys } from "../storage/layout.ts"
+import { decodeAlarm, decodeAlarmKey, ensureAlarmDueBy, moveAlarm } from "../storage/alarmIndex.ts"
+import { nextExpiry } from "../storage/idempotencyRecords.ts"
+import type { DefinitionInfo } from "../storage/inbox.ts"
+import { firstServer, ServerKeys, type ServerScanStep, serversPrefix } from "../storage/layout.ts"
 import * as Manifest from "../storage/manifest.ts"
+import { nextMarkerExpiry, sweepExpired } from "../storage/markerExpiry.ts"
 import { decodeIndexTuid, getIndexKeys } from "../storage/readyIndex.ts"
 
 /** Interval at which the alarm index is polled for servers that terminated in other processes, in milliseconds. */
@@ -34,53 +32,87 @@ const POLL_INTERVAL_MILLIS = 60_000
 /** Maximum number of servers per transaction. Up to 100 records are deleted for each server. */
 const MAX_SERVERS_PER_BATCH = 20
 
-/** The latch that wakes each expiry fiber, by definition name. */
-const latches = memoize((_tenant: TenantRuntime) => new Map<string, Latch.Latch>())
+/** Interval between two steps of the scan, and the time for which a consumer may delete its expired records itself. */
+const SCAN_INTERVAL_MILLIS = 30 * 60_000
 
-/** Wakes the expiry fiber of a definition after this process has written an alarm. */
-export const notifyExpiry = (tenant: TenantRuntime, name: string): void => void latches(tenant).get(name)?.openUnsafe()
+const SERVERS_PER_SCAN = 100
 
-/** Starts the expiry fiber of a definition, unless it is already running in this tenant layer. */
-export const startExpiry = (tenant: TenantRuntime, name: string): Effect.Effect<void> => {
-  const step = Effect.gen(function*() {
-    const latch = Latch.makeUnsafe(false)
-    latches(tenant).set(name, latch)
-    const waitMillis = yield* transact(tenant, processDueAlarms(name))
-    if (waitMillis <= 0) return
-    const due = Effect.sleep(Math.ceil(waitMillis))
-    yield* Effect.raceAllFirst([latch.await, sleepBeforePoll(POLL_INTERVAL_MILLIS), due])
+/** Wakes the sweeper of a definition after this process has written an alarm. */
+export const notifyExpiry = ({ backend, prefix }: TenantRuntime, name: string): void =>
+  backend.notifier.notify(Bytes.toLatin1(getIndexKeys(prefix, name).alarms))
+
+/** Starts the sweepers of a definition, unless they are already running in this tenant layer. */
+export const startExpiry = (tenant: TenantRuntime, definition: DefinitionInfo): Effect.Effect<void> => {
+  const { hosted, name } = definition
+  let cursor: Uint8Array | undefined
+  const scan = runSweeper(tenant, {
+    component: "expiry",
+    name: `${name}: the scan for expired rows`,
+    batchSize: SERVERS_PER_SCAN,
+    pollMillis: SCAN_INTERVAL_MILLIS,
+    startsWithDelay: true,
+    isCaughtUp: () => cursor === undefined,
+    pass: (batch) =>
+      Effect.map(batch((tx, limit) => setMissingAlarms(tx, definition, cursor, limit)), (next) => {
+        cursor = next
+        return Infinity
+      })
   })
-  const retry = cappedBackoff("1 second", POLL_INTERVAL_MILLIS)
-  const options = { component: "expiry", name: `${name}: the expiry of idempotency records`, retry } as const
-  return requestTask(tenant, `expiry ${name}`, backgroundLoop(options, step))
+  const alarms = hosted ? Effect.void : runSweeper(tenant, {
+    component: "expiry",
+    name: `${name}: the expiry of idempotency records and waiting markers`,
+    batchSize: MAX_SERVERS_PER_BATCH,
+    pollMillis: POLL_INTERVAL_MILLIS,
+    wakeKey: getIndexKeys(tenant.prefix, name).alarms,
+    pass: (batch) => batch((tx, limit) => processDueAlarms(tx, name, limit))
+  })
+  return requestTask(tenant, `expiry ${name}`, Effect.all([alarms, scan], { concurrency: "unbounded" }))
 }
 
-/**
- * Processes up to `MAX_SERVERS_PER_BATCH` due alarms. Returns the delay in milliseconds before the alarm index should
- * be read again.
- */
-const processDueAlarms = Effect.fnUntraced(function*(name: string): Effect.fn.Return<number, never, Transaction> {
-  const tx = yield* CurrentAttempt
+/** Checks up to `limit` servers from `cursor`, and returns the next cursor unless it has reached the last server. */
+const setMissingAlarms = Effect.fnUntraced(
+  function*(tx: Attempt, definition: DefinitionInfo, cursor: Uint8Array | undefined, limit: number) {
+    const { begin, end } = Tuple.range([definition.name], serversPrefix(tx.prefix))
+    for (let count = 0; count < limit; count++) {
+      const found: ServerScanStep | undefined = yield* firstServer(tx, { begin: cursor ?? begin, end })
+      if (found === undefined) return undefined
+      cursor = found.next
+      if (found.address === undefined) continue
+      const keys = new ServerKeys(tx.prefix, found.address.tuid, definition)
+      const [markerMillis, recordMillis] = yield* allReads([nextMarkerExpiry(tx, keys), nextExpiry(tx, keys)])
+      yield* ensureAlarmDueBy(tx, keys, Math.min(markerMillis, Math.max(0, recordMillis) + SCAN_INTERVAL_MILLIS))
+    }
+    return cursor
+  }
+)
+
+/** Processes up to `limit` due alarms. Returns the time at which the alarm index should be read again. */
+const processDueAlarms = Effect.fnUntraced(function*(tx: Attempt, name: string, limit: number) {
   const { alarms } = getIndexKeys(tx.prefix, name)
   const { begin, end } = Tuple.range([], alarms)
-  const rows = yield* tx.getRange(begin, end, { limit: MAX_SERVERS_PER_BATCH, snapshot: true })
+  const rows = yield* tx.getRange(begin, end, { limit, snapshot: true })
   if (rows.length === 0) return Infinity
   if (Manifest.decode(yield* tx.get(Manifest.manifestKey(tx.prefix, name), true))?.hosted === true) return Infinity
   for (const [index, { key }] of rows.entries()) {
     const millis = decodeAlarmKey(key, alarms)
-    if (millis > tx.timeMillis) return index === 0 ? millis - tx.timeMillis : 0
+    if (millis > tx.timeMillis) return index === 0 ? millis : -Infinity
     tx.clear(key)
     const tuid = decodeIndexTuid(key, alarms, 1)
-    if (tuid !== undefined) yield* expireServerRecords(tx, new ServerKeys(tx.prefix, tuid, { name, hosted: false }))
+    if (tuid !== undefined) yield* expireServerRows(tx, new ServerKeys(tx.prefix, tuid, { name, hosted: false }))
   }
-  return 0
+  return -Infinity
 })
 
-/** Deletes expired records of one server, and moves its alarm to the next expiry (invariant 1). */
-const expireServerRecords = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
+/** Deletes expired rows of one server, and moves its alarm to the next expiry (invariant 1). */
+const expireServerRows = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
   const alarmMillis = decodeAlarm(yield* tx.get(keys.alarm))
   if (alarmMillis === undefined) return
-  const { sweptCount, dueMillis } = yield* sweep(tx, keys)
+  const [swept, header] = yield* allReads([sweepExpired(tx, keys), tx.get(keys.header, true)])
+  const { markersMillis, sweptCount } = swept
+  // A server with a state may have a consumer, with which a sweep at every expiry of a record would conflict.
+  const dueMillis = header === undefined || swept.dueMillis <= tx.timeMillis
+    ? swept.dueMillis
+    : Math.min(markersMillis, swept.dueMillis + SCAN_INTERVAL_MILLIS)
   // A damaged entry in the expiry index can stay overdue forever. If nothing was deleted, delay the next alarm to avoid
   // a busy loop.
   const earliest = tx.timeMillis + (sweptCount === 0 ? POLL_INTERVAL_MILLIS : 0)

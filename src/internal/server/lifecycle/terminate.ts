@@ -52,7 +52,7 @@ export const terminate = Effect.fnUntraced(function*(
   // For a hosted server, the host clears the counters and expires the records.
   if (!keys.isHosted) {
     yield* clearCountersIfEmpty(tx, keys)
-    if (hasRecords) tx.onCommit.push(() => notifyExpiry(server.tenant, server.definition.name))
+    if (hasRecords) tx.onCommit.push(() => notifyExpiry(server.tenant, name))
   }
   notifyDeleted(server, tx)
   tx.onPreCommitted.push(() => {

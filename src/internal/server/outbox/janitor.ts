@@ -12,7 +12,6 @@
  * 3. Each transaction does a bounded amount of work, and each page continues where the previous one stopped.
  */
 import * as Effect from "effect/Effect"
-import * as Schedule from "effect/Schedule"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
@@ -24,10 +23,10 @@ import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
 import { decodeRow } from "../../jobs/storage/row.ts"
 import { failAttempt } from "../../jobs/storage/stateMachine.ts"
-import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { ChangeTimer, monotonicTimeMillis } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
+import { runSweeper } from "../../tenant/sweeper.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -209,7 +208,12 @@ export const runJanitor = (tenant: TenantRuntime, definition: Definition): Effec
   Effect.suspend(() => {
     const stalledTags = new Map<string, ChangeTimer>()
     const pass = Effect.andThen(checkUnknownTags(tenant, definition, stalledTags), repairHeads(tenant, definition))
-    const pace = Schedule.jittered(Schedule.spaced(INTERVAL_MILLIS))
-    const isCaughtUp = () => stalledTags.size === 0
-    return backgroundLoop({ component: "jobs", name: `${definition.name}: the outbox janitor`, pace, isCaughtUp }, pass)
+    return runSweeper(tenant, {
+      component: "jobs",
+      name: `${definition.name}: the outbox janitor`,
+      pollMillis: INTERVAL_MILLIS,
+      isJittered: true,
+      isCaughtUp: () => stalledTags.size === 0,
+      pass: () => Effect.as(pass, Infinity)
+    })
   })

@@ -47,6 +47,7 @@ import { LogBuffer, PureRunner } from "../dispatch/purity.ts"
 import { deduplicate, EXPIRED, updateIdempotencyRecord } from "../idempotency/deduplicate.ts"
 import { NO_ACTIONS, prepareActions } from "../outbox/enqueue.ts"
 import type { ServerHeader } from "../storage/header.ts"
+import { scheduleMarkerExpiry } from "../storage/markerExpiry.ts"
 import { STATE_LIMIT_BYTES } from "../storage/stateSize.ts"
 import { acceptTimerMessage } from "../timers/fire.ts"
 import { updateIndexes } from "./indexes.ts"
@@ -257,8 +258,9 @@ const sendOrDefer = (
   reply: Uint8Array | undefined
 ): Effect.Effect<void> => {
   if (source.kind === "direct") {
-    if (reply === undefined) markWaiting(tx, keys, caller, !locks)
-    return Effect.void
+    if (reply !== undefined) return Effect.void
+    markWaiting(tx, keys, caller, !locks)
+    return locks ? Effect.void : scheduleMarkerExpiry(tx, keys, caller.millis)
   }
   if (locks) return Effect.void
   return reply === undefined ? markDeferred(tx, keys, caller) : replyIfWaiting(keys, tx, caller, reply)

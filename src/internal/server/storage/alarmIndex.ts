@@ -6,9 +6,10 @@
  * <server> "alarm"                                the same time, so that the server can find its index entry
  * ```
  *
- * A hosted server's alarm is due when its next timer fires or its next idempotency record expires. A started server has
- * an alarm only after it has terminated, for the expiry of its idempotency records (see lifecycle/expiry.ts).
+ * A hosted server's alarm is due when its next timer fires, or its next idempotency record or waiting marker expires. A
+ * started server's alarm covers only the expiries that its consumer does not handle (see lifecycle/expiry.ts).
  */
+import * as Effect from "effect/Effect"
 import * as Bytes from "../../encoding/bytes.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { isTime } from "../../tenant/limits.ts"
@@ -37,6 +38,17 @@ export const moveAlarm = (
   if (keys.isHosted) notifyHosts(tx, ref, to)
   tx.set(keys.alarm, Bytes.encodeFloat64(to))
 }
+
+/** Ensures that a server's alarm is due no later than `dueMillis`. */
+export const ensureAlarmDueBy = (
+  tx: Attempt,
+  keys: Parameters<typeof moveAlarm>[1],
+  dueMillis: number
+): Effect.Effect<void> =>
+  dueMillis === Infinity ? Effect.void : Effect.map(tx.get(keys.alarm), (bytes) => {
+    const alarmMillis = decodeAlarm(bytes)
+    if (alarmMillis === undefined || dueMillis < alarmMillis) moveAlarm(tx, keys, alarmMillis, dueMillis)
+  })
 
 /**
  * Replaces the alarm index entry of a hosted server with a ready marker. The server's alarm key is set to time 0, which

@@ -32,7 +32,7 @@ import { lowestProjectionPosition } from "./projectionRows.ts"
 import { decodeIndexTuid } from "./readyIndex.ts"
 
 /** Maximum number of events that one transaction deletes. */
-const MAX_EVENTS = 1_000
+export const MAX_EVENTS = 1_000
 
 /** Maximum total size of the events that one transaction deletes, in bytes. It deletes at least one. */
 const MAX_BYTES = 20_000_000
@@ -125,7 +125,7 @@ export const cleanKilledLog = Effect.fnUntracedEager(function*(tx: Attempt, log:
 })
 
 /** Deletes the next events of a definition's killed servers. */
-export const cleanKilledLogs = Effect.fnUntracedEager(function*(tx: Attempt, keys: DefinitionEventKeys) {
+export const cleanKilledLogs = Effect.fnUntracedEager(function*(tx: Attempt, keys: DefinitionEventKeys, limit: number) {
   const rows = yield* tx.getRange(keys.killed, Ranges.endOf(keys.killed), { limit: MAX_KILLED_LOGS, snapshot: true })
   let removed = 0
   for (const { key } of rows) {
@@ -133,7 +133,7 @@ export const cleanKilledLogs = Effect.fnUntracedEager(function*(tx: Attempt, key
     const log = tuid === undefined ? undefined : new EventLogKeys(keys, tuid)
     if (log === undefined || !Tuple.equalsBytes(log.floor, key)) tx.clear(key)
     else {
-      const result: CleanResult = yield* cleanKilledLog(tx, log, MAX_EVENTS - removed)
+      const result: CleanResult = yield* cleanKilledLog(tx, log, limit - removed)
       removed += result.removed
       if (!result.isDone) return { removed, isDone: false } satisfies CleanResult
     }
@@ -156,7 +156,8 @@ export interface TrimResult {
 export const findTrimmable = Effect.fnUntracedEager(function*(
   tx: Attempt,
   keys: DefinitionEventKeys,
-  retentionMillis: number
+  retentionMillis: number,
+  limit = 1
 ): Effect.fn.Return<{ readonly rows: ReadonlyArray<KeyValue>; readonly next: TrimResult["next"] }> {
   const { begin, end } = orderRangeAfter(keys, undefined)
   const dueMillis = ({ value }: KeyValue) => (decodeTime(value) ?? -Infinity) + retentionMillis
@@ -165,7 +166,7 @@ export const findTrimmable = Effect.fnUntracedEager(function*(
   if (dueMillis(oldest) > tx.timeMillis) return { rows: [], next: dueMillis(oldest) }
   const consumed = yield* lowestProjectionPosition(tx, keys.name)
   const consumedEnd = consumed === undefined ? end : Bytes.keyAfter(positionKey(keys.order, consumed))
-  const rows = yield* tx.getRange(begin, consumedEnd, { limit: MAX_EVENTS, snapshot: true })
+  const rows = yield* tx.getRange(begin, consumedEnd, { limit, snapshot: true })
   const count = rows.findIndex((row) => dueMillis(row) > tx.timeMillis)
   return count < 0
     ? { rows, next: rows.length === 0 ? "projection" : -Infinity }
@@ -176,9 +177,10 @@ export const findTrimmable = Effect.fnUntracedEager(function*(
 export const trimExpired = Effect.fnUntracedEager(function*(
   tx: Attempt,
   keys: DefinitionEventKeys,
-  retentionMillis: number
+  retentionMillis: number,
+  limit: number
 ): Effect.fn.Return<TrimResult> {
-  const { next, rows } = yield* findTrimmable(tx, keys, retentionMillis)
+  const { next, rows } = yield* findTrimmable(tx, keys, retentionMillis, limit)
   if (rows.length === 0) return { removed: 0, next }
   const decode = makeOrderRowDecoder(keys)
   const lastByLog = new Map<EventLogKeys, EventId>()

@@ -31,7 +31,7 @@ import { isTime } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import * as Chunks from "../../transaction/chunks.ts"
 import { signalKey } from "../../transaction/watch.ts"
-import { decodeAlarm, moveAlarm } from "./alarmIndex.ts"
+import { decodeAlarm, ensureAlarmDueBy, moveAlarm } from "./alarmIndex.ts"
 import type { ServerKeys } from "./layout.ts"
 
 const FORMAT = 1
@@ -213,13 +213,6 @@ const finish = Effect.fnUntraced(function*(
   return expiryMillis
 })
 
-/** Ensures that a hosted server's alarm is due no later than `expiryMillis` (invariant 5). */
-const ensureAlarmDueBy = (tx: Attempt, keys: ServerKeys, expiryMillis: number): Effect.Effect<void> =>
-  Effect.map(tx.get(keys.alarm), (bytes) => {
-    const alarmMillis = decodeAlarm(bytes)
-    if (alarmMillis === undefined || expiryMillis < alarmMillis) moveAlarm(tx, keys, alarmMillis, expiryMillis)
-  })
-
 /** Frees all open records of a terminating server, whose pending messages will never get a reply. */
 export const freeOpen = Effect.fnUntraced(function*(
   tx: Attempt,
@@ -249,7 +242,7 @@ const decodeExpiry = (bytes: Uint8Array, prefix: Uint8Array): number | undefined
  * Returns the earliest expiry time of the server's records: `Infinity` if there are none, and `-Infinity` if the first
  * index entry is damaged.
  */
-const nextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> => {
+export const nextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> => {
   const { begin, end } = Tuple.range([], keys.idempotency.expiries)
   return Effect.map(
     tx.getRange(begin, end, { limit: 1 }),

@@ -27,6 +27,7 @@ import type { ServerInstance } from "../dispatch/instance.ts"
 import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
 import { sweep } from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
+import { sweepExpired } from "../storage/markerExpiry.ts"
 import * as TimerMessages from "../storage/timerMessages.ts"
 import { toOccurrences } from "./options.ts"
 import * as TimerStorage from "./storage.ts"
@@ -93,7 +94,7 @@ const readEarliestTimers = (tx: Attempt, keys: ServerKeys): Effect.Effect<Earlie
  * Fires the due timers, deletes expired idempotency records, and returns the next due time.
  *
  * A started server looks for expired records only if `hasIdempotencyRecords`, the flag from its header, is true. A
- * hosted server's alarm covers both timers and records. The server therefore skips the records if it has no alarm, or
+ * hosted server's alarm covers timers, records and waiting markers. The server therefore skips the sweep if it has no alarm, or
  * if no timer fired and the alarm is set to the next timer.
  */
 export const fireDueTimers = Effect.fnUntraced(function*(
@@ -118,7 +119,7 @@ export const fireDueTimers = Effect.fnUntraced(function*(
   const shouldSweep = hosted
     ? alarmMillis !== undefined && (alarmMillis !== dueMillis || processedCount > 0)
     : hasIdempotencyRecords
-  const swept = shouldSweep ? yield* sweep(tx, keys) : { sweptCount: 0, dueMillis: Infinity }
+  const swept = shouldSweep ? yield* (hosted ? sweepExpired : sweep)(tx, keys) : { sweptCount: 0, dueMillis: Infinity }
   if (hosted) updateAlarm(tx, keys, alarmMillis, Math.min(dueMillis, swept.dueMillis))
   for (const warning of warnings) {
     yield* logWarning(`${server.name}: ${warning}`)

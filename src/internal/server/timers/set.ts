@@ -18,7 +18,7 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import { PayloadTooLarge, TooManyTimers } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
-import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
+import { ensureAlarmDueBy } from "../storage/alarmIndex.ts"
 import { setAlarmToNextExpiry } from "../storage/idempotencyRecords.ts"
 import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
 import { readFirstTimer } from "./fire.ts"
@@ -79,10 +79,7 @@ const notifyTimerDue = (
     signalKey(tx.keyspace, tx, keys.push)
     return Effect.void
   }
-  return Effect.map(tx.get(keys.alarm), (bytes) => {
-    const alarmMillis = decodeAlarm(bytes)
-    if (alarmMillis === undefined || due < alarmMillis) moveAlarm(tx, keys, alarmMillis, due)
-  })
+  return ensureAlarmDueBy(tx, keys, due)
 }
 
 /** Cancels a timer. Returns `true` if that prevented a message from being handled. */

@@ -177,7 +177,7 @@ export interface ServerDetail extends ServerRow {
   readonly lockedMessage: MessageRow | undefined
   /** The number of calls that wait for a reply, counted up to 1,000. */
   readonly waitingCalls: number
-  /** When the alarm of a hosted server is due, or when the next idempotency record of a terminated server expires. */
+  /** When the server's alarm is due: for a hosted server's timer, or to delete expired records and waiting markers. */
   readonly alarmAt: DateTime.Utc | undefined
   /** `undefined` if the definition has no manifest. */
   readonly definition: DefinitionInfo | undefined

@@ -1,0 +1,102 @@
+/**
+ * The loop of background work that deletes or repairs stored rows (`docs/decisions/0063-background-primitives.md`). A
+ * feature supplies one pass. The sweeper owns the retries, the batch size, the timer and the poll.
+ *
+ * Owner: the fiber that runs the sweeper. Every process may run the same one.
+ *
+ * 1. The next pass starts when the work that the last pass reported is due, when a key that it watched changes, on a
+ *    notification of `wakeKey`, or at the next poll. Polls pause under a `TestClock`, but a due time has its own timer.
+ * 2. A batch that exceeds the store's limits runs again with fewer items.
+ * 3. A process whose batch keeps conflicting pauses, and so leaves the work to the process that it conflicts with.
+ */
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import * as Random from "effect/Random"
+import type * as Scope from "effect/Scope"
+import type { BackendError } from "../../BackendError.ts"
+import * as Bytes from "../encoding/bytes.ts"
+import { backgroundLoop, cappedBackoff, type RetryOptions } from "../runtime/backgroundLoop.ts"
+import { BatchSize } from "../runtime/batchSize.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import { isCausedByTransaction } from "../transaction/failures.ts"
+import { transact } from "../transaction/retryLoop.ts"
+import { type Transaction, withAttempt } from "../transaction/service.ts"
+import { type WatchLoop, withWatchLoop } from "../transaction/watchLoop.ts"
+import { withTenantScope } from "./lifetime.ts"
+import type { TenantRuntime } from "./service.ts"
+
+/** The number of attempts after which a process pauses, and the length of the pause (invariant 3). */
+const MAX_ATTEMPTS = 3
+const CONTENTION_PAUSE_MILLIS = 1_000
+
+/** The work of a sweeper that polls is not urgent, so it retries less often than other loops. */
+const POLL_RETRY = cappedBackoff("1 second", "1 minute")
+
+/** Runs one transaction that handles at most `limit` items. */
+export type RunBatch = <A>(
+  step: (tx: Attempt, limit: number) => Effect.Effect<A, never, Transaction>
+) => Effect.Effect<A, BackendError>
+
+export interface Sweeper extends Omit<RetryOptions, "retry"> {
+  /** Returns the wall-clock time at which the next work is due, or `Infinity`. */
+  readonly pass: (batch: RunBatch, loop: WatchLoop) => Effect.Effect<number, BackendError>
+  /** The largest `limit` of a batch. Default: 1. */
+  readonly batchSize?: number
+  /** The time between passes that look for work of which the process is not notified. */
+  readonly pollMillis?: number
+  /** Whether that time varies by a fifth, so that processes do not poll together. */
+  readonly isJittered?: boolean
+  /** Returns whether passes can find nothing until the store changes. Only then do polls pause. Default: always. */
+  readonly isCaughtUp?: () => boolean
+  /** Whether a poll interval precedes the first pass. */
+  readonly startsWithDelay?: boolean
+  /** The least time until a pass for work that is not due yet, so that a steady stream of work forms batches. */
+  readonly minPauseMillis?: number
+  /** A key whose notifications in this process start a pass. */
+  readonly wakeKey?: Uint8Array
+}
+
+/** Invariants 2, 3. */
+export const makeBatchRunner = (tenant: TenantRuntime, maxItems: number): RunBatch => {
+  const size = new BatchSize(maxItems)
+  const batch: RunBatch = (step) =>
+    Effect.catchIf(
+      size.fit(
+        (limit) => transact(tenant, withAttempt((tx) => step(tx, limit)), { maxAttempts: MAX_ATTEMPTS }),
+        isCausedByTransaction
+      ),
+      // Another process's range clear can also make this transaction's snapshot too old.
+      ({ reason }) => reason._tag === "Conflict" || reason._tag === "TransactionTooOld",
+      () => (size.shrink(), Effect.delay(batch(step), CONTENTION_PAUSE_MILLIS))
+    )
+  return batch
+}
+
+/** Runs a sweeper until the fiber is interrupted. */
+export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effect<never> =>
+  withWatchLoop(tenant, (loop) => {
+    const { batchSize = 1, isCaughtUp, isJittered, minPauseMillis = 0, pollMillis, wakeKey } = sweeper
+    const batch = makeBatchRunner(tenant, batchSize)
+    let skipsPass = sweeper.startsWithDelay === true
+    const step = Effect.gen(function*() {
+      const dueAt = skipsPass ? Infinity : yield* sweeper.pass(batch, loop)
+      skipsPass = false
+      const waitMillis = dueAt - (yield* Clock.currentTimeMillis)
+      if (waitMillis <= 0) return loop.wake()
+      loop.wakeAfter(Math.ceil(Math.max(waitMillis, minPauseMillis)))
+      if (pollMillis === undefined) return
+      const millis = isJittered ? Math.round(pollMillis * (yield* Random.nextBetween(0.8, 1.2))) : pollMillis
+      if (isCaughtUp?.() === false) loop.wakeAfter(millis)
+      else loop.pollAfter(millis, 0)
+    })
+    const run = backgroundLoop({ ...sweeper, retry: pollMillis ? POLL_RETRY : undefined }, loop.iterate(step))
+    return wakeKey === undefined ? run : Effect.acquireUseRelease(
+      Effect.sync(() => tenant.backend.notifier.listen(Bytes.toLatin1(wakeKey), () => loop.wake())),
+      () => run,
+      Effect.sync
+    )
+  })
+
+/** Runs a sweeper until the scope or the tenant layer closes. */
+export const startSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effect<void, never, Scope.Scope> =>
+  Effect.asVoid(withTenantScope(tenant, Effect.forkScoped(runSweeper(tenant, sweeper))))
