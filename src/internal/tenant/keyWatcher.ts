@@ -33,7 +33,7 @@ import { transact, type TransactionTarget } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 import { signalKey } from "../transaction/watch.ts"
 import { fallbacks, POLL_INTERVAL_MILLIS } from "../transaction/watchLoop.ts"
-import { bucketKey } from "./layout.ts"
+import { WatchBuckets } from "./layout.ts"
 
 /** Number of buckets per tenant. Writers and subscribers must agree on it, so it is part of the stored format. */
 const BUCKET_COUNT = 4_096
@@ -54,7 +54,7 @@ const watchCounter = memoize((_processId: Uint8Array) => ({ count: 0 }))
 const toWatchedKey = ({ backend, prefix }: Keyspace, key: Uint8Array): Uint8Array => {
   if (backend.maxWatches === undefined) return key
   const hash = Bytes.hash(Bytes.toLatin1(key).slice(prefix.length))
-  return bucketKey(prefix, ((hash ^ hash >>> 16) >>> 0) % BUCKET_COUNT)
+  return WatchBuckets.in(prefix, []).pack([((hash ^ hash >>> 16) >>> 0) % BUCKET_COUNT])
 }
 
 /** Makes a write of `key` visible to its subscribers. It writes nothing unless the backend limits its watches. */

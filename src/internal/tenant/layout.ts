@@ -26,6 +26,9 @@
  */
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
+import * as Key from "../table/key.ts"
+import * as Table from "../table/table.ts"
+import * as Value from "../table/value.ts"
 
 const USER = Tuple.pack([0])
 const LIBRARY = Tuple.pack([1])
@@ -46,12 +49,19 @@ export const processPrefix = (tenant: Uint8Array, processId: Uint8Array): Uint8A
 /** Returns the prefix of the process registry. It sorts after the keys of all tenant layers. */
 export const registryPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["p", "registry"], libraryPrefix(tenant))
 
-/** Returns the key that stores the progress of an unfinished copy into the tenant. */
-export const copyKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["copy"], libraryPrefix(tenant))
+export const CopyProgress = Table.make(Table.Library, "copy", {
+  key: [],
+  value: Value.bytes,
+  about: "The progress of an unfinished copy into the tenant."
+})
 
-/** Returns the counter that subscriptions share if the backend limits its watches. */
-export const bucketKey = (tenant: Uint8Array, bucket: number): Uint8Array =>
-  Tuple.pack(["w", bucket], libraryPrefix(tenant))
+export const copyKey = (tenant: Uint8Array): Uint8Array => CopyProgress.in(tenant, []).prefix
+
+export const WatchBuckets = Table.make(Table.Library, "w", {
+  key: [Key.integer("bucket")],
+  value: Value.counter,
+  about: "The counters whose watches subscriptions share if the backend limits its watches, as FoundationDB does."
+})
 
 /**
  * Returns whether a value is a valid element of a tenant path. Lone surrogates are invalid because UTF-8 encodes them

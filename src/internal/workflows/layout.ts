@@ -1,31 +1,18 @@
 /**
- * The keys and rows of workflow executions. All keys follow `LIBRARY "f" <workflow>`:
- *
- * ```
- * "state" <id>                             the state row, which callers watch
- * "status" <status> <start time> <id>      the executions by status
- * "signal" <id>                            a counter that tells a run to read its signals again
- * "parent" <id> <workflow> <id>            the parents of an execution
- * "result" <id> ...                        the exit, or the cause with which the execution is suspended
- * "waits" <id> ...                         what a suspended execution waits for
- * "history" <id> "payload" ...             the payload
- * "history" <id> "step" <name> <n> ...     the exit of attempt n of an activity
- * "history" <id> "deferred" <name> ...     the exit of a deferred
- * "history" <id> "clock" <deferred> ...    the deadline of a clock
- * "history" <id> "child" <workflow> <id>   a child, and its exit once the parent has seen it
- * ```
+ * The keys and rows of workflow executions.
  *
  * The history is everything that a replay reads, so it is one range. Its values and the result are entries, in chunks.
  */
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { hash } from "node:crypto"
 import * as Tuple from "../../Tuple.ts"
 import { formatElement } from "../diagnostics/formatElement.ts"
-import { packValue, unpackValue } from "../encoding/codec.ts"
+import { packValue } from "../encoding/codec.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
-import { libraryPrefix } from "../tenant/layout.ts"
+import * as Key from "../table/key.ts"
+import * as Table from "../table/table.ts"
+import * as Value from "../table/value.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "../transaction/chunks.ts"
 import { speculate } from "../transaction/speculation.ts"
@@ -39,7 +26,7 @@ export interface Address {
 export const formatAddress = ({ id, workflow }: Address): string =>
   `workflow ${formatElement(workflow)}, execution ${formatElement(id)}`
 
-export const workflowsPrefix = (tenantPrefix: Uint8Array): Uint8Array => Tuple.pack(["f"], libraryPrefix(tenantPrefix))
+export const workflowsPrefix = (tenantPrefix: Uint8Array): Uint8Array => Workflow.prefix(tenantPrefix, [])
 
 /** Effect gives the queue and the deferreds of a `DurableQueue` names with this prefix. */
 export const DURABLE_QUEUE_PREFIX = "DurableQueue/"
@@ -61,14 +48,13 @@ export const keyOf = (
   { id, workflow }: Address,
   kind: Kind,
   path: Tuple.Tuple = []
-): Uint8Array => Tuple.pack(["f", workflow, kind, fitToKey(id), ...path.map(fitToKey)], libraryPrefix(prefix))
+): Uint8Array => Tuple.pack([...Workflow.elements([workflow]), kind, fitToKey(id), ...path.map(fitToKey)], prefix)
 
 export const statusKey = (
   { prefix }: Attempt,
   { id, workflow }: Address,
   state: Pick<State, "status" | "startedAt">
-): Uint8Array =>
-  Tuple.pack([workflow, "status", state.status, Math.floor(state.startedAt), id], workflowsPrefix(prefix))
+): Uint8Array => Statuses.in(prefix, [workflow]).pack([state.status, Math.floor(state.startedAt), id])
 
 /** The position of an entry in the history. */
 export type Path =
@@ -100,13 +86,8 @@ export type State = typeof State.Type
 export const isFinished = ({ status }: State): boolean =>
   status === "succeeded" || status === "failed" || status === "interrupted"
 
-const isState = Schema.is(State)
-
 /** Returns `undefined` if the row is damaged. */
-export const decodeState = (bytes: Uint8Array): State | undefined => {
-  const state = Result.getOrUndefined(unpackValue(bytes))
-  return isState(state) ? state : undefined
-}
+export const decodeState = (bytes: Uint8Array): State | undefined => States.value.decode(bytes)
 
 const damaged = (address: Address) =>
   Effect.die(new Error(`${formatAddress(address)}: a stored row is damaged. Run the consistency check`))
@@ -135,11 +116,79 @@ export interface Entry extends Masked {
   readonly value?: unknown
 }
 
+const ENTRY = Value.chunked(
+  Value.schema(Schema.declare((entry): entry is Entry => typeof (entry as Entry)?.at === "number"))
+)
+
+const ID = Key.string("id")
+
+const Workflow = Table.space(Table.Library, "f", [Key.string("workflow")], "A workflow")
+
+/** A table whose keys begin with the id of an execution. */
+export type ExecutionTable = Table.Table<typeof Workflow, any, any>
+
+export const States = Table.make(Workflow, "state", {
+  key: [ID],
+  value: Value.schema(State),
+  about: "The state row, which callers watch: the status, the times and a requested interrupt."
+})
+
+export const Statuses = Table.make(Workflow, "status", {
+  key: [Key.oneOf("status", STATUSES), Key.number("start time"), ID],
+  value: Value.empty,
+  about: "The executions by status."
+})
+
+export const Signals = Table.make(Workflow, "signal", {
+  key: [ID],
+  value: Value.bytes,
+  about: "The watch key that tells a run to read its signals again."
+})
+
+export const Parents = Table.make(Workflow, "parent", {
+  key: [ID, Key.string("workflow"), ID],
+  value: Value.empty,
+  about: "The parents of an execution."
+})
+
+export const Results = Table.make(Workflow, "result", {
+  key: [ID],
+  value: ENTRY,
+  about: "The exit, or the cause with which the execution is suspended."
+})
+
+export const Waits = Table.make(Workflow, "waits", {
+  key: [ID],
+  value: ENTRY,
+  about: "What a suspended execution waits for."
+})
+
+const History = Table.space(Workflow, "history", [ID], "The history of an execution")
+
+export type HistoryTable = Table.Table<typeof History, any, Entry>
+
+export const Payloads = Table.make(History, "payload", { key: [], value: ENTRY, about: "The payload." })
+
+export const Steps = Table.make(History, "step", {
+  key: [Key.string("activity"), Key.number("attempt")],
+  value: ENTRY,
+  about: "The exit of one attempt of an activity."
+})
+
+export const DeferredsAndClocks = Table.make(History, [], {
+  key: [Key.oneOf("kind", ["deferred", "clock"]), Key.string("name")],
+  value: ENTRY,
+  about: "The exit of a `\"deferred\"`, or the deadline of a `\"clock\"`."
+})
+
+export const Children = Table.make(History, "child", {
+  key: [Key.string("workflow"), ID],
+  value: ENTRY,
+  about: "A child, and its exit once the parent has seen it."
+})
+
 /** Returns `undefined` if the value is damaged. */
-export const decodeEntry = (value: Chunks.ChunkedValue): Entry | undefined => {
-  const entry = Result.getOrUndefined(unpackValue(Chunks.bytesIfIntact(value))) as Entry | null | undefined
-  return typeof entry?.at === "number" ? entry : undefined
-}
+export const decodeEntry = (value: Chunks.ChunkedValue): Entry | undefined => ENTRY.decode(Chunks.bytesIfIntact(value))
 
 export const requireEntry = (address: Address, value: Chunks.ChunkedValue): Effect.Effect<Entry> => {
   const entry = decodeEntry(value)

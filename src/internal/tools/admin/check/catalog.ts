@@ -5,7 +5,10 @@ import * as Key from "../../../table/key.ts"
 import * as Table from "../../../table/table.ts"
 import * as Value from "../../../table/value.ts"
 import * as Activity from "../../../tenant/activityRows.ts"
+import * as Tenant from "../../../tenant/layout.ts"
+import * as Workflows from "../../../workflows/layout.ts"
 import { PERSISTENCE_RULES } from "./persistence.ts"
+import { WORKFLOW_RULES } from "./workflows.ts"
 
 const undeclared = (name: string) => ({
   table: Table.make(Table.Library, name, { key: [Key.raw("rest")], value: Value.bytes, about: "Undeclared." })
@@ -15,8 +18,7 @@ export const TABLES = tablesOf([
   // Tenant
   Activity,
   Persistence,
-  undeclared("copy"),
-  undeclared("w"),
+  Tenant,
 
   // Processes
   undeclared("p"),
@@ -34,15 +36,16 @@ export const TABLES = tablesOf([
   undeclared("a"),
 
   // Workflows
-  undeclared("f")
+  Workflows
 ])
 
 export const RULES = [
   // Tenant
-  ...PERSISTENCE_RULES
+  ...PERSISTENCE_RULES,
   // Servers
 
   // Jobs
 
   // Workflows
+  ...WORKFLOW_RULES
 ]

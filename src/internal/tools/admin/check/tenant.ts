@@ -35,7 +35,6 @@ import { checkJobCounters, checkJobs } from "./jobs.ts"
 import { atNextOutbox, checkOutboxCounter, checkOutboxes } from "./outbox.ts"
 import { checkServer } from "./server.ts"
 import { checkTables } from "./tables.ts"
-import { checkWorkflows } from "./workflows.ts"
 
 /** Maximum number of processes checked per transaction. */
 const PROCESSES_PER_PAGE = 100
@@ -151,7 +150,6 @@ const PHASES: ReadonlyArray<Phase> = [
     step: atNextJobType(checkJobCounters),
     skip: atNextJobType((type) => Effect.succeed(tooBusyFinding("jobs", formatElement(type))))
   },
-  { step: checkWorkflows },
   { step: checkOutboxes, progressField: "definitions" },
   {
     step: atNextOutbox(checkOutboxCounter),

@@ -1,66 +1,58 @@
-/** Checks the rows of workflow executions against their state rows and their jobs (`workflows/executions.ts`). */
+/** The rules that relate the rows of a workflow execution to its state row and its job (`workflows/executions.ts`). */
 import * as Effect from "effect/Effect"
-import type { KeyValue } from "../../../../Backend.ts"
 import * as Tuple from "../../../../Tuple.ts"
-import * as Bytes from "../../../encoding/bytes.ts"
-import { unpackOrEmpty } from "../../../encoding/unpackOrEmpty.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
-import * as Chunks from "../../../transaction/chunks.ts"
 import { jobScopeOf } from "../../../workflows/executions.ts"
 import * as Layout from "../../../workflows/layout.ts"
-import { type CheckPage, type Finding, Findings } from "./finding.ts"
+import { type CheckedRow, rule } from "./rule.ts"
 
-const ENTRY_KINDS: ReadonlySet<unknown> = new Set(["history", "result", "waits"])
-const KINDS: ReadonlySet<unknown> = new Set([...ENTRY_KINDS, "state", "status", "signal", "parent"])
+const hasJob = (tx: Attempt, address: Layout.Address): Effect.Effect<boolean> =>
+  Effect.map(tx.get(jobScopeOf(tx, address).keys.job(address.id), true), (row) => row !== undefined)
 
-export const checkWorkflows = Effect.fnUntraced(function*(
-  tx: Attempt,
-  from: Uint8Array | undefined,
-  limit: number
-): Effect.fn.Return<CheckPage> {
-  const prefix = Layout.workflowsPrefix(tx.prefix)
-  const { begin, end } = Tuple.range([], prefix)
-  const rows = yield* tx.getRange(from ?? begin, end, { limit, snapshot: true })
-  const found = yield* Effect.forEach(rows, (row) => checkRow(tx, row, prefix), { concurrency: 16 })
-  const next = rows.length < limit ? undefined : Bytes.keyAfter(rows.at(-1)!.key)
-  return { findings: found.flat(), checkedCount: rows.length, next }
-})
+const hasState = (tx: Attempt, { id, workflow }: Layout.Address): Effect.Effect<boolean> =>
+  Layout.States.in(tx.prefix, [workflow]).has(tx, [id], true)
 
-const checkRow = Effect.fnUntraced(function*(
-  tx: Attempt,
-  { key }: KeyValue,
-  prefix: Uint8Array
-): Effect.fn.Return<ReadonlyArray<Finding>> {
-  const elements = unpackOrEmpty(key, prefix)
-  const [workflow, kind] = elements
-  const id = elements[kind === "status" ? 4 : 2]
-  const findings = new Findings("tenant", "")
-  if (typeof workflow !== "string" || typeof id !== "string" || !KINDS.has(kind)) {
-    findings.add("unknown", "unknown key among the workflow keys")
-    return findings.all
-  }
-  const address = { workflow, id }
-  const report = (type: Finding["kind"], problem: string) =>
-    findings.add(type, `${Layout.formatAddress(address)}: ${problem}`)
-  const exists = (other: Uint8Array) => Effect.map(tx.get(other, true), (value) => value !== undefined)
-  const hasJob = () => exists(jobScopeOf(tx, address).keys.job(id))
-  const bytes = yield* tx.get(Layout.keyOf(tx, address, "state"), true)
-  const state = bytes && Layout.decodeState(bytes)
-  if (bytes === undefined) {
-    if (kind !== "history" || !(yield* hasJob())) report("orphan", `a ${kind} row belongs to no execution`)
-  } else if (state === undefined) {
-    if (kind === "state") report("unreadable", "the state row cannot be decoded")
-  } else if (kind === "state") {
-    if (!(yield* exists(Layout.statusKey(tx, address, state)))) report("missing", "the status index has no entry")
-    const needsJob = state.status === "running" || Layout.isFinished(state)
-    if (needsJob && !(yield* hasJob())) report("missing", "the execution has no job")
-  } else if (kind === "status" && !Tuple.equalsBytes(key, Layout.statusKey(tx, address, state))) {
-    report("orphan", "an entry of the status index does not match the state row")
-  }
-  // The first chunk stands for its entry.
-  if (ENTRY_KINDS.has(kind) && elements.at(-2) === 1) {
-    const value = yield* Chunks.read(tx, Tuple.pack(elements.slice(0, -2), prefix), true)
-    if (Layout.decodeEntry(value!) === undefined) report("unreadable", `a ${kind} entry cannot be decoded`)
-  }
-  return findings.all
-})
+const expectOwner = (
+  { expect }: Pick<CheckedRow<unknown, unknown, unknown>, "expect">,
+  address: Layout.Address,
+  exists: Effect.Effect<boolean>
+) => expect(exists, "orphan", `${Layout.formatAddress(address)}: a row belongs to no execution`)
+
+export const WORKFLOW_RULES = [
+  rule(
+    Layout.States,
+    Effect.fnUntraced(function*(tx, { expect, key: [id], path: [workflow], value: state }) {
+      const address = { workflow, id }
+      const subject = Layout.formatAddress(address)
+      const isIndexed = Effect.map(tx.get(Layout.statusKey(tx, address, state), true), (row) => row !== undefined)
+      yield* expect(isIndexed, "missing", `${subject}: the status index has no entry`)
+      if (state.status === "running" || Layout.isFinished(state)) {
+        yield* expect(hasJob(tx, address), "missing", `${subject}: the execution has no job`)
+      }
+    })
+  ),
+  rule(Layout.Statuses, (tx, { expect, key: [, , id], path: [workflow], rawKey }) => {
+    const address = { workflow, id }
+    // A damaged state row has a finding of its own.
+    const matches = Effect.map(
+      Layout.States.in(tx.prefix, [workflow]).read(tx, [id], true),
+      (row) => row !== undefined && (!row.value || Tuple.equalsBytes(rawKey, Layout.statusKey(tx, address, row.value)))
+    )
+    const problem = "an entry of the status index does not match the state row"
+    return expect(matches, "orphan", `${Layout.formatAddress(address)}: ${problem}`)
+  }),
+  ...[Layout.Signals, Layout.Parents, Layout.Results, Layout.Waits].map((table: Layout.ExecutionTable) =>
+    rule(table, (tx, row) => {
+      const address = { workflow: row.path[0], id: row.key[0] }
+      return expectOwner(row, address, hasState(tx, address))
+    })
+  ),
+  // A history can precede its state row, as long as the execution has a job.
+  ...[Layout.Payloads, Layout.Steps, Layout.DeferredsAndClocks, Layout.Children].map((table: Layout.HistoryTable) =>
+    rule(table, (tx, row) => {
+      const address = { workflow: row.path[0], id: row.path[1] }
+      const exists = Effect.flatMap(hasState(tx, address), (has) => has ? Effect.succeed(true) : hasJob(tx, address))
+      return expectOwner(row, address, exists)
+    })
+  )
+]
