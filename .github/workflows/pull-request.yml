@@ -22,6 +22,7 @@ jobs:
       - run: .ci/run
         env:
           CHROMIUM: /usr/bin/google-chrome
+      - run: npm run bench -- check
 
   postgres:
     name: PostgreSQL ${{ matrix.version }}
