@@ -8,7 +8,8 @@ import { Admin, type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "e
 import { packValue } from "../../src/internal/encoding/codec.ts"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
 import { getJobKeys } from "../../src/internal/jobs/definition/model.ts"
-import { actionJobType, OutboxKeys } from "../../src/internal/server/outbox/storage.ts"
+import { Heads, NextSequences, Outboxes, WaitingActions } from "../../src/internal/server/outbox/layout.ts"
+import { actionJobType } from "../../src/internal/server/outbox/storage.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { pass } from "../suites/jobs/support.ts"
 import { captureLogs, overwrite, rowsUnder } from "../suites/server/support.ts"
@@ -83,7 +84,7 @@ const itWithTestClock = (title: string, test: Effect.Effect<void, unknown, Servi
       Effect.provide(captureLogs().layer)
     ))
 
-const outboxKeys = Effect.map(CurrentTenant, ({ prefix }) => new OutboxKeys(prefix, "Orders"))
+const outboxKeys = Effect.map(CurrentTenant, ({ prefix }) => Outboxes.at(prefix, ["Orders"]))
 
 /** Writes durable actions to the outbox from a process that does not run them. */
 const enqueueActions = (
@@ -187,7 +188,8 @@ describe("corrupt outbox data", () => {
   const overwriteRow = (number: number, value: Uint8Array) =>
     Effect.flatMap(
       outboxKeys,
-      (keys) => overwrite([{ op: "set", key: Tuple.pack([number, 1, 1], keys.serverRows(["orders"])), value }])
+      (keys) =>
+        overwrite([{ op: "set", key: Tuple.pack([number, 1, 1], WaitingActions.of(keys).pack([["orders"]])), value }])
     )
 
   for (
@@ -259,8 +261,8 @@ describe("corrupt outbox data", () => {
       yield* enqueueActions(Old, "Send", "Send")
       const keys = yield* outboxKeys
       yield* overwrite([
-        { op: "set", key: keys.head(["orders"]), value: Uint8Array.of(0xc1) },
-        { op: "set", key: keys.next(["orders"]), value: Uint8Array.of(0xc1) }
+        { op: "set", key: Heads.of(keys).pack([["orders"]]), value: Uint8Array.of(0xc1) },
+        { op: "set", key: NextSequences.of(keys).pack([["orders"]]), value: Uint8Array.of(0xc1) }
       ])
       yield* enqueueActions(Old, "Send")
       const done: Array<string> = []

@@ -7,7 +7,7 @@
  */
 import { Effect, Exit, Fiber, Layer, Option, Random, Schedule, Schema } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
-import { OutboxKeys } from "../../src/internal/server/outbox/storage.ts"
+import { Outboxes, WaitingCount } from "../../src/internal/server/outbox/layout.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import * as Check from "../../src/testing/Check.ts"
@@ -271,11 +271,11 @@ export const settle = (world: World, observed: Observations, isHosted: boolean) 
         ])
       }
       const { prefix } = yield* CurrentTenant
-      const outboxKeys = new OutboxKeys(prefix, "Account")
+      const outboxKeys = Outboxes.at(prefix, ["Account"])
       const outboxRows = yield* Tenant.transact(
         Effect.flatMap(
           CurrentAttempt,
-          (tx) => tx.getRange(outboxKeys.prefix, outboxKeys.count, { snapshot: true })
+          (tx) => tx.getRange(outboxKeys.prefix, WaitingCount.prefixOf(outboxKeys), { snapshot: true })
         )
       )
       return {

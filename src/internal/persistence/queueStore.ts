@@ -19,7 +19,7 @@ import type { Tenant } from "../../Tenant.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Model from "../jobs/definition/model.ts"
 import { addInScope } from "../jobs/operations/operations.ts"
-import { load, prefetchRows, tryLoad } from "../jobs/storage/indexes.ts"
+import { load, prefetchRows, readEnded, tryLoad } from "../jobs/storage/indexes.ts"
 import { hasEnded } from "../jobs/storage/parents.ts"
 import { removeEnded } from "../jobs/storage/removal.ts"
 import { listTypeNames } from "../jobs/storage/typeFamilies.ts"
@@ -97,24 +97,19 @@ const removeEndedJobs = Effect.fnUntraced(function*(
   cutoffMillis: number
 ): Effect.fn.Return<void, BackendError> {
   if (cutoffMillis < -Model.MAX_TIME_MILLIS) return
-  const keys = Model.getJobKeys(tenant.prefix, model.type)
-  const end = keys.endedBefore(state, Math.floor(Math.min(cutoffMillis, Model.MAX_TIME_MILLIS)) + 1)
-  const removeBatch = (begin: Uint8Array) =>
+  const before = [state, Math.floor(Math.min(cutoffMillis, Model.MAX_TIME_MILLIS)) + 1] as const
+  const removeBatch = (begin?: Uint8Array) =>
     Model.withJobScope(model, (jobScope) =>
       Effect.gen(function*() {
-        const rows = yield* jobScope.tx.getRange(begin, end, { limit: CLEANUP_BATCH_JOBS, snapshot: true })
-        const entries = rows.flatMap(({ key }) => {
-          const id = keys.lastElement(key, keys.ended)
-          return id === undefined ? [] : [{ id, key }]
-        })
+        const entries = yield* readEnded(jobScope, state, { begin, before, limit: CLEANUP_BATCH_JOBS, snapshot: true })
         yield* prefetchRows(jobScope, () => entries.map(({ id }) => id), false)
         for (const { id, key } of entries) {
           const row = yield* tryLoad(jobScope, id)
           if (row !== "unreadable") yield* removeEnded(jobScope, id, row, key, state)
         }
-        return rows.length < CLEANUP_BATCH_JOBS ? undefined : Bytes.keyAfter(rows.at(-1)!.key)
+        return entries.length < CLEANUP_BATCH_JOBS ? undefined : Bytes.keyAfter(entries.at(-1)!.key)
       }))
-  let next: Uint8Array | undefined = keys.endedRange(state).begin
+  let next = yield* transact(tenant, removeBatch())
   while (next !== undefined) next = yield* transact(tenant, removeBatch(next))
 })
 

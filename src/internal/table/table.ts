@@ -27,7 +27,7 @@ import * as Key from "./key.ts"
 import { Rows, type Shape } from "./rows.ts"
 import type * as Value from "./value.ts"
 
-export { type Bounds, type Damaged, type Intact, isIntact, type Row, type Rows } from "./rows.ts"
+export { type Bounds, type Damaged, type Intact, isIntact, type RangeOptions, type Row, type Rows } from "./rows.ts"
 
 /** The constant elements that precede the key columns of a space or a table. There may be none. */
 type Name = string | ReadonlyArray<string | number>

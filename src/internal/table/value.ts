@@ -1,4 +1,5 @@
 /** The codecs of a table's values. */
+import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as Tuple from "../../Tuple.ts"
@@ -40,6 +41,45 @@ export const schema = <S extends Schema.Top>(valueSchema: S): Codec<S["Type"]> =
     const value = Result.getOrUndefined(unpackValue(packed))
     return isValid(value) ? value : undefined
   })
+}
+
+/** The values of a codec. */
+export type Of<C> = C extends Codec<infer A> ? A : never
+
+type Field = Schema.Top | Codec<any>
+
+type FieldsOf<F extends Record<string, Field>> = {
+  readonly [N in keyof F]: F[N] extends Schema.Top ? F[N]["Type"] : Of<F[N]>
+}
+
+/**
+ * An object that is stored as a MessagePack array of its fields, after `format` if that is given. A field has a schema, as
+ * in `schema`, or a codec whose bytes are stored. `undefined` is stored as `null`.
+ */
+export const fields = <const F extends Record<string, Field>>(
+  declared: F,
+  { format, isValid }: { readonly format?: number; readonly isValid?: (value: FieldsOf<F>) => boolean } = {}
+): Codec<FieldsOf<F>> => {
+  const start = format === undefined ? [] : [format]
+  const all = Object.entries(declared).map(([name, field]) =>
+    Schema.isSchema(field) ? { name, is: Schema.is(field) } : { name, codec: field, is: Predicate.isNotUndefined }
+  )
+  return custom<FieldsOf<F>>(
+    (value) =>
+      packValue([...start, ...all.map(({ codec, name }) => codec?.encode(value[name]) ?? value[name] ?? null)]),
+    (packed) => {
+      const stored = Result.getOrUndefined(unpackValue(packed))
+      if (!Array.isArray(stored) || stored.length !== start.length + all.length) return undefined
+      if (format !== undefined && stored.shift() !== format) return undefined
+      const value: any = {}
+      for (const [index, { codec, is, name }] of all.entries()) {
+        const field: unknown = stored[index] ?? undefined
+        value[name] = codec === undefined ? field : field instanceof Uint8Array ? codec.decode(field) : undefined
+        if (!is(value[name])) return undefined
+      }
+      return isValid?.(value) === false ? undefined : value
+    }
+  )
 }
 
 /** A packed tuple. */

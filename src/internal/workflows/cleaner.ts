@@ -10,7 +10,6 @@
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import * as Predicate from "effect/Predicate"
 import type * as Scope from "effect/Scope"
 import { genericModel, getJobKeys, type JobTypeModel } from "../jobs/definition/model.ts"
 import { nextRemovalTime, removeExpired } from "../jobs/maintenance/rescuer.ts"
@@ -63,7 +62,7 @@ export const startCleaner = (
     return dueAt
   })
   const pass = Effect.gen(function*() {
-    const workflows = (yield* listTypeNames(tenant, JOB_TYPE_PREFIX)).filter(Predicate.isString)
+    const workflows = yield* listTypeNames(tenant, JOB_TYPE_PREFIX)
     const dueAt = (yield* Effect.forEach(workflows, clean)).reduce((a, b) => Math.min(a, b), Infinity)
     // An execution that cannot be removed stays due, and must not start the next pass at once.
     return Math.max(dueAt, (yield* Clock.currentTimeMillis) + limit(MIN_PAUSE_MILLIS))

@@ -20,6 +20,7 @@ import * as Ranges from "../encoding/tuple/ranges.ts"
 import type { JobScope, JobTypeModel } from "../jobs/definition/model.ts"
 import { deferredWrites } from "../jobs/storage/deferredWrites.ts"
 import type { Job } from "../jobs/storage/job.ts"
+import { StoredSettings } from "../jobs/storage/settings.ts"
 import type { OnClaimed, Preloader } from "../jobs/worker/claim.ts"
 import { startEagerly } from "../jobs/worker/eagerStart.ts"
 import type { Worker } from "../jobs/worker/worker.ts"
@@ -127,7 +128,7 @@ export class FreshRuns implements Preloader {
     return worker?.canStartEagerly !== true ? Effect.undefined : Effect.gen({ self: this }, function*() {
       const jobScope = { ...Executions.jobScopeOf(tx, address), model: this.#model }
       const rowKeys = [jobScope.keys.job(address.id), keyOf(tx, address, "state")] as const
-      const keys = [...rowKeys, jobScope.keys.settings]
+      const keys = [...rowKeys, StoredSettings.prefixOf(jobScope.keys)]
       if (this.#hitStreak >= MIN_HIT_STREAK) keys.forEach((key) => speculate(tx, Bytes.singleKeyRange(key), undefined))
       // The callers' later reads of these keys then need no round trip.
       yield* tx.prefetch(() => keys)

@@ -293,7 +293,7 @@ storeSuite((store, backend) => {
           Effect.map(row, ({ key }) => set(key, junk))
         const added = (...elements: Tuple.Tuple) => Effect.succeed(set(Tuple.pack(elements, type), new Uint8Array(0)))
         const cases: ReadonlyArray<readonly [string, Effect.Effect<Backend.Mutation, unknown, any>]> = [
-          ["unreadable: job \"finished\"", corrupted(first("job", "finished"))],
+          [`unreadable: the row ["job","finished"]`, corrupted(first("job", "finished"))],
           ["an index entry of job \"finished\" is outdated", cleared(first("job", "finished"))],
           ["job \"running\" has a lease, but is not running", cleared(first("job", "running"))],
           ["has missing data chunks", cleared(first("chunk", "later"))],
@@ -311,10 +311,13 @@ storeSuite((store, backend) => {
           ["is running without a heartbeat", cleared(first("lease"))],
           ["is running without a heartbeat", cleared(first("heartbeat"))],
           ["does not match the job's lease", Effect.succeed(set(heartbeatKey(type), Tuple.pack(["none"])))],
-          ["a \"dependents-id\" row belongs to job \"none\", which does not exist", added("dependents-id", "none")],
+          [
+            "a \"dependents-id\" row belongs to job \"none\", which does not exist",
+            Effect.succeed(set(Tuple.pack(["dependents-id", "none"], type), packValue([1, 1])))
+          ],
           ["the dependent job \"child\" of type \"emails\" does not exist", cleared(first("job", "child"))],
           ["a \"parent\" row belongs to job \"child\", which does not exist", cleared(first("job", "child"))],
-          ["schedule \"yearly\" cannot be decoded", corrupted(first("cron", "yearly"))],
+          [`unreadable: the row ["cron","yearly"]`, corrupted(first("cron", "yearly"))],
           [
             "concurrency key \"k\" has 1 running jobs",
             cleared(first("concurrency", "k")).pipe(
@@ -323,7 +326,7 @@ storeSuite((store, backend) => {
           ],
           ["a concurrency key has 1 running jobs, but no counter", cleared(first("concurrency", "k"))],
           ["pending jobs, but found", Effect.map(first("count"), ({ key }) => set(key, encodeInt64(77)))],
-          ["unknown key among the job keys", added("other")]
+          [`jobs unknown: unknown key ["other"]`, added("other")]
         ]
         for (const [expected, make] of cases) {
           yield* assertDetected(expected, expected, Effect.map(make, (mutation) => [mutation]))
@@ -382,8 +385,8 @@ storeSuite((store, backend) => {
           [`${headProblem} has no job`, cleared(job)],
           [`${headProblem} is the head of an outbox without a next sequence number`, cleared(first("next"))],
           [`${headProblem} is missing from the definition's stored tags`, cleared(first("tag"))],
-          ["server unreadable: the outbox head cannot be decoded", corrupted(first("head"))],
-          ["server unreadable: the outbox's next sequence number", corrupted(first("next"))],
+          [`server unreadable: the row ["head",`, corrupted(first("head"))],
+          [`server unreadable: the row ["next",`, corrupted(first("next"))],
           ["durable action 0 waits in an outbox without a head", cleared(first("head"))],
           ["the outbox has a next sequence number but no head", cleared(first("head"))],
           ["is a durable action of [\"journal\",7], but not the outbox head", cleared(first("head"))],
@@ -391,16 +394,19 @@ storeSuite((store, backend) => {
             "server counter: durable action 1 is not below the next sequence number, 1",
             setTo(first("next"), packValue(1))
           ],
-          ["server unreadable: durable action 1", corrupted(last("row"))],
-          ["server chunks: durable action 0: it has 2 of 3 chunks", cleared(first("row"))],
+          [`server unreadable: the row ["row",["journal",7],1,`, corrupted(last("row"))],
           [
-            "server chunks: durable action 0: it has 2 of 3 chunks",
+            `server chunks: the row ["row",["journal",7],0,2,3] is damaged: it has 2 of 3 chunks`,
+            cleared(first("row"))
+          ],
+          [
+            `server chunks: the row ["row",["journal",7],0,1,3] is damaged: it has 2 of 3 chunks`,
             cleared(Effect.map(requireRows(outbox, "row"), ([, row]) => row!))
           ],
           ["shows 2 waiting durable actions, but found 1", cleared(last("row"))],
           ["shows 7 waiting durable actions, but found 2", setTo(first("rows"), encodeInt64(7))],
-          ["unknown: unknown key among the outbox keys", added("other", 1)],
-          ["unknown: unknown key among the outbox keys", added("row", tuid as any, 0)]
+          [`unknown: unknown key ["other",1]`, added("other", 1)],
+          [`unknown: unknown key ["row",["journal",7],0]`, added("row", tuid as any, 0)]
         ]
         for (const [expected, make] of cases) {
           yield* assertDetected(expected, expected, Effect.map(make, (mutation) => [mutation]))

@@ -3,7 +3,18 @@ import { assert } from "@effect/vitest"
 import { Clock, Deferred, Duration, Effect, Exit, Fiber, Option } from "effect"
 import { Jobs, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../../src/internal/encoding/codec.ts"
-import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
+import {
+  Ended,
+  Heartbeats,
+  type JobKeys,
+  Leases,
+  ParkedScheduled,
+  Scheduled
+} from "../../../src/internal/jobs/definition/layout.ts"
+import { getJobKeys } from "../../../src/internal/jobs/definition/model.ts"
+import { Outcomes } from "../../../src/internal/jobs/storage/parents.ts"
+import { JobChunks, JobRows } from "../../../src/internal/jobs/storage/row.ts"
+import { StoredSettings } from "../../../src/internal/jobs/storage/settings.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until } from "../../support/until.ts"
 import { overwrite } from "../server/support.ts"
@@ -18,7 +29,7 @@ const Work = Jobs.make("work", {
   retention: "1 milli"
 })
 
-const keys = Effect.map(CurrentTenant, ({ prefix }) => new JobKeys(prefix, "work"))
+const keys = Effect.map(CurrentTenant, ({ prefix }) => getJobKeys(prefix, "work"))
 const EMPTY = new Uint8Array(0)
 
 /** Writes raw bytes to a key. */
@@ -58,9 +69,9 @@ const rows: { readonly [name: string]: Uint8Array } = {
 }
 
 const pendingEntries: ReadonlyArray<(keys: JobKeys) => Uint8Array> = [
-  (keys) => Tuple.pack([-100, 1], keys.pending),
-  (keys) => Tuple.pack(["first", 1, "a"], keys.pending),
-  (keys) => new Uint8Array(Buffer.concat([keys.pending, Uint8Array.of(0x14, 0xff, 0xff)]))
+  (keys) => Tuple.pack([-100, 1], Scheduled.prefixOf(keys)),
+  (keys) => Tuple.pack(["first", 1, "a"], Scheduled.prefixOf(keys)),
+  (keys) => new Uint8Array(Buffer.concat([Scheduled.prefixOf(keys), Uint8Array.of(0x14, 0xff, 0xff)]))
 ]
 
 const writeCorruptJobs = Effect.fnUntraced(function*(at: (keys: JobKeys, id: string) => Uint8Array) {
@@ -95,7 +106,7 @@ jobsSuite("corrupt data", ({ live }) => {
           }))
           // Simulates an outcome that has not reached all dependents yet.
           const { prefix } = yield* CurrentTenant
-          if (kind === "outcome") yield* put(() => new JobKeys(prefix, ["parents", round]).outcome([1, 1]), value)
+          if (kind === "outcome") yield* put(() => Outcomes.in(prefix, [["parents", round]]).pack([1, 1]), value)
           for (const { key } of yield* dependencyRows(kind)) yield* overwrite([{ op: "set", key, value }])
           const parent = (yield* acceptNow(Parents))!
           assert.isTrue(Exit.isSuccess(yield* Effect.exit(transact(Parents.finish(parent)))))
@@ -137,7 +148,7 @@ jobsSuite("corrupt data", ({ live }) => {
     "corrupt settings fall back to the definition's lease timeout",
     Effect.gen(function*() {
       for (const value of [packValue(["soon", false]), packValue([-1, false]), packValue([[], 1]), packValue(7)]) {
-        yield* put((keys) => keys.settings, value)
+        yield* put((keys) => StoredSettings.prefixOf(keys), value)
         assert.strictEqual(Duration.toMillis(yield* transact(Work.getLeaseTimeout)), 300)
         assert.isFalse(yield* transact(Work.isPaused))
       }
@@ -147,7 +158,7 @@ jobsSuite("corrupt data", ({ live }) => {
   live(
     "corrupt pending jobs block neither workers nor accept, and their rows are retained",
     Effect.gen(function*() {
-      yield* writeCorruptJobs((keys, id) => keys.pendingJob({ priority: 5, scheduledAt: 1, id }))
+      yield* writeCorruptJobs((keys, id) => Scheduled.of(keys).pack([-5, 1, id]))
       for (const entry of pendingEntries) yield* put(entry, EMPTY)
       yield* transact(Work.add("good", data(1)))
       const job = (yield* acceptNow(Work))!
@@ -171,10 +182,10 @@ jobsSuite("corrupt data", ({ live }) => {
         const at = n++
         yield* put((keys) => keys.job(name), value)
         yield* put((keys) => keys.lease(name), stamp(at))
-        yield* put((keys) => keys.heartbeat(stamp(at)), Tuple.pack([name]))
+        yield* put((keys) => Heartbeats.of(keys).pack([stamp(at)]), Tuple.pack([name]))
       }
-      yield* put((keys) => keys.heartbeat(stamp(n)), Uint8Array.of(0xff))
-      yield* put((keys) => keys.heartbeat(stamp(n + 1)), EMPTY)
+      yield* put((keys) => Heartbeats.of(keys).pack([stamp(n)]), Uint8Array.of(0xff))
+      yield* put((keys) => Heartbeats.of(keys).pack([stamp(n + 1)]), EMPTY)
       for (const id of ["a", "b", "c"]) yield* transact(Work.add(id, data(1)))
       yield* Effect.replicateEffect(Work.accept(), 3)
       const again = yield* Effect.replicateEffect(Work.accept(), 3)
@@ -185,12 +196,12 @@ jobsSuite("corrupt data", ({ live }) => {
   live(
     "corrupt finished and dead jobs block neither retention, removal nor listing",
     Effect.gen(function*() {
-      yield* writeCorruptJobs((keys, id) => keys.endedJob("finished", 1, id))
-      yield* put((keys) => Tuple.pack(["finished"], keys.ended), EMPTY)
-      yield* put((keys) => Tuple.pack(["finished", "x"], keys.ended), EMPTY)
-      yield* put((keys) => Tuple.pack(["finished", 1, "none"], keys.ended), EMPTY)
-      yield* put((keys) => Tuple.pack(["dead", 1, "none"], keys.ended), EMPTY)
-      yield* put((keys) => keys.endedJob("dead", 1, "garbage"), EMPTY)
+      yield* writeCorruptJobs((keys, id) => Ended.of(keys).pack(["finished", 1, id]))
+      yield* put((keys) => Tuple.pack(["finished"], Ended.prefixOf(keys)), EMPTY)
+      yield* put((keys) => Tuple.pack(["finished", "x"], Ended.prefixOf(keys)), EMPTY)
+      yield* put((keys) => Tuple.pack(["finished", 1, "none"], Ended.prefixOf(keys)), EMPTY)
+      yield* put((keys) => Tuple.pack(["dead", 1, "none"], Ended.prefixOf(keys)), EMPTY)
+      yield* put((keys) => Ended.of(keys).pack(["dead", 1, "garbage"]), EMPTY)
       yield* transact(Work.add("one", data(1)))
       const page = yield* transact(Work.list())
       assert.deepStrictEqual(page.items.map(({ id }) => id), ["one"])
@@ -252,7 +263,9 @@ jobsSuite("corrupt data", ({ live }) => {
         yield* until(transact(Work.counts), (counts) => counts.finished === 0)
         assert.deepStrictEqual(yield* transact(Work.counts), zeroCounts)
         const at = yield* keys
-        const entries = [at.jobs, at.chunks, at.pending, at.parked, at.leases, at.heartbeats, at.ended]
+        const entries = [JobRows, JobChunks, Scheduled, ParkedScheduled, Leases, Heartbeats, Ended].map((table) =>
+          table.prefixOf(at)
+        )
         const left = (yield* allKeys).filter(({ key }) =>
           entries.some((prefix) => Tuple.equalsBytes(key.subarray(0, prefix.length), prefix))
         )

@@ -7,7 +7,7 @@ import { Effect, Layer, Logger, Scope } from "effect"
 import { Admin, Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { packValue, unpackValue } from "../../../src/internal/encoding/codec.ts"
-import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
+import { Schedules } from "../../../src/internal/jobs/schedules/row.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until } from "../../support/until.ts"
 import { overwrite } from "../server/support.ts"
@@ -30,7 +30,7 @@ const everyHour = (missed: "latest" | "all" | "skip" = "latest") => ({
   data: (occurrence: number) => data(occurrence)
 })
 
-const rowKey = Effect.map(CurrentTenant, ({ prefix }) => new JobKeys(prefix, "work").schedule("c"))
+const rowKey = Effect.map(CurrentTenant, ({ prefix }) => Schedules.in(prefix, ["work"]).pack(["c"]))
 
 /** The decoded fields of the schedule's stored row. */
 const stored = Effect.gen(function*() {

@@ -4,7 +4,7 @@ import { Clock, Context, Deferred, Effect, Fiber, Layer, Option, Schedule } from
 import { Jobs, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
-import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
+import { Heartbeats } from "../../../src/internal/jobs/definition/layout.ts"
 import * as Model from "../../../src/internal/jobs/definition/model.ts"
 import { ID_LIMIT_BYTES } from "../../../src/internal/jobs/definition/model.ts"
 import { acquireTypeRuntime } from "../../../src/internal/jobs/maintenance/typeRuntime.ts"
@@ -29,7 +29,7 @@ const oldestHeartbeat = (type: string) =>
     CurrentTenant,
     ({ prefix }) =>
       transact(Effect.flatMap(CurrentAttempt, (tx) => {
-        const { heartbeats } = new JobKeys(prefix, type)
+        const heartbeats = Heartbeats.in(prefix, [type]).prefix
         return Effect.map(
           tx.getRange(heartbeats, Ranges.endOf(heartbeats), { limit: 1 }),
           ([oldest]) => oldest === undefined ? "none" : Buffer.from(oldest.key).toString("hex")

@@ -1,7 +1,7 @@
 /** Fixture for the outbox tests: a started and a hosted server, and a recorder for their actions. */
 import { Effect, Layer, Redacted, Schedule, Schema, type Scope } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
-import { getJobKeys } from "../../../src/internal/jobs/definition/model.ts"
+import { Leases } from "../../../src/internal/jobs/definition/layout.ts"
 import { actionJobType } from "../../../src/internal/server/outbox/storage.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { fastRestart, rowsUnder } from "../server/support.ts"
@@ -179,7 +179,7 @@ export const startWorker = (
  */
 export const readHeartbeat = (definition: typeof Mailer, tag: string) =>
   Effect.flatMap(CurrentTenant, ({ prefix }) => {
-    const { leases } = getJobKeys(prefix, actionJobType(definitionName(definition), tag))
+    const leases = Leases.in(prefix, [actionJobType(definitionName(definition), tag)]).prefix
     return Effect.map(rowsUnder(leases), (rows) => rows.map(({ value }) => Buffer.from(value).toString("hex")).join())
   })
 

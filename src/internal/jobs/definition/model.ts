@@ -22,7 +22,7 @@ import { logError } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { InvalidData, InvalidId, InvalidOption, JobTooLarge, UndecodableData } from "./errors.ts"
-import { JobKeys } from "./layout.ts"
+import { JobKeys, JobType } from "./layout.ts"
 
 /**
  * Maximum size of a job's encoded data, in bytes. The current and the resubmitted data together must fit in one
@@ -304,7 +304,7 @@ export const getJobKeys = (tenantPrefix: Uint8Array, type: Tuple.Element): JobKe
   let keys = byType.get(mapKey)
   if (keys === undefined) {
     if (byType.size >= MAX_CACHED_TYPES) byType.clear()
-    keys = new JobKeys(tenantPrefix, type)
+    keys = new JobKeys(JobType.prefix(tenantPrefix, [type]))
     byType.set(mapKey, keys)
   }
   return keys
@@ -316,6 +316,13 @@ export interface JobScope {
   readonly tx: Attempt
   readonly keys: JobKeys
 }
+
+/** Returns a `JobScope` for a job type whose definition is not available. */
+export const genericJobScope = (tx: Attempt, type: Tuple.Element): JobScope => ({
+  tx,
+  model: genericModel(type),
+  keys: getJobKeys(tx.prefix, type)
+})
 
 /**
  * Runs an operation in the current transaction. If the transaction attempt has rejected a write, the operation dies

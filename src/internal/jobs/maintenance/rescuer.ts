@@ -35,7 +35,6 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { ChangeTimer, monotonicTimeMillis, sleepUntil } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
@@ -44,12 +43,12 @@ import { requestTask } from "../../tenant/tasks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transactReportingFailures } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
+import { Heartbeats, type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
 import { type JobScope, type JobTypeModel, loopOptions, retryDelay } from "../definition/model.ts"
 import { BatchBudget, runBatches } from "../storage/batchLimits.ts"
 import { deferredWrites } from "../storage/deferredWrites.ts"
 import { hasUnresolvedOutcomes, startResolver } from "../storage/dependents.ts"
-import { prefetchRows, tryLoad } from "../storage/indexes.ts"
+import { prefetchRows, readEnded, tryLoad } from "../storage/indexes.ts"
 import { removeEnded } from "../storage/removal.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 import * as Settings from "../storage/settings.ts"
@@ -94,9 +93,8 @@ const hasHeartbeatBefore = (
   timeoutChangeStamp: Uint8Array
 ): Effect.Effect<boolean> =>
   Effect.map(
-    tx.getRange(keys.heartbeats, Ranges.endOf(keys.heartbeats), { limit: 1, snapshot: true }),
-    ([oldest]) =>
-      oldest !== undefined && Tuple.compareBytes(oldest.key.subarray(keys.heartbeats.length), timeoutChangeStamp) < 0
+    Heartbeats.of(keys).range(tx, { limit: 1, snapshot: true }),
+    ([oldest]) => oldest !== undefined && Tuple.compareBytes(oldest.key![0], timeoutChangeStamp) < 0
   )
 
 const ENDED_STATES = ["finished", "dead"] as const
@@ -114,10 +112,9 @@ export const nextRemovalTime = (
 ): Effect.Effect<number> => {
   const retentionMillis = getRetentionMillis(model, state)
   if (retentionMillis === Infinity) return Effect.succeed(Infinity)
-  const range = keys.endedRange(state)
   return Effect.map(
-    tx.getRange(range.begin, range.end, { limit: 1, snapshot: true }),
-    ([oldest]) => oldest === undefined ? Infinity : keys.endedAt(oldest.key) + retentionMillis
+    readEnded({ keys, tx }, state, { limit: 1, snapshot: true }),
+    ([oldest]) => (oldest?.endedAt ?? Infinity) + retentionMillis
   )
 }
 
@@ -130,8 +127,8 @@ const readStatus = (runtime: JobTypeRuntime, model: JobTypeModel) => {
         observeChanged(tx),
         observeRevoked(tx),
         Settings.read({ model, tx, keys }),
-        tx.get(keys.timeoutChanged, true),
-        tx.getRange(keys.heartbeats, Ranges.endOf(keys.heartbeats), { limit: 1, reverse: true, snapshot: true }),
+        Settings.TimeoutChange.of(keys).get(tx, [], true),
+        Heartbeats.of(keys).range(tx, { limit: 1, reverse: true, snapshot: true }),
         hasUnresolvedOutcomes({ tx, keys }),
         ...ENDED_STATES.map((state) => nextRemovalTime(tx, keys, model, state))
       ])
@@ -142,7 +139,7 @@ const readStatus = (runtime: JobTypeRuntime, model: JobTypeModel) => {
       leaseTimeoutMillis: settings.leaseTimeoutMillis,
       hasUnresolved,
       /** The versionstamp of the newest heartbeat key, or `undefined` if no job is running. */
-      newestStamp: newest?.key.slice(keys.heartbeats.length),
+      newestStamp: newest?.key![0].slice(),
       /** The versionstamp of the last timeout change, unless every running job has had a heartbeat since then. */
       timeoutChangeStamp: changeStamp && (yield* hasHeartbeatBefore({ tx, keys }, changeStamp))
         ? changeStamp
@@ -200,7 +197,8 @@ const rescueBatch =
       tx.add(keys.revokedWatchKey, Counters.encode(0))
       return Effect.undefined
     }
-    const end = Bytes.keyAfter(keys.heartbeat(upTo))
+    const heartbeats = Heartbeats.of(keys)
+    const end = Bytes.keyAfter(heartbeats.pack([upTo]))
     const expireOne = (id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array) => {
       const stored = deferredWrites(tx).storedStamp(keys, id)
       const isCurrent = stored !== undefined && Tuple.equalsBytes(stored, entry.subarray(entry.length - STAMP_BYTES))
@@ -211,29 +209,28 @@ const rescueBatch =
         (delay) => expire(jobScope, id, row, delay !== undefined)
       )
     }
-    return Effect.flatMap(tx.getRange(keys.heartbeats, end, { limit: skip + limit, snapshot: true }), (rows) => {
-      const entries = rows.slice(skip).map(({ key, value }) => ({ key, id: keys.unpackId(value) }))
+    return Effect.flatMap(heartbeats.range(tx, { end, limit: skip + limit, snapshot: true }), (rows) => {
+      const entries = rows.slice(skip).map(({ rawKey, value }) => ({ key: rawKey, id: value?.[0] }))
       return processEntries(runtime, jobScope, entries, skip, true, expireOne)
     })
   }
 
 const cleanBatch = (runtime: JobTypeRuntime, state: EndedState): SweepBatch => (jobScope, limit, skip) => {
-  const { keys, model, tx } = jobScope
+  const { model, tx } = jobScope
   const upTo = Math.floor(tx.timeMillis - getRetentionMillis(model, state))
   if (!Number.isSafeInteger(upTo)) return Effect.undefined
-  const { begin } = keys.endedRange(state)
-  const end = keys.endedBefore(state, upTo)
-  return Effect.flatMap(tx.getRange(begin, end, { limit: skip + limit, snapshot: true }), (rows) => {
-    const entries = rows.slice(skip).map(({ key }) => ({ key, id: keys.lastElement(key, keys.ended) }))
-    return processEntries(
-      runtime,
-      jobScope,
-      entries,
-      skip,
-      false,
-      (id, row, entry) => removeEnded(jobScope, id, row, entry, state)
-    )
-  })
+  return Effect.flatMap(
+    readEnded(jobScope, state, { before: [state, upTo], limit: skip + limit, snapshot: true }),
+    (entries) =>
+      processEntries(
+        runtime,
+        jobScope,
+        entries.slice(skip),
+        skip,
+        false,
+        (id, row, entry) => removeEnded(jobScope, id, row, entry, state)
+      )
+  )
 }
 
 /** Removes the finished jobs whose retention has ended, for a type whose loop this process does not run. */

@@ -22,7 +22,7 @@ import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import { acquireShared } from "../../tenant/sharedResources.ts"
 import { SharedWatch } from "../../transaction/sharedWatch.ts"
 import { damagedRowError } from "../definition/errors.ts"
-import type { JobKeys } from "../definition/layout.ts"
+import { type JobKeys, SchedulesWatch } from "../definition/layout.ts"
 import { elementToMapKey, getJobKeys, type JobTypeModel } from "../definition/model.ts"
 
 /** Maximum number of batches over which conflicting processes spread their claims. */
@@ -74,7 +74,7 @@ export class JobTypeRuntime {
     this.pendingWatch = new SharedWatch(tenant, scope, this.keys.pendingWatchKey)
     this.changedWatch = new SharedWatch(tenant, scope, this.keys.changedWatchKey)
     this.revokedWatch = new SharedWatch(tenant, scope, this.keys.revokedWatchKey)
-    this.schedulesWatch = new SharedWatch(tenant, scope, this.keys.schedulesWatchKey)
+    this.schedulesWatch = new SharedWatch(tenant, scope, SchedulesWatch.prefixOf(this.keys))
   }
 
   /** Whether the runtime has a user other than the maintenance loop (invariant 3). */

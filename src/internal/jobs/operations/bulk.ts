@@ -20,7 +20,7 @@ import { tryLoad } from "../storage/indexes.ts"
 import { removeJob } from "../storage/removal.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 import { resubmit } from "../storage/stateMachine.ts"
-import { encodeCursor, lastCursor, type ListedJob, readPage, toListedJob } from "./list.ts"
+import { cursorAfter, lastCursor, type ListedJob, readPage, toListedJob } from "./list.ts"
 
 /** Maximum number of jobs that one pass scans. */
 const MAX_JOBS_PER_PASS = 200
@@ -66,7 +66,7 @@ const runPass = (
           const budget = new BatchBudget(jobScope.tx)
           let count = 0
           for (const [index, job] of rows.entries()) {
-            if (budget.isExhausted) return { count, next: encodeCursor(jobScope, rows[index - 1]!.key) }
+            if (budget.isExhausted) return { count, next: cursorAfter(jobScope, rows[index - 1]!.key) }
             const matches: unknown = where === undefined || where(toListedJob(model, job))
             if (!matches) continue
             if (matches !== true) {

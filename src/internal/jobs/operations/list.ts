@@ -5,16 +5,16 @@ import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import type { KeyValue } from "../../../Backend.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import * as Counters from "../../encoding/counters.ts"
+import * as Cursor from "../../encoding/cursor.ts"
 import { validateFilterOptions } from "../../encoding/filterOptions.ts"
 import * as Options from "../../encoding/options.ts"
 import type { Page } from "../../encoding/page.ts"
+import type * as Table from "../../table/table.ts"
 import { InvalidOption, type UndecodableData } from "../definition/errors.ts"
-import { type State, STATES } from "../definition/layout.ts"
+import { type State, STATES, Transitions } from "../definition/layout.ts"
 import {
   decodeData,
   type JobScope,
@@ -24,9 +24,9 @@ import {
   withJobScope
 } from "../definition/model.ts"
 import { BatchBudget } from "../storage/batchLimits.ts"
-import { isCurrentIndexKey, isWaiting, tryLoad } from "../storage/indexes.ts"
+import { indexesOf, isCurrentIndexKey, isWaiting, readEnded, tryLoad } from "../storage/indexes.ts"
 import { removeEnded } from "../storage/removal.ts"
-import { decodeRow, readData, type StoredJobRow } from "../storage/row.ts"
+import { JobRows, readData, type StoredJobRow } from "../storage/row.ts"
 
 /**
  * Maximum number of jobs in one page.
@@ -51,31 +51,34 @@ const MAX_PAGE_BYTES = 5_000_000
  */
 export type Counts = { readonly [S in State]: number }
 
+/** Returns the number of jobs that have entered a state, and the number that have left it. */
+export const sumTransitions = (rows: ReadonlyArray<Table.Row<Tuple.Tuple, number>>, state: State) => {
+  const sums = { entered: 0, left: 0 }
+  for (const { key, value = 0 } of rows) {
+    if (key?.[1] === state) sums.left += value
+    if (key?.[2] === state) sums.entered += value
+  }
+  return sums
+}
+
 export const counts = (model: JobTypeModel): Effect.Effect<Counts, never, Transaction> =>
-  withJobScope(model, ({ keys, tx }) => {
-    const { begin, end } = Tuple.range([], keys.transitions)
-    return Effect.map(tx.getRange(begin, end, { snapshot: true }), (rows) => {
-      const sums: Record<string, number> = Object.fromEntries(STATES.map((name) => [name, 0]))
-      for (const row of rows) {
-        const [, from, to] = Tuple.unpack(row.key, keys.transitions.length) as [string, string, string]
-        const transitions = Counters.decode(row.value)
-        if (from in sums) sums[from]! -= transitions
-        if (to in sums) sums[to]! += transitions
-      }
-      return sums as Counts
-    })
-  })
+  withJobScope(
+    model,
+    ({ keys, tx }) =>
+      Effect.map(Transitions.of(keys).range(tx, { snapshot: true }), (rows) =>
+        Object.fromEntries(STATES.map((state) => {
+          const { entered, left } = sumTransitions(rows, state)
+          return [state, entered - left]
+        })) as Counts)
+  )
 
 /** Returns the total number of job attempts that have ever started for the type. */
 export const runs = (model: JobTypeModel): Effect.Effect<number, never, Transaction> =>
-  withJobScope(model, ({ keys, tx }) => {
-    const { begin, end } = Tuple.range([], keys.runTransitions)
-    return Effect.map(tx.getRange(begin, end, { snapshot: true }), (rows) =>
-      rows.reduce((sum, { key, value }) => {
-        const [, to] = Tuple.unpack(key, keys.runTransitions.length)
-        return to === "running" ? sum + Counters.decode(value) : sum
-      }, 0))
-  })
+  withJobScope(model, ({ keys, tx }) =>
+    Effect.map(
+      Transitions.of(keys).range(tx, { within: ["run"], snapshot: true }),
+      (rows) => sumTransitions(rows, "running").entered
+    ))
 
 /**
  * A job as returned by `list`.
@@ -118,84 +121,48 @@ export interface ListOptions {
   readonly cursor?: string | undefined
 }
 
-/** Returns the key ranges that index the jobs in a state, in listing order. */
-const indexRanges = (
-  { keys }: JobScope,
-  state: State | undefined
-): ReadonlyArray<Tuple.KeyRange & { prefix: Uint8Array }> => {
-  const prefixRange = (prefix: Uint8Array) => ({ ...Tuple.range([], prefix), prefix })
-  switch (state) {
-    case undefined:
-      return [prefixRange(keys.jobs)]
-    case "pending":
-      return [
-        prefixRange(keys.immediate),
-        prefixRange(keys.pending),
-        prefixRange(keys.parked),
-        prefixRange(keys.parkedImmediate),
-        prefixRange(keys.waiting)
-      ]
-    case "running":
-      return [prefixRange(keys.leases)]
-    default:
-      return [{ ...keys.endedRange(state), prefix: keys.ended }]
-  }
-}
-
-export const isHex = (text: unknown): text is string => typeof text === "string" && /^([0-9a-f]{2})*$/.test(text)
-
 /** The options of every list of jobs or durable actions. */
 export const LIST_RULES = {
   state: Options.optional(Options.oneOf(...STATES)),
-  limit: Options.optional(Options.integer(1, PAGE_LIMIT), DEFAULT_PAGE_SIZE)
+  limit: Options.optional(Options.integer(1, PAGE_LIMIT), DEFAULT_PAGE_SIZE),
+  cursor: Options.optional(Options.rule(Schema.declare(Cursor.isCursor), Cursor.EXPECTED))
 }
 
-const PAGE_RULES = {
-  ...LIST_RULES,
-  cursor: Options.optional(Options.rule(Schema.declare(isHex), "the cursor of a previous page"))
-}
+/** Returns the cursor of the page that follows an index key. One list can span several indexes of the type. */
+export const cursorAfter = ({ keys }: JobScope, key: Uint8Array): string =>
+  Cursor.encode(Bytes.keyAfter(key), keys.prefix)
 
-/** Encodes an index key as a cursor: the key without the type's prefix, in hexadecimal. */
-export const encodeCursor = ({ keys }: JobScope, key: Uint8Array): string =>
-  Bytes.toHex(key.subarray(keys.prefix.length))
-
-const decodeCursor = ({ keys }: JobScope, cursor: string | undefined): Uint8Array | undefined =>
-  cursor === undefined ? undefined : Bytes.concat(keys.prefix, Bytes.fromHex(cursor))
-
-/** List options with an inclusive upper bound, which lets a scan finish while jobs are being added. */
+/** List options with a cursor at which the list ends, which lets a scan finish while jobs are being added. */
 interface BoundedListOptions extends ListOptions {
   readonly upTo?: string | undefined
 }
 
-/** Returns the cursor of the last entry in a state, or in all states. Returns `undefined` if there are no entries. */
+/** Returns the cursor after the last entry in a state, or in all states. Returns `undefined` if there are no entries. */
 export const lastCursor = (
   model: JobTypeModel,
   state: State | undefined
 ): Effect.Effect<string | undefined, never, Transaction> =>
   withJobScope(model, (jobScope) =>
     Effect.gen(function*() {
-      for (const { begin, end } of indexRanges(jobScope, state).toReversed()) {
-        const [last] = yield* jobScope.tx.getRange(begin, end, { limit: 1, reverse: true, snapshot: true })
-        if (last !== undefined) return encodeCursor(jobScope, last.key)
+      for (const [index, range] of indexesOf(jobScope.keys, state).toReversed()) {
+        const [last] = yield* index.range(jobScope.tx, { ...range, limit: 1, reverse: true, snapshot: true })
+        if (last !== undefined) return cursorAfter(jobScope, last.rawKey)
       }
       return undefined
     }))
 
-/** Reads up to `limit + 1` index entries, across the ranges of the state. */
-const readIndexEntries = Effect.fnUntraced(function*(jobScope: JobScope, options: BoundedListOptions, limit: number) {
-  const { keys, tx } = jobScope
-  const from = decodeCursor(jobScope, options.cursor)
-  const last = decodeCursor(jobScope, options.upTo)
-  const rows: Array<KeyValue & { readonly id: Tuple.Element | undefined }> = []
-  for (const range of indexRanges(jobScope, options.state)) {
-    const begin = from !== undefined && Tuple.compareBytes(from, range.begin) >= 0 ? Bytes.keyAfter(from) : range.begin
-    const end = last !== undefined && Tuple.compareBytes(last, range.end) < 0 ? Bytes.keyAfter(last) : range.end
-    if (rows.length > limit || Tuple.compareBytes(begin, end) >= 0) continue
-    const entries = yield* tx.getRange(begin, end, { limit: limit + 1 - rows.length, snapshot: true })
-    for (const row of entries) rows.push({ ...row, id: keys.lastElement(row.key, range.prefix) })
+/** Reads up to `limit + 1` index entries, across the indexes of the state. */
+const readIndexEntries = Effect.fnUntraced(
+  function*({ keys, tx }: JobScope, options: BoundedListOptions, limit: number) {
+    const rows: Array<Table.Row<Tuple.Tuple, unknown>> = []
+    for (const [index, all] of indexesOf(keys, options.state)) {
+      const range = Cursor.narrow(Cursor.narrow(all, keys.prefix, options.cursor), keys.prefix, options.upTo, true)
+      if (rows.length > limit || Tuple.equalsBytes(range.begin, range.end)) continue
+      rows.push(...yield* index.range(tx, { ...range, limit: limit + 1 - rows.length, snapshot: true }))
+    }
+    return rows.map(({ key, rawKey }) => ({ key: rawKey, id: key?.at(-1) }))
   }
-  return rows
-})
+)
 
 /** Returns whether an index entry matches the job's row. A damaged row can leave stale entries behind. */
 const isCurrentEntry = (
@@ -255,7 +222,7 @@ export const readPage = (
 ): Effect.Effect<StoredJobPage, InvalidOption, Transaction> =>
   withJobScope(model, (jobScope) =>
     Effect.gen(function*() {
-      const options = { ...yield* parseOptions(model, PAGE_RULES, input), upTo: input?.upTo }
+      const options = { ...yield* parseOptions(model, LIST_RULES, input), upTo: input?.upTo }
       const { limit } = options
       const { keys, tx } = jobScope
       const entries = yield* readIndexEntries(jobScope, options, limit)
@@ -264,15 +231,14 @@ export const readPage = (
       let index = 0
       for (; index < Math.min(limit, entries.length) && bytes < MAX_PAGE_BYTES; index++) {
         const { id, key } = entries[index]!
-        const stored = id === undefined ? undefined : yield* tx.get(keys.job(id), true)
-        const row = stored === undefined ? undefined : decodeRow(stored)
+        const row = id === undefined ? undefined : yield* JobRows.of(keys).get(tx, [id], true)
         if (id === undefined || row === undefined || !isCurrentEntry(jobScope, options.state, id, row, key)) continue
         const { data } = yield* readData(tx, keys, id, row)
         bytes += data.length
         rows.push({ key, id, row, data })
       }
       const last = entries[index - 1]
-      const cursor = index < entries.length && last !== undefined ? encodeCursor(jobScope, last.key) : undefined
+      const cursor = index < entries.length && last !== undefined ? cursorAfter(jobScope, last.key) : undefined
       return { rows, scanned: index, cursor }
     }))
 
@@ -290,16 +256,12 @@ export const removeOldestDead = (
       const invalid = validateFilterOptions(options, ["limit"])
       if (invalid !== undefined) return yield* new InvalidOption({ type: model.type, ...invalid })
       yield* parseOptions(model, LIST_RULES, options)
-      const { keys, tx } = jobScope
-      const { begin, end } = keys.endedRange("dead")
-      const rows = yield* tx.getRange(begin, end, { limit: options.limit ?? PAGE_LIMIT })
       let count = 0
-      const budget = new BatchBudget(tx)
-      for (const entry of rows) {
-        const id = keys.lastElement(entry.key, keys.ended)
-        const row = id === undefined ? "unreadable" : yield* tryLoad(jobScope, id)
-        if (id === undefined || row === "unreadable") continue
-        yield* removeEnded(jobScope, id, row, entry.key, "dead")
+      const budget = new BatchBudget(jobScope.tx)
+      for (const { id, key } of yield* readEnded(jobScope, "dead", { limit: options.limit ?? PAGE_LIMIT })) {
+        const row = yield* tryLoad(jobScope, id)
+        if (row === "unreadable") continue
+        yield* removeEnded(jobScope, id, row, key, "dead")
         count++
         budget.recordJob(row?.parents?.count ?? 0)
         if (budget.isExhausted) break

@@ -46,7 +46,7 @@ import { addInScope } from "../operations/operations.ts"
 import { tryLoad } from "../storage/indexes.ts"
 import { hasEnded } from "../storage/parents.ts"
 import { type CronOptions, type CronSchedule, parseCronOptions } from "./options.ts"
-import * as Row from "./row.ts"
+import { type Row, Schedules } from "./row.ts"
 
 /** Maximum number of occurrences that one transaction handles. The next transaction continues with the rest. */
 const MAX_OCCURRENCES_PER_TRANSACTION = 100
@@ -101,13 +101,14 @@ const formatTime = (millis: number): string => DateTime.formatIso(DateTime.makeU
  */
 const resolveStart = (
   schedule: CronSchedule,
-  row: Row.Row | "damaged" | undefined,
+  stored: { readonly value: Row | undefined } | undefined,
   { watermarkMillis }: SchedulerState,
   now: number
 ): { readonly from: number; readonly warning?: string } => {
-  if (row === undefined) return { from: now }
+  if (stored === undefined) return { from: now }
+  const row = stored.value
   const localWatermark = Math.min(watermarkMillis ?? now, now)
-  if (row === "damaged") return { from: localWatermark, warning: "was restarted because its stored row cannot be read" }
+  if (row === undefined) return { from: localWatermark, warning: "was restarted because its stored row cannot be read" }
   if (row.identity !== schedule.identity) {
     return watermarkMillis === undefined
       ? { from: now, warning: `was restarted because its expression changed from ${row.expression} (${row.timeZone})` }
@@ -139,7 +140,7 @@ const resolveStart = (
 
 const effectiveCatchUpWindow = (
   { catchUpWindowMillis, recurrence }: CronSchedule,
-  { watermarkMillis }: Row.Row
+  { watermarkMillis }: Row
 ): number => {
   const first = recurrence.next(watermarkMillis)
   const second = first === undefined ? undefined : recurrence.next(first)
@@ -214,7 +215,8 @@ const addJob = (
 const runIteration = Effect.fnUntraced(
   function*(jobScope: JobScope, schedule: CronSchedule, state: SchedulerState, observed: ObservedValue) {
     const now = jobScope.tx.timeMillis
-    const stored = yield* Row.read(jobScope, schedule.name)
+    const schedules = Schedules.of(jobScope.keys)
+    const stored = yield* schedules.read(jobScope.tx, [schedule.name])
     const isFirst = state.watermarkMillis === undefined
     // A missing row means that the schedule was removed (invariant 6).
     const { epoch } = jobScope.tx
@@ -226,7 +228,7 @@ const runIteration = Effect.fnUntraced(
       return { ...state, wakeAtMillis: now, logEntries: [], observed }
     }
     const { from, warning } = resolveStart(schedule, stored, state, now)
-    const row = stored === "damaged" ? undefined : stored
+    const row = stored?.value
     const isPaused = row?.isPaused === true
     const due: DueOccurrences = isPaused
       ? { occurrences: [], watermarkMillis: from, hasMore: false }
@@ -242,7 +244,7 @@ const runIteration = Effect.fnUntraced(
     }
     const nextMillis = schedule.recurrence.next(due.hasMore ? due.watermarkMillis : Math.max(due.watermarkMillis, now))
     if (row === undefined || needsWrite(schedule, row, isFirst, due, from, now)) {
-      Row.write(jobScope, schedule.name, {
+      schedules.set(jobScope.tx, [schedule.name], {
         identity: schedule.identity,
         expression: schedule.source.cron,
         timeZone: schedule.source.timeZone,
@@ -272,7 +274,7 @@ const runIteration = Effect.fnUntraced(
  */
 const needsWrite = (
   schedule: CronSchedule,
-  row: Row.Row,
+  row: Row,
   isFirst: boolean,
   due: DueOccurrences,
   from: number,

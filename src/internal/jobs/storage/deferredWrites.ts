@@ -16,7 +16,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
-import { type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
+import { Heartbeats, type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
 
 interface LeaseUpdate {
   readonly keys: JobKeys
@@ -111,15 +111,15 @@ export class DeferredWrites {
     for (const mapKey of this.#leases.size === 0 ? [] : [...this.#leases.keys()].sort()) {
       const lease = this.#leases.get(mapKey)!
       if (!lease.isDirty) continue
-      if (lease.storedStamp !== undefined) tx.clear(lease.keys.heartbeat(lease.storedStamp))
+      const heartbeats = Heartbeats.of(lease.keys)
+      if (lease.storedStamp !== undefined) heartbeats.clear(tx, [lease.storedStamp])
       if (!lease.isRunning) {
         if (lease.storedStamp !== undefined) tx.clear(lease.key)
         continue
       }
       const stamp = lease.newStamp = new Uint8Array(STAMP_BYTES).fill(0xff, 0, USER_VERSION_POSITION)
       Bytes.writeUint16(stamp, USER_VERSION_POSITION, tx.nextUserVersion())
-      const heartbeatKey = lease.keys.heartbeat(stamp)
-      tx.setVersionstampedKey(heartbeatKey, lease.keys.heartbeats.length, lease.keys.packId(lease.id))
+      tx.setVersionstampedKey(heartbeats.pack([stamp]), heartbeats.prefix.length, Heartbeats.value.encode([lease.id]))
       tx.setVersionstampedValue(lease.key, stamp, 0)
     }
     for (const watchKey of this.#watchKeys) {

@@ -20,56 +20,41 @@
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
 import { hash } from "node:crypto"
-import type { KeyValue } from "../../../Backend.ts"
-import * as Tuple from "../../../Tuple.ts"
+import type * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { requestTaskUnsafe } from "../../tenant/tasks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { ParentNotFound } from "../definition/errors.ts"
-import type { DependentsId, JobKeys } from "../definition/layout.ts"
-import { elementToMapKey, type JobScope, loopOptions } from "../definition/model.ts"
+import type { DependentsId } from "../definition/layout.ts"
+import { elementToMapKey, genericJobScope, type JobScope, loopOptions } from "../definition/model.ts"
 import { MAX_BATCH_BYTES, runBatches } from "./batchLimits.ts"
 import { type JobEnding, sendContinuation } from "./continuations.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { reportFailure } from "./failureEvents.ts"
 import { currentOrder, load, tryLoad, writeJob } from "./indexes.ts"
 import {
-  genericJobScope,
+  Dependents,
+  DependentsIds,
   hasEnded,
-  isValidOutcome,
   type JobOutcome,
   loadOutcome,
-  readParent,
+  Outcomes,
+  ParentData,
+  Parents,
   readParents,
   writeParent,
   writeParentOutcome
 } from "./parents.ts"
-import {
-  isDependentsId,
-  isIntegerAtLeast,
-  type ParentSummary,
-  readData,
-  type StoredJobRow,
-  truncateError
-} from "./row.ts"
+import { type ParentSummary, readData, type StoredJobRow, truncateError } from "./row.ts"
 
 /** Maximum number of dependents per parent that the transaction ending the parent resolves (invariant 3). */
 const MAX_INLINE_DEPENDENTS = 100
 
 /** Transaction size, in bytes, above which all remaining dependents are left to the background resolver. */
 const MAX_INLINE_BYTES = 1_000_000
-
-/**
- * Number of tuple elements in a dependent key after the type's prefix: the tag, the two parts of the `DependentsId`,
- * and the dependent's type and id.
- */
-const DEPENDENT_KEY_ELEMENTS = 5
 
 /** A job that has ended and has dependents to resolve. */
 interface EndedParent {
@@ -105,9 +90,9 @@ const registerDependent = Effect.fnUntraced(
     const dependentsId = row.dependentsId ?? (yield* newDependentsId(jobScope))
     if (row.dependentsId === undefined) {
       writeJob(jobScope, parent.id, row, { ...row, dependentsId })
-      child.tx.set(jobScope.keys.dependentsId(parent.id), packValue(dependentsId))
+      DependentsIds.of(jobScope.keys).set(child.tx, [parent.id], dependentsId)
     }
-    child.tx.set(jobScope.keys.dependent(dependentsId, child.model.type, id), packValue(index))
+    Dependents.of(jobScope.keys).set(child.tx, [...dependentsId, child.model.type, id], index)
     writeParent(child, id, index, { ...parent, dependentsId, state: "waiting", error: "" })
   }
 )
@@ -206,13 +191,11 @@ export const clearParentLinks = Effect.fnUntraced(function*(child: JobScope, id:
   const { keys, model, tx } = child
   for (const { dependentsId, state: parentState, type } of yield* readParents(child, id)) {
     if (parentState === "waiting" && dependentsId !== undefined) {
-      tx.clear(genericJobScope(tx, type).keys.dependent(dependentsId, model.type, id))
+      Dependents.in(tx.prefix, [type]).clear(tx, [...dependentsId, model.type, id])
     }
   }
-  const parents = keys.parentRange(id)
-  tx.clearRange(parents.begin, parents.end)
-  const data = keys.parentDataRange(id)
-  tx.clearRange(data.begin, data.end)
+  Parents.of(keys).clear(tx, [id])
+  ParentData.of(keys).clear(tx, [id])
 })
 
 /**
@@ -259,11 +242,11 @@ const resolveDependents = (
  */
 export const resolveDependentsOfDamaged = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<void> => {
   const { keys, model: { type }, tx } = jobScope
-  return Effect.flatMap(tx.get(keys.dependentsId(id)), (bytes) => {
-    const dependentsId: unknown = bytes === undefined ? undefined : Result.getOrUndefined(unpackZeroCopy(bytes))
-    const outcome: JobOutcome = { state: "removed", error: "", data: undefined }
-    return isDependentsId(dependentsId) ? resolveCascade(tx, { type, id, dependentsId, outcome }) : Effect.void
-  })
+  const outcome: JobOutcome = { state: "removed", error: "", data: undefined }
+  return Effect.flatMap(
+    DependentsIds.of(keys).get(tx, [id]),
+    (dependentsId) => dependentsId ? resolveCascade(tx, { type, id, dependentsId, outcome }) : Effect.void
+  )
 }
 
 /**
@@ -274,7 +257,7 @@ const resolveCascade = Effect.fnUntraced(function*(tx: Attempt, first: EndedPare
   const worklist = [first]
   // The list grows during the loop, because a dependent that becomes dead can have dependents of its own.
   for (const ended of worklist) {
-    tx.clear(genericJobScope(tx, ended.type).keys.dependentsId(ended.id))
+    DependentsIds.in(tx.prefix, [ended.type]).clear(tx, [ended.id])
     const batch = tx.size > MAX_INLINE_BYTES ? undefined : yield* resolveBatch(tx, ended, MAX_INLINE_DEPENDENTS, 0)
     worklist.push(...batch?.newlyDead ?? [])
     if (batch?.isDone !== true) yield* deferResolution(tx, ended)
@@ -298,13 +281,19 @@ const resolveBatch = Effect.fnUntraced(function*(
   limit: number,
   skip: number
 ): Effect.fn.Return<ResolvedBatch> {
-  const { keys } = genericJobScope(tx, ended.type)
-  const { begin, end } = keys.dependentRange(ended.dependentsId)
-  const rows = yield* tx.getRange(begin, end, { limit: skip + limit + 1 })
-  const children = rows.slice(skip, skip + limit).map((row) => decodeDependentEntry(tx, keys, row))
+  const rows = yield* Dependents.in(tx.prefix, [ended.type]).range(tx, {
+    within: ended.dependentsId,
+    limit: skip + limit + 1
+  })
+  // `child` is `undefined` if the key is damaged, and `index` if the value is damaged (invariant 6).
+  const children = rows.slice(skip, skip + limit).map(({ key, rawKey, value }) => ({
+    key: rawKey,
+    index: value,
+    child: key && { jobScope: genericJobScope(tx, key[2]), id: key[3] }
+  }))
   yield* tx.prefetch(() =>
     children.flatMap(({ child, index = 0 }) =>
-      child === undefined ? [] : [child.jobScope.keys.job(child.id), child.jobScope.keys.parent(child.id, index)]
+      child ? [child.jobScope.keys.job(child.id), Parents.of(child.jobScope.keys).pack([child.id, index])] : []
     )
   )
   const newlyDead: Array<EndedParent> = []
@@ -322,22 +311,6 @@ const resolveBatch = Effect.fnUntraced(function*(
   }
   return { newlyDead, resolved, unreadable, isDone: skip + unreadable === 0 && resolved === rows.length }
 })
-
-/**
- * Decodes a dependent entry into the dependent job (`child`) and the parent's position among that job's parents
- * (`index`). `child` is `undefined` if the key is damaged, and `index` is `undefined` if the value is damaged
- * (invariant 6).
- */
-const decodeDependentEntry = (tx: Attempt, keys: JobKeys, { key, value }: KeyValue) => {
-  const elements = unpackOrEmpty(key, keys.prefix)
-  const [type, id] = elements.slice(-2)
-  const index = Result.getOrUndefined(unpackZeroCopy(value))
-  return {
-    key,
-    index: isIntegerAtLeast(index, 0) ? index : undefined,
-    child: elements.length === DEPENDENT_KEY_ELEMENTS ? { jobScope: genericJobScope(tx, type!), id: id! } : undefined
-  }
-}
 
 /**
  * Records a parent's outcome in one dependent. Returns an `EndedParent` if the dependent becomes dead as a result and
@@ -358,10 +331,10 @@ const resolveDependent = Effect.fnUntraced(function*(
   const index = storedIndex ??
     (yield* readParents(jobScope, id)).find((parent) => sameDependentsId(parent.dependentsId, dependentsId))?.index
   if (index === undefined) return undefined
-  const stored = yield* readParent(jobScope, id, index)
+  const stored = yield* Parents.of(jobScope.keys).read(jobScope.tx, [id, index])
   // Skip a dependent that was already resolved, or was removed and added again (invariant 4).
-  const isWaiting = stored === "damaged" ||
-    (stored?.state === "waiting" && sameDependentsId(stored.dependentsId, dependentsId))
+  const isWaiting = stored?.damage !== undefined ||
+    (stored?.value?.state === "waiting" && sameDependentsId(stored.value.dependentsId, dependentsId))
   if (!isWaiting) return undefined
   writeParentOutcome(jobScope, id, index, { type, id: parentId, dependentsId, state: "waiting", error: "" }, outcome)
   if (row.state !== "pending" || parents.remaining === 0) return undefined
@@ -417,20 +390,15 @@ const markDead = Effect.fnUntraced(function*(
 const deferResolution = (tx: Attempt, { outcome, dependentsId, id, type }: EndedParent): Effect.Effect<void> =>
   Effect.withFiber(({ context }) => {
     const { keys } = genericJobScope(tx, type)
-    tx.set(
-      keys.outcome(dependentsId),
-      packValue([Tuple.pack([id]), outcome.state, outcome.error, outcome.data ?? null])
-    )
+    Outcomes.of(keys).set(tx, dependentsId, { ...outcome, parentId: [id] })
     deferredWrites(tx).notify(keys.changedWatchKey)
     tx.onCommit.push(() => startResolver(tx.keyspace as TenantRuntime, type, context))
     return Effect.void
   })
 
 /** Returns whether the type has outcome records that the resolver must still process. */
-export const hasUnresolvedOutcomes = ({ keys, tx }: Pick<JobScope, "keys" | "tx">): Effect.Effect<boolean> => {
-  const { begin, end } = Tuple.range([], keys.outcomes)
-  return Effect.map(tx.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
-}
+export const hasUnresolvedOutcomes = ({ keys, tx }: Pick<JobScope, "keys" | "tx">): Effect.Effect<boolean> =>
+  Outcomes.of(keys).has(tx, [], true)
 
 /** Runs the background resolver, which processes all outcome records of a type. */
 export const startResolver = (tenant: TenantRuntime, type: Tuple.Element, context: Context.Context<never>): void => {
@@ -455,31 +423,14 @@ const resolveNextBatch = (type: Tuple.Element) =>
     { after, skip }: ResolverCursor,
     limit: number
   ): Effect.fn.Return<ResolverCursor | undefined> {
-    const { keys } = genericJobScope(tx, type)
-    const { begin, end } = Tuple.range([], keys.outcomes)
-    const [item] = yield* tx.getRange(after === undefined ? begin : Bytes.keyAfter(after), end, { limit: 1 })
+    const outcomes = Outcomes.in(tx.prefix, [type])
+    const [item] = yield* outcomes.range(tx, { begin: after && Bytes.keyAfter(after), limit: 1 })
     if (item === undefined) return undefined
-    const ended = decodeOutcomeRecord(type, item.key.subarray(keys.outcomes.length), item.value)
-    if (ended === undefined) return { after: item.key, skip: 0 }
+    const next = { after: item.rawKey, skip: 0 }
+    if (item.damage !== undefined) return next
+    const ended = { type, id: item.value.parentId[0], dependentsId: item.key, outcome: item.value }
     const { newlyDead, isDone, unreadable, resolved } = yield* resolveBatch(tx, ended, limit, skip)
     for (const deadJob of newlyDead) yield* resolveCascade(tx, deadJob)
-    if (isDone) tx.clear(item.key)
-    return isDone || resolved + unreadable === 0 ? { after: item.key, skip: 0 } : { after, skip: skip + unreadable }
+    if (isDone) outcomes.remove(tx, item)
+    return isDone || resolved + unreadable === 0 ? next : { after, skip: skip + unreadable }
   })
-
-/** Decodes an outcome record. Returns `undefined` if it is malformed. */
-const decodeOutcomeRecord = (
-  type: Tuple.Element,
-  packedDependentsId: Uint8Array,
-  value: Uint8Array
-): EndedParent | undefined => {
-  const dependentsId = Result.getOrUndefined(Tuple.unpackResult(packedDependentsId))
-  const fields = Result.getOrUndefined(unpackZeroCopy(value))
-  if (!isDependentsId(dependentsId) || !Array.isArray(fields) || !(fields[0] instanceof Uint8Array)) return undefined
-  const [packedId, state, error, data] = fields
-  const id = unpackOrEmpty(packedId)[0]
-  if (id === undefined || !isValidOutcome(state, error) || !(data === null || data instanceof Uint8Array)) {
-    return undefined
-  }
-  return { type, id, dependentsId, outcome: { state, error, data: data ?? undefined } }
-}

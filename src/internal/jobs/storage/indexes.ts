@@ -20,13 +20,27 @@ import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
+import type * as Table from "../../table/table.ts"
 import { recordChange } from "../../tenant/keyWatcher.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { damagedRowError, Halt } from "../definition/errors.ts"
-import type { JobKeys, State } from "../definition/layout.ts"
+import {
+  Ended,
+  Immediate,
+  type JobKeys,
+  Leases,
+  ParkedImmediate,
+  ParkedScheduled,
+  Requesters,
+  RunningCounts,
+  Scheduled,
+  type State,
+  toPosition,
+  Waiting
+} from "../definition/layout.ts"
 import { compareClaimOrder, type JobScope } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
-import { decodeRow, type StoredJobRow, writeRow } from "./row.ts"
+import { decodeRow, JobRows, type StoredJobRow, writeRow } from "./row.ts"
 
 /**
  * Loads a job's row, and its lease key if it is running. Returns `"unreadable"` for a damaged row, so that bulk
@@ -85,7 +99,7 @@ const removeFromIndex = (tx: Attempt, keys: JobKeys, id: Tuple.Element, row: Sto
     return tx.clear(entry)
   }
   deferredWrites(tx).updateLease(keys, id, false)
-  if (row.concurrencyKey !== undefined) tx.add(keys.runningCount(row.concurrencyKey), Counters.MINUS_ONE)
+  if (row.concurrencyKey !== undefined) RunningCounts.of(keys).add(tx, [row.concurrencyKey], -1)
 }
 
 const addToIndex = (tx: Attempt, keys: JobKeys, id: Tuple.Element, row: StoredJobRow): void => {
@@ -97,7 +111,7 @@ const addToIndex = (tx: Attempt, keys: JobKeys, id: Tuple.Element, row: StoredJo
     return tx.set(entry, EMPTY)
   }
   deferredWrites(tx).updateLease(keys, id, true)
-  if (row.concurrencyKey !== undefined) tx.add(keys.runningCount(row.concurrencyKey), Counters.PLUS_ONE)
+  if (row.concurrencyKey !== undefined) RunningCounts.of(keys).add(tx, [row.concurrencyKey], 1)
 }
 
 const EMPTY = new Uint8Array(0)
@@ -116,21 +130,53 @@ export const indexKey = (keys: JobKeys, id: Tuple.Element, row: StoredJobRow): U
   const { order, priority, scheduledAt } = row
   switch (row.state) {
     case "pending":
-      if (isWaiting(row)) return keys.waitingJob(id)
+      if (isWaiting(row)) return Waiting.of(keys).pack([id])
       if (order === undefined) {
         return row.isParked
-          ? keys.parkedJob(row.concurrencyKey!, { id, priority, scheduledAt })
-          : keys.pendingJob({ id, priority, scheduledAt })
+          ? ParkedScheduled.of(keys).pack([row.concurrencyKey!, 0 - priority, scheduledAt, id])
+          : Scheduled.of(keys).pack([0 - priority, scheduledAt, id])
       }
       return row.isParked
-        ? keys.parkedImmediateJob(row.concurrencyKey!, { id, priority, scheduledAt, order })
-        : keys.immediateJob({ id, priority, scheduledAt, order })
+        ? ParkedImmediate.of(keys).pack([row.concurrencyKey!, 0 - priority, order, scheduledAt, id])
+        : Immediate.of(keys).pack([0 - priority, order, scheduledAt, id])
     case "running":
       return undefined
     default:
-      return keys.endedJob(row.state, row.endedAt, id)
+      return Ended.of(keys).pack([row.state, row.endedAt, id])
   }
 }
+
+/** An index whose keys end with the id of a job. */
+export type JobIndex = Table.Rows<any, any>
+
+/** Returns the indexes that hold the jobs in a state, in listing order, each with the range of those jobs. */
+export const indexesOf = (
+  keys: JobKeys,
+  state: State | undefined
+): ReadonlyArray<readonly [JobIndex, Tuple.KeyRange]> => {
+  if (state === "finished" || state === "dead") return [[Ended.of(keys), Ended.of(keys).bounds({ within: [state] })]]
+  const tables = state === "pending"
+    ? [Immediate, Scheduled, ParkedScheduled, ParkedImmediate, Waiting]
+    : [state === "running" ? Leases : JobRows]
+  return tables.map((table) => [table.of(keys), table.of(keys).bounds()])
+}
+
+/** An index entry and its job. */
+export interface IndexEntry {
+  readonly key: Uint8Array
+  readonly id: Tuple.Element
+}
+
+/** Reads the oldest entries of ended jobs. An invalid key gets the id `null`, and so is an orphan (invariant 4). */
+export const readEnded = (
+  { keys, tx }: Pick<JobScope, "keys" | "tx">,
+  state: "finished" | "dead",
+  options: Omit<Table.RangeOptions<readonly ["finished" | "dead", number]>, "within">
+): Effect.Effect<ReadonlyArray<IndexEntry & { readonly endedAt: number }>> =>
+  Effect.map(
+    Ended.of(keys).range(tx, { ...options, within: [state] }),
+    (rows) => rows.map(({ key, rawKey }) => ({ key: rawKey, endedAt: key?.[1] ?? 0, id: key?.[2] ?? null }))
+  )
 
 /** Returns whether `entry` is the index key that the job's row implies. */
 export const isCurrentIndexKey = (
@@ -176,8 +222,8 @@ export const writeJob = (
   const to = after?.state ?? "none"
   if (from !== to) tx.add(keys.transition(from, to), Counters.PLUS_ONE)
   writeRow(tx, keys, id, before, after)
-  if (before === undefined && after?.requester !== undefined) tx.set(keys.requestedJob(after.requester, id), EMPTY)
-  if (after === undefined && before?.requester !== undefined) tx.clear(keys.requestedJob(before.requester, id))
+  if (before === undefined && after?.requester !== undefined) Requesters.of(keys).set(tx, [after.requester, id], null)
+  if (after === undefined && before?.requester !== undefined) Requesters.of(keys).clear(tx, [before.requester, id])
   // A new job cannot have subscribers yet.
   if (before !== undefined && before.revision !== after?.revision) notifyChange(tx, keys, id)
   if (from === "running" && to !== "running" && model.maxRunning !== Infinity) {
@@ -208,15 +254,12 @@ export const writeJobAndUnpark = (
  * see a count of one, and neither would clear it.
  */
 export const clearZeroRunningCount = ({ keys, tx }: JobScope, concurrencyKey: Tuple.Element): Effect.Effect<void> => {
-  const counterKey = keys.runningCount(concurrencyKey)
-  return Effect.map(tx.get(counterKey), (bytes) => Counters.decode(bytes) <= 0 ? tx.clear(counterKey) : undefined)
+  const counts = RunningCounts.of(keys)
+  return Effect.map(
+    counts.get(tx, [concurrencyKey]),
+    (count = 0) => count <= 0 ? counts.clear(tx, [concurrencyKey]) : undefined
+  )
 }
-
-/** Returns the two sorted ranges that hold a concurrency key's parked jobs. */
-const parkedRanges = (keys: JobKeys, concurrencyKey: Tuple.Element): ReadonlyArray<Tuple.KeyRange> => [
-  keys.parkedImmediateRange(concurrencyKey),
-  keys.parkedRange(concurrencyKey)
-]
 
 /**
  * Moves the first parked job of a concurrency key back to the pending queue, skipping unreadable rows.
@@ -227,17 +270,17 @@ const parkedRanges = (keys: JobKeys, concurrencyKey: Tuple.Element): ReadonlyArr
 export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, concurrencyKey: Tuple.Element) {
   const { keys, model, tx } = jobScope
   const compare = compareClaimOrder(model)
-  const ranges = parkedRanges(keys, concurrencyKey).map(({ begin, end }) => ({ begin, end }))
+  const ranges = [ParkedImmediate.of(keys), ParkedScheduled.of(keys)].map((rows: JobIndex) => ({
+    rows,
+    ...rows.bounds({ within: [concurrencyKey] })
+  }))
   for (;;) {
-    const heads = yield* Effect.forEach(
-      ranges,
-      (range) => Effect.map(tx.getRange(range.begin, range.end, { limit: 1 }), ([first]) => ({ range, first })),
-      { concurrency: "unbounded" }
-    )
-    const [next] = heads.flatMap(({ first, range }) => {
-      if (first === undefined) return []
-      return [{ range, entry: first.key, position: keys.decodeParkedKey(first.key) }]
-    }).sort((a, b) => a.position === undefined || b.position === undefined ? 0 : compare(a.position, b.position))
+    const heads = yield* Effect.forEach(ranges, (range) =>
+      Effect.map(
+        range.rows.range(tx, { begin: range.begin, end: range.end, limit: 1 }),
+        (found) => found.map(({ key, rawKey }) => ({ range, entry: rawKey, position: key && toPosition(key.slice(1)) }))
+      ), { concurrency: "unbounded" })
+    const [next] = heads.flat().sort((a, b) => a.position && b.position ? compare(a.position, b.position) : 0)
     if (next === undefined) return
     const { position, entry, range } = next
     const row = position === undefined ? "unreadable" : yield* tryLoad(jobScope, position.id)

@@ -1,6 +1,6 @@
 /**
  * The manifest of a job type. It holds the redaction mask of the type's data, for tools that do not have the
- * definition, and is stored at `<library> "j" <type> "manifest"`.
+ * definition.
  *
  * The first worker of a tenant layer updates the manifest, as does the first producer of a type with redacted data.
  * Masks are merged, so data that one version of the application redacts stays redacted even if another version does not
@@ -18,20 +18,16 @@ import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { mergeMasks } from "../../encoding/maskVersions.ts"
 import { type Mask, SECRET, UNKNOWN } from "../../encoding/redactionMask.ts"
 import { decodeMask, encodeMask, marksSecret } from "../../encoding/storedMask.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import { ManifestCache } from "../../tenant/manifestCache.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CHUNK_BYTES } from "../../transaction/chunks.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { getJobKeys, type JobTypeModel } from "../definition/model.ts"
+import { JobType } from "../definition/layout.ts"
+import { type JobTypeModel } from "../definition/model.ts"
 
 const FORMAT = 1
-
-const manifestKey = (tenantPrefix: Uint8Array, type: Tuple.Element): Uint8Array =>
-  Tuple.pack(["manifest"], getJobKeys(tenantPrefix, type).prefix)
-
-/** Reads a type's redaction mask. Returns `undefined` if there is no valid manifest. */
-export const readJobManifest = (tx: Attempt, type: Tuple.Element): Effect.Effect<Mask | undefined> =>
-  Effect.map(tx.get(manifestKey(tx.prefix, type), true), decode)
 
 const decode = (bytes: Uint8Array | undefined): Mask | undefined => {
   const data = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
@@ -42,6 +38,25 @@ const encode = (mask: Mask): Uint8Array => {
   const bytes = packValue([FORMAT, encodeMask(mask)])
   return bytes.length <= CHUNK_BYTES ? bytes : packValue([FORMAT, encodeMask(SECRET)])
 }
+
+export const Manifest = Table.make(JobType, "manifest", {
+  key: [],
+  value: Value.custom(encode, decode),
+  about: "The redaction mask of the data."
+})
+
+export const Retention = Table.make(JobType, "retention", {
+  key: [],
+  value: Value.custom(Bytes.encodeFloat64, (bytes) => {
+    const millis = bytes.length === 8 ? Bytes.viewAt(bytes, 0).getFloat64(0) : NaN
+    return millis >= 0 ? millis : undefined
+  }),
+  about: "The retention of a workflow's executions."
+})
+
+/** Reads a type's redaction mask. Returns `undefined` if there is no valid manifest. */
+export const readJobManifest = (tx: Attempt, type: Tuple.Element): Effect.Effect<Mask | undefined> =>
+  Manifest.in(tx.prefix, [type]).get(tx, [], true)
 
 const manifestCache = new ManifestCache()
 
@@ -56,15 +71,9 @@ export const writeJobManifest = (model: JobTypeModel): Effect.Effect<void, never
       )
   )
 
-const retentionKey = (tx: Attempt, type: Tuple.Element): Uint8Array =>
-  Tuple.pack(["retention"], getJobKeys(tx.prefix, type).prefix)
-
 /** Reads the stored retention of finished jobs, in milliseconds. A damaged value counts as `Infinity`. */
 export const readRetention = (tx: Attempt, type: Tuple.Element): Effect.Effect<number | undefined> =>
-  Effect.map(tx.get(retentionKey(tx, type)), (bytes) => {
-    const millis = bytes?.length === 8 ? Bytes.viewAt(bytes, 0).getFloat64(0) : NaN
-    return bytes && (millis > 0 ? millis : Infinity)
-  })
+  Effect.map(Retention.in(tx.prefix, [type]).read(tx, []), (row) => row && (row.value || Infinity))
 
 /** Stores the retention of finished jobs. With `keepsLonger`, a longer stored retention stays. */
 export const writeRetention = (
@@ -74,7 +83,7 @@ export const writeRetention = (
   keepsLonger = false
 ): Effect.Effect<void> =>
   Effect.map(readRetention(tx, type), (stored = 0) => {
-    if (keepsLonger ? stored < millis : stored !== millis) tx.set(retentionKey(tx, type), Bytes.encodeFloat64(millis))
+    if (keepsLonger ? stored < millis : stored !== millis) Retention.in(tx.prefix, [type]).set(tx, [], millis)
   })
 
 const hasSecrets = memoize((mask: JobTypeModel["mask"]): boolean => marksSecret(mask()))
@@ -89,7 +98,7 @@ export const declareSecrets = (tx: Attempt, model: JobTypeModel): Effect.Effect<
 /** Merges the model's redaction mask into the manifest. */
 const mergeMask = (tx: Attempt, model: JobTypeModel): Effect.Effect<void> => {
   if (manifestCache.isDone(tx, model.mask)) return Effect.void
-  const key = manifestKey(tx.prefix, model.type)
+  const key = Manifest.in(tx.prefix, [model.type]).prefix
   return Effect.map(tx.get(key), (bytes) => {
     const merged = encode(mergeMasks(decode(bytes) ?? UNKNOWN, model.mask()))
     if (bytes === undefined || !Tuple.equalsBytes(bytes, merged)) tx.set(key, merged)

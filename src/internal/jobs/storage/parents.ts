@@ -4,13 +4,15 @@
  * removed.
  */
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
-import * as Tuple from "../../../Tuple.ts"
-import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
-import type { DependentsId, State } from "../definition/layout.ts"
-import { elementToMapKey, genericModel, getJobKeys, type JobScope } from "../definition/model.ts"
+import * as Schema from "effect/Schema"
+import type * as Tuple from "../../../Tuple.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
+import { type DependentsId, ID, JobType, type State } from "../definition/layout.ts"
+import { elementToMapKey, genericJobScope, type JobScope } from "../definition/model.ts"
 import { tryLoad } from "./indexes.ts"
-import { isDependentsId, isIntegerAtLeast, type JobBody, readData, type StoredJobRow } from "./row.ts"
+import { type JobBody, readData, type StoredJobRow } from "./row.ts"
 
 /**
  * Maximum size, in bytes, of a result that is copied to each dependent. The limit is low because copies multiply: a job
@@ -39,11 +41,48 @@ export interface ParentRow {
   readonly error: string
 }
 
-/** Returns a `JobScope` for a job type whose definition is not available. */
-export const genericJobScope = (tx: JobScope["tx"], type: Tuple.Element): JobScope => ({
-  tx,
-  model: genericModel(type),
-  keys: getJobKeys(tx.prefix, type)
+const OUTCOME_STATES = ["finished", "dead", "removed"] as const
+const DEPENDENTS_ID = [Key.integer("version"), Key.integer("nonce")] as const
+const DependentsIdSchema = Schema.Tuple([Schema.Natural, Schema.Natural])
+
+export const Parents = Table.make(JobType, "parent", {
+  key: [ID, Key.integer("position")],
+  value: Value.fields({
+    parent: Value.tuple(Key.element("type"), ID),
+    dependentsId: Schema.UndefinedOr(DependentsIdSchema),
+    state: Schema.Literals(["waiting", ...OUTCOME_STATES]),
+    error: Schema.String
+  }, { isValid: ({ dependentsId, state }) => state !== "waiting" || dependentsId !== undefined }),
+  about: "A job's parents and their outcomes."
+})
+
+export const ParentData = Table.make(JobType, "parent-data", {
+  key: [ID, Key.integer("position")],
+  value: Value.bytes,
+  about: "A copy of a parent's final data, if it is small."
+})
+
+export const DependentsIds = Table.make(JobType, "dependents-id", {
+  key: [ID],
+  value: Value.schema(DependentsIdSchema),
+  about: "A copy of the id of a job's dependents, in case its row is damaged."
+})
+
+export const Dependents = Table.make(JobType, "dependents", {
+  key: [...DEPENDENTS_ID, Key.element("type"), ID],
+  value: Value.schema(Schema.Natural),
+  about: "The dependents of a job, each with the job's position among its parents."
+})
+
+export const Outcomes = Table.make(JobType, "outcome", {
+  key: DEPENDENTS_ID,
+  value: Value.fields({
+    parentId: Value.tuple(ID),
+    state: Schema.Literals(OUTCOME_STATES),
+    error: Schema.String,
+    data: Schema.UndefinedOr(Schema.Uint8Array)
+  }),
+  about: "An outcome that has not reached all dependents yet."
 })
 
 export const sameElement = (a: Tuple.Element, b: Tuple.Element): boolean =>
@@ -68,10 +107,7 @@ export const loadOutcome = (
 }
 
 export const writeParent = ({ keys, tx }: JobScope, id: Tuple.Element, index: number, row: ParentRow): void =>
-  tx.set(
-    keys.parent(id, index),
-    packValue([Tuple.pack([row.type, row.id]), row.dependentsId ?? null, row.state, row.error])
-  )
+  Parents.of(keys).set(tx, [id, index], { ...row, parent: [row.type, row.id] })
 
 /** Records a parent's outcome in a dependent. Also stores a copy of the parent's result, if the outcome includes it. */
 export const writeParentOutcome = (
@@ -82,50 +118,24 @@ export const writeParentOutcome = (
   outcome: JobOutcome
 ): void => {
   writeParent(jobScope, id, index, { ...row, dependentsId: undefined, state: outcome.state, error: outcome.error })
-  if (outcome.data !== undefined) jobScope.tx.set(jobScope.keys.parentData(id, index), outcome.data)
+  if (outcome.data !== undefined) ParentData.of(jobScope.keys).set(jobScope.tx, [id, index], outcome.data)
 }
-
-const OUTCOME_STATES: ReadonlySet<unknown> = new Set(["finished", "dead", "removed"])
-
-/** Returns whether untrusted decoded values are a valid outcome state and error. */
-export const isValidOutcome = (state: unknown, error: unknown): state is JobOutcome["state"] =>
-  OUTCOME_STATES.has(state) && typeof error === "string"
-
-/** Decodes a parent row. Returns `undefined` if it is malformed. */
-const decodeParent = (bytes: Uint8Array): ParentRow | undefined => {
-  const unpacked = Result.getOrUndefined(unpackZeroCopy(bytes))
-  if (!Array.isArray(unpacked) || !(unpacked[0] instanceof Uint8Array)) return undefined
-  const typeAndId = Result.getOrUndefined(Tuple.unpackResult(unpacked[0]))
-  const [, dependentsId, state, error] = unpacked
-  if (typeAndId?.length !== 2 || (dependentsId !== null && !isDependentsId(dependentsId))) return undefined
-  if (state === "waiting" ? dependentsId === null : !isValidOutcome(state, error)) return undefined
-  return { type: typeAndId[0]!, id: typeAndId[1]!, dependentsId: dependentsId ?? undefined, state, error }
-}
-
-/** Reads one parent row of a job. Returns `undefined` if it does not exist. */
-export const readParent = (
-  { keys, tx }: JobScope,
-  id: Tuple.Element,
-  index: number
-): Effect.Effect<ParentRow | "damaged" | undefined> =>
-  Effect.map(
-    tx.get(keys.parent(id, index)),
-    (bytes) => bytes === undefined ? undefined : decodeParent(bytes) ?? "damaged"
-  )
 
 /** Reads all parent rows of a job, in `dependsOn` order. Damaged rows are omitted. */
 export const readParents = (
   { keys, tx }: JobScope,
   id: Tuple.Element
-): Effect.Effect<ReadonlyArray<ParentRow & { readonly index: number }>> => {
-  const { begin, end } = keys.parentRange(id)
-  return Effect.map(tx.getRange(begin, end), (rows) =>
-    rows.flatMap(({ key, value }) => {
-      const row = decodeParent(value)
-      const index = keys.lastElement(key, keys.prefix)
-      return row === undefined || !isIntegerAtLeast(index, 0) ? [] : [{ ...row, index }]
-    }))
-}
+): Effect.Effect<ReadonlyArray<ParentRow & { readonly index: number }>> =>
+  Effect.map(
+    Parents.of(keys).range(tx, { within: [id] }),
+    (rows) =>
+      rows.filter(Table.isIntact).map(({ key, value: { parent, ...row } }) => ({
+        ...row,
+        type: parent[0],
+        id: parent[1],
+        index: key[1]
+      }))
+  )
 
 /**
  * Reads a parent's result. Returns the copy made when the parent finished or, if the result was too large to copy, the
@@ -136,7 +146,7 @@ export const readResult = (
   id: Tuple.Element,
   parent: ParentRow & { readonly index: number }
 ): Effect.Effect<Uint8Array | undefined> =>
-  Effect.flatMap(tx.get(keys.parentData(id, parent.index)), (copy) => {
+  Effect.flatMap(ParentData.of(keys).get(tx, [id, parent.index]), (copy) => {
     if (copy !== undefined) return Effect.succeed(copy)
     const jobScope = genericJobScope(tx, parent.type)
     return Effect.flatMap(tryLoad(jobScope, parent.id), (row) =>

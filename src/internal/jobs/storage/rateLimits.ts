@@ -10,16 +10,17 @@
  * 4. Entries written by a clock that is more than one window ahead are ignored, because one of the two clocks is wrong.
  */
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
-import * as Tuple from "../../../Tuple.ts"
-import { packValue, unpackValue } from "../../encoding/codec.ts"
+import * as Schema from "effect/Schema"
+import type * as Tuple from "../../../Tuple.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
+import { CONCURRENCY_KEY, JobType } from "../definition/layout.ts"
 import type { JobScope, Rate } from "../definition/model.ts"
 import type { StoredJobRow } from "./row.ts"
 
 /** Number of expired logs that a transaction may clear in addition to one for each log that it writes. */
 const EXTRA_CLEARS_PER_TRANSACTION = 16
-
-const EMPTY = new Uint8Array(0)
 
 interface RateLog {
   /** Start times within the window, oldest first. */
@@ -28,17 +29,37 @@ interface RateLog {
   readonly slots: ReadonlyArray<number>
 }
 
+/** A log can have thousands of times and is read by each claim, so no schema validates them one by one. */
+const StoredLog = Value.fields({ starts: Schema.Unknown, slots: Schema.Unknown, writtenAt: Schema.Number })
+
+export const TypeLog = Table.make(JobType, "rate", {
+  key: [],
+  value: StoredLog,
+  about: "The type's recent start times."
+})
+
+export const KeyLogs = Table.make(JobType, "rate", {
+  key: [CONCURRENCY_KEY],
+  value: StoredLog,
+  about: "The recent start times and the reserved slots of a concurrency key."
+})
+
+export const LogExpiries = Table.make(JobType, "rate-expiry", {
+  key: [Key.number("time"), CONCURRENCY_KEY],
+  value: Value.empty,
+  about: "When the log of a concurrency key can be cleared."
+})
+
 const decodeTimes = (value: unknown): ReadonlyArray<number> =>
   Array.isArray(value) ? value.filter((time) => Number.isSafeInteger(time)).sort((a, b) => a - b) : []
 
-const readLog = ({ tx }: JobScope, logKey: Uint8Array, { windowMillis }: Rate): Effect.Effect<RateLog> =>
-  Effect.map(tx.get(logKey), (bytes) => {
-    const unpacked = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
-    const [starts, slots, writtenAt] = Array.isArray(unpacked) ? unpacked : []
+/** Reads the log of a concurrency key, or else that of the type. */
+const readLog = ({ keys, tx }: JobScope, { windowMillis }: Rate, key?: Tuple.Element): Effect.Effect<RateLog> =>
+  Effect.map(key === undefined ? TypeLog.of(keys).get(tx, []) : KeyLogs.of(keys).get(tx, [key]), (log) => {
     const now = tx.timeMillis
     return {
-      starts: decodeTimes(starts).filter((time) => time > now - windowMillis && time <= now + windowMillis),
-      slots: writtenAt > now + windowMillis ? [] : decodeTimes(slots).filter((time) => time > now)
+      starts: decodeTimes(log?.starts).filter((time) => time > now - windowMillis && time <= now + windowMillis),
+      slots: log && log.writtenAt <= now + windowMillis ? decodeTimes(log.slots).filter((time) => time > now) : []
     }
   })
 
@@ -53,16 +74,17 @@ export interface RateAllowance {
 }
 
 export const readAllowance = (jobScope: JobScope, rate: Rate): Effect.Effect<RateAllowance> =>
-  Effect.map(readLog(jobScope, jobScope.keys.rate, rate), ({ starts }) => {
+  Effect.map(readLog(jobScope, rate), ({ starts }) => {
     const jobs = Math.max(0, rate.limit - starts.length)
     return { jobs, nextAt: jobs > 0 ? Infinity : nextFreeTime(starts, rate) }
   })
 
 /** Records `jobs` starts in the type's log. The caller must have checked `readAllowance`. */
 export const recordStarts = (jobScope: JobScope, rate: Rate, jobs: number): Effect.Effect<void> =>
-  Effect.map(readLog(jobScope, jobScope.keys.rate, rate), ({ starts }) => {
-    const now = jobScope.tx.timeMillis
-    jobScope.tx.set(jobScope.keys.rate, packValue([[...starts, ...Array.from({ length: jobs }, () => now)], [], now]))
+  Effect.map(readLog(jobScope, rate), ({ starts }) => {
+    const { keys, tx } = jobScope
+    const added = Array.from({ length: jobs }, () => tx.timeMillis)
+    TypeLog.of(keys).set(tx, [], { starts: [...starts, ...added], slots: [], writtenAt: tx.timeMillis })
   })
 
 /**
@@ -74,13 +96,12 @@ export const startOrReserveSlot = (
   rate: Rate,
   concurrencyKey: Tuple.Element,
   { hasSlot }: StoredJobRow
-): Effect.Effect<number | undefined> => {
-  const logKey = jobScope.keys.rateLog(concurrencyKey)
-  return Effect.map(readLog(jobScope, logKey, rate), ({ slots, starts }) => {
+): Effect.Effect<number | undefined> =>
+  Effect.map(readLog(jobScope, rate, concurrencyKey), ({ slots, starts }) => {
     const now = jobScope.tx.timeMillis
     const hasCapacity = starts.length < rate.limit
     if (hasCapacity && (hasSlot || slots.length === 0)) {
-      writeLog(jobScope, rate, concurrencyKey, logKey, { starts: [...starts, now], slots })
+      writeLog(jobScope, rate, concurrencyKey, { starts: [...starts, now], slots })
       return undefined
     }
     // A job that already had a slot has missed it or was released. It goes ahead of the other jobs with reserved slots,
@@ -88,22 +109,14 @@ export const startOrReserveSlot = (
     const occupied = hasSlot ? starts : [...starts, ...slots].sort((a, b) => a - b)
     const slot = Math.max(now + 1, occupied.length < rate.limit ? slots.at(-1) ?? 0 : nextFreeTime(occupied, rate))
     if (!hasSlot) {
-      writeLog(jobScope, rate, concurrencyKey, logKey, { starts, slots: [...slots, slot].slice(-rate.limit) })
+      writeLog(jobScope, rate, concurrencyKey, { starts, slots: [...slots, slot].slice(-rate.limit) })
     }
     return slot
   })
-}
 
-const writeLog = (
-  { keys, tx }: JobScope,
-  rate: Rate,
-  concurrencyKey: Tuple.Element,
-  logKey: Uint8Array,
-  log: RateLog
-): void => {
-  tx.set(logKey, packValue([log.starts, log.slots, tx.timeMillis]))
-  const last = Math.max(...log.starts, ...log.slots)
-  tx.set(keys.rateExpiry(last + rate.windowMillis, concurrencyKey), EMPTY)
+const writeLog = ({ keys, tx }: JobScope, rate: Rate, concurrencyKey: Tuple.Element, log: RateLog): void => {
+  KeyLogs.of(keys).set(tx, [concurrencyKey], { ...log, writtenAt: tx.timeMillis })
+  LogExpiries.of(keys).set(tx, [Math.max(...log.starts, ...log.slots) + rate.windowMillis, concurrencyKey], null)
 }
 
 /**
@@ -112,17 +125,14 @@ const writeLog = (
  */
 export const clearExpiredLogs = Effect.fnUntraced(function*(jobScope: JobScope, rate: Rate, writeCount: number) {
   const { keys, tx } = jobScope
-  const { begin } = Tuple.range([], keys.rateExpiries)
-  const end = Tuple.pack([tx.timeMillis], keys.rateExpiries)
-  const expired = yield* tx.getRange(begin, end, { limit: EXTRA_CLEARS_PER_TRANSACTION + writeCount, snapshot: true })
-  const logs = expired.flatMap((entry) => {
-    tx.clear(entry.key)
-    const concurrencyKey = keys.lastElement(entry.key, keys.rateExpiries)
-    return concurrencyKey === undefined ? [] : [keys.rateLog(concurrencyKey)]
-  })
-  yield* tx.prefetch(() => logs)
-  for (const logKey of logs) {
-    const { slots, starts } = yield* readLog(jobScope, logKey, rate)
-    if (slots.length + starts.length === 0) tx.clear(logKey)
+  const [expiries, logs] = [LogExpiries.of(keys), KeyLogs.of(keys)]
+  const limit = EXTRA_CLEARS_PER_TRANSACTION + writeCount
+  const expired = yield* expiries.range(tx, { before: [tx.timeMillis], limit, snapshot: true })
+  for (const entry of expired) expiries.remove(tx, entry)
+  const concurrencyKeys = expired.filter(Table.isIntact).map(({ key }) => key[1])
+  yield* tx.prefetch(() => concurrencyKeys.map((key) => logs.pack([key])))
+  for (const key of concurrencyKeys) {
+    const { slots, starts } = yield* readLog(jobScope, rate, key)
+    if (slots.length + starts.length === 0) logs.clear(tx, [key])
   }
 })

@@ -5,8 +5,7 @@
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../encoding/counters.ts"
-import * as Chunks from "../../transaction/chunks.ts"
-import type { State } from "../definition/layout.ts"
+import { RunningCounts, type State } from "../definition/layout.ts"
 import type { JobScope } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { clearParentLinks, propagateOutcome, resolveDependentsOfDamaged } from "./dependents.ts"
@@ -20,7 +19,7 @@ import {
   writeJobAndUnpark
 } from "./indexes.ts"
 import { hasEnded } from "./parents.ts"
-import { salvageConcurrencyKey, type StoredJobRow } from "./row.ts"
+import { JobChunks, salvageConcurrencyKey, type StoredJobRow } from "./row.ts"
 
 /** A job that `onExpired` keeps is retained for another period, which is at least this many milliseconds. */
 const MIN_EXTENSION_MILLIS = 1_000
@@ -91,13 +90,13 @@ export const removeDamaged = Effect.fnUntraced(function*(jobScope: JobScope, id:
   yield* resolveDependentsOfDamaged(jobScope, id)
   yield* clearParentLinks(jobScope, id)
   tx.clear(keys.job(id))
-  Chunks.clear(tx, keys.data(id))
+  JobChunks.of(keys).clear(tx, [id])
   if (wasRunning) {
     tx.add(keys.transition("running", "none"), Counters.PLUS_ONE)
     writes.notify(keys.revokedWatchKey)
     if (model.maxRunning !== Infinity) writes.notify(keys.pendingWatchKey)
     if (concurrencyKey !== undefined) {
-      tx.add(keys.runningCount(concurrencyKey), Counters.MINUS_ONE)
+      RunningCounts.of(keys).add(tx, [concurrencyKey], -1)
       yield* clearZeroRunningCount(jobScope, concurrencyKey)
     }
   }

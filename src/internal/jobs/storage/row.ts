@@ -9,11 +9,12 @@ import * as Tuple from "../../../Tuple.ts"
 import { escapeSurrogates, prefixOf } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import * as Chunks from "../../transaction/chunks.ts"
 import { type ContinuationTarget, decodeTarget, encodeTarget } from "../definition/continuation.ts"
-import { type DependentsId, type JobKeys, type State, STATES } from "../definition/layout.ts"
+import { type DependentsId, ID, JOB_ROWS, type JobKeys, JobType, type State, STATES } from "../definition/layout.ts"
 import { ID_LIMIT_BYTES } from "../definition/model.ts"
 
 /** The row format version, stored as the first field. */
@@ -164,7 +165,7 @@ const OPTIONAL_FIELDS: {
 }
 
 /** Returns whether an untrusted decoded value is a `DependentsId`. */
-export const isDependentsId = (value: unknown): value is DependentsId =>
+const isDependentsId = (value: unknown): value is DependentsId =>
   Array.isArray(value) && value.length === 2 && value.every((part) => isIntegerAtLeast(part, 0))
 
 const decodeParentSummary = (value: readonly [number, number, boolean] | undefined): ParentSummary | undefined =>
@@ -204,7 +205,7 @@ const encodeRow = (row: StoredJobRow): Uint8Array =>
   ])
 
 const isBytes = (value: unknown): value is Uint8Array => value instanceof Uint8Array
-export const isIntegerAtLeast = (value: unknown, min: number): value is number =>
+const isIntegerAtLeast = (value: unknown, min: number): value is number =>
   Number.isSafeInteger(value) && (value as number) >= min
 const isNumberOrNull = (value: unknown): boolean => value === null || isNumber(value)
 
@@ -291,6 +292,18 @@ export const decodeRow = (bytes: Uint8Array): StoredJobRow | undefined => {
   }
 }
 
+export const JobRows = Table.make(JobType, JOB_ROWS, {
+  key: [ID],
+  value: Value.custom(encodeRow, decodeRow),
+  about: "The job row: state, attempts, fencing token, data and the recipient of its continuation."
+})
+
+export const JobChunks = Table.make(JobType, "chunk", {
+  key: [ID],
+  value: Value.chunked(Value.bytes),
+  about: "Data that is too large for the job row."
+})
+
 /** Returns the concurrency key of a damaged row, if that field can still be decoded. */
 export const salvageConcurrencyKey = (bytes: Uint8Array): Tuple.Element | undefined => {
   const fields = Result.getOrUndefined(unpackZeroCopy(bytes))
@@ -318,10 +331,10 @@ export const writeRow = (
   before: StoredJobRow | undefined,
   after: StoredJobRow | undefined
 ): void => {
-  if (before !== undefined && before.body !== after?.body && !isInline(before.body)) Chunks.clear(tx, keys.data(id))
+  if (before !== undefined && before.body !== after?.body && !isInline(before.body)) JobChunks.of(keys).clear(tx, [id])
   if (after === undefined) return tx.clear(keys.job(id))
   tx.set(keys.job(id), encodeRow(after))
-  if (before?.body !== after.body && !isInline(after.body)) Chunks.write(tx, keys.data(id), after.body.bytes!)
+  if (before?.body !== after.body && !isInline(after.body)) JobChunks.of(keys).set(tx, [id], after.body.bytes!)
 }
 
 /** The encoded data of a job and, if present, of its next run. */
@@ -343,5 +356,5 @@ export const readData = (
     next: nextBytes === -1 ? undefined : Bytes.readonlySlice(combined, dataBytes, dataBytes + nextBytes)
   })
   if (bytes !== undefined) return Effect.succeed(split(bytes))
-  return Effect.map(Chunks.read(tx, keys.data(id)), (value) => split(Chunks.bytesIfIntact(value)))
+  return Effect.map(JobChunks.of(keys).get(tx, [id]), (stored) => split(stored ?? new Uint8Array(0)))
 }

@@ -1,11 +1,12 @@
 /** The stored settings of a job type: a lease timeout that overrides the definition's, and the paused flag. */
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
 import type { Transaction } from "../../../Transaction.ts"
-import { packValue, unpackValue } from "../../encoding/codec.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import type { InvalidOption } from "../definition/errors.ts"
-import { STAMP_BYTES } from "../definition/layout.ts"
+import { JobType, STAMP_BYTES } from "../definition/layout.ts"
 import {
   type JobScope,
   type JobTypeModel,
@@ -21,34 +22,38 @@ export interface JobTypeSettings {
   readonly isPaused: boolean
 }
 
-interface StoredSettings {
-  readonly leaseTimeoutMillis: number | null
-  readonly isPaused: boolean
-}
+export const StoredSettings = Table.make(JobType, "settings", {
+  key: [],
+  // `read` validates the timeout, so that a damaged timeout does not resume a paused type.
+  value: Value.fields({ leaseTimeoutMillis: Schema.Unknown, isPaused: Schema.Boolean }),
+  about: "The stored lease timeout and the paused flag."
+})
 
-const readStored = ({ keys, tx }: JobScope): Effect.Effect<StoredSettings> =>
-  Effect.mapEager(tx.get(keys.settings), (bytes) => {
-    const unpacked = bytes === undefined ? undefined : unpackValue(bytes)
-    const fields = unpacked !== undefined && Result.isSuccess(unpacked) ? unpacked.success : undefined
-    if (!Array.isArray(fields)) return { leaseTimeoutMillis: null, isPaused: false }
-    const [leaseTimeoutMillis, isPaused] = fields
-    const isValidTimeout = typeof leaseTimeoutMillis === "number" &&
-      Number.isFinite(leaseTimeoutMillis) && leaseTimeoutMillis >= MIN_LEASE_TIMEOUT_MILLIS
-    return { leaseTimeoutMillis: isValidTimeout ? leaseTimeoutMillis : null, isPaused: isPaused === true }
-  })
+export const TimeoutChange = Table.make(JobType, "timeout-changed", {
+  key: [],
+  value: Value.bytes,
+  about: "The versionstamp of the last change of the lease timeout."
+})
+
+const isLeaseTimeout = (millis: unknown): millis is number =>
+  Number.isFinite(millis) && (millis as number) >= MIN_LEASE_TIMEOUT_MILLIS
 
 /** Reads the effective settings. The lease timeout defaults to the definition's. */
-export const read = (jobScope: JobScope): Effect.Effect<JobTypeSettings> =>
-  Effect.mapEager(readStored(jobScope), ({ isPaused, leaseTimeoutMillis }) => ({
-    leaseTimeoutMillis: leaseTimeoutMillis ?? jobScope.model.leaseTimeoutMillis,
-    isPaused
+export const read = ({ keys, model, tx }: JobScope): Effect.Effect<JobTypeSettings> =>
+  Effect.mapEager(StoredSettings.of(keys).get(tx, []), (stored) => ({
+    leaseTimeoutMillis: isLeaseTimeout(stored?.leaseTimeoutMillis)
+      ? stored.leaseTimeoutMillis
+      : model.leaseTimeoutMillis,
+    isPaused: stored?.isPaused === true
   }))
 
-const write = (jobScope: JobScope, update: (stored: StoredSettings) => StoredSettings): Effect.Effect<void> =>
-  Effect.map(readStored(jobScope), (stored) => {
-    const { isPaused, leaseTimeoutMillis } = update(stored)
-    jobScope.tx.set(jobScope.keys.settings, packValue([leaseTimeoutMillis, isPaused]))
-  })
+const write = ({ keys, tx }: JobScope, change: Partial<JobTypeSettings>): Effect.Effect<void> => {
+  const settings = StoredSettings.of(keys)
+  return Effect.map(
+    settings.get(tx, []),
+    (stored) => settings.set(tx, [], { leaseTimeoutMillis: undefined, isPaused: false, ...stored, ...change })
+  )
+}
 
 export const setLeaseTimeout = (
   model: JobTypeModel,
@@ -61,7 +66,7 @@ export const setLeaseTimeout = (
         parseOptions(model, { leaseTimeoutMillis: LEASE_TIMEOUT }, { leaseTimeout: timeout }),
         (parsed) => {
           notifyTimeoutChange(jobScope)
-          return write(jobScope, (stored) => ({ ...stored, ...parsed }))
+          return write(jobScope, parsed)
         }
       )
   )
@@ -73,7 +78,7 @@ const STAMP_PLACEHOLDER = new Uint8Array(STAMP_BYTES)
  * heartbeats with that versionstamp: an owner that has sent a later heartbeat knows the new timeout.
  */
 const notifyTimeoutChange = ({ keys, tx }: JobScope): void => {
-  tx.setVersionstampedValue(keys.timeoutChanged, STAMP_PLACEHOLDER, 0)
+  tx.setVersionstampedValue(TimeoutChange.prefixOf(keys), STAMP_PLACEHOLDER, 0)
   deferredWrites(tx).notify(keys.revokedWatchKey)
   deferredWrites(tx).notify(keys.changedWatchKey)
 }
@@ -85,12 +90,12 @@ export const getLeaseTimeout = (model: JobTypeModel): Effect.Effect<Duration.Dur
   )
 
 export const pause = (model: JobTypeModel): Effect.Effect<void, never, Transaction> =>
-  withJobScope(model, (jobScope) => write(jobScope, (stored) => ({ ...stored, isPaused: true })))
+  withJobScope(model, (jobScope) => write(jobScope, { isPaused: true }))
 
 export const resume = (model: JobTypeModel): Effect.Effect<void, never, Transaction> =>
   withJobScope(model, (jobScope) => {
     deferredWrites(jobScope.tx).notify(jobScope.keys.pendingWatchKey)
-    return write(jobScope, (stored) => ({ ...stored, isPaused: false }))
+    return write(jobScope, { isPaused: false })
   })
 
 export const isPaused = (model: JobTypeModel): Effect.Effect<boolean, never, Transaction> =>

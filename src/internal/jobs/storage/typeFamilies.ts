@@ -1,43 +1,58 @@
-/** Lists the job types that the library derives from names, such as those of workflows and persisted queues. */
+/** Lists job types. The library derives families of types from names, such as those of workflows and persisted queues. */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import type * as Tuple from "../../../Tuple.ts"
+import type { Page } from "../../encoding/page.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { jobTypesPrefix } from "../definition/layout.ts"
+import { JobType } from "../definition/layout.ts"
 
 /** Maximum number of types that one transaction lists. Each takes a round trip. */
 const PAGE_TYPES = 50
 
-/** Returns each `name` for which the type `[family, name]` has keys, even if this process has never used it. */
+/** Reads a page of the types that have keys, with one read for each. With `family`, only the types `[family, ...]`. */
+export const readTypes = (
+  tx: Attempt,
+  { family, ...page }: { readonly limit: number; readonly cursor?: string | undefined; readonly family?: string }
+): Effect.Effect<Page<Tuple.Element>> => {
+  const range = family === undefined ? undefined : Ranges.nestedSubtree([family], JobType.prefix(tx.prefix, []))
+  return Effect.map(
+    JobType.children(tx, [], { ...page, range }),
+    ({ cursor, items }) => ({ cursor, items: items.flatMap(({ key }) => key ?? []) })
+  )
+}
+
+/** Reads a page of the names for which the type `[family, name]` has keys. It has a cursor only if more types follow. */
+export const readTypeNames = Effect.fnUntraced(function*(
+  tx: Attempt,
+  family: string,
+  limit: number,
+  from?: string
+): Effect.fn.Return<Page<string>> {
+  const { cursor, items } = yield* readTypes(tx, { family, limit, cursor: from })
+  const hasMore = cursor !== undefined && (yield* readTypes(tx, { family, limit: 1, cursor })).cursor !== undefined
+  return {
+    items: items.flatMap((type) =>
+      Array.isArray(type) && type.length === 2 && typeof type[1] === "string" ? [type[1]] : []
+    ),
+    cursor: hasMore ? cursor : undefined
+  }
+})
+
+/** Returns all names of a family, even those that this process has never used. */
 export const listTypeNames = Effect.fnUntraced(function*(
   tenant: TenantRuntime,
   family: string
-): Effect.fn.Return<ReadonlyArray<Tuple.Element>, BackendError> {
-  const prefix = jobTypesPrefix(tenant.prefix)
-  const { begin, end } = Ranges.nestedSubtree([family], prefix)
-  const readPage = (from: Uint8Array) =>
-    withAttempt(Effect.fnUntraced(function*(tx) {
-      const found: Array<Tuple.Element> = []
-      let next = from
-      for (let reads = 0; reads < PAGE_TYPES; reads++) {
-        const [row] = yield* tx.getRange(next, end, { limit: 1, snapshot: true })
-        if (row === undefined) return { found, next: undefined }
-        const [type] = unpackOrEmpty(row.key, prefix)
-        if (Array.isArray(type) && type.length === 2) found.push(type[1]!)
-        next = type === undefined ? Bytes.keyAfter(row.key) : Ranges.endOf(Tuple.pack([type], prefix))
-      }
-      return { found, next }
-    }))
-  const names: Array<Tuple.Element> = []
-  for (let from: Uint8Array | undefined = begin; from !== undefined;) {
-    const page: Effect.Success<ReturnType<typeof readPage>> = yield* transact(tenant, readPage(from))
-    names.push(...page.found)
-    from = page.next
-  }
+): Effect.fn.Return<ReadonlyArray<string>, BackendError> {
+  const names: Array<string> = []
+  let cursor: string | undefined
+  do {
+    const page = yield* transact(tenant, withAttempt((tx) => readTypeNames(tx, family, PAGE_TYPES, cursor)))
+    names.push(...page.items)
+    cursor = page.cursor
+  } while (cursor !== undefined)
   return names
 })

@@ -29,9 +29,8 @@ import * as Random from "effect/Random"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
-import * as Tuple from "../../../Tuple.ts"
+import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import * as Counters from "../../encoding/counters.ts"
 import { monotonicTimeMillis, sleepUntil } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
@@ -41,6 +40,7 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import { awaitInterruptedWrite, withinWait } from "../../transaction/storeWaits.ts"
 import type { InvalidOption } from "../definition/errors.ts"
+import { RunningCounts, Transitions } from "../definition/layout.ts"
 import {
   decodeData,
   elementToMapKey,
@@ -52,6 +52,7 @@ import {
 } from "../definition/model.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
+import { sumTransitions } from "../operations/list.ts"
 import { parseTimeOption, release } from "../operations/operations.ts"
 import { clearOrphan, isCurrentIndexKey, prefetchRows, tryLoad, writeJob } from "../storage/indexes.ts"
 import { type Job, makeJob } from "../storage/job.ts"
@@ -184,10 +185,8 @@ class ClaimScan {
   hasCapacity(concurrencyKey: Tuple.Element): Effect.Effect<boolean> {
     const limit = this.jobScope.model.maxRunningPerConcurrencyKey
     if (limit === Infinity) return Effect.succeed(true)
-    return Effect.map(
-      this.jobScope.tx.get(this.jobScope.keys.runningCount(concurrencyKey)),
-      (bytes) => Counters.decode(bytes) < limit
-    )
+    const { keys, tx } = this.jobScope
+    return Effect.map(RunningCounts.of(keys).get(tx, [concurrencyKey]), (count = 0) => count < limit)
   }
 }
 
@@ -199,18 +198,11 @@ export const makeFencingToken = (tx: Attempt, index: number): Uint8Array => {
   return token
 }
 
-const countRunning = ({ keys, tx }: JobScope): Effect.Effect<number> => {
-  const { begin, end } = Tuple.range([], keys.runTransitions)
-  return Effect.map(tx.getRange(begin, end), (rows) => {
-    let count = 0
-    for (const row of rows) {
-      const [from, to] = Tuple.unpack(row.key, keys.runTransitions.length)
-      if (to === "running") count += Counters.decode(row.value)
-      if (from === "running") count -= Counters.decode(row.value)
-    }
-    return count
+const countRunning = ({ keys, tx }: JobScope): Effect.Effect<number> =>
+  Effect.map(Transitions.of(keys).range(tx, { within: ["run"] }), (rows) => {
+    const { entered, left } = sumTransitions(rows, "running")
+    return entered - left
   })
-}
 
 /** Claims, parks, postpones or skips one candidate. The effect starts eagerly. */
 const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: Uint8Array, id: Tuple.Element) {

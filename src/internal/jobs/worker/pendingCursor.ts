@@ -15,8 +15,9 @@ import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { allReads } from "../../runtime/eager.ts"
-import type { Position } from "../definition/layout.ts"
+import { Immediate, type JobKeys, type Position, Scheduled, toPosition } from "../definition/layout.ts"
 import { compareClaimOrder, type JobScope } from "../definition/model.ts"
+import type { JobIndex } from "../storage/indexes.ts"
 
 /** An entry of the pending queue. */
 export interface PendingEntry {
@@ -26,6 +27,7 @@ export interface PendingEntry {
 
 /** A key range of the queue whose entries are already in claim order. */
 interface SortedRange {
+  readonly index: JobIndex
   begin: Uint8Array
   readonly end: Uint8Array
   /** Whether the range holds scheduled jobs rather than immediate jobs. */
@@ -36,13 +38,34 @@ interface SortedRange {
   isDone: boolean
 }
 
-const makeRange = (begin: Uint8Array, end: Uint8Array, isScheduled: boolean): SortedRange => ({
+const makeRange = (index: JobIndex, { begin, end }: Tuple.KeyRange): SortedRange => ({
+  index,
   begin,
   end,
-  isScheduled,
+  isScheduled: index.table === Scheduled,
   entries: [],
   offset: 0,
   isDone: false
+})
+
+const queueIndexes = (keys: JobKeys): ReadonlyArray<JobIndex> => [Immediate.of(keys), Scheduled.of(keys)]
+
+/** Returns the first key of the next lower priority. */
+const nextPriorityStart = (index: JobIndex, { priority }: Position): Uint8Array => index.pack([1 - priority])
+
+/** Returns the first entry and the range of each priority in use in either index, at the cost of one read each. */
+export const readPriorities = Effect.fnUntraced(function*({ keys, tx }: JobScope) {
+  const priorities: Array<Tuple.KeyRange & { readonly index: JobIndex; readonly first: Position }> = []
+  for (const index of queueIndexes(keys)) {
+    for (let begin: Uint8Array | undefined;;) {
+      const [row] = yield* index.range(tx, { begin, limit: 1, snapshot: true })
+      if (row === undefined) break
+      const first: Position | undefined = row.key && toPosition(row.key)
+      begin = first === undefined ? Bytes.keyAfter(row.rawKey) : nextPriorityStart(index, first)
+      if (first !== undefined) priorities.push({ index, first, begin: row.rawKey, end: begin })
+    }
+  }
+  return priorities
 })
 
 /**
@@ -82,10 +105,7 @@ export class PendingCursor {
     this.#hasFixedDueTime = hasFixedDueTime
     this.#compare = compareClaimOrder(model)
     if (model.agingMillis !== Infinity) return
-    this.#ranges = [[keys.immediate, false], [keys.pending, true]].map(([prefix, isScheduled]) => {
-      const { begin, end } = Tuple.range([], prefix as Uint8Array)
-      return makeRange(begin, end, isScheduled as boolean)
-    })
+    this.#ranges = queueIndexes(keys).map((index) => makeRange(index, index.bounds()))
   }
 
   /** Whether `fill` must be called before the next `shift`. */
@@ -97,7 +117,9 @@ export class PendingCursor {
   /** Refills each empty buffer, reading `limit` entries at a time. */
   fill(limit: number): Effect.Effect<void> {
     return Effect.flatMap(
-      this.#ranges === undefined ? Effect.gen(() => this.#rangesByPriority()) : Effect.succeed(this.#ranges),
+      this.#ranges === undefined
+        ? Effect.map(readPriorities(this.#jobScope), (all) => all.map((range) => makeRange(range.index, range)))
+        : Effect.succeed(this.#ranges),
       (ranges) => Effect.asVoid(allReads((this.#ranges = ranges).map((range) => this.#read(range, limit))))
     )
   }
@@ -123,25 +145,6 @@ export class PendingCursor {
 
   // --- internal ---
 
-  /** Returns one range for each priority in use, at the cost of one read each. */
-  *#rangesByPriority(): Effect.fn.Return<ReadonlyArray<SortedRange>> {
-    const { keys, tx } = this.#jobScope
-    const ranges: Array<SortedRange> = []
-    for (const prefix of [keys.immediate, keys.pending]) {
-      const isScheduled = prefix === keys.pending
-      const { begin, end } = Tuple.range([], prefix)
-      let from = begin
-      for (;;) {
-        const [first] = yield* tx.getRange(from, end, { limit: 1, snapshot: true })
-        if (first === undefined) break
-        const position = isScheduled ? keys.decodePendingKey(first.key) : keys.decodeImmediateKey(first.key)
-        from = position === undefined ? Bytes.keyAfter(first.key) : keys.nextPriorityStart(prefix, position.priority)
-        if (position !== undefined) ranges.push(makeRange(first.key, from, isScheduled))
-      }
-    }
-    return ranges
-  }
-
   /** Reads pages of a range until it has a buffered entry or is exhausted. */
   #read(range: SortedRange, limit: number): Effect.Effect<void> {
     const isReady = () => range.isDone || range.offset < range.entries.length
@@ -165,16 +168,16 @@ export class PendingCursor {
    * the next priority.
    */
   #bufferDueEntries(range: SortedRange, page: ReadonlyArray<{ readonly key: Uint8Array }>): Uint8Array | undefined {
-    const { keys } = this.#jobScope
-    const { isScheduled } = range
+    const { index, isScheduled } = range
     for (const { key } of page) {
-      const position = isScheduled ? keys.decodePendingKey(key) : keys.decodeImmediateKey(key)
-      if (position === undefined) continue
+      const elements = index.unpack(key)
+      if (elements === undefined) continue
+      const position = toPosition(elements)
       if (position.scheduledAt <= this.#dueAt || (!isScheduled && !this.#hasFixedDueTime)) {
         range.entries.push({ key, position })
       } else if (isScheduled) {
         this.nextDueAt = Math.min(this.nextDueAt, position.scheduledAt)
-        return keys.nextPriorityStart(keys.pending, position.priority)
+        return nextPriorityStart(index, position)
       }
     }
     return undefined

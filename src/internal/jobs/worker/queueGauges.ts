@@ -8,7 +8,6 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type * as Latch from "effect/Latch"
-import * as Tuple from "../../../Tuple.ts"
 import { whenRequested } from "../../runtime/backgroundLoop.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -17,34 +16,13 @@ import type { JobScope, JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { counts } from "../operations/list.ts"
 import { getJobMetrics, recordJobActivity } from "../storage/metrics.ts"
+import { readPriorities } from "./pendingCursor.ts"
 
 /** Minimum interval between samples, in milliseconds. */
 const MIN_SAMPLE_INTERVAL_MILLIS = 1_000
 
-/** Returns the earliest due time in one index, at the cost of one read per priority in use. */
-const earliestDueTimeIn = Effect.fnUntraced(function*({ keys, tx }: JobScope, prefix: Uint8Array) {
-  const { begin, end } = Tuple.range([], prefix)
-  let oldest = Infinity
-  let from = begin
-  for (;;) {
-    const [first] = yield* tx.getRange(from, end, { limit: 1, snapshot: true })
-    const position = first === undefined
-      ? undefined
-      : prefix === keys.immediate
-      ? keys.decodeImmediateKey(first.key)
-      : keys.decodePendingKey(first.key)
-    if (position === undefined) return oldest
-    oldest = Math.min(oldest, position.scheduledAt)
-    from = keys.nextPriorityStart(prefix, position.priority)
-  }
-})
-
 const earliestDueTime = (jobScope: JobScope) =>
-  Effect.zipWith(
-    earliestDueTimeIn(jobScope, jobScope.keys.immediate),
-    earliestDueTimeIn(jobScope, jobScope.keys.pending),
-    Math.min
-  )
+  Effect.map(readPriorities(jobScope), (priorities) => Math.min(...priorities.map(({ first }) => first.scheduledAt)))
 
 /** Returns a step that waits until `request` is opened, takes one sample and pauses. */
 export const sampleQueue = (

@@ -9,24 +9,26 @@ import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import * as Tuple from "../../../Tuple.ts"
+import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { unpackValue } from "../../encoding/codec.ts"
-import * as Counters from "../../encoding/counters.ts"
+import { EXPECTED, isCursor } from "../../encoding/cursor.ts"
 import { validateFilterOptions } from "../../encoding/filterOptions.ts"
 import type { Page } from "../../encoding/page.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
-import { type State, STATES } from "../../jobs/definition/layout.ts"
+import { Requesters, type State, STATES } from "../../jobs/definition/layout.ts"
 import { genericModel, type JobScope } from "../../jobs/definition/model.ts"
 import * as Bulk from "../../jobs/operations/bulk.ts"
 import * as Listing from "../../jobs/operations/list.ts"
 import { tryLoad } from "../../jobs/storage/indexes.ts"
+import { hasEnded } from "../../jobs/storage/parents.ts"
 import { removeJob } from "../../jobs/storage/removal.ts"
-import { readData, type StoredJobRow } from "../../jobs/storage/row.ts"
+import { JobRows, readData, type StoredJobRow } from "../../jobs/storage/row.ts"
+import * as Key from "../../table/key.ts"
+import { isIntact } from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import * as Chunks from "../../transaction/chunks.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { InvalidOption, InvalidPayload } from "../definition/errors.ts"
@@ -34,23 +36,17 @@ import { type Definition, DefinitionKey } from "../definition/model.ts"
 import { invalidOption, parseOptions } from "../definition/parse.ts"
 import { formatTuid } from "../storage/layout.ts"
 import { type DurableActionData, getActionJobModel } from "./jobs.ts"
+import { Heads, WaitingActions, WaitingCount } from "./layout.ts"
 import {
+  actionJobScope,
   actionJobType,
   appendToOutbox,
   DAMAGED_TAG,
-  decodeActionTuid,
-  decodeOutboxRow,
-  genericJobScope,
-  OutboxKeys
+  readStoredTags,
+  unpackActionTuid
 } from "./storage.ts"
 
-/** Maximum number of stored tags that are read per definition. It is far above any realistic number. */
-const MAX_TAGS = 10_000
-
-/**
- * Maximum number of outbox chunks that are read per page. A page can hold all chunks of the largest action, and can
- * still be read in one transaction.
- */
+/** Maximum number of outbox chunks that are read per page, so that one transaction can read the page. */
 const MAX_CHUNKS_PER_PAGE = 100
 
 /**
@@ -118,20 +114,6 @@ const resolveDefinition = (service: unknown): Effect.Effect<Definition, InvalidO
       })
     )
 
-/** Reads the tags that have ever been used, including tags that this version of the application does not declare. */
-export const readStoredTags = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<string>> => {
-  const { tags } = new OutboxKeys(tx.prefix, name)
-  const { begin, end } = Tuple.range([], tags)
-  return Effect.map(
-    tx.getRange(begin, end, { limit: MAX_TAGS, snapshot: true }),
-    (rows) =>
-      rows.flatMap(({ key }) => {
-        const [tag] = unpackOrEmpty(key, tags)
-        return typeof tag === "string" ? [tag] : []
-      })
-  )
-}
-
 /** Returns the name of a definition that is given by its name or its class. */
 const resolveName = (definition: unknown): Effect.Effect<string, InvalidOption> =>
   typeof definition === "string"
@@ -140,14 +122,14 @@ const resolveName = (definition: unknown): Effect.Effect<string, InvalidOption> 
 
 /** Returns the job scope of every stored tag, sorted by tag. */
 const readJobScopes = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<readonly [string, JobScope]>> =>
-  Effect.map(readStoredTags(tx, name), (tags) => tags.toSorted().map((tag) => [tag, genericJobScope(tx, name, tag)]))
+  Effect.map(readStoredTags(tx, name), (tags) => tags.map((tag) => [tag, actionJobScope(tx, name, tag)]))
 
 export const counts = (service: unknown): Effect.Effect<DurableCounts, InvalidOption, Transaction> =>
   Effect.gen(function*() {
     const name = yield* resolveName(service)
     const tx = yield* CurrentAttempt
     const jobScopes = yield* readJobScopes(tx, name)
-    const waiting = Counters.decode(yield* tx.get(new OutboxKeys(tx.prefix, name).count, true))
+    const waiting = (yield* WaitingCount.in(tx.prefix, [name]).get(tx, [], true)) ?? 0
     const sums = { pending: waiting, running: 0, finished: 0, dead: 0 }
     const countsByTag = yield* Effect.forEach(jobScopes, ([, { model }]) => Listing.counts(model), {
       concurrency: "unbounded"
@@ -158,97 +140,121 @@ export const counts = (service: unknown): Effect.Effect<DurableCounts, InvalidOp
     return sums
   })
 
-/**
- * The start of a page. A listing has two parts: the actions that are jobs, ordered by tag, and then the waiting outbox
- * rows. `after` is the position of the last listed entry, or `null` for the start of the tag or of the rows.
- */
-type Cursor = readonly [part: "jobs", tag: string, after: string | null] | readonly [part: "rows", after: string | null]
-
-const START: Cursor = ["jobs", "", null]
-
-const encodeCursor = (cursor: Cursor): string => Buffer.from(JSON.stringify(cursor)).toString("base64url")
-
-const isPosition = (text: unknown): boolean => text === null || Listing.isHex(text)
-
-/** Returns `undefined` for a malformed cursor. */
-const decodeCursor = (text: unknown): Cursor | undefined => {
-  if (typeof text !== "string") return undefined
-  const parsed = Result.try((): unknown => JSON.parse(Buffer.from(text, "base64url").toString()))
-  const cursor = Result.getOrUndefined(parsed)
-  if (!Array.isArray(cursor)) return undefined
-  const [part, ...rest] = cursor as Array<unknown>
-  const isCursor = part === "jobs"
-    ? rest.length === 2 && typeof rest[0] === "string" && isPosition(rest[1])
-    : part === "rows" && rest.length === 1 && isPosition(rest[0])
-  return isCursor ? cursor as unknown as Cursor : undefined
-}
-
 /** A durable action with its encoded job data instead of its payload. */
 export type StoredAction = Omit<Action, "payload"> & { readonly data: Uint8Array }
 
 /** Converts the job of an outbox head or of an action that has ended. */
-export const jobToAction = (tag: string, id: Tuple.Element, row: StoredJobRow, data: Uint8Array): StoredAction => {
+const jobToAction = (tag: string, id: Tuple.Element, row: StoredJobRow, data: Uint8Array): StoredAction => {
   const { attempts, endedAt, error, scheduledAt, state } = Listing.toJobStatus(row)
-  const tuid = decodeActionTuid(Result.getOrUndefined(unpackValue(data))) ?? []
+  const tuid = unpackActionTuid(data) ?? []
   return { id: String(id), tuid, tag, data, state, attempts, error, scheduledAt, endedAt }
 }
 
-/** Reads a page of the waiting actions under `prefix`. `after` and `next` are key suffixes. */
-export const readWaiting = Effect.fnUntraced(function*(
-  tx: Attempt,
-  keys: OutboxKeys,
-  prefix: Uint8Array,
-  limit: number,
-  after: Uint8Array | null
-) {
-  const { begin, end } = Tuple.range([], prefix)
-  const from = after === null ? begin : Bytes.keyAfter(Bytes.concat(prefix, after))
-  const rows = yield* tx.getRange(from, end, { limit: MAX_CHUNKS_PER_PAGE, snapshot: true })
-  const isLast = rows.length < MAX_CHUNKS_PER_PAGE
-  const values = Chunks.assemble(rows, isLast, limit)
-  const actions = values.map((value): StoredAction => {
-    const { entry, tuid } = decodeOutboxRow(keys, value)
-    const { data = new Uint8Array(0), id = "", tag = DAMAGED_TAG } = entry ?? {}
-    return { id, tuid, tag, data, state: "pending", attempts: 0, error: "", scheduledAt: undefined, endedAt: undefined }
-  })
-  const last = values.at(-1)?.keys.at(-1)
-  const isEnd = last === undefined || isLast && last === rows.at(-1)!.key
-  return { actions, next: isEnd ? undefined : last.slice(prefix.length) }
+/** Reads the action of a job, unless its row is missing or damaged. */
+const readJobAction = Effect.fnUntraced(function*(tx: Attempt, name: string, tag: string, id: Tuple.Element) {
+  const { keys } = actionJobScope(tx, name, tag)
+  const row = yield* JobRows.of(keys).get(tx, [id], true)
+  return row === undefined ? [] : [jobToAction(tag, id, row, (yield* readData(tx, keys, id, row)).data)]
 })
 
+/** A list of actions consists of parts, in the order of their names. Each part has its own cursors. */
+type Part = readonly [
+  name: string,
+  read: (limit: number, cursor: string | undefined) => Effect.Effect<Page<StoredAction>, never, Transaction>
+]
+
+/** The cursor of a list holds the name of a part, and that part's cursor unless the page begins with the part. */
+const Position = Value.tuple(Key.string("part"), Key.kind<string | null>((at) => at === null || isCursor(at))("cursor"))
+
+const readWaiting =
+  (tx: Attempt, name: string, within: readonly [] | readonly [Tuple.Tuple]): Part[1] => (limit, cursor) =>
+    Effect.map(
+      WaitingActions.in(tx.prefix, [name]).page(tx, { within, cursor, limit: Math.min(limit, MAX_CHUNKS_PER_PAGE) }),
+      ({ cursor, items }) => ({
+        cursor,
+        items: items.map(({ key: [tuid] = [[]], value }): StoredAction => {
+          const { data = new Uint8Array(0), id = "", tag = DAMAGED_TAG } = value ?? {}
+          return {
+            id,
+            tuid,
+            tag,
+            data,
+            state: "pending",
+            attempts: 0,
+            error: "",
+            scheduledAt: undefined,
+            endedAt: undefined
+          }
+        })
+      })
+    )
+
+/** The actions of a definition: those that are jobs, by tag, and then the waiting ones. */
+const definitionParts = (
+  tx: Attempt,
+  name: string,
+  tags: ReadonlyArray<string>,
+  state: State | undefined
+): ReadonlyArray<Part> => [
+  ...tags.map((tag): Part => [`1 ${tag}`, (limit, cursor) =>
+    Effect.map(
+      Effect.orDie(Listing.readPage(genericModel(actionJobType(name, tag)), { state, limit, cursor })),
+      ({ cursor, rows }) => ({ cursor, items: rows.map(({ data, id, row }) => jobToAction(tag, id, row, data)) })
+    )]
+  ),
+  ...state === undefined || state === "pending" ? [["2", readWaiting(tx, name, [])] as const] : []
+]
+
+/** The actions of a server: its head, the waiting ones, and then the ended ones, by tag. */
+const serverParts = (
+  tx: Attempt,
+  name: string,
+  tags: ReadonlyArray<string>,
+  tuid: Tuple.Tuple
+): ReadonlyArray<Part> => [
+  [
+    "1",
+    Effect.fnUntraced(function*() {
+      const head = yield* Heads.in(tx.prefix, [name]).get(tx, [tuid], true)
+      return { items: head === undefined ? [] : yield* readJobAction(tx, name, head.tag, head.id), cursor: undefined }
+    })
+  ],
+  ["2", readWaiting(tx, name, [tuid])],
+  ...tags.map((tag): Part => [
+    `3 ${tag}`,
+    Effect.fnUntraced(function*(limit, cursor) {
+      const page = yield* Requesters.of(actionJobScope(tx, name, tag).keys).page(tx, { within: [tuid], limit, cursor })
+      const actions = yield* Effect.forEach(
+        page.items.filter(isIntact),
+        ({ key: [, id] }) => readJobAction(tx, name, tag, id),
+        { concurrency: 16 }
+      )
+      return { items: actions.flat().filter(({ state }) => hasEnded(state)), cursor: page.cursor }
+    })
+  ])
+]
+
+/** Lists the actions of a definition, or those of one server in any state. */
 export const listStored = Effect.fnUntraced(function*(
   name: string,
-  options: DurableListOptions = {}
+  options: DurableListOptions = {},
+  tuid?: Tuple.Tuple
 ): Effect.fn.Return<Page<StoredAction>, InvalidOption, Transaction> {
-  const { limit, state } = yield* parseOptions(name, Listing.LIST_RULES, options)
-  const cursor = options.cursor === undefined ? START : decodeCursor(options.cursor)
-  if (cursor === undefined) return yield* invalidOption(name, "cursor", "must be the cursor of a previous page")
+  const { cursor, limit, state } = yield* parseOptions(name, Listing.LIST_RULES, options)
+  const position = cursor === undefined ? ["", null] as const : Position.decode(Bytes.fromHex(cursor))
+  if (position === undefined) return yield* invalidOption(name, "cursor", `must be ${EXPECTED}`)
   const tx = yield* CurrentAttempt
-  const actions: Array<StoredAction> = []
-
-  const page = (next: Cursor | undefined) => ({ items: actions, cursor: next && encodeCursor(next) })
-  if (cursor[0] === "jobs") {
-    const [, firstTag, jobCursor] = cursor
-    for (const [tag, { model }] of yield* readJobScopes(tx, name)) {
-      if (tag < firstTag) continue
-      if (actions.length >= limit) return page(["jobs", tag, null])
-      const rest = {
-        limit: limit - actions.length,
-        state,
-        cursor: tag === firstTag ? jobCursor ?? undefined : undefined
-      }
-      const part = yield* Effect.orDie(Listing.readPage(model, rest))
-      actions.push(...part.rows.map(({ data, id, row }) => jobToAction(tag, id, row, data)))
-      if (part.cursor !== undefined) return page(["jobs", tag, part.cursor])
-    }
+  const tags = yield* readStoredTags(tx, name)
+  const items: Array<StoredAction> = []
+  const continueAt = (part: string, at: string | null) => ({ items, cursor: Bytes.toHex(Position.encode([part, at])) })
+  for (const [part, read] of tuid ? serverParts(tx, name, tags, tuid) : definitionParts(tx, name, tags, state)) {
+    if (part < position[0]) continue
+    if (items.length >= limit) return continueAt(part, null)
+    const page = yield* read(limit - items.length, part === position[0] ? position[1] ?? undefined : undefined)
+    items.push(...page.items)
+    if (page.cursor !== undefined) return continueAt(part, page.cursor)
   }
-  if (state !== undefined && state !== "pending") return page(undefined)
-  if (actions.length >= limit) return page(["rows", null])
-  const after = cursor[0] === "rows" && cursor[1] !== null ? Bytes.fromHex(cursor[1]) : null
-  const keys = new OutboxKeys(tx.prefix, name)
-  const part = yield* readWaiting(tx, keys, keys.rows, limit - actions.length, after)
-  actions.push(...part.actions)
-  return page(part.next && ["rows", Bytes.toHex(part.next)])
+  return { items, cursor: undefined }
 })
 
 /** Decodes the payload of an action with its definition's schema. */
@@ -308,7 +314,7 @@ export const requeueAction = Effect.fnUntraced(
   function*(jobScope: JobScope, name: string, tag: string, id: string, row: StoredJobRow) {
     const { keys, tx } = jobScope
     const { data } = yield* readData(tx, keys, id, row)
-    const tuid = decodeActionTuid(Result.getOrUndefined(unpackValue(data)))
+    const tuid = unpackActionTuid(data)
     if (tuid === undefined) return false
     yield* removeJob(jobScope, id, row)
     yield* appendToOutbox(tx, name, tuid, [{ id, tag, data, trace: row.trace, onEnd: row.onEnd }])

@@ -18,7 +18,8 @@ import type { ServerInstance } from "../dispatch/instance.ts"
 import { HandlerCrash, type HandlerResult } from "../dispatch/invoke.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { type DurableActionData, getActionJobModels } from "./jobs.ts"
-import { appendToOutbox, type OutboxEntry } from "./storage.ts"
+import type { OutboxEntry } from "./layout.ts"
+import { appendToOutbox } from "./storage.ts"
 
 /** An encoded durable action. It gets its id when it is written to the outbox. */
 export type PreparedDurableAction = Omit<OutboxEntry, "id">

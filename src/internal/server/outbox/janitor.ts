@@ -14,14 +14,14 @@
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import type * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../encoding/counters.ts"
+import { Leases } from "../../jobs/definition/layout.ts"
 import { getJobKeys, type JobScope } from "../../jobs/definition/model.ts"
 import { list } from "../../jobs/operations/list.ts"
 import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
-import { decodeRow } from "../../jobs/storage/row.ts"
+import { JobRows } from "../../jobs/storage/row.ts"
 import { failAttempt } from "../../jobs/storage/stateMachine.ts"
 import { ChangeTimer, monotonicTimeMillis } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
@@ -32,10 +32,9 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
 import { formatTuid } from "../storage/layout.ts"
-import { decodeIndexTuid } from "../storage/readyIndex.ts"
-import { readStoredTags } from "./admin.ts"
 import { getActionJobModel, getActionJobModels } from "./jobs.ts"
-import { DAMAGED_TAG, decodeOutboxHead, OutboxKeys, promoteNextAction } from "./storage.ts"
+import { Heads } from "./layout.ts"
+import { DAMAGED_TAG, promoteNextAction, readStoredTags } from "./storage.ts"
 
 /**
  * Time in milliseconds before an unclaimed action with an undeclared tag is marked dead. It equals the default
@@ -74,13 +73,12 @@ const readDueJobIds = (
 const readClaimCountIfStalled = Effect.fnUntraced(
   function*(jobScope: JobScope): Effect.fn.Return<number | undefined, never, Transaction> {
     const { keys, tx } = jobScope
-    const leaseRange = Tuple.range([], keys.leases)
-    const [leases, due, claimCount] = yield* Effect.all([
-      tx.getRange(leaseRange.begin, leaseRange.end, { limit: 1, snapshot: true }),
+    const [isRunning, due, claimCount] = yield* Effect.all([
+      Leases.of(keys).has(tx, [], true),
       readDueJobIds(jobScope, 1),
       tx.get(keys.transition("pending", "running"), true)
     ], { concurrency: "unbounded" })
-    return leases.length > 0 || due.length === 0 ? undefined : Counters.decode(claimCount)
+    return isRunning || due.length === 0 ? undefined : Counters.decode(claimCount)
   }
 )
 
@@ -146,18 +144,15 @@ const checkUnknownTags = Effect.fnUntraced(function*(
 })
 
 /** Repairs a page of outbox heads (invariant 2). Returns the repaired servers and the start of the next page. */
-const repairHeadsPage = (definition: Definition, from: Uint8Array | undefined) =>
+const repairHeadsPage = (definition: Definition, cursor: string | undefined) =>
   Effect.gen(function*() {
     const tx = yield* CurrentAttempt
-    const keys = new OutboxKeys(tx.prefix, definition.name)
-    const { begin, end } = Tuple.range([], keys.heads)
-    const rows = yield* tx.getRange(from ?? begin, end, { limit: HEADS_PER_PAGE, snapshot: true })
+    const page = yield* Heads.in(tx.prefix, [definition.name]).page(tx, { cursor, limit: HEADS_PER_PAGE })
     const repaired: Array<Tuple.Tuple> = []
-    for (const { key } of rows) {
-      const tuid = decodeIndexTuid(key, keys.heads, 0)
-      if (tuid !== undefined && (yield* skipHeadIfDangling(tx, definition, tuid, key))) repaired.push(tuid)
+    for (const { key } of page.items) {
+      if (key !== undefined && (yield* skipHeadIfDangling(tx, definition, key[0]))) repaired.push(key[0])
     }
-    return { repaired, next: rows.length < HEADS_PER_PAGE ? undefined : Bytes.keyAfter(rows.at(-1)!.key) }
+    return { repaired, next: page.cursor }
   })
 
 /**
@@ -167,18 +162,17 @@ const repairHeadsPage = (definition: Definition, from: Uint8Array | undefined) =
 const skipHeadIfDangling = Effect.fnUntraced(function*(
   tx: Attempt,
   definition: Definition,
-  tuid: Tuple.Tuple,
-  key: Uint8Array
+  tuid: Tuple.Tuple
 ): Effect.fn.Return<boolean> {
   const isDangling = Effect.fnUntraced(function*(isSnapshot: boolean): Effect.fn.Return<boolean> {
-    const bytes = yield* tx.get(key, isSnapshot)
-    if (bytes === undefined) return false
-    const head = decodeOutboxHead(bytes)
-    if (head === undefined) return true
-    const jobScope = makeJobScope(tx, definition, head.tag)
-    const stored = yield* tx.get(jobScope.keys.job(head.id), isSnapshot)
-    const row = stored && decodeRow(stored)
-    return stored === undefined || row !== undefined && hasEnded(row.state)
+    const head = yield* Heads.in(tx.prefix, [definition.name]).read(tx, [tuid], isSnapshot)
+    if (head?.value === undefined) return head !== undefined
+    const job = yield* JobRows.of(makeJobScope(tx, definition, head.value.tag).keys).read(
+      tx,
+      [head.value.id],
+      isSnapshot
+    )
+    return job === undefined || job.value !== undefined && hasEnded(job.value.state)
   })
   if (!(yield* isDangling(true)) || !(yield* isDangling(false))) return false
   yield* promoteNextAction(tx, definition.name, tuid)
@@ -187,7 +181,7 @@ const skipHeadIfDangling = Effect.fnUntraced(function*(
 
 const repairHeads = Effect.fnUntraced(
   function*(tenant: TenantRuntime, definition: Definition): Effect.fn.Return<void, BackendError> {
-    let from: Uint8Array | undefined
+    let from: string | undefined
     do {
       const { repaired, next } = yield* transact(tenant, repairHeadsPage(definition, from))
       for (const tuid of repaired) {

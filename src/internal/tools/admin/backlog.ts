@@ -6,11 +6,11 @@ import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { jobTypesPrefix } from "../../jobs/definition/layout.ts"
+import { readTypes } from "../../jobs/storage/typeFamilies.ts"
 import { accumulate, type ActivitySubject, type Values } from "../../tenant/activityRows.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
-import { readJobTypeRow, scanJobTypes } from "./jobTypes.ts"
+import { readJobTypeRow } from "./jobTypes.ts"
 import { readRegistry, serverRoles } from "./liveness.ts"
 import { listServers } from "./serverList.ts"
 import { readDefinitionNames } from "./serverScan.ts"
@@ -47,12 +47,12 @@ const readJobs = (tx: Attempt, type: Tuple.Element): Read =>
 
 const readUnattended = Effect.fnUntraced(function*(tx: Attempt, [kind, name]: ActivitySubject) {
   const registry = yield* readRegistry(tx)
-  const [{ names }, { types }] = kind === "tenant"
+  const [{ names }, { items: types }] = kind === "tenant"
     ? yield* Effect.all(
-      [readDefinitionNames(tx, MAX_CHECKED), scanJobTypes(tx, jobTypesPrefix(tx.prefix), MAX_CHECKED)],
+      [readDefinitionNames(tx, MAX_CHECKED), readTypes(tx, { limit: MAX_CHECKED })],
       { concurrency: 2 }
     )
-    : [{ names: kind === "server" ? [name as string] : [] }, { types: kind === "job" ? [name] : [] }]
+    : [{ names: kind === "server" ? [name as string] : [] }, { items: kind === "job" ? [name] : [] }]
   const reads = [
     ...names.filter((name) => registry.lacks(...serverRoles(name))).slice(0, MAX_READ).map(readQueues),
     ...types.filter((type) => registry.lacks(["worker", type])).slice(0, MAX_READ).map((type) => readJobs(tx, type))

@@ -5,13 +5,9 @@ import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import * as Counters from "../../encoding/counters.ts"
 import type { Page } from "../../encoding/page.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { JobNotFound, ScheduleNotFound } from "../../jobs/definition/errors.ts"
-import { jobTypesPrefix, STAMP_BYTES } from "../../jobs/definition/layout.ts"
+import { Immediate, Scheduled, toPosition } from "../../jobs/definition/layout.ts"
 import {
   genericModel,
   getJobKeys,
@@ -21,10 +17,14 @@ import {
   withJobScope
 } from "../../jobs/definition/model.ts"
 import * as Listing from "../../jobs/operations/list.ts"
-import * as ScheduleAdmin from "../../jobs/schedules/admin.ts"
+import { Schedules } from "../../jobs/schedules/row.ts"
 import { readJobManifest } from "../../jobs/storage/manifest.ts"
+import { JobRows } from "../../jobs/storage/row.ts"
 import * as Settings from "../../jobs/storage/settings.ts"
-import { advanceOutbox, OutboxKeys, parseActionJobType } from "../../server/outbox/storage.ts"
+import { readTypes } from "../../jobs/storage/typeFamilies.ts"
+import { Tags } from "../../server/outbox/layout.ts"
+import { advanceOutbox, parseActionJobType } from "../../server/outbox/storage.ts"
+import { isIntact } from "../../table/table.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, JobTypeLookupError } from "./errors.ts"
@@ -112,53 +112,16 @@ const withSuggestions = Effect.fnUntraced(function*<E>(tx: Attempt, type: Tuple.
   const keys = getJobKeys(tx.prefix, type)
   if (error instanceof JobNotFound) {
     const { id } = error
-    return new JobNotFound({ type, id, suggestions: yield* suggestNames(tx, id as Tuple.Element, keys.jobs) }) as E
+    return new JobNotFound({
+      type,
+      id,
+      suggestions: yield* suggestNames(tx, id as Tuple.Element, JobRows.prefixOf(keys))
+    }) as E
   }
   if (!(error instanceof ScheduleNotFound)) return error
   const { name } = error
-  const suggestions = yield* suggestNames(tx, name.slice(0, MAX_TYPE_BYTES).toWellFormed(), keys.schedules)
+  const suggestions = yield* suggestNames(tx, name.slice(0, MAX_TYPE_BYTES).toWellFormed(), Schedules.prefixOf(keys))
   return new ScheduleNotFound({ type, name, suggestions }) as E
-})
-
-/**
- * Parses a key into its job type and the remaining elements (`rest`). `rest` is `undefined` if the key ends with a raw
- * versionstamp. Returns `undefined` for a damaged key.
- */
-export const parseJobTypeKey = (
-  key: Uint8Array,
-  prefix: Uint8Array
-): { readonly type: Tuple.Element; readonly rest: Tuple.Tuple | undefined } | undefined => {
-  const [type, ...rest] = unpackOrEmpty(key, prefix)
-  if (type !== undefined) return { type, rest }
-  // A heartbeat key ends with a raw versionstamp, which is not a tuple element.
-  const end = key.length - STAMP_BYTES
-  const [typeBeforeStamp] = end > prefix.length
-    ? unpackOrEmpty(key.subarray(0, end), prefix)
-    : []
-  const isInSubtree = typeBeforeStamp !== undefined && Ranges.inSubtree(key, Tuple.pack([typeBeforeStamp], prefix))
-  return isInSubtree ? { type: typeBeforeStamp, rest: undefined } : undefined
-}
-
-/**
- * Lists the stored job types, starting at the key `from`. Reads one key per type and skips the type's other keys. Makes
- * at most `limit` reads.
- */
-export const scanJobTypes = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array, limit: number) {
-  const prefix = jobTypesPrefix(tx.prefix)
-  const { end } = Tuple.range([], prefix)
-  const types: Array<Tuple.Element> = []
-  let position = from
-  for (let reads = 0; reads < limit; reads++) {
-    const [row] = yield* tx.getRange(position, end, { limit: 1, snapshot: true })
-    if (row === undefined) return { types, next: undefined }
-    const parsed = parseJobTypeKey(row.key, prefix)
-    if (parsed === undefined) position = Bytes.keyAfter(row.key)
-    else {
-      types.push(parsed.type)
-      position = Ranges.endOf(Tuple.pack([parsed.type], prefix))
-    }
-  }
-  return { types, next: position }
 })
 
 /** Reads the counts and settings of one job type. */
@@ -171,14 +134,14 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
       Listing.counts(model),
       Listing.runs(model),
       Settings.isPaused(model),
-      ScheduleAdmin.list(model, { limit: MAX_SCHEDULES_PER_PAGE }),
+      Schedules.in(tx.prefix, [type]).range(tx, { limit: MAX_SCHEDULES_PER_PAGE, snapshot: true }),
       readJobManifest(tx, type),
       readOldestDueAt(model)
     ], { concurrency: "unbounded" }))
   const owner = parseActionJobType(type)
   const waiting = owner === undefined
     ? 0
-    : Math.max(0, Counters.decode(yield* tx.get(new OutboxKeys(tx.prefix, owner.name).tag(owner.tag), true)))
+    : Math.max(0, (yield* Tags.in(tx.prefix, [owner.name]).get(tx, [owner.tag], true)) ?? 0)
   return {
     type: toElementRow(type),
     counts: { ...counts, pending: counts.pending + waiting },
@@ -186,7 +149,7 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
     runs,
     isPaused,
     oldestDueAt,
-    schedules: schedules.items.length,
+    schedules: schedules.filter(isIntact).length,
     hasManifest: mask !== undefined
   }
 })
@@ -196,20 +159,11 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
  */
 const readOldestDueAt = (model: JobTypeModel) =>
   withJobScope(model, ({ keys, tx }) => {
-    const readFirst = (prefix: Uint8Array) => {
-      const { begin, end } = Tuple.range([], prefix)
-      return tx.getRange(begin, end, { limit: 1, snapshot: true })
-    }
-    return Effect.map(
-      Effect.zip(readFirst(keys.immediate), readFirst(keys.pending)),
-      ([[firstImmediate], [firstScheduled]]) => {
-        const times = [
-          firstImmediate && keys.decodeImmediateKey(firstImmediate.key),
-          firstScheduled && keys.decodePendingKey(firstScheduled.key)
-        ].flatMap((position) => position === undefined ? [] : [position.scheduledAt])
-        return times.length === 0 ? undefined : toDateTime(Math.min(...times))
-      }
-    )
+    const first = { limit: 1, snapshot: true }
+    return Effect.zipWith(Immediate.of(keys).range(tx, first), Scheduled.of(keys).range(tx, first), (...found) => {
+      const times = found.flat().flatMap(({ key }) => key ? [toPosition(key).scheduledAt] : [])
+      return times.length === 0 ? undefined : toDateTime(Math.min(...times))
+    })
   })
 
 export const listJobTypes = Effect.fnUntraced(function*(
@@ -218,11 +172,7 @@ export const listJobTypes = Effect.fnUntraced(function*(
   const options = yield* Pagination.validateOptions(input)
   const limit = yield* Pagination.validateLimit(options.limit, DEFAULT_TYPES_PER_PAGE, MAX_TYPES_PER_PAGE)
   const tx = yield* CurrentAttempt
-  const prefix = jobTypesPrefix(tx.prefix)
-  const from = yield* Pagination.decodeCursor(Tuple.range([], prefix), prefix, options.cursor)
-  const { next, types } = yield* scanJobTypes(tx, from, limit)
-  return {
-    items: yield* Effect.forEach(types, (type) => readJobTypeRow(tx, type), { concurrency: 8 }),
-    cursor: next === undefined ? undefined : Pagination.encodeCursor(next, prefix)
-  }
+  yield* Pagination.decodeCursorBytes(options.cursor)
+  const { cursor, items } = yield* readTypes(tx, { limit, cursor: options.cursor })
+  return { items: yield* Effect.forEach(items, (type) => readJobTypeRow(tx, type), { concurrency: 8 }), cursor }
 })

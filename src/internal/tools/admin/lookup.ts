@@ -9,8 +9,8 @@ import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
-import { jobTypesPrefix, STAMP_BYTES } from "../../jobs/definition/layout.ts"
-import { OutboxKeys } from "../../server/outbox/storage.ts"
+import { JobType, STAMP_BYTES } from "../../jobs/definition/layout.ts"
+import { Heads } from "../../server/outbox/layout.ts"
 import { eventsPrefix, getEventLogKeys } from "../../server/storage/eventLayout.ts"
 import { readLog } from "../../server/storage/eventLog.ts"
 import { type Address, serversPrefix } from "../../server/storage/layout.ts"
@@ -119,7 +119,7 @@ export const requireName = Effect.fnUntraced(function*(
 
 /** Fails unless the job type exists: a job was added, a worker or a schedule was started, or a setting was changed. */
 export const requireJobType = (tx: Attempt, type: Tuple.Element): Effect.Effect<void, NameNotFound> =>
-  requireName(tx, "job type", type, jobTypesPrefix(tx.prefix))
+  requireName(tx, "job type", type, JobType.prefix(tx.prefix, []))
 
 /** Fails unless the definition exists: one of its servers was started, hosted or sent a message, or has events. */
 export const requireDefinition = (tx: Attempt, name: string): Effect.Effect<void, NameNotFound> =>
@@ -133,7 +133,7 @@ export const requireServer = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void, NameNotFound | ServerNotFound> {
   const servers = Tuple.pack([name], serversPrefix(tx.prefix))
   if (yield* isStored(tx, tuid, servers)) return
-  if (yield* isStored(tx, tuid, new OutboxKeys(tx.prefix, name).heads)) return
+  if (yield* isStored(tx, tuid, Heads.in(tx.prefix, [name]).prefix)) return
   const log = yield* Effect.orDie(readLog(tx, getEventLogKeys(tx.prefix, name, tuid), { after: undefined, limit: 0 }))
   if (log.hasMore || log.trimmed !== undefined) return
   yield* requireDefinition(tx, name)

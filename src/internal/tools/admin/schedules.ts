@@ -2,11 +2,13 @@
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
-import * as Tuple from "../../../Tuple.ts"
+import type * as Tuple from "../../../Tuple.ts"
 import type { Page } from "../../encoding/page.ts"
 import type { ScheduleNotFound } from "../../jobs/definition/errors.ts"
-import { getJobKeys, type JobTypeModel } from "../../jobs/definition/model.ts"
+import { type JobTypeModel } from "../../jobs/definition/model.ts"
 import * as ScheduleAdmin from "../../jobs/schedules/admin.ts"
+import { Schedules } from "../../jobs/schedules/row.ts"
+import { isIntact } from "../../table/table.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, JobTypeLookupError } from "./errors.ts"
 import { MAX_SCHEDULES_PER_PAGE, withExistingType } from "./jobTypes.ts"
@@ -41,13 +43,12 @@ export const listSchedules = Effect.fnUntraced(function*(
   const options = yield* Pagination.validateOptions(input)
   const limit = yield* Pagination.validateLimit(options.limit, MAX_SCHEDULES_PER_PAGE, MAX_SCHEDULES_PER_PAGE)
   const tx = yield* CurrentAttempt
-  return yield* withExistingType(type, (model) =>
+  return yield* withExistingType(type, () =>
     Effect.gen(function*() {
-      const prefix = getJobKeys(tx.prefix, type).schedules
-      const begin = yield* Pagination.decodeCursor(Tuple.range([], prefix), prefix, options.cursor)
-      const { items, next } = yield* ScheduleAdmin.list(model, { begin, limit })
+      yield* Pagination.decodeCursorBytes(options.cursor)
+      const { cursor, items } = yield* Schedules.in(tx.prefix, [type]).page(tx, { cursor: options.cursor, limit })
       return {
-        items: items.map(({ name, row }): ScheduleRow => ({
+        items: items.filter(isIntact).map(({ key: [name], value: row }): ScheduleRow => ({
           type: toElementRow(type),
           name,
           cron: row.expression,
@@ -56,7 +57,7 @@ export const listSchedules = Effect.fnUntraced(function*(
           lastOccurrence: toOptionalDateTime(row.lastMillis),
           nextOccurrence: row.isPaused ? undefined : toOptionalDateTime(row.nextMillis)
         })),
-        cursor: next && Pagination.encodeCursor(next, prefix)
+        cursor
       }
     }))
 })

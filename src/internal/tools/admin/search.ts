@@ -10,15 +10,14 @@ import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
-import { jobTypesPrefix } from "../../jobs/definition/layout.ts"
-import { getJobKeys } from "../../jobs/definition/model.ts"
-import { OutboxKeys } from "../../server/outbox/storage.ts"
+import { JobRows } from "../../jobs/storage/row.ts"
+import { readTypes } from "../../jobs/storage/typeFamilies.ts"
+import { Heads } from "../../server/outbox/layout.ts"
 import { serversPrefix } from "../../server/storage/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { workflowsPrefix } from "../../workflows/layout.ts"
 import type { InvalidOption } from "./errors.ts"
-import { scanJobTypes } from "./jobTypes.ts"
 import * as Pagination from "./pagination.ts"
 import { formatSubject, type Subject, toElementRow } from "./problem.ts"
 import { workflowOf } from "./processes.ts"
@@ -95,7 +94,7 @@ const serverSources = (tx: Attempt, definition: string, text: string): ReadonlyA
   const ids = texts.flatMap(parseIds).map((id) => Array.isArray(id) ? id : [id])
   const toMatch = (tuid: Tuple.Element): Match | undefined =>
     Array.isArray(tuid) ? { _tag: "Server", definition, tuid: toTuidRow(tuid) } : undefined
-  const parents = [Tuple.pack([definition], serversPrefix(tx.prefix)), new OutboxKeys(tx.prefix, definition).heads]
+  const parents = [Tuple.pack([definition], serversPrefix(tx.prefix)), Heads.in(tx.prefix, [definition]).prefix]
   return parents.map((parent) => ({ parent, ids, toMatch }))
 }
 
@@ -103,7 +102,7 @@ const jobSource = (tx: Attempt, type: Tuple.Element, ids: ReadonlyArray<Tuple.El
   const workflow = workflowOf(type)
   return workflow === undefined
     ? {
-      parent: getJobKeys(tx.prefix, type).jobs,
+      parent: JobRows.in(tx.prefix, [type]).prefix,
       ids,
       toMatch: (id) => ({ _tag: "Job", type: toElementRow(type), id: toElementRow(id) })
     }
@@ -124,9 +123,9 @@ export const search = Effect.fnUntraced(function*(
     return yield* Pagination.invalidOption("text", `must be an id or its start, not ${formatValue(input)}`)
   }
   const tx = yield* CurrentAttempt
-  const [definitions, { next, types }] = yield* Effect.all([
+  const [definitions, { cursor: next, items: types }] = yield* Effect.all([
     readDefinitionNames(tx, MAX_NAMES),
-    scanJobTypes(tx, jobTypesPrefix(tx.prefix), MAX_NAMES)
+    readTypes(tx, { limit: MAX_NAMES })
   ], { concurrency: 2 })
   const ids = parseIds(text)
   const sources = [

@@ -1,17 +1,15 @@
 /** Derives the problems of one server from its stored rows. */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
-import * as Tuple from "../../../Tuple.ts"
+import type * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { unpackValue } from "../../encoding/codec.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
-import { decodeRow, type StoredJobRow } from "../../jobs/storage/row.ts"
+import { JobRows, type StoredJobRow } from "../../jobs/storage/row.ts"
 import type * as Queue from "../../queue/queue.ts"
 import type { MessageKind } from "../../server/definition/model.ts"
-import { decodeOutboxHead, genericJobScope, OutboxKeys } from "../../server/outbox/storage.ts"
+import { Heads, NextSequences, WaitingActions } from "../../server/outbox/layout.ts"
+import { actionJobScope } from "../../server/outbox/storage.ts"
 import type { ServerLock } from "../../server/storage/header.ts"
 import type { Address } from "../../server/storage/layout.ts"
 import type { LoadFailure } from "../../server/storage/loadFailure.ts"
@@ -72,22 +70,17 @@ export const readOutbox = Effect.fnUntraced(function*(
   tx: Attempt,
   { name, tuid }: Address
 ): Effect.fn.Return<OutboxSummary | undefined> {
-  const keys = new OutboxKeys(tx.prefix, name)
-  const head = decodeOutboxHead(yield* tx.get(keys.head(tuid), true))
+  const head = yield* Heads.in(tx.prefix, [name]).get(tx, [tuid], true)
   if (head === undefined) return undefined
-  const jobScope = genericJobScope(tx, name, head.tag)
-  const rows = keys.serverRows(tuid)
-  const { begin, end } = Tuple.range([], rows)
-  const [job, nextBytes, [first]] = yield* Effect.all([
-    tx.get(jobScope.keys.job(head.id), true),
-    tx.get(keys.next(tuid), true),
-    tx.getRange(begin, end, { limit: 1, snapshot: true })
+  const { keys, model } = actionJobScope(tx, name, head.tag)
+  const [row, next, [first]] = yield* Effect.all([
+    JobRows.of(keys).get(tx, [head.id], true),
+    NextSequences.in(tx.prefix, [name]).get(tx, [tuid], true),
+    WaitingActions.in(tx.prefix, [name]).range(tx, { within: [tuid], limit: 1, snapshot: true })
   ], { concurrency: "unbounded" })
   // The waiting actions have consecutive sequence numbers.
-  const next = nextBytes && Result.getOrUndefined(unpackValue(nextBytes))
-  const from = first && unpackOrEmpty(first.key, rows)[0]
-  const waiting = typeof next === "number" && typeof from === "number" ? Math.max(1, next - from) : 0
-  return { ...head, type: jobScope.model.type, row: job && decodeRow(job), waiting }
+  const waiting = next === undefined || first?.key === undefined ? 0 : Math.max(1, next - first.key[1])
+  return { ...head, type: model.type, row, waiting }
 })
 
 /** What is stored about a server, as far as it can show a problem. */

@@ -11,7 +11,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
-import { OutboxKeys } from "../../server/outbox/storage.ts"
+import { Heads } from "../../server/outbox/layout.ts"
 import { type Address, firstServer, serversPrefix } from "../../server/storage/layout.ts"
 import { decodeIndexTuid, getIndexKeys, SHARD_COUNT } from "../../server/storage/readyIndex.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -122,7 +122,7 @@ export const scanStuckCandidates: AddressScan = Effect.fnUntraced(function*(tx, 
     ]
       .map(read)
     : [scanAddresses(tx, range, prefix, limit)]
-  const parts = yield* Effect.all([...sources, read(new OutboxKeys(tx.prefix, name).heads)], {
+  const parts = yield* Effect.all([...sources, read(Heads.in(tx.prefix, [name]).prefix)], {
     concurrency: "unbounded"
   })
   // All sources have been read up to this position.

@@ -9,15 +9,15 @@ import * as Bytes from "../../encoding/bytes.ts"
 import type { Page } from "../../encoding/page.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
-import { jobTypesPrefix } from "../../jobs/definition/layout.ts"
+import { JobType } from "../../jobs/definition/layout.ts"
 import { ID_LIMIT_BYTES, toDateTime } from "../../jobs/definition/model.ts"
+import { readTypeNames } from "../../jobs/storage/typeFamilies.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { JOB_TYPE_PREFIX, jobTypeOf } from "../../workflows/executions.ts"
 import * as Layout from "../../workflows/layout.ts"
 import { type InvalidOption, NameNotFound } from "./errors.ts"
-import { parseJobTypeKey } from "./jobTypes.ts"
 import { suggestNames } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
 import { capLimit, type PageReader } from "./scan.ts"
@@ -109,20 +109,8 @@ export const readExecutionRows = (
 
 // --- names ---
 
-const typesRange = (tx: Attempt) => Ranges.nestedSubtree([JOB_TYPE_PREFIX], jobTypesPrefix(tx.prefix))
-
 /** Reads the names of workflows. Registering a workflow or starting an execution leaves a key of its job type. */
-const scanNames = Effect.fnUntraced(function*(tx: Attempt, limit: number, from = typesRange(tx).begin) {
-  const [prefix, { end }] = [jobTypesPrefix(tx.prefix), typesRange(tx)]
-  const names: Array<string> = []
-  for (let reads = 0;; reads++) {
-    const [row] = yield* tx.getRange(from, end, { limit: 1, snapshot: true })
-    if (row === undefined || reads === limit) return { names, next: row && from }
-    const type = parseJobTypeKey(row.key, prefix)?.type
-    if (Array.isArray(type) && type.length === 2 && typeof type[1] === "string") names.push(type[1])
-    from = type === undefined ? Bytes.keyAfter(row.key) : Ranges.endOf(Tuple.pack([type], prefix))
-  }
-})
+const readNames = (tx: Attempt, limit: number, cursor?: string) => readTypeNames(tx, JOB_TYPE_PREFIX, limit, cursor)
 
 const validateName = (option: string, name: unknown): Effect.Effect<void, InvalidOption> =>
   typeof name === "string" && name.isWellFormed() && Tuple.pack([name]).length <= ID_LIMIT_BYTES
@@ -134,10 +122,9 @@ const validateName = (option: string, name: unknown): Effect.Effect<void, Invali
 
 const requireWorkflow = Effect.fnUntraced(function*(tx: Attempt, workflow: string) {
   yield* validateName("workflow", workflow)
-  const { begin, end } = Ranges.subtree(Tuple.pack([jobTypeOf(workflow)], jobTypesPrefix(tx.prefix)))
-  if ((yield* tx.getRange(begin, end, { limit: 1, snapshot: true })).length > 0) return
+  if (yield* JobType.has(tx, [jobTypeOf(workflow)])) return
   const missing = formatElement(workflow)
-  const names = (yield* scanNames(tx, MAX_WORKFLOWS)).names.map((name) => formatElement(name))
+  const names = (yield* readNames(tx, MAX_WORKFLOWS)).items.map((name) => formatElement(name))
   return yield* new NameNotFound({ kind: "workflow", missing, suggestions: closestNames(missing, names) })
 })
 
@@ -181,13 +168,9 @@ export const listWorkflows = Effect.fnUntraced(function*(
   const options = yield* Pagination.validateOptions(input)
   const limit = yield* Pagination.validateLimit(options.limit, 25, 100)
   const tx = yield* CurrentAttempt
-  const prefix = jobTypesPrefix(tx.prefix)
-  const from = yield* Pagination.decodeCursor(typesRange(tx), prefix, options.cursor)
-  const { names, next } = yield* scanNames(tx, limit, from)
-  return {
-    items: yield* Effect.forEach(names, (name) => readWorkflowRow(tx, name), { concurrency: 4 }),
-    cursor: next && Pagination.encodeCursor(next, prefix)
-  }
+  yield* Pagination.decodeCursorBytes(options.cursor)
+  const { cursor, items } = yield* readNames(tx, limit, options.cursor)
+  return { items: yield* Effect.forEach(items, (name) => readWorkflowRow(tx, name), { concurrency: 4 }), cursor }
 })
 
 // --- executions ---
@@ -195,7 +178,7 @@ export const listWorkflows = Effect.fnUntraced(function*(
 export const findExecutions = Effect.fnUntraced(function*(id: string) {
   yield* validateName("id", id)
   const tx = yield* CurrentAttempt
-  const { names } = yield* scanNames(tx, MAX_WORKFLOWS)
+  const { items: names } = yield* readNames(tx, MAX_WORKFLOWS)
   return yield* readExecutionRows(tx, names.map((workflow) => ({ workflow, id })))
 })
 
@@ -256,9 +239,9 @@ export const listExecutions = Effect.fnUntraced(function*(
     return yield* Pagination.invalidOption("status", `must be one of ${Layout.STATUSES.join(", ")}`)
   }
   const tx = yield* CurrentAttempt
-  const { names, next } = workflow === undefined
-    ? yield* scanNames(tx, MAX_WORKFLOWS)
-    : yield* Effect.as(requireWorkflow(tx, workflow), { names: [workflow], next: undefined })
+  const { cursor: next, items: names } = workflow === undefined
+    ? yield* readNames(tx, MAX_WORKFLOWS)
+    : yield* Effect.as(requireWorkflow(tx, workflow), { items: [workflow], cursor: undefined })
   if (next !== undefined) {
     return yield* Pagination.invalidOption("workflow", `is required in a tenant with over ${MAX_WORKFLOWS} workflows`)
   }

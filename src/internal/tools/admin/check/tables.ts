@@ -42,6 +42,7 @@ const describeKey = (library: Uint8Array, key: Uint8Array) => {
   if (kind === "j" && name !== undefined) return owner("jobs", formatElement(name), 2)
   if (typeof name !== "string") return owner("tenant", "", 0)
   if (kind === "s" && Key.tuid.is(tuid!)) return owner("server", formatAddress(name, tuid), 3)
+  if (kind === "a" && Key.tuid.is(elements[3]!)) return owner("server", formatAddress(name, elements[3]), 2)
   return kind === "d" || kind === "e" || kind === "a" ? owner("definition", name, 2) : owner("tenant", "", 0)
 }
 

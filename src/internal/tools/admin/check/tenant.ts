@@ -13,26 +13,28 @@ import type { Tenant } from "../../../../Tenant.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../encoding/bytes.ts"
+import * as Cursor from "../../../encoding/cursor.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../../encoding/unpackOrEmpty.ts"
-import { jobTypesPrefix } from "../../../jobs/definition/layout.ts"
+import { JobType } from "../../../jobs/definition/layout.ts"
 import { BatchSize } from "../../../runtime/batchSize.ts"
+import { Outboxes } from "../../../server/outbox/layout.ts"
 import { type Address, firstServer, serversPrefix } from "../../../server/storage/layout.ts"
+import type * as Table from "../../../table/table.ts"
 import { processesPrefix, registryPrefix } from "../../../tenant/layout.ts"
 import { heartbeatKey } from "../../../tenant/processHeartbeat.ts"
 import { CurrentTenant, type TenantRuntime } from "../../../tenant/service.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { transact } from "../../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
-import { scanJobTypes } from "../jobTypes.ts"
 import { isTooOld, readAdaptively } from "../scan.ts"
 import { formatAddress, formatElement } from "../tupleSyntax.ts"
 import { checkActivity } from "./activity.ts"
 import { checkDefinitions } from "./definitions.ts"
 import { checkEvents } from "./events.ts"
 import { type CheckPage, type CheckProgress, type Finding, Findings } from "./finding.ts"
-import { checkJobCounters, checkJobs } from "./jobs.ts"
-import { atNextOutbox, checkOutboxCounter, checkOutboxes } from "./outbox.ts"
+import { checkJobCounters } from "./jobs.ts"
+import { checkOutboxCounter } from "./outbox.ts"
 import { checkServer } from "./server.ts"
 import { checkTables } from "./tables.ts"
 
@@ -122,16 +124,23 @@ const atNextServer = (inspect: (tx: Attempt, address: Address) => Effect.Effect<
     }
   )
 
-/** Returns a step that runs `inspect` on the next job type. */
-const atNextJobType = (inspect: (type: Tuple.Element) => Effect.Effect<ReadonlyArray<Finding>, never, Transaction>) =>
-  Effect.fnUntraced(
-    function*(tx: Attempt, from: Uint8Array | undefined): Effect.fn.Return<CheckPage, never, Transaction> {
-      const { begin } = Tuple.range([], jobTypesPrefix(tx.prefix))
-      const { next, types } = yield* scanJobTypes(tx, from ?? begin, 1)
-      const [type] = types
-      return { findings: type === undefined ? [] : yield* inspect(type), checkedCount: 0, next }
-    }
-  )
+/** Returns a phase that checks each instance of a space in one snapshot. */
+const eachInstance = <A extends Tuple.Element>(
+  space: Table.Space<any, readonly [], readonly [A]>,
+  inspect: (tx: Attempt, name: A) => Effect.Effect<ReadonlyArray<Finding>, never, Transaction>,
+  scope: Finding["scope"],
+  format: (name: A) => string
+): Phase => {
+  const atNext = (use: typeof inspect): CheckStep =>
+    Effect.fnUntraced(function*(tx, from) {
+      const prefix = space.prefix(tx.prefix, [])
+      const { cursor, items } = yield* space.children(tx, [], { limit: 1, cursor: from && Cursor.encode(from, prefix) })
+      const key = items[0]?.key
+      const next = cursor === undefined ? undefined : Cursor.decode(cursor, prefix)
+      return { findings: key ? yield* use(tx, key[0]) : [], checkedCount: 0, next }
+    })
+  return { step: atNext(inspect), skip: atNext((_, name) => Effect.succeed(tooBusyFinding(scope, format(name)))) }
+}
 
 /** The phases of the check, in order. */
 const PHASES: ReadonlyArray<Phase> = [
@@ -145,16 +154,8 @@ const PHASES: ReadonlyArray<Phase> = [
   },
   { step: checkDefinitions, progressField: "definitions" },
   { step: checkEvents, progressField: "definitions" },
-  { step: checkJobs, progressField: "jobs" },
-  {
-    step: atNextJobType(checkJobCounters),
-    skip: atNextJobType((type) => Effect.succeed(tooBusyFinding("jobs", formatElement(type))))
-  },
-  { step: checkOutboxes, progressField: "definitions" },
-  {
-    step: atNextOutbox(checkOutboxCounter),
-    skip: atNextOutbox((_, name) => Effect.succeed(tooBusyFinding("definition", name)))
-  }
+  eachInstance(JobType, checkJobCounters, "jobs", formatElement),
+  eachInstance(Outboxes, checkOutboxCounter, "definition", String)
 ]
 
 /**

@@ -1,0 +1,72 @@
+/** The tables of the outboxes. `storage.ts` states their invariants. */
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
+import { type ContinuationTarget, decodeTarget, encodeTarget } from "../../jobs/definition/continuation.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
+import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
+
+/** A stored durable action. `data` is the encoded data of its job. */
+export interface OutboxEntry {
+  readonly id: string
+  readonly tag: string
+  readonly data: Uint8Array
+  readonly trace: TraceContext | undefined
+  readonly onEnd?: ContinuationTarget | undefined
+}
+
+const FORMAT = 1
+
+const encodeEntry = ({ data, id, onEnd, tag, trace }: OutboxEntry): Uint8Array =>
+  packValue([
+    FORMAT,
+    id,
+    tag,
+    data,
+    trace === undefined ? null : encodeTraceContext(trace),
+    ...onEnd ? [encodeTarget(onEnd)] : []
+  ])
+
+const decodeEntry = (bytes: Uint8Array): OutboxEntry | undefined => {
+  const fields = Result.getOrUndefined(unpackZeroCopy(bytes))
+  if (!Array.isArray(fields) || fields[0] !== FORMAT) return undefined
+  const [, id, tag, data, trace, target] = fields as Array<unknown>
+  const onEnd = decodeTarget(target)
+  if (fields.length !== (onEnd === undefined ? 5 : 6)) return undefined
+  const isEntry = typeof id === "string" && id !== "" && typeof tag === "string" && data instanceof Uint8Array
+  return isEntry ? { id, tag, data, trace: decodeTraceContext(trace), onEnd } : undefined
+}
+
+export const Outboxes = Table.space(Table.Library, "a", [Key.string("name")], "The outboxes of a definition")
+
+export const Heads = Table.make(Outboxes, "head", {
+  key: [Key.tuid],
+  value: Value.fields({ tag: Schema.String, id: Schema.String }),
+  about: "The tag and the job id of a server's first durable action."
+})
+
+export const NextSequences = Table.make(Outboxes, "next", {
+  key: [Key.tuid],
+  value: Value.schema(Schema.Natural),
+  about: "The sequence number of the next waiting action. It exists while the outbox has a head."
+})
+
+export const WaitingActions = Table.make(Outboxes, "row", {
+  key: [Key.tuid, Key.integer("sequence number")],
+  value: Value.chunked(Value.custom(encodeEntry, decodeEntry)),
+  about: "The actions that wait behind the head."
+})
+
+export const WaitingCount = Table.make(Outboxes, "rows", {
+  key: [],
+  value: Value.counter,
+  about: "The number of waiting actions of all servers."
+})
+
+export const Tags = Table.make(Outboxes, "tag", {
+  key: [Key.string("tag")],
+  value: Value.counter,
+  about: "Each tag that was ever used, with its number of waiting actions."
+})
