@@ -23,13 +23,14 @@ import { ActivityRecorder, CurrentActivityRecorder } from "./internal/tenant/act
 import { CleanupQueue } from "./internal/tenant/cleanupQueue.ts"
 import { EnqueueBatcher } from "./internal/tenant/enqueueBatcher.ts"
 import { KeyWatcher } from "./internal/tenant/keyWatcher.ts"
-import { processPrefix, userPrefix } from "./internal/tenant/layout.ts"
+import { userPrefix } from "./internal/tenant/layout.ts"
 import { INSTANCE_ID_BYTES } from "./internal/tenant/limits.ts"
 import { CurrentLocalHosts } from "./internal/tenant/localHosts.ts"
 import { CurrentLogTrimmer, LogTrimmer } from "./internal/tenant/logTrimmer.ts"
 import { checkPath } from "./internal/tenant/path.ts"
 import { CurrentPendingReplies, PendingReplies } from "./internal/tenant/pendingReplies.ts"
 import { CurrentProcessHeartbeat, ProcessHeartbeat } from "./internal/tenant/processHeartbeat.ts"
+import { CommitMarkers } from "./internal/tenant/processTables.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "./internal/tenant/service.ts"
 import { CurrentTenantStarter, makeTenantStarter } from "./internal/tenant/tasks.ts"
 import { CommitMarkerPool } from "./internal/transaction/commitMarkers.ts"
@@ -38,7 +39,6 @@ import { Recovery } from "./internal/transaction/recovery.ts"
 import { transactIn } from "./internal/transaction/retryLoop.ts"
 import { awaitStoreDuringShutdown } from "./internal/transaction/storeWaits.ts"
 import type { Transaction } from "./Transaction.ts"
-import * as Tuple from "./Tuple.ts"
 
 export { Tenant } from "./internal/tenant/service.ts"
 
@@ -69,7 +69,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
   const keyspace = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
   const heartbeat = yield* ProcessHeartbeat.make(keyspace, instance)
   const commitMarkers = backend.commitCanBeUnknown
-    ? new CommitMarkerPool(Tuple.pack(["commit"], processPrefix(prefix, instance)), heartbeat)
+    ? new CommitMarkerPool(CommitMarkers.in(prefix, [instance]).prefix, heartbeat)
     : undefined
   const cleanupQueue = yield* CleanupQueue.make(keyspace, instance)
   const recovery: Recovery = yield* Recovery.make({

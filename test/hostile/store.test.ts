@@ -5,8 +5,9 @@ import { type Backend, type BackendError, DgenQueue, DgenServer, MemoryBackend, 
 import { packValue } from "../../src/internal/encoding/codec.ts"
 import * as Envelopes from "../../src/internal/queue/envelope.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
-import { libraryPrefix, processPrefix } from "../../src/internal/tenant/layout.ts"
+import { libraryPrefix } from "../../src/internal/tenant/layout.ts"
 import { INSTANCE_ID_BYTES } from "../../src/internal/tenant/limits.ts"
+import { Process } from "../../src/internal/tenant/processTables.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import {
   fastRestart,
@@ -226,7 +227,7 @@ describe(`corrupt rows (seed ${seed})`, () => {
       Effect.gen(function*() {
         const caller: Context.Context<Tenant.Tenant> = yield* otherTenantLayer
         const { instance, prefix } = yield* inTenant(caller)(CurrentTenant)
-        const replies = Tuple.pack(["reply"], processPrefix(prefix, instance))
+        const replies = Tuple.pack(["reply"], Process.prefix(prefix, [instance]))
         const registrations = Tuple.pack(["p"], libraryPrefix(prefix))
         const corruptRows = makeRows(() =>
           [
@@ -241,7 +242,7 @@ describe(`corrupt rows (seed ${seed})`, () => {
         yield* put([
           ...corruptRows,
           ...makeRows(() =>
-            [randomKeyUnder(random, registrations, [random.bytes(20), "heartbeat"]), randomBytes(random, 9)] as const
+            [randomKeyUnder(random, registrations, [random.bytes(20), "record"]), randomBytes(random, 9)] as const
           )
         ])
         const client = yield* inTenant(caller)(Log.client())

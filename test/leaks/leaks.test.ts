@@ -4,7 +4,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Exit, Fiber, Layer, Logger, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import { processPrefix } from "../../src/internal/tenant/layout.ts"
+import { Process } from "../../src/internal/tenant/processTables.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { inTenant, otherTenantLayer, rowsUnder, scan, until, waitingCalls } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
@@ -62,7 +62,7 @@ const pendingReplyCount = Effect.map(
 
 const storedReplies = Effect.flatMap(
   CurrentTenant,
-  ({ instance, prefix }) => rowsUnder(Tuple.pack(["reply"], processPrefix(prefix, instance)))
+  ({ instance, prefix }) => rowsUnder(Tuple.pack(["reply"], Process.prefix(prefix, [instance])))
 )
 
 /**

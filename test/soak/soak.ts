@@ -18,7 +18,7 @@ import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
 import * as Header from "../../src/internal/server/storage/header.ts"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import { SeededRandom } from "../../src/internal/simulation/random.ts"
-import { processPrefix } from "../../src/internal/tenant/layout.ts"
+import { Process } from "../../src/internal/tenant/processTables.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { setClock } from "../support/setClock.ts"
@@ -247,7 +247,7 @@ const killRepeatedly = (processes: Processes, { millis, progress, seed }: Option
 /** Returns all keys of the tenant as tuples without its prefix, except the keys of the current tenant layer. */
 const scan = Effect.gen(function*() {
   const { backend, instance, prefix } = yield* CurrentTenant
-  const ownPrefix = Buffer.from(processPrefix(prefix, instance))
+  const ownPrefix = Buffer.from(Process.prefix(prefix, [instance]))
   const rows = yield* Effect.acquireUseRelease(
     backend.begin,
     (driver) => driver.getRange(prefix, Ranges.endOf(prefix), { limit: Infinity, reverse: false }),

@@ -5,8 +5,8 @@ import { Backend, BackendError, DgenServer, MemoryBackend, Tenant, Transaction }
 import { TestClock } from "effect/testing"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import { EnqueueBatcher } from "../../src/internal/tenant/enqueueBatcher.ts"
-import { libraryPrefix, processPrefix } from "../../src/internal/tenant/layout.ts"
-import { heartbeatKey } from "../../src/internal/tenant/processHeartbeat.ts"
+import { libraryPrefix } from "../../src/internal/tenant/layout.ts"
+import { Process, Records } from "../../src/internal/tenant/processTables.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import * as Tuple from "../../src/Tuple.ts"
 import { itVirtual } from "../support/itVirtual.ts"
@@ -182,17 +182,16 @@ const processRows = Effect.gen(function*() {
 /** Returns an instance id for the tenant layer of another process. */
 const instanceId = (...bytes: ReadonlyArray<number>) => Uint8Array.from({ length: 20 }, (_, i) => bytes[i] ?? 0)
 
-/** Writes the rows that a crashed process leaves behind: its heartbeat and undelivered replies. */
+/** Writes the rows that a crashed process leaves behind: its record and undelivered replies. */
 const writeCrashedProcess = (instance: Uint8Array, heartbeatMillis: number) =>
   Effect.gen(function*() {
     const { backend, prefix } = yield* CurrentTenant
     const driver = yield* backend.begin
-    const heartbeat = new Uint8Array(8)
-    new DataView(heartbeat.buffer).setFloat64(0, heartbeatMillis)
+    const record = { hostname: "crashed", pid: 1, startedMillis: 0, renewedMillis: heartbeatMillis }
     const rows = [
-      { key: heartbeatKey(prefix, instance), value: heartbeat },
+      { key: Records.in(prefix, [instance]).prefix, value: Records.value.encode(record) },
       ...[1, 2, 3].map((n) => ({
-        key: Tuple.pack(["reply", n, 0, 1], processPrefix(prefix, instance)),
+        key: Tuple.pack(["reply", n, 0, 1], Process.prefix(prefix, [instance])),
         value: new Uint8Array(1)
       }))
     ]

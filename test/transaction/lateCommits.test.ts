@@ -91,6 +91,26 @@ const onTenant = (backend: Service, path: string) =>
   Effect.provide(Layer.fresh(Tenant.layer([path])).pipe(Layer.provide(Layer.succeed(Backend.Backend, backend))))
 
 describe("late commits", () => {
+  itVirtual(
+    "a late deletion of a closed layer's keys spares the record and the marker of a later transaction",
+    () =>
+      Effect.gen(function*() {
+        const late = yield* makeLateBackend
+        const context = yield* Effect.gen(function*() {
+          yield* Tenant.transact(Transaction.add(["count"], 1))
+          late.delivery = inOrder(["late"])
+          return yield* Effect.context<Tenant.Tenant>()
+        }).pipe(onTenant(late.backend, "closed"))
+        const { heartbeat } = Context.get(context, CurrentTenant)
+        const readRecord = Effect.flatMap(
+          late.backend.begin,
+          (driver) => Effect.ensuring(driver.get(heartbeat.key), Effect.sync(() => driver.close()))
+        )
+        const body = Effect.andThen(late.arrive, Effect.orDie(readRecord))
+        assert.isDefined(yield* Effect.provideContext(Tenant.transact(body), context))
+      })
+  )
+
   itVirtual("a watch whose commit lost its acknowledgement fires when its key changes", () =>
     Effect.gen(function*() {
       const late = yield* makeLateBackend

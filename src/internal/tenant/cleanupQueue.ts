@@ -14,14 +14,13 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
-import * as Tuple from "../../Tuple.ts"
 import { monotonicMillis } from "../runtime/clock.ts"
 import { logDebug } from "../telemetry/logging.ts"
 import type { Keyspace } from "../transaction/attempt.ts"
 import { transact, type TransactionTarget } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 import { awaitInterruptedWrite, awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
-import { processPrefix } from "./layout.ts"
+import { Probe } from "./processTables.ts"
 
 const MAX_QUEUED_KEYS = 100_000
 
@@ -42,7 +41,7 @@ export class CleanupQueue {
     // A deletion is idempotent and needs no commit marker.
     this.#target = { ...keyspace, commitMarkers: undefined }
     this.#context = context
-    this.#probeKey = Tuple.pack(["probe"], processPrefix(keyspace.prefix, instance))
+    this.#probeKey = Probe.in(keyspace.prefix, [instance]).prefix
   }
 
   static make(keyspace: Keyspace, instance: Uint8Array): Effect.Effect<CleanupQueue, never, Scope.Scope> {

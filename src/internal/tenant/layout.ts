@@ -5,11 +5,7 @@
  * ```
  * (the prefix itself)               format version (FoundationDB only)  backend/shared/formatMarker.ts
  * USER    <tuple>                   the application's keys
- * LIBRARY "p" <layer> "heartbeat"   heartbeat of a tenant layer         processHeartbeat.ts
- * LIBRARY "p" <layer> "commit" <n>  commit markers                      transaction/commitMarkers.ts
- * LIBRARY "p" <layer> "reply" ...   undelivered replies                 pendingReplies.ts
- * LIBRARY "p" <layer> "watch"       watch key for replies               pendingReplies.ts
- * LIBRARY "p" "registry" <layer>    what a layer runs, for tools        registry.ts
+ * LIBRARY "p" ...                   tenant layers and their roles       processTables.ts
  * LIBRARY "copy"                    progress of an unfinished copy      tools/cli/copy.ts
  * LIBRARY "h" <layer>               heartbeat of a host                 server/host/membership.ts
  * LIBRARY "m"                       membership version                  server/host/membership.ts
@@ -41,10 +37,6 @@ export const libraryPrefix = (tenant: Uint8Array): Uint8Array => Bytes.concat(te
 
 /** Returns the prefix of the per-process keys of all tenant layers. */
 export const processesPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["p"], libraryPrefix(tenant))
-
-/** Returns the prefix of one tenant layer's heartbeat, commit markers and replies. */
-export const processPrefix = (tenant: Uint8Array, processId: Uint8Array): Uint8Array =>
-  Tuple.pack(["p", processId], libraryPrefix(tenant))
 
 /** Returns the prefix of the process registry. It sorts after the keys of all tenant layers. */
 export const registryPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["p", "registry"], libraryPrefix(tenant))

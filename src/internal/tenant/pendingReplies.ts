@@ -39,7 +39,7 @@ import { withAttempt } from "../transaction/service.ts"
 import { exemptFromComparison } from "../transaction/strictMode.ts"
 import { signalKey } from "../transaction/watch.ts"
 import { type WatchLoop, withWatchLoop } from "../transaction/watchLoop.ts"
-import { processPrefix } from "./layout.ts"
+import { Process, Replies, ReplyWatch } from "./processTables.ts"
 
 /** Maximum number of rows that one transaction reads. An entry has fewer chunks than this. */
 const PAGE_ROWS = 1_000
@@ -65,8 +65,8 @@ interface BufferedReply {
 }
 
 const replyLogKeys = (tenantPrefix: Uint8Array, instance: Uint8Array) => {
-  const prefix = processPrefix(tenantPrefix, instance)
-  return { log: Tuple.pack(["reply"], prefix), watchKey: Tuple.pack(["watch"], prefix) }
+  const process = Process.at(tenantPrefix, [instance])
+  return { log: Replies.prefixOf(process), watchKey: ReplyWatch.prefixOf(process) }
 }
 
 const appendEntry = (tx: Attempt, instance: Uint8Array, replies: ReadonlyArray<AddressedReply>): void => {

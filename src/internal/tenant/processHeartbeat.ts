@@ -1,83 +1,108 @@
 /**
- * The heartbeat of a tenant layer, and the cleanup of the layer's keys. A tenant layer is one running `Tenant.layer`,
- * identified by the unique id `instance`. It stores commit markers and undelivered replies under its own key prefix,
- * and deletes them when its scope closes. If its process crashes, its heartbeat (the process registration) expires and
- * another layer of the tenant deletes the keys.
+ * Renews the process record of a tenant layer, and deletes the keys of closed and expired layers. A tenant layer is one
+ * running `Tenant.layer`, identified by the unique id `instance`. It stores commit markers and undelivered replies under
+ * its own key prefix, and deletes them when its scope closes. If its process crashes, its record expires and another
+ * layer of the tenant deletes the keys.
  *
  * Owner: the tenant layer. The sweep fiber is interrupted when the layer's scope closes.
  *
- * 1. Every key under a layer's prefix is accompanied by the layer's heartbeat, written in the same commit or an earlier
- *    one. The exception is a reply that is written after the layer has closed. The next sweep writes a heartbeat for it.
- * 2. A layer renews its heartbeat when it causes a write under its prefix and the heartbeat is older than
- *    `HEARTBEAT_INTERVAL_MILLIS`. Other layers delete its keys only when the heartbeat is older than `EXPIRY_MILLIS`.
- *    This exceeds the maximum call timeout, so no caller is still waiting for a deleted reply (rule R9).
- * 3. Each heartbeat triggers one sweep for expired layers: a bounded transaction that resumes where the previous sweep
- *    stopped. There is no timer, so a layer that writes nothing costs nothing. The sweep also deletes the expired
- *    entries of the process registry (`registry.ts`).
- * 4. A commit that has started can write its marker after the layer has closed. The layer therefore keeps its heartbeat
- *    while a marker is in use, and deletes its keys again when the last one is released.
+ * 1. Every commit marker and role is accompanied by the layer's record, written in the same commit or an earlier one. A
+ *    reply can be written after the layer has closed. The next sweep writes a record for it.
+ * 2. A layer renews its record when it causes a write under its prefix and the record is older than `RENEWAL_MILLIS`.
+ *    Other layers delete its keys only when the record is older than `EXPIRY_MILLIS`. This exceeds the maximum call
+ *    timeout, so no caller is still waiting for a deleted reply (rule R9).
+ * 3. A renewal triggers a sweep for expired layers, at most once per `RENEWAL_MILLIS`: a bounded transaction that resumes
+ *    where the previous sweep stopped. Only a layer with roles renews on a timer (`registry.ts`), so an idle client costs
+ *    nothing.
+ * 4. A commit that has started can write its marker after the layer has closed. The layer therefore keeps its record
+ *    while a marker is in use, and deletes its keys again when the last one is released. A closed layer creates each
+ *    marker again, which writes the record. A deletion that has not counted that marker then conflicts.
  */
+import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
-import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
-import * as Tuple from "../../Tuple.ts"
+import type * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
+import { unpackOrEmpty } from "../encoding/unpackOrEmpty.ts"
+import { allReads } from "../runtime/eager.ts"
 import { logDebug } from "../telemetry/logging.ts"
 import { captureContext } from "../telemetry/userContext.ts"
 import type { Attempt, Keyspace } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../transaction/service.ts"
+import { withAttempt } from "../transaction/service.ts"
 import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
-import { libraryPrefix, processPrefix, registryPrefix } from "./layout.ts"
-import { INSTANCE_ID_BYTES, MAX_CALL_TIMEOUT_MILLIS } from "./limits.ts"
-import { decodeEntry } from "./registryEntry.ts"
+import { processesPrefix, registryPrefix } from "./layout.ts"
+import { MAX_CALL_TIMEOUT_MILLIS } from "./limits.ts"
+import { Process, type ProcessRecord, Records, Roles } from "./processTables.ts"
 
-const HEARTBEAT_INTERVAL_MILLIS = 10 * 60_000
+const RENEWAL_MILLIS = 10 * 60_000
 
-/**
- * Heartbeat age at which a layer counts as dead: the maximum call timeout, plus an hour for clock skew and the
- * heartbeat interval.
- */
+/** Age of a record at which its layer's keys are deleted. The hour allows for clock skew and for `RENEWAL_MILLIS`. */
 const EXPIRY_MILLIS = MAX_CALL_TIMEOUT_MILLIS + 60 * 60_000
+
+/** Age of a record at which its layer's roles are deleted, so that tools no longer list the layer. */
+const ROLE_EXPIRY_MILLIS = 60 * 60_000
 
 const MAX_LAYERS_PER_SWEEP = 100
 
-/** Time for which tools list a process that is not alive. */
-const REGISTRY_EXPIRY_MILLIS = 60 * 60_000
+/** Maximum number of roles in one read. */
+const MAX_ROLES = 10_000
 
-const MAX_REGISTRY_ROWS_PER_SWEEP = 10_000
+/** The module is loaded on demand, so that a tenant layer also runs where there is none. */
+const readHostname = (): string => globalThis.process?.getBuiltinModule?.("node:os").hostname() ?? ""
 
-const decodeMillis = (bytes: Uint8Array): number =>
-  bytes.length === 8 ? new DataView(bytes.buffer, bytes.byteOffset).getFloat64(0) : 0
+const recordOf = (tenant: Uint8Array, instance: Uint8Array) => Records.in(tenant, [instance])
 
-export const heartbeatKey = (tenant: Uint8Array, instance: Uint8Array): Uint8Array =>
-  Tuple.pack(["heartbeat"], processPrefix(tenant, instance))
-
-/**
- * Returns the id of the layer that owns a key. Returns `undefined` if the key is invalid or the id is too long for a
- * heartbeat key.
- */
-const decodeInstance = (key: Uint8Array, offset: number): Uint8Array | undefined => {
-  const [, instance] = Result.getOrElse(Tuple.unpackResult(key, offset), () => [])
-  return instance instanceof Uint8Array && instance.length <= INSTANCE_ID_BYTES ? instance : undefined
+/** A layer that has roles. Its record is `undefined` if it is missing or damaged. */
+export interface Registered {
+  readonly instance: Uint8Array
+  readonly roles: ReadonlyArray<Tuple.Tuple>
+  readonly record: ProcessRecord | undefined
 }
 
-/** Deletes the registry entries that have expired or are damaged, and the roles that have no entry. */
-export const sweepRegistry = Effect.fnUntraced(function*(tx: Attempt) {
-  const prefix = registryPrefix(tx.prefix)
-  const rows = yield* tx.getRange(prefix, Ranges.endOf(prefix), { limit: MAX_REGISTRY_ROWS_PER_SWEEP, snapshot: true })
-  let entryKey: Uint8Array | undefined
-  for (const { key, value } of rows) {
-    if (entryKey !== undefined && Ranges.inSubtree(key, entryKey)) continue
-    entryKey = key
-    if (tx.timeMillis - (decodeEntry(value)?.renewedMillis ?? -Infinity) <= REGISTRY_EXPIRY_MILLIS) continue
-    tx.addReadConflict(Bytes.singleKeyRange(key))
-    tx.clearRange(key, Ranges.endOf(key))
-  }
+/** Reads whole layers from the registry, with snapshot reads. `next` is the key at which the unread part begins. */
+export const readRegistered = Effect.fnUntraced(function*(tx: Attempt, begin?: Uint8Array) {
+  const table = Roles.in(tx.prefix, [])
+  const rows = yield* table.range(tx, { begin, limit: MAX_ROLES, snapshot: true })
+  const groups = [...Map.groupBy(rows.flatMap(({ key }) => key ? [key] : []), ([id]) => Bytes.toLatin1(id)).values()]
+  const next = rows.length < MAX_ROLES
+    ? undefined
+    : groups.length > 1
+    ? table.pack([groups.pop()![0]![0]])
+    : Ranges.endOf(rows.at(-1)!.rawKey)
+  const records = yield* allReads(groups.map(([key]) => recordOf(tx.prefix, key![0]).get(tx, [], true)))
+  const layers = groups.map((keys, index): Registered => ({
+    instance: keys[0]![0],
+    roles: keys.map(([, role]) => unpackOrEmpty(role)),
+    record: records[index]
+  }))
+  return { layers, next }
 })
+
+/** Deletes the roles of the layers that have expired or have no record. */
+export const sweepRoles = (tx: Attempt): Effect.Effect<void> =>
+  Effect.map(readRegistered(tx), ({ layers }) => {
+    for (const { instance, record } of layers) {
+      if (record !== undefined && tx.timeMillis - record.renewedMillis <= ROLE_EXPIRY_MILLIS) continue
+      tx.addReadConflict(Bytes.singleKeyRange(recordOf(tx.prefix, instance).prefix))
+      Roles.in(tx.prefix, []).clear(tx, [instance])
+    }
+  })
+
+/** Deletes the keys of an expired layer. A layer without a readable record gets one, so that it can expire later. */
+const removeIfExpired = (tx: Attempt, instance: Uint8Array): Effect.Effect<void> => {
+  const row = recordOf(tx.prefix, instance)
+  const { timeMillis } = tx
+  return Effect.map(row.get(tx, [], true), (record) => {
+    if (record !== undefined && timeMillis - record.renewedMillis <= EXPIRY_MILLIS) return
+    tx.addReadConflict(Bytes.singleKeyRange(row.prefix))
+    if (record !== undefined) Process.clear(tx, [instance])
+    else row.set(tx, [], { hostname: "", pid: 0, startedMillis: timeMillis, renewedMillis: timeMillis })
+  })
+}
 
 /** The heartbeat of the current transaction's tenant layer. */
 export const CurrentProcessHeartbeat = Context.Reference<ProcessHeartbeat | undefined>(
@@ -89,30 +114,33 @@ export const CurrentProcessHeartbeat = Context.Reference<ProcessHeartbeat | unde
 
 /** The heartbeat of one tenant layer. */
 export class ProcessHeartbeat {
+  /** The key of the record. */
   readonly key: Uint8Array
   /** The context in which the tenant layer was built. */
   readonly context: Context.Context<never>
+  /** Whether the layer may have roles in the store. */
+  hasRoles = false
   readonly #target: Keyspace & { readonly commitMarkers: undefined }
-  readonly #prefix: Uint8Array
-  readonly #entryKey: Uint8Array
-  #isRegistered = false
+  readonly #instance: Uint8Array
+  readonly #startedMillis: number
   #isClosed = false
   /** The number of commit markers that a commit may still write (invariant 4). */
   #markersInUse = 0
   #writtenMillis = -Infinity
-  /** The epoch of the last heartbeat. The store may have lost a heartbeat of an earlier epoch. */
+  /** The epoch of the last renewal. The store may have lost a renewal of an earlier epoch. */
   #epoch = 0
-  #cursor: Uint8Array | undefined
+  #sweptMillis = -Infinity
+  #cursor: string | undefined
   #sweepFiber: Fiber.Fiber<void> | undefined
 
   private constructor(target: Keyspace, instance: Uint8Array, context: Context.Context<never>) {
     this.context = context
-    this.#entryKey = Tuple.pack([instance], registryPrefix(target.prefix))
     // The sweep and the deregistration are idempotent, so they need no commit marker. A marker would also leave a key
     // under the prefix that the deregistration deletes.
     this.#target = { ...target, commitMarkers: undefined }
-    this.#prefix = processPrefix(target.prefix, instance)
-    this.key = heartbeatKey(target.prefix, instance)
+    this.#instance = instance
+    this.#startedMillis = Context.get(context, Clock.Clock).currentTimeMillisUnsafe()
+    this.key = recordOf(target.prefix, instance).prefix
   }
 
   static make(target: Keyspace, instance: Uint8Array): Effect.Effect<ProcessHeartbeat, never, Scope.Scope> {
@@ -122,24 +150,40 @@ export class ProcessHeartbeat {
     })
   }
 
-  /** Adds a heartbeat, if one is due, to a transaction that writes under the layer's prefix (invariant 1). */
-  renewIfDue(tx: Attempt): void {
+  /** Returns the value of the record. */
+  encode(renewedMillis: number): Uint8Array {
+    const pid = globalThis.process?.pid ?? 0
+    return Records.value.encode({ hostname: readHostname(), pid, startedMillis: this.#startedMillis, renewedMillis })
+  }
+
+  /** Writes the record, without causing a sweep. */
+  write(tx: Attempt): void {
+    tx.set(this.key, this.encode(tx.timeMillis))
+  }
+
+  renew(tx: Attempt): void {
     const { epoch, timeMillis } = tx
-    if (timeMillis - this.#writtenMillis < HEARTBEAT_INTERVAL_MILLIS && epoch === this.#epoch) return
-    tx.set(this.key, Bytes.encodeFloat64(timeMillis))
+    this.write(tx)
     tx.onCommit.push(() => this.onWritten(timeMillis, epoch))
   }
 
-  /** Records that a commit has written the heartbeat. */
+  /** Adds a renewal, if one is due, to a transaction that causes a write under the layer's prefix (invariant 2). */
+  renewIfDue(tx: Attempt): void {
+    if (tx.timeMillis - this.#writtenMillis >= RENEWAL_MILLIS || tx.epoch !== this.#epoch) this.renew(tx)
+  }
+
+  /** Records that a commit has renewed the record, and starts a sweep if one is due (invariant 3). */
   onWritten(timeMillis: number, epoch: number): void {
     this.#epoch = epoch
     this.#writtenMillis = timeMillis
-    if (!this.#isClosed) this.#startSweep()
-  }
-
-  /** Records that the layer may have an entry in the process registry. */
-  onRegistered(): void {
-    this.#isRegistered = true
+    const isSweeping = this.#sweepFiber !== undefined && this.#sweepFiber.pollUnsafe() === undefined
+    if (this.#isClosed || isSweeping || Math.abs(timeMillis - this.#sweptMillis) < RENEWAL_MILLIS) return
+    this.#sweptMillis = timeMillis
+    const sweep = transact(this.#target, withAttempt((tx) => Effect.andThen(this.#sweep(tx), sweepRoles(tx))))
+    // A failure is only logged, because a later renewal starts a new sweep.
+    this.#sweepFiber = Effect.runForkWith(this.context)(
+      Effect.catchCause(sweep, (cause) => logDebug("failed to delete the keys of expired processes", cause))
+    )
   }
 
   get isClosed(): boolean {
@@ -155,79 +199,36 @@ export class ProcessHeartbeat {
     if (--this.#markersInUse === 0 && this.#isClosed) Effect.runForkWith(this.context)(this.#deregister)
   }
 
-  /**
-   * Starts a sweep unless a sweep is already running (invariant 3). A failure is only logged, because the next
-   * heartbeat starts a new sweep.
-   */
-  #startSweep(): void {
-    if (this.#sweepFiber !== undefined && this.#sweepFiber.pollUnsafe() === undefined) return
-    const sweep = transact(
-      this.#target,
-      Effect.flatMap(CurrentAttempt, (tx) => Effect.andThen(this.#sweep(tx), sweepRegistry(tx)))
-    )
-    this.#sweepFiber = Effect.runForkWith(this.context)(
-      Effect.catchCause(sweep, (cause) => logDebug("failed to delete the keys of expired processes", cause))
-    )
-  }
-
   #sweep(tx: Attempt): Effect.Effect<void> {
-    const { begin } = Tuple.range(["p"], libraryPrefix(tx.prefix))
-    const end = registryPrefix(tx.prefix)
-    const from = this.#cursor ?? begin
-    const step = (cursor: Uint8Array, remaining: number): Effect.Effect<Uint8Array | undefined> => {
-      if (remaining === 0) return Effect.succeed(cursor)
-      return Effect.flatMap(tx.getRange(cursor, end, { limit: 1, snapshot: true }), (rows) => {
-        if (rows.length === 0) return Effect.undefined
-        const { key } = rows[0]!
-        const instance = decodeInstance(key, libraryPrefix(tx.prefix).length)
-        // Skip an invalid key, which would otherwise block every sweep.
-        if (instance === undefined) return step(Bytes.keyAfter(key), remaining - 1)
-        const prefix = processPrefix(tx.prefix, instance)
-        return Effect.flatMap(this.#removeIfExpired(tx, instance), () => step(Ranges.endOf(prefix), remaining - 1))
-      })
-    }
-    return Effect.map(step(from, MAX_LAYERS_PER_SWEEP), (next) => {
-      tx.onCommit.push(() => {
-        this.#cursor = next
-      })
-    })
-  }
-
-  /**
-   * Deletes the keys of an expired layer. If the layer has no heartbeat, writes one, so that the layer can expire
-   * later.
-   */
-  #removeIfExpired(tx: Attempt, instance: Uint8Array): Effect.Effect<void> {
-    const key = heartbeatKey(tx.prefix, instance)
-    return Effect.map(tx.get(key), (heartbeat) => {
-      if (heartbeat === undefined) return tx.set(key, Bytes.encodeFloat64(tx.timeMillis))
-      if (tx.timeMillis - decodeMillis(heartbeat) <= EXPIRY_MILLIS) return
-      const prefix = processPrefix(tx.prefix, instance)
-      tx.clearRange(prefix, Ranges.endOf(prefix))
+    const range = { begin: processesPrefix(tx.prefix), end: registryPrefix(tx.prefix) }
+    const page = Process.children(tx, [], { range, cursor: this.#cursor, limit: MAX_LAYERS_PER_SWEEP })
+    return Effect.flatMap(page, ({ cursor, items }) => {
+      tx.onCommit.push(() => void (this.#cursor = cursor))
+      return Effect.asVoid(allReads(items.flatMap(({ key }) => key ? [removeIfExpired(tx, key[0])] : [])))
     })
   }
 
   get #deregister(): Effect.Effect<void> {
     return Effect.suspend(() => {
       this.#isClosed = true
-      if (this.#writtenMillis === -Infinity && !this.#isRegistered) return Effect.void
+      if (this.#writtenMillis === -Infinity && !this.hasRoles) return Effect.void
       const stopSweep = this.#sweepFiber === undefined ? Effect.void : Fiber.interrupt(this.#sweepFiber)
-      // The reads keep the layer of a removed tenant from committing, which would leave rows in a conflict log.
-      const clearIfStored = (tx: Attempt, { begin, end }: Tuple.KeyRange) =>
-        Effect.map(tx.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => {
-          if (rows.length === 0) return
-          tx.clearRange(begin, end)
-          if (begin === this.#prefix && this.#markersInUse > 0) tx.set(this.key, Bytes.encodeFloat64(tx.timeMillis))
-        })
-      const ranges = (this.#isRegistered ? [this.#prefix, this.#entryKey] : [this.#prefix]).map(Ranges.subtree)
-      const clear = transact(
-        this.#target,
-        Effect.flatMap(
-          CurrentAttempt,
-          (tx) => Effect.forEach(ranges, (range) => clearIfStored(tx, range), { concurrency: 2 })
-        )
-      )
+      const clear = transact(this.#target, withAttempt((tx) => this.#clear(tx)))
       return awaitStoreDuringShutdown(this.#target.backend, Effect.ignore(Effect.andThen(stopSweep, clear)))
+    })
+  }
+
+  /** The reads keep the layer of a removed tenant from committing, which would leave rows in a conflict log. */
+  #clear(tx: Attempt): Effect.Effect<void> {
+    const [id, roles] = [[this.#instance] as const, Roles.in(tx.prefix, [])]
+    const reads = allReads([Process.has(tx, id), this.hasRoles ? roles.has(tx, id, true) : Effect.succeed(false)])
+    return Effect.map(reads, ([hasKeys, hasRoles]) => {
+      if (hasRoles) roles.clear(tx, id)
+      if (!hasKeys) return
+      // Invariant 4.
+      tx.addReadConflict(Bytes.singleKeyRange(this.key))
+      Process.clear(tx, id)
+      if (this.#markersInUse > 0) this.write(tx)
     })
   }
 }

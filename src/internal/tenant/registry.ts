@@ -2,22 +2,16 @@
  * The process registry, which tells tools what each tenant layer runs and whether it is alive. No guarantee depends on
  * it (`docs/decisions/0058-problems-and-processes.md`).
  *
- * ```
- * LIBRARY "p" "registry" <layer>                host name, pid, start time and the time of the last renewal
- * LIBRARY "p" "registry" <layer> <kind> ...     one role of the layer, such as hosting a definition
- * LIBRARY "p" "registry" <layer> "failed"       other hosts have taken over the layer's servers
- * ```
- *
  * Owner: the tenant layer. Its first role starts one fiber in the layer's scope. `processHeartbeat.ts` deletes the
- * entries of closed and expired layers.
+ * roles of closed and expired layers.
  *
  * 1. A role is written by the transaction that starts its component, so it costs no commit. That write is blind, and
- *    each role has its own key, so components can start concurrently. A layer without roles has no entry.
- * 2. The entry is renewed every `RENEWAL_MILLIS`. A renewal writes the roles again if they may differ from the stored
- *    ones, and so does a recovery (rule R28).
+ *    each role has its own key, so components can start concurrently.
+ * 2. While the layer has roles, its process record is renewed every `RENEWAL_MILLIS`. A renewal writes the roles again if
+ *    they may differ from the stored ones, and so does a recovery (rule R28).
  * 3. The end of a role causes a renewal, unless the role is a started server, of which very many can start and stop.
  * 4. Renewals are polls (`runtime/polling.ts`). While a `TestClock` pauses them, the layer counts as alive.
- * 5. The transaction of the first role deletes expired entries, because a process in a crash loop never renews its entry.
+ * 5. The transaction of the first role deletes expired roles, because a process in a crash loop never renews its record.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -26,7 +20,6 @@ import * as Latch from "effect/Latch"
 import * as Scope from "effect/Scope"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { packValue } from "../encoding/codec.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
 import { backgroundLoop } from "../runtime/backgroundLoop.ts"
 import { arePollsPaused, awaitPollsResumed } from "../runtime/polling.ts"
@@ -35,8 +28,8 @@ import type { Attempt } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { type Transaction, withAttempt } from "../transaction/service.ts"
 import { registryPrefix } from "./layout.ts"
-import { sweepRegistry } from "./processHeartbeat.ts"
-import type { Entry } from "./registryEntry.ts"
+import { sweepRoles } from "./processHeartbeat.ts"
+import { Roles } from "./processTables.ts"
 import type { TenantRuntime } from "./service.ts"
 
 const RENEWAL_MILLIS = 60_000
@@ -44,7 +37,7 @@ const RENEWAL_MILLIS = 60_000
 /** Delay after a failed renewal. It is short, so that the processes show as alive soon after an outage. */
 const RETRY_MILLIS = 10_000
 
-/** Age of an entry at which its layer is not alive. It allows for one missed renewal and for clock skew. */
+/** Age of a record at which its layer is not alive. It allows for one missed renewal and for clock skew. */
 export const LIVENESS_MILLIS = 150_000
 
 /** Lets the components of a layer that closes end their roles without a renewal. */
@@ -63,9 +56,6 @@ export const failedKey = (tenant: Uint8Array, instance: Uint8Array): Uint8Array 
 /** The time until which each paused layer is known to be alive, by its id in hexadecimal (invariant 4). */
 export const pausedRenewals = memoize((_clock: Clock.Clock) => new Map<string, number>())
 
-/** The module is loaded on demand, so that a tenant layer also runs where there is none. */
-const readHostname = (): string => globalThis.process?.getBuiltinModule?.("node:os").hostname() ?? ""
-
 const EMPTY = new Uint8Array(0)
 
 class Registration {
@@ -74,7 +64,6 @@ class Registration {
   /** The roles by their keys as latin1 strings, with the number of components that have each. */
   readonly #roles = new Map<string, { count: number; isStored: boolean }>()
   readonly #roleEnded = Latch.makeUnsafe(false)
-  #identity: Omit<Entry, "renewedMillis"> | undefined
   /** The number of changes of the roles, and its value when all roles were last written. */
   #changes = 0
   #writtenChanges = 0
@@ -88,9 +77,9 @@ class Registration {
   /** Adds a role until the scope closes, and returns the effect that stores it (invariant 1). */
   add(role: Role): Effect.Effect<Effect.Effect<void, never, Transaction>, never, Scope.Scope> {
     return Effect.uninterruptible(Effect.gen({ self: this }, function*() {
-      const nowMillis = yield* Clock.currentTimeMillis
-      const isFirst = this.#identity === undefined
-      if (isFirst) yield* this.#start(nowMillis)
+      const { heartbeat } = this.#tenant
+      const isFirst = !heartbeat.hasRoles
+      if (isFirst) yield* this.#start()
       const key = Tuple.pack(role, this.#key)
       const id = Bytes.toLatin1(key)
       const state = this.#roles.get(id) ?? { count: 0, isStored: false }
@@ -101,8 +90,8 @@ class Registration {
       return state.isStored ?
         Effect.void :
         withAttempt((tx) =>
-          Effect.map(isFirst ? sweepRegistry(tx) : Effect.void, () => {
-            this.#writeEntry(tx, nowMillis)
+          Effect.map(isFirst ? sweepRoles(tx) : Effect.void, () => {
+            heartbeat.write(tx)
             tx.set(key, EMPTY)
             tx.onCommit.push(() => void (state.isStored = true))
           })
@@ -118,10 +107,9 @@ class Registration {
     this.#roleEnded.openUnsafe()
   }
 
-  #start(startedMillis: number): Effect.Effect<unknown> {
+  #start(): Effect.Effect<unknown> {
     const { heartbeat, recovery, scope } = this.#tenant
-    this.#identity = { hostname: readHostname(), pid: globalThis.process?.pid ?? 0, startedMillis }
-    heartbeat.onRegistered()
+    heartbeat.hasRoles = true
     const loop = backgroundLoop({ component: "hosts", name: "the process heartbeat" }, this.#awaitAndRenew)
     return Effect.andThen(
       Scope.provide(recovery.addStep(withAttempt((tx) => Effect.sync(() => this.#writeAll(tx)))), scope),
@@ -156,25 +144,27 @@ class Registration {
     )
   }
 
-  /** Invariant 2. The read conflict keeps a late commit from restoring an entry that was deleted. */
+  /** Invariant 2. The read conflict keeps a late commit from restoring the keys of a closed layer. */
   #renew(tx: Attempt): Effect.Effect<void> {
     for (const [id, { count }] of this.#roles) if (count === 0 && this.#roles.delete(id)) this.#changes++
-    return Effect.map(tx.get(this.#key), (stored) => {
-      if (stored === undefined && this.#roles.size === 0) return
-      this.#tenant.heartbeat.renewIfDue(tx)
+    const [first] = this.#roles.keys()
+    if (first === undefined) {
+      // The read keeps the layer from committing, both while it is idle and after its tenant was removed.
+      return Effect.map(
+        Roles.in(tx.prefix, []).has(tx, [this.#tenant.instance]),
+        (has) => void (has && this.#writeAll(tx))
+      )
+    }
+    return Effect.map(tx.get(Bytes.fromLatin1(first)), (stored) => {
       if (stored === undefined || this.#changes !== this.#writtenChanges) this.#writeAll(tx)
-      else this.#writeEntry(tx, tx.timeMillis)
+      this.#tenant.heartbeat.renew(tx)
     })
-  }
-
-  #writeEntry(tx: Attempt, renewedMillis: number): void {
-    tx.set(this.#key, packValue({ ...this.#identity, renewedMillis }))
   }
 
   #writeAll(tx: Attempt): void {
     const changes = this.#changes
     tx.clearRange(this.#key, Ranges.endOf(this.#key))
-    if (this.#roles.size > 0) this.#writeEntry(tx, tx.timeMillis)
+    if (this.#roles.size > 0) this.#tenant.heartbeat.write(tx)
     for (const id of this.#roles.keys()) tx.set(Bytes.fromLatin1(id), EMPTY)
     tx.onCommit.push(() => void (this.#writtenChanges = changes))
   }

@@ -106,6 +106,7 @@ export class CommitMarker {
 /** The heartbeat of the tenant layer, which is written together with each new marker. */
 interface HeartbeatSource {
   readonly key: Uint8Array
+  readonly encode: (timeMillis: number) => Uint8Array
   readonly onWritten: (timeMillis: number, epoch: number) => void
   /** Whether the layer has closed, which deletes its markers. */
   readonly isClosed: boolean
@@ -174,7 +175,7 @@ const createMarker = (
   const { epoch } = backend.timeline
   const rows = [
     { key: marker.key, value: new Uint8Array(0) },
-    { key: heartbeat.key, value: Bytes.encodeFloat64(nowMillis) }
+    { key: heartbeat.key, value: heartbeat.encode(nowMillis) }
   ]
   const request = {
     mutations: rows.map(({ key, value }) => ({ op: "set" as const, key, value })),

@@ -218,7 +218,7 @@ storeSuite((store, backend) => {
             [`tenant unknown: unknown key ["other"]`, Effect.succeed(set(Tuple.pack(["other"], base), junk))],
             ["unknown key among the server keys", Effect.succeed(set(Tuple.pack(["s", 7], base), junk))],
             [
-              "process 0x0102 has rows but no heartbeat",
+              "process 0x0102 has a commit marker but no record",
               Effect.succeed(set(Tuple.pack(["p", Uint8Array.of(1, 2), "commit", 0], base), junk))
             ]
           ]

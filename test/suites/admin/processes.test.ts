@@ -3,8 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema, Scope } from "effect"
 import { Admin, DgenServer, Jobs, Tenant, Tuple } from "effect-dgen"
 import { hostname } from "node:os"
-import { packValue } from "../../../src/internal/encoding/codec.ts"
-import { registryPrefix } from "../../../src/internal/tenant/layout.ts"
+import { Records, Roles } from "../../../src/internal/tenant/processTables.ts"
 import { failedKey } from "../../../src/internal/tenant/registry.ts"
 import { withAttempt } from "../../../src/internal/transaction/service.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../server/support.ts"
@@ -101,7 +100,8 @@ storeSuite((store, backend) => {
           Effect.sync(() => {
             const millis = tx.timeMillis - 2 * 60 * 60_000
             const entry = { hostname: "crashed", pid: 1, startedMillis: millis, renewedMillis: millis }
-            tx.set(Tuple.pack([Uint8Array.of(1)], registryPrefix(tx.prefix)), packValue(entry))
+            Records.in(tx.prefix, [Uint8Array.of(1)]).set(tx, [], entry)
+            Roles.in(tx.prefix, []).set(tx, [Uint8Array.of(1), Tuple.pack(["host", "Cart"])], null)
           })
         ))
         assert.lengthOf(yield* processes, 1)

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
 import { type Backend, DgenServer, Tuple } from "effect-dgen"
 import { getIndexKeys } from "../../../src/internal/server/storage/readyIndex.ts"
-import { processPrefix } from "../../../src/internal/tenant/layout.ts"
+import { Process } from "../../../src/internal/tenant/processTables.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import {
   inTenant,
@@ -58,7 +58,7 @@ const range = (length: number) => Array.from({ length }, (_, n) => n)
 
 const replyLog = Effect.map(
   CurrentTenant,
-  ({ instance, prefix }) => Tuple.pack(["reply"], processPrefix(prefix, instance))
+  ({ instance, prefix }) => Tuple.pack(["reply"], Process.prefix(prefix, [instance]))
 )
 
 storeSuite((name, backend) => {

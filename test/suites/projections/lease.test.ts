@@ -1,11 +1,11 @@
 /** Tests projections in several processes, their administration, and their cost. */
 import { assert, describe } from "@effect/vitest"
 import { Clock, Deferred, Effect, Latch, type Layer, Schema, Stream } from "effect"
-import { Admin, BackendError, DgenServer, Tenant, Transaction } from "effect-dgen"
+import { Admin, type Backend, BackendError, DgenServer, Tenant, Transaction } from "effect-dgen"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
+import { unpackOrEmpty } from "../../../src/internal/encoding/unpackOrEmpty.ts"
 import { getEventKeys } from "../../../src/internal/server/storage/eventLayout.ts"
 import { ProjectionKeys } from "../../../src/internal/server/storage/projectionRows.ts"
-import { registryPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
 import { untilTrue } from "../../support/until.ts"
@@ -16,7 +16,6 @@ import {
   otherTenantLayer,
   overwrite,
   type TestServices,
-  touches,
   until
 } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
@@ -147,8 +146,10 @@ storeSuite((store, backend) => {
       "a projection commits once per batch, and neither it nor a standby writes while idle",
       Effect.gen(function*() {
         let commits = 0
-        // The process renews its entry in the process registry once per minute, whatever it runs.
-        const isRenewal = touches(registryPrefix((yield* CurrentTenant).prefix))
+        const { prefix } = yield* CurrentTenant
+        // The process renews its record once per minute, whatever it runs.
+        const isRenewal = (mutation: Backend.Mutation) =>
+          mutation.op === "set" && unpackOrEmpty(mutation.key, prefix).at(-1) === "record"
         const context = yield* interceptedTenant({
           after: ({ mutations }) => Effect.sync(() => void (mutations.some(isRenewal) || commits++))
         })

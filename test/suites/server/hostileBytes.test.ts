@@ -5,7 +5,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Fiber, Schema } from "effect"
 import { Admin, DgenQueue, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../../src/internal/encoding/codec.ts"
-import { processPrefix } from "../../../src/internal/tenant/layout.ts"
+import { Process } from "../../../src/internal/tenant/processTables.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
@@ -70,8 +70,8 @@ const letters: { readonly [name: string]: unknown } = {
 /** Starts a call from a tenant layer that runs no server, and returns the keys through which its reply arrives. */
 const startCall = Effect.gen(function*() {
   const { instance, prefix } = yield* CurrentTenant
-  const replyPrefix = Tuple.pack(["reply"], processPrefix(prefix, instance))
-  const watchKey = Tuple.pack(["watch"], processPrefix(prefix, instance))
+  const replyPrefix = Tuple.pack(["reply"], Process.prefix(prefix, [instance]))
+  const watchKey = Tuple.pack(["watch"], Process.prefix(prefix, [instance]))
   const client = yield* Ledger.client({ tuid })
   const call = yield* Effect.forkChild(Effect.exit(client.call("Sum", undefined, { timeout: "20 seconds" })))
   const waiting = yield* until(
@@ -167,7 +167,7 @@ storeSuite((name, backend) => {
       "corrupt reply keys do not prevent valid replies from arriving",
       Effect.gen(function*() {
         const { instance, prefix } = yield* CurrentTenant
-        const replyPrefix = Tuple.pack(["reply"], processPrefix(prefix, instance))
+        const replyPrefix = Tuple.pack(["reply"], Process.prefix(prefix, [instance]))
         yield* put(Tuple.pack(["x"], replyPrefix), garbage)
         yield* put(Tuple.pack([999_999, 0, 5], replyPrefix), garbage)
         yield* put(new Uint8Array(Buffer.concat([replyPrefix, Uint8Array.of(3, 1)])), garbage)

@@ -4,11 +4,10 @@ import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { registryPrefix } from "../../tenant/layout.ts"
+import { readRegistered } from "../../tenant/processHeartbeat.ts"
+import { type ProcessRecord, Roles } from "../../tenant/processTables.ts"
 import { LIVENESS_MILLIS, pausedRenewals, type Role } from "../../tenant/registry.ts"
-import { decodeEntry, type Entry } from "../../tenant/registryEntry.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
@@ -35,13 +34,10 @@ export interface ProcessRef {
 export interface RegisteredProcess {
   readonly key: Uint8Array
   readonly ref: ProcessRef
-  readonly entry: Entry
+  readonly entry: ProcessRecord
   /** The roles by their formatted text. */
   readonly roles: ReadonlyMap<string, Tuple.Tuple>
 }
-
-/** Maximum number of entries and roles in one read. */
-const MAX_ROWS = 10_000
 
 /** Length of the id of a backend instance, with which the ids of its layers, transactions and tokens begin. */
 const BACKEND_ID_BYTES = 16
@@ -83,28 +79,17 @@ export const serverRoles = (name: string): ReadonlyArray<Role> => [["host", name
 
 /** Reads whole processes, starting at the key `from`. */
 export const readRegistryFrom = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array): Effect.fn.Return<Registry> {
-  const prefix = registryPrefix(tx.prefix)
-  const rows = yield* tx.getRange(from, Ranges.endOf(prefix), { limit: MAX_ROWS, snapshot: true })
-  const found: Array<{ key: Uint8Array; id: string; entry: Entry; roles: Map<string, Tuple.Tuple> }> = []
-  for (const { key, value } of rows) {
-    const [instance, ...role] = unpackOrEmpty(key, prefix)
-    const entry = role.length === 0 ? decodeEntry(value) : undefined
-    const last = found.at(-1)
-    if (entry !== undefined && instance instanceof Uint8Array) {
-      found.push({ key, id: Bytes.toHex(instance), entry, roles: new Map() })
-    } else if (last !== undefined && Ranges.inSubtree(key, last.key)) last.roles.set(formatElement(role), role)
-  }
-  const next = rows.length < MAX_ROWS
-    ? undefined
-    : found.length > 1
-    ? found.pop()!.key
-    : Ranges.endOf(rows.at(-1)!.key)
+  const { layers, next } = yield* readRegistered(tx, from)
   const paused = pausedRenewals(yield* Clock.Clock)
-  const processes = found.map(({ entry, id, key, roles }) => {
+  const processes = layers.flatMap(({ instance, record: entry, roles: list }) => {
+    const roles = new Map(list.map((role) => [formatElement(role), role]))
+    // A peer can mark a layer as failed after that layer has deleted its roles.
+    if (entry === undefined || roles.size === 1 && roles.has(FAILED)) return []
+    const [id, hostname, { pid }] = [Bytes.toHex(instance), sanitizeText(entry.hostname, 255), entry]
     const ageMillis = tx.timeMillis - Math.max(entry.renewedMillis, paused.get(id) ?? -Infinity)
-    const [hostname, { pid }] = [sanitizeText(entry.hostname, 255), entry]
     const isAlive = ageMillis < LIVENESS_MILLIS && !roles.has(FAILED)
-    return { key, entry, roles, ref: { id, name: `${hostname}:${pid}`, hostname, pid, isAlive } }
+    const key = Roles.in(tx.prefix, []).pack([instance])
+    return [{ key, entry, roles, ref: { id, name: `${hostname}:${pid}`, hostname, pid, isAlive } }]
   })
   return new Registry(processes, next)
 })

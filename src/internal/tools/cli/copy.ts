@@ -20,8 +20,9 @@ import type { Backend, Mutation } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { copyKey, processPrefix } from "../../tenant/layout.ts"
+import { copyKey } from "../../tenant/layout.ts"
 import { INSTANCE_ID_BYTES } from "../../tenant/limits.ts"
+import { Probe } from "../../tenant/processTables.ts"
 import { AttemptCommitRequest } from "../../transaction/commitRequest.ts"
 import {
   contentRanges,
@@ -123,7 +124,7 @@ const overlaps = Effect.fnUntraced(
     if (source.path.slice(0, to.path.length).some((name, index) => name !== to.path[index])) return false
     const sourceViaTarget = yield* openIfExists({ ...to, path: source.path })
     if (sourceViaTarget === undefined || !Tuple.equalsBytes(sourceViaTarget.prefix, source.prefix)) return false
-    const key = processPrefix(sourceViaTarget.prefix, randomBytes(INSTANCE_ID_BYTES))
+    const key = Probe.in(sourceViaTarget.prefix, [randomBytes(INSTANCE_ID_BYTES)]).prefix
     return yield* Effect.ensuring(
       Effect.andThen(
         commit(sourceViaTarget, [{ op: "set", key, value: Uint8Array.of(1) }], key),

@@ -14,10 +14,12 @@ import * as Table from "../../../table/table.ts"
 import * as Value from "../../../table/value.ts"
 import * as Activity from "../../../tenant/activityRows.ts"
 import * as Tenant from "../../../tenant/layout.ts"
+import * as Processes from "../../../tenant/processTables.ts"
 import * as Workflows from "../../../workflows/layout.ts"
 import { JOB_RULES } from "./jobs.ts"
 import { OUTBOX_RULES } from "./outbox.ts"
 import { PERSISTENCE_RULES } from "./persistence.ts"
+import { PROCESS_RULES } from "./processes.ts"
 import { WORKFLOW_RULES } from "./workflows.ts"
 
 const undeclared = (name: string) => ({
@@ -31,7 +33,7 @@ export const TABLES = tablesOf([
   Tenant,
 
   // Processes
-  undeclared("p"),
+  Processes,
 
   // Servers
   undeclared("h"),
@@ -58,6 +60,7 @@ export const TABLES = tablesOf([
 export const RULES = [
   // Tenant
   ...PERSISTENCE_RULES,
+  ...PROCESS_RULES,
   // Servers
 
   // Jobs

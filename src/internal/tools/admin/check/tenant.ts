@@ -12,17 +12,12 @@ import type { BackendError } from "../../../../BackendError.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
-import * as Bytes from "../../../encoding/bytes.ts"
 import * as Cursor from "../../../encoding/cursor.ts"
-import * as Ranges from "../../../encoding/tuple/ranges.ts"
-import { unpackOrEmpty } from "../../../encoding/unpackOrEmpty.ts"
 import { JobType } from "../../../jobs/definition/layout.ts"
 import { BatchSize } from "../../../runtime/batchSize.ts"
 import { Outboxes } from "../../../server/outbox/layout.ts"
 import { type Address, firstServer, serversPrefix } from "../../../server/storage/layout.ts"
 import type * as Table from "../../../table/table.ts"
-import { processesPrefix, registryPrefix } from "../../../tenant/layout.ts"
-import { heartbeatKey } from "../../../tenant/processHeartbeat.ts"
 import { CurrentTenant, type TenantRuntime } from "../../../tenant/service.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { transact } from "../../../transaction/retryLoop.ts"
@@ -37,9 +32,6 @@ import { checkJobCounters } from "./jobs.ts"
 import { checkOutboxCounter } from "./outbox.ts"
 import { checkServer } from "./server.ts"
 import { checkTables } from "./tables.ts"
-
-/** Maximum number of processes checked per transaction. */
-const PROCESSES_PER_PAGE = 100
 
 type CheckStep = (
   tx: Attempt,
@@ -69,37 +61,6 @@ interface Phase {
   /** The progress counter that this phase increments. */
   readonly progressField?: keyof CheckProgress
 }
-
-/**
- * Checks that every process with commit markers has a process registration. Markers are its first keys. Replies need no
- * registration, because they can be written after the process has closed (`processHeartbeat.ts`).
- */
-const checkProcesses = Effect.fnUntraced(function*(
-  tx: Attempt,
-  from: Uint8Array | undefined
-): Effect.fn.Return<CheckPage> {
-  const prefix = processesPrefix(tx.prefix)
-  const { begin } = Tuple.range([], prefix)
-  // The process registry repairs itself, and nothing depends on it.
-  const end = registryPrefix(tx.prefix)
-  const findings = new Findings("tenant", "")
-  let cursor = from ?? begin
-  for (let checkedCount = 0; checkedCount < PROCESSES_PER_PAGE; checkedCount++) {
-    const [row] = yield* tx.getRange(cursor, end, { limit: 1, snapshot: true })
-    if (row === undefined) return { findings: findings.all, checkedCount, next: undefined }
-    const [processId, kind] = unpackOrEmpty(row.key, prefix)
-    if (processId instanceof Uint8Array) {
-      if (kind !== "reply" && (yield* tx.get(heartbeatKey(tx.prefix, processId), true)) === undefined) {
-        findings.add("orphan", `process ${formatElement(processId)} has rows but no heartbeat`)
-      }
-      cursor = Ranges.endOf(Tuple.pack([processId], prefix))
-    } else {
-      findings.add("unknown", "unknown key among the process keys")
-      cursor = Bytes.keyAfter(row.key)
-    }
-  }
-  return { findings: findings.all, checkedCount: PROCESSES_PER_PAGE, next: cursor }
-})
 
 const tooBusyFinding = (scope: Finding["scope"], subject: string): ReadonlyArray<Finding> => [
   { kind: "skipped", scope, subject, problem: "too many concurrent writes; run the check again later" }
@@ -145,7 +106,6 @@ const eachInstance = <A extends Tuple.Element>(
 /** The phases of the check, in order. */
 const PHASES: ReadonlyArray<Phase> = [
   { step: checkTables },
-  { step: checkProcesses },
   { step: checkActivity },
   {
     step: atNextServer(checkServer),

@@ -1,0 +1,13 @@
+/** The rules of processes. Replies need no record, because they can be written after the process has closed. */
+import { CommitMarkers, Records } from "../../../tenant/processTables.ts"
+import { formatElement } from "../tupleSyntax.ts"
+import { rule } from "./rule.ts"
+
+export const PROCESS_RULES = [
+  rule(CommitMarkers, (tx, { expect, path }) =>
+    expect(
+      Records.in(tx.prefix, path).has(tx, [], true),
+      "orphan",
+      `process ${formatElement(path[0])} has a commit marker but no record`
+    ))
+]
