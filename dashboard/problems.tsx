@@ -15,9 +15,9 @@ const CONTROLS = new Map([
   ["messages remove", "Delete"],
   ["requeue-job", "Run now"],
   ["remove-job", "Remove"],
-  ["unlock", "Unlock"],
-  ["kill", "Kill"],
-  ["queue", "Queue"],
+  ["servers unlock", "Unlock"],
+  ["servers kill", "Kill"],
+  ["servers queue", "Queue"],
   ["jobs", "Jobs"],
   ["processes", "Processes"]
 ])

@@ -21,7 +21,7 @@
  * `DefinitionUnknown`.
  *
  * **Unknown names.** A name that does not exist is an error, in queries and filters too: `NameNotFound` for a
- * definition, a job type, a timer or a tenant, and otherwise `ServerNotFound`, `DeadLetterNotFound`, `JobNotFound` or
+ * definition, a job type, a timer or a tenant, and otherwise `AddressNotFound`, `DeadLetterNotFound`, `JobNotFound` or
  * `ScheduleNotFound`. The error's `suggestions` has the closest existing names, and nothing is created or changed. An
  * invalid argument fails with `InvalidOption`.
  *
@@ -55,27 +55,29 @@ import type {
   ServerLookupError
 } from "./internal/tools/admin/errors.ts"
 import { InvalidOption } from "./internal/tools/admin/errors.ts"
-import * as EventAdmin from "./internal/tools/admin/events.ts"
-import { type HistoryRow, listHistory } from "./internal/tools/admin/history.ts"
+import type * as EventAdmin from "./internal/tools/admin/events.ts"
+import type { HistoryRow } from "./internal/tools/admin/history.ts"
 import { type IndexAdmin, indexAdmin } from "./internal/tools/admin/indexes.ts"
 import * as JobAdmin from "./internal/tools/admin/jobs.ts"
 import { type JobTypeRow, listJobTypes } from "./internal/tools/admin/jobTypes.ts"
 import { type MessageAdmin, messageOperations } from "./internal/tools/admin/messages.ts"
-import { toFunctions } from "./internal/tools/admin/operation.ts"
+import { toFunctions, toStream } from "./internal/tools/admin/operation.ts"
 import type { ListOptions } from "./internal/tools/admin/pagination.ts"
 import * as Problems from "./internal/tools/admin/problem.ts"
 import { type ProcessAdmin, processAdmin } from "./internal/tools/admin/processes.ts"
 import { type ProjectionAdmin, projectionOperations } from "./internal/tools/admin/projections.ts"
 import type { ScanPage } from "./internal/tools/admin/scan.ts"
 import * as ScheduleAdmin from "./internal/tools/admin/schedules.ts"
-import * as Search from "./internal/tools/admin/search.ts"
+import type * as Search from "./internal/tools/admin/search.ts"
 import * as ServerAdmin from "./internal/tools/admin/serverAdmin.ts"
-import * as ServerDetail from "./internal/tools/admin/serverDetail.ts"
-import * as ServerList from "./internal/tools/admin/serverList.ts"
+import type * as ServerDetail from "./internal/tools/admin/serverDetail.ts"
+import type * as ServerList from "./internal/tools/admin/serverList.ts"
+import { deadLetterOperations, serverOperations } from "./internal/tools/admin/serverOperations.ts"
 import type { LockInfo } from "./internal/tools/admin/serverProblems.ts"
-import * as ServerState from "./internal/tools/admin/serverState.ts"
+import type * as ServerState from "./internal/tools/admin/serverState.ts"
 import * as Statistics from "./internal/tools/admin/stats.ts"
-import * as TenantProblems from "./internal/tools/admin/tenantProblems.ts"
+import { searchInTransaction, tenantOperations } from "./internal/tools/admin/tenantOperations.ts"
+import type * as TenantProblems from "./internal/tools/admin/tenantProblems.ts"
 import * as Tenants from "./internal/tools/admin/tenants.ts"
 import * as TupleSyntax from "./internal/tools/admin/tupleSyntax.ts"
 import { type WorkflowAdmin, workflowAdmin } from "./internal/tools/admin/workflows.ts"
@@ -91,7 +93,7 @@ export type { HistoryOutcome } from "./internal/server/storage/history.ts"
 export type { Activity, ActivityBucket, ActivityOptions } from "./internal/tools/admin/activity.ts"
 export type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
 export type { DurableActionRow } from "./internal/tools/admin/durableActions.ts"
-export { DefinitionUnknown, InvalidMessage, NameNotFound, ServerNotFound } from "./internal/tools/admin/errors.ts"
+export { AddressNotFound, DefinitionUnknown, InvalidMessage, NameNotFound } from "./internal/tools/admin/errors.ts"
 export type { EventPageOptions, EventRow } from "./internal/tools/admin/events.ts"
 export type { HistoryRow } from "./internal/tools/admin/history.ts"
 export type { IndexProblemRow, IndexRow } from "./internal/tools/admin/indexes.ts"
@@ -215,7 +217,7 @@ export const formatSubject: (subject: Problems.Subject) => string = Problems.for
 export const search: (
   text: string,
   options?: { readonly limit?: number | undefined }
-) => Effect.Effect<Search.SearchResult, InvalidOption, Transaction> = Search.search
+) => Effect.Effect<Search.SearchResult, InvalidOption, Transaction> = searchInTransaction
 
 /**
  * Operations on the processes that run a tenant's servers, workers and projections.
@@ -233,7 +235,7 @@ type ScheduleOperation<A> = (
 /**
  * Operations on servers.
  *
- * An operation on one server fails with `NameNotFound` if the definition does not exist, and with `ServerNotFound` if
+ * An operation on one server fails with `NameNotFound` if the definition does not exist, and with `AddressNotFound` if
  * nothing is stored at the address.
  *
  * @since 0.1.0
@@ -396,22 +398,10 @@ export const servers: {
     id: string
   ) => Effect.Effect<void, ServerLookupError, Transaction>
 } = {
-  list: ServerList.listServers,
-  listAll: ServerList.listAllServers,
-  state: ServerState.getState,
-  get: ServerDetail.getServer,
-  queue: ServerDetail.listQueue,
-  timers: ServerDetail.listTimers,
-  idempotencyKeys: ServerDetail.listIdempotencyKeys,
-  events: EventAdmin.listEvents,
-  history: listHistory,
+  ...toFunctions(serverOperations),
+  listAll: toStream(serverOperations.list),
   durableActions: DurableActions.listServerActions,
-  lock: ServerAdmin.lock,
-  unlock: ServerAdmin.unlock,
-  kill: ServerAdmin.kill,
-  purge: ServerAdmin.purge,
-  cast: ServerAdmin.cast,
-  cancelTimer: ServerAdmin.cancelTimer
+  lock: ServerAdmin.lock
 }
 
 /**
@@ -454,7 +444,7 @@ export const messages: MessageAdmin = toFunctions(messageOperations)
 /**
  * Operations on the dead letters of a server.
  *
- * They fail with `NameNotFound` if the definition does not exist, and with `ServerNotFound` if nothing is stored at the
+ * They fail with `NameNotFound` if the definition does not exist, and with `AddressNotFound` if nothing is stored at the
  * address.
  *
  * @since 0.1.0
@@ -497,18 +487,12 @@ export const deadLetters: {
     id: string
   ) => Effect.Effect<void, ServerLookupError | DeadLetterNotFound, Transaction>
 
-  /** Permanently deletes all dead letters of a server and returns their number. */
+  /** Permanently deletes all dead letters of a server and returns their number. Runs its own transaction. */
   readonly removeAll: (
     definition: string,
     tuid: Tuple.Tuple
-  ) => Effect.Effect<number, ServerLookupError, Transaction>
-} = {
-  list: ServerDetail.listDeadLetters,
-  requeue: ServerAdmin.requeueDeadLetter,
-  requeueAll: ServerAdmin.requeueAllDeadLetters,
-  remove: ServerAdmin.removeDeadLetter,
-  removeAll: ServerAdmin.removeAllDeadLetters
-}
+  ) => Effect.Effect<number, ServerLookupError | BackendError, Tenant>
+} = toFunctions(deadLetterOperations)
 
 /**
  * Operations on job types and jobs.
@@ -875,7 +859,7 @@ export const tenants: {
   listAll: Tenants.listAllTenants,
   exists: Tenants.exists,
   stats: Statistics.stats,
-  problems: TenantProblems.problems,
+  problems: tenantOperations.problems.call,
   activity,
   check: TenantCheck.check
 }

@@ -23,7 +23,7 @@
  * `DefinitionUnknown`.
  *
  * **Unknown names.** A name that does not exist is an error, in queries and filters too: `NameNotFound` for a
- * definition, a job type, a timer or a tenant, and otherwise `ServerNotFound`, `DeadLetterNotFound`, `JobNotFound` or
+ * definition, a job type, a timer or a tenant, and otherwise `AddressNotFound`, `DeadLetterNotFound`, `JobNotFound` or
  * `ScheduleNotFound`. The error's `suggestions` has the closest existing names, and nothing is created or changed. An
  * invalid argument fails with `InvalidOption`.
  *

@@ -308,14 +308,14 @@ describe("admin operations", () => {
     expect(Admin.servers.lock("Counter", ["Counter"])).type.toBe<
       Effect.Effect<
         Option.Option<Admin.LockInfo>,
-        Admin.InvalidOption | Admin.NameNotFound | Admin.ServerNotFound,
+        Admin.InvalidOption | Admin.NameNotFound | Admin.AddressNotFound,
         Transaction.Transaction
       >
     >()
     expect(Admin.servers.unlock("Counter", ["counter", 1])).type.toBe<
       Effect.Effect<
         boolean,
-        Admin.InvalidOption | Admin.NameNotFound | Admin.ServerNotFound | Admin.DefinitionUnknown,
+        Admin.InvalidOption | Admin.NameNotFound | Admin.AddressNotFound | Admin.DefinitionUnknown,
         Transaction.Transaction
       >
     >()
@@ -325,7 +325,7 @@ describe("admin operations", () => {
         boolean,
         | Admin.InvalidOption
         | Admin.NameNotFound
-        | Admin.ServerNotFound
+        | Admin.AddressNotFound
         | Admin.DefinitionUnknown
         | BackendError.BackendError,
         Tenant.Tenant

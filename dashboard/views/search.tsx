@@ -1,7 +1,6 @@
 // The search box on every page, and its results.
 import { useEffect, useRef } from "preact/hooks"
-import type { SearchPage } from "../../src/internal/tools/dashboard/pages/search.ts"
-import { queryPath, usePolled } from "../api.ts"
+import { useOperation } from "../api.ts"
 import { Card, Loaded, Page, Table } from "../components.tsx"
 import { plural } from "../format.ts"
 import { describeSubject, SubjectLink } from "../links.tsx"
@@ -55,8 +54,8 @@ export const Search = ({ route: { params } }: ViewProps) => (
       </>
     }
   >
-    <Loaded polled={usePolled<SearchPage>(queryPath("search", params), POLL_MILLIS)}>
-      {({ isTruncated, results }) => (
+    <Loaded polled={useOperation("tenants.search", { text: params["text"], limit: 50 }, POLL_MILLIS)}>
+      {({ isTruncated, items: results }) => (
         <Card
           title="Results"
           note={isTruncated

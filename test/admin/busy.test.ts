@@ -40,7 +40,7 @@ describe("admin scans with a concurrent writer", () => {
         }
         const found = Array.from(yield* Stream.runCollect(Admin.tenants.check()))
         assert.deepStrictEqual(found.filter(({ kind }) => kind !== "skipped"), [])
-        const args = ["servers", "--stuck", "--older-than", "0 millis", "--all", "--json"]
+        const args = ["servers", "list", "--stuck", "--older-than", "0 millis", "--all", "--json"]
         const text = yield* run([...args, "--store", `sqlite:${filename}`, "--tenant", "busy"], { write: () => true })
         const lines = text.trim().split("\n").map((line) => JSON.parse(line))
         assert.strictEqual(lines.length, SERVERS + 1)

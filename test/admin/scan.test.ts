@@ -55,7 +55,7 @@ describe("server scans", () => {
       const { store, tenant } = yield* instrumentedTenant
       // Without a live host, every server would be stuck.
       yield* withRole(yield* CurrentTenant, ["host", "Journal"], Tenant.transact)
-      const stuck = serverPageReader({ server: "Journal", stuck: true, olderThan: 3_600_000 })
+      const stuck = serverPageReader({ definition: "Journal", stuck: true, olderThan: 3_600_000 })
       const found = yield* collectPages(tenant, new BatchSize(100), stuck, { ...all, limit: 1 })
       assert.deepStrictEqual([found.items.length, found.scanned, found.cursor], [0, SERVERS, undefined])
       assert.isAtMost(store.transactions, SERVERS / 100 + 1)

@@ -27,18 +27,28 @@ const runJson = (...args: ReadonlyArray<string>) =>
 it.live("the CLI shows and kills only the server of the named definition when two servers share a tuid", () =>
   Effect.gen(function*() {
     const servers = yield* createTwoServers
-    assert.deepStrictEqual((yield* runJson("servers")).map(({ server }) => server), ["Cart", "Mailbox", undefined])
-    assert.deepStrictEqual((yield* runJson("server", "Mailbox", "ada"))[0].state.value, ["Mailbox"])
-    yield* runJson("kill", "Cart", "ada", "--yes")
+    assert.deepStrictEqual((yield* runJson("servers", "list")).map(({ definition }) => definition), [
+      "Cart",
+      "Mailbox",
+      undefined
+    ])
+    assert.deepStrictEqual((yield* runJson("servers", "get", "Mailbox", "ada"))[0].state.value, ["Mailbox"])
+    yield* runJson("servers", "kill", "Cart", "ada", "--yes")
     assert.deepStrictEqual(yield* Effect.forEach(servers, ({ state }) => state), [undefined, ["Mailbox"]])
   }).pipe(Effect.scoped, Effect.provide(Store)))
 
 it.live("the CLI purges only the servers of the named definition, and only after confirmation", () =>
   Effect.gen(function*() {
     const [cart, mailbox] = yield* createTwoServers
-    assert.strictEqual((yield* Effect.flip(runJson("purge", "Cart", "ada")))._tag, "NotConfirmed")
+    assert.strictEqual(
+      (yield* Effect.flip(runJson("servers", "purge", "Cart", "--prefix", "ada")))._tag,
+      "NotConfirmed"
+    )
     assert.isDefined(yield* cart!.state)
-    assert.deepStrictEqual(yield* runJson("purge", "Cart", "ada", "--yes"), [{ purged: 1 }])
+    assert.deepStrictEqual(yield* runJson("servers", "purge", "Cart", "--prefix", "ada", "--yes"), [{
+      result: 1,
+      message: "Purged 1 server."
+    }])
     assert.isUndefined(yield* cart!.state)
     assert.isDefined(yield* mailbox!.state)
   }).pipe(Effect.scoped, Effect.provide(Store)))
@@ -51,8 +61,11 @@ test(
     assert.deepStrictEqual((yield* query("servers")).json.rows.map((row: any) => row.definition), ["Cart", "Mailbox"])
     const { state } = (yield* query(`server?definition=Mailbox&tuid=${tuidParam("ada")}`)).json
     assert.deepStrictEqual(JSON.parse(state), ["Mailbox"])
-    assert.strictEqual((yield* mutate({ operation: "kill", tuid: "[\"ada\"]" })).status, 400)
-    assert.strictEqual((yield* mutate({ operation: "kill", definition: "Cart", tuid: "[\"ada\"]" })).status, 200)
+    assert.strictEqual((yield* mutate({ operation: "servers.kill", tuid: "[\"ada\"]" })).status, 400)
+    assert.strictEqual(
+      (yield* mutate({ operation: "servers.kill", definition: "Cart", tuid: "[\"ada\"]" })).status,
+      200
+    )
     assert.deepStrictEqual(yield* Effect.forEach(servers, ({ state }) => state), [undefined, ["Mailbox"]])
   })
 )

@@ -20,9 +20,9 @@ describe("event logs on the command line", () => {
       const file = path.join(temporaryFolder(), "app.db")
       const server = `Chat ada --store sqlite:${file} --tenant app`
       yield* inStore(file, "app")(append(numbered(2_500)))
-      const [first] = (yield* cli(`events ${server} --reverse --limit 1 --values --json`)).split("\n")
+      const [first] = (yield* cli(`servers events ${server} --reverse --limit 1 --values --json`)).split("\n")
       assert.nestedPropertyVal(JSON.parse(first!), "event.value", "2499")
-      yield* cli(`kill ${server} --yes`)
+      yield* cli(`servers kill ${server} --yes`)
       assert.deepStrictEqual(yield* inStore(file, "app")(eventRows), [])
     }))
 

@@ -20,9 +20,9 @@ describe("history and activity on the command line", () => {
       )
       yield* cli(`copy --from sqlite:${from} --to sqlite:${to} --tenant app --quiet`)
       const store = `--store sqlite:${to} --tenant app`
-      assert.match(yield* cli(`history Till ada ${store}`), /^TIME .*\n.* Add +reply +1 .* 3\n.* 2\n$/)
-      assert.match(yield* cli(`activity ${store}`), /^FROM +MESSAGES\n(.*\n){25}$/)
-      const lines = (yield* cli(`activity ${store} --definition Till --json`)).trim().split("\n")
+      assert.match(yield* cli(`servers history Till ada ${store}`), /^TIME .*\n.* Add +reply +1 .* 3\n.* 2\n$/)
+      assert.match(yield* cli(`tenants activity ${store}`), /^FROM +MESSAGES\n(.*\n){25}$/)
+      const lines = (yield* cli(`tenants activity ${store} --definition Till --json`)).trim().split("\n")
       assert.strictEqual(lines.reduce((sum, line) => sum + JSON.parse(line).messages, 0), 3)
     }))
 })

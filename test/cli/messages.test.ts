@@ -16,14 +16,14 @@ it.live("the CLI leads with a failing message's error, and retries, dead-letters
   return Effect.gen(function*() {
     const { server } = yield* startDesk()
     yield* server.castAll([["Put", "crash 1"], ["Put", "crash 2"]])
-    yield* cli("cast", "Put", `"last"`, "--time-to-live", "1 hour")
+    yield* cli("servers cast", "Put", `"last"`, "--time-to-live", "1 hour")
     const { id } = yield* failing()
-    const shown = yield* cli("server")
+    const shown = yield* cli("servers get")
     assert.match(shown, /^error +Error: crash 1 failed\n +at /)
     for (const command of ["messages retry", "messages dead-letter", "messages remove"]) {
       assert.include(shown, `effect-dgen ${command} Desk '["Desk"]' ${id}`)
     }
-    assert.include(yield* cli("queue"), "crash 1 failed")
+    assert.include(yield* cli("servers queue"), "crash 1 failed")
     assert.isDefined((yield* queued)[2]!.expiresAt)
     yield* Effect.andThen(cli("messages retry", id), failing(2))
     yield* cli("messages dead-letter", id)

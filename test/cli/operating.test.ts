@@ -140,62 +140,70 @@ describe("the CLI on a store in use", () => {
         yield* until(row(7), (found) => found?.deadLetters === 1 && found.queueLength === 0)
         yield* until(row(8), (found) => found?.lock !== undefined)
 
-        const listed = yield* runCommand("servers")
+        const listed = yield* runCommand("servers", "list")
         assertSanitized(listed)
         assert.match(listed.out, /^DEFINITION +TUID +QUEUE/)
         assert.match(listed.out, /Cart +\["cart",7\] +0 .* 1 +0 +\d+ +deadLetters/)
         assert.match(listed.out, /Cart +\["cart",8\] +1 .*Work \d+s/)
-        const stuck = parseJsonLines(yield* runCommand("servers", "--stuck", "--json", "--name", "Cart"))
+        const stuck = parseJsonLines(yield* runCommand("servers", "list", "--stuck", "--json", "--definition", "Cart"))
         assert.deepStrictEqual(stuck.map(({ tuid }) => tuid?.text), ["[\"cart\",7]", undefined])
         assert.deepInclude(stuck.at(-1), { scanned: 2, cursor: null })
 
-        const server = yield* runCommand("server", "Cart", "[\"cart\",7]")
+        const server = yield* runCommand("servers", "get", "Cart", "[\"cart\",7]")
         assertSanitized(server)
         assert.include(server.out, "server      Cart (hosted)")
         assert.include(server.out, "\\u001b]0;pwned\\u0007 'x'; DROP TABLE data; --")
-        assert.include((yield* runCommand("server", "Cart", "[\"cart\",8]")).out, "lock        Work (cast)")
+        assert.include((yield* runCommand("servers", "get", "Cart", "[\"cart\",8]")).out, "lock        Work (cast)")
 
-        const dead = yield* runCommand("dead", "Cart", "[\"cart\",7]")
+        const dead = yield* runCommand("dead-letters", "list", "Cart", "[\"cart\",7]")
         assertSanitized(dead)
         assert.include(dead.out, "Error: \\u001b[31mred")
         assert.isBelow(dead.out.length, 50_000)
-        const [letter] = parseJsonLines(yield* runCommand("dead", "Cart", "[\"cart\",7]", "--json"))
+        const [letter] = parseJsonLines(yield* runCommand("dead-letters", "list", "Cart", "[\"cart\",7]", "--json"))
         assert.deepInclude(letter.payload.value, { pin: "<redacted>" })
         assert.isTrue(letter.payload.isTruncated)
 
         failHandler.isFixed = true
-        const requeued = yield* runCommand("requeue", "Cart", "[\"cart\",7]", letter.id)
+        const requeued = yield* runCommand("dead-letters", "requeue", "Cart", "[\"cart\",7]", letter.id)
         assert.strictEqual(requeued.code, 0, requeued.err)
         yield* until(seven.state, (state) => (state as any)?.lines.length === 2)
-        assert.strictEqual((yield* runCommand("requeue", "Cart", "[\"cart\",7]", letter.id)).code, 3)
+        assert.strictEqual((yield* runCommand("dead-letters", "requeue", "Cart", "[\"cart\",7]", letter.id)).code, 3)
 
-        const cast = yield* runCommand("cast", "Cart", "[\"cart\",9]", "Add", "{\"text\":\"by hand\"}", "--create")
+        const cast = yield* runCommand(
+          "servers",
+          "cast",
+          "Cart",
+          "[\"cart\",9]",
+          "Add",
+          "{\"text\":\"by hand\"}",
+          "--create"
+        )
         assert.strictEqual(cast.code, 0, cast.err)
         const nine = yield* cart(9)
         yield* until(nine.state, (state) => (state as any)?.lines[0] === "by hand")
-        assert.strictEqual((yield* runCommand("cast", "Cart", "[\"cart\",9]", "Gone", "{}")).code, 2)
-        assert.strictEqual((yield* runCommand("cast", "Cart", "[\"cart\",9]", "Add", "{text}")).code, 2)
+        assert.strictEqual((yield* runCommand("servers", "cast", "Cart", "[\"cart\",9]", "Gone", "{}")).code, 2)
+        assert.strictEqual((yield* runCommand("servers", "cast", "Cart", "[\"cart\",9]", "Add", "{text}")).code, 2)
 
-        const unlocked = yield* runCommand("unlock", "Cart", "[\"cart\",8]")
+        const unlocked = yield* runCommand("servers", "unlock", "Cart", "[\"cart\",8]")
         assert.strictEqual(unlocked.code, 0, unlocked.err)
         yield* until(row(8), (found) => found?.lock?.attempts === 1)
 
         // The CLI cannot prompt for confirmation without a terminal.
-        const refused = yield* runCommand("kill", "Cart", "[\"cart\",8]")
+        const refused = yield* runCommand("servers", "kill", "Cart", "[\"cart\",8]")
         assert.deepStrictEqual([refused.code, refused.out], [4, ""])
         assert.include(refused.err, "pass --yes")
         assert.isDefined(yield* row(8))
-        assert.strictEqual((yield* runCommand("kill", "Cart", "[\"cart\",8]", "--yes")).code, 0)
+        assert.strictEqual((yield* runCommand("servers", "kill", "Cart", "[\"cart\",8]", "--yes")).code, 0)
         yield* until(row(8), (found) => found === undefined)
-        for (const command of ["server", "unlock"]) {
-          assert.strictEqual((yield* runCommand(command, "Cart", "[\"cart\",8]")).code, 3)
+        for (const command of ["get", "unlock"]) {
+          assert.strictEqual((yield* runCommand("servers", command, "Cart", "[\"cart\",8]")).code, 3)
         }
-        assert.strictEqual((yield* runCommand("kill", "Cart", "[\"cart\",8]", "--yes")).code, 3)
+        assert.strictEqual((yield* runCommand("servers", "kill", "Cart", "[\"cart\",8]", "--yes")).code, 3)
 
-        const checked = yield* runCommand("check")
+        const checked = yield* runCommand("tenants", "check")
         assert.deepStrictEqual([checked.code, checked.out], [0, "no problems found\n"], checked.err)
-        assert.include((yield* runCommand("stats")).out, "Cart")
-        assert.strictEqual((yield* spawnCli(["tenants", "--store", store])).out, "shop/carts\n")
+        assert.include((yield* runCommand("tenants", "stats")).out, "Cart")
+        assert.strictEqual((yield* spawnCli(["tenants", "list", "--store", store])).out, "shop/carts\n")
       }).pipe(Effect.scoped, quiet),
     240_000
   )
@@ -279,11 +287,12 @@ describe("the CLI on a store in use", () => {
           }, () => {}),
         (driver) => Effect.sync(() => driver.close())
       )
-      const found = yield* spawnCli(["check", "--store", store, "--tenant", "damaged"])
+      const found = yield* spawnCli(["tenants", "check", "--store", store, "--tenant", "damaged"])
       assert.strictEqual(found.code, 5)
       assert.match(found.out, /orphan +server +Cart \["lost"\] +the server has state rows but no header/)
       assert.include(found.err, "problems found: 1")
-      const [finding, summary] = (yield* run(["check", "--store", store, "--tenant", "damaged", "--json"])).out
+      const [finding, summary] = (yield* run(["tenants", "check", "--store", store, "--tenant", "damaged", "--json"]))
+        .out
         .trim().split("\n").map((line) => JSON.parse(line))
       assert.deepInclude(finding, { kind: "orphan", scope: "server", subject: "Cart [\"lost\"]" })
       assert.strictEqual(summary.problems, 1)
@@ -320,26 +329,26 @@ describe("the CLI on a store in use", () => {
 describe("CLI arguments", () => {
   const secret = "postgres://me:hunter2@localhost:1/app"
   const cases: ReadonlyArray<readonly [title: string, args: ReadonlyArray<string>, code: number, says: RegExp]> = [
-    ["no store", ["servers", "--tenant", "a"], 2, /--store is required, unless EFFECT_DGEN_STORE is set/],
-    ["no tenant", ["servers", "--store", store], 2, /--tenant is required/],
-    ["an unknown tenant", ["servers", "--store", store, "--tenant", "missing"], 3, /no tenant missing/],
-    ["an invalid tuid", ["server", "Cart", "[\"cart\",", ...storeArgs], 2, /invalid tuid/],
-    ["an empty tuid", ["server", "Cart", "[]", ...storeArgs], 2, /at least one element/],
-    ["an invalid duration", ["servers", "--older-than", "soon", ...storeArgs], 2, /must be a duration/],
-    ["an invalid limit", ["servers", "--limit", "many", ...storeArgs], 2, /limit/],
+    ["no store", ["servers", "list", "--tenant", "a"], 2, /--store is required, unless EFFECT_DGEN_STORE is set/],
+    ["no tenant", ["servers", "list", "--store", store], 2, /--tenant is required/],
+    ["an unknown tenant", ["servers", "list", "--store", store, "--tenant", "missing"], 3, /no tenant missing/],
+    ["an invalid tuid", ["servers", "get", "Cart", "[\"cart\",", ...storeArgs], 2, /"tuid" is invalid/],
+    ["an empty tuid", ["servers", "get", "Cart", "[]", ...storeArgs], 2, /one or more tuple elements/],
+    ["an invalid duration", ["servers", "list", "--older-than", "soon", ...storeArgs], 2, /must be a duration/],
+    ["an invalid limit", ["servers", "list", "--limit", "many", ...storeArgs], 2, /limit/],
     [
       "an invalid cursor",
-      ["servers", "--cursor", "$(reboot)", ...storeArgs],
+      ["servers", "list", "--cursor", "$(reboot)", ...storeArgs],
       2,
       /must be the cursor of a previous page/
     ],
     [
       "a store string without a scheme",
-      ["servers", "--store", "me:hunter2@host", "--tenant", "a"],
+      ["servers", "list", "--store", "me:hunter2@host", "--tenant", "a"],
       2,
       /--store must be/
     ],
-    ["an unreachable PostgreSQL server", ["tenants", "--store", secret], 1, /effect-dgen: /]
+    ["an unreachable PostgreSQL server", ["tenants", "list", "--store", secret], 1, /effect-dgen: /]
   ]
   for (const [title, args, code, expectedError] of cases) {
     it.live(`given ${title}, the CLI exits with code ${code} and prints no password`, () =>
@@ -361,9 +370,8 @@ describe("CLI arguments", () => {
         const commands = [
           "tenants",
           "servers",
-          "server",
           "queue",
-          "dead",
+          "dead-letters",
           "requeue",
           "remove",
           "unlock",
@@ -383,8 +391,8 @@ describe("CLI arguments", () => {
           "vacuum",
           "sql"
         ]
-        for (const command of commands) assert.match(help.out, new RegExp(`^  ${command} `, "m"))
-        const killHelp = yield* run(["kill", "--help"])
+        for (const command of commands) assert.match(help.out, new RegExp(`^  ${command} | ${command}(,|$)`, "m"))
+        const killHelp = yield* run(["servers", "kill", "--help"])
         assert.include(killHelp.out, "--yes")
         for (const shell of ["bash", "zsh", "fish"]) {
           assert.include((yield* run(["--completions", shell])).out, "requeue-job")
@@ -454,7 +462,7 @@ describe("terminal output", () => {
 
   it.live("the check command redraws its progress in place only on a terminal", () =>
     Effect.gen(function*() {
-      const args = ["check", "--store", store, "--tenant", "shop/carts"]
+      const args = ["tenants", "check", "--store", store, "--tenant", "shop/carts"]
       const pipe = terminal(undefined)
       yield* runTo(args, { out: pipe.stream, err: pipe.stream })
       assert.notInclude(pipe.texts.join(""), "\r")

@@ -26,10 +26,12 @@ describe("states on the command line", () => {
       )
       const cli = (line: string) =>
         run(`${line} --store sqlite:${filename} --tenant app`.split(" "), { write: () => {} })
-      assert.match(yield* cli("server Book b"), /3,00\d,\d+ of at most 8,000,000 bytes/)
-      assert.match(yield* cli("state Book b"), /pages +\(array with 300 entries\)\ntitle +"cut \\ud83d"/)
-      assert.match(yield* cli("state Book b pages 299"), /^"299 +"\n$/)
-      const rows = (yield* cli("state Book b pages --all --json")).trim().split("\n").map((line) => JSON.parse(line))
+      assert.match(yield* cli("servers get Book b"), /3,00\d,\d+ of at most 8,000,000 bytes/)
+      assert.match(yield* cli("servers state Book b"), /pages +\(array with 300 entries\)\ntitle +"cut \\ud83d"/)
+      assert.match(yield* cli("servers state Book b pages 299"), /^"299 +"\n$/)
+      const rows = (yield* cli("servers state Book b pages --all --json")).trim().split("\n").map((line) =>
+        JSON.parse(line)
+      )
       assert.deepStrictEqual([rows.length, rows[299].key, rows[300]], [301, "299", { cursor: null }])
     }))
 })

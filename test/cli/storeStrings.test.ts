@@ -74,8 +74,8 @@ describe("store strings", () => {
         const text of [...INVALID_STORE_STRINGS, "hunter2", "redis:hunter2", `sqlite:${folder}/other.db?key=hunter2`]
       ) {
         const outputs = yield* Effect.all([
-          failureOutput(["tenants"], { EFFECT_DGEN_STORE: text }),
-          failureOutput(["stats", "--json", "--tenant", "app", "--store", text]),
+          failureOutput(["tenants", "list"], { EFFECT_DGEN_STORE: text }),
+          failureOutput(["tenants", "stats", "--json", "--tenant", "app", "--store", text]),
           failureOutput(["vacuum", `--store=${text}`]),
           failureOutput(["dashboard", "--tenant", "app", "--store", text]),
           failureOutput(["copy", "--tenant", "app", "--from", text, "--to", store]),
@@ -96,14 +96,14 @@ describe("store strings", () => {
       for (const text of ["postgres://me:hunter2@h/db", "host=h password=hunter2", "mysql://h/db?pass=hunter2"]) {
         const outputs = yield* Effect.all([
           failureOutput([text]),
-          failureOutput(["stats", text]),
-          failureOutput(["stats", "--stor", text]),
-          failureOutput(["stats", `--stor=${text}`]),
-          failureOutput(["stats", `--store ${text}`]),
-          failureOutput(["stats", `--${text}`]),
-          failureOutput(["stats", "--store", ...`x ${text}`.split(" ")]),
-          failureOutput(["stats", "--store", store, "--tenant", text]),
-          failureOutput(["stats", "--store", store], { EFFECT_DGEN_TENANT: text }),
+          failureOutput(["tenants", "stats", text]),
+          failureOutput(["tenants", "stats", "--stor", text]),
+          failureOutput(["tenants", "stats", `--stor=${text}`]),
+          failureOutput(["tenants", "stats", `--store ${text}`]),
+          failureOutput(["tenants", "stats", `--${text}`]),
+          failureOutput(["tenants", "stats", "--store", ...`x ${text}`.split(" ")]),
+          failureOutput(["tenants", "stats", "--store", store, "--tenant", text]),
+          failureOutput(["tenants", "stats", "--store", store], { EFFECT_DGEN_TENANT: text }),
           failureOutput(["jobs", "--limit", text, ...storeArgs]),
           failureOutput(["jobs", "--cursor", text, ...storeArgs]),
           failureOutput(["job", text, "1", ...storeArgs]),
@@ -111,7 +111,7 @@ describe("store strings", () => {
         ])
         for (const output of outputs) assert.notInclude(output, "hunter2", text)
       }
-      assert.notInclude(yield* failureOutput(["stats", "--store", "postgres://me:a", "hunter2"]), "hunter2")
+      assert.notInclude(yield* failureOutput(["tenants", "stats", "--store", "postgres://me:a", "hunter2"]), "hunter2")
     }))
 
   it.effect("the display name of a valid store omits the password", () =>

@@ -5,11 +5,12 @@ import { Admin, DgenServer, DgenWorkflow, Jobs, SqliteBackend, Tenant } from "ef
 import { Workflow } from "effect/workflow"
 import * as fs from "node:fs"
 import * as path from "node:path"
-import { run, USAGE } from "../../src/internal/tools/cli/command.ts"
+import { run } from "../../src/internal/tools/cli/command.ts"
 import { exitCodeFor } from "../../src/internal/tools/cli/errors.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { SLOW } from "../support/tier.ts"
 import { until } from "../support/until.ts"
+import { subcommandsOf } from "./subcommands.ts"
 
 const guide = fs.readFileSync(path.join(import.meta.dirname, "../../docs/operations/troubleshooting.md"), "utf8")
 
@@ -95,7 +96,7 @@ const causeProblems = Effect.gen(function*() {
 })
 
 const cli = (filename: string, ...args: ReadonlyArray<string>) => {
-  const tenant = args[0] === "tenants" || args[0] === "vacuum" ? [] : ["--tenant", "app"]
+  const tenant = args.join(" ") === "tenants list" || args[0] === "vacuum" ? [] : ["--tenant", "app"]
   return run([...args, "--store", `sqlite:${filename}`, ...tenant], { write: () => true })
 }
 
@@ -103,32 +104,32 @@ it.live("the CLI shows a tenant's problems, processes and durable actions, and f
   const filename = path.join(folder, "live.db")
   return Effect.gen(function*() {
     const { ACTION_ID, ACTION_TYPE } = yield* causeProblems
-    const problems = yield* cli(filename, "problems")
+    const problems = yield* cli(filename, "tenants", "problems")
     assert.match(problems, /^Cart \["ada"\]\n {2}crashing for \w+: The message "Crash" .*\n {4}.*out of ink\n/)
     assert.match(problems, /blockedActions .*"Send" has failed.*\n.*no route.*\n {4}Job: '\["effect-dgen\/durable"/)
     assert.match(problems, /jobs of type "mail"\n {2}deadJobs .*\n.*mailbox full/)
-    const lines = (yield* cli(filename, "problems", "--json")).trim().split("\n").map((line) => JSON.parse(line))
+    const lines = (yield* cli(filename, "tenants", "problems", "--json")).trim().split("\n").map((line) =>
+      JSON.parse(line)
+    )
     assert.deepStrictEqual(lines.at(-1), { problems: 5, isTruncated: false })
-    assert.include(yield* cli(filename, "stats"), "problems: 5")
-    assert.match(yield* cli(filename, "server", "Cart", "ada"), /stuck +crashing, blockedActions, deadLetters/)
+    assert.include(yield* cli(filename, "tenants", "stats"), "problems: 5")
+    assert.match(yield* cli(filename, "servers", "get", "Cart", "ada"), /stuck +crashing, blockedActions, deadLetters/)
     assert.match(yield* cli(filename, "processes"), new RegExp(`:${process.pid} +alive.*\n +hosts +Cart\n`))
     assert.match(yield* cli(filename, "actions", "Cart", "ada"), /\["ada"\] +Send +pending +1 .*no route/)
     assert.match(yield* cli(filename, "jobs", ACTION_TYPE!), /Cart \["ada"\] +pending/)
     assert.match(yield* cli(filename, "job", ACTION_TYPE!, ACTION_ID!), /action +Send of Cart \["ada"\]/)
     assert.match(yield* cli(filename, "jobs", "mail", "--state", "dead"), /mailbox full/)
-    assert.strictEqual(yield* cli(filename, "search", "ad"), "Cart [\"ada\"]\n")
-    assert.strictEqual(exitCodeFor(yield* Effect.flip(cli(filename, "search", "zoe"))), 3)
+    assert.strictEqual(yield* cli(filename, "tenants", "search", "ad"), "Cart [\"ada\"]\n")
+    assert.strictEqual(exitCodeFor(yield* Effect.flip(cli(filename, "tenants", "search", "zoe"))), 3)
   }).pipe(application(filename))
 })
 
 /** Returns the distinct commands in the guide's code spans. Code that begins with another word is not a command. */
-const findCommands = (): ReadonlyArray<ReadonlyArray<string>> => {
-  const listed = USAGE.slice(USAGE.indexOf("\ndiagnose"), USAGE.indexOf("\n  STORE")).replace(/^\w+/gm, "")
-  const names = new Set(["workflows", ...listed.replace(/workflows .*/, "").match(/[a-z-]+/g)!])
+const findCommands = (names: ReadonlyArray<string>): ReadonlyArray<ReadonlyArray<string>> => {
   const spans = Array.from(guide.replace(/^```.*$/gm, "").matchAll(/`([^`]+)`/g), ([, text]) => text!)
   return [...new Set(spans)]
     .map((text) => text.match(/'[^']*'|"[^"]*"|\S+/g)!.map((word) => word.replace(/^(['"])(.*)\1$/, "$2")))
-    .filter(([name]) => names.has(name!))
+    .filter(([name]) => names.includes(name!))
 }
 
 it.live("every command in the troubleshooting guide succeeds", () =>
@@ -136,7 +137,8 @@ it.live("every command in the troubleshooting guide succeeds", () =>
     const original = path.join(folder, "original")
     fs.mkdirSync(original)
     const values = yield* causeProblems.pipe(application(path.join(original, "app.db")))
-    const commands = findCommands()
+    // In the guide, `init` is the function of a behaviour.
+    const commands = findCommands((yield* subcommandsOf()).filter((name) => name !== "init"))
     assert.isAbove(commands.length, 40)
     const failures: Array<string> = []
     for (const [index, words] of commands.entries()) {

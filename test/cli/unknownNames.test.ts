@@ -17,11 +17,12 @@ const runFailing = (args: ReadonlyArray<string>) =>
   )
 
 const serverCommands = (address: string) => [
-  ...["server", "queue", "dead", "timers", "idempotency-keys", "unlock", "kill"].map((command) =>
-    `${command} ${address}`
-  ),
-  ...["requeue", "remove"].flatMap((command) => [`${command} ${address} --all`, `${command} ${address} 0`]),
-  `cancel-timer ${address} reminder`
+  ...["get", "queue", "timers", "idempotency-keys", "unlock", "kill"].map((command) => `servers ${command} ${address}`),
+  `dead-letters list ${address}`,
+  ...["requeue", "remove"].flatMap((
+    command
+  ) => [`dead-letters ${command}-all ${address}`, `dead-letters ${command} ${address} 0`]),
+  `servers cancel-timer ${address} reminder`
 ]
 
 const jobCommands = (job: string) => ["job", "requeue-job", "remove-job"].map((command) => `${command} ${job}`)
@@ -41,12 +42,15 @@ const misspellings = (letter: string): ReadonlyArray<readonly [closest: string, 
   ]],
   [`"prompt-1"`, jobCommands("llm promt-1")],
   [`"nightly"`, scheduleCommands("llm nighty")],
-  [`"Cart"`, [...serverCommands("Crat ada"), "servers --name Crat", "cast Crat ada Add"]],
-  [`["ada"]`, [...serverCommands("Cart aad"), "cast Cart aad Add"]],
+  [`"Cart"`, [...serverCommands("Crat ada"), "servers list --definition Crat", "servers cast Crat ada Add"]],
+  [`["ada"]`, [...serverCommands("Cart aad"), "servers cast Cart aad Add"]],
   [`["ada"]`, serverCommands(`Cart ["user:ada@example.com"]`)],
-  [`["page views"]`, ["cast Counter page-views Add"]],
-  [`"reminder"`, ["cancel-timer Cart ada remainder", "cancel-timer Cart ada remainder --yes"]],
-  [`"${letter}"`, [`requeue Cart ada ${letter.slice(1)}`, `remove Cart ada ${letter.slice(1)}`]]
+  [`["page views"]`, ["servers cast Counter page-views Add"]],
+  [`"reminder"`, ["servers cancel-timer Cart ada remainder", "servers cancel-timer Cart ada remainder --yes"]],
+  [`"${letter}"`, [
+    `dead-letters requeue Cart ada ${letter.slice(1)}`,
+    `dead-letters remove Cart ada ${letter.slice(1)}`
+  ]]
 ]
 
 describe("unknown names on the command line", () => {
@@ -68,18 +72,18 @@ describe("unknown names on the command line", () => {
         }
       }
       for (const tenant of ["shop/crats", "shpo/carts", "carts", "shop"]) {
-        for (const command of ["stats", "check", "servers", "dashboard", "pause llm"]) {
+        for (const command of ["tenants stats", "tenants check", "servers list", "dashboard", "pause llm"]) {
           yield* rejects([...command.split(" "), "--store", store, "--tenant", tenant], "shop/carts")
         }
         yield* rejects(["copy", "--from", store, "--to", `sqlite:${folder}/new.db`, "--tenant", tenant], "shop/carts")
       }
-      yield* rejects(["tenants", "--store", store, "--under", "shpo"], "shop/carts")
+      yield* rejects(["tenants", "list", "--store", store, "--under", "shpo"], "shop/carts")
       assert.deepStrictEqual([yield* allRows, fs.readdirSync(folder)], before)
     }).pipe(Effect.provide(SqliteBackend.layer({ filename })))
   })
 
   it.live("the cast command does not echo a payload that is not valid JSON", () =>
-    Effect.map(runFailing(["cast", "Cart", "ada", "Login", `{"pin":hunter2}`]), ({ code, message }) => {
+    Effect.map(runFailing(["servers", "cast", "Cart", "ada", "Login", `{"pin":hunter2}`]), ({ code, message }) => {
       assert.strictEqual(code, 2)
       assert.include(message, "must be JSON")
       assert.notInclude(message, "hunter2")
@@ -101,7 +105,7 @@ describe("unknown names on the command line", () => {
         "other.db": "another application"
       }
       for (const [name, message] of Object.entries(messages)) {
-        for (const command of ["tenants", "vacuum", "stats --tenant app"]) {
+        for (const command of ["tenants list", "vacuum", "tenants stats --tenant app"]) {
           assert.include(
             (yield* runFailing([...command.split(" "), "--store", `sqlite:${inFolder(name)}`])).message,
             message

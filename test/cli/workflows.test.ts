@@ -100,7 +100,7 @@ it.live("running, suspended and finished executions and Effect's persisted data 
       yield* cliFor(to)("workflows", "list", "--json"),
       yield* cliFor(from)("workflows", "list", "--json")
     )
-    yield* cliFor(to)("check")
+    yield* cliFor(to)("tenants", "check")
     log.length = 0
     yield* Effect.gen(function*() {
       yield* openGate(Flow, 2)

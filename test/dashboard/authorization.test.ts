@@ -30,7 +30,7 @@ describe("dashboard authorization", () => {
       for (const path of [`server?${CART}&`, "servers?", "overview?", "schedules?", "about?"]) {
         assert.strictEqual((yield* byJob(`/dgen/api/${path}${LETTERS}`)).status, 401, path)
       }
-      const kill = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
+      const kill = { operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" }
       for (const body of [kill, { ...kill, type: "\"letters\"" }]) {
         const response = yield* byJob(`/dgen/api/mutate?${LETTERS}`, {
           method: "POST",
@@ -75,8 +75,8 @@ describe("dashboard authorization", () => {
       assert.deepStrictEqual(seen.map(({ tuid }) => tuid), [[0.5], [0.5]])
       const server = { definition: "Cart", tuid: "[1]" }
       const changes = [
-        [{ operation: "cast", ...server, tag: "Add" }, { tag: "Add" }],
-        [{ operation: "remove", ...server, id: "00" }, { deadLetter: "00" }],
+        [{ operation: "servers.cast", ...server, tag: "Add" }, { tag: "Add" }],
+        [{ operation: "deadLetters.remove", ...server, id: "00" }, { deadLetter: "00" }],
         [{ operation: "run-schedule", type: "1", name: "daily" }, { schedule: "daily" }]
       ] as const
       for (const [body, subject] of changes) {

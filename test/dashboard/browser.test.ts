@@ -536,7 +536,7 @@ describe("the dashboard in a browser", () => {
     Effect.gen(function*() {
       yield* seedShop()
       const { origin } = yield* openPage()
-      const body = JSON.stringify({ operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" })
+      const body = JSON.stringify({ operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" })
       const html = `<!doctype html><iframe name="frame" src="${origin}/"></iframe>
 <form method="post" enctype="text/plain" action="${origin}/api/mutate" target="frame"><input name='${
         body.slice(0, -1)
@@ -629,7 +629,7 @@ describe("the dashboard in a browser", () => {
       })
       assert.strictEqual(stored, JSON.stringify(["", {}, {}]))
       assert.isNotEmpty(received)
-      const body = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
+      const body = { operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" }
       for (const request of received) {
         const { host: _host, "sec-fetch-site": _site, ...headers } = request.headers as Record<string, string>
         assert.strictEqual((yield* httpRequest(origin, "/api/servers", { headers })).status, 401)
@@ -664,7 +664,7 @@ describe("the dashboard in a browser", () => {
               "content-type": "application/json",
               "x-effect-dgen": "dashboard"
             },
-            body: JSON.stringify({ operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" })
+            body: JSON.stringify({ operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" })
           })
           return response.status
         })

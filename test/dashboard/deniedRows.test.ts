@@ -14,12 +14,20 @@ const viewer = (isDenied: (access: Dashboard.Access) => boolean) =>
 
 describe("dashboard lists with denied rows", () => {
   test(
-    "denied servers are not listed and do not fill the page of servers or of problems",
+    "denied servers are not listed and do not fill the page of servers, problems or matches",
     Effect.gen(function*() {
       for (let n = 0; n < 60; n++) yield* cast("Add", "", ["bob", n])
       yield* cast("Add", "", ["zoe"])
       const read = yield* viewer(({ tuid }) => tuid?.[0] === "bob")
-      for (const path of ["servers", "problems"]) {
+      for (
+        const path of [
+          "servers",
+          "servers.list?limit=50",
+          "problems",
+          "tenants.problems?limit=25",
+          "tenants.search?text=[&limit=25"
+        ]
+      ) {
         const text = yield* read(path)
         assert.include(text, "zoe", path)
         assert.notInclude(text, "bob", path)

@@ -36,25 +36,25 @@ const QUERY_PATHS = [
   "projections.list",
   "indexes.list",
   "processes",
-  "search?text=cart"
+  "tenants.search?text=cart"
 ]
 const ASSET_PATHS = ["", "index.html", "app.js", "style.css", "icon.svg"]
 
 /** Request bodies for the dashboard's mutations. */
 const MUTATIONS = [
-  { operation: "requeue", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
-  { operation: "requeue", definition: "Cart", tuid: "[\"cart\",1]", all: true },
-  { operation: "remove", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
-  { operation: "remove", definition: "Cart", tuid: "[\"cart\",1]", all: true },
+  { operation: "deadLetters.requeue", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
+  { operation: "deadLetters.requeueAll", definition: "Cart", tuid: "[\"cart\",1]" },
+  { operation: "deadLetters.remove", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
+  { operation: "deadLetters.removeAll", definition: "Cart", tuid: "[\"cart\",1]" },
   { operation: "messages.retry", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
   { operation: "messages.deadLetter", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
   { operation: "messages.remove", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
   { operation: "projections.reset", definition: "Cart", name: "search" },
   { operation: "projections.remove", definition: "Cart", name: "search" },
   { operation: "indexes.drop", definition: "Cart", index: "notes", version: 1 },
-  { operation: "unlock", definition: "Cart", tuid: "[\"cart\",2]" },
-  { operation: "kill", definition: "Cart", tuid: "[\"cart\",2]" },
-  { operation: "cast", definition: "Cart", tuid: "[\"cart\",2]", tag: "Add", payload: { note: "cast" } },
+  { operation: "servers.unlock", definition: "Cart", tuid: "[\"cart\",2]" },
+  { operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",2]" },
+  { operation: "servers.cast", definition: "Cart", tuid: "[\"cart\",2]", tag: "Add", payload: { note: "cast" } },
   { operation: "requeue-job", type: "\"letters\"", id: "\"dies\"" },
   { operation: "requeue-job", type: "\"letters\"", state: "dead" },
   { operation: "remove-job", type: "\"letters\"", id: "\"dies\"" },
@@ -189,7 +189,7 @@ describe("the dashboard's HTTP server", () => {
             `${host} ${path}`
           )
         }
-        const body = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
+        const body = { operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" }
         const headers = { authorization, host, ...MUTATION_HEADERS }
         assert.strictEqual((yield* httpRequest(origin, "/api/mutate", { method: "POST", body, headers })).status, 403)
       }
@@ -313,14 +313,17 @@ describe("the dashboard's HTTP server", () => {
         assert.isString(json.message)
       }
       assert.strictEqual((yield* query(`server?definition=Cart&tuid=${tuidParam("missing")}`)).status, 404)
-      assert.strictEqual((yield* mutate({ operation: "kill", definition: "Cart", tuid: "[\"missing\"]" })).status, 404)
-      const bodies = ["{", "null", "[]", { operation: "drop" }, { operation: "kill" }, {
-        operation: "kill",
+      assert.strictEqual(
+        (yield* mutate({ operation: "servers.kill", definition: "Cart", tuid: "[\"missing\"]" })).status,
+        404
+      )
+      const bodies = ["{", "null", "[]", { operation: "drop" }, { operation: "servers.kill" }, {
+        operation: "servers.kill",
         definition: "Cart",
         tuid: 7
       }]
       for (const body of bodies) assert.strictEqual((yield* mutate(body)).status, 400, JSON.stringify(body))
-      const long = { operation: "cast", definition: "Cart", tuid: "[1]", tag: "x".repeat(8_500_000) }
+      const long = { operation: "servers.cast", definition: "Cart", tuid: "[1]", tag: "x".repeat(8_500_000) }
       assert.strictEqual((yield* mutate(long)).status, 413)
       const longest = yield* mutate("x".repeat(9_600_000)).pipe(Effect.map(({ status }) => status))
       assert.strictEqual(longest, 413)
@@ -404,7 +407,7 @@ describe("Dashboard.layer", () => {
         authorize: (access) =>
           Effect.sync(() => {
             seen.push(access)
-            return access.operation !== "kill" && access.request.headers["x-user"] === "me"
+            return access.operation !== "servers.kill" && access.request.headers["x-user"] === "me"
           })
       })
       const headers = { "x-user": "me" }
@@ -418,7 +421,7 @@ describe("Dashboard.layer", () => {
       )
       assert.strictEqual((yield* fetchApp(`/dgen/api/jobs?type=%22letters%22`, { headers })).status, 200)
       const before = yield* tenantSnapshot
-      const kill = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
+      const kill = { operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" }
       const write = { method: "POST", headers: { ...headers, ...MUTATION_HEADERS } }
       assert.strictEqual((yield* fetchApp("/dgen/api/mutate", { ...write, body: kill })).status, 401)
       assert.deepStrictEqual(yield* tenantSnapshot, before)
@@ -432,9 +435,9 @@ describe("Dashboard.layer", () => {
           { operation: "page", isWrite: false, tuid: undefined, job: undefined },
           { operation: "page", isWrite: false, tuid: undefined, job: undefined },
           { operation: "page", isWrite: false, tuid: undefined, job: undefined },
-          { operation: "server", isWrite: false, tuid: ["cart", 1], job: undefined },
+          { operation: "servers.get", isWrite: false, tuid: ["cart", 1], job: undefined },
           { operation: "jobs", isWrite: false, tuid: undefined, job: { type: "letters", id: undefined } },
-          { operation: "kill", isWrite: true, tuid: ["cart", 1], job: undefined },
+          { operation: "servers.kill", isWrite: true, tuid: ["cart", 1], job: undefined },
           { operation: "remove-job", isWrite: true, tuid: undefined, job: { type: "letters", id: "dies" } }
         ]
       )
@@ -495,7 +498,7 @@ describe("Dashboard.layer", () => {
         readOnly: true,
         hosts: ["Shop.example"]
       })
-      const body = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
+      const body = { operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" }
       const write = (headers: Record<string, string>) =>
         fetchApp("/dgen/api/mutate", { method: "POST", body, headers: { ...MUTATION_HEADERS, ...headers } })
       const before = yield* tenantSnapshot

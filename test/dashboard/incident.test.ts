@@ -27,8 +27,8 @@ describe("the dashboard's API during an incident", () => {
       const some = yield* mount(({ job, tuid }) => job === undefined && (tuid === undefined || tuid[0] === "blocked"))
       for (
         const [path, secret] of [
-          ["search?text=poi", "poisoned"],
-          ["search?text=dies", "letters"],
+          ["tenants.search?text=poi", "poisoned"],
+          ["tenants.search?text=dies", "letters"],
           ["problems", "poisoned"],
           ["problems", "the bank refused"],
           ["problems", "no stamp"],
@@ -40,8 +40,13 @@ describe("the dashboard's API during an incident", () => {
         assert.strictEqual(status, 200)
         assert.notInclude(text, secret)
       }
-      assert.deepStrictEqual(yield* some.query("search?text=poisoned"), yield* some.query("search?text=absent"))
-      assert.include((yield* some.query("search?text=blo")).text, "blocked")
+      const search = (text: string) =>
+        Effect.map(
+          some.query(`tenants.search?text=${text}`),
+          (response) => ({ ...response, text: response.text.replace(/"now":\d+/, "") })
+        )
+      assert.deepStrictEqual(yield* search("poisoned"), yield* search("absent"))
+      assert.include((yield* some.query("tenants.search?text=blo")).text, "blocked")
     })
   )
 
@@ -63,7 +68,7 @@ describe("the dashboard's API during an incident", () => {
     Effect.gen(function*() {
       yield* seedIncident
       const { query } = yield* mount(({ operation, tuid }) =>
-        operation === "page" || operation === "server" && tuid?.[0] === "poisoned"
+        operation === "page" || operation === "servers.get" && tuid?.[0] === "poisoned"
       )
       const part = (name: string, path: string) => query(`state?definition=Order&tuid=${tuidParam(name)}&path=${path}`)
       assert.strictEqual((yield* part("blocked", "[]")).status, 401)

@@ -25,7 +25,7 @@ const send = Effect.fnUntraced(function*(
 })
 
 describe("admin operations in the dashboard", () => {
-  for (const operation of OPERATIONS) {
+  for (const operation of OPERATIONS.filter(({ target }) => target !== undefined)) {
     test(
       `${operation.name} reaches the store only if it is authorized, permitted and has no unknown property`,
       Effect.gen(function*() {

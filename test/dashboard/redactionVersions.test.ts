@@ -112,7 +112,7 @@ describe("redaction across versions", () => {
     Effect.gen(function*() {
       yield* writeAndUpgrade([Hidden])
       const tenant = (yield* CurrentTenant).path.join("/")
-      const line = `events Account ada --store sqlite:${filename} --tenant ${tenant} --values`
+      const line = `servers events Account ada --store sqlite:${filename} --tenant ${tenant} --values`
       for (const flags of [[], ["--json"]]) {
         assertHidden(yield* run([...line.split(" "), ...flags], { write: () => {} }))
       }

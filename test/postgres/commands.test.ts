@@ -30,7 +30,7 @@ describe("the CLI on PostgreSQL", () => {
       yield* Effect.scoped(backends(1, "billing"))
       const misspelt = `${server.url}?schema=biling`
       const commands = [
-        ["tenants", "--store", misspelt],
+        ["tenants", "list", "--store", misspelt],
         ["vacuum", "--store", misspelt],
         ["pause", "llm", "--tenant", "app", "--store", misspelt],
         ["copy", "--tenant", "app", "--from", misspelt, "--to", `${server.url}?schema=biling_copy`]
@@ -69,25 +69,28 @@ describe("the CLI on PostgreSQL", () => {
       yield* seedJobs()
       yield* until(cartRow(1), (row) => row?.deadLetters === 1)
       yield* until(cartRow(2), (row) => row?.lock !== undefined && row.queueLength === 2)
-      const stuck = yield* cliJson("servers", "--stuck")
+      const stuck = yield* cliJson("servers", "list", "--stuck")
       assert.deepStrictEqual(stuck.map(({ tuid }) => tuid?.text), ["[\"cart\",1]", undefined])
-      assert.deepInclude((yield* cliJson("server", "Cart", "[\"cart\",2]"))[0].lock, { tag: "Check", kind: "cast" })
-      assert.strictEqual((yield* cliJson("queue", "Cart", "[\"cart\",2]")).length, 2)
-      assert.include(yield* cli("dead", "Cart", "[\"cart\",1]"), "the gateway refused first")
-      assert.include(yield* cli("stats"), "1 process hosts servers")
+      assert.deepInclude((yield* cliJson("servers", "get", "Cart", "[\"cart\",2]"))[0].lock, {
+        tag: "Check",
+        kind: "cast"
+      })
+      assert.strictEqual((yield* cliJson("servers", "queue", "Cart", "[\"cart\",2]")).length, 2)
+      assert.include(yield* cli("dead-letters", "list", "Cart", "[\"cart\",1]"), "the gateway refused first")
+      assert.include(yield* cli("tenants", "stats"), "1 process hosts servers")
       assert.include(yield* cli("jobs"), "letters")
-      assert.include(yield* cli("check"), "no problems found")
+      assert.include(yield* cli("tenants", "check"), "no problems found")
       paymentGateway.isUp = true
-      yield* cli("requeue", "Cart", "[\"cart\",1]", "--all")
-      yield* cli("cast", "Cart", "[\"cart\",1]", "Add", "{\"note\":\"by hand\"}")
+      yield* cli("dead-letters", "requeue-all", "Cart", "[\"cart\",1]")
+      yield* cli("servers", "cast", "Cart", "[\"cart\",1]", "Add", "{\"note\":\"by hand\"}")
       yield* until(
         Effect.flatMap(Cart.client({ tuid: ["cart", 1] }), (cart) => cart.state),
         (state) => state?.notes.join() === "first,by hand"
       )
-      yield* cli("unlock", "Cart", "[\"cart\",2]")
-      yield* cli("kill", "Cart", "[\"cart\",2]", "--yes")
-      const notFound = yield* Effect.flip(cli("server", "Cart", "[\"cart\",2]"))
-      assert.strictEqual(notFound._tag, "ServerNotFound")
+      yield* cli("servers", "unlock", "Cart", "[\"cart\",2]")
+      yield* cli("servers", "kill", "Cart", "[\"cart\",2]", "--yes")
+      const notFound = yield* Effect.flip(cli("servers", "get", "Cart", "[\"cart\",2]"))
+      assert.strictEqual(notFound._tag, "AddressNotFound")
       yield* cli("requeue-job", "letters", "--all")
       yield* cli("remove-job", "letters", "--state", "finished", "--yes")
       assert.deepStrictEqual((yield* cliJson("jobs", "letters")).map(({ state }) => state), [
@@ -95,9 +98,9 @@ describe("the CLI on PostgreSQL", () => {
         "pending",
         undefined
       ])
-      assert.include(yield* run(["tenants", "--store", server.url], { write: () => true }), "shop/1")
+      assert.include(yield* run(["tenants", "list", "--store", server.url], { write: () => true }), "shop/1")
       assert.include(yield* run(["vacuum", "--store", server.url], { write: () => true }), "vacuumed")
-      assert.include(yield* cli("check"), "no problems found")
+      assert.include(yield* cli("tenants", "check"), "no problems found")
     }),
     layer
   )

@@ -9,7 +9,7 @@ export const CastButton = ({ data }: { readonly data: ServerPage }) => (
     large
     verb="Cast"
     question="Cast a message"
-    body={{ operation: "cast", ...addressOf(data) }}
+    body={{ operation: "servers.cast", ...addressOf(data) }}
     form={(set) => <CastForm tags={data.casts} set={set} />}
   >
     The message will be added to the queue of <ServerName data={data} />.

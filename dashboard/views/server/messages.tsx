@@ -111,7 +111,7 @@ export const Queue = (props: SectionProps) => {
 
 /** The buttons for one dead letter, or for all of them. */
 export const DeadLetterButtons = ({ data, letter }: { readonly data: ServerPage; readonly letter?: DeadLetter }) => {
-  const body = { ...addressOf(data), ...(letter === undefined ? { all: true } : { id: letter.id }) }
+  const body = { ...addressOf(data), id: letter?.id }
   const [suffix, noun] = letter === undefined ? [" all", "all dead letters"] : ["", "this dead letter"]
   const object = letter && nameOf(letter)
   const subject = (
@@ -126,7 +126,7 @@ export const DeadLetterButtons = ({ data, letter }: { readonly data: ServerPage;
         verb={`Requeue${suffix}`}
         object={object}
         question={`Requeue ${noun}?`}
-        body={{ ...body, operation: "requeue" }}
+        body={{ ...body, operation: letter === undefined ? "deadLetters.requeueAll" : "deadLetters.requeue" }}
       >
         {subject} will move to the end of the queue, with no failed attempts.
       </MutationButton>
@@ -135,7 +135,7 @@ export const DeadLetterButtons = ({ data, letter }: { readonly data: ServerPage;
         verb={`Remove${suffix}`}
         object={object}
         question={`Remove ${noun}?`}
-        body={{ ...body, operation: "remove" }}
+        body={{ ...body, operation: letter === undefined ? "deadLetters.removeAll" : "deadLetters.remove" }}
       >
         {subject} will be permanently deleted.
       </MutationButton>

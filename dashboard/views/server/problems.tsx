@@ -113,7 +113,7 @@ export const UnlockButton = (
     large={!isRepair}
     verb="Unlock"
     question="Unlock this server?"
-    body={{ operation: "unlock", ...addressOf(data) }}
+    body={{ operation: "servers.unlock", ...addressOf(data) }}
   >
     The lock of <ServerName data={data} />{" "}
     will be broken. The locked message will be requeued, and this counts as a failed attempt. If the locked handler is

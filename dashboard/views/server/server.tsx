@@ -70,7 +70,7 @@ const Actions = ({ data }: { readonly data: ServerPage }) => (
       tone="danger"
       verb="Kill"
       question="Kill this server?"
-      body={{ operation: "kill", ...addressOf(data) }}
+      body={{ operation: "servers.kill", ...addressOf(data) }}
     >
       <ServerName data={data} /> will be permanently deleted, with its state,{" "}
       {plural(data.server.waiting, "queued message")}, {plural(data.server.dead, "dead letter")} and{" "}

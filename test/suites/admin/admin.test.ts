@@ -118,7 +118,7 @@ storeSuite((store, backend) => {
           const listed = yield* firstServer()
           assert.deepInclude(assertSerializable(listed), {
             tuid: { text, elements: ["journal", 7] },
-            server: name,
+            definition: name,
             hosted: kind === "hosted",
             hasState: true,
             queueLength: 0,
@@ -128,14 +128,14 @@ storeSuite((store, backend) => {
             problems: []
           })
           for (const values of [false, true]) {
-            const { definition, state } = yield* transact(Admin.servers.get(name, tuid, { values }))
+            const { manifest, state } = yield* transact(Admin.servers.get(name, tuid, { values }))
             assert.deepInclude(assertSerializable(state), {
               _tag: "Shown",
               value: { lines: ["a"], pins: { a: "<redacted>" } },
               isTruncated: false
             })
-            assert.deepInclude(definition, { name, hosted: kind === "hosted" })
-            assert.deepStrictEqual(definition?.messages.map(({ kind, tag }) => `${kind} ${tag}`), [
+            assert.deepInclude(manifest, { name, hosted: kind === "hosted" })
+            assert.deepStrictEqual(manifest?.messages.map(({ kind, tag }) => `${kind} ${tag}`), [
               "cast Write",
               "call Read",
               "cast Bare",
@@ -143,10 +143,10 @@ storeSuite((store, backend) => {
               "cast Work"
             ])
           }
-          assert.deepStrictEqual((yield* transact(Admin.servers.list({ server: name }))).items, [listed!])
+          assert.deepStrictEqual((yield* transact(Admin.servers.list({ definition: name }))).items, [listed!])
           assert.deepStrictEqual((yield* transact(Admin.servers.list({ prefix: ["journal"] }))).items, [listed!])
           assert.strictEqual(
-            (yield* Effect.flip(transact(Admin.servers.list({ server: "Other" }))))._tag,
+            (yield* Effect.flip(transact(Admin.servers.list({ definition: "Other" }))))._tag,
             "NameNotFound"
           )
           for (const none of [{ prefix: ["journal", 8] }, { stuck: true }]) {
@@ -251,7 +251,7 @@ storeSuite((store, backend) => {
             bug.isFixed = false
             yield* journal.cast("Fail", { text: "e" })
             yield* until(firstServer(), (found) => found?.deadLetters === 1 && found.queueLength === 0)
-            assert.strictEqual(yield* transact(Admin.deadLetters.removeAll(name, tuid)), 1)
+            assert.strictEqual(yield* Admin.deadLetters.removeAll(name, tuid), 1)
             assert.strictEqual((yield* firstServer())?.deadLetters, 0)
           })
         })
@@ -288,7 +288,7 @@ storeSuite((store, backend) => {
         })
       )
       test(
-        "Admin casts to a server, rejects invalid casts, kills the server, and then fails with ServerNotFound",
+        "Admin casts to a server, rejects invalid casts, kills the server, and then fails with AddressNotFound",
         Effect.gen(function*() {
           yield* run()
           const journal = yield* client
@@ -331,9 +331,9 @@ storeSuite((store, backend) => {
               Admin.servers.kill(name, tuid)
             ]
           ) {
-            assert.strictEqual((yield* Effect.flip(none as Effect.Effect<unknown, any>))._tag, "ServerNotFound")
+            assert.strictEqual((yield* Effect.flip(none as Effect.Effect<unknown, any>))._tag, "AddressNotFound")
           }
-          assert.deepStrictEqual((yield* transact(Admin.servers.list({ server: name }))).items, [])
+          assert.deepStrictEqual((yield* transact(Admin.servers.list({ definition: name }))).items, [])
         })
       )
       test(
@@ -375,7 +375,7 @@ storeSuite((store, backend) => {
           { concurrency: 8 }
         )
         for (
-          const filter of [{}, { server: "Journal" }, { prefix: ["many"] }] satisfies ReadonlyArray<
+          const filter of [{}, { definition: "Journal" }, { prefix: ["many"] }] satisfies ReadonlyArray<
             Admin.ServerListOptions
           >
         ) {
@@ -410,7 +410,7 @@ storeSuite((store, backend) => {
           [Admin.servers.list({ limit: 1_001 }), "limit"],
           [Admin.servers.list({ cursor: "xyz" }), "cursor"],
           [Admin.servers.list({ cursor: 7 as any }), "cursor"],
-          [Admin.servers.list({ server: "" }), "server"],
+          [Admin.servers.list({ definition: "" }), "definition"],
           [Admin.servers.list({ prefix: "journal" as any }), "prefix"],
           [Admin.servers.list({ olderThan: "soon" as any }), "olderThan"],
           [Admin.servers.list(7 as any), "options"],

@@ -67,13 +67,18 @@ storeSuite((store, backend) => {
         assert.include(deadLetters[0].cause, "the gateway refused first")
 
         paymentGateway.isUp = true
-        yield* changed({ operation: "requeue", definition: "Cart", tuid: "[\"cart\",1]", id: deadLetters[0].id })
+        yield* changed({
+          operation: "deadLetters.requeue",
+          definition: "Cart",
+          tuid: "[\"cart\",1]",
+          id: deadLetters[0].id
+        })
         yield* until(
           Effect.flatMap(Cart.client({ tuid: ["cart", 1] }), (cart) => cart.state),
           (state) => state?.notes.join() === "first"
         )
         yield* changed({
-          operation: "cast",
+          operation: "servers.cast",
           definition: "Cart",
           tuid: "[\"cart\",1]",
           tag: "Add",
@@ -83,8 +88,8 @@ storeSuite((store, backend) => {
           Effect.flatMap(Cart.client({ tuid: ["cart", 1] }), (cart) => cart.state),
           (state) => state?.notes.join() === "first,manual"
         )
-        yield* changed({ operation: "unlock", definition: "Cart", tuid: "[\"cart\",2]" })
-        yield* changed({ operation: "kill", definition: "Cart", tuid: "[\"cart\",2]" })
+        yield* changed({ operation: "servers.unlock", definition: "Cart", tuid: "[\"cart\",2]" })
+        yield* changed({ operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",2]" })
         assert.strictEqual((yield* query(`server?definition=Cart&tuid=${tuidParam("cart", 2)}`)).status, 404)
 
         const jobs = (yield* query(`jobs?type=${encodeURIComponent("\"letters\"")}&state=dead`)).json
@@ -114,14 +119,14 @@ storeSuite((store, backend) => {
         yield* seedJobs()
         yield* until(rowOf(1), (row) => row?.deadLetters === 1)
         const { mutate } = yield* serveAndSignIn()
-        const removeLetters = { operation: "remove", definition: "Cart", tuid: "[\"cart\",1]" }
+        const removeLetters = { operation: "deadLetters.remove", definition: "Cart", tuid: "[\"cart\",1]" }
         const remove = { operation: "remove-job", type: "\"letters\"" }
         const before = yield* Tenant.transact(Letters.counts)
         const bodies = [
           removeLetters,
           { ...removeLetters, ids: ["00"] },
           { ...removeLetters, id: "00", all: true },
-          { ...removeLetters, operation: "kill", id: "00" },
+          { ...removeLetters, operation: "servers.kill", id: "00" },
           remove,
           { ...remove, status: "dead" },
           { ...remove, state: "dead", jobId: "\"other\"" },
@@ -130,7 +135,7 @@ storeSuite((store, backend) => {
         for (const body of bodies) assert.strictEqual((yield* mutate(body)).status, 400, JSON.stringify(body))
         assert.deepStrictEqual(yield* Tenant.transact(Letters.counts), before)
         assert.strictEqual((yield* rowOf(1))?.deadLetters, 1)
-        assert.strictEqual((yield* mutate({ ...removeLetters, all: true })).status, 200)
+        assert.strictEqual((yield* mutate({ ...removeLetters, operation: "deadLetters.removeAll" })).status, 200)
         assert.strictEqual((yield* rowOf(1))?.deadLetters ?? 0, 0)
       }),
       backend

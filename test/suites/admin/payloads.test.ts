@@ -85,7 +85,7 @@ storeSuite((store, backend) => {
           assert.match(error.message, pattern)
           assert.notInclude(JSON.stringify(error), "hunter2")
           const { status, text } = yield* send({
-            operation: "cast",
+            operation: "servers.cast",
             definition: "Importer",
             tuid: `["main"]`,
             tag,

@@ -63,7 +63,7 @@ const cast = (id: string | number, tag: "Add" | "Crash" | "Forward" | "Order" | 
 const listStuck = (options: Admin.ServerListOptions = {}) =>
   Effect.map(
     Stream.runCollect(Admin.servers.listAll({ stuck: true, ...options })),
-    (rows) => rows.map(({ server, stuck, tuid }) => `${server} ${tuid.text} ${stuck}`)
+    (rows) => rows.map(({ definition, stuck, tuid }) => `${definition} ${tuid.text} ${stuck}`)
   )
 
 const untilStuck = (...expected: ReadonlyArray<string>) => until(listStuck(), (found) => `${found}` === `${expected}`)
@@ -131,7 +131,7 @@ storeSuite((store, backend) => {
         assert.include(problem!.error, "out of ink")
         yield* transact(Admin.messages.deadLetter("Cart", ["ada"], problem!.messageId!))
         assert.include(yield* listStuck(), "Cart [\"ada\"] deadLetters")
-        yield* transact(Admin.deadLetters.removeAll("Cart", ["ada"]))
+        yield* Admin.deadLetters.removeAll("Cart", ["ada"])
         assert.deepStrictEqual(yield* listStuck({ prefix: ["ada"] }), [])
         yield* assertConsistent
       })

@@ -20,7 +20,7 @@ const serverOperations = (name: string, tuid: ReadonlyArray<string>): ReadonlyAr
   transact(Admin.deadLetters.requeue(name, tuid, "0")),
   Admin.deadLetters.requeueAll(name, tuid),
   transact(Admin.deadLetters.remove(name, tuid, "0")),
-  transact(Admin.deadLetters.removeAll(name, tuid)),
+  Admin.deadLetters.removeAll(name, tuid),
   transact(Admin.servers.lock(name, tuid)),
   transact(Admin.servers.unlock(name, tuid)),
   Admin.servers.kill(name, tuid),
@@ -59,14 +59,14 @@ const unknownNameCases = (deadLetterId: string): ReadonlyArray<readonly [string,
   ["NameNotFound", `"Cart"`, [
     ...serverOperations("Crat", ["ada"]),
     transact(Admin.servers.cast("Crat", ["ada"], "Add")),
-    transact(Admin.servers.list({ server: "Crat" })),
-    Stream.runDrain(Admin.servers.listAll({ server: "cart" }))
+    transact(Admin.servers.list({ definition: "Crat" })),
+    Stream.runDrain(Admin.servers.listAll({ definition: "cart" }))
   ]],
-  ["ServerNotFound", `["ada"]`, [
+  ["AddressNotFound", `["ada"]`, [
     ...serverOperations("Cart", ["aad"]),
     transact(Admin.servers.cast("Cart", ["aad"], "Add"))
   ]],
-  ["ServerNotFound", `["page views"]`, [
+  ["AddressNotFound", `["page views"]`, [
     transact(Admin.servers.cast("Counter", ["page-views"], "Add")),
     transact(Admin.servers.cast("Counter", ["page-views"], "Add", undefined, { create: true }))
   ]],
@@ -88,10 +88,14 @@ const REQUESTS: ReadonlyArray<readonly [request: string | object, closest: strin
   [`server?definition=Cart&tuid=["aad"]`, `["ada"]`],
   ...["pause", "resume"].map((operation) => [{ operation, type: `"lmm"` }, `"llm"`] as const),
   ...["requeue-job", "remove-job"].map((operation) => [{ operation, type: `"lmm"`, state: "dead" }, `"llm"`] as const),
-  ...["requeue", "remove"].map((operation) => [{ ...ada, operation, tuid: `["aad"]`, all: true }, `["ada"]`] as const),
-  ...["unlock", "kill"].map((operation) => [{ ...ada, operation, tuid: `["aad"]` }, `["ada"]`] as const),
-  [{ ...ada, operation: "cast", tuid: `["aad"]`, tag: "Add" }, `["ada"]`],
-  [{ ...ada, operation: "cast", definition: "Crat", tag: "Add" }, `"Cart"`],
+  ...["deadLetters.requeueAll", "deadLetters.removeAll"].map((operation) =>
+    [{ ...ada, operation, tuid: `["aad"]` }, `["ada"]`] as const
+  ),
+  ...["servers.unlock", "servers.kill"].map((operation) =>
+    [{ ...ada, operation, tuid: `["aad"]` }, `["ada"]`] as const
+  ),
+  [{ ...ada, operation: "servers.cast", tuid: `["aad"]`, tag: "Add" }, `["ada"]`],
+  [{ ...ada, operation: "servers.cast", definition: "Crat", tag: "Add" }, `"Cart"`],
   [{ operation: "remove-job", type: `"llm"`, id: `"promt-1"` }, `"prompt-1"`],
   [{ operation: "run-schedule", type: `"llm"`, name: "nighty" }, `"nightly"`]
 ]
@@ -198,7 +202,7 @@ storeSuite((store, backend) => {
         const misspelt = [
           `jobs?type="llm"&state=deadd`,
           { operation: "remove-job", type: `"llm"`, stat: "dead" },
-          { ...ada, operation: "remove", ID: "0" }
+          { ...ada, operation: "deadLetters.remove", ID: "0" }
         ]
         for (const request of misspelt) assert.strictEqual((yield* send(request)).status, 400, JSON.stringify(request))
         assert.deepStrictEqual(yield* tenantRows, before)

@@ -101,7 +101,7 @@ storeSuite((store, backend) =>
         }))
         const { items } = yield* historyPage()
         assert.deepStrictEqual(items.map((row) => row.traceId), [traceId, traceId, traceId])
-        assert.isTrue(items.every(({ time }) => time.epochMilliseconds >= Math.floor(before)))
+        assert.isTrue(items.every(({ endedAt }) => endedAt.epochMilliseconds >= Math.floor(before)))
       }).pipe(
         Effect.provide(StrictMode.layer),
         // Each reading of this clock is later than the previous one, so the two runs measure different durations.

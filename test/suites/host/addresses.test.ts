@@ -69,7 +69,7 @@ storeSuite((store, backend) => {
           assert.strictEqual(yield* Admin.deadLetters.requeueAll("Cart", tuid), 1)
           yield* transact(Admin.servers.cast("Cart", tuid, "Add", "manual"))
           assert.deepStrictEqual(yield* cart.call("Append", "last"), ["Cart", "manual", "last"])
-          assert.strictEqual(yield* transact(Admin.deadLetters.removeAll("Cart", tuid)), 1)
+          assert.strictEqual(yield* Admin.deadLetters.removeAll("Cart", tuid), 1)
           assert.deepStrictEqual(yield* transact(DgenQueue.consume(carts.Account.queue({ tuid }), 10)), [])
           yield* cart.call("Close")
           yield* (yield* carts.open(tuid)).kill
@@ -134,16 +134,16 @@ storeSuite((store, backend) => {
         const listed = (options: Admin.ServerListOptions) =>
           Effect.map(
             Stream.runCollect(Admin.servers.listAll(options)),
-            (rows) => rows.map(({ server, tuid }) => [server, tuid.text])
+            (rows) => rows.map(({ definition, tuid }) => [definition, tuid.text])
           )
         const addresses = (names: ReadonlyArray<string>, tuids: ReadonlyArray<Tuple.Tuple>) =>
           names.flatMap((name) => tuids.map((tuid) => [name, Admin.formatTuid(tuid)]))
         for (const page of [{ limit: 1 }, { scanLimit: 1 }, { limit: 2 }, {}]) {
           assert.deepStrictEqual(yield* listed(page), addresses(names, tuids))
-          assert.deepStrictEqual(yield* listed({ ...page, server: "A" }), addresses(["A"], tuids))
+          assert.deepStrictEqual(yield* listed({ ...page, definition: "A" }), addresses(["A"], tuids))
           assert.deepStrictEqual(yield* listed({ ...page, prefix: ["m"] }), addresses(names, tuids.slice(1, 4)))
           assert.deepStrictEqual(
-            yield* listed({ ...page, server: "A\0", prefix: ["m", 1] }),
+            yield* listed({ ...page, definition: "A\0", prefix: ["m", 1] }),
             addresses(["A\0"], tuids.slice(1, 3))
           )
           assert.deepStrictEqual(yield* listed({ ...page, prefix: ["n"] }), [])

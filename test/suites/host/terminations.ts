@@ -67,7 +67,7 @@ export const terminations: Record<string, Termination> = {
   }),
   "with dead letters that are removed in bulk": Effect.fnUntraced(function*(accounts, tuid) {
     yield* withDeadLetters(accounts, tuid)
-    assert.strictEqual(yield* Tenant.transact(Admin.deadLetters.removeAll(accounts.name, tuid)), 2)
+    assert.strictEqual(yield* Admin.deadLetters.removeAll(accounts.name, tuid), 2)
   }),
   "before a message is queued and consumed by an operator": Effect.fnUntraced(function*({ Account, open }, tuid) {
     yield* (yield* open(tuid)).call("Close")

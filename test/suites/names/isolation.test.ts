@@ -148,7 +148,7 @@ const definitionNames = isolated(Neighbours.strings, {
     Effect.flatMap(clientNamed(name), (client) => Effect.map(client.timers, (all) => all.map(({ id }) => id))),
   expected: (id) => [id],
   destroy: (name) => Admin.servers.kill(name, ["one"]),
-  listings: [Stream.runCollect(Stream.map(Admin.servers.listAll(), ({ server }) => server))]
+  listings: [Stream.runCollect(Stream.map(Admin.servers.listAll(), ({ definition }) => definition))]
 })
 
 const missingTuid = Effect.gen(function*() {

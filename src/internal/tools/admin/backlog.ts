@@ -12,7 +12,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
 import { readJobTypeRow } from "./jobTypes.ts"
 import { readRegistry, serverRoles } from "./liveness.ts"
-import { listServers } from "./serverList.ts"
+import { serverOperations } from "./serverOperations.ts"
 import { readDefinitionNames } from "./serverScan.ts"
 
 /** Maximum number of definitions, and of job types, that are checked for a live process, and that are then read. */
@@ -35,7 +35,7 @@ type Read = Effect.Effect<ReadonlyArray<Backlog>, InvalidOption | NameNotFound, 
 
 const readQueues = (server: string): Read =>
   Effect.map(
-    listServers({ server, stuck: true, olderThan: 0, scanLimit: MAX_SERVERS }),
+    serverOperations.list.call({ definition: server, stuck: true, olderThan: 0, scanLimit: MAX_SERVERS }),
     ({ items }) => items.map((row) => ({ kind: "server", length: row.queueLength, since: row.oldestAt }))
   )
 

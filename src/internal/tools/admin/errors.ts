@@ -6,7 +6,7 @@ import { InvalidOption } from "../../diagnostics/invalidOption.ts"
 export { InvalidOption }
 
 const NOT_FOUND_HINTS = {
-  "tenant": "run `effect-dgen tenants` to list the tenants of the store",
+  "tenant": "run `effect-dgen tenants list` to list the tenants of the store",
   "definition": "no server of this definition has been started, hosted or sent a message in this tenant",
   "job type": "no job of this type has been added and no worker has been started for it in this tenant",
   "index": "list the indexes of the definition to see their names and versions",
@@ -37,16 +37,16 @@ export class NameNotFound extends Schema.TaggedError<NameNotFound>("effect-dgen/
 }
 
 /**
- * No server is stored at this address. `server` is the name of the definition, and `suggestions` has the closest tuids
- * of its servers. `canCreate` is true if the operation was a cast that would have created the server with `create:
+ * No server is stored at this address. `suggestions` has the closest tuids
+ * of the definition's servers. `canCreate` is true if the operation was a cast that would have created the server with `create:
  * true`.
  *
  * @since 0.1.0
  * @category errors
  */
-export class ServerNotFound
-  extends Schema.TaggedError<ServerNotFound>("effect-dgen/Admin/ServerNotFound")("ServerNotFound", {
-    server: Schema.String,
+export class AddressNotFound
+  extends Schema.TaggedError<AddressNotFound>("effect-dgen/Admin/AddressNotFound")("AddressNotFound", {
+    definition: Schema.String,
     tuid: Schema.String,
     suggestions: Suggestions,
     canCreate: Schema.optionalKey(Schema.Boolean)
@@ -56,7 +56,7 @@ export class ServerNotFound
     const advice = this.canCreate === true
       ? "To create it, cast with --create or { create: true }"
       : "List the servers to find its address"
-    return `there is no server ${this.server} ${this.tuid}: it has terminated, was killed, or has another address. ${advice}` +
+    return `there is no server ${this.definition} ${this.tuid}: it has terminated, was killed, or has another address. ${advice}` +
       formatSuggestion(this.suggestions)
   }
 }
@@ -67,7 +67,7 @@ export class ServerNotFound
  * @since 0.1.0
  * @category errors
  */
-export type ServerLookupError = InvalidOption | NameNotFound | ServerNotFound
+export type ServerLookupError = InvalidOption | NameNotFound | AddressNotFound
 
 /**
  * The errors of an operation on one job type that does not exist or is given an invalid argument.
@@ -87,12 +87,12 @@ export type JobTypeLookupError = InvalidOption | NameNotFound
 export class DefinitionUnknown
   extends Schema.TaggedError<DefinitionUnknown>("effect-dgen/Admin/DefinitionUnknown")("DefinitionUnknown", {
     tuid: Schema.String,
-    server: Schema.String,
+    definition: Schema.String,
     problem: Schema.String
   })
 {
   override get message(): string {
-    return `${this.server} ${this.tuid}: the server cannot be notified: ${this.problem}`
+    return `${this.definition} ${this.tuid}: the server cannot be notified: ${this.problem}`
   }
 }
 
@@ -105,12 +105,12 @@ export class DefinitionUnknown
  */
 export class InvalidMessage
   extends Schema.TaggedError<InvalidMessage>("effect-dgen/Admin/InvalidMessage")("InvalidMessage", {
-    server: Schema.String,
+    definition: Schema.String,
     tag: Schema.String,
     problem: Schema.String
   })
 {
   override get message(): string {
-    return `${this.server}: "${this.tag}" cannot be cast: ${this.problem}`
+    return `${this.definition}: "${this.tag}" cannot be cast: ${this.problem}`
   }
 }

@@ -2,18 +2,17 @@
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
-import type * as Tuple from "../../../Tuple.ts"
 import { maskOfVersion } from "../../encoding/maskVersions.ts"
 import type { Page } from "../../encoding/page.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
 import type { CursorExpired } from "../../server/definition/eventErrors.ts"
-import { parseOptions } from "../../server/definition/parse.ts"
-import { checkCursor, PAGE_RULES } from "../../server/events/read.ts"
+import { checkCursor } from "../../server/events/read.ts"
 import { encodeCursor } from "../../server/storage/eventEntry.ts"
 import { getEventLogKeys } from "../../server/storage/eventLayout.ts"
 import { readLog } from "../../server/storage/eventLog.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ServerLookupError } from "./errors.ts"
+import type * as Input from "./input.ts"
 import { readManifest } from "./lookup.ts"
 import type { PageOptions } from "./serverDetail.ts"
 import { findServer } from "./serverList.ts"
@@ -28,7 +27,7 @@ import { decodeDisplayValue, type Value } from "./values.ts"
 export interface EventRow {
   /** The same cursor that the application's readers get. */
   readonly cursor: string
-  readonly time: DateTime.Utc
+  readonly emittedAt: DateTime.Utc
   /** The version of the schema with which the event was stored, from 1. The event is shown without migration. */
   readonly version: number
   readonly event: Value
@@ -45,27 +44,27 @@ export interface EventPageOptions extends PageOptions {
   readonly reverse?: boolean | undefined
 }
 
-export const listEvents = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple,
-  options?: EventPageOptions
-): Effect.fn.Return<Page<EventRow>, ServerLookupError | CursorExpired, Transaction> {
-  const tx = yield* CurrentAttempt
-  yield* findServer(tx, name, tuid)
-  const log = getEventLogKeys(tx.prefix, name, tuid)
-  const query = yield* parseOptions(name, PAGE_RULES, options)
-  const { events, hasMore } = yield* readLog(tx, log, { ...query, after: yield* checkCursor(log, options) })
-  const manifest = yield* readManifest(tx, name)
-  const items = events.map((stored): EventRow => ({
-    cursor: encodeCursor(stored),
-    time: toDateTime(stored.timeMillis),
-    version: stored.version,
-    event: stored.contents === undefined
-      ? { _tag: "Unreadable", problem: "its stored rows are damaged or missing", bytes: stored.size }
-      : decodeDisplayValue(stored.contents, {
-        mask: manifest && maskOfVersion(manifest.events, stored.version),
-        values: options?.values === true
-      })
-  }))
-  return { items, cursor: hasMore ? items.at(-1)!.cursor : undefined }
-})
+export const listEvents = Effect.fnUntraced(
+  function*(
+    options: Input.ServerPage & { readonly reverse: boolean }
+  ): Effect.fn.Return<Page<EventRow>, ServerLookupError | CursorExpired, Transaction> {
+    const tx = yield* CurrentAttempt
+    const { name, tuid } = yield* findServer(tx, options)
+    const log = getEventLogKeys(tx.prefix, name, tuid)
+    const query = { limit: options.limit, reverse: options.reverse }
+    const { events, hasMore } = yield* readLog(tx, log, { ...query, after: yield* checkCursor(log, options) })
+    const manifest = yield* readManifest(tx, name)
+    const items = events.map((stored): EventRow => ({
+      cursor: encodeCursor(stored),
+      emittedAt: toDateTime(stored.timeMillis),
+      version: stored.version,
+      event: stored.contents === undefined
+        ? { _tag: "Unreadable", problem: "its stored rows are damaged or missing", bytes: stored.size }
+        : decodeDisplayValue(stored.contents, {
+          mask: manifest && maskOfVersion(manifest.events, stored.version),
+          values: options.values
+        })
+    }))
+    return { items, cursor: hasMore ? items.at(-1)!.cursor : undefined }
+  }
+)

@@ -10,9 +10,10 @@ import * as Header from "../../server/storage/header.ts"
 import { decodeEntry, type HistoryOutcome } from "../../server/storage/history.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ServerLookupError } from "./errors.ts"
+import type * as Input from "./input.ts"
 import { readManifest } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
-import { type PageOptions, payloadMask, validatePageOptions } from "./serverDetail.ts"
+import { payloadMask } from "./serverDetail.ts"
 import { findServer, serverKeysFor } from "./serverList.ts"
 import { toDisplayValue, type Value } from "./values.ts"
 
@@ -27,7 +28,7 @@ export interface HistoryRow {
   readonly id: string
   readonly tag: string
   /** The time of the transaction that ended the message, by the clock of its process. */
-  readonly time: DateTime.Utc
+  readonly endedAt: DateTime.Utc
   /**
    * Duration of the handler's last run in milliseconds, without the commit. For a locked handler, it is the time for
    * which the lock was held. `undefined` if the message was dead-lettered, expired or was removed.
@@ -45,34 +46,31 @@ export interface HistoryRow {
 /** A cursor has the number of entries on earlier pages, which ends the list at the history's length, and a key suffix. */
 const COUNT_BYTES = 2
 
-export const listHistory = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple,
-  input?: PageOptions
-): Effect.fn.Return<Page<HistoryRow>, ServerLookupError, Transaction> {
-  const tx = yield* CurrentAttempt
-  const options = yield* validatePageOptions(input)
-  const cursor = yield* Pagination.decodeCursorBytes(options.cursor)
-  if (cursor !== undefined && cursor.length <= COUNT_BYTES) return yield* Pagination.invalidCursor(options.cursor)
-  const keys = serverKeysFor(tx, yield* findServer(tx, name, tuid))
-  const listed = cursor === undefined ? 0 : Buffer.from(cursor).readUint16BE()
-  const remaining = (Header.tryDecode(yield* tx.get(keys.header, true))?.historyLength ?? 0) - listed
-  const limit = Math.max(0, Math.min(options.limit, remaining))
-  const range = Tuple.range([], keys.history)
-  const end = cursor === undefined ? range.end : Bytes.concat(keys.history, cursor.subarray(COUNT_BYTES))
-  const rows = yield* tx.getRange(range.begin, end, { limit: limit + 1, reverse: true, snapshot: true })
-  const manifest = yield* readManifest(tx, name)
-  const items = rows.slice(0, limit).flatMap((row): ReadonlyArray<HistoryRow> => {
-    const entry = decodeEntry(keys, row)
-    if (entry === undefined) return []
-    const { isTruncated, millis, ...fields } = entry
-    // A later application version may have marked more parts as secret than the one that wrote the entry.
-    const mask = payloadMask(manifest, entry.tag)
-    const value = toDisplayValue(entry.payload, row.value.length, { mask, values: options.values === true })
-    const payload = value._tag === "Shown" && isTruncated ? { ...value, isTruncated } : value
-    return [{ ...fields, time: toDateTime(millis), payload }]
-  })
-  if (rows.length <= limit || limit >= remaining) return { items, cursor: undefined }
-  const count = (listed + limit).toString(16).padStart(2 * COUNT_BYTES, "0")
-  return { items, cursor: count + Pagination.encodeCursor(rows[limit - 1]!.key, keys.history) }
-})
+export const listHistory = Effect.fnUntraced(
+  function*(options: Input.ServerPage): Effect.fn.Return<Page<HistoryRow>, ServerLookupError, Transaction> {
+    const tx = yield* CurrentAttempt
+    const cursor = yield* Pagination.decodeCursorBytes(options.cursor)
+    if (cursor !== undefined && cursor.length <= COUNT_BYTES) return yield* Pagination.invalidCursor(options.cursor)
+    const keys = serverKeysFor(tx, yield* findServer(tx, options))
+    const listed = cursor === undefined ? 0 : Buffer.from(cursor).readUint16BE()
+    const remaining = (Header.tryDecode(yield* tx.get(keys.header, true))?.historyLength ?? 0) - listed
+    const limit = Math.max(0, Math.min(options.limit, remaining))
+    const range = Tuple.range([], keys.history)
+    const end = cursor === undefined ? range.end : Bytes.concat(keys.history, cursor.subarray(COUNT_BYTES))
+    const rows = yield* tx.getRange(range.begin, end, { limit: limit + 1, reverse: true, snapshot: true })
+    const manifest = yield* readManifest(tx, options.definition)
+    const items = rows.slice(0, limit).flatMap((row): ReadonlyArray<HistoryRow> => {
+      const entry = decodeEntry(keys, row)
+      if (entry === undefined) return []
+      const { isTruncated, millis, ...fields } = entry
+      // A later application version may have marked more parts as secret than the one that wrote the entry.
+      const mask = payloadMask(manifest, entry.tag)
+      const value = toDisplayValue(entry.payload, row.value.length, { mask, values: options.values === true })
+      const payload = value._tag === "Shown" && isTruncated ? { ...value, isTruncated } : value
+      return [{ ...fields, endedAt: toDateTime(millis), payload }]
+    })
+    if (rows.length <= limit || limit >= remaining) return { items, cursor: undefined }
+    const count = (listed + limit).toString(16).padStart(2 * COUNT_BYTES, "0")
+    return { items, cursor: count + Pagination.encodeCursor(rows[limit - 1]!.key, keys.history) }
+  }
+)

@@ -198,3 +198,10 @@ export const decodeNamed = (
   const names = Object.keys(fields).filter((name) => fields[name]!.syntax !== undefined)
   return Effect.andThen(rejectUnknown(input, names), () => decodeFields(fields, input, convert))
 }
+
+/** The decoded input of a list of one server's rows. */
+export type ServerPage = Server & {
+  readonly limit: number
+  readonly cursor: string | undefined
+  readonly values: boolean
+}

@@ -202,7 +202,7 @@ const rejectWorkflowType = (type: Tuple.Element): Effect.Effect<void, InvalidOpt
     : Effect.void
 
 const WORKFLOW_JOB_PROBLEM = "belongs to a workflow, whose executions need their jobs. " +
-  "Interrupt or remove an execution with `effect-dgen workflows` or Admin.workflows"
+  "Interrupt or remove an execution with `effect-dgen workflows interrupt` or Admin.workflows"
 
 export const removeJob = (
   type: Tuple.Element,

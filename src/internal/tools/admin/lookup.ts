@@ -17,7 +17,7 @@ import { type Address, serversPrefix } from "../../server/storage/layout.ts"
 import { decode, manifestKey, type ServerManifest } from "../../server/storage/manifest.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { NameNotFound, ServerNotFound } from "./errors.ts"
+import { AddressNotFound, NameNotFound } from "./errors.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
 /**
@@ -130,7 +130,7 @@ export const requireServer = Effect.fnUntraced(function*(
   tx: Attempt,
   { name, tuid }: Address,
   canCreate = false
-): Effect.fn.Return<void, NameNotFound | ServerNotFound> {
+): Effect.fn.Return<void, NameNotFound | AddressNotFound> {
   const servers = Tuple.pack([name], serversPrefix(tx.prefix))
   if (yield* isStored(tx, tuid, servers)) return
   if (yield* isStored(tx, tuid, Heads.in(tx.prefix, [name]).prefix)) return
@@ -138,5 +138,10 @@ export const requireServer = Effect.fnUntraced(function*(
   if (log.hasMore || log.trimmed !== undefined) return
   yield* requireDefinition(tx, name)
   const suggestions = yield* suggestNames(tx, tuid, servers)
-  return yield* new ServerNotFound({ server: sanitizeText(name), tuid: formatElement(tuid), suggestions, canCreate })
+  return yield* new AddressNotFound({
+    definition: sanitizeText(name),
+    tuid: formatElement(tuid),
+    suggestions,
+    canCreate
+  })
 })

@@ -90,7 +90,7 @@ const readLocks = Effect.fnUntraced(function*(tenant: TenantRuntime, server: str
   const manifest = yield* transact(tenant, withAttempt((tx) => readManifest(tx, server)))
   if (manifest?.messages.some(({ locks }) => locks) !== true) return { held: [], isTruncated: false }
   // With an age of zero, every lock makes its server stuck.
-  const readPage = serverPageReader({ server, stuck: true, olderThan: 0 })
+  const readPage = serverPageReader({ definition: server, stuck: true, olderThan: 0 })
   const { cursor, items } = yield* collectPages(tenant, new BatchSize(200), readPage, LOCK_SEARCH).pipe(
     Effect.catchTag(["InvalidOption", "NameNotFound"], () => Effect.succeed({ items: [], cursor: undefined }))
   )

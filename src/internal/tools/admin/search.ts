@@ -6,7 +6,6 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
@@ -15,10 +14,9 @@ import { readTypes } from "../../jobs/storage/typeFamilies.ts"
 import { Heads } from "../../server/outbox/layout.ts"
 import { serversPrefix } from "../../server/storage/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import { workflowsPrefix } from "../../workflows/layout.ts"
-import type { InvalidOption } from "./errors.ts"
-import * as Pagination from "./pagination.ts"
+import type { MayRead } from "./operation.ts"
 import { formatSubject, type Subject, toElementRow } from "./problem.ts"
 import { workflowOf } from "./processes.ts"
 import { readDefinitionNames } from "./serverScan.ts"
@@ -72,19 +70,20 @@ const prefixRange = (id: Tuple.Element, parent: Uint8Array): Tuple.KeyRange => {
 
 /** Reads up to `limit` ids that start with `id`, and skips the other keys of each. */
 const readMatches = Effect.fnUntraced(
-  function*(tx: Attempt, { parent, toMatch }: Source, id: Tuple.Element, limit: number) {
+  function*(tx: Attempt, { parent, toMatch }: Source, id: Tuple.Element, limit: number, from?: Uint8Array) {
     const exact = Tuple.pack([id], parent)
     const { begin, end } = prefixRange(id, parent)
     const found: Array<{ readonly match: Match; readonly isExact: boolean }> = []
-    for (let step = 0, position = begin; step < limit; step++) {
+    let position = from ?? begin
+    for (let step = 0; step < limit; step++) {
       const [row] = yield* tx.getRange(position, end, { limit: 1, snapshot: true })
-      if (row === undefined) break
+      if (row === undefined) return { found, next: undefined }
       const [element] = unpackOrEmpty(row.key, parent)
       const match = element === undefined ? undefined : toMatch(element)
       if (match !== undefined) found.push({ match, isExact: Ranges.inSubtree(row.key, exact) })
       position = element === undefined ? Bytes.keyAfter(row.key) : Ranges.endOf(Tuple.pack([element], parent))
     }
-    return found
+    return { found, next: position }
   }
 )
 
@@ -113,15 +112,8 @@ const jobSource = (tx: Attempt, type: Tuple.Element, ids: ReadonlyArray<Tuple.El
     }
 }
 
-export const search = Effect.fnUntraced(function*(
-  input: string,
-  options?: { readonly limit?: number | undefined }
-): Effect.fn.Return<SearchResult, InvalidOption, Transaction> {
-  const limit = yield* Pagination.validateLimit((yield* Pagination.validateOptions(options)).limit, 20, 100)
-  const text = typeof input === "string" ? input.trim() : ""
-  if (text === "") {
-    return yield* Pagination.invalidOption("text", `must be an id or its start, not ${formatValue(input)}`)
-  }
+/** Returns the ranges that have a match. An exact match is the first id of its range. */
+const findRanges = Effect.fnUntraced(function*(text: string) {
   const tx = yield* CurrentAttempt
   const [definitions, { cursor: next, items: types }] = yield* Effect.all([
     readDefinitionNames(tx, MAX_NAMES),
@@ -133,17 +125,45 @@ export const search = Effect.fnUntraced(function*(
     ...types.map((type) => jobSource(tx, type, ids))
   ]
   const queries = sources.flatMap((source) => source.ids.map((id) => ({ source, id })))
-  // An exact match is the first id of its range. Only ranges with a match are read further, until the page is full.
   const firsts = yield* Effect.forEach(queries, ({ id, source }) => readMatches(tx, source, id, 1), { concurrency: 32 })
-  const matches = new Map(
-    firsts.flat().filter(({ isExact }) => isExact).map(({ match }) => [formatSubject(match), match])
-  )
-  for (const [index, { id, source }] of queries.entries()) {
-    if (firsts[index]!.length === 0 || matches.size > limit) continue
-    for (const { match } of yield* readMatches(tx, source, id, limit + 1)) matches.set(formatSubject(match), match)
-  }
   return {
-    items: [...matches.values()].slice(0, limit),
-    isTruncated: matches.size > limit || definitions.isTruncated || next !== undefined
+    ranges: queries.filter((_, index) => firsts[index]!.found.length > 0),
+    exact: firsts.flatMap(({ found }) => found).filter(({ isExact }) => isExact),
+    isTruncated: definitions.isTruncated || next !== undefined
   }
+})
+
+/** The search gives up after this many denied matches. */
+const MAX_DENIED = 10_000
+
+/** Finds the matches that the viewer may read. `transact` runs each read, so that `mayRead` runs between transactions. */
+export const findMatches = Effect.fnUntraced(function*<E, R>(
+  { limit, text }: { readonly text: string; readonly limit: number },
+  mayRead: MayRead,
+  transact: <A>(read: Effect.Effect<A, never, Transaction>) => Effect.Effect<A, E, R>
+): Effect.fn.Return<SearchResult, E, R> {
+  const { exact, isTruncated, ranges } = yield* transact(findRanges(text.trim()))
+  const matches = new Map<string, Match>()
+  let denied = 0
+  /** Adds the visible matches, and returns whether any was denied. */
+  const add = (found: typeof exact) =>
+    Effect.map(Effect.filter(found, ({ match }) => mayRead(match)), (visible) => {
+      for (const { match } of visible) matches.set(formatSubject(match), match)
+      denied += found.length - visible.length
+      return visible.length < found.length
+    })
+  const isDone = () => matches.size > limit || denied >= MAX_DENIED
+  yield* add(exact)
+  for (const { id, source } of ranges) {
+    let from: Uint8Array | undefined
+    while (!isDone()) {
+      const { found, next }: Effect.Success<ReturnType<typeof readMatches>> = yield* transact(
+        withAttempt((tx) => readMatches(tx, source, id, limit + 1, from))
+      )
+      if (!(yield* add(found)) || next === undefined) break
+      from = next
+    }
+  }
+  const items = [...matches.values()].slice(0, limit)
+  return { items, isTruncated: isTruncated || isDone() }
 })

@@ -12,7 +12,6 @@ import type { BackendError } from "../../../BackendError.ts"
 import { DeadLetterNotFound } from "../../../DgenQueue.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import type * as Tuple from "../../../Tuple.ts"
 import { closestNames } from "../../diagnostics/closestNames.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
@@ -29,17 +28,16 @@ import * as LockAdmin from "../../server/recovery/lockAdmin.ts"
 import { push } from "../../server/storage/inbox.ts"
 import { type Address, ServerKeys } from "../../server/storage/layout.ts"
 import type { ServerManifest } from "../../server/storage/manifest.ts"
-import { isTimerId } from "../../server/timers/options.ts"
 import { cancelTimer as cancelStoredTimer } from "../../server/timers/set.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { DefinitionUnknown, InvalidMessage, type NameNotFound, type ServerLookupError } from "./errors.ts"
+import * as Input from "./input.ts"
 import { readManifest, requireDefinition, requireName, requireServer } from "./lookup.ts"
 import { explainInvalidTag, formatMismatch, validatePayload } from "./messageCheck.ts"
-import * as Pagination from "./pagination.ts"
-import { findServer, serverKeysFor, validateAddress } from "./serverList.ts"
+import { findServer, serverKeysFor } from "./serverList.ts"
 import { type LockInfo, readLockInfo } from "./serverProblems.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
@@ -64,7 +62,7 @@ const resolveServer = Effect.fnUntraced(function*(
   if (manifest === undefined) {
     yield* requireDefinition(tx, name)
     return yield* new DefinitionUnknown({
-      server: sanitizeText(name),
+      definition: sanitizeText(name),
       tuid: formatElement(tuid),
       problem: `the tenant has no manifest for the definition ${formatValue(name)}. Start or host ` +
         "one of its servers, which writes the manifest, and retry"
@@ -84,98 +82,98 @@ const deadLetterNotFound = (
     return Effect.fail(new DeadLetterNotFound({ id: formatValue(id), suggestions }))
   })
 
-export const requeueDeadLetter = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple,
-  id: string
-): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | DeadLetterNotFound, Transaction> {
-  const { keys, tx } = yield* resolveServer(yield* findServer(yield* CurrentAttempt, name, tuid))
-  if (!(yield* DeadLetters.requeue(tx, keys, id))) return yield* deadLetterNotFound(tx, keys, id)
-})
-
-export const requeueAllDeadLetters = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple
-): Effect.fn.Return<number, ServerLookupError | DefinitionUnknown | BackendError, Tenant> {
-  const tenant = yield* CurrentTenant
-  const [address, startVersion] = yield* transact(
-    tenant,
-    Effect.flatMap(CurrentAttempt, (tx) => Effect.zip(findServer(tx, name, tuid), tx.readVersion))
-  )
-  const requeueBatch = Effect.flatMap(
-    resolveServer(address),
-    ({ keys, tx }) => DeadLetters.requeueBatch(tx, keys, startVersion)
-  )
-  let total = 0
-  for (;;) {
-    const count = yield* transact(tenant, requeueBatch)
-    total += count
-    if (count === 0) return total
+export const requeueDeadLetter = Effect.fnUntraced(
+  function*(
+    { id, ...server }: Input.Server & { readonly id: string }
+  ): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | DeadLetterNotFound, Transaction> {
+    const { keys, tx } = yield* resolveServer(yield* findServer(yield* CurrentAttempt, server))
+    if (!(yield* DeadLetters.requeue(tx, keys, id))) return yield* deadLetterNotFound(tx, keys, id)
   }
-})
+)
 
-export const removeDeadLetter = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple,
-  id: string
-): Effect.fn.Return<void, ServerLookupError | DeadLetterNotFound, Transaction> {
-  const tx = yield* CurrentAttempt
-  const keys = serverKeysFor(tx, yield* findServer(tx, name, tuid))
-  if ((yield* DeadLetters.remove(tx, keys, id)) === undefined) return yield* deadLetterNotFound(tx, keys, id)
-})
+export const requeueAllDeadLetters = Effect.fnUntraced(
+  function*(
+    server: Input.Server
+  ): Effect.fn.Return<number, ServerLookupError | DefinitionUnknown | BackendError, Tenant> {
+    const tenant = yield* CurrentTenant
+    const [address, startVersion] = yield* transact(
+      tenant,
+      Effect.flatMap(CurrentAttempt, (tx) => Effect.zip(findServer(tx, server), tx.readVersion))
+    )
+    const requeueBatch = Effect.flatMap(
+      resolveServer(address),
+      ({ keys, tx }) => DeadLetters.requeueBatch(tx, keys, startVersion)
+    )
+    let total = 0
+    for (;;) {
+      const count = yield* transact(tenant, requeueBatch)
+      total += count
+      if (count === 0) return total
+    }
+  }
+)
 
-export const removeAllDeadLetters = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple
-): Effect.fn.Return<number, ServerLookupError, Transaction> {
-  const tx = yield* CurrentAttempt
-  const keys = serverKeysFor(tx, yield* findServer(tx, name, tuid))
-  const count = yield* Queue.count(tx, keys.deadCount)
-  DeadLetters.purge(tx, keys)
-  yield* Queue.dieIfAborted(tx)
-  return count
-})
+export const removeDeadLetter = Effect.fnUntraced(
+  function*(
+    { id, ...server }: Input.Server & { readonly id: string }
+  ): Effect.fn.Return<void, ServerLookupError | DeadLetterNotFound, Transaction> {
+    const tx = yield* CurrentAttempt
+    const keys = serverKeysFor(tx, yield* findServer(tx, server))
+    if ((yield* DeadLetters.remove(tx, keys, id)) === undefined) return yield* deadLetterNotFound(tx, keys, id)
+  }
+)
+
+const clearDeadLetters = Effect.fnUntraced(
+  function*(server: Input.Server): Effect.fn.Return<number, ServerLookupError, Transaction> {
+    const tx = yield* CurrentAttempt
+    const keys = serverKeysFor(tx, yield* findServer(tx, server))
+    const count = yield* Queue.count(tx, keys.deadCount)
+    DeadLetters.purge(tx, keys)
+    yield* Queue.dieIfAborted(tx)
+    return count
+  }
+)
+
+export const removeAllDeadLetters = (server: Input.Server) =>
+  Effect.flatMap(CurrentTenant, (tenant) => transact(tenant, clearDeadLetters(server)))
 
 /**
  * Returns the lock of a server, or `None` if it is not locked. Unlike the other queries, this is not a snapshot read.
  */
-export const lock = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple
-): Effect.fn.Return<Option.Option<LockInfo>, ServerLookupError, Transaction> {
-  const tx = yield* CurrentAttempt
-  yield* findServer(tx, name, tuid)
-  const held = yield* LockAdmin.lock({ name, hosted: false }, tuid)
-  return Option.isNone(held) ? Option.none() : Option.some(yield* readLockInfo(tx, name, held.value))
-})
+export const lock = Effect.fnUntraced(
+  function*(
+    ...parameters: ReadonlyArray<unknown>
+  ): Effect.fn.Return<Option.Option<LockInfo>, ServerLookupError, Transaction> {
+    const tx = yield* CurrentAttempt
+    const { name, tuid } = yield* findServer(tx, yield* Input.decodeCall({ arguments: Input.server }, parameters))
+    const held = yield* LockAdmin.lock({ name, hosted: false }, tuid)
+    return Option.isNone(held) ? Option.none() : Option.some(yield* readLockInfo(tx, name, held.value))
+  }
+)
 
-export const unlock = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple
-): Effect.fn.Return<boolean, ServerLookupError | DefinitionUnknown, Transaction> {
-  const { manifest } = yield* resolveServer(yield* findServer(yield* CurrentAttempt, name, tuid))
-  return yield* LockAdmin.unlock({ name, hosted: manifest.hosted }, tuid)
-})
+export const unlock = Effect.fnUntraced(
+  function*(server: Input.Server): Effect.fn.Return<boolean, ServerLookupError | DefinitionUnknown, Transaction> {
+    const { manifest } = yield* resolveServer(yield* findServer(yield* CurrentAttempt, server))
+    return yield* LockAdmin.unlock({ name: server.definition, hosted: manifest.hosted }, server.tuid)
+  }
+)
 
-export const kill = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple
-): Effect.fn.Return<void, ServerLookupError | BackendError, Tenant> {
-  const tenant = yield* CurrentTenant
-  yield* transact(tenant, Effect.flatMap(CurrentAttempt, (tx) => findServer(tx, name, tuid)))
-  // Deleting a hosted server also clears its index entries, which is harmless for a started server. Every server is
-  // therefore treated as hosted, and the manifest is not needed.
-  const definition = { name, hosted: true }
-  yield* remove({ definition, tenant, keys: new ServerKeys(tenant.prefix, tuid, definition) })
-})
+export const kill = Effect.fnUntraced(
+  function*(server: Input.Server): Effect.fn.Return<void, ServerLookupError | BackendError, Tenant> {
+    const tenant = yield* CurrentTenant
+    yield* transact(tenant, Effect.flatMap(CurrentAttempt, (tx) => findServer(tx, server)))
+    // Deleting a hosted server also clears its index entries, which is harmless for a started server. Every server is
+    // therefore treated as hosted, and the manifest is not needed.
+    const definition = { name: server.definition, hosted: true }
+    yield* remove({ definition, tenant, keys: new ServerKeys(tenant.prefix, server.tuid, definition) })
+  }
+)
 
 export const purge = Effect.fnUntraced(function*(
-  name: string,
-  options: PurgeOptions
+  { definition: name, prefix }: PurgeOptions & { readonly definition: string }
 ): Effect.fn.Return<number, ServerLookupError | BackendError, Tenant> {
-  yield* validateAddress(name, yield* Purge.checkPurgeOptions(formatValue(name), options))
   yield* transact(yield* CurrentTenant, Effect.flatMap(CurrentAttempt, (tx) => requireDefinition(tx, name)))
-  return yield* Purge.purge(name, options)
+  return yield* Purge.purge(name, { prefix })
 })
 
 /**
@@ -194,21 +192,18 @@ export interface CastOptions {
 }
 
 export const cast = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple,
-  tag: string,
-  payload?: unknown,
-  input?: CastOptions
+  { create, definition: name, payload, tag, tuid, ...input }: Input.Server & CastOptions & {
+    readonly tag: string
+    readonly payload: unknown
+  }
 ): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | InvalidMessage, Transaction> {
-  const { create } = yield* Pagination.validateOptions(input)
   const metadata = yield* transactionSendMetadata
   const terms = yield* Effect.fromResult(checkSendOptions(formatValue(name), input, metadata.millis))
-  const address = yield* validateAddress(name, tuid)
+  const address = { name, tuid }
   const { keys, manifest, tx } = yield* resolveServer(address)
   // Only hosted servers can be created: no consumer would handle the message of a server that was never started.
   if (!manifest.hosted || create !== true) yield* requireServer(tx, address, manifest.hosted)
-  const invalidMessage = (problem: string) =>
-    new InvalidMessage({ server: name, tag: typeof tag === "string" ? sanitizeText(tag) : formatValue(tag), problem })
+  const invalidMessage = (problem: string) => new InvalidMessage({ definition: name, tag: sanitizeText(tag), problem })
   const message = manifest.messages.find((candidate) => candidate.tag === tag)
   if (message?.kind !== "cast") return yield* invalidMessage(explainInvalidTag(manifest, tag))
   const checkedWith = descriptionChecksum(message.description)
@@ -236,16 +231,13 @@ export const cast = Effect.fnUntraced(function*(
   yield* Queue.dieIfAborted(tx)
 })
 
-export const cancelTimer = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple,
-  id: string
-): Effect.fn.Return<void, ServerLookupError, Transaction> {
-  if (!isTimerId(id)) {
-    return yield* Pagination.invalidOption("id", `must be a timer id, not ${formatValue(id)}`)
+export const cancelTimer = Effect.fnUntraced(
+  function*(
+    { id, ...server }: Input.Server & { readonly id: string }
+  ): Effect.fn.Return<void, ServerLookupError, Transaction> {
+    const tx = yield* CurrentAttempt
+    const keys = serverKeysFor(tx, yield* findServer(tx, server))
+    yield* requireName(tx, "timer", id, keys.timerIds)
+    yield* cancelStoredTimer(keys, id)
   }
-  const tx = yield* CurrentAttempt
-  const keys = serverKeysFor(tx, yield* findServer(tx, name, tuid))
-  yield* requireName(tx, "timer", id, keys.timerIds)
-  yield* cancelStoredTimer(keys, id)
-})
+)

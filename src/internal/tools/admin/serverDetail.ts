@@ -31,6 +31,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import * as Chunks from "../../transaction/chunks.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, ServerLookupError } from "./errors.ts"
+import type * as Input from "./input.ts"
 import { readManifest } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
 import { findServer, readServerSummary, serverKeysFor, type ServerRow } from "./serverList.ts"
@@ -126,7 +127,7 @@ export interface DeadLetterRow extends MessageRow {
  */
 export interface TimerRow {
   readonly id: string | undefined
-  readonly due: DateTime.Utc
+  readonly dueAt: DateTime.Utc
   readonly tag: string | undefined
   readonly payload: Value
   /** How the timer repeats, or `undefined` if it fires once. */
@@ -180,7 +181,7 @@ export interface ServerDetail extends ServerRow {
   /** When the server's alarm is due: for a hosted server's timer, or to delete expired records and waiting markers. */
   readonly alarmAt: DateTime.Utc | undefined
   /** `undefined` if the definition has no manifest. */
-  readonly definition: DefinitionInfo | undefined
+  readonly manifest: DefinitionInfo | undefined
 }
 
 /**
@@ -218,14 +219,12 @@ interface ReadContext {
 }
 
 const makeReadContext = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple,
-  options: ReadOptions
+  input: Input.Server & ReadOptions
 ): Effect.fn.Return<ReadContext, ServerLookupError, Transaction> {
   const tx = yield* CurrentAttempt
-  const address = yield* findServer(tx, name, tuid)
-  const manifest = yield* readManifest(tx, name)
-  return { tx, keys: serverKeysFor(tx, address), address, manifest, values: options.values === true }
+  const address = yield* findServer(tx, input)
+  const manifest = yield* readManifest(tx, address.name)
+  return { tx, keys: serverKeysFor(tx, address), address, manifest, values: input.values === true }
 })
 
 export const payloadMask = (manifest: ServerManifest | undefined, tag: string) =>
@@ -301,12 +300,9 @@ const decodeMessageCursor = (
     : Effect.succeed(range.end)
 }
 
-/**
- * Validates page options whose cursor is a message id. The server has not been looked up yet, so the cursor is decoded
- * with an empty key prefix.
- */
-const validateMessagePageOptions = (input: PageOptions | undefined) =>
-  Effect.tap(validatePageOptions(input), ({ cursor }) => decodeMessageCursor(new Uint8Array(), cursor))
+/** Validates the cursor before the server is looked up, and therefore with an empty key prefix. */
+const checkMessageCursor = (input: Input.ServerPage) =>
+  Effect.as(decodeMessageCursor(new Uint8Array(), input.cursor), input)
 
 /** Returns the id of the page's last message if more messages follow, and `undefined` otherwise. */
 const nextMessageCursor = (tx: Attempt, prefix: Uint8Array, last: Chunks.ChunkedValue | undefined) =>
@@ -317,44 +313,40 @@ const nextMessageCursor = (tx: Attempt, prefix: Uint8Array, last: Chunks.Chunked
       (more) => more ? formatId(prefix, last) : undefined
     )
 
-export const listQueue = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple,
-  input?: PageOptions
-): Effect.fn.Return<Page<MessageRow>, ServerLookupError, Transaction> {
-  const { cursor, limit, ...options } = yield* validateMessagePageOptions(input)
-  const context = yield* makeReadContext(name, tuid, options)
-  const { keys, tx } = context
-  const items = yield* Queue.peek(tx, keys, limit, yield* decodeMessageCursor(keys.items, cursor))
-  return {
-    items: items.map((item) => toMessageRow(context, item)),
-    cursor: yield* nextMessageCursor(tx, keys.items, items.at(-1))
+export const listQueue = Effect.fnUntraced(
+  function*(input: Input.ServerPage): Effect.fn.Return<Page<MessageRow>, ServerLookupError, Transaction> {
+    const { cursor, limit } = yield* checkMessageCursor(input)
+    const context = yield* makeReadContext(input)
+    const { keys, tx } = context
+    const items = yield* Queue.peek(tx, keys, limit, yield* decodeMessageCursor(keys.items, cursor))
+    return {
+      items: items.map((item) => toMessageRow(context, item)),
+      cursor: yield* nextMessageCursor(tx, keys.items, items.at(-1))
+    }
   }
-})
+)
 
-export const listDeadLetters = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple,
-  input?: PageOptions
-): Effect.fn.Return<Page<DeadLetterRow>, ServerLookupError, Transaction> {
-  const { cursor, limit, ...options } = yield* validateMessagePageOptions(input)
-  const context = yield* makeReadContext(name, tuid, options)
-  const { keys, tx } = context
-  const rows = yield* DeadLetters.peek(tx, keys, limit, cursor)
-  const last = rows.at(-1)
-  const hasNextPage = last !== undefined && (yield* DeadLetters.peek(tx, keys, 1, last.id)).length > 0
-  return {
-    items: rows.map(({ attempts, cause, id, message, millis }) => ({
-      id,
-      ...decodeMessage(context, message),
-      attempts,
-      undecodableSince: undefined,
-      deadLetteredAt: millis === 0 ? undefined : toDateTime(millis),
-      cause: sanitizeText(cause)
-    })),
-    cursor: hasNextPage ? last.id : undefined
+export const listDeadLetters = Effect.fnUntraced(
+  function*(input: Input.ServerPage): Effect.fn.Return<Page<DeadLetterRow>, ServerLookupError, Transaction> {
+    const { cursor, limit } = yield* checkMessageCursor(input)
+    const context = yield* makeReadContext(input)
+    const { keys, tx } = context
+    const rows = yield* DeadLetters.peek(tx, keys, limit, cursor)
+    const last = rows.at(-1)
+    const hasNextPage = last !== undefined && (yield* DeadLetters.peek(tx, keys, 1, last.id)).length > 0
+    return {
+      items: rows.map(({ attempts, cause, id, message, millis }) => ({
+        id,
+        ...decodeMessage(context, message),
+        attempts,
+        undecodableSince: undefined,
+        deadLetteredAt: millis === 0 ? undefined : toDateTime(millis),
+        cause: sanitizeText(cause)
+      })),
+      cursor: hasNextPage ? last.id : undefined
+    }
   }
-})
+)
 
 const toRecurrenceRow = (recurrence: TimerRecurrence | undefined): TimerRow["recurrence"] =>
   recurrence === undefined
@@ -363,34 +355,32 @@ const toRecurrenceRow = (recurrence: TimerRecurrence | undefined): TimerRow["rec
     ? { everyMillis: recurrence.every }
     : { cron: sanitizeText(recurrence.cron), timeZone: sanitizeText(recurrence.timeZone) }
 
-export const listTimers = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple,
-  input?: PageOptions
-): Effect.fn.Return<Page<TimerRow>, ServerLookupError, Transaction> {
-  const { cursor, limit, ...options } = yield* validatePageOptions(input)
-  const context = yield* makeReadContext(name, tuid, options)
-  const { keys, tx } = context
-  const range = Tuple.range([], keys.timers)
-  const begin = yield* Pagination.decodeCursor(range, keys.timers, cursor)
-  const entries = yield* tx.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
-  const isLastPage = entries.length <= limit
-  const rows = TimerRows.assemble(keys, isLastPage ? entries : entries.slice(0, limit), isLastPage)
-  const last = rows.at(-1)?.keys.at(-1)
-  return {
-    items: rows.map(({ due: dueMillis, timer }): TimerRow => {
-      const due = toDateTime(dueMillis)
-      if (timer === undefined) {
-        const problem = "the stored timer cannot be decoded"
-        const payload: Value = { _tag: "Unreadable", problem, bytes: 0 }
-        return { id: undefined, due, tag: undefined, payload, recurrence: undefined, problem }
-      }
-      const { payload, problem, tag } = decodeMessage(context, timer.message)
-      return { id: timer.id, due, tag, payload, recurrence: toRecurrenceRow(timer.recurrence), problem }
-    }),
-    cursor: isLastPage || last === undefined ? undefined : Pagination.encodeCursor(Bytes.keyAfter(last), keys.timers)
+export const listTimers = Effect.fnUntraced(
+  function*(input: Input.ServerPage): Effect.fn.Return<Page<TimerRow>, ServerLookupError, Transaction> {
+    const { cursor, limit } = input
+    const context = yield* makeReadContext(input)
+    const { keys, tx } = context
+    const range = Tuple.range([], keys.timers)
+    const begin = yield* Pagination.decodeCursor(range, keys.timers, cursor)
+    const entries = yield* tx.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
+    const isLastPage = entries.length <= limit
+    const rows = TimerRows.assemble(keys, isLastPage ? entries : entries.slice(0, limit), isLastPage)
+    const last = rows.at(-1)?.keys.at(-1)
+    return {
+      items: rows.map(({ due: dueMillis, timer }): TimerRow => {
+        const dueAt = toDateTime(dueMillis)
+        if (timer === undefined) {
+          const problem = "the stored timer cannot be decoded"
+          const payload: Value = { _tag: "Unreadable", problem, bytes: 0 }
+          return { id: undefined, dueAt, tag: undefined, payload, recurrence: undefined, problem }
+        }
+        const { payload, problem, tag } = decodeMessage(context, timer.message)
+        return { id: timer.id, dueAt, tag, payload, recurrence: toRecurrenceRow(timer.recurrence), problem }
+      }),
+      cursor: isLastPage || last === undefined ? undefined : Pagination.encodeCursor(Bytes.keyAfter(last), keys.timers)
+    }
   }
-})
+)
 
 const toIdempotencyKeyRow = (keys: ServerKeys, { key: storeKey, value }: KeyValue): IdempotencyKeyRow => {
   const idempotencyKey = unpackOrEmpty(storeKey, keys.idempotency.records)[0]
@@ -413,24 +403,22 @@ const toIdempotencyKeyRow = (keys: ServerKeys, { key: storeKey, value }: KeyValu
   }
 }
 
-export const listIdempotencyKeys = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple,
-  input?: PageOptions
-): Effect.fn.Return<Page<IdempotencyKeyRow>, ServerLookupError, Transaction> {
-  const { cursor, limit } = yield* validatePageOptions(input)
-  const tx = yield* CurrentAttempt
-  const keys = serverKeysFor(tx, yield* findServer(tx, name, tuid))
-  const prefix = keys.idempotency.records
-  const range = Tuple.range([], prefix)
-  const begin = yield* Pagination.decodeCursor(range, prefix, cursor)
-  const rows = yield* tx.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
-  const pageRows = rows.slice(0, limit)
-  return {
-    items: pageRows.map((row) => toIdempotencyKeyRow(keys, row)),
-    cursor: rows.length > limit ? Pagination.encodeCursor(Bytes.keyAfter(pageRows.at(-1)!.key), prefix) : undefined
+export const listIdempotencyKeys = Effect.fnUntraced(
+  function*(input: Input.ServerPage): Effect.fn.Return<Page<IdempotencyKeyRow>, ServerLookupError, Transaction> {
+    const { cursor, limit } = input
+    const tx = yield* CurrentAttempt
+    const keys = serverKeysFor(tx, yield* findServer(tx, input))
+    const prefix = keys.idempotency.records
+    const range = Tuple.range([], prefix)
+    const begin = yield* Pagination.decodeCursor(range, prefix, cursor)
+    const rows = yield* tx.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
+    const pageRows = rows.slice(0, limit)
+    return {
+      items: pageRows.map((row) => toIdempotencyKeyRow(keys, row)),
+      cursor: rows.length > limit ? Pagination.encodeCursor(Bytes.keyAfter(pageRows.at(-1)!.key), prefix) : undefined
+    }
   }
-})
+)
 
 /** Reads the message that holds the lock. */
 const readLockedMessage = (
@@ -445,28 +433,26 @@ const readLockedMessage = (
       undecodableSince: undefined
     })
 
-export const getServer = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple,
-  input?: ReadOptions
-): Effect.fn.Return<ServerDetail, ServerLookupError, Transaction> {
-  const context = yield* makeReadContext(name, tuid, yield* Pagination.validateOptions(input))
-  const { address, keys, manifest, tx } = context
-  const summary = yield* readServerSummary(tx, address)
-  const bytes = yield* tx.get(keys.header, true)
-  const header = Header.tryDecode(bytes)
-  const waiting = Tuple.range([], keys.waiting)
-  const calls = yield* tx.getRange(waiting.begin, waiting.end, { limit: MAX_COUNTED_CALLS, snapshot: true })
-  const failing = (yield* Queue.peek(tx, keys, DEFAULT_PAGE_SIZE)).find(isFailing)
-  return {
-    ...summary.row,
-    failingMessage: failing && toMessageRow(context, failing),
-    state: header && (yield* readWholeState(context, header)),
-    stateSizeLimit: STATE_LIMIT_BYTES,
-    stateVersion: header?.stateVersion,
-    lockedMessage: header?.lock && (yield* readLockedMessage(context, header.lock)),
-    waitingCalls: calls.length,
-    alarmAt: toOptionalDateTime(decodeAlarm(yield* tx.get(keys.alarm, true))),
-    definition: manifest && toDefinitionInfo(name, manifest)
+export const getServer = Effect.fnUntraced(
+  function*(input: Input.Server & ReadOptions): Effect.fn.Return<ServerDetail, ServerLookupError, Transaction> {
+    const context = yield* makeReadContext(input)
+    const { address, keys, manifest, tx } = context
+    const summary = yield* readServerSummary(tx, address)
+    const bytes = yield* tx.get(keys.header, true)
+    const header = Header.tryDecode(bytes)
+    const waiting = Tuple.range([], keys.waiting)
+    const calls = yield* tx.getRange(waiting.begin, waiting.end, { limit: MAX_COUNTED_CALLS, snapshot: true })
+    const failing = (yield* Queue.peek(tx, keys, DEFAULT_PAGE_SIZE)).find(isFailing)
+    return {
+      ...summary.row,
+      failingMessage: failing && toMessageRow(context, failing),
+      state: header && (yield* readWholeState(context, header)),
+      stateSizeLimit: STATE_LIMIT_BYTES,
+      stateVersion: header?.stateVersion,
+      lockedMessage: header?.lock && (yield* readLockedMessage(context, header.lock)),
+      waitingCalls: calls.length,
+      alarmAt: toOptionalDateTime(decodeAlarm(yield* tx.get(keys.alarm, true))),
+      manifest: manifest && toDefinitionInfo(address.name, manifest)
+    }
   }
-})
+)

@@ -22,25 +22,16 @@ import { decodeLoadFailure } from "../../server/storage/loadFailure.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, NameNotFound, ServerLookupError } from "./errors.ts"
+import type * as Input from "./input.ts"
 import { readRegistry, serverRoles } from "./liveness.ts"
 import { readManifest, requireDefinition, requireServer } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
 import { DEFAULT_OLDER_THAN_MILLIS, type Problem, type StuckReason } from "./problem.ts"
-import { capLimit, type PageReader, type ScanPage, streamPages } from "./scan.ts"
+import type { PageReader, ScanPage } from "./scan.ts"
 import { findProblems, type LockInfo, readLockInfo, readOutbox } from "./serverProblems.ts"
 import { type AddressBatch, scanAddresses, scanStuckCandidates } from "./serverScan.ts"
 import { toTuidRow, type Tuid } from "./tupleSyntax.ts"
 import { toOptionalDateTime } from "./values.ts"
-
-/** Maximum number of servers in one page. */
-export const MAX_PAGE_SIZE = 1_000
-
-const DEFAULT_PAGE_SIZE = 100
-
-/**
- * Maximum number of servers scanned per page, so that the transaction ends within five seconds even on a remote store.
- */
-const MAX_SCANNED_SERVERS = 1_000
 
 /**
  * Maximum duration of a page's scan, in milliseconds. On a slow store, a scan that is limited only by count could
@@ -62,7 +53,7 @@ const MAX_PAGE_BYTES = 5_000_000
  */
 export interface ServerRow {
   /** The name of the server's definition. Together with `tuid`, it is the server's address. */
-  readonly server: string
+  readonly definition: string
   readonly tuid: Tuid
   /** `undefined` if the definition has no manifest. */
   readonly hosted: boolean | undefined
@@ -105,7 +96,7 @@ export interface ServerRow {
  */
 export interface ServerListOptions {
   /** Lists only servers of the definition with this name. */
-  readonly server?: string | undefined
+  readonly definition?: string | undefined
   /** Lists only servers whose tuid starts with these elements. */
   readonly prefix?: Tuple.Tuple | undefined
   /**
@@ -145,13 +136,11 @@ export const validateAddress = (name: string, tuid: Tuple.Tuple): Effect.Effect<
     : Pagination.invalidOption("tuid", `is invalid: ${problem}`)
 }
 
-/** Validates an address and fails unless the server exists. */
+/** Fails unless the server exists. */
 export const findServer = (
   tx: Attempt,
-  name: string,
-  tuid: Tuple.Tuple
-): Effect.Effect<Address, ServerLookupError> =>
-  Effect.tap(validateAddress(name, tuid), (address) => requireServer(tx, address))
+  { definition: name, tuid }: Input.Server
+): Effect.Effect<Address, ServerLookupError> => Effect.as(requireServer(tx, { name, tuid }), { name, tuid })
 
 /** A server's summary, and the size in bytes of the first message in its queue. */
 interface ServerSummary {
@@ -198,7 +187,7 @@ export const readServerSummary = Effect.fnUntraced(function*(
     deadLetters
   })
   const row: ServerRow = {
-    server: name,
+    definition: name,
     tuid: toTuidRow(tuid),
     hosted,
     hasState: headerBytes !== undefined,
@@ -239,58 +228,11 @@ const decodeRows = (keys: ServerKeys, headerBytes: Uint8Array | undefined, item:
   return { damage, head, header: header && Result.getOrUndefined(header) }
 }
 
-interface ValidatedListOptions {
-  readonly limit: number
-  readonly scanLimit: number
-  readonly olderThanMillis: number
-  readonly server: string | undefined
-  readonly prefix: Tuple.Tuple | undefined
-  readonly stuck: boolean
-  readonly cursor: string | undefined
-}
-
-const validateListOptions = Effect.fnUntraced(
-  function*(input: ServerListOptions | undefined): Effect.fn.Return<ValidatedListOptions, InvalidOption> {
-    const { cursor, limit, scanLimit, olderThan, prefix, server, stuck = false } = yield* Pagination.validateOptions(
-      input
-    )
-    if (server !== undefined && validateDefinitionName(server) !== undefined) {
-      return yield* Pagination.invalidOption("server", "must be the name of a definition")
-    }
-    if (prefix !== undefined) {
-      const packed = Array.isArray(prefix) ? Tuple.packResult(prefix) : undefined
-      if (packed === undefined || Result.isFailure(packed)) {
-        return yield* Pagination.invalidOption(
-          "prefix",
-          "must be an array of leading tuid elements, such as [\"cart\"]"
-        )
-      }
-    }
-    return {
-      limit: yield* Pagination.validateLimit(limit, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE),
-      scanLimit: yield* Pagination.validateLimit(scanLimit, MAX_SCANNED_SERVERS, MAX_SCANNED_SERVERS, "scanLimit"),
-      olderThanMillis: yield* Pagination.validateDuration("olderThan", olderThan, DEFAULT_OLDER_THAN_MILLIS),
-      server,
-      prefix,
-      stuck: stuck === true,
-      cursor
-    }
-  }
-)
-
-export const listServers = (
-  input?: ServerListOptions
-): Effect.Effect<ScanPage<ServerRow>, InvalidOption | NameNotFound, Transaction> =>
-  Effect.flatMap(
-    CurrentAttempt,
-    (tx) => Effect.flatMap(validateListOptions(input), (options) => readServerPage(tx, options))
-  )
-
-const readServerPage = Effect.fnUntraced(function*(
-  tx: Attempt,
-  options: ValidatedListOptions
-): Effect.fn.Return<ScanPage<ServerRow>, InvalidOption | NameNotFound> {
-  const { prefix = [], server, stuck } = options
+export const readServerPage = Effect.fnUntraced(function*(
+  options: ServerListOptions & Readonly<Record<"limit" | "scanLimit" | "olderThan", number>>
+): Effect.fn.Return<ScanPage<ServerRow>, InvalidOption | NameNotFound, Transaction> {
+  const { definition: server, prefix = [], stuck } = options
+  const tx = yield* CurrentAttempt
   if (server !== undefined) yield* requireDefinition(tx, server)
   const keyPrefix = serversPrefix(tx.prefix)
   const range = server === undefined
@@ -314,7 +256,7 @@ const readServerPage = Effect.fnUntraced(function*(
     )
     const summaries = yield* Effect.forEach(
       batch.addresses,
-      (address) => readServerSummary(tx, address, options.olderThanMillis),
+      (address) => readServerSummary(tx, address, options.olderThan),
       {
         concurrency: READ_CONCURRENCY
       }
@@ -329,14 +271,10 @@ const readServerPage = Effect.fnUntraced(function*(
   return { items, scanned, cursor: position === undefined ? undefined : Pagination.encodeCursor(position, keyPrefix) }
 })
 
-/** Adapts `listServers` for a scan over several transactions. */
-export const serverPageReader =
-  (input?: ServerListOptions): PageReader<ServerRow, InvalidOption | NameNotFound> => (limit, cursor, scanLimit) =>
-    listServers({
-      ...input,
-      limit: capLimit(input?.limit, limit),
-      scanLimit: capLimit(input?.scanLimit, scanLimit),
-      cursor: cursor ?? input?.cursor
-    })
-
-export const listAllServers = (input?: ServerListOptions) => streamPages(DEFAULT_PAGE_SIZE, serverPageReader(input))
+/** Reads the servers for a scan over several transactions. */
+export const serverPageReader = (
+  { olderThan = DEFAULT_OLDER_THAN_MILLIS, ...filter }: Pick<ServerListOptions, "definition" | "stuck"> & {
+    readonly olderThan?: number
+  } = {}
+): PageReader<ServerRow, InvalidOption | NameNotFound> =>
+(limit, cursor, scanLimit) => readServerPage({ ...filter, olderThan, limit, cursor, scanLimit })

@@ -164,7 +164,7 @@ const abandonedLock: Rule = ({ lock, nowMillis }) => {
     _tag: "abandonedLock",
     description: `The lock of "${lock.tag}" ${isExpired ? "has expired" : `belongs to ${owner}`}.`,
     since: isExpired ? lock.expiresAt : lock.since,
-    remedy: "Run `unlock` to requeue its message, and check with `processes` that a process runs the server."
+    remedy: "Run `servers unlock` to requeue its message, and check with `processes` that a process runs the server."
   }
 }
 
@@ -175,7 +175,7 @@ const longLock: Rule = (facts) =>
       facts.lock.process === undefined ? "" : `, in ${facts.lock.process.name}`
     }.`,
     since: facts.lock.since,
-    remedy: "Check the logs of that process. Run `unlock` to requeue the message, and set lockTimeout."
+    remedy: "Check the logs of that process. Run `servers unlock` to requeue the message, and set lockTimeout."
   }
 
 const noHost: Rule = ({ head, hosted, isUnattended, lock }) =>
@@ -193,7 +193,7 @@ const blockedActions: Rule = (facts) => {
   const hasFailed = row !== undefined && row.error !== ""
   if (row !== undefined && !hasFailed && !isOld(facts, dueAt)) return undefined
   const [status, remedy] = row === undefined
-    ? ["has a missing or damaged job", "Run `check`. To skip the action, run `remove-job`."]
+    ? ["has a missing or damaged job", "Run `tenants check`. To skip the action, run `remove-job`."]
     : hasFailed
     ? [
       `has failed after ${plural(row.attempts, "attempt")}`,
@@ -221,7 +221,7 @@ const oldMessage: Rule = (facts) =>
     since: facts.head.sentAt,
     remedy: facts.isUnattended
       ? "No live process runs the server. Start one."
-      : "If the server has no other problem, it is too slow or no process has started it. Watch it with `queue`.",
+      : "If the server has no other problem, it is too slow or no process has started it. Watch it with `servers queue`.",
     messageId: facts.head.id
   }
 
@@ -230,7 +230,7 @@ const deadLetters: Rule = ({ deadLetters: count }) =>
     _tag: "deadLetters",
     description: `The server has ${plural(count, "dead letter")}.`,
     since: undefined,
-    remedy: "Read the causes with `dead`, then run `requeue` or `remove`."
+    remedy: "Read the causes with `dead-letters list`, then run `dead-letters requeue` or `dead-letters remove`."
   }
 
 const RULES = [
@@ -251,7 +251,8 @@ export const findProblems = (facts: ServerFacts): ReadonlyArray<Problem> => [
     _tag: "damaged",
     description: `Stored data is damaged: ${error}.`,
     since: undefined,
-    remedy: "Run `check`. Restore a backup, or delete the message with `messages remove` or the server with `kill`."
+    remedy:
+      "Run `tenants check`. Restore a backup, or delete the message with `messages remove` or the server with `servers kill`."
   })),
   ...RULES.flatMap((rule) => rule(facts) || [])
 ]

@@ -4,7 +4,6 @@ import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../Backend.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import type * as Tuple from "../../../Tuple.ts"
 import { formatValue, tryOr } from "../../diagnostics/formatValue.ts"
 import { prefixOf, sanitizeText } from "../../diagnostics/sanitize.ts"
 import { packValue } from "../../encoding/codec.ts"
@@ -20,6 +19,7 @@ import { parseRows, rowSize, toJson } from "../../state/read.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, ServerLookupError } from "./errors.ts"
+import type * as Input from "./input.ts"
 import { readManifest } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
 import { findServer, serverKeysFor } from "./serverList.ts"
@@ -35,8 +35,6 @@ const MAX_READ_BYTES = 3 * STATE_LIMIT_BYTES
 const MAX_INLINE_BYTES = 1_000
 
 const STRING_PAGE_CHARS = 20_000
-const DEFAULT_PAGE_SIZE = 50
-const MAX_PAGE_SIZE = 200
 
 /**
  * Options of `Admin.servers.state`.
@@ -207,28 +205,24 @@ const toValuePage = (value: Value): Omit<StatePage, "path"> => ({
   cursor: undefined
 })
 
-export const getState = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple,
-  input?: StateOptions
-): Effect.fn.Return<StatePage, ServerLookupError, Transaction> {
-  const { cursor = "0", path: segments = [], ...options } = yield* Pagination.validateOptions(input)
-  const limit = yield* Pagination.validateLimit(options.limit, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE)
-  if (typeof cursor !== "string" || !/^\d{1,9}$/.test(cursor)) return yield* Pagination.invalidCursor(cursor)
-  if (!Array.isArray(segments) || ![...segments].every((key) => typeof key === "string" || Number.isInteger(key))) {
-    return yield* Pagination.invalidOption("path", `must be an array of keys and indexes, not ${formatValue(segments)}`)
+export const getState = Effect.fnUntraced(
+  function*(
+    options: Input.ServerPage & { readonly path: ReadonlyArray<string | number> }
+  ): Effect.fn.Return<StatePage, ServerLookupError, Transaction> {
+    const { cursor = "0", limit, path: segments } = options
+    if (!/^\d{1,9}$/.test(cursor)) return yield* Pagination.invalidCursor(cursor)
+    const path = segments.map(String)
+    const tx = yield* CurrentAttempt
+    const keys = serverKeysFor(tx, yield* findServer(tx, options))
+    const headerBytes = yield* tx.get(keys.header, true)
+    const header = Header.tryDecode(headerBytes)
+    if (header === undefined) {
+      const problem = headerBytes === undefined ? "the server has no state" : "the server's header is damaged"
+      return { path, ...toValuePage({ _tag: "Unreadable", problem, bytes: 0 }) }
+    }
+    const source = { tx, keys, manifest: yield* readManifest(tx, options.definition), values: options.values === true }
+    const root = yield* readJson(source, header, MAX_READ_BYTES)
+    if (Result.isFailure(root)) return { path, ...toValuePage(root.failure) }
+    return { path, ...toPage(yield* findPart(root.success, path), Number(cursor), limit) }
   }
-  const path = segments.map(String)
-  const tx = yield* CurrentAttempt
-  const keys = serverKeysFor(tx, yield* findServer(tx, name, tuid))
-  const headerBytes = yield* tx.get(keys.header, true)
-  const header = Header.tryDecode(headerBytes)
-  if (header === undefined) {
-    const problem = headerBytes === undefined ? "the server has no state" : "the server's header is damaged"
-    return { path, ...toValuePage({ _tag: "Unreadable", problem, bytes: 0 }) }
-  }
-  const source = { tx, keys, manifest: yield* readManifest(tx, name), values: options.values === true }
-  const root = yield* readJson(source, header, MAX_READ_BYTES)
-  if (Result.isFailure(root)) return { path, ...toValuePage(root.failure) }
-  return { path, ...toPage(yield* findPart(root.success, path), Number(cursor), limit) }
-})
+)

@@ -24,17 +24,10 @@ import { indexAdmin, type IndexRow } from "./indexes.ts"
 import { type JobTypeRow, listJobTypes } from "./jobTypes.ts"
 import { readRegistry, type Registry, serverRoles } from "./liveness.ts"
 import { readManifest } from "./lookup.ts"
-import { type MayRead, mayReadAll } from "./operation.ts"
+import { type MayRead } from "./operation.ts"
 import { adaptively, collect as collectRows, filterPages } from "./pages.ts"
-import * as Pagination from "./pagination.ts"
-import {
-  DEFAULT_OLDER_THAN_MILLIS,
-  plural,
-  type Problem,
-  type StuckReason,
-  type Subject,
-  toElementRow
-} from "./problem.ts"
+import type * as Pagination from "./pagination.ts"
+import { plural, type Problem, type StuckReason, type Subject, toElementRow } from "./problem.ts"
 import { workflowOf } from "./processes.ts"
 import { projectionOperations, type ProjectionRow } from "./projections.ts"
 import { type PageReader } from "./scan.ts"
@@ -329,16 +322,11 @@ const problemReader = <Row, E>(
       (found) => ({ items: found.flat(), scanned: page.items.length, cursor: page.cursor })
     ))
 
-export const problems = (options?: ProblemOptions) => findProblems(options, mayReadAll)
-
 /** Finds the problems whose subjects the viewer may read. Denied subjects do not count towards the limit. */
 export const findProblems = Effect.fnUntraced(function*(
-  input: ProblemOptions | undefined,
+  { limit, olderThan }: { readonly limit: number; readonly olderThan: number },
   mayRead: MayRead
 ): Effect.fn.Return<ProblemReport, InvalidOption | BackendError, Tenant> {
-  const options = yield* Pagination.validateOptions(input)
-  const limit = yield* Pagination.validateLimit(options.limit, 100, 1_000)
-  const olderThan = yield* Pagination.validateDuration("olderThan", options.olderThan, DEFAULT_OLDER_THAN_MILLIS)
   const tenant = yield* CurrentTenant
   const nowMillis = yield* Clock.currentTimeMillis
   const registry = yield* transact(tenant, withAttempt(readRegistry))
@@ -358,7 +346,7 @@ export const findProblems = Effect.fnUntraced(function*(
     const own = yield* transact(tenant, withAttempt((tx) => definitionProblems(tx, definition, context)))
     // The definition may have been deleted meanwhile, or have a damaged name.
     const servers = yield* collect(
-      serverPageReader({ server: definition, stuck: true, olderThan }),
+      serverPageReader({ definition, stuck: true, olderThan }),
       ({ tuid }) => ({ _tag: "Server", definition, tuid })
     ).pipe(
       Effect.catchTag(["InvalidOption", "NameNotFound"], () => Effect.succeed([]))

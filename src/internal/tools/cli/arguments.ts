@@ -43,12 +43,6 @@ export const yes = flag("yes", "Do not ask for confirmation")
 
 export const all = flag("all", "List all rows, without a limit")
 
-export const olderThan = optionalString(
-  "older-than",
-  "DURATION",
-  "Age at which a message, a lock or due work counts as a problem, such as \"5 minutes\" (default: 1 minute)"
-)
-
 /** Flags of every command that operates on a tenant. */
 export const tenantFlags = {
   store,

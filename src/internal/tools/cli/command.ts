@@ -12,27 +12,28 @@ import { activityCommand } from "./activity.ts"
 import { toUsageError, withoutCredentials } from "./argumentErrors.ts"
 import { copyCommands } from "./copyCommands.ts"
 import { dashboardCommands } from "./dashboard.ts"
-import { diagnosisCommands } from "./diagnosis.ts"
+import { diagnosisCommands, tenantViews } from "./diagnosis.ts"
 import { environment } from "./environment.ts"
 import type { NotFound, UsageError } from "./errors.ts"
-import { eventsCommand } from "./events.ts"
 import { initCommand } from "./init.ts"
 import { jobCommands } from "./jobs.ts"
 import { toCommands, type View } from "./operations.ts"
 import { CurrentOutput, type Output } from "./output.ts"
 import { readPackageJson } from "./packageFiles.ts"
-import { serverRepairCommands } from "./serverRepairs.ts"
-import { historyCommand, serverCommands } from "./servers.ts"
-import { stateCommand } from "./state.ts"
+import { serverViews } from "./servers.ts"
+import { stateView } from "./state.ts"
 import { tenantCommands } from "./tenants.ts"
 import { workflowsCommand } from "./workflows.ts"
 
 export { UsageError } from "./errors.ts"
 
 /** The hand-written output of some operations. */
-const VIEWS: ReadonlyArray<View> = []
+const VIEWS: ReadonlyArray<View> = [...tenantViews, ...serverViews, stateView]
 
-const COMMANDS_BY_NOUN = Map.groupBy(toCommands(OPERATIONS, VIEWS), ([noun]) => noun)
+const COMMANDS_BY_NOUN = Map.groupBy([
+  ...toCommands(OPERATIONS, VIEWS),
+  ...[...tenantCommands, activityCommand].map((command) => ["tenants", command] as const)
+], ([noun]) => noun)
 
 const NOUNS = Array.from(COMMANDS_BY_NOUN, ([noun, entries]) => {
   const commands = entries.map(([, command]) => command)
@@ -45,13 +46,12 @@ effect-dgen copy --from STORE --to STORE --tenant PATH [--to-tenant PATH] [--res
 effect-dgen sql [--schema NAME]
 effect-dgen init FOLDER
 
-diagnose      problems, processes, search, actions
-inspect       tenants, stats, servers, server, state, queue, dead, timers, idempotency-keys, events, jobs, job,
-              schedules, history, activity, check, dashboard
-repair        requeue, remove, unlock, kill, purge, cast, cancel-timer, requeue-job, remove-job, pause, resume, vacuum
+diagnose         processes, actions
+inspect          jobs, job, schedules, dashboard
+repair           requeue-job, remove-job, pause, resume, vacuum
 ${NOUNS.map(({ noun, verbs }) => `${noun.padEnd(16)} ${verbs}`).join("\n")}
-workflows     workflows types, list, show, interrupt, resume or remove
-migrate       copy, sql
+workflows        workflows types, list, show, interrupt, resume or remove
+migrate          copy, sql
 
   STORE          sqlite:FILE, foundationdb:CLUSTERFILE, foundationdb: for the default cluster file,
                  postgres://USER:PASSWORD@HOST:PORT/DATABASE, with ?schema=NAME for a schema other than
@@ -71,13 +71,6 @@ const root = Command.make("effect-dgen").pipe(
       Command.make(noun).pipe(Command.withDescription(verbs), Command.withSubcommands(commands))
     ),
     ...diagnosisCommands,
-    ...tenantCommands,
-    activityCommand,
-    ...serverCommands,
-    ...serverRepairCommands,
-    stateCommand,
-    eventsCommand,
-    historyCommand,
     ...jobCommands,
     workflowsCommand,
     ...copyCommands,

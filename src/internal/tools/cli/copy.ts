@@ -101,7 +101,7 @@ export const openSource = Effect.fnUntraced(function*(from: CopyEndpoint): Effec
   const source = yield* openIfExists(from)
   if (source === undefined || (yield* isEmpty(source.backend, source.prefix))) {
     return yield* failCopy(
-      `${from.name} is empty or does not exist: check the store and the path with \`effect-dgen tenants\``
+      `${from.name} is empty or does not exist: check the store and the path with \`effect-dgen tenants list\``
     )
   }
   if ((yield* get(source, copyKey(source.prefix))) !== undefined) {

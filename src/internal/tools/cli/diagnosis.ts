@@ -5,30 +5,23 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Admin from "../../../Admin.ts"
-import * as Tenant from "../../../Tenant.ts"
 import { formatAge } from "../admin/format.ts"
+import { execute } from "../admin/operation.ts"
+import { tenantOperations } from "../admin/tenantOperations.ts"
 import * as Arguments from "./arguments.ts"
 import { failUsage, NotFound } from "./errors.ts"
 import { jobState } from "./jobs.ts"
+import { view } from "./operations.ts"
 import { type Column, write, writeJson, writeLine, writeNote, writeRows } from "./output.ts"
 import { printPages } from "./pages.ts"
 import { writeProblem } from "./problemOutput.ts"
 import { inTenant } from "./stores.ts"
 import { formatValueInline } from "./values.ts"
 
-const problems = Command.make(
-  "problems",
-  {
-    ...Arguments.tenantFlags,
-    olderThan: Arguments.olderThan,
-    limit: Arguments.optionalInt("limit", "Maximum number of stuck servers per definition (default: 100)")
-  },
-  Effect.fnUntraced(function*(options) {
-    const { json, limit, olderThan } = options
-    const { at, isTruncated, items } = yield* inTenant(
-      options,
-      Admin.tenants.problems({ limit, olderThan: olderThan as never })
-    )
+const problems = view(
+  tenantOperations.problems,
+  Effect.fnUntraced(function*(input, { json }) {
+    const { at, isTruncated, items } = yield* execute(tenantOperations.problems, input)
     if (json) {
       return yield* Effect.andThen(writeRows(items, [], true), writeJson({ problems: items.length, isTruncated }))
     }
@@ -38,9 +31,9 @@ const problems = Command.make(
       yield* write("\n")
     }
     if (items.length === 0) yield* writeLine("no problems found")
-    if (isTruncated) yield* writeNote("There may be more: raise --limit, or run `servers --stuck --all`.")
+    if (isTruncated) yield* writeNote("There may be more: raise --limit, or run `servers list --stuck --all`.")
   })
-).pipe(Command.withDescription("Show everything that needs attention, and what to do about it. Run this first"))
+)
 
 const processLines = (row: Admin.ProcessRow, now: number): ReadonlyArray<readonly [string, ReadonlyArray<string>]> => [
   ["hosts", row.hosts],
@@ -89,23 +82,17 @@ const processes = Command.make("processes", Arguments.tenantFlags, (options) =>
     })
   )).pipe(Command.withDescription("List the processes, with what they run and the locks and leases that they hold"))
 
-const search = Command.make(
-  "search",
-  {
-    ...Arguments.tenantFlags,
-    limit: Arguments.optionalInt("limit", "Maximum number of matches (default: 20)"),
-    text: Argument.String("text").pipe(Argument.withDescription("An id or its start, such as ada, 7 or [\"cart\",7]"))
-  },
-  Effect.fnUntraced(function*(options) {
-    const { json, limit, text } = options
-    const { isTruncated, items } = yield* inTenant(options, Tenant.transact(Admin.search(text, { limit })))
+const search = view(
+  tenantOperations.search,
+  Effect.fnUntraced(function*({ limit, text }, { json }) {
+    const { isTruncated, items } = yield* execute(tenantOperations.search, { limit, text })
     if (items.length === 0 && !isTruncated) {
       return yield* new NotFound({ message: `no id of a server, job or execution starts with ${JSON.stringify(text)}` })
     }
     for (const item of items) yield* json ? writeJson(item) : writeLine(Admin.formatSubject(item))
     if (isTruncated) yield* writeNote("There may be more: raise --limit, or give more of the id.")
   })
-).pipe(Command.withDescription("Find a server, a job or a workflow execution by its id"))
+)
 
 const ACTION_COLUMNS: ReadonlyArray<Column<Admin.DurableActionRow>> = [
   ["TUID", ({ tuid }) => tuid.text],
@@ -140,4 +127,6 @@ const actions = Command.make(
   })
 ).pipe(Command.withDescription("List the durable actions of a definition or of one server, with their jobs"))
 
-export const diagnosisCommands = [problems, processes, search, actions] as const
+export const diagnosisCommands = [processes, actions] as const
+
+export const tenantViews = [problems, search]

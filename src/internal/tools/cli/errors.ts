@@ -41,7 +41,7 @@ export const failUsage = (message: string): Effect.Effect<never, UsageError> => 
 const NOT_FOUND_TAGS: ReadonlySet<unknown> = new Set([
   "NotFound",
   "NameNotFound",
-  "ServerNotFound",
+  "AddressNotFound",
   "DeadLetterNotFound",
   "MessageNotFound",
   "JobNotFound",

@@ -4,12 +4,12 @@ import { formatAge, formatTime } from "../admin/format.ts"
 import { quoteArgument } from "./output.ts"
 
 export const failingMessageLines = (
-  { failingMessage, server, tuid }: Admin.ServerDetail,
+  { definition, failingMessage, tuid }: Admin.ServerDetail,
   now: number
 ): ReadonlyArray<readonly [string, string]> => {
   if (failingMessage === undefined) return []
   const { attempts, id, lastError, nextRetryAt, tag = "?" } = failingMessage
-  const address = [server, tuid.text, id].map(quoteArgument).join(" ")
+  const address = [definition, tuid.text, id].map(quoteArgument).join(" ")
   const error = lastError === undefined ? [] : lastError.stack.split("\n")
   const age = lastError === undefined ? "" : `, last ${formatAge(lastError.at, now)} ago`
   return [

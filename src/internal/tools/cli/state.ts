@@ -1,54 +1,31 @@
-/** The command that shows a server's state in parts. */
-import * as Argument from "effect/cli/Argument"
-import * as Command from "effect/cli/Command"
+/** Shows a server's state in parts. */
 import * as Effect from "effect/Effect"
-import * as Admin from "../../../Admin.ts"
-import * as Tenant from "../../../Tenant.ts"
-import * as Arguments from "./arguments.ts"
-import { type Column, write, writeJson, writeNote, writeRows } from "./output.ts"
-import { resolveLimit } from "./pages.ts"
-import { inTenant } from "./stores.ts"
-import { formatValueBlock, formatValueInline } from "./values.ts"
+import { execute } from "../admin/operation.ts"
+import { serverOperations } from "../admin/serverOperations.ts"
+import type { StateItem } from "../admin/serverState.ts"
+import { view } from "./operations.ts"
+import { write, writeJson, writeNote } from "./output.ts"
+import { formatValueBlock, writeTable } from "./values.ts"
 
-const DEFAULT_LIMIT = 50
 const PAGE_SIZE = 200
 
-const columns: ReadonlyArray<Column<Admin.StateItem>> = [
-  ["KEY", ({ key }) => key],
-  [
-    "VALUE",
-    ({ count, kind, value }) =>
-      value === undefined ? `(${kind} with ${count!.toLocaleString("en")} entries)` : formatValueInline(value)
-  ]
-]
+const columns = ({ count, key, kind, value }: StateItem) => ({
+  KEY: key,
+  VALUE: value ?? `(${kind} with ${count!.toLocaleString("en")} entries)`
+})
 
-export const stateCommand = Command.make(
-  "state",
-  {
-    ...Arguments.tenantFlags,
-    ...Arguments.address,
-    ...Arguments.paginationFlags,
-    values: Arguments.values,
-    path: Argument.String("key").pipe(
-      Argument.withDescription("The keys and array indexes that lead to a part of the state"),
-      Argument.variadic()
-    )
-  },
-  Effect.fnUntraced(function*(options) {
-    const { definition, json, path, values } = options
-    const tuid = yield* Arguments.parseTuid(options.tuid)
-    let remaining = yield* resolveLimit(options, DEFAULT_LIMIT)
-    let { cursor } = options
-    const printPage = Effect.gen(function*() {
-      const limit = Math.min(remaining, PAGE_SIZE)
-      const page = yield* Tenant.transact(Admin.servers.state(definition, tuid, { path, cursor, limit, values }))
-      if (page.value === undefined) yield* writeRows(page.items, columns, json)
+export const stateView = view(
+  serverOperations.state,
+  Effect.fnUntraced(function*(input, { json, limit: total }) {
+    let [{ cursor }, remaining] = [input, total]
+    do {
+      const page = yield* execute(serverOperations.state, { ...input, cursor, limit: Math.min(remaining, PAGE_SIZE) })
+      if (page.value === undefined) yield* writeTable(page.items, columns, json)
       else yield* json ? writeJson(page.value) : write(`${formatValueBlock(page.value)}\n`)
-      remaining -= limit
+      remaining -= PAGE_SIZE
       cursor = page.cursor
-    })
-    yield* inTenant(options, Effect.repeat(printPage, { while: () => cursor !== undefined && remaining > 0 }))
+    } while (cursor !== undefined && remaining > 0)
     if (json) yield* writeJson({ cursor: cursor ?? null })
     else if (cursor !== undefined) yield* writeNote(`There is more: --cursor ${cursor}`)
   })
-).pipe(Command.withDescription("Show a part of a server's state, entry by entry"))
+)

@@ -13,7 +13,7 @@ import { type Column, CurrentOutput, progress, write, writeJson, writeLine, writ
 import { formatTenantPath, inTenant, openStore, parseTenantPath, withFormattedPaths } from "./stores.ts"
 
 const tenants = Command.make(
-  "tenants",
+  "list",
   {
     store: Arguments.store,
     json: Arguments.json,
@@ -81,7 +81,7 @@ const stats = Command.make(
     yield* writeRows(definitions, definitionColumns, false)
     if (types.length > 0) yield* write("\n")
     yield* writeRows(types, typeColumns, false)
-    if (problems.count > 0) yield* write(`\nproblems: ${formatCount(problems)}. Run \`effect-dgen problems\`\n`)
+    if (problems.count > 0) yield* write(`\nproblems: ${formatCount(problems)}. Run \`effect-dgen tenants problems\`\n`)
   })
 ).pipe(Command.withDescription("Show summary statistics for a tenant"))
 

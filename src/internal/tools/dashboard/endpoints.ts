@@ -9,9 +9,7 @@ import { endpoints as jobs } from "./pages/jobs.ts"
 import { endpoints as overview } from "./pages/overview.ts"
 import { endpoints as processes } from "./pages/processes.ts"
 import { endpoints as schedules } from "./pages/schedules.ts"
-import { endpoints as search } from "./pages/search.ts"
 import { endpoints as server } from "./pages/server.ts"
-import { endpoints as serverMutations } from "./pages/serverMutations.ts"
 import { endpoints as servers } from "./pages/servers.ts"
 import { endpoints as state } from "./pages/state.ts"
 import { endpoints as workflows } from "./pages/workflows.ts"
@@ -23,9 +21,7 @@ const ENDPOINTS = [
   ...overview,
   ...processes,
   ...schedules,
-  ...search,
   ...server,
-  ...serverMutations,
   ...servers,
   ...state,
   ...workflows

@@ -17,9 +17,10 @@ import type * as Scope from "effect/Scope"
 import * as Admin from "../../../Admin.ts"
 import { type Tenant, transact } from "../../../Tenant.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
-import { BatchSize } from "../../runtime/batchSize.ts"
+import { adaptively, collect } from "../admin/pages.ts"
+import { serverPageReader } from "../admin/serverList.ts"
 import type { DashboardFailure } from "./api/errors.ts"
-import { MAX_JOB_TYPES, MAX_SERVERS_PER_TRANSACTION, scanServers, toJobTypeRow } from "./api/rows.ts"
+import { MAX_JOB_TYPES, toJobTypeRow } from "./api/rows.ts"
 import type { DefinitionRow, Overview } from "./api/types.ts"
 import * as Stats from "./stats.ts"
 
@@ -27,6 +28,9 @@ export const MIN_PAUSE_MILLIS = 2_000
 
 /** Minimum ratio of the pause after a round to the duration of that round (invariant 1). */
 export const PAUSE_FACTOR = 50
+
+/** Maximum number of servers that one transaction scans. It is reached when there are no concurrent writers. */
+const MAX_SERVERS_PER_TRANSACTION = 50
 
 /** Limits of the server scan in one round (invariant 1). */
 const SCAN_BOUNDS = { limit: 1_000, scanLimit: 1_000, timeLimitMillis: 30 }
@@ -53,7 +57,10 @@ class SamplerState {
   /** The scan in progress. `cursor` is its position, and `completedScan` is the last complete scan (invariant 3). */
   currentScan = new Stats.ServerScan()
   cursor: string | undefined
-  readonly pageSize = new BatchSize(MAX_SERVERS_PER_TRANSACTION)
+  readonly servers = adaptively(
+    MAX_SERVERS_PER_TRANSACTION,
+    serverPageReader()
+  )
   completedScan: Stats.ServerScan | undefined
   readonly notificationRates = new Map<string, Stats.RateMeter>()
   readonly notificationsPerSecond = new Map<string, number | undefined>()
@@ -77,7 +84,7 @@ const runRound = Effect.fnUntraced(function*(state: SamplerState) {
   const startedAt = yield* Clock.currentTimeMillis
   state.stats = yield* transact(Admin.tenants.stats())
   state.types = (yield* transact(Admin.jobs.types({ limit: MAX_JOB_TYPES }))).items
-  const page = yield* scanServers({ cursor: state.cursor }, SCAN_BOUNDS, state.pageSize)
+  const page = yield* collect(state.servers, { ...SCAN_BOUNDS, cursor: state.cursor })
   const now = yield* Clock.currentTimeMillis
   state.currentScan.add(page.items)
   state.cursor = page.cursor

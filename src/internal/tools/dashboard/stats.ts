@@ -32,7 +32,7 @@ export class ServerScan {
   }
 
   #count(row: Admin.ServerRow): void {
-    const name = row.server
+    const name = row.definition
     let totals = this.byDefinition.get(name)
     if (totals === undefined) this.byDefinition.set(name, totals = { ...EMPTY_TOTALS })
     totals.scanned++

@@ -22,15 +22,19 @@ const toReadAccess = (access: Access, kind: Kind, name: Tuple.Element): Access =
   }
   switch (kind) {
     case "definition":
-      return { ...read, operation: access.tuid === undefined ? "servers" : "server", definition: name as string }
+      return {
+        ...read,
+        operation: access.tuid === undefined ? "servers.list" : "servers.get",
+        definition: name as string
+      }
     case "server":
-      return { ...read, operation: "server", tuid: name as Tuple.Tuple }
+      return { ...read, operation: "servers.get", tuid: name as Tuple.Tuple }
     case "dead letter":
-      return { ...read, operation: "server", deadLetter: name as string }
+      return { ...read, operation: "servers.get", deadLetter: name as string }
     case "projection":
       return { ...read, operation: "projections.get", projection: name as string }
     case "timer":
-      return { ...read, operation: "server" }
+      return { ...read, operation: "servers.get" }
     case "index":
       return { ...read, operation: "indexes.list", index: { name: (name as any)[0], version: (name as any)[1] } }
     case "job type":

@@ -20,10 +20,10 @@ export interface CursorCipher {
 
 export const makeCursorCipher = (secret: string | Uint8Array = randomBytes(32)): CursorCipher => {
   const derive = (text: string) => createHmac("sha256", secret).update(text).digest()
-  const key = derive("effect-dgen cursor key")
+  const key = derive("effect-dgen/cursor/key")
   return {
     encrypt: (cursor) => {
-      const nonce = derive(`effect-dgen cursor nonce ${cursor}`).subarray(0, NONCE_BYTES)
+      const nonce = derive(`effect-dgen/cursor/nonce ${cursor}`).subarray(0, NONCE_BYTES)
       const cipher = createCipheriv(CIPHER, key, nonce)
       const json = JSON.stringify(cursor)
       const padded = json.padEnd(Math.ceil(json.length / PADDED_CHARS) * PADDED_CHARS)

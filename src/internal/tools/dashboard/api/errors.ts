@@ -10,11 +10,11 @@ import { isInstanceOf } from "../../../diagnostics/formatValue.ts"
 import type { InvalidId, JobNotFound, ScheduleNotFound } from "../../../jobs/definition/errors.ts"
 import { logWarning } from "../../../telemetry/logging.ts"
 import type {
+  AddressNotFound,
   DefinitionUnknown,
   InvalidMessage,
   InvalidOption,
-  NameNotFound,
-  ServerNotFound
+  NameNotFound
 } from "../../admin/errors.ts"
 import type { MessageNotFound } from "../../admin/messages.ts"
 import type { Failure } from "../../admin/operation.ts"
@@ -34,13 +34,13 @@ export type DashboardFailure =
   | MessageNotFound
   | NameNotFound
   | ScheduleNotFound
-  | ServerNotFound
+  | AddressNotFound
 
 const KINDS = {
   DeadLetterNotFound: "dead letter",
   JobNotFound: "job",
   ScheduleNotFound: "schedule",
-  ServerNotFound: "server"
+  AddressNotFound: "server"
 } as const
 
 type NotFoundFailure = Extract<DashboardFailure, { readonly _tag: `${string}NotFound` }>

@@ -1,12 +1,5 @@
 /** Converts the results of `Admin` to the rows that several pages share. In a row, a stored value is a string. */
-import * as Effect from "effect/Effect"
 import type * as Admin from "../../../../Admin.ts"
-import type { Tenant } from "../../../../Tenant.ts"
-import { BatchSize } from "../../../runtime/batchSize.ts"
-import { CurrentTenant } from "../../../tenant/service.ts"
-import { collectPages, type ScanBounds, type ScanPage } from "../../admin/scan.ts"
-import { serverPageReader } from "../../admin/serverList.ts"
-import type { DashboardFailure } from "./errors.ts"
 import type { JobRef, JobTypeRow, Problem, ProblemKind, ServerRow } from "./types.ts"
 
 /** Maximum number of job types that a page lists. */
@@ -50,7 +43,7 @@ export const toProblem = (
 
 export const toServerRow = (row: Admin.ServerRow): ServerRow => ({
   tuid: row.tuid.text,
-  definition: row.server,
+  definition: row.definition,
   waiting: row.queueLength,
   oldestAt: row.oldestAt?.epochMilliseconds,
   attempts: row.attempts,
@@ -76,19 +69,6 @@ export const formatValue = (value: Admin.Value): string => {
       return `too large to show: ${value.bytes} bytes`
   }
 }
-
-/** Reads a page of servers. The number of servers per transaction adapts to the store's load. */
-export const scanServers = Effect.fnUntraced(function*(
-  options: Admin.ServerListOptions,
-  bounds: ScanBounds,
-  pageSize = new BatchSize(MAX_SERVERS_PER_TRANSACTION)
-): Effect.fn.Return<ScanPage<Admin.ServerRow>, DashboardFailure, Tenant> {
-  const tenant = yield* CurrentTenant
-  return yield* collectPages(tenant, pageSize, serverPageReader(options), { ...bounds, cursor: options.cursor })
-})
-
-/** Maximum number of servers that one transaction scans. It is reached when there are no concurrent writers. */
-export const MAX_SERVERS_PER_TRANSACTION = 50
 
 export const toJobTypeRow = ({ action, counts, isPaused, type }: Admin.JobTypeRow): JobTypeRow => ({
   type: type.text,

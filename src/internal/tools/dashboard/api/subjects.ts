@@ -9,11 +9,11 @@ export const mayOpen = ({ mayRead }: RunContext, subject: Admin.Subject): Effect
     switch (subject._tag) {
       case "Server":
         return yield* mayRead(
-          "server",
+          "servers.get",
           yield* parseAddress({ definition: subject.definition, tuid: subject.tuid.text })
         )
       case "Definition":
-        return yield* mayRead("servers", { definition: subject.definition })
+        return yield* mayRead("servers.list", { definition: subject.definition })
       case "Index":
         return yield* mayRead("indexes.list", {
           definition: subject.definition,

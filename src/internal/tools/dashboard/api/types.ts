@@ -16,22 +16,14 @@ export type QueryOperation =
   | "page"
   | Exclude<DeclaredOperation, { readonly kind: "mutation" }>["name"]
   | "overview"
-  | "servers"
-  | "server"
   | "jobs"
   | "schedules"
   | "processes"
-  | "search"
   | "workflows"
 
 /** The operations that change the store. */
 export type MutationOperation =
   | Extract<DeclaredOperation, { readonly kind: "mutation" }>["name"]
-  | "requeue"
-  | "remove"
-  | "unlock"
-  | "kill"
-  | "cast"
   | "requeue-job"
   | "remove-job"
   | "pause"

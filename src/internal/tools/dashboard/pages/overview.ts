@@ -1,7 +1,8 @@
 /** The overview: the tenant's problems and statistics. All viewers share the reads behind both. */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import { toElementRow } from "../../admin/problem.ts"
+import { DEFAULT_OLDER_THAN_MILLIS, toElementRow } from "../../admin/problem.ts"
+import { redactProblems } from "../../admin/tenantOperations.ts"
 import { findProblems } from "../../admin/tenantProblems.ts"
 import { parseElementArgument } from "../../admin/tupleSyntax.ts"
 import { type Endpoint, query, type RunContext } from "../api/endpoint.ts"
@@ -26,17 +27,11 @@ const readProblems = Effect.fnUntraced(function*(context: RunContext) {
   const shared = yield* context.problems
   const visible = yield* Effect.filter(shared.items, ({ subject }) => mayRead(subject))
   // Denied subjects may have used up the limit of the shared search, so this viewer needs a search of its own.
-  const { at, isTruncated, items } = shared.isTruncated && visible.length < shared.items.length
-    ? yield* findProblems({ limit: MAX_SUBJECTS }, mayRead)
+  const report = shared.isTruncated && visible.length < shared.items.length
+    ? yield* findProblems({ limit: MAX_SUBJECTS, olderThan: DEFAULT_OLDER_THAN_MILLIS }, mayRead)
     : { ...shared, items: visible }
-  const problems = yield* Effect.forEach(
-    items,
-    ({ errorSubject, ...problem }) =>
-      Effect.map(errorSubject === undefined ? Effect.succeed(true) : mayRead(errorSubject), (mayQuote) => ({
-        ...toProblem(mayQuote ? problem : { ...problem, error: undefined }),
-        subject: problem.subject
-      }))
-  )
+  const { at, isTruncated, items } = yield* redactProblems(report, mayRead)
+  const problems = items.map((problem) => ({ ...toProblem(problem), subject: problem.subject }))
   return {
     now: yield* Clock.currentTimeMillis,
     checkedAt: at.epochMilliseconds,

@@ -21,7 +21,7 @@ export interface Message {
   readonly expiresAt: number | undefined
 }
 
-export interface HistoryRow extends Omit<Admin.HistoryRow, "time" | "payload"> {
+export interface HistoryRow extends Omit<Admin.HistoryRow, "endedAt" | "payload"> {
   readonly at: number
   readonly payload: string
 }
@@ -107,9 +107,9 @@ const toMessage = (row: Admin.MessageRow): Message => ({
   expiresAt: row.expiresAt?.epochMilliseconds
 })
 
-const toHistoryRow = ({ payload, time, ...row }: Admin.HistoryRow): HistoryRow => ({
+const toHistoryRow = ({ endedAt, payload, ...row }: Admin.HistoryRow): HistoryRow => ({
   ...row,
-  at: time.epochMilliseconds,
+  at: endedAt.epochMilliseconds,
   payload: formatValue(payload)
 })
 
@@ -176,7 +176,7 @@ const readPage = (
       Admin.servers.history(name, tuid, page("history", MAX_HISTORY)),
       Admin.servers.durableActions(name, tuid, page("actions", MAX_MESSAGES))
     ]))
-    const { definition, failingMessage, lock, lockedMessage, state } = detail
+    const { failingMessage, lock, lockedMessage, manifest, state } = detail
     return {
       now: yield* Clock.currentTimeMillis,
       server: toServerRow(detail),
@@ -185,7 +185,7 @@ const readPage = (
       history: history.items.map(toHistoryRow),
       actions: actions.items.map(toDurableAction),
       hosted: detail.hosted,
-      hint: definition === undefined ? NO_MANIFEST_HINT : undefined,
+      hint: manifest === undefined ? NO_MANIFEST_HINT : undefined,
       state: state && formatValue(state),
       stateVersion: detail.stateVersion,
       stateSize: detail.stateSize,
@@ -196,15 +196,15 @@ const readPage = (
       alarmAt: detail.alarmAt?.epochMilliseconds,
       queue: queue.items.map(toMessage),
       deadLetters: deadLetters.items.map(toDeadLetter),
-      timers: timers.items.map(({ due, id, recurrence, tag }) => ({
+      timers: timers.items.map(({ dueAt, id, recurrence, tag }) => ({
         id,
         tag,
-        at: due.epochMilliseconds,
+        at: dueAt.epochMilliseconds,
         recurrence: formatRecurrence(recurrence)
       })),
-      events: events.items.map(({ cursor, event, time }) => ({
+      events: events.items.map(({ cursor, emittedAt, event }) => ({
         cursor,
-        at: time.epochMilliseconds,
+        at: emittedAt.epochMilliseconds,
         event: formatValue(event)
       })),
       cursor: {
@@ -214,14 +214,14 @@ const readPage = (
         history: history.cursor,
         actions: actions.cursor
       },
-      casts: definition?.messages.filter(({ kind }) => kind === "cast").map(({ tag }) => tag) ?? []
+      casts: manifest?.messages.filter(({ kind }) => kind === "cast").map(({ tag }) => tag) ?? []
     }
   })
 
 export const endpoints: ReadonlyArray<Endpoint> = [
   query(
     "server",
-    "server",
+    "servers.get",
     (params) =>
       Effect.map(
         parseAddress(params),

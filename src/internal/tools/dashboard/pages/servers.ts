@@ -4,12 +4,13 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Admin from "../../../../Admin.ts"
 import type * as Tuple from "../../../../Tuple.ts"
-import { adaptively, filterPages } from "../../admin/pages.ts"
-import { serverSubject } from "../../admin/problem.ts"
-import { serverPageReader } from "../../admin/serverList.ts"
+import * as Input from "../../admin/input.ts"
+import * as Operation from "../../admin/operation.ts"
+import { filterPages } from "../../admin/pages.ts"
+import { serverOperations } from "../../admin/serverOperations.ts"
 import { type Endpoint, type Params, query, type RunContext } from "../api/endpoint.ts"
 import { readVisiblePage } from "../api/operations.ts"
-import { MAX_SERVERS_PER_TRANSACTION, toServerRow } from "../api/rows.ts"
+import { toServerRow } from "../api/rows.ts"
 import { mayOpen } from "../api/subjects.ts"
 import type { ServerRow } from "../api/types.ts"
 
@@ -39,10 +40,11 @@ const readPage = Effect.fnUntraced(function*({ cursor, definition, prefix, stuck
   // A requester may be authorized for one definition only.
   const names = definition === undefined ? yield* context.definitionNames : []
   const definitions = yield* Effect.filter(names, (definition) => mayOpen(context, { _tag: "Definition", definition }))
-  const options = { server: definition, prefix: parsePrefix(prefix), stuck: stuck === "1" }
+  const { list } = serverOperations
+  const input = yield* Input.decodeCall(list, [{ definition, prefix: parsePrefix(prefix), stuck: stuck === "1" }])
   const source = filterPages(
-    adaptively(MAX_SERVERS_PER_TRANSACTION, serverPageReader(options)),
-    Effect.filter(({ server, tuid }: Admin.ServerRow) => mayOpen(context, serverSubject(server, tuid)))
+    Operation.pages(list, input as never),
+    Operation.disclose(list, input as never, (subject) => mayOpen(context, subject))
   )
   const page = yield* readVisiblePage(source, { limit: MAX_SERVERS, cursor }, context)
   return {
@@ -57,7 +59,7 @@ const readPage = Effect.fnUntraced(function*({ cursor, definition, prefix, stuck
 export const endpoints: ReadonlyArray<Endpoint> = [
   query(
     "servers",
-    "servers",
+    "servers.list",
     (params) =>
       Effect.succeed({ target: { definition: params.definition }, run: (context) => readPage(params, context) })
   )

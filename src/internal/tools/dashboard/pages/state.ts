@@ -34,7 +34,7 @@ const toEntry = (key: string | undefined, value: Admin.Value): StateEntry =>
 export const endpoints: ReadonlyArray<Endpoint> = [
   query(
     "state",
-    "server",
+    "servers.get",
     Effect.fnUntraced(function*(params) {
       const target = yield* parseAddress(params)
       const path = yield* Effect.mapError(

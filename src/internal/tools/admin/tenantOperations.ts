@@ -1,0 +1,64 @@
+/** The declarations of the operations that read a whole tenant. */
+import * as Effect from "effect/Effect"
+import * as Struct from "effect/Struct"
+import { transact } from "../../../Tenant.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
+import * as Input from "./input.ts"
+import * as Operation from "./operation.ts"
+import { findMatches } from "./search.ts"
+import { olderThan } from "./serverOperations.ts"
+import { findProblems, type ProblemReport } from "./tenantProblems.ts"
+
+/** Removes the errors that belong to an object which the viewer may not read. */
+export const redactProblems = Effect.fnUntraced(function*(report: ProblemReport, mayRead: Operation.MayRead) {
+  const items = yield* Effect.forEach(
+    report.items,
+    (problem) =>
+      problem.errorSubject === undefined ? Effect.succeed(problem) : Effect.map(
+        mayRead(problem.errorSubject),
+        (mayQuote) => mayQuote ? problem : Struct.omit(problem, ["error", "errorSubject"])
+      )
+  )
+  return { ...report, items } as ProblemReport
+})
+
+const searchSignature = {
+  arguments: {
+    text: Input.fromValidator<string>(
+      (text) =>
+        typeof text === "string" && text.trim() !== ""
+          ? undefined
+          : `must be an id or its start, not ${formatValue(text)}`,
+      "text",
+      "An id or its start, such as ada, 7 or [\"cart\",7]"
+    )
+  },
+  options: { limit: Input.limit(20, 100, "Maximum number of matches") }
+}
+
+export const tenantOperations = {
+  problems: Operation.query("tenants.problems", {
+    description: "Show everything that needs attention, and what to do about it. Run this first",
+    options: { olderThan, limit: Input.limit(100, 1_000, "Maximum number of stuck servers per definition") },
+    target: () => ({}),
+    ownsTransactions: true,
+    run: findProblems,
+    reveals: ({ items }) => items.map(({ subject }) => subject),
+    redact: redactProblems
+  }),
+  search: Operation.query("tenants.search", {
+    ...searchSignature,
+    description: "Find a server, a job or a workflow execution by its id",
+    target: () => ({}),
+    ownsTransactions: true,
+    run: (input, mayRead) => findMatches(input, mayRead, (read) => transact(read)),
+    reveals: ({ items }) => items
+  })
+}
+
+/** `Admin.search`. It calls no `authorize`, so all of its reads can share the caller's transaction. */
+export const searchInTransaction = (...parameters: ReadonlyArray<unknown>) =>
+  Effect.flatMap(
+    Input.decodeCall(searchSignature, parameters),
+    (input) => findMatches(input, Operation.mayReadAll, (read) => read)
+  )
