@@ -258,7 +258,7 @@ describe("corrupt outbox data", () => {
   itWithTestClock(
     "pending durable actions run when the outbox head and sequence number are corrupt",
     Effect.gen(function*() {
-      yield* enqueueActions(Old, "Send", "Send")
+      yield* enqueueActions(Old, "Send", "Send", "Send")
       const keys = yield* outboxKeys
       yield* overwrite([
         { op: "set", key: Heads.of(keys).pack([["orders"]]), value: Uint8Array.of(0xc1) },
@@ -269,7 +269,7 @@ describe("corrupt outbox data", () => {
       yield* deploy(Old, done)
       yield* idle
       yield* pass("2 minutes")
-      assert.deepStrictEqual(done.toSorted(), ["Send 0", "Send 0", "Send 1"])
+      assert.deepStrictEqual(done.toSorted(), ["Send 0", "Send 0", "Send 1", "Send 2"])
       assert.strictEqual((yield* counts).pending, 0)
     })
   )

@@ -55,7 +55,7 @@ export interface Bounds<K extends Tuple.Tuple> {
 
 export interface RangeOptions<K extends Tuple.Tuple> extends Bounds<K> {
   readonly limit?: number | undefined
-  /** Not supported for chunked values. */
+  /** For chunked values, only `range` supports it. `limit` then counts chunks, and a value that it cuts is `Damaged`. */
   readonly reverse?: boolean | undefined
   readonly snapshot?: boolean | undefined
 }
@@ -182,7 +182,13 @@ export class Rows<K extends Tuple.Tuple, V> {
   /** Reads rows in key order. If values have several chunks, fewer than `limit` can be returned although more follow. */
   range(tx: Attempt, options: RangeOptions<K> = {}): Effect.Effect<Array<Row<K, V>>> {
     const range = this.bounds(options)
-    const { limit, snapshot = false } = options
+    const { limit, reverse, snapshot = false } = options
+    if (this.table.value.isChunked && reverse) {
+      return Effect.map(
+        tx.getRange(range.begin, range.end, options),
+        (stored) => this.decode(stored.toReversed()).reverse()
+      )
+    }
     return this.table.value.isChunked && limit !== undefined
       ? Effect.mapEager(Chunks.peek(tx, range, limit, snapshot), (all) => all.map((one) => this.#fromChunks(one)))
       : Effect.mapEager(tx.getRange(range.begin, range.end, options), (stored) => this.decode(stored))

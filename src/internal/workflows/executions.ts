@@ -19,7 +19,7 @@ import * as Bytes from "../encoding/bytes.ts"
 import { packValue } from "../encoding/codec.ts"
 import * as Counters from "../encoding/counters.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
-import { genericModel, getJobKeys, type JobScope, MAX_TIME_MILLIS } from "../jobs/definition/model.ts"
+import { genericJobScope, type JobScope, MAX_TIME_MILLIS } from "../jobs/definition/model.ts"
 import { deferredWrites } from "../jobs/storage/deferredWrites.ts"
 import * as Indexes from "../jobs/storage/indexes.ts"
 import { recordJobActivity } from "../jobs/storage/metrics.ts"
@@ -60,10 +60,7 @@ export const JOB_TYPE_PREFIX = "effect-dgen/workflow"
 
 export const jobTypeOf = (workflow: string): Tuple.Element => [JOB_TYPE_PREFIX, workflow]
 
-export const jobScopeOf = (tx: Attempt, { workflow }: Address): JobScope => {
-  const type = jobTypeOf(workflow)
-  return { model: genericModel(type), tx, keys: getJobKeys(tx.prefix, type) }
-}
+export const jobScopeOf = (tx: Attempt, { workflow }: Address): JobScope => genericJobScope(tx, jobTypeOf(workflow))
 
 /** What the job of an execution becomes: due now, due at a time, finished, or removed (invariant 1). */
 type JobTarget = "due" | number | "finished" | "none"

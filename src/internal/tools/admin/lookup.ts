@@ -8,8 +8,8 @@ import { closestNames } from "../../diagnostics/closestNames.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
-import { JobType, STAMP_BYTES } from "../../jobs/definition/layout.ts"
+import { unpackLeading } from "../../encoding/tuple/reader.ts"
+import { JobType } from "../../jobs/definition/layout.ts"
 import { Heads } from "../../server/outbox/layout.ts"
 import { eventsPrefix, getEventLogKeys } from "../../server/storage/eventLayout.ts"
 import { readLog } from "../../server/storage/eventLog.ts"
@@ -49,12 +49,6 @@ export const readManifest = (
 }
 
 /**
- * Returns the first element of a key after `prefix`. It also handles heartbeat keys, which end with a raw versionstamp.
- */
-const parseName = (key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined =>
-  [...unpackOrEmpty(key, prefix), ...unpackOrEmpty(key.subarray(0, -STAMP_BYTES), prefix)][0]
-
-/**
  * Collects the names in a key range, starting at one end. A name is the first key element after `prefix`. Each read
  * skips the remaining keys of the last name found.
  */
@@ -69,7 +63,7 @@ const scanNames = Effect.fnUntraced(function*(
     const rows = yield* tx.getRange(begin, end, { limit: ROWS_PER_READ, reverse, snapshot: true })
     for (const { key, value } of rows) {
       bytes += key.length + value.length
-      const name = parseName(key, prefix)
+      const name = unpackLeading(key, prefix.length, 1)?.elements[0]
       if (name !== undefined) names.add(formatElement(name))
       const visited = name === undefined ? Bytes.singleKeyRange(key) : Ranges.subtree(Tuple.pack([name], prefix))
       if (reverse) end = visited.begin
