@@ -37,6 +37,7 @@ import { checkWorker } from "../jobs/worker/idleCheck.ts"
 import { type LeasedJob, LeaseManager } from "../jobs/worker/leases.ts"
 import { backgroundLoop, cappedBackoff } from "../runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../runtime/clock.ts"
+import { WaitGroup } from "../runtime/waitGroup.ts"
 import { logWarning } from "../telemetry/logging.ts"
 import { addIdleCheck } from "../tenant/idleChecks.ts"
 import { withTenantScope } from "../tenant/lifetime.ts"
@@ -113,9 +114,8 @@ export class QueueConsumer {
   readonly #leases: LeaseManager
   readonly #takers = new Set<Taker>()
   readonly #hasTakers = Latch.makeUnsafe(false)
-  /** Number of claims and settlements in progress, and a latch that is open while there are none (invariant 4). */
-  #writes = 0
-  readonly #hasNoWrites = Latch.makeUnsafe(true)
+  /** The claims and settlements in progress (invariant 4). */
+  readonly #writes = new WaitGroup()
   /** The latest claim, if it found no further jobs. */
   #lastScan: Pick<ClaimResult, "nextDueAt" | "observed"> | undefined
   #isClosed = false
@@ -166,7 +166,7 @@ export class QueueConsumer {
   *#start(): Effect.fn.Return<void, never, Scope.Scope> {
     const runtime = this.#runtime
     const check = checkWorker(runtime, () => ({ leased: this.#leases.jobs, lastScan: this.#lastScan }))
-    const step = Effect.andThen(this.#hasTakers.await, Effect.flatten(this.#tracked(Effect.gen(() => this.#claim()))))
+    const step = Effect.andThen(this.#hasTakers.await, Effect.flatten(this.#writes.track(Effect.gen(() => this.#claim()))))
     runtime.setDefaultModel(this.#model)
     yield* runtime.registerWorker(this.#model)
     yield* startMaintenance(runtime)
@@ -183,7 +183,7 @@ export class QueueConsumer {
         this.#removeTaker(taker)
         Deferred.doneUnsafe(taker.result, Exit.fail(this.#closedError))
       }
-      return awaitStoreDuringShutdown(runtime.tenant.backend, this.#hasNoWrites.await)
+      return awaitStoreDuringShutdown(runtime.tenant.backend, this.#writes.idle)
     })
   }
 
@@ -194,15 +194,6 @@ export class QueueConsumer {
   #removeTaker(taker: Taker): void {
     this.#takers.delete(taker)
     if (this.#takers.size === 0) this.#hasTakers.closeUnsafe()
-  }
-
-  /** Makes a closing consumer wait for `write` (invariant 4). */
-  #tracked<A, E>(write: Effect.Effect<A, E>): Effect.Effect<A, E> {
-    return Effect.suspend(() => {
-      this.#writes++
-      this.#hasNoWrites.closeUnsafe()
-      return Effect.ensuring(write, Effect.sync(() => --this.#writes === 0 && this.#hasNoWrites.openUnsafe()))
-    })
   }
 
   /** Claims jobs and gives them to the takers (invariant 1). Returns the effect to wait for before the next claim. */
@@ -251,6 +242,6 @@ export class QueueConsumer {
         } was not recorded, so its element may be delivered again`,
         error
       ))
-    return this.#tracked(Effect.ensuring(Effect.asVoid(logged), Effect.sync(() => this.#leases.delete(leased))))
+    return this.#writes.track(Effect.ensuring(Effect.asVoid(logged), Effect.sync(() => this.#leases.delete(leased))))
   }
 }
