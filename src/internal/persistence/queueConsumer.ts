@@ -166,7 +166,10 @@ export class QueueConsumer {
   *#start(): Effect.fn.Return<void, never, Scope.Scope> {
     const runtime = this.#runtime
     const check = checkWorker(runtime, () => ({ leased: this.#leases.jobs, lastScan: this.#lastScan }))
-    const step = Effect.andThen(this.#hasTakers.await, Effect.flatten(this.#writes.track(Effect.gen(() => this.#claim()))))
+    const step = Effect.andThen(
+      this.#hasTakers.await,
+      Effect.flatten(this.#writes.track(Effect.gen(() => this.#claim())))
+    )
     runtime.setDefaultModel(this.#model)
     yield* runtime.registerWorker(this.#model)
     yield* startMaintenance(runtime)
