@@ -2,6 +2,7 @@
 import { Effect, Layer, Logger, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 import { ServerKeys } from "../src/internal/server/storage/layout.ts"
+import { ServerList } from "../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../src/internal/tenant/service.ts"
 import { CurrentAttempt } from "../src/internal/transaction/service.ts"
 import { monitorIdle, monitorLoop, printLoopStats } from "./idle.ts"
@@ -107,7 +108,7 @@ const writeServers = (count: number) =>
           for (const { key, value } of rows) {
             tx.set(Buffer.concat([keys.prefix, key.subarray(modelKeys.prefix.length)]), value)
           }
-          tx.set(keys.ref.listKey, new Uint8Array(0))
+          ServerList.of(keys.ref.indexes).set(tx, [keys.tuid], null)
         }
       }))
     }

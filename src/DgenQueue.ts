@@ -26,6 +26,7 @@ import * as DeadLetters from "./internal/queue/deadLetters.ts"
 import * as Envelopes from "./internal/queue/envelope.ts"
 import { formatStamp } from "./internal/queue/ids.ts"
 import {
+  DeadLetterCount,
   isQueueRef,
   payloadRedactor,
   type QueueKeys,
@@ -312,7 +313,7 @@ const toDeadLetter = (row: DeadLetters.DeadLetterRow, redactPayload: RedactPaylo
  * @category dead letters
  */
 export const deadLetterCount = (queue: DgenQueue): Effect.Effect<number, never, Transaction> =>
-  withQueue(queue, (tx, keys) => Queue.count(tx, keys.deadCount))
+  withQueue(queue, (tx, keys) => Queue.count(tx, DeadLetterCount.prefixOf(keys)))
 
 /**
  * Moves a dead letter to the end of the queue and resets its delivery attempts. Use it after fixing the cause of the

@@ -4,6 +4,7 @@ import { type Context, Effect, Fiber, Layer, Logger, Result, Schema } from "effe
 import { type Backend, type BackendError, DgenQueue, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../src/internal/encoding/codec.ts"
 import * as Envelopes from "../../src/internal/queue/envelope.ts"
+import { DeadLetterRows } from "../../src/internal/queue/layout.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { libraryPrefix } from "../../src/internal/tenant/layout.ts"
 import { INSTANCE_ID_BYTES } from "../../src/internal/tenant/limits.ts"
@@ -133,7 +134,7 @@ const listDeadLetters = (random: SeededRandom, maximum: number) =>
 
 const drainDeadLetters = (random: SeededRandom) =>
   Effect.gen(function*() {
-    const { dead } = yield* serverKeys(["Log"])
+    const dead = DeadLetterRows.prefixOf(yield* serverKeys(["Log"]))
     for (let left = (yield* rowsUnder(dead)).length; left > 0;) {
       for (const { id } of yield* peek(100)) {
         // Rows of one commit can share an id. Each call removes one of them.
@@ -158,7 +159,7 @@ describe(`corrupt rows (seed ${seed})`, () => {
     ROUNDS,
     (random) =>
       Effect.gen(function*() {
-        const { dead } = yield* serverKeys(["Log"])
+        const dead = DeadLetterRows.prefixOf(yield* serverKeys(["Log"]))
         yield* put(makeRows(() => [randomChunkKey(random, dead), randomRowValue(random, deadShape, 0)]))
         const rows = yield* rowsUnder(dead)
         const letters = yield* listDeadLetters(random, rows.length)
@@ -199,7 +200,8 @@ describe(`corrupt rows (seed ${seed})`, () => {
     ROUNDS / 2,
     (random) =>
       Effect.gen(function*() {
-        const { dead, items, prefix } = yield* serverKeys(["Log"])
+        const logKeys = yield* serverKeys(["Log"])
+        const [dead, { items, prefix }] = [DeadLetterRows.prefixOf(logKeys), logKeys]
         const client = yield* Log.client()
         yield* put(makeRows(() => [randomChunkKey(random, items), randomRowValue(random, shape, 4)]))
         yield* client.cast("Note", { item: "first" })

@@ -5,7 +5,10 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
-import { getIndexKeys } from "../../src/internal/server/storage/readyIndex.ts"
+import { Alarms } from "../../src/internal/server/storage/alarmIndex.ts"
+import { WatchKeys } from "../../src/internal/server/storage/notificationLog.ts"
+import { getIndexKeys, ReadyMarkers, ServerList } from "../../src/internal/server/storage/readyIndex.ts"
+import type * as Table from "../../src/internal/table/table.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { inTenant, interceptedTenant, serverKeys } from "../suites/server/support.ts"
 import { itVirtual } from "../support/itVirtual.ts"
@@ -59,8 +62,13 @@ const recordKeyAccess = (definition: string, tuid: Tuple.Tuple) =>
     const { prefix } = yield* serverKeys(tuid, definition)
     const tenant = yield* CurrentTenant
     const name = keyNameUnder(prefix)
-    const { watchKeys, list, alarms, ready } = getIndexKeys(tenant.prefix, "Hosted")
-    const indexPrefixes = { ready, watch: watchKeys, alarmIndex: alarms, listed: list }
+    const prefixOf = (table: Table.AnyTable) => table.prefixOf(getIndexKeys(tenant.prefix, "Hosted"))
+    const indexPrefixes = {
+      ready: prefixOf(ReadyMarkers),
+      watch: prefixOf(WatchKeys),
+      alarmIndex: prefixOf(Alarms),
+      listed: prefixOf(ServerList)
+    }
     const seen: Array<string> = []
     const waits = { idle: yield* Deferred.make<void>() }
     const record = (operation: string, key: Uint8Array) => {
@@ -83,7 +91,9 @@ const recordKeyAccess = (definition: string, tuid: Tuple.Tuple) =>
           }
         }),
       after: ({ mutations }) =>
-        mutations.some((mutation) => mutation.op === "clear" && isUnder(ready, mutation.key)) ? signalIdle : Effect.void
+        mutations.some((mutation) => mutation.op === "clear" && isUnder(indexPrefixes.ready, mutation.key))
+          ? signalIdle
+          : Effect.void
     })
     return {
       context,

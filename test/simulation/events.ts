@@ -5,7 +5,7 @@
 import { Effect, Exit, Layer, Random, Schema, Stream } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
-import { getEventKeys } from "../../src/internal/server/storage/eventLayout.ts"
+import { Floors, getEventKeys } from "../../src/internal/server/storage/eventLayout.ts"
 import { withAttempt } from "../../src/internal/transaction/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"
@@ -87,7 +87,7 @@ export const settle = (world: World) =>
     const log = yield* LOGS.kept
     const leftovers = yield* Tenant.transact(withAttempt((tx) =>
       Effect.forEach(
-        [getEventKeys(tx.prefix, "Kept").killed, getEventKeys(tx.prefix, "Trimmed").order],
+        [Floors.in(tx.prefix, ["Kept"]).prefix, getEventKeys(tx.prefix, "Trimmed").order],
         (prefix) => tx.getRange(prefix, Ranges.endOf(prefix))
       )
     ))

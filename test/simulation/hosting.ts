@@ -8,10 +8,10 @@
 import { DateTime, Effect, Exit, Layer, Option, Random, Result, Schema } from "effect"
 import { BackendError, DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
-import { decodeAlarm } from "../../src/internal/server/storage/alarmIndex.ts"
+import { Alarms, decodeAlarm } from "../../src/internal/server/storage/alarmIndex.ts"
 import * as Header from "../../src/internal/server/storage/header.ts"
 import { ServerKeys, serversPrefix } from "../../src/internal/server/storage/layout.ts"
-import { IndexKeys } from "../../src/internal/server/storage/readyIndex.ts"
+import { IndexKeys, ReadyMarkers } from "../../src/internal/server/storage/readyIndex.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { withClockOffset } from "../support/setClock.ts"
@@ -245,8 +245,8 @@ const readSnapshot = Effect.gen(function*() {
   const under = (prefix: Uint8Array) => tx.getRange(prefix, Ranges.endOf(prefix), { snapshot: true })
   const definitionPrefix = Tuple.pack([NAME], serversPrefix(tx.prefix))
   const [readyRows, alarmRows, rows] = yield* Effect.all([
-    under(indexes.ready),
-    under(indexes.alarms),
+    under(ReadyMarkers.prefixOf(indexes)),
+    under(Alarms.prefixOf(indexes)),
     under(definitionPrefix)
   ])
   const servers = new Map<string, ServerStatus>()
@@ -274,7 +274,7 @@ const hasReadyMarker = ({ entries, prefix }: Snapshot, tuid: Tuple.Tuple): boole
   entries.has(Buffer.from(new ServerKeys(prefix, tuid, { name: NAME, hosted: true }).ref.readyKey).toString("hex"))
 
 const hasAlarm = ({ due, indexes }: Snapshot, { tuid, alarm }: ServerStatus): boolean =>
-  alarm !== undefined && due.has(Buffer.from(indexes.alarmKey(alarm, tuid)).toString("hex"))
+  alarm !== undefined && due.has(Buffer.from(Alarms.of(indexes).pack([Math.floor(alarm), tuid])).toString("hex"))
 
 /**
  * Checks two invariants that hold at all times: a server with pending work has a ready marker, and a server with timers

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
 import { Tenant } from "effect-dgen"
-import { moveAlarm } from "../../src/internal/server/storage/alarmIndex.ts"
+import { alarmKey, moveAlarm } from "../../src/internal/server/storage/alarmIndex.ts"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import * as Rows from "../../src/internal/server/timers/storage.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
@@ -34,7 +34,7 @@ describe("the reconciler", () => {
       yield* counter.castLater("Increment", { delay: "1 second" })
       const { ref } = yield* serverKeys(makeTuid(1))
       yield* Tenant.transact(Effect.map(CurrentAttempt, (tx) => {
-        tx.clearRange(ref.indexes.alarmKey(0, ref.tuid), ref.indexes.alarmKey(1e14, ref.tuid))
+        tx.clearRange(alarmKey(ref, 0), alarmKey(ref, 1e14))
       }))
       yield* world.spawn("host", host)
       yield* Effect.sleep("100 seconds")
@@ -62,17 +62,17 @@ const moveTimerAhead = (millis: number) =>
     const keys = yield* serverKeys(makeTuid(1))
     yield* Tenant.transact(Effect.gen(function*() {
       const tx = yield* CurrentAttempt
-      const id = Rows.idKey(keys, "often")
-      const record = Rows.decodeIdRecord(yield* tx.get(id))!
+      const ids = Rows.TimerIds.of(keys)
+      const record = (yield* ids.get(tx, ["often"]))!
       const rows = yield* tx.getRange(
-        keys.timers,
+        Rows.Timers.prefixOf(keys),
         new ServerKeys(tx.prefix, makeTuid(2), { name: "Counter", hosted: true }).prefix
       )
       const [row] = Rows.assemble(keys, rows.slice(0, 1), true)
       const position = { ...record.position!, due: record.position!.due + millis }
       Rows.clear(tx, keys, record.position!, record.generation)
       Rows.write(tx, keys, { ...row!.timer!, ...position })
-      tx.set(id, Rows.encodeIdRecord({ generation: record.generation, position }))
+      ids.set(tx, ["often"], { generation: record.generation, position })
       moveAlarm(tx, keys, record.position!.due, position.due)
     }))
   })

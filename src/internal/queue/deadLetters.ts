@@ -1,25 +1,15 @@
 /**
  * Storage of dead letters: messages that reached the dead-letter threshold. They stay until an operator requeues or
  * removes them.
- *
- * A row is the MessagePack array `[format, attempts, millis, cause, message]`. Its key is the versionstamp of the
- * commit that removed the message from the queue, so rows are listed in the order in which they were dead-lettered.
  */
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
-import * as Tuple from "../../Tuple.ts"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
-import { packValue, unpackValue } from "../encoding/codec.ts"
-import * as Counters from "../encoding/counters.ts"
-import { isCount, isTime } from "../tenant/limits.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "../transaction/chunks.ts"
 import { asRequeued } from "./envelope.ts"
 import { findById, formatId, rangeForId } from "./ids.ts"
-import type { QueueKeys } from "./layout.ts"
+import { DeadLetterCount, DeadLetterRows, type QueueKeys } from "./layout.ts"
 import * as Queue from "./queue.ts"
-
-const FORMAT = 1
 
 /** A stored dead letter. */
 export interface DeadLetterRow {
@@ -41,26 +31,16 @@ export const write = (
   const cause = sanitizeText(letter.cause)
   Chunks.append(
     tx,
-    keys.dead,
-    packValue([FORMAT, letter.attempts, tx.timeMillis, cause, letter.message])
+    DeadLetterRows.prefixOf(keys),
+    DeadLetterRows.value.encode({ ...letter, millis: tx.timeMillis, cause })
   )
-  tx.add(keys.deadCount, Counters.PLUS_ONE)
-  if (keys.deadIndexKey !== undefined) tx.set(keys.deadIndexKey, new Uint8Array(0))
-}
-
-/** Decodes a row. Returns `undefined` if the row is corrupt. */
-export const decode = (bytes: Uint8Array): Omit<DeadLetterRow, "id"> | undefined => {
-  const data = Result.getOrUndefined(unpackValue(bytes))
-  if (!Array.isArray(data) || data[0] !== FORMAT) return undefined
-  const [, attempts, millis, cause, message] = data as Array<unknown>
-  return isCount(attempts) && isTime(millis) && typeof cause === "string" && message instanceof Uint8Array
-    ? { attempts, millis, cause, message }
-    : undefined
+  DeadLetterCount.of(keys).add(tx, [], 1)
+  tx.set(keys.deadIndexKey, new Uint8Array(0))
 }
 
 const toRow = (keys: QueueKeys, value: Chunks.ChunkedValue): DeadLetterRow => ({
-  id: formatId(keys.dead, value),
-  ...decode(Chunks.bytesIfIntact(value)) ?? {
+  id: formatId(DeadLetterRows.prefixOf(keys), value),
+  ...DeadLetterRows.value.decode(Chunks.bytesIfIntact(value)) ?? {
     attempts: 0,
     millis: 0,
     cause: "this dead letter is corrupt and cannot be decoded. Remove it",
@@ -70,7 +50,7 @@ const toRow = (keys: QueueKeys, value: Chunks.ChunkedValue): DeadLetterRow => ({
 
 /** Returns whether a value is a well-formed dead letter id. */
 export const isId = (keys: QueueKeys, id: unknown): id is string =>
-  typeof id === "string" && rangeForId(keys.dead, id) !== undefined
+  typeof id === "string" && rangeForId(DeadLetterRows.prefixOf(keys), id) !== undefined
 
 /** Returns at most `limit` dead letters, oldest first, starting after the id `after` if it is given. */
 export const peek = (
@@ -79,12 +59,9 @@ export const peek = (
   limit: number,
   after: string | undefined
 ): Effect.Effect<ReadonlyArray<DeadLetterRow>> => {
-  const { begin, end } = Tuple.range([], keys.dead)
-  const from = after === undefined ? undefined : rangeForId(keys.dead, after)?.end
-  return Effect.map(
-    Chunks.peek(tx, { begin: from ?? begin, end }, limit),
-    (values) => values.map((value) => toRow(keys, value))
-  )
+  const rows = DeadLetterRows.of(keys)
+  const range = rows.bounds({ begin: after === undefined ? undefined : rangeForId(rows.prefix, after)?.end })
+  return Effect.map(Chunks.peek(tx, range, limit), (values) => values.map((value) => toRow(keys, value)))
 }
 
 /** Removes a dead letter and returns it. Returns `undefined` if the id does not exist. */
@@ -93,15 +70,14 @@ export const remove = (
   keys: QueueKeys,
   id: string
 ): Effect.Effect<DeadLetterRow | undefined> =>
-  Effect.flatMap(findById(tx, keys.dead, id), (value) => {
+  Effect.flatMap(findById(tx, DeadLetterRows.prefixOf(keys), id), (value) => {
     if (value === undefined) return Effect.undefined
     for (const key of value.keys) tx.clear(key)
-    const { begin, end } = Tuple.range([], keys.dead)
     // Delete the counter together with the last dead letter. Look for a remaining dead letter instead of reading the
     // counter, because that read would conflict with every transaction that adds a dead letter.
-    return Effect.map(tx.getRange(begin, end, { limit: 1 }), (others) => {
-      if (others.length === 0) Queue.clearDeadCount(tx, keys)
-      else tx.add(keys.deadCount, Counters.MINUS_ONE)
+    return Effect.map(DeadLetterRows.of(keys).has(tx, []), (hasOthers) => {
+      if (!hasOthers) Queue.clearDeadCount(tx, keys)
+      else DeadLetterCount.of(keys).add(tx, [], -1)
       return toRow(keys, value)
     })
   })
@@ -136,7 +112,6 @@ export const requeueBatch = (tx: Attempt, keys: QueueKeys, maxVersion: bigint): 
 
 /** Removes all dead letters. */
 export const purge = (tx: Attempt, keys: QueueKeys): void => {
-  const { begin, end } = Tuple.range([], keys.dead)
-  tx.clearRange(begin, end)
+  DeadLetterRows.of(keys).clear(tx, [])
   Queue.clearDeadCount(tx, keys)
 }

@@ -1,27 +1,80 @@
 /** The keys of a server's queue and dead letters, and the opaque reference through which `DgenQueue` finds them. */
 import type * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
 import type { KeyRange } from "../../Tuple.ts"
+import { ServerSpace } from "../server/storage/spaces.ts"
+import * as Key from "../table/key.ts"
+import * as Table from "../table/table.ts"
+import * as Value from "../table/value.ts"
+import { isCount, isTime } from "../tenant/limits.ts"
 import type { Attempt } from "../transaction/attempt.ts"
+import * as Envelopes from "./envelope.ts"
+import { decodeHeader } from "./itemHeader.ts"
 
-export interface QueueKeys {
-  /** Prefix of the items. Each item is a chunked value under its versionstamp. */
+/** The value is the item with its header. Consumers decode the message later, so that they can report its damage. */
+export const QueueItems = Table.make(ServerSpace, "item", {
+  key: [Key.versionstamp],
+  value: Value.chunked(
+    Value.explained<Uint8Array>(
+      (item) => item,
+      (item) => Result.map(Envelopes.decode(item.subarray(decodeHeader(item).length)), () => item)
+    )
+  ),
+  about: "Queued messages, in commit order, each with its attempts and its last error."
+})
+
+export const Enqueued = Table.make(ServerSpace, "push", {
+  key: [],
+  value: Value.counter,
+  about: "The counter of enqueued messages.",
+  isHot: true
+})
+
+export const Dequeued = Table.make(ServerSpace, "pop", {
+  key: [],
+  value: Value.counter,
+  about: "The counter of dequeued messages.",
+  isHot: true
+})
+
+const DeadLetter = Value.fields(
+  {
+    attempts: Schema.declare(isCount),
+    millis: Schema.declare(isTime),
+    cause: Schema.String,
+    message: Schema.Uint8Array
+  },
+  { format: 1 }
+)
+
+export const DeadLetterRows = Table.make(ServerSpace, "dead", {
+  key: [Key.versionstamp],
+  value: Value.chunked(DeadLetter),
+  about: "Dead letters, in the order in which they left the queue."
+})
+
+export const DeadLetterCount = Table.make(ServerSpace, "deadCount", {
+  key: [],
+  value: Value.counter,
+  about: "The number of dead letters."
+})
+
+export interface QueueKeys extends Table.Instance<typeof ServerSpace> {
+  /** The prefix and the range of `QueueItems`. */
   readonly items: Uint8Array
   readonly allItems: KeyRange
-  /** Counters of enqueued and dequeued messages. */
+  /** The keys of `Enqueued` and `Dequeued`. */
   readonly push: Uint8Array
   readonly pop: Uint8Array
-  /** Prefix of the dead letters. Their keys have the same form as item keys. */
-  readonly dead: Uint8Array
-  /** Counter of dead letters. */
-  readonly deadCount: Uint8Array
-  /** A key that exists while the queue has dead letters, in an index of such queues. */
-  readonly deadIndexKey?: Uint8Array
+  /** The server's key in `DeadIndex`. */
+  readonly deadIndexKey: Uint8Array
   /**
    * Counts the dequeued messages that the queue length still includes, such as the message of a running locked
-   * handler. Uses a snapshot read. Absent if the queue never has such messages.
+   * handler. Uses a snapshot read.
    */
-  readonly countDetached?: (tx: Attempt) => Effect.Effect<number>
+  readonly countDetached: (tx: Attempt) => Effect.Effect<number>
   /** Runs when a message is removed without being handled. Without `message`, all messages are removed. */
   readonly onRemove: (tx: Attempt, message?: Uint8Array) => void
   /** Runs after messages were dequeued by code other than the queue's consumer. */

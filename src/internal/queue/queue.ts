@@ -11,7 +11,7 @@
 import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../Backend.ts"
 import type { Transaction } from "../../Transaction.ts"
-import * as Tuple from "../../Tuple.ts"
+import type * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Counters from "../encoding/counters.ts"
 import { allReads } from "../runtime/eager.ts"
@@ -19,7 +19,7 @@ import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "../transaction/chunks.ts"
 import { findById, stampOf } from "./ids.ts"
 import { decodeHeader, type ItemHeader, withHeader } from "./itemHeader.ts"
-import type { QueueKeys } from "./layout.ts"
+import { DeadLetterCount, DeadLetterRows, QueueItems, type QueueKeys } from "./layout.ts"
 
 export interface Item extends Chunks.ChunkedValue, ItemHeader {
   /** The versionstamp in the item's keys, or all zeros if the key is invalid. */
@@ -131,7 +131,7 @@ export const length = (tx: Attempt, keys: QueueKeys): Effect.Effect<number> =>
     allReads([
       tx.get(keys.push, true),
       tx.get(keys.pop, true),
-      keys.countDetached?.(tx) ?? Effect.succeed(0)
+      keys.countDetached(tx)
     ]),
     ([pushed, popped, detached]) => Number(Counters.decodeBigInt(pushed) - Counters.decodeBigInt(popped)) + detached
   )
@@ -173,17 +173,15 @@ export const updateHeader = (
 }
 
 /** Deletes the keys that exist only while the queue has dead letters. */
-export const clearDeadCount = (tx: Attempt, { deadCount, deadIndexKey }: QueueKeys): void => {
-  tx.clear(deadCount)
-  if (deadIndexKey !== undefined) tx.clear(deadIndexKey)
+export const clearDeadCount = (tx: Attempt, keys: QueueKeys): void => {
+  DeadLetterCount.of(keys).clear(tx, [])
+  tx.clear(keys.deadIndexKey)
 }
 
 /** Removes all items, dead letters and counters. */
 export const remove = (tx: Attempt, keys: QueueKeys): void => {
-  for (const prefix of [keys.items, keys.dead]) {
-    const { begin, end } = Tuple.range([], prefix)
-    tx.clearRange(begin, end)
-  }
+  QueueItems.of(keys).clear(tx, [])
+  DeadLetterRows.of(keys).clear(tx, [])
   for (const key of [keys.push, keys.pop]) tx.clear(key)
   clearDeadCount(tx, keys)
   keys.onRemove(tx)

@@ -18,6 +18,7 @@ import * as Bytes from "../encoding/bytes.ts"
 import { validateFilterOptions } from "../encoding/filterOptions.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
 import { BatchSize } from "../runtime/batchSize.ts"
+import * as Table from "../table/table.ts"
 import { recordMetric } from "../telemetry/defects.ts"
 import { traced } from "../telemetry/tracing.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "../tenant/service.ts"
@@ -30,9 +31,10 @@ import type { InvalidOption } from "./definition/errors.ts"
 import { invalidOption } from "./definition/parse.ts"
 import { getServerMetrics } from "./dispatch/metrics.ts"
 import {
-  decodeBackfill,
-  decodeProblem,
-  IndexLayout,
+  type IndexLayout,
+  IndexProblems,
+  IndexSpace,
+  readBackfill,
   readCatalog,
   ServerEntries,
   writeBackfill
@@ -44,7 +46,7 @@ import { cleanKilledLog } from "./storage/eventRemoval.ts"
 import { ServerKeys, serversPrefix, validateTuid } from "./storage/layout.ts"
 import { limitLog } from "./storage/notificationLog.ts"
 import { eraseProjectionErrors } from "./storage/projectionRows.ts"
-import { decodeIndexTuid, getIndexKeys, SHARD_COUNT } from "./storage/readyIndex.ts"
+import { decodeIndexTuid, getIndexKeys, ServerList, shardPrefixes } from "./storage/readyIndex.ts"
 
 /** Invariant 3. */
 const MAX_PASSES = 3
@@ -65,12 +67,11 @@ interface Scan extends Tuple.KeyRange {
 
 /** Invariant 2. */
 const makeScans = Effect.fnUntraced(function*(tx: Attempt, name: string, prefix: Tuple.Tuple) {
-  const indexes = getIndexKeys(tx.prefix, name)
   const parents = [
     Tuple.pack([name], serversPrefix(tx.prefix)),
     getEventKeys(tx.prefix, name).logs,
     ...yield* outboxTuidPrefixes(tx, name),
-    ...Array.from({ length: SHARD_COUNT }, (_, shard) => indexes.shardPrefix(shard))
+    ...shardPrefixes(getIndexKeys(tx.prefix, name))
   ]
   const scans = parents.map((parent): Scan => ({ parent, ...Ranges.nestedSubtree(prefix, parent) }))
   return yield* Effect.filter(
@@ -134,12 +135,12 @@ const purgeAll = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string
 
 /** Moves the position of a backfill or a drop to the server before the prefix, if it names a purged server. */
 const rewindScan = Effect.fnUntraced(function*(tx: Attempt, name: string, layout: IndexLayout, prefix: Tuple.Tuple) {
-  const position = yield* tx.get(layout.backfill)
-  const last = position && decodeBackfill(position)
+  const last = (yield* readBackfill(tx, layout))?.last
   if (last === undefined || !Ranges.inSubtree(Tuple.pack(last), Tuple.pack(prefix))) return
-  const { list } = getIndexKeys(tx.prefix, name)
-  const [previous] = yield* tx.getRange(list, Ranges.nestedSubtree(prefix, list).begin, { limit: 1, reverse: true })
-  writeBackfill(tx, layout, previous && decodeIndexTuid(previous.key, list, 0))
+  const servers = ServerList.in(tx.prefix, [name])
+  const end = Ranges.nestedSubtree(prefix, servers.prefix).begin
+  const [previous] = yield* servers.range(tx, { end, limit: 1, reverse: true })
+  writeBackfill(tx, layout, previous?.key?.[0])
 })
 
 /**
@@ -149,23 +150,20 @@ const rewindScan = Effect.fnUntraced(function*(tx: Attempt, name: string, layout
 const cleanIndexes = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, prefix: Tuple.Tuple) {
   const packedPrefix = Tuple.pack(prefix)
   for (const { id } of yield* transact(tenant, withAttempt((tx) => readCatalog(tx, name, true)))) {
-    const layout = new IndexLayout(tenant.prefix, name, id)
-    const { problems } = layout
+    const layout = IndexSpace.at(tenant.prefix, [name, id])
     yield* transact(tenant, withAttempt((tx) => rewindScan(tx, name, layout, prefix)))
-    const page = Effect.fnUntraced(function*(tx: Attempt, begin: Uint8Array) {
-      const rows = yield* tx.getRange(begin, Ranges.endOf(problems), { limit: PROBLEMS_PER_PAGE })
-      for (const { key, value } of rows) {
-        const [tuid, holder] = [decodeIndexTuid(key, problems, 0), decodeProblem(value)?.holder]
-        if (tuid === undefined || holder === undefined || !Ranges.inSubtree(Tuple.pack(holder), packedPrefix)) continue
-        tx.clear(key)
+    const cleanPage = Effect.fnUntraced(function*(tx: Attempt, cursor: string | undefined) {
+      const page = yield* IndexProblems.of(layout).page(tx, { cursor, limit: PROBLEMS_PER_PAGE, snapshot: false })
+      for (const { key: [tuid], rawKey, value: { holder } } of page.items.filter(Table.isIntact)) {
+        if (holder === undefined || !Ranges.inSubtree(Tuple.pack(holder), packedPrefix)) continue
+        tx.clear(rawKey)
         new ServerEntries(tx, new ServerKeys(tx.prefix, tuid, { name, hosted: true }), id).mark()
       }
-      return rows.length < PROBLEMS_PER_PAGE ? undefined : Bytes.keyAfter(rows.at(-1)!.key)
+      return page.cursor
     })
-    for (let begin: Uint8Array | undefined = problems; begin !== undefined;) {
-      const current: Uint8Array = begin
-      begin = yield* transact(tenant, withAttempt((tx) => page(tx, current)))
-    }
+    let cursor: string | undefined
+    do cursor = yield* transact(tenant, withAttempt((tx) => cleanPage(tx, cursor)))
+    while (cursor !== undefined)
   }
 })
 

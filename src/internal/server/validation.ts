@@ -7,6 +7,7 @@ import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import type * as Tuple from "../../Tuple.ts"
 import { formatValue } from "../diagnostics/formatValue.ts"
+import * as Cursor from "../encoding/cursor.ts"
 import { validateFilterOptions } from "../encoding/filterOptions.ts"
 import * as Rules from "../encoding/options.ts"
 import { durationToMillis } from "../encoding/timeInput.ts"
@@ -18,7 +19,7 @@ import { InvalidTuid } from "./definition/errors.ts"
 import * as Model from "./definition/model.ts"
 import type { Address, HostOptions, Options } from "./definition/options.ts"
 import { invalidOption, parseOptions } from "./definition/parse.ts"
-import { isListCursor, type ListQuery } from "./lifecycle/list.ts"
+import { type ListQuery } from "./lifecycle/list.ts"
 import { validateTuid } from "./storage/layout.ts"
 
 /** Default timeout of a call, the same as in Erlang. */
@@ -100,8 +101,8 @@ export const checkListOptions = (server: string, options: unknown = {}): Effect.
     const { cursor, prefix } = options as ListQuery
     const problem = prefix === undefined ? undefined : validateTuid(prefix)
     if (problem !== undefined) return invalidOption(server, "prefix", `must be a tuple: ${problem}`)
-    if (cursor !== undefined && !isListCursor(cursor)) {
-      return invalidOption(server, "cursor", "must be the cursor of a previous page")
+    if (cursor !== undefined && !Cursor.isCursor(cursor)) {
+      return invalidOption(server, "cursor", `must be ${Cursor.EXPECTED}`)
     }
     return Effect.succeed({ prefix, cursor, limit })
   })

@@ -74,7 +74,7 @@ export interface Shape<V> {
 }
 
 const UNKNOWN_KEY = { kind: "unknown", problem: "its key is invalid" } as const
-const UNREADABLE = { kind: "unreadable", problem: "it cannot be decoded" } as const
+const unreadable = (problem = "it cannot be decoded") => ({ kind: "unreadable", problem }) as const
 
 export class Rows<K extends Tuple.Tuple, V> {
   readonly table: Shape<V>
@@ -133,7 +133,7 @@ export class Rows<K extends Tuple.Tuple, V> {
     }
     const value = this.table.value.decode(bytes)
     return value === undefined
-      ? { key, value: undefined, damage: UNREADABLE, rawKey, chunkKeys }
+      ? { key, value: undefined, damage: unreadable(this.table.value.explain?.(bytes)), rawKey, chunkKeys }
       : { key, value, damage: undefined, rawKey, chunkKeys }
   }
 

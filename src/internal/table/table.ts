@@ -200,7 +200,7 @@ export class Table<S extends AnySpace, K extends Tuple.Tuple, V> implements Shap
 
   /** Returns the cached prefix. In a table without key columns, it is the key of the only row. */
   prefixOf(instance: Instance<S>): Uint8Array {
-    const prefixes = instance.tablePrefixes ??= Array.from({ length: this.space.tableCount })
+    const prefixes = instance.tablePrefixes ??= Array<undefined>(this.space.tableCount)
     return prefixes[this.#position] ??= this.#pack(instance.prefix)
   }
 

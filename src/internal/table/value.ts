@@ -11,6 +11,8 @@ export interface Codec<A> {
   encode(value: A): Uint8Array
   /** Returns `undefined` if the bytes are damaged. It never throws. */
   decode(bytes: Uint8Array): A | undefined
+  /** Says what is wrong with bytes that `decode` rejects. */
+  readonly explain?: (bytes: Uint8Array) => string | undefined
   readonly isChunked?: true
 }
 
@@ -19,6 +21,16 @@ export const custom = <A>(
   encode: (value: A) => Uint8Array,
   decode: (bytes: Uint8Array) => A | undefined
 ): Codec<A> => ({ encode, decode })
+
+/** Like `custom`, for a decoder that describes the damage. */
+export const explained = <A>(
+  encode: (value: A) => Uint8Array,
+  decode: (bytes: Uint8Array) => Result.Result<A, string>
+): Codec<A> => ({
+  encode,
+  decode: (bytes) => Result.getOrUndefined(decode(bytes)),
+  explain: (bytes) => Result.getOrUndefined(Result.flip(decode(bytes)))
+})
 
 /** Any bytes, such as those of a watch key. */
 export const bytes: Codec<Uint8Array> = custom((value) => value, (value) => value)

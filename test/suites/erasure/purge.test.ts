@@ -1,19 +1,11 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, identity, Layer, Schedule, Schema, Stream } from "effect"
 import { Admin, BackendError, DgenServer, Tenant, type Tuple } from "effect-dgen"
-import { decodeBackfill, IndexLayout, writeBackfill } from "../../../src/internal/server/indexes/storage.ts"
+import { IndexSpace, readBackfill, writeBackfill } from "../../../src/internal/server/indexes/storage.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { withAttempt } from "../../../src/internal/transaction/service.ts"
 import { accounts } from "../host/accounts.ts"
-import {
-  failureOf,
-  inTenant,
-  interceptedTenant,
-  makeTests,
-  otherTenantLayer,
-  rowsUnder,
-  until
-} from "../server/support.ts"
+import { failureOf, inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { layerTickets, rowsContaining, Ticket } from "./tickets.ts"
 
@@ -253,11 +245,11 @@ storeSuite((store, backend) => {
       Effect.gen(function*() {
         const fill = (customer: string) => Effect.tap(ticket(customer), (open) => open.call("Comment", customer))
         yield* Effect.provide(Effect.forEach(["abe", ADA, "zoe"], fill), layerTickets())
-        const layout = new IndexLayout((yield* CurrentTenant).prefix, "Ticket", "text@1")
+        const layout = IndexSpace.at((yield* CurrentTenant).prefix, ["Ticket", "text@1"])
         yield* Tenant.transact(withAttempt((tx) => Effect.sync(() => writeBackfill(tx, layout, [ADA]))))
         yield* purgeAda
         yield* assertErased
-        assert.deepStrictEqual(decodeBackfill((yield* rowsUnder(layout.pending))[0]!.value), ["abe"])
+        assert.deepStrictEqual((yield* Tenant.transact(withAttempt((tx) => readBackfill(tx, layout))))?.last, ["abe"])
       })
     )
 

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Redacted, Schema } from "effect"
 import { Admin, DgenServer, Tenant, Tuple } from "effect-dgen"
-import { getEventLogKeys } from "../../../src/internal/server/storage/eventLayout.ts"
+import { EventBodies, getEventLogKeys } from "../../../src/internal/server/storage/eventLayout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { makeTests, otherTenantLayer, overwrite, rowsUnder } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
@@ -56,7 +56,10 @@ storeSuite((store, backend) =>
       Effect.gen(function*() {
         yield* append(["large".repeat(40_000)])
         const log = getEventLogKeys((yield* CurrentTenant).prefix, "Chat", tuid)
-        const rows = yield* Effect.forEach([log.events, log.bodies, log.shared.order, log.head], rowsUnder)
+        const rows = yield* Effect.forEach(
+          [log.events, EventBodies.prefixOf(log), log.shared.order, log.head],
+          rowsUnder
+        )
         const [event, chunk, order, head] = rows.map(([first]) => first!)
         const junk = Uint8Array.of(1)
         for (
@@ -78,7 +81,7 @@ storeSuite((store, backend) =>
         }
         assert.deepStrictEqual(yield* findings, [])
         yield* overwrite([{ op: "set", key: Tuple.pack(["stray"], log.prefix), value: junk }])
-        assert.deepStrictEqual(yield* findings, ["unknown: unknown key in the event log"])
+        assert.deepStrictEqual(yield* findings, [`unknown: unknown key ["log",${JSON.stringify(tuid)},"stray"]`])
       })
     )
   })

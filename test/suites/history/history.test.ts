@@ -3,6 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Redacted, Schema, Stream } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
+import { History } from "../../../src/internal/server/storage/history.ts"
 import {
   inTenant,
   interceptedTenant,
@@ -17,7 +18,7 @@ import {
 import { storeSuite } from "../store.ts"
 import { at, historyPage, shown, summary, till } from "./till.ts"
 
-const rows = Effect.flatMap(serverKeys(at.tuid, "Till"), ({ history }) => rowsUnder(history))
+const rows = Effect.flatMap(serverKeys(at.tuid, "Till"), (keys) => rowsUnder(History.prefixOf(keys)))
 const findings = Stream.runCollect(Admin.tenants.check())
 const amounts = Effect.map(historyPage(), ({ items }) => items.map(shown))
 const range = (count: number) => Array.from({ length: count }, (_, index) => index + 1)
@@ -201,7 +202,7 @@ storeSuite((store, backend) =>
     test(
       "a history costs no commit, and a definition without one neither reads nor writes its keys",
       Effect.gen(function*() {
-        const { history } = yield* serverKeys(at.tuid, "Till")
+        const history = History.prefixOf(yield* serverKeys(at.tuid, "Till"))
         const isHistory = (key: Uint8Array) => Buffer.from(key).includes(Buffer.from(history))
         const measure = (length: number) =>
           Effect.gen(function*() {

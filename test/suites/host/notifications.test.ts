@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
 import { type Backend, DgenServer, Tuple } from "effect-dgen"
-import { getIndexKeys } from "../../../src/internal/server/storage/readyIndex.ts"
+import { ReadyMarkers } from "../../../src/internal/server/storage/readyIndex.ts"
 import { Process } from "../../../src/internal/tenant/processTables.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import {
@@ -71,7 +71,7 @@ storeSuite((name, backend) => {
         yield* inTenant(yield* otherTenantLayer)(host())
         const client = yield* meter(1)
         for (const n of range(10)) assert.strictEqual(yield* client.call("Add"), n + 1)
-        const { ready } = getIndexKeys((yield* CurrentTenant).prefix, "Meter")
+        const ready = ReadyMarkers.in((yield* CurrentTenant).prefix, ["Meter"]).prefix
         yield* until(rowsUnder(ready), (rows) => rows.length === 0)
         yield* until(rowsUnder(yield* replyLog), (rows) => rows.length === 0)
         assert.sameMembers([...new Set((yield* scan(["Meter", 1])).map(([part]) => part))], ["header", "state"])

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Context, Deferred, Duration, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
 import { Admin, DgenServer, Tenant, type Tuple } from "effect-dgen"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
-import { IndexKeys } from "../../../src/internal/server/storage/readyIndex.ts"
+import { ReadyMarkers } from "../../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { failWithDefect } from "../../support/defects.ts"
 import {
@@ -76,7 +76,7 @@ const host = (options?: DgenServer.HostOptions, pay?: Effect.Effect<void>) =>
     return { context, close: Scope.close(scope, Exit.void) }
   })
 
-const readyMarkers = Effect.flatMap(CurrentTenant, ({ prefix }) => rowsUnder(new IndexKeys(prefix, "Cart").ready))
+const readyMarkers = Effect.flatMap(CurrentTenant, ({ prefix }) => rowsUnder(ReadyMarkers.in(prefix, ["Cart"]).prefix))
 
 const untilIdle = until(readyMarkers, (rows) => rows.length === 0)
 
@@ -235,7 +235,7 @@ storeSuite((name, backend) => {
       "a message that is sent while the ready marker is being cleared is not lost",
       Effect.gen(function*() {
         const { prefix } = yield* CurrentTenant
-        const readyPrefix = Buffer.from(new IndexKeys(prefix, "Cart").ready)
+        const readyPrefix = Buffer.from(ReadyMarkers.in(prefix, ["Cart"]).prefix)
         const cart = yield* Cart.client(address)
         let sent = 0
         const intercepted = yield* interceptedTenant({
@@ -307,7 +307,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const { prefix } = yield* CurrentTenant
         const keys = yield* serverKeys(address.tuid, "Cart")
-        const { ready } = new IndexKeys(prefix, "Cart")
+        const ready = ReadyMarkers.in(prefix, ["Cart"]).prefix
         const locked = yield* Deferred.make<void>()
         const crashingHost = yield* host(
           { shutdownGrace: 1 },

@@ -2,7 +2,8 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
-import { IndexKeys } from "../../../src/internal/server/storage/readyIndex.ts"
+import { Alarms } from "../../../src/internal/server/storage/alarmIndex.ts"
+import { IndexKeys, ReadyMarkers, ServerList } from "../../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import {
   failureOf,
@@ -70,7 +71,8 @@ const host = (pay: Effect.Effect<void> = Effect.void) =>
   ))
 
 const indexes = Effect.flatMap(CurrentTenant, ({ prefix }) => {
-  const { list, alarms, ready } = new IndexKeys(prefix, "Order")
+  const indexes = new IndexKeys(prefix, "Order")
+  const [list, alarms, ready] = [ServerList.prefixOf(indexes), Alarms.prefixOf(indexes), ReadyMarkers.prefixOf(indexes)]
   return Effect.map(Effect.all([list, alarms, ready].map(rowsUnder)), (rows) => rows.map((index) => index.length))
 })
 

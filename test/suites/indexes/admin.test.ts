@@ -103,10 +103,22 @@ storeSuite((name, backend) => {
         yield* Effect.all([lose("entry", "ada"), lose("indexKey", "bob"), lose("mark", "eve")])
         const found = yield* findings
         assert.deepStrictEqual(found.map(({ kind, subject }) => `${kind} ${subject}`), [
+          "orphan User",
           "missing User [\"ada\"]",
-          "missing User [\"eve\"]",
-          "orphan User"
+          "missing User [\"eve\"]"
         ])
+        assert.notInclude(JSON.stringify(found), "secret")
+      })
+    )
+
+    test(
+      "the consistency check reports a damaged key of an index without showing the index key",
+      Effect.gen(function*() {
+        yield* Current.write("ada", "ada-secret")
+        const rows = (yield* rowsWith("email@1")).filter(({ key }) => Buffer.from(key).includes("secret"))
+        yield* overwrite(rows.map(({ key, value }) => ({ op: "set", key: Tuple.pack(["stray"], key), value })))
+        const found = yield* findings
+        assert.deepStrictEqual(found.map(({ kind }) => kind), ["unknown", "unknown"])
         assert.notInclude(JSON.stringify(found), "secret")
       })
     )

@@ -5,6 +5,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Fiber, Schema } from "effect"
 import { Admin, DgenQueue, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../../src/internal/encoding/codec.ts"
+import { DeadLetterRows } from "../../../src/internal/queue/layout.ts"
 import { Process } from "../../../src/internal/tenant/processTables.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
@@ -120,7 +121,7 @@ storeSuite((name, backend) => {
       live(
         `a corrupt dead letter (${label}) is listed and can be removed`,
         Effect.gen(function*() {
-          const { dead } = yield* serverKeys(tuid)
+          const dead = DeadLetterRows.prefixOf(yield* serverKeys(tuid))
           yield* put(Tuple.pack([first, 1, 1], dead), packValue(data))
           const queue = Ledger.queue({ tuid })
           const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items

@@ -4,7 +4,9 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, DateTime, Effect, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
+import { Alarms } from "../../../src/internal/server/storage/alarmIndex.ts"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
+import { TimerIds, Timers } from "../../../src/internal/server/timers/storage.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, rowsUnder, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
@@ -71,7 +73,11 @@ const kinds = {
 const timerRows = (hosted: boolean) =>
   Effect.flatMap(CurrentTenant, ({ prefix }) => {
     const keys = new ServerKeys(prefix, tuid, { name: hosted ? "Hosted" : "Started", hosted })
-    return Effect.all([rowsUnder(keys.timers), rowsUnder(keys.timerIds), rowsUnder(keys.ref.indexes.alarms)])
+    return Effect.all([
+      rowsUnder(Timers.prefixOf(keys)),
+      rowsUnder(TimerIds.prefixOf(keys)),
+      rowsUnder(Alarms.prefixOf(keys.ref.indexes))
+    ])
   })
 
 storeSuite((name, backend) => {

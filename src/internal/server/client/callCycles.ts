@@ -17,11 +17,12 @@ import { toLatin1 } from "../../encoding/bytes.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { cappedBackoff } from "../../runtime/backgroundLoop.ts"
 import { allReads } from "../../runtime/eager.ts"
+import * as Table from "../../table/table.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { type Address, formatTuid, ServerKeys } from "../storage/layout.ts"
+import { type Address, formatTuid, ServerKeys, WaitingMarkers } from "../storage/layout.ts"
 import type { ServerExecution } from "./reentrancy.ts"
 import { callOriginOf } from "./replyDelivery.ts"
 import type { ClientTarget } from "./target.ts"
@@ -55,11 +56,10 @@ const formatAddress = ({ name, tuid }: Address): string => `${name} ${formatTuid
 /** Reads the servers that wait for a call to `callee`. */
 const readWaiters = (tx: Attempt, callee: Waiter): Effect.Effect<ReadonlyArray<Waiter>> => {
   const keys = new ServerKeys(tx.prefix, callee.tuid, { name: callee.name, hosted: false })
-  const { begin, end } = Tuple.range([], keys.waiting)
   // The newest markers come first, because the oldest are the most likely to be stale.
-  const markers = tx.getRange(begin, end, { limit: MAX_MARKERS_PER_SERVER, reverse: true, snapshot: true })
+  const markers = WaitingMarkers.of(keys).range(tx, { limit: MAX_MARKERS_PER_SERVER, reverse: true, snapshot: true })
   return Effect.map(markers, (rows) =>
-    rows.flatMap(({ value }) => {
+    rows.filter(Table.isIntact).flatMap(({ value }) => {
       const [name, tuid, tag] = unpackOrEmpty(callOriginOf(value))
       return typeof name === "string" && Array.isArray(tuid)
         ? [{ name, tuid, calls: [`"${formatValue(tag)}" on ${formatAddress(callee)}`, ...callee.calls] }]

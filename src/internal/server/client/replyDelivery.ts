@@ -9,14 +9,13 @@
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
-import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { Caller } from "../../queue/envelope.ts"
 import { CurrentPendingReplies, writeReply } from "../../tenant/pendingReplies.ts"
 import { CurrentProcessHeartbeat } from "../../tenant/processHeartbeat.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import type { ServerKeys } from "../storage/layout.ts"
+import { type ServerKeys, WaitingMarkers } from "../storage/layout.ts"
 import { scheduleMarkerExpiry } from "../storage/markerExpiry.ts"
 
 /**
@@ -75,13 +74,11 @@ export const markDeferred = (tx: Attempt, keys: ServerKeys, caller: Caller): Eff
 }
 
 /** Reads the waiting markers of the calls that await a deferred reply. */
-export const readDeferredCalls = (tx: Attempt, keys: ServerKeys): Effect.Effect<ReadonlyArray<KeyValue>> => {
-  const { begin, end } = Tuple.range([], keys.waiting)
-  return Effect.map(
-    tx.getRange(begin, end, { limit: MAX_WAITING_MARKERS }),
-    (rows) => rows.filter(({ value }) => value[0] === DEFERRED[0])
+export const readDeferredCalls = (tx: Attempt, keys: ServerKeys) =>
+  Effect.map(
+    WaitingMarkers.of(keys).range(tx, { limit: MAX_WAITING_MARKERS }),
+    (rows) => rows.filter(({ value }) => value?.[0] === DEFERRED[0])
   )
-}
 
 /** Registers the caller of the direct message that this transaction handles next, if it has one (invariant 2). */
 export const registerInlineCall = (tx: Attempt, caller: Caller | undefined): void => {

@@ -37,7 +37,7 @@ import { acquireOutboxWorker } from "../outbox/worker.ts"
 import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
 import { initialHeader, latestStateVersion, type ServerHeader } from "../storage/header.ts"
 import type { ServerKeys } from "../storage/layout.ts"
-import { clearingLoadFailure, recordLoadFailure } from "../storage/loadFailure.ts"
+import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../storage/loadFailure.ts"
 import { writeManifest } from "../storage/manifest.ts"
 import { addToList, decodeHeader, readState, withServerIdentity, writeHeader } from "../storage/state.ts"
 import { checkGrowth } from "../storage/stateSize.ts"
@@ -67,7 +67,7 @@ const initialise = Effect.fnUntraced(function*(
   const keys = initial.tuid === undefined
     ? defaultKeys
     : yield* Clients.makeServerKeys(definition, tenant, initial.tuid)
-  const [bytes] = yield* allReads([tx.get(keys.header), tx.prefetch(() => [keys.ref.loadFailureKey])])
+  const [bytes] = yield* allReads([tx.get(keys.header), tx.prefetch(() => [loadFailureKey(keys)])])
   const header = bytes === undefined ? undefined : yield* decodeHeader(bytes)
   const remember = (error: Error) => Effect.sync(() => onLoadFailure?.(keys, error, header!.version))
   const load: Effect.Effect<unknown, StateCodec.StateError, Transaction> = header === undefined || options.reset

@@ -34,9 +34,10 @@ import { Occupancy } from "../client/occupancy.ts"
 import type { ClientTarget } from "../client/target.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Options, SideEffectHandlers } from "../definition/model.ts"
+import { Catalogs } from "../indexes/storage.ts"
 import * as Header from "../storage/header.ts"
 import { serverIdentity } from "../storage/layout.ts"
-import { clearingLoadFailure, recordLoadFailure } from "../storage/loadFailure.ts"
+import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../storage/loadFailure.ts"
 import { addToList, decodeHeader, OutdatedState, readState, writeHeader } from "../storage/state.ts"
 import { checkGrowth, writeMigrated } from "../storage/stateSize.ts"
 import { resetGauges } from "./gauges.ts"
@@ -271,7 +272,7 @@ export const prefetchState = ({ cache, isCacheContended, keys }: ServerInstance,
   cache === undefined || isCacheContended
     ? allReads([
       tx.prefetchRows(Tuple.range([], keys.state), MAX_PREFETCHED_ROWS),
-      cache === undefined ? tx.prefetch(() => [keys.ref.indexes.catalog, keys.ref.loadFailureKey]) : Effect.void
+      cache === undefined ? tx.prefetch(() => [Catalogs.prefixOf(keys.ref.indexes), loadFailureKey(keys)]) : Effect.void
     ])
     : Effect.void
 

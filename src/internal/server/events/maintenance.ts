@@ -12,7 +12,6 @@
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { recordMetric } from "../../telemetry/defects.ts"
 import { addIdleCheck } from "../../tenant/idleChecks.ts"
@@ -26,7 +25,7 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import type { WatchLoop } from "../../transaction/watchLoop.ts"
 import type { Definition } from "../definition/model.ts"
-import { type DefinitionEventKeys, getEventKeys } from "../storage/eventLayout.ts"
+import { type DefinitionEventKeys, Floors, getEventKeys } from "../storage/eventLayout.ts"
 import { cleanKilledLogs, findTrimmable, MAX_EVENTS, trimExpired } from "../storage/eventRemoval.ts"
 import { getEventMetrics } from "./metrics.ts"
 
@@ -61,10 +60,10 @@ const trim = Effect.fnUntraced(
 
 /** Describes the events that are due to be deleted, for a test that waits until everything is idle. */
 const describeDueWork = Effect.fnUntraced(function*(tx: Attempt, keys: DefinitionEventKeys, retentionMillis: number) {
-  const killed = yield* tx.getRange(keys.killed, Ranges.endOf(keys.killed), { limit: 1, snapshot: true })
+  const killed = yield* Floors.of(keys).has(tx, [], true)
   const expired = (yield* findTrimmable(tx, keys, retentionMillis + trimIntervalMillis(retentionMillis))).rows
   return [
-    ...killed.length > 0 ? [`${keys.name}: the events of killed servers are being deleted`] : [],
+    ...killed ? [`${keys.name}: the events of killed servers are being deleted`] : [],
     ...expired.length > 0 ? [`${keys.name}: expired events are being deleted`] : []
   ]
 })

@@ -13,14 +13,13 @@ import * as Array from "effect/Array"
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
 import type { Definition } from "../definition/model.ts"
-import { decodeAlarmKey } from "../storage/alarmIndex.ts"
+import { Alarms, dueMillisOf } from "../storage/alarmIndex.ts"
 import { getIndexKeys, type IndexKeys } from "../storage/readyIndex.ts"
 import { fireDueAlarms } from "./dueTimers.ts"
 
@@ -94,14 +93,13 @@ export class AlarmWatcher {
 /** Reads the time of the earliest alarm and the keys of the due alarms. */
 const readAlarms = Effect.fnUntraced(function*(indexes: IndexKeys) {
   const tx = yield* CurrentAttempt
-  const { begin, end } = Tuple.range([], indexes.alarms)
-  const [first] = yield* tx.getRange(begin, end, { limit: 1, snapshot: true })
-  const firstMillis = first === undefined ? Infinity : decodeAlarmKey(first.key, indexes.alarms)
+  const alarms = Alarms.of(indexes)
+  const [first] = yield* alarms.range(tx, { limit: 1, snapshot: true })
+  const firstMillis = first === undefined ? Infinity : dueMillisOf(first)
   if (first === undefined || firstMillis > tx.timeMillis) return { firstMillis, dueKeys: [] }
-  const dueEnd = Tuple.pack([Math.floor(tx.timeMillis) + 1], indexes.alarms)
   // A malformed alarm key counts as due but can sort anywhere in the index.
-  const until = Tuple.compareBytes(first.key, dueEnd) < 0 ? dueEnd : Ranges.endOf(indexes.alarms)
-  const rows = yield* tx.getRange(first.key, until, { limit: MAX_ALARMS_PER_READ, snapshot: true })
-  const dueKeys = rows.map(({ key }) => key).filter((key) => decodeAlarmKey(key, indexes.alarms) <= tx.timeMillis)
-  return { firstMillis, dueKeys }
+  const dueEnd = alarms.pack([Math.floor(tx.timeMillis) + 1])
+  const end = Tuple.compareBytes(first.rawKey, dueEnd) < 0 ? dueEnd : undefined
+  const rows = yield* alarms.range(tx, { begin: first.rawKey, end, limit: MAX_ALARMS_PER_READ, snapshot: true })
+  return { firstMillis, dueKeys: rows.filter((row) => dueMillisOf(row) <= tx.timeMillis).map((row) => row.rawKey) }
 })

@@ -8,10 +8,10 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Behaviour } from "../definition/model.ts"
-import { fireAlarm } from "../storage/alarmIndex.ts"
+import { alarmKey, Alarms, fireAlarm } from "../storage/alarmIndex.ts"
 import * as Header from "../storage/header.ts"
 import { ServerKeys } from "../storage/layout.ts"
-import { decodeIndexTuid, type IndexKeys } from "../storage/readyIndex.ts"
+import { type IndexKeys } from "../storage/readyIndex.ts"
 import { fireDueTimers } from "../timers/fire.ts"
 
 /** Number of bytes after which a transaction stops firing timers and only marks the remaining servers ready. */
@@ -31,30 +31,30 @@ export const fireDueAlarms = Effect.fnUntraced(function*(
   const readOptions = { limit: 2 * alarmKeys.length, snapshot: true }
   const rows = yield* tx.getRange(alarmKeys[0]!, Bytes.keyAfter(alarmKeys.at(-1)!), readOptions)
   const remainingKeys = new Set(rows.map(({ key }) => Bytes.toLatin1(key)))
-  const alarms = alarmKeys.filter((alarmKey) => remainingKeys.has(Bytes.toLatin1(alarmKey))).map((alarmKey) => {
-    tx.addReadConflict(Bytes.singleKeyRange(alarmKey))
-    const tuid = decodeIndexTuid(alarmKey, indexes.alarms, 1)
-    return { alarmKey, keys: tuid && new ServerKeys(tx.prefix, tuid, definition) }
+  const alarms = alarmKeys.filter((entryKey) => remainingKeys.has(Bytes.toLatin1(entryKey))).map((entryKey) => {
+    tx.addReadConflict(Bytes.singleKeyRange(entryKey))
+    const tuid = Alarms.of(indexes).unpack(entryKey)?.[1]
+    return { entryKey, keys: tuid && new ServerKeys(tx.prefix, tuid, definition) }
   })
   yield* tx.prefetch(() => alarms.flatMap(({ keys }) => keys ? [keys.header, keys.alarm] : []))
   let bytes = 0
-  for (const { keys, alarmKey } of alarms) {
+  for (const { keys, entryKey } of alarms) {
     if (keys === undefined) {
-      tx.clear(alarmKey)
+      tx.clear(entryKey)
       continue
     }
     const headerBytes = yield* tx.get(keys.header)
     const isReadable = headerBytes === undefined || Result.isSuccess(Header.decode(headerBytes))
-    if (!isReadable || bytes > MAX_FIRED_BYTES) fireAlarm(tx, keys, alarmKey)
+    if (!isReadable || bytes > MAX_FIRED_BYTES) fireAlarm(tx, keys, entryKey)
     else {
-      tx.clear(alarmKey)
+      tx.clear(entryKey)
       const fired = yield* fireDueTimers({ definition, keys, name: definition.name }, tx, false)
       bytes += fired.bytes
       // Either more timers are due than were fired, or nothing fired because the clock was set back. Mark the server
       // ready and make its alarm overdue, so that its next turn checks the timers and writes the next alarm.
       const dueMillis = Math.min(fired.dueMillis, fired.keysDueMillis)
       if (dueMillis <= tx.timeMillis || fired.processedCount === 0 && dueMillis < Infinity) {
-        fireAlarm(tx, keys, indexes.alarmKey(dueMillis, keys.tuid))
+        fireAlarm(tx, keys, alarmKey(keys.ref, dueMillis))
       }
     }
   }

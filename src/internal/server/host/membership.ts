@@ -4,9 +4,9 @@
  *
  * Owner: one instance per tenant layer. Its fiber runs in the layer's scope while the layer has hosts.
  *
- * 1. A layer with hosts has one row, `<library> "h" <layer>`, with a sequence number that each heartbeat increments, the
+ * 1. A layer with hosts has one row, with a sequence number that each heartbeat increments, the
  *    names and checksums of its definitions, and its timeout. A transaction that adds or deletes a row, or changes its
- *    definitions, also changes the membership version, `<library> "m"`, which every layer watches.
+ *    definitions, also changes the membership version, which every layer watches.
  * 2. A peer is live once this layer has seen its row appear or change. The rows of crashed processes therefore have no
  *    effect on a layer that starts later.
  * 3. A layer deletes the row of a peer that stays unchanged for the timeout in that row. Only the time between this
@@ -27,16 +27,15 @@ import * as Fiber from "effect/Fiber"
 import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
 import * as Semaphore from "effect/Semaphore"
-import type { KeyValue } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
-import { libraryPrefix } from "../../tenant/layout.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import { INSTANCE_ID_BYTES } from "../../tenant/limits.ts"
 import { failedKey } from "../../tenant/registry.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
@@ -103,8 +102,8 @@ interface View {
 
 const INITIAL_VIEW: View = { peers: new Map(), version: undefined, millis: 0, hasJoined: false }
 
-const decodeRow = (bytes: Uint8Array | undefined): Row | undefined => {
-  const data = bytes && Result.getOrUndefined(unpackValue(bytes))
+const decodeRow = (bytes: Uint8Array): Row | undefined => {
+  const data = Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data)) return undefined
   const [sequence, names, timeoutMillis, checksums] = data
   const isTimeout = Number.isFinite(timeoutMillis) && timeoutMillis >= MIN_HEARTBEAT_TIMEOUT_MILLIS
@@ -118,13 +117,29 @@ const decodeRow = (bytes: Uint8Array | undefined): Row | undefined => {
     : undefined
 }
 
+const encodeRow = (row: Row): Uint8Array => packValue([row.sequence, row.names, row.timeoutMillis, row.checksums])
+
+const instanceId = Key.kind<Uint8Array>((id) => id instanceof Uint8Array && id.length === INSTANCE_ID_BYTES)
+
+export const Members = Table.make(Table.Library, "h", {
+  key: [instanceId("process")],
+  value: Value.custom(encodeRow, decodeRow),
+  about: "The heartbeat of a process that runs hosts, and the definitions that it hosts."
+})
+
+export const MembershipVersion = Table.make(Table.Library, "m", {
+  key: [],
+  value: Value.bytes,
+  about: "The membership version, which changes when a host joins or leaves."
+})
+
 const hasPendingPeer = (peers: View["peers"]): boolean => [...peers.values()].some((peer) => !peer.isLive)
 
 /** One tenant layer's view of the tenant's live hosts. */
 export class Membership {
   readonly #tenant: TenantRuntime
   readonly #selfId: string
-  readonly #prefix: Uint8Array
+  readonly #members: Table.Rows<readonly [Uint8Array], Row>
   readonly #versionKey: Uint8Array
   /** This layer's hosts by definition name. */
   readonly #hosts = new Map<string, OwnHost>()
@@ -136,8 +151,8 @@ export class Membership {
   private constructor(tenant: TenantRuntime) {
     this.#tenant = tenant
     this.#selfId = Bytes.toLatin1(tenant.instance)
-    this.#prefix = Tuple.pack(["h"], libraryPrefix(tenant.prefix))
-    this.#versionKey = Tuple.pack(["m"], libraryPrefix(tenant.prefix))
+    this.#members = Members.in(tenant.prefix, [])
+    this.#versionKey = MembershipVersion.in(tenant.prefix, []).prefix
   }
 
   /** Returns the tenant layer's membership, creating it on first use. */
@@ -196,10 +211,6 @@ export class Membership {
 
   // --- internal ---
 
-  #key(id: string): Uint8Array {
-    return Tuple.pack([Bytes.fromLatin1(id)], this.#prefix)
-  }
-
   /** The timeout that this layer publishes. Its hosts share one event loop, so the longest of theirs applies. */
   get #timeoutMillis(): number {
     return Math.max(...Array.from(this.#hosts.values(), (host) => host.timeoutMillis))
@@ -247,7 +258,7 @@ export class Membership {
 
   /** Deletes this layer's row. The last layer also deletes the version. */
   #deleteRow(tx: Attempt): View {
-    tx.clear(this.#key(this.#selfId))
+    this.#members.clear(tx, [this.#tenant.instance])
     if (this.#view.peers.size === 0) tx.clear(this.#versionKey)
     else tx.set(this.#versionKey, tx.attemptId)
     return INITIAL_VIEW
@@ -266,10 +277,7 @@ export class Membership {
       const peers = new Map(isComplete ? [] : before.peers)
       let isChanged = own?.timeoutMillis !== timeoutMillis ||
         JSON.stringify([own.names, own.checksums]) !== JSON.stringify([names, checksums])
-      for (const { key, value } of rows) {
-        const [instance] = unpackOrEmpty(key, this.#prefix)
-        const row = decodeRow(value)
-        if (!(instance instanceof Uint8Array) || instance.length !== INSTANCE_ID_BYTES || row === undefined) continue
+      for (const { key: [instance], rawKey: key, value: row } of rows.filter(Table.isIntact)) {
         const id = Bytes.toLatin1(instance)
         if (id === this.#selfId) continue
         const known = before.peers.get(id)
@@ -288,7 +296,12 @@ export class Membership {
       if (own === undefined) tx.clear(failedKey(tx.prefix, this.#tenant.instance))
       if (isChanged) tx.set(this.#versionKey, tx.attemptId)
       if (isChanged || peers.size > 0) {
-        tx.set(this.#key(this.#selfId), packValue([(own?.sequence ?? 0) + 1, names, timeoutMillis, checksums]))
+        this.#members.set(tx, [this.#tenant.instance], {
+          sequence: (own?.sequence ?? 0) + 1,
+          names,
+          timeoutMillis,
+          checksums
+        })
       }
       // This layer's write of the version can overwrite a concurrent one, so the next heartbeat reads all rows.
       return { peers, version: isChanged ? undefined : version, millis, hasJoined: own === undefined }
@@ -300,20 +313,17 @@ export class Membership {
     return Effect.gen({ self: this }, function*() {
       const { peers, version: knownVersion } = this.#view
       const nextId = [...peers.keys()].find((id) => id > this.#selfId) ?? peers.keys().next().value
-      const [ownBytes, versionBytes, next] = yield* allReads([
+      const [own, versionBytes, next] = yield* allReads([
         // The read conflict makes this layer notice that a peer has deleted its row (invariant 4).
-        tx.get(this.#key(this.#selfId)),
+        this.#members.get(tx, [this.#tenant.instance]),
         tx.get(this.#versionKey, true),
-        nextId === undefined ? Effect.undefined : tx.get(this.#key(nextId), true)
+        nextId === undefined ? Effect.undefined : this.#members.read(tx, [Bytes.fromLatin1(nextId)], true)
       ])
       const version = versionBytes === undefined ? "" : Bytes.toLatin1(versionBytes)
-      const hasNextChanged = (decodeRow(next)?.sequence ?? 0) > (peers.get(nextId ?? "")?.sequence ?? Infinity)
+      const hasNextChanged = (next?.value?.sequence ?? 0) > (peers.get(nextId ?? "")?.sequence ?? Infinity)
       const isComplete = !hasNextChanged || version !== knownVersion || hasPendingPeer(peers)
-      const { begin, end } = Tuple.range([], this.#prefix)
-      const rows: ReadonlyArray<KeyValue> = isComplete
-        ? yield* tx.getRange(begin, end, { limit: MAX_ROWS, snapshot: true })
-        : [{ key: this.#key(nextId!), value: next! }]
-      return { own: decodeRow(ownBytes), version, isComplete, rows }
+      const rows = isComplete ? yield* this.#members.range(tx, { limit: MAX_ROWS, snapshot: true }) : [next!]
+      return { own, version, isComplete, rows }
     })
   }
 

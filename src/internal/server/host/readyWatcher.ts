@@ -24,6 +24,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { backgroundLoop, whenRequested } from "../../runtime/backgroundLoop.ts"
 import { sleepBeforePoll } from "../../runtime/polling.ts"
+import * as Table from "../../table/table.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { readAfter } from "../../transaction/logCursor.ts"
@@ -32,7 +33,7 @@ import { withAttempt } from "../../transaction/service.ts"
 import { awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
 import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
 import { decodeLogEntry, requestScan, trimLog } from "../storage/notificationLog.ts"
-import { decodeIndexTuid, hash, type IndexKeys } from "../storage/readyIndex.ts"
+import { hash, type IndexKeys, ReadyMarkers } from "../storage/readyIndex.ts"
 import { place, type Placement } from "./placement.ts"
 
 /** Maximum number of log entries or ready markers that one transaction reads. */
@@ -163,7 +164,7 @@ export class ReadyWatcher {
     this.#logLoop = loop
     const read = withAttempt((tx): Effect.Effect<ReadonlyArray<KeyValue> | undefined> => {
       const cursor = this.#cursor
-      loop.watch(tx, indexes.allShardsKey)
+      loop.watch(tx, indexes.watchKey("all"))
       for (const shard of this.#placement.shards) loop.watch(tx, indexes.watchKey(shard))
       return cursor === undefined ? this.#readLast(tx) : readAfter(tx, indexes.log, cursor, PAGE_ROWS)
     })
@@ -200,24 +201,23 @@ export class ReadyWatcher {
   /** Offers the ready servers of this host's shards, page by page (invariant 3). */
   #scan() {
     const { indexes, offer, tenant } = this.#host
-    const readPage = ({ begin, end }: Tuple.KeyRange) =>
-      transact(tenant, withAttempt((tx) => tx.getRange(begin, end, { limit: PAGE_ROWS, snapshot: true })))
+    const markers = ReadyMarkers.of(indexes)
+    const readPage = (begin: Uint8Array) =>
+      transact(tenant, withAttempt((tx) => markers.range(tx, { begin, limit: PAGE_ROWS, snapshot: true })))
     const scan = Effect.gen({ self: this }, function*() {
-      const end = Ranges.endOf(indexes.ready)
-      const shards = this.#placement.shards.map((shard) => Tuple.range([], indexes.shardPrefix(shard)))
-      for (let begin = skipTo(shards, indexes.ready); begin !== undefined;) {
-        const rows = yield* readPage({ begin, end })
-        for (const { key, value } of rows) {
-          const tuid = decodeIndexTuid(key, indexes.ready, 1)
-          const packed = tuid && Tuple.pack(tuid)
-          if (packed === undefined || !this.isPreferred(hash(packed))) continue
+      const shards = this.#placement.shards.map((shard) => markers.bounds({ within: [shard] }))
+      for (let begin = skipTo(shards, markers.prefix); begin !== undefined;) {
+        const rows = yield* readPage(begin)
+        for (const { key, value } of rows.filter(Table.isIntact)) {
+          const packed = Tuple.pack(key[1])
+          if (!this.isPreferred(hash(packed))) continue
           while (!offer(packed, Bytes.toLatin1(value), false, true)) {
             this.#isBacklogged = true
             this.#hasCapacity.closeUnsafe()
             yield* this.#hasCapacity.await
           }
         }
-        begin = rows.length < PAGE_ROWS ? undefined : skipTo(shards, Bytes.keyAfter(rows.at(-1)!.key))
+        begin = rows.length < PAGE_ROWS ? undefined : skipTo(shards, Bytes.keyAfter(rows.at(-1)!.rawKey))
       }
     })
     return Effect.ensuring(scan, Effect.sync(() => this.#isBacklogged = false))

@@ -23,7 +23,8 @@ import * as Ranges from "../../encoding/tuple/ranges.ts"
 import * as Queue from "../../queue/queue.ts"
 import { MAX_CLOCK_SKEW_MILLIS } from "../../recurrence/missed.ts"
 import { monotonicMillis } from "../../runtime/clock.ts"
-import { libraryPrefix } from "../../tenant/layout.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { runSweeper } from "../../tenant/sweeper.ts"
@@ -31,12 +32,13 @@ import { requestTask } from "../../tenant/tasks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { decodeAlarm, ensureAlarmDueBy, fireAlarm } from "../storage/alarmIndex.ts"
+import { alarmKey, Alarms, decodeAlarm, ensureAlarmDueBy, fireAlarm } from "../storage/alarmIndex.ts"
 import * as Header from "../storage/header.ts"
 import { type Address, firstServer, ServerKeys, serversPrefix } from "../storage/layout.ts"
 import { nextMarkerExpiry } from "../storage/markerExpiry.ts"
-import { decodeIndexTuid, getIndexKeys, markReady } from "../storage/readyIndex.ts"
+import { markReady } from "../storage/readyIndex.ts"
 import { findSkewedTimers, readFirstTimer } from "../timers/fire.ts"
+import { Timers } from "../timers/storage.ts"
 
 /** Average interval between a process's passes, and so the time to find a skewed alarm (rule T2). */
 const PASS_INTERVAL_MILLIS = 60_000
@@ -89,7 +91,11 @@ const clockOffset = Effect.map(
   (clock) => clock.currentTimeMillisUnsafe() - monotonicMillis(clock)
 )
 
-const cursorKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["reconciler"], libraryPrefix(tenant))
+export const ReconcilerCursor = Table.make(Table.Library, "reconciler", {
+  key: [],
+  value: Value.bytes,
+  about: "The key at which the reconciler's scan of the servers continues."
+})
 
 /**
  * Checks the next `SERVERS_PER_PASS` servers and advances the stored cursor (invariant 2). Returns whether the scan has
@@ -99,14 +105,15 @@ const reconcileServers = Effect.fnUntraced(
   function*(hosted: ReadonlySet<string>): Effect.fn.Return<boolean, never, Transaction> {
     const tx = yield* CurrentAttempt
     const { begin, end } = Tuple.range([], serversPrefix(tx.prefix))
-    let cursor = (yield* tx.get(cursorKey(tx.prefix))) ?? begin
+    const stored = ReconcilerCursor.in(tx.prefix, [])
+    let cursor = (yield* stored.get(tx, [])) ?? begin
     for (let count = 0; count < SERVERS_PER_PASS; count++) {
       const found = yield* firstServer(tx, { begin: cursor, end })
       cursor = found?.next ?? begin
       if (found === undefined) break
       if (found.address !== undefined && hosted.has(found.address.name)) yield* reconcileServer(tx, found.address)
     }
-    tx.set(cursorKey(tx.prefix), cursor)
+    stored.set(tx, [], cursor)
     return cursor === begin
   }
 )
@@ -119,7 +126,7 @@ const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }:
     tx.get(keys.header, true),
     Queue.peek(tx, keys, 1),
     // Timers and waiting markers are the last keys of a server, so one read shows that it has neither.
-    tx.getRange(keys.timers, Ranges.endOf(keys.prefix), { limit: 1, reverse: true, snapshot: true })
+    tx.getRange(Timers.prefixOf(keys), Ranges.endOf(keys.prefix), { limit: 1, reverse: true, snapshot: true })
   ], { concurrency: "unbounded" })
   if (timerOrMarker !== undefined && Ranges.inSubtree(timerOrMarker.key, keys.waiting)) {
     const expiryMillis = yield* nextMarkerExpiry(tx, keys)
@@ -131,10 +138,10 @@ const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }:
   const timer = timerOrMarker && (yield* readFirstTimer(tx, keys))
   if (timer === undefined) return
   const alarmMillis = decodeAlarm(yield* tx.get(keys.alarm, true))
-  const alarmKey = keys.ref.indexes.alarmKey(alarmMillis ?? 0, tuid)
+  const entryKey = alarmKey(keys.ref, alarmMillis ?? 0)
   const hasAlarm = alarmMillis !== undefined && alarmMillis <= timer.due &&
-    (yield* tx.get(alarmKey, true)) !== undefined
-  if (!hasAlarm) fireAlarm(tx, keys, alarmKey)
+    (yield* tx.get(entryKey, true)) !== undefined
+  if (!hasAlarm) fireAlarm(tx, keys, entryKey)
 })
 
 /**
@@ -164,18 +171,15 @@ const reconcileAlarms = Effect.fnUntraced(
  */
 const reconcileAlarmPage = Effect.fnUntraced(function*(name: string, until: Uint8Array | undefined) {
   const tx = yield* CurrentAttempt
-  const indexes = getIndexKeys(tx.prefix, name)
-  const { begin, end } = Tuple.range([], indexes.alarms)
-  const rows = yield* tx.getRange(begin, until ?? end, { limit: ALARMS_PER_PAGE, reverse: true, snapshot: true })
+  const options = { end: until, limit: ALARMS_PER_PAGE, reverse: true, snapshot: true }
+  const rows = yield* Alarms.in(tx.prefix, [name]).range(tx, options)
   let foundSkewed = false
-  for (const { key } of rows) {
-    const tuid = decodeIndexTuid(key, indexes.alarms, 1)
-    if (tuid === undefined) continue
-    const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
+  for (const { key, rawKey } of rows.filter(Table.isIntact)) {
+    const keys = new ServerKeys(tx.prefix, key[1], { name, hosted: true })
     if ((yield* findSkewedTimers(tx, keys)).length === 0) continue
     foundSkewed = true
     // Read the alarm with a read conflict. It no longer exists if the server was killed or another process fired it.
-    if ((yield* tx.get(key)) !== undefined) fireAlarm(tx, keys, key)
+    if ((yield* tx.get(rawKey)) !== undefined) fireAlarm(tx, keys, rawKey)
   }
-  return { foundSkewed, next: rows.length < ALARMS_PER_PAGE ? undefined : rows.at(-1)!.key }
+  return { foundSkewed, next: rows.length < ALARMS_PER_PAGE ? undefined : rows.at(-1)!.rawKey }
 })

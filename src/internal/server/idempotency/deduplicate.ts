@@ -21,6 +21,7 @@ import * as Replies from "../client/replyCodec.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import type { HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
+import { RecordCount } from "../storage/idempotencyRecords.ts"
 
 /** A message that has an idempotency key. */
 type IdempotentMessage = IncomingMessage & { readonly key: string }
@@ -74,7 +75,7 @@ export const deduplicate = Effect.fnUntraced(function*(
   }
   if (isExpired(input, tx.timeMillis)) return EXPIRED
   const addsRecord = record?._tag !== "Done"
-  if (addsRecord && (yield* Queue.count(tx, keys.idempotency.count)) >= definition.maxIdempotencyKeys) {
+  if (addsRecord && (yield* Queue.count(tx, RecordCount.prefixOf(keys))) >= definition.maxIdempotencyKeys) {
     return { _tag: "TooManyKeys" }
   }
   IdempotencyRecords.open(tx, keys, key, id, fingerprint, record)
@@ -125,5 +126,5 @@ export const idempotencyPrefetchKeys = (
   const recordKeys = envelopes.flatMap(({ key }) => key === undefined ? [] : [IdempotencyRecords.recordKey(keys, key)])
   return recordKeys.length === 0
     ? recordKeys
-    : [...recordKeys, keys.idempotency.count, ...(keys.isHosted ? [keys.alarm] : [])]
+    : [...recordKeys, RecordCount.prefixOf(keys), ...(keys.isHosted ? [keys.alarm] : [])]
 }

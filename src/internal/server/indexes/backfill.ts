@@ -20,7 +20,6 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
@@ -41,10 +40,10 @@ import type { Definition } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
 import * as Header from "../storage/header.ts"
 import { ServerKeys, validateTuid } from "../storage/layout.ts"
-import { decodeIndexTuid, getIndexKeys, hash } from "../storage/readyIndex.ts"
+import { getIndexKeys, hash } from "../storage/readyIndex.ts"
 import { decodeHeader, readState, writeHeader } from "../storage/state.ts"
 import { readNotReady } from "./find.ts"
-import { CONCURRENCY, readTuids, scanServers } from "./scan.ts"
+import { CONCURRENCY, readTuids, scanServers, type ServerRows } from "./scan.ts"
 import * as Storage from "./storage.ts"
 import { IndexWriter } from "./writer.ts"
 
@@ -105,7 +104,7 @@ const visitServer = Effect.fnUntraced(function*(definition: Definition, keys: Se
     // A busy server has been indexed by its own messages. Only a write of its mark then conflicts.
     tx.get(keys.header, true),
     tx.get(entries.markKey),
-    tx.get(entries.problemKey)
+    Storage.IndexProblems.of(entries.layout).read(tx, [keys.tuid])
   ])
   if (!Storage.isActive(catalog, id)) return "unchanged"
   if (bytes === undefined || Header.tryDecode(bytes)?.indexes?.includes(id)) {
@@ -117,7 +116,7 @@ const visitServer = Effect.fnUntraced(function*(definition: Definition, keys: Se
   if (found === undefined) return "indexed"
   if (mark !== undefined) tx.clear(entries.markKey)
   const problem = { ...found, text: sanitizeText(found.text, MAX_PROBLEM_CHARS) }
-  const known = stored && Storage.decodeProblem(stored)
+  const known = stored?.value
   // A host that cannot read the state must not replace the finding of a host that can.
   const isKnown = known !== undefined && (problem.kind === "unreadableState" ||
     known.kind === problem.kind && Tuple.compare(known.holder ?? [], problem.holder ?? []) === 0)
@@ -145,7 +144,7 @@ class Backfill {
     this.#tenant = tenant
     this.#definition = definition
     this.#index = index
-    this.#layout = new Storage.IndexLayout(tenant.prefix, definition.name, index.id)
+    this.#layout = Storage.IndexSpace.at(tenant.prefix, [definition.name, index.id])
   }
 
   get run(): Effect.Effect<never> {
@@ -179,11 +178,11 @@ class Backfill {
           visit: (tuids) => this.#turn.withPermit(Effect.flatMap(this.#unindexed(tuids), (rest) => this.#visit(rest)))
         })
       }
-      if (work.hasBackfill || work.hasMarks) yield* this.#visitAll(this.#layout.marks, loop)
+      if (work.hasBackfill || work.hasMarks) yield* this.#visitAll(Storage.IndexMarks.of(this.#layout), loop)
       if (!work.hasProblems) return
       const startMillis = yield* monotonicTimeMillis
       if (startMillis < this.#retryAtMillis) return loop.wakeAfter(this.#retryAtMillis - startMillis)
-      const pages = yield* this.#visitAll(this.#layout.problems, loop)
+      const pages = yield* this.#visitAll(Storage.IndexProblems.of(this.#layout), loop)
       const endMillis = yield* monotonicTimeMillis
       this.#retryAtMillis = endMillis + PAUSE_FACTOR * Math.min(endMillis - startMillis, pages * MAX_PAGE_MILLIS)
     })
@@ -191,23 +190,23 @@ class Backfill {
 
   /** Registers the index if a drop or a restore has removed it, and watches for work (invariant 3). */
   #findWork(tx: Attempt, loop: WatchLoop) {
-    const { backfill, marks, problems, watch } = this.#layout
-    const { name } = this.#definition
-    const peek = (prefix: Uint8Array, limit: number) =>
-      tx.getRange(prefix, Ranges.endOf(prefix), { limit, snapshot: true })
-    loop.watch(tx, getIndexKeys(tx.prefix, name).catalog)
-    loop.watch(tx, watch)
+    const layout = this.#layout
+    loop.watch(tx, Storage.Catalogs.prefixOf(getIndexKeys(tx.prefix, this.#definition.name)))
+    loop.watch(tx, Storage.IndexWatchKey.prefixOf(layout))
     return Effect.gen({ self: this }, function*() {
       if (!Storage.isActive(yield* Storage.registerIndexes(tx, this.#definition), this.#index.id)) return undefined
-      const reads = allReads([peek(backfill, 1), peek(marks, 1), peek(problems, WATCHED_PROBLEMS)])
-      const [position, marked, failed] = yield* reads
-      for (const { key, value } of failed) {
-        loop.watch(tx, key)
-        for (const tuid of [decodeIndexTuid(key, problems, 0), Storage.decodeProblem(value)?.holder]) {
+      const [hasBackfill, hasMarks, failed] = yield* allReads([
+        Storage.Backfills.of(layout).has(tx, [], true),
+        Storage.IndexMarks.of(layout).has(tx, [], true),
+        Storage.IndexProblems.of(layout).range(tx, { limit: WATCHED_PROBLEMS, snapshot: true })
+      ])
+      for (const { key, rawKey, value } of failed) {
+        loop.watch(tx, rawKey)
+        for (const tuid of [key?.[0], value?.holder]) {
           if (validateTuid(tuid, true) === undefined) loop.watch(tx, this.#keysOf(tuid!).header)
         }
       }
-      return { hasBackfill: position.length > 0, hasMarks: marked.length > 0, hasProblems: failed.length > 0 }
+      return { hasBackfill, hasMarks, hasProblems: failed.length > 0 }
     })
   }
 
@@ -228,13 +227,13 @@ class Backfill {
    * Visits all servers that have a mark, or all that have a problem, and returns the number of pages. Schedules a retry
    * if a transaction fails.
    */
-  #visitAll(prefix: Uint8Array, loop: WatchLoop): Effect.Effect<number, BackendError> {
+  #visitAll(servers: ServerRows, loop: WatchLoop): Effect.Effect<number, BackendError> {
     return Effect.gen({ self: this }, function*() {
       let isComplete = true
       let pages = 0
       let after: Tuple.Tuple | undefined
       do {
-        const page = yield* transact(this.#tenant, withAttempt((tx) => readTuids(tx, prefix, after)))
+        const page = yield* transact(this.#tenant, withAttempt((tx) => readTuids(tx, servers, after)))
         if ((yield* this.#turn.withPermit(this.#visit(page.tuids))).length > 0) isComplete = false
         after = page.next
         pages++

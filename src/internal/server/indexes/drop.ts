@@ -11,7 +11,6 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -30,7 +29,7 @@ const begin = (tx: Attempt, name: string, id: string): Effect.Effect<void> =>
   Effect.map(Storage.readCatalog(tx, name), (catalog) => {
     if (!Storage.isActive(catalog, id)) return
     Storage.writeCatalog(tx, name, catalog.map((index) => index.id === id ? { ...index, isDropping: true } : index))
-    Storage.writeBackfill(tx, new Storage.IndexLayout(tx.prefix, name, id), undefined)
+    Storage.writeBackfill(tx, Storage.IndexSpace.at(tx.prefix, [name, id]), undefined)
   })
 
 const dropFromServer = (tx: Attempt, name: string, id: string, tuid: Tuple.Tuple): Effect.Effect<void> => {
@@ -49,8 +48,7 @@ const dropFromServer = (tx: Attempt, name: string, id: string, tuid: Tuple.Tuple
 }
 
 const finish = (tx: Attempt, name: string, id: string, catalog: ReadonlyArray<Storage.Registration>): void => {
-  const { prefix } = new Storage.IndexLayout(tx.prefix, name, id)
-  tx.clearRange(prefix, Ranges.endOf(prefix))
+  Storage.IndexSpace.clear(tx, [name, id])
   Storage.writeCatalog(tx, name, catalog.filter((index) => index.id !== id))
 }
 

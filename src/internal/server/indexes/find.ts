@@ -27,7 +27,7 @@ import { type FindOptions, type IndexEntry, IndexNotReady, type IndexVersion } f
 import type { Definition } from "../definition/model.ts"
 import { invalidOption, parseOptions } from "../definition/parse.ts"
 import { MAX_KEY_BYTES } from "./keys.ts"
-import { IndexLayout, isActive, readCatalog } from "./storage.ts"
+import { IndexEntries, IndexSpace, isActive, readCatalog } from "./storage.ts"
 
 const FIND_RULES = {
   limit: Rules.optional(Rules.integer(1, 1_000), 100),
@@ -106,7 +106,7 @@ export const readNotReady = (
   id: string,
   snapshot: boolean
 ): Effect.Effect<IndexNotReady["reason"] | undefined> => {
-  const { pending } = new IndexLayout(tx.prefix, server, id)
+  const pending = Tuple.pack(["pending"], IndexSpace.prefix(tx.prefix, [server, id]))
   const reads = allReads([
     readCatalog(tx, server, snapshot),
     tx.getRange(pending, Ranges.endOf(pending), { limit: 1, snapshot })
@@ -120,21 +120,19 @@ export const readNotReady = (
 const readPage = (query: Query): Effect.Effect<Page<IndexEntry>, IndexNotReady, Transaction> =>
   withAttempt((tx) => {
     const { begin, end, index, limit, reverse, server } = query
-    const { entries } = new IndexLayout(tx.prefix, server, index.id)
+    const entries = IndexEntries.in(tx.prefix, [server, index.id])
+    const range = { begin: Bytes.concat(entries.prefix, begin), end: Bytes.concat(entries.prefix, end) }
     const reads = allReads([
       readNotReady(tx, server, index.id, false),
       // One extra row shows whether there is a next page.
-      tx.getRange(Bytes.concat(entries, begin), Bytes.concat(entries, end), { limit: limit + 1, reverse })
+      entries.range(tx, { ...range, limit: limit + 1, reverse })
     ])
     const page = Effect.flatMap(reads, ([reason, rows]): Effect.Effect<Page<IndexEntry>, IndexNotReady> => {
       if (reason !== undefined) {
         return Effect.fail(new IndexNotReady({ server, index: index.name, version: index.version, reason }))
       }
-      const items = rows.slice(0, limit).flatMap((row): Array<IndexEntry> => {
-        const [key, tuid] = unpackOrEmpty(row.key, entries)
-        return Array.isArray(key) && Array.isArray(tuid) ? [{ tuid, key }] : []
-      })
-      const last = rows.length > limit ? rows[limit - 1]!.key.subarray(entries.length) : undefined
+      const items = rows.slice(0, limit).flatMap(({ key }) => key ? [{ tuid: key[1], key: key[0] }] : [])
+      const last = rows.length > limit ? rows[limit - 1]!.rawKey.subarray(entries.prefix.length) : undefined
       return Effect.succeed({ items, cursor: last && encodeCursor(query, last) })
     })
     return traced(page, "DgenServer.find", () => ({ attributes: { server, index: index.name } }))

@@ -8,15 +8,14 @@
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { allReads } from "../../runtime/eager.ts"
+import type * as Table from "../../table/table.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { type ServerKeys, validateTuid } from "../storage/layout.ts"
-import { decodeIndexTuid, getIndexKeys } from "../storage/readyIndex.ts"
+import { ServerList } from "../storage/readyIndex.ts"
 import * as Storage from "./storage.ts"
 
 /** Number of servers per read, and between two writes of the position. */
@@ -25,15 +24,15 @@ const PAGE_SIZE = 256
 /** Number of concurrent transactions of a visit. They share commits, and leave most of the store to messages. */
 export const CONCURRENCY = 32
 
-/** Reads a page of the rows `<prefix> (<tuid>)`. `next` is the tuid after which the next page begins, if there is one. */
-export const readTuids = (tx: Attempt, prefix: Uint8Array, after: Tuple.Tuple | undefined) => {
-  const begin = after === undefined ? prefix : Bytes.keyAfter(Tuple.pack([after], prefix))
-  return Effect.map(tx.getRange(begin, Ranges.endOf(prefix), { limit: PAGE_SIZE, snapshot: true }), (rows) => {
-    const tuids = rows.map(({ key }) => decodeIndexTuid(key, prefix, 0))
-      .filter((tuid): tuid is Tuple.Tuple => validateTuid(tuid, true) === undefined)
+/** Rows that are keyed by a tuid. */
+export type ServerRows = Table.Rows<readonly [Tuple.Tuple], unknown>
+
+/** Reads a page of tuids. `next` is the tuid after which the next page begins, if there is one. */
+export const readTuids = (tx: Attempt, servers: ServerRows, after: Tuple.Tuple | undefined) =>
+  Effect.map(servers.range(tx, { after: after && [after], limit: PAGE_SIZE, snapshot: true }), (rows) => {
+    const tuids = rows.flatMap(({ key }) => key ?? []).filter((tuid) => validateTuid(tuid, true) === undefined)
     return { tuids, next: rows.length < PAGE_SIZE ? undefined : tuids.at(-1) }
   })
-}
 
 type Catalog = ReadonlyArray<Storage.Registration>
 
@@ -53,12 +52,16 @@ export const scanServers = Effect.fnUntraced(function*(
   id: string,
   { isWanted, onEnd, visit }: Scan
 ): Effect.fn.Return<void, BackendError> {
-  const layout = new Storage.IndexLayout(tenant.prefix, name, id)
+  const layout = Storage.IndexSpace.at(tenant.prefix, [name, id])
+  const servers = ServerList.in(tenant.prefix, [name])
   const readPage = Effect.fnUntraced(function*(tx: Attempt) {
-    const [catalog, position] = yield* allReads([Storage.readCatalog(tx, name, true), tx.get(layout.backfill, true)])
+    const [catalog, position] = yield* allReads([
+      Storage.readCatalog(tx, name, true),
+      Storage.readBackfill(tx, layout, true)
+    ])
     if (position === undefined || !isWanted(catalog)) return undefined
-    const page = yield* readTuids(tx, getIndexKeys(tx.prefix, name).list, Storage.decodeBackfill(position))
-    return { ...page, position, epoch: tx.epoch }
+    const page = yield* readTuids(tx, servers, position.last)
+    return { ...page, attemptId: position.attemptId, epoch: tx.epoch }
   })
   while (true) {
     const page = yield* transact(tenant, withAttempt(readPage))
@@ -67,15 +70,17 @@ export const scanServers = Effect.fnUntraced(function*(
     const advance = Effect.fnUntraced(function*(tx: Attempt) {
       const [catalog, position, listed] = yield* allReads([
         Storage.readCatalog(tx, name),
-        tx.get(layout.backfill),
-        allReads(failed.map((keys) => tx.get(keys.ref.listKey)))
+        Storage.readBackfill(tx, layout),
+        allReads(failed.map((keys) => servers.has(tx, [keys.tuid])))
       ])
-      if (position === undefined || !Tuple.equalsBytes(position, page.position) || tx.epoch !== page.epoch) return
-      for (const keys of failed.filter((_, i) => listed[i] !== undefined)) {
+      if (position === undefined || !Tuple.equalsBytes(position.attemptId, page.attemptId) || tx.epoch !== page.epoch) {
+        return
+      }
+      for (const keys of failed.filter((_, i) => listed[i])) {
         new Storage.ServerEntries(tx, keys, id).mark()
       }
       if (page.next !== undefined) return Storage.writeBackfill(tx, layout, page.next)
-      tx.clear(layout.backfill)
+      Storage.Backfills.of(layout).clear(tx, [])
       onEnd?.(tx, catalog)
     })
     yield* transact(tenant, withAttempt(advance))

@@ -1,16 +1,5 @@
 /**
- * The stored form of secondary indexes (decision 0048). `<id>` identifies one version of an index. Keys and tuids are
- * nested tuples.
- *
- * ```
- * <library> "d" <name> "catalog"                                  the registered indexes
- *                      "index" <id> "entry" (<key>) (<tuid>)      the entries
- *                                   "pending" "backfill"          the position of an unfinished backfill or drop
- *                                   "pending" "mark" (<tuid>)     a server that a host must index
- *                                   "pending" "problem" (<tuid>)  a server that a host could not index, and the reason
- *                                   "watch"                       changes with every new mark or problem
- * <library> "s" <name> (<tuid>) "indexKey" <id> (<key>)           the keys under which the server has entries
- * ```
+ * The stored form of secondary indexes (decision 0048). An id identifies one version of an index.
  *
  * 1. For each registered index, a server that has a state is indexed, has a mark or a problem, or is ahead of the
  *    backfill's position. So an index without pending rows covers every server (rules I3, I4).
@@ -29,49 +18,62 @@ import { packValue, unpackValue } from "../../encoding/codec.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { allReads } from "../../runtime/eager.ts"
-import { libraryPrefix } from "../../tenant/layout.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import { type IndexVersion, makeIndexVersion } from "../definition/indexes.ts"
 import type { ServerKeys } from "../storage/layout.ts"
-import { getIndexKeys } from "../storage/readyIndex.ts"
+import { getIndexKeys, ServerList } from "../storage/readyIndex.ts"
+import { DefinitionSpace, ServerSpace } from "../storage/spaces.ts"
 
 const EMPTY = new Uint8Array(0)
 
 // --- keys ---
 
+export const IndexSpace = Table.space(
+  DefinitionSpace,
+  "index",
+  [Key.string("index")],
+  "One version of a secondary index"
+)
+
+const indexKey = Key.kind<Tuple.Tuple>(Array.isArray)("key")
+
+export const IndexEntries = Table.make(IndexSpace, "entry", {
+  key: [indexKey, Key.tuid],
+  value: Value.empty,
+  about: "The entries."
+})
+
+/** The attempt's id makes each value unique. A damaged position starts the backfill again. */
+export const Backfills = Table.make(IndexSpace, ["pending", "backfill"], {
+  key: [],
+  value: Value.tuple(Key.element("last server"), Key.bytes("attempt")),
+  about: "The last server that an unfinished backfill or drop has visited."
+})
+
+export const IndexMarks = Table.make(IndexSpace, ["pending", "mark"], {
+  key: [Key.tuid],
+  value: Value.empty,
+  about: "The servers that a host must index."
+})
+
+export const IndexWatchKey = Table.make(IndexSpace, "watch", {
+  key: [],
+  value: Value.bytes,
+  about: "Changes with every new mark or problem."
+})
+
+export const ServerIndexKeys = Table.make(ServerSpace, "indexKey", {
+  key: [Key.string("index"), indexKey],
+  value: Value.empty,
+  about: "The keys under which the server has entries in secondary indexes."
+})
+
 /** The keys of one version of an index. */
-export class IndexLayout {
-  readonly prefix: Uint8Array
-
-  constructor(tenantPrefix: Uint8Array, server: string, id: string) {
-    this.prefix = Tuple.pack(["d", server, "index", id], libraryPrefix(tenantPrefix))
-  }
-
-  get entries(): Uint8Array {
-    return Tuple.pack(["entry"], this.prefix)
-  }
-
-  get pending(): Uint8Array {
-    return Tuple.pack(["pending"], this.prefix)
-  }
-
-  get backfill(): Uint8Array {
-    return Tuple.pack(["pending", "backfill"], this.prefix)
-  }
-
-  get marks(): Uint8Array {
-    return Tuple.pack(["pending", "mark"], this.prefix)
-  }
-
-  get problems(): Uint8Array {
-    return Tuple.pack(["pending", "problem"], this.prefix)
-  }
-
-  get watch(): Uint8Array {
-    return Tuple.pack(["watch"], this.prefix)
-  }
-}
+export type IndexLayout = Table.Instance<typeof IndexSpace>
 
 /** An index key, packed as a nested tuple and converted to a latin1 string. */
 export type PackedKey = string
@@ -85,23 +87,19 @@ export class ServerEntries {
   readonly #tuid: Tuple.Tuple
 
   constructor(tx: Attempt, keys: ServerKeys, id: string) {
-    this.layout = new IndexLayout(tx.prefix, keys.ref.name, id)
-    this.storedKeys = Tuple.pack([id], storedKeysPrefix(keys))
+    this.layout = IndexSpace.at(tx.prefix, [keys.ref.name, id])
+    this.storedKeys = ServerIndexKeys.of(keys).pack([id])
     this.#tx = tx
     this.#tuid = keys.tuid
   }
 
   get markKey(): Uint8Array {
-    return Tuple.pack([this.#tuid], this.layout.marks)
-  }
-
-  get problemKey(): Uint8Array {
-    return Tuple.pack([this.#tuid], this.layout.problems)
+    return IndexMarks.of(this.layout).pack([this.#tuid])
   }
 
   /** Returns the prefix of all servers' entries for a key. */
   entriesOf(key: PackedKey): Uint8Array {
-    return Bytes.concat(this.layout.entries, Bytes.fromLatin1(key))
+    return Bytes.concat(IndexEntries.prefixOf(this.layout), Bytes.fromLatin1(key))
   }
 
   entryKey(key: PackedKey): Uint8Array {
@@ -137,38 +135,32 @@ export class ServerEntries {
   }
 
   /** Records why the server cannot be indexed, and wakes the hosts so that they watch for a change. */
-  setProblem({ holder, kind, text }: IndexProblem): void {
-    this.#tx.set(this.problemKey, Tuple.pack([kind, escapeSurrogates(text), holder ?? null]))
+  setProblem(problem: IndexProblem): void {
+    IndexProblems.of(this.layout).set(this.#tx, [this.#tuid], problem)
     this.#wakeHosts()
   }
 
   /** Clears the server's mark and its problem. */
   clearPending(): void {
     this.#tx.clear(this.markKey)
-    this.#tx.clear(this.problemKey)
+    IndexProblems.of(this.layout).clear(this.#tx, [this.#tuid])
   }
 
   #wakeHosts(): void {
-    const { watch } = this.layout
+    const watch = IndexWatchKey.prefixOf(this.layout)
     this.#tx.set(watch, this.#tx.attemptId)
     signalKey(this.#tx.keyspace, this.#tx, watch)
   }
 }
 
-const storedKeysPrefix = (keys: ServerKeys): Uint8Array => Tuple.pack(["indexKey"], keys.prefix)
-
 /** Deletes a server's entries, marks and problems in all indexes (invariant 3). */
 export const deleteIndexRows = (tx: Attempt, keys: ServerKeys): Effect.Effect<void> => {
-  const prefix = storedKeysPrefix(keys)
-  const { begin, end } = Ranges.descendants(prefix)
-  return Effect.map(allReads([tx.getRange(begin, end), readCatalog(tx, keys.ref.name)]), ([rows, catalog]) => {
-    for (const row of rows) {
-      const [id] = unpackOrEmpty(row.key, prefix)
-      if (typeof id !== "string") continue
-      const entries = new ServerEntries(tx, keys, id)
-      tx.clear(entries.entryKey(Bytes.toLatin1(row.key).slice(entries.storedKeys.length)))
+  const stored = ServerIndexKeys.of(keys)
+  return Effect.map(allReads([stored.range(tx), readCatalog(tx, keys.ref.name)]), ([rows, catalog]) => {
+    for (const { key: [id, key] } of rows.filter(Table.isIntact)) {
+      IndexEntries.in(tx.prefix, [keys.ref.name, id]).clear(tx, [key, keys.tuid])
     }
-    if (rows.length > 0) tx.clearRange(begin, end)
+    if (rows.length > 0) stored.clear(tx, [])
     for (const { id } of catalog) new ServerEntries(tx, keys, id).clearPending()
   })
 }
@@ -185,13 +177,22 @@ export interface IndexProblem {
   readonly holder?: Tuple.Tuple | undefined
 }
 
-export const decodeProblem = (bytes: Uint8Array): IndexProblem | undefined => {
+const encodeProblem = ({ holder, kind, text }: IndexProblem) =>
+  Tuple.pack([kind, escapeSurrogates(text), holder ?? null])
+
+const decodeProblem = (bytes: Uint8Array): IndexProblem | undefined => {
   const [stored, text, holder] = unpackOrEmpty(bytes)
   const kind = PROBLEM_KINDS.find((kind) => kind === stored)
   return kind === undefined || typeof text !== "string"
     ? undefined
     : { kind, text, holder: Array.isArray(holder) ? holder : undefined }
 }
+
+export const IndexProblems = Table.make(IndexSpace, ["pending", "problem"], {
+  key: [Key.tuid],
+  value: Value.custom(encodeProblem, decodeProblem),
+  about: "The servers that a host could not index, and the reasons."
+})
 
 // --- catalog ---
 
@@ -204,8 +205,10 @@ export interface Registration extends IndexVersion {
 /** Bounds the size of the catalog, and the marks that a new server gets for indexes that no code has any more. */
 const MAX_REGISTRATIONS = 256
 
-/** Decodes a catalog. Returns `undefined` if it is damaged. */
-export const decodeCatalog = (bytes: Uint8Array): ReadonlyArray<Registration> | undefined => {
+const encodeCatalog = (catalog: ReadonlyArray<Registration>): Uint8Array =>
+  packValue(catalog.map((index) => [index.name, index.version, index.unique, index.isDropping]))
+
+const decodeCatalog = (bytes: Uint8Array): ReadonlyArray<Registration> | undefined => {
   const data = Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data)) return undefined
   const catalog: Array<Registration> = []
@@ -217,22 +220,26 @@ export const decodeCatalog = (bytes: Uint8Array): ReadonlyArray<Registration> | 
   return catalog
 }
 
+export const Catalogs = Table.make(DefinitionSpace, "catalog", {
+  key: [],
+  value: Value.custom(encodeCatalog, decodeCatalog),
+  about: "The registered secondary indexes.",
+  isHot: true
+})
+
 /** Reads a definition's catalog. A damaged catalog counts as empty, so its indexes are registered and visited again. */
 export const readCatalog = (
   tx: Attempt,
   server: string,
   snapshot = false
 ): Effect.Effect<ReadonlyArray<Registration>> =>
-  Effect.mapEager(
-    tx.get(getIndexKeys(tx.prefix, server).catalog, snapshot),
-    (bytes) => (bytes && decodeCatalog(bytes)) ?? []
-  )
+  Effect.mapEager(Catalogs.of(getIndexKeys(tx.prefix, server)).get(tx, [], snapshot), (catalog) => catalog ?? [])
 
 export const writeCatalog = (tx: Attempt, server: string, catalog: ReadonlyArray<Registration>): void => {
-  const key = getIndexKeys(tx.prefix, server).catalog
-  if (catalog.length === 0) tx.clear(key)
-  else tx.set(key, packValue(catalog.map((index) => [index.name, index.version, index.unique, index.isDropping])))
-  signalKey(tx.keyspace, tx, key)
+  const stored = Catalogs.of(getIndexKeys(tx.prefix, server))
+  if (catalog.length === 0) stored.clear(tx, [])
+  else stored.set(tx, [], catalog)
+  signalKey(tx.keyspace, tx, stored.prefix)
 }
 
 /** Returns whether servers are indexed for an index: it is registered, and is not being dropped. */
@@ -264,11 +271,10 @@ export const registerIndexes = (
       if (registrationProblem(catalog, index) === undefined) catalog.push({ ...index, isDropping: false })
     }
     if (catalog.length === stored.length) return Effect.succeed(stored)
-    const { begin, end } = Ranges.descendants(getIndexKeys(tx.prefix, name).list)
-    return Effect.map(tx.getRange(begin, end, { limit: 1 }), (servers) => {
+    return Effect.map(ServerList.in(tx.prefix, [name]).has(tx, []), (hasServers) => {
       writeCatalog(tx, name, catalog)
-      for (const { id } of servers.length === 0 ? [] : catalog.slice(stored.length)) {
-        writeBackfill(tx, new IndexLayout(tx.prefix, name, id), undefined)
+      for (const { id } of hasServers ? catalog.slice(stored.length) : []) {
+        writeBackfill(tx, IndexSpace.at(tx.prefix, [name, id]), undefined)
       }
       return catalog
     })
@@ -276,12 +282,12 @@ export const registerIndexes = (
 
 // --- backfill ---
 
-/** Stores the last server that a backfill has visited. The attempt's id makes each value unique. */
 export const writeBackfill = (tx: Attempt, layout: IndexLayout, last: Tuple.Tuple | undefined): void =>
-  tx.set(layout.backfill, Tuple.pack([last ?? null, tx.attemptId]))
+  Backfills.of(layout).set(tx, [], [last ?? null, tx.attemptId])
 
-/** Returns the last server that a backfill has visited. A damaged position starts the backfill again. */
-export const decodeBackfill = (bytes: Uint8Array): Tuple.Tuple | undefined => {
-  const [last] = unpackOrEmpty(bytes)
-  return Array.isArray(last) ? last : undefined
-}
+/** Returns the position of an unfinished backfill or drop. `last` is the last server that it has visited. */
+export const readBackfill = (tx: Attempt, layout: IndexLayout, snapshot = false) =>
+  Effect.map(Backfills.of(layout).read(tx, [], snapshot), (row) => {
+    const [last, attemptId = EMPTY] = row?.value ?? []
+    return row && { last: Array.isArray(last) ? last as Tuple.Tuple : undefined, attemptId }
+  })

@@ -18,13 +18,13 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { allReads } from "../../runtime/eager.ts"
+import * as Key from "../../table/key.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { type CompiledIndex, InvalidIndexKeys, UniqueViolation } from "../definition/indexes.ts"
 import type { Definition } from "../definition/model.ts"
 import * as Header from "../storage/header.ts"
 import { serverIdentity, ServerKeys } from "../storage/layout.ts"
-import { decodeIndexTuid } from "../storage/readyIndex.ts"
 import { readState } from "../storage/state.ts"
 import { computeAllKeys, computeKeys, type KeySet, type StateKeys } from "./keys.ts"
 import {
@@ -205,7 +205,9 @@ export class IndexWriter {
       for (let { begin, end } = Ranges.subtree(prefix);;) {
         const rows = yield* this.#tx.getRange(begin, end, { limit: HOLDER_PAGE_SIZE })
         for (const row of rows) {
-          const tuid = Tuple.equalsBytes(row.key, own) ? undefined : decodeIndexTuid(row.key, prefix, 0)
+          const tuid = Tuple.equalsBytes(row.key, own)
+            ? undefined
+            : Key.unpackAll([Key.tuid], row.key, prefix.length)?.[0]
           if (tuid !== undefined && (this.#tx.hasSet(row.key) || (yield* this.#isCurrent(index, tuid, key)))) {
             return tuid
           }

@@ -18,13 +18,13 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import { runSweeper } from "../../tenant/sweeper.ts"
 import { requestTask } from "../../tenant/tasks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { decodeAlarm, decodeAlarmKey, ensureAlarmDueBy, moveAlarm } from "../storage/alarmIndex.ts"
+import { Alarms, decodeAlarm, dueMillisOf, ensureAlarmDueBy, moveAlarm } from "../storage/alarmIndex.ts"
 import { nextExpiry } from "../storage/idempotencyRecords.ts"
 import type { DefinitionInfo } from "../storage/inbox.ts"
 import { firstServer, ServerKeys, type ServerScanStep, serversPrefix } from "../storage/layout.ts"
-import * as Manifest from "../storage/manifest.ts"
+import { Manifests } from "../storage/manifest.ts"
 import { nextMarkerExpiry, sweepExpired } from "../storage/markerExpiry.ts"
-import { decodeIndexTuid, getIndexKeys } from "../storage/readyIndex.ts"
+import { getIndexKeys } from "../storage/readyIndex.ts"
 
 /** Interval at which the alarm index is polled for servers that terminated in other processes, in milliseconds. */
 const POLL_INTERVAL_MILLIS = 60_000
@@ -39,7 +39,7 @@ const SERVERS_PER_SCAN = 100
 
 /** Wakes the sweeper of a definition after this process has written an alarm. */
 export const notifyExpiry = ({ backend, prefix }: TenantRuntime, name: string): void =>
-  backend.notifier.notify(Bytes.toLatin1(getIndexKeys(prefix, name).alarms))
+  backend.notifier.notify(Bytes.toLatin1(Alarms.prefixOf(getIndexKeys(prefix, name))))
 
 /** Starts the sweepers of a definition, unless they are already running in this tenant layer. */
 export const startExpiry = (tenant: TenantRuntime, definition: DefinitionInfo): Effect.Effect<void> => {
@@ -63,7 +63,7 @@ export const startExpiry = (tenant: TenantRuntime, definition: DefinitionInfo): 
     name: `${name}: the expiry of idempotency records and waiting markers`,
     batchSize: MAX_SERVERS_PER_BATCH,
     pollMillis: POLL_INTERVAL_MILLIS,
-    wakeKey: getIndexKeys(tenant.prefix, name).alarms,
+    wakeKey: Alarms.in(tenant.prefix, [name]).prefix,
     pass: (batch) => batch((tx, limit) => processDueAlarms(tx, name, limit))
   })
   return requestTask(tenant, `expiry ${name}`, Effect.all([alarms, scan], { concurrency: "unbounded" }))
@@ -88,16 +88,14 @@ const setMissingAlarms = Effect.fnUntraced(
 
 /** Processes up to `limit` due alarms. Returns the time at which the alarm index should be read again. */
 const processDueAlarms = Effect.fnUntraced(function*(tx: Attempt, name: string, limit: number) {
-  const { alarms } = getIndexKeys(tx.prefix, name)
-  const { begin, end } = Tuple.range([], alarms)
-  const rows = yield* tx.getRange(begin, end, { limit, snapshot: true })
+  const rows = yield* Alarms.in(tx.prefix, [name]).range(tx, { limit, snapshot: true })
   if (rows.length === 0) return Infinity
-  if (Manifest.decode(yield* tx.get(Manifest.manifestKey(tx.prefix, name), true))?.hosted === true) return Infinity
-  for (const [index, { key }] of rows.entries()) {
-    const millis = decodeAlarmKey(key, alarms)
+  if ((yield* Manifests.in(tx.prefix, [name]).get(tx, [], true))?.hosted === true) return Infinity
+  for (const [index, row] of rows.entries()) {
+    const millis = dueMillisOf(row)
     if (millis > tx.timeMillis) return index === 0 ? millis : -Infinity
-    tx.clear(key)
-    const tuid = decodeIndexTuid(key, alarms, 1)
+    tx.clear(row.rawKey)
+    const tuid = row.key?.[1]
     if (tuid !== undefined) yield* expireServerRows(tx, new ServerKeys(tx.prefix, tuid, { name, hosted: false }))
   }
   return -Infinity

@@ -17,7 +17,6 @@
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { allReads } from "../../runtime/eager.ts"
@@ -35,7 +34,9 @@ import { requestEventCleanup } from "../events/maintenance.ts"
 import { deleteIndexRows } from "../indexes/storage.ts"
 import { getEventLogKeys } from "../storage/eventLayout.ts"
 import { killLog } from "../storage/eventRemoval.ts"
-import type { ServerKeys } from "../storage/layout.ts"
+import { type ServerKeys, WaitingMarkers } from "../storage/layout.ts"
+import { loadFailureKey } from "../storage/loadFailure.ts"
+import { ServerList } from "../storage/readyIndex.ts"
 
 interface KillTarget {
   readonly definition: { readonly name: string; readonly hosted: boolean }
@@ -93,7 +94,7 @@ const blindDelete = (server: KillTarget): Effect.Effect<void, never, Transaction
     const { keys } = server
     const tx = yield* CurrentAttempt
     yield* deleteIndexRows(tx, keys)
-    for (const key of [keys.ref.loadFailureKey, keys.deadIndexKey]) tx.clear(key)
+    for (const key of [loadFailureKey(keys), keys.deadIndexKey]) tx.clear(key)
     tx.clearRange(keys.prefix, keys.alarm)
     tx.clearRange(Bytes.keyAfter(keys.alarm), keys.waiting)
     tx.clearRange(Ranges.endOf(keys.waiting), Ranges.endOf(keys.prefix))
@@ -112,10 +113,11 @@ const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.
   const tx = yield* CurrentAttempt
   const log = getEventLogKeys(tx.prefix, definition.name, keys.tuid)
   const [hasEvents] = yield* allReads([killLog(tx, log), keys.clearAlarm(tx), deleteIndexRows(tx, keys)])
-  const callers = yield* readWaitingCallers(tx, keys.waiting)
+  const callers = yield* readWaitingCallers(tx, keys)
   tx.clearRange(keys.prefix, Ranges.endOf(keys.prefix))
   callers.send(tx, Replies.killed)
-  for (const key of [keys.ref.listKey, keys.ref.loadFailureKey, keys.deadIndexKey]) tx.clear(key)
+  ServerList.of(keys.ref.indexes).clear(tx, [keys.tuid])
+  for (const key of [loadFailureKey(keys), keys.deadIndexKey]) tx.clear(key)
   if (definition.hosted) tx.clear(keys.ref.readyKey)
   notifyDeleted(server, tx)
   return hasEvents
@@ -124,28 +126,14 @@ const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.
 /** Reads the callers of all waiting markers, in pages. */
 const readWaitingCallers = Effect.fnUntraced(function*(
   tx: Attempt,
-  prefix: Uint8Array
+  keys: ServerKeys
 ): Effect.fn.Return<CallerSet> {
   const callers = new CallerSet()
-  const { begin, end } = Tuple.range([], prefix)
-  for (let cursor = begin;;) {
-    const rows = yield* tx.getRange(cursor, end, { limit: PAGE_SIZE })
-    for (const { key } of rows) {
-      const caller = decodeWaitingKey(key, prefix.length)
-      if (caller !== undefined) callers.add(caller)
-    }
+  for (let begin: Uint8Array | undefined;;) {
+    const rows = yield* WaitingMarkers.of(keys).range(tx, { begin, limit: PAGE_SIZE })
+    for (const { key } of rows) if (key !== undefined) callers.add({ instance: key[1], id: key[2] })
     if (rows.length < PAGE_SIZE) return callers
-    cursor = Bytes.keyAfter(rows.at(-1)!.key)
+    begin = Bytes.keyAfter(rows.at(-1)!.rawKey)
     yield* yieldIfTimeSliceOver
   }
 })
-
-/** Decodes the caller from the key of a waiting marker. Returns `undefined` if the key is damaged. */
-export const decodeWaitingKey = (key: Uint8Array, offset: number) => {
-  try {
-    const [, instance, id] = Tuple.unpack(key, offset)
-    return instance instanceof Uint8Array && typeof id === "number" ? { instance, id } : undefined
-  } catch {
-    return undefined
-  }
-}

@@ -9,7 +9,6 @@
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { clearCountersIfEmpty } from "../../queue/queue.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import * as Replies from "../client/replyCodec.ts"
@@ -18,8 +17,13 @@ import type { SavedState, ServerInstance } from "../dispatch/instance.ts"
 import { getEventLogKeys } from "../storage/eventLayout.ts"
 import { terminateLog } from "../storage/eventRemoval.ts"
 import { freeOpen, setAlarmToNextExpiry } from "../storage/idempotencyRecords.ts"
+import { States } from "../storage/layout.ts"
+import { loadFailureKey } from "../storage/loadFailure.ts"
+import { ServerList } from "../storage/readyIndex.ts"
+import { TimerMessageKeys } from "../storage/timerMessages.ts"
+import { TimerCount, TimerIds, Timers } from "../timers/storage.ts"
 import { notifyExpiry } from "./expiry.ts"
-import { decodeWaitingKey, notifyDeleted } from "./kill.ts"
+import { notifyDeleted } from "./kill.ts"
 
 /**
  * Terminates a server in this transaction. `state` is the last state before termination, which the batch's actions
@@ -32,20 +36,16 @@ export const terminate = Effect.fnUntraced(function*(
 ): Effect.fn.Return<SavedState, never, Transaction> {
   const { keys } = server
   const callers = new CallerSet()
-  for (const row of yield* readDeferredCalls(tx, keys)) {
-    tx.clear(row.key)
-    const caller = decodeWaitingKey(row.key, keys.waiting.length)
-    if (caller !== undefined) callers.add(caller)
+  for (const { key, rawKey } of yield* readDeferredCalls(tx, keys)) {
+    tx.clear(rawKey)
+    if (key !== undefined) callers.add({ instance: key[1], id: key[2] })
   }
   callers.send(tx, Replies.killed)
   yield* freeOpen(tx, keys, Replies.killed)
   tx.clear(keys.header)
-  for (const prefix of [keys.state, keys.timers, keys.timerIds, keys.timerMessages]) {
-    tx.clearRange(prefix, Ranges.endOf(prefix))
-  }
-  tx.clear(keys.timerCount)
-  tx.clear(keys.ref.listKey)
-  tx.clear(keys.ref.loadFailureKey)
+  for (const table of [States, Timers, TimerIds, TimerMessageKeys, TimerCount]) table.of(keys).clear(tx, [])
+  ServerList.of(keys.ref.indexes).clear(tx, [keys.tuid])
+  tx.clear(loadFailureKey(keys))
   const { events, name } = server.definition
   if (events !== undefined) yield* terminateLog(tx, getEventLogKeys(tx.prefix, name, keys.tuid))
   const hasRecords = yield* setAlarmToNextExpiry(tx, keys)

@@ -12,12 +12,7 @@ import * as Tuple from "../../../Tuple.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { EventLogDefinition } from "../definition/model.ts"
-import {
-  decodeProjectionRow,
-  ERASED_MESSAGE,
-  type ProjectionKeys,
-  type ProjectionRow
-} from "../storage/projectionRows.ts"
+import { ERASED_MESSAGE, type ProjectionKeys, type ProjectionRow } from "../storage/projectionRows.ts"
 import { hasKilledServer, type LogPage, readLogPage } from "./log.ts"
 
 /** A page of the log that begins after the stored position `start`. */
@@ -58,10 +53,10 @@ export class ProjectionCursor {
 
   /** Returns the row if this runner has the lease. */
   readOwnRow(tx: Attempt, snapshot = false): Effect.Effect<ProjectionRow | undefined> {
-    return Effect.map(tx.get(this.keys.row, snapshot), (bytes) => {
-      const row = bytes && decodeProjectionRow(bytes)
-      return row?.lease?.owner === this.lease.owner ? row : undefined
-    })
+    return Effect.map(
+      this.keys.read(tx, snapshot),
+      (row) => row?.value?.lease?.owner === this.lease.owner ? row.value : undefined
+    )
   }
 
   /** Reads the next batch. It has no events if they are all erased, or if only the last error remains to be cleared. */

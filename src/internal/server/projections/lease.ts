@@ -22,7 +22,7 @@ import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { decodeProjectionRow, decodeSignal, type ProjectionRow } from "../storage/projectionRows.ts"
+import { decodeSignal, type ProjectionRow, Projections } from "../storage/projectionRows.ts"
 import type { ProjectionCursor } from "./cursor.ts"
 import { readBacklog } from "./log.ts"
 
@@ -122,8 +122,7 @@ export class Lease {
   hasDueEvents(backoff: Backoff | undefined): Effect.Effect<boolean, BackendError> {
     const { keys, lease, tenant } = this.#cursor
     const read = Effect.fnUntraced(function*(tx: Attempt) {
-      const bytes = yield* tx.get(keys.row, true)
-      const row = bytes && decodeProjectionRow(bytes)
+      const row = (yield* keys.read(tx, true))?.value
       if (row === undefined || row.lease !== null && row.lease.owner !== lease.owner) return false
       if (remainingMillis(row, backoff, yield* monotonicTimeMillis) > 0) return false
       return (yield* readBacklog(tx, keys.events, row.position, 1)).count > 0
@@ -147,7 +146,7 @@ export class Lease {
         keys.initialize(tx)
         return { _tag: "Waiting", millis: 0, lagMillis: 0 }
       }
-      const row = decodeProjectionRow(bytes)
+      const row = Projections.value.decode(bytes)
       if (row === undefined) return DAMAGED
       const { lease, position } = row
       const isFree = lease === null || lease.owner === own.owner

@@ -1,21 +1,32 @@
 /**
  * The alarm index of a definition: its servers, ordered by the time at which each next needs attention.
  *
- * ```
- * <library> "d" <name> "alarm" <millis> (<tuid>)  index entry
- * <server> "alarm"                                the same time, so that the server can find its index entry
- * ```
- *
  * A hosted server's alarm is due when its next timer fires, or its next idempotency record or waiting marker expires. A
  * started server's alarm covers only the expiries that its consumer does not handle (see lifecycle/expiry.ts).
  */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../encoding/bytes.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import { isTime } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { notifyHosts } from "./notificationLog.ts"
 import { markReady, type ServerRef } from "./readyIndex.ts"
+import { DefinitionSpace, ServerSpace } from "./spaces.ts"
+
+export const Alarms = Table.make(DefinitionSpace, "alarm", {
+  key: [Key.number("due time"), Key.tuid],
+  value: Value.bytes,
+  about: "The alarm index."
+})
+
+/** Returns the key of a server's entry in the alarm index. */
+export const alarmKey = ({ indexes, tuid }: ServerRef, millis: number): Uint8Array =>
+  Alarms.of(indexes).pack([Math.floor(millis), tuid])
+
+/** Returns the due time of an entry in the alarm index. A malformed entry is due at once, so that it is deleted. */
+export const dueMillisOf = ({ key }: { readonly key: readonly [number, unknown] | undefined }): number => key?.[0] ?? 0
 
 /** Decodes the due time stored in a server's alarm key. Returns `undefined` if it is missing or damaged. */
 export const decodeAlarm = (bytes: Uint8Array | undefined): number | undefined => {
@@ -23,6 +34,12 @@ export const decodeAlarm = (bytes: Uint8Array | undefined): number | undefined =
   const millis = Bytes.viewAt(bytes, 0).getFloat64(0)
   return isTime(millis) ? millis : undefined
 }
+
+export const ServerAlarm = Table.make(ServerSpace, "alarm", {
+  key: [],
+  value: Value.custom(Bytes.encodeFloat64, decodeAlarm),
+  about: "The due time of the server's alarm, used to find its entry in the alarm index."
+})
 
 /** Moves a server's alarm from `from` to `to`, or deletes the alarm if `to` is `undefined`. */
 export const moveAlarm = (
@@ -32,9 +49,9 @@ export const moveAlarm = (
   to: number | undefined
 ): void => {
   const { ref } = keys
-  if (from !== undefined) tx.clear(ref.indexes.alarmKey(from, ref.tuid))
+  if (from !== undefined) tx.clear(alarmKey(ref, from))
   if (to === undefined) return tx.clear(keys.alarm)
-  tx.set(ref.indexes.alarmKey(to, ref.tuid), tx.attemptId)
+  tx.set(alarmKey(ref, to), tx.attemptId)
   if (keys.isHosted) notifyHosts(tx, ref, to)
   tx.set(keys.alarm, Bytes.encodeFloat64(to))
 }
@@ -62,10 +79,4 @@ export const fireAlarm = (
   tx.clear(indexKey)
   tx.set(keys.alarm, Bytes.encodeFloat64(0))
   markReady(tx, keys.ref)
-}
-
-/** Returns the due time in a key of the alarm index. A malformed key is due at once, so that it is deleted. */
-export const decodeAlarmKey = (key: Uint8Array, prefix: Uint8Array): number => {
-  const millis = unpackOrEmpty(key, prefix)[0]
-  return typeof millis === "number" ? millis : 0
 }

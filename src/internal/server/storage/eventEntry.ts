@@ -18,14 +18,15 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { type CodecProblem, getCodec, tryPackValue, unpackValue } from "../../encoding/codec.ts"
+import * as Key from "../../table/key.ts"
 import { isTime } from "../../tenant/limits.ts"
 import { UndecodableEvent } from "../definition/eventErrors.ts"
 import type { EventEntry } from "../definition/events.ts"
 import type { EventLogDefinition } from "../definition/model.ts"
 import { migrate } from "../definition/versions.ts"
-import { type DefinitionEventKeys, EventLogKeys, type Position, POSITION_BYTES } from "./eventLayout.ts"
+import { type DefinitionEventKeys, EventLogKeys, ID_BYTES, type Position, POSITION_BYTES } from "./eventLayout.ts"
 import { formatTuid } from "./layout.ts"
-import { decodeIndexTuid, hash } from "./readyIndex.ts"
+import { hash } from "./readyIndex.ts"
 
 /** Maximum size of the contents that an event row holds itself, in bytes (invariant 1). */
 export const MAX_INLINE_BYTES = 4_000
@@ -34,7 +35,6 @@ const NONCE_BYTES = 8
 const VERSION_OFFSET = NONCE_BYTES + 8
 const SIZE_OFFSET = VERSION_OFFSET + 4
 const HEADER_BYTES = SIZE_OFFSET + 4
-export const ID_BYTES = POSITION_BYTES + NONCE_BYTES
 
 /** An event's position followed by its nonce. It identifies the event across restores (invariant 2). */
 export type EventId = Uint8Array
@@ -111,7 +111,7 @@ export const makeOrderRowDecoder = (shared: DefinitionEventKeys) => {
     const timeMillis = decodeTime(value)
     const name = Bytes.toLatin1(value.subarray(HEADER_BYTES))
     if (!logs.has(name)) {
-      const tuid = decodeIndexTuid(value, value.subarray(0, HEADER_BYTES), 0)
+      const tuid = Key.unpackAll([Key.tuid], value, HEADER_BYTES)?.[0]
       if (tuid !== undefined) logs.set(name, new EventLogKeys(shared, tuid))
     }
     const log = logs.get(name)

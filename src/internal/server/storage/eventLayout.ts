@@ -1,23 +1,14 @@
 /**
  * The keys of a definition's event logs. They are outside the servers' prefixes, because events outlive `terminate`.
  *
- * ```
- * <library> "e" <name> "log" (<tuid>) "event" <position>         an event, see eventEntry.ts
- *                                     "body" <position> <i> <n>  the contents of a large event
- *                                     "head"                     watch key; exists as long as the log has any row
- *                                     "trimmed"                  position and nonce of the last trimmed event
- *                                     "terminated"               set if the server has terminated since it emitted
- *                      "order" <position>                        the order index: one row for each event of any log
- *                      "killed" (<tuid>)                         the floor: events before this position are deleted
- *                      "watch" "append" / "kill" / "progress"    watch keys of the definition
- *                      "projection" ...                          projections
- * ```
- *
  * A position is a versionstamp, so the positions of all logs of a tenant are in commit order.
  */
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { libraryPrefix } from "../../tenant/layout.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
+import { cachePerDefinition } from "./spaces.ts"
 
 /** The 12 bytes of a versionstamp. Compare positions with `Buffer.compare`. */
 export type Position = Uint8Array
@@ -38,57 +29,99 @@ export const positionOf = (key: Uint8Array): Position => key.subarray(-POSITION_
 export const isBelowFloor = (position: Position, floor: Uint8Array | undefined): boolean =>
   floor !== undefined && Buffer.compare(position, positionOf(floor)) <= 0
 
+export const EventSpace = Table.space(Table.Library, "e", [Key.string("name")], "The events of a definition")
+
+export const LogSpace = Table.space(EventSpace, "log", [Key.tuid], "The event log of a server")
+
 /** Returns the key prefix of the event logs of all definitions. */
-export const eventsPrefix = (tenantPrefix: Uint8Array): Uint8Array => Tuple.pack(["e"], libraryPrefix(tenantPrefix))
+export const eventsPrefix = (tenantPrefix: Uint8Array): Uint8Array => EventSpace.prefix(tenantPrefix, [])
+
+/** A codec for bytes that the readers of events decode themselves, and that are damaged unless they have this length. */
+const bytesOfLength = (length: number) =>
+  Value.custom<Uint8Array>((bytes) => bytes, (bytes) => bytes.length === length ? bytes : undefined)
+
+/** The length of a position and a nonce (`eventEntry.ts`). */
+export const ID_BYTES = POSITION_BYTES + 8
+
+export const Events = Table.make(LogSpace, "event", {
+  key: [Key.versionstamp],
+  value: Value.bytes,
+  about: "An event."
+})
+
+export const EventBodies = Table.make(LogSpace, "body", {
+  key: [Key.versionstamp],
+  value: Value.chunked(Value.bytes),
+  about: "The contents of a large event."
+})
+
+export const LogHeads = Table.make(LogSpace, "head", {
+  key: [],
+  value: Value.bytes,
+  about: "The watch key of the log. It exists as long as the log has any row."
+})
+
+export const LastTrimmed = Table.make(LogSpace, "trimmed", {
+  key: [],
+  value: bytesOfLength(ID_BYTES),
+  about: "The position and the nonce of the last trimmed event."
+})
+
+export const Terminated = Table.make(LogSpace, "terminated", {
+  key: [],
+  value: Value.empty,
+  about: "Exists if the server has terminated since it emitted."
+})
+
+export const EventOrder = Table.make(EventSpace, "order", {
+  key: [Key.versionstamp],
+  value: Value.bytes,
+  about: "The order index: the events of all servers, in commit order."
+})
+
+export const Floors = Table.make(EventSpace, "killed", {
+  key: [Key.tuid],
+  value: bytesOfLength(1 + POSITION_BYTES),
+  about: "The floor of a killed server, until its events have been deleted."
+})
+
+export const EventWatchKeys = Table.make(EventSpace, "watch", {
+  key: [Key.oneOf("subject", ["append", "kill", "progress"])],
+  value: Value.bytes,
+  about: "Watch keys for projections, retention and the deletion of killed events.",
+  isHot: true
+})
 
 /** The keys that all event logs of a definition share. */
-export class DefinitionEventKeys {
+export class DefinitionEventKeys extends Table.Instance<typeof EventSpace> {
   readonly name: string
-  readonly prefix: Uint8Array
   readonly logs: Uint8Array
-  readonly order: Uint8Array
-  readonly killed: Uint8Array
+  readonly order = EventOrder.prefixOf(this)
   /** Changes when an event is appended to any log. */
-  readonly appendWatch: Uint8Array
+  readonly appendWatch = EventWatchKeys.of(this).pack(["append"])
   /** Changes when a server that has events is killed. */
-  readonly killWatch: Uint8Array
+  readonly killWatch = EventWatchKeys.of(this).pack(["kill"])
   /** Changes when a projection advances or is removed, so that retention may delete more. */
-  readonly progressWatch: Uint8Array
+  readonly progressWatch = EventWatchKeys.of(this).pack(["progress"])
 
   constructor(tenantPrefix: Uint8Array, name: string) {
-    const prefix = this.prefix = Tuple.pack([name], eventsPrefix(tenantPrefix))
-    const watchKey = (subject: string) => Bytes.intern(Tuple.pack(["watch", subject], prefix))
+    super(EventSpace.prefix(tenantPrefix, [name]))
     this.name = name
-    this.logs = Tuple.pack(["log"], prefix)
-    this.order = Tuple.pack(["order"], prefix)
-    this.killed = Tuple.pack(["killed"], prefix)
-    this.appendWatch = watchKey("append")
-    this.killWatch = watchKey("kill")
-    this.progressWatch = watchKey("progress")
+    this.logs = LogSpace.prefix(tenantPrefix, [name])
   }
 }
 
-const cache = new WeakMap<Uint8Array, Map<string, DefinitionEventKeys>>()
-
-/** Returns the event keys of a definition. They are cached, so that all its logs in a tenant layer share them. */
-export const getEventKeys = (tenantPrefix: Uint8Array, name: string): DefinitionEventKeys => {
-  let byName = cache.get(tenantPrefix)
-  if (byName === undefined) cache.set(tenantPrefix, byName = new Map())
-  let keys = byName.get(name)
-  if (keys === undefined) byName.set(name, keys = new DefinitionEventKeys(tenantPrefix, name))
-  return keys
-}
+export const getEventKeys = cachePerDefinition((tenantPrefix, name) => new DefinitionEventKeys(tenantPrefix, name))
 
 /** The keys of one server's event log. */
-export class EventLogKeys {
+export class EventLogKeys extends Table.Instance<typeof LogSpace> {
   readonly shared: DefinitionEventKeys
   readonly tuid: Tuple.Tuple
-  readonly prefix: Uint8Array
 
   constructor(shared: DefinitionEventKeys, tuid: Tuple.Tuple) {
+    super(Tuple.pack([tuid], shared.logs))
     this.shared = shared
     this.tuid = tuid
-    this.prefix = Tuple.pack([tuid], shared.logs)
   }
 
   /** The tuid as a packed nested tuple. */
@@ -97,27 +130,15 @@ export class EventLogKeys {
   }
 
   get events(): Uint8Array {
-    return Tuple.pack(["event"], this.prefix)
-  }
-
-  get bodies(): Uint8Array {
-    return Tuple.pack(["body"], this.prefix)
+    return Events.prefixOf(this)
   }
 
   get head(): Uint8Array {
-    return Tuple.pack(["head"], this.prefix)
-  }
-
-  get trimmed(): Uint8Array {
-    return Tuple.pack(["trimmed"], this.prefix)
-  }
-
-  get terminated(): Uint8Array {
-    return Tuple.pack(["terminated"], this.prefix)
+    return LogHeads.prefixOf(this)
   }
 
   get floor(): Uint8Array {
-    return Bytes.concat(this.shared.killed, this.packedTuid)
+    return Bytes.concat(Floors.prefixOf(this.shared), this.packedTuid)
   }
 }
 

@@ -33,8 +33,10 @@ import {
 } from "./eventEntry.ts"
 import {
   type DefinitionEventKeys,
+  EventBodies,
   type EventLogKeys,
   isBelowFloor,
+  LastTrimmed,
   type Position,
   positionKey,
   positionOf
@@ -62,7 +64,7 @@ export const appendEvent = (tx: Attempt, log: EventLogKeys, encoded: EncodedEven
   write(log.events, rows.event)
   write(log.shared.order, rows.order)
   if (encoded.contents.length > MAX_INLINE_BYTES) {
-    const { bytes, position } = Tuple.packVersionstamped(stamp, log.bodies)
+    const { bytes, position } = Tuple.packVersionstamped(stamp, EventBodies.prefixOf(log))
     Chunks.split(bytes, encoded.contents, (key, chunk) => tx.setVersionstampedKey(key, position, chunk))
   }
   changeWatchKey(tx, log.head)
@@ -79,7 +81,7 @@ const loadBodies = (
   const fitting = events.filter(({ size }, index) => (bytes += size) <= maxBytes || index === 0)
   return allReads(fitting.map((event) =>
     event.size <= MAX_INLINE_BYTES ? Effect.succeed(event) : Effect.mapEager(
-      Chunks.read(tx, positionKey(event.log.bodies, positionOfId(event.id)), true),
+      Chunks.read(tx, positionKey(EventBodies.prefixOf(event.log), positionOfId(event.id)), true),
       (body) => ({ ...event, contents: body?.problem === undefined ? body?.bytes : undefined })
     )
   ))
@@ -132,7 +134,7 @@ export const readLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventL
   const options = { limit: limit + (after === undefined ? 1 : 2), reverse, snapshot: true }
   const [floor, marker, firstRows] = yield* allReads([
     tx.get(log.floor, !isSerializable),
-    tx.get(log.trimmed, !isSerializable),
+    tx.get(LastTrimmed.prefixOf(log), !isSerializable),
     tx.getRange(reverse ? prefix : afterKey ?? prefix, end, options)
   ])
   const rows = floor === undefined || reverse || after !== undefined

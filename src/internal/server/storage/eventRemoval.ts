@@ -20,16 +20,20 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { decodeEventRow, decodeTime, type EventId, eventId, makeOrderRowDecoder, positionOfId } from "./eventEntry.ts"
 import {
   type DefinitionEventKeys,
+  EventBodies,
   EventLogKeys,
+  Events,
+  Floors,
   isBelowFloor,
+  LastTrimmed,
   type Position,
   positionKey,
-  positionOf
+  positionOf,
+  Terminated
 } from "./eventLayout.ts"
 import { changeWatchKey, orderRangeAfter } from "./eventLog.ts"
 import { ServerKeys } from "./layout.ts"
 import { lowestProjectionPosition } from "./projectionRows.ts"
-import { decodeIndexTuid } from "./readyIndex.ts"
 
 /** Maximum number of events that one transaction deletes. */
 export const MAX_EVENTS = 1_000
@@ -53,11 +57,10 @@ const clearLog = (tx: Attempt, log: EventLogKeys): void => {
 
 /** Deletes the event rows and bodies of a log up to and including `last`. */
 const clearThrough = (tx: Attempt, log: EventLogKeys, last: Position): void => {
-  for (const prefix of [log.events, log.bodies]) tx.clearRange(prefix, Ranges.endOf(positionKey(prefix, last)))
+  for (const prefix of [log.events, EventBodies.prefixOf(log)]) {
+    tx.clearRange(prefix, Ranges.endOf(positionKey(prefix, last)))
+  }
 }
-
-const hasEvents = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
-  Effect.mapEager(tx.getRange(log.events, Ranges.endOf(log.events), { limit: 1 }), (rows) => rows.length > 0)
 
 /** Returns whether a log has any row. The transaction conflicts with an append only if it has none. */
 const exists = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
@@ -73,8 +76,8 @@ export const killLog = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> 
   Effect.mapEager(exists(tx, log), (hasRows) => {
     if (!hasRows) return false
     tx.setVersionstampedValue(log.floor, FLOOR.bytes, FLOOR.position)
-    tx.clear(log.trimmed)
-    tx.clear(log.terminated)
+    LastTrimmed.of(log).clear(tx, [])
+    Terminated.of(log).clear(tx, [])
     changeWatchKey(tx, log.head)
     changeWatchKey(tx, log.shared.killWatch)
     return true
@@ -84,7 +87,7 @@ export const killLog = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> 
 export const terminateLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys) {
   const hasEmitted = tx.hasSet(log.head)
   if (!(yield* exists(tx, log))) return
-  if (hasEmitted || (yield* hasEvents(tx, log))) tx.set(log.terminated, new Uint8Array(0))
+  if (hasEmitted || (yield* Events.of(log).has(tx, []))) Terminated.of(log).set(tx, [], null)
   else clearLog(tx, log)
 })
 
@@ -114,10 +117,10 @@ export const cleanKilledLog = Effect.fnUntracedEager(function*(tx: Attempt, log:
   clearThrough(tx, log, isDone ? positionOf(floor) : positions.at(-1)!)
   if (isDone) {
     // Retention can have trimmed events on either side of the floor in the meantime.
-    const [trimmed, hasNewEvents] = yield* allReads([tx.get(log.trimmed), hasEvents(tx, log)])
+    const [trimmed, hasNewEvents] = yield* allReads([LastTrimmed.of(log).get(tx, []), Events.of(log).has(tx, [])])
     tx.clear(log.floor)
     if (trimmed === undefined || isBelowFloor(positionOfId(trimmed), floor)) {
-      if (hasNewEvents) tx.clear(log.trimmed)
+      if (hasNewEvents) LastTrimmed.of(log).clear(tx, [])
       else clearLog(tx, log)
     }
   }
@@ -126,12 +129,11 @@ export const cleanKilledLog = Effect.fnUntracedEager(function*(tx: Attempt, log:
 
 /** Deletes the next events of a definition's killed servers. */
 export const cleanKilledLogs = Effect.fnUntracedEager(function*(tx: Attempt, keys: DefinitionEventKeys, limit: number) {
-  const rows = yield* tx.getRange(keys.killed, Ranges.endOf(keys.killed), { limit: MAX_KILLED_LOGS, snapshot: true })
+  const rows = yield* Floors.of(keys).range(tx, { limit: MAX_KILLED_LOGS, snapshot: true })
   let removed = 0
-  for (const { key } of rows) {
-    const tuid = decodeIndexTuid(key, keys.killed, 0)
-    const log = tuid === undefined ? undefined : new EventLogKeys(keys, tuid)
-    if (log === undefined || !Tuple.equalsBytes(log.floor, key)) tx.clear(key)
+  for (const { key, rawKey } of rows) {
+    const log = key && new EventLogKeys(keys, key[0])
+    if (log === undefined || !Tuple.equalsBytes(log.floor, rawKey)) tx.clear(rawKey)
     else {
       const result: CleanResult = yield* cleanKilledLog(tx, log, limit - removed)
       removed += result.removed
@@ -164,7 +166,7 @@ export const findTrimmable = Effect.fnUntracedEager(function*(
   const [oldest] = yield* tx.getRange(begin, end, { limit: 1, snapshot: true })
   if (oldest === undefined) return { rows: [], next: "append" }
   if (dueMillis(oldest) > tx.timeMillis) return { rows: [], next: dueMillis(oldest) }
-  const consumed = yield* lowestProjectionPosition(tx, keys.name)
+  const consumed = yield* lowestProjectionPosition(tx, keys)
   const consumedEnd = consumed === undefined ? end : Bytes.keyAfter(positionKey(keys.order, consumed))
   const rows = yield* tx.getRange(begin, consumedEnd, { limit, snapshot: true })
   const count = rows.findIndex((row) => dueMillis(row) > tx.timeMillis)
@@ -204,9 +206,9 @@ export const trimExpired = Effect.fnUntracedEager(function*(
 /** Deletes the events of one log up to and including `last` (invariants 2, 3). */
 const trimLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys, last: EventId) {
   clearThrough(tx, log, positionOfId(last))
-  tx.set(log.trimmed, last)
-  if ((yield* tx.get(log.terminated)) === undefined) return
+  LastTrimmed.of(log).set(tx, [], last)
+  if (!(yield* Terminated.of(log).has(tx, []))) return
   const { header } = new ServerKeys(tx.prefix, log.tuid, { name: log.shared.name, hosted: false })
-  if ((yield* tx.get(header)) !== undefined) tx.clear(log.terminated)
-  else if (!(yield* hasEvents(tx, log))) clearLog(tx, log)
+  if ((yield* tx.get(header)) !== undefined) Terminated.of(log).clear(tx, [])
+  else if (!(yield* Events.of(log).has(tx, []))) clearLog(tx, log)
 })

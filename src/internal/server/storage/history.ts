@@ -1,10 +1,6 @@
 /**
  * The history of a server: its latest handled messages (rule P6, `docs/decisions/0056-message-history.md`).
  *
- * ```
- * <server> "history" <position> <millis> <transaction id>   one entry, as MessagePack
- * ```
- *
  * Owner: each transaction attempt owns the entries that it appends, and writes them just before its commit.
  *
  * 1. A server has entries only if its header has `historyLength`. Every writer has a read conflict on the header, so no
@@ -16,18 +12,21 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import * as Tuple from "../../../Tuple.ts"
+import type * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import type { Mask } from "../../encoding/redactionMask.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { renderValue } from "../../encoding/valueRenderer.ts"
-import { isCount, isTime } from "../../tenant/limits.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
+import { isCount } from "../../tenant/limits.ts"
 import { type Attempt, TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
 import { commitBuffer } from "../../transaction/commitBuffer.ts"
 import { MIN_HIT_STREAK, speculate } from "../../transaction/speculation.ts"
 import * as Header from "./header.ts"
 import type { ServerKeys } from "./layout.ts"
+import { ServerSpace } from "./spaces.ts"
 import { writeHeader } from "./state.ts"
 
 const OUTCOMES = [
@@ -74,7 +73,6 @@ export interface NewEntry extends EntryFields {
 }
 
 export interface StoredEntry extends EntryFields {
-  readonly millis: number
   readonly isTruncated: boolean
 }
 
@@ -82,32 +80,30 @@ export interface StoredEntry extends EntryFields {
 const PAYLOAD_LIMITS = { valueChars: 2_000, stringChars: 500 }
 const MAX_NAME_CHARS = 256
 
-const encodeEntry = ({ attempts, durationMillis, id, mask, outcome, payload, tag, traceId }: NewEntry): Uint8Array => {
-  const { isTruncated, value } = renderValue(payload, mask, PAYLOAD_LIMITS)
+const encodeEntry = ({ attempts, durationMillis, id, isTruncated, outcome, payload, tag, traceId }: StoredEntry) => {
   const names = [id, tag, traceId].map((name) => name?.slice(0, MAX_NAME_CHARS) ?? null)
-  return packValue([...names, outcome, attempts, durationMillis ?? null, value, isTruncated])
+  return packValue([...names, outcome, attempts, durationMillis ?? null, payload, isTruncated])
 }
 
-/** Returns `undefined` for a damaged row. */
-export const decodeEntry = (
-  keys: ServerKeys,
-  row: { readonly key: Uint8Array; readonly value: Uint8Array }
-): StoredEntry | undefined => {
-  const [position, millis] = unpackOrEmpty(row.key, keys.history)
-  const data = Result.getOrUndefined(unpackValue(row.value))
-  if (!isCount(position) || !isTime(millis) || !Array.isArray(data)) return undefined
+const decodeEntry = (bytes: Uint8Array): StoredEntry | undefined => {
+  const data = Result.getOrUndefined(unpackValue(bytes))
+  if (!Array.isArray(data)) return undefined
   const [id, tag, trace, outcome, attempts, duration, payload, isTruncated] = data
   if (typeof id !== "string" || typeof tag !== "string" || !OUTCOMES.includes(outcome) || !isCount(attempts)) return
   const traceId = typeof trace === "string" ? trace : undefined
   const durationMillis = Number.isFinite(duration) ? duration : undefined
-  return { id, tag, outcome, attempts, durationMillis, traceId, payload, millis, isTruncated: isTruncated === true }
+  return { id, tag, outcome, attempts, durationMillis, traceId, payload, isTruncated: isTruncated === true }
 }
 
-/** The range of the entries from a position on. It excludes damaged keys that do not begin with a position. */
-const rangeFrom = (keys: ServerKeys, position: number): Tuple.KeyRange => ({
-  begin: Tuple.pack([position], keys.history),
-  end: Tuple.pack([2 ** 52], keys.history)
+export const History = Table.make(ServerSpace, "history", {
+  key: [Key.kind<number>(isCount)("position"), Key.millis("time"), Key.bytes("transaction")],
+  value: Value.custom(encodeEntry, decodeEntry),
+  about: "The latest handled messages."
 })
+
+/** The range of the entries from a position on. It excludes damaged keys that do not begin with a position. */
+const rangeFrom = (keys: ServerKeys, position: number): Tuple.KeyRange =>
+  History.of(keys).bounds({ from: [position], before: [2 ** 52] })
 
 /** For each server of this process: the position after its last append, and how often in a row it was still the next. */
 const predictions = new WeakMap<ServerKeys, { next: number; hits: number; epoch: number }>()
@@ -128,7 +124,7 @@ const readPosition = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> => {
   const range = rangeFrom(keys, first)
   if (first > 0) speculate(tx, range, undefined)
   return Effect.mapEager(tx.getRange(range.begin, range.end, { limit: 1, reverse: true, snapshot: true }), ([row]) => {
-    const last = row && unpackOrEmpty(row.key, keys.history)[0]
+    const last = row && unpackOrEmpty(row.key, History.prefixOf(keys))[0]
     const next = isCount(last) ? last + 1 : first
     if (prediction !== undefined) prediction.hits = prediction.next === next ? prediction.hits + 1 : 0
     positions.set(keys.prefixString, next)
@@ -150,22 +146,23 @@ interface Append {
 }
 
 const pendingAppends = commitBuffer<Append>((tx, appends) => {
-  const suffix = [Math.floor(tx.timeMillis), tx.attemptId.slice(0, TRANSACTION_ID_BYTES)]
+  const suffix = [Math.floor(tx.timeMillis), tx.attemptId.slice(0, TRANSACTION_ID_BYTES)] as const
   for (const group of Map.groupBy(appends, ({ keys }) => keys.prefixString).values()) {
     const { keys, length, position } = group.at(-1)!
     const entries = group.flatMap(({ entries }) => entries).slice(-length)
     const next = position + entries.length
-    if (next > length) tx.clearRange(keys.history, Tuple.pack([next - length], keys.history))
-    entries.forEach((entry, index) =>
-      tx.set(Tuple.pack([position + index, ...suffix], keys.history), encodeEntry(entry))
-    )
+    const history = History.of(keys)
+    if (next > length) tx.clearRange(history.prefix, history.pack([next - length]))
+    entries.forEach((entry, index) => {
+      const { isTruncated, value: payload } = renderValue(entry.payload, entry.mask, PAYLOAD_LIMITS)
+      history.set(tx, [position + index, ...suffix], { ...entry, payload, isTruncated })
+    })
     if (tx.driver.speculativeReads === undefined) continue
     tx.onPreCommitted.push(() => predictions.set(keys, { hits: 0, ...predictions.get(keys), next, epoch: tx.epoch }))
   }
 })
 
-export const clearHistory = (tx: Attempt, { history }: ServerKeys): void =>
-  tx.clearRange(history, Ranges.endOf(history))
+export const clearHistory = (tx: Attempt, keys: ServerKeys): void => History.of(keys).clear(tx, [])
 
 /** Appends entries to a history that has `length` in its header. */
 export const appendHistory = (

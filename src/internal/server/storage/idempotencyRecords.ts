@@ -1,14 +1,6 @@
 /**
  * Storage of a server's idempotency records, which make a repeated message take effect only once.
  *
- * ```
- * <server> "idem" <key>                 the record
- *          "idemChunk" <key> <i> <n>    a reply that is too long for the record, as a chunked value
- *          "idemExpiry" <millis> <key>  index of done and free records by expiry time
- *          "idemOpen" <key>             index of records whose message awaits a deferred reply or holds the lock
- *          "idemCount"                  number of open and done records
- * ```
- *
  * 1. A record is *open* while its message is being handled, and holds that message's id. It is *done* from the commit
  *    that completes the message until it expires, and holds the reply. It is *free* if the message ended without being
  *    handled. A free record counts as absent, but waiting callers read the error from it.
@@ -22,17 +14,18 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
-import * as Counters from "../../encoding/counters.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { allReads } from "../../runtime/eager.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import { isTime } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import * as Chunks from "../../transaction/chunks.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import { decodeAlarm, ensureAlarmDueBy, moveAlarm } from "./alarmIndex.ts"
 import type { ServerKeys } from "./layout.ts"
+import { ServerSpace } from "./spaces.ts"
 
 const FORMAT = 1
 const OPEN = 0
@@ -74,14 +67,14 @@ export type IdempotencyRecord =
     readonly messageId: string
   }
 
-export const recordKey = (keys: ServerKeys, key: string): Uint8Array => Tuple.pack([key], keys.idempotency.records)
-
-const replyKey = (keys: ServerKeys, key: string): Uint8Array => Tuple.pack([key], keys.idempotency.chunks)
-
-const expiryKey = (keys: ServerKeys, expiryMillis: number, key: string): Uint8Array =>
-  Tuple.pack([expiryMillis, key], keys.idempotency.expiries)
-
-const openIndexKey = (keys: ServerKeys, key: string): Uint8Array => Tuple.pack([key], keys.idempotency.open)
+const encode = (record: IdempotencyRecord): Uint8Array => {
+  const { fingerprint, messageId } = record
+  if (record._tag === "Open") {
+    return packValue([FORMAT, OPEN, fingerprint, messageId, ...record.isIndexed ? [true] : []])
+  }
+  const { _tag, expiryMillis, reply = null, tag } = record
+  return packValue([FORMAT, _tag === "Done" ? DONE : FREE, fingerprint, expiryMillis, tag, reply, messageId])
+}
 
 /** Decodes a record. A damaged record is treated as absent. */
 export const decode = (bytes: Uint8Array | undefined): IdempotencyRecord | undefined => {
@@ -106,13 +99,47 @@ export const decode = (bytes: Uint8Array | undefined): IdempotencyRecord | undef
   }
 }
 
+const idempotencyKey = Key.string("idempotency key")
+
+export const Records = Table.make(ServerSpace, "idem", {
+  key: [idempotencyKey],
+  value: Value.custom(encode, decode),
+  about: "Idempotency records."
+})
+
+export const LongReplies = Table.make(ServerSpace, "idemChunk", {
+  key: [idempotencyKey],
+  value: Value.chunked(Value.bytes),
+  about: "A reply that is too long for its idempotency record."
+})
+
+export const RecordExpiries = Table.make(ServerSpace, "idemExpiry", {
+  key: [Key.millis("expiry time"), idempotencyKey],
+  value: Value.empty,
+  about: "The done and free idempotency records, in order of expiry."
+})
+
+export const OpenRecords = Table.make(ServerSpace, "idemOpen", {
+  key: [idempotencyKey],
+  value: Value.empty,
+  about: "The idempotency records whose message awaits a deferred reply or holds the lock."
+})
+
+export const RecordCount = Table.make(ServerSpace, "idemCount", {
+  key: [],
+  value: Value.counter,
+  about: "The number of open and done idempotency records."
+})
+
+export const recordKey = (keys: ServerKeys, key: string): Uint8Array => Records.of(keys).pack([key])
+
 /** Returns whether a record makes another message with its key a duplicate (invariant 1). */
 export const isLive = (record: IdempotencyRecord, nowMillis: number): boolean =>
   record._tag === "Open" || record._tag === "Done" && record.expiryMillis > nowMillis
 
 /** Reads the record of an idempotency key, with a read conflict (invariant 2). */
 export const read = (tx: Attempt, keys: ServerKeys, key: string): Effect.Effect<IdempotencyRecord | undefined> =>
-  Effect.map(tx.get(recordKey(keys, key)), decode)
+  Records.of(keys).get(tx, [key])
 
 /** Returns the reply of a record, reading its chunks if necessary. */
 export const readReply = (
@@ -122,14 +149,8 @@ export const readReply = (
   record: Extract<IdempotencyRecord, { readonly _tag: "Done" | "Free" }>
 ): Effect.Effect<Uint8Array | undefined> =>
   record.reply === "chunked"
-    ? Effect.map(Chunks.read(tx, replyKey(keys, key)), Chunks.bytesIfIntact)
+    ? Effect.map(LongReplies.of(keys).get(tx, [key]), (reply) => reply ?? new Uint8Array(0))
     : Effect.succeed(record.reply)
-
-const write = (tx: Attempt, keys: ServerKeys, key: string, data: ReadonlyArray<unknown>): void => {
-  const storeKey = recordKey(keys, key)
-  tx.set(storeKey, packValue([FORMAT, ...data]))
-  signalKey(tx.keyspace, tx, storeKey)
-}
 
 /** Opens a record for a message. `previous` is the expired or free record that it replaces, if any. */
 export const open = (
@@ -141,8 +162,8 @@ export const open = (
   previous: IdempotencyRecord | undefined
 ): void => {
   if (previous !== undefined && previous._tag !== "Open") clearExpiryAndChunks(tx, keys, key, previous)
-  if (previous?._tag !== "Done") tx.add(keys.idempotency.count, Counters.PLUS_ONE)
-  tx.set(recordKey(keys, key), packValue([FORMAT, OPEN, fingerprint, messageId]))
+  if (previous?._tag !== "Done") RecordCount.of(keys).add(tx, [], 1)
+  Records.of(keys).set(tx, [key], { _tag: "Open", fingerprint, messageId, isIndexed: false })
 }
 
 /** Deletes the expiry index entry and the reply chunks of a done or free record. */
@@ -152,8 +173,8 @@ const clearExpiryAndChunks = (
   key: string,
   { expiryMillis, reply }: Extract<IdempotencyRecord, { readonly _tag: "Done" | "Free" }>
 ): void => {
-  tx.clear(expiryKey(keys, expiryMillis, key))
-  if (reply === "chunked") Chunks.clear(tx, replyKey(keys, key))
+  RecordExpiries.of(keys).clear(tx, [expiryMillis, key])
+  if (reply === "chunked") LongReplies.of(keys).clear(tx, [key])
 }
 
 /** Keeps a record open after its message's handler has returned. A later transaction completes or frees it. */
@@ -165,8 +186,8 @@ export const leaveOpen = (
 ): Effect.Effect<void> =>
   Effect.map(read(tx, keys, key), (record) => {
     if (record?._tag !== "Open" || record.messageId !== messageId || record.isIndexed) return
-    tx.set(recordKey(keys, key), packValue([FORMAT, OPEN, record.fingerprint, messageId, true]))
-    tx.set(openIndexKey(keys, key), new Uint8Array(0))
+    Records.of(keys).set(tx, [key], { ...record, isIndexed: true })
+    OpenRecords.of(keys).set(tx, [key], null)
   })
 
 /** The result of a message with an idempotency key. */
@@ -187,28 +208,31 @@ export const complete = (
   { idempotencyRetentionMillis }: { readonly idempotencyRetentionMillis: number },
   keys: ServerKeys,
   result: MessageResult
-): Effect.Effect<number | undefined> => finish(tx, keys, result, DONE, idempotencyRetentionMillis)
+): Effect.Effect<number | undefined> => finish(tx, keys, result, "Done", idempotencyRetentionMillis)
 
 /** Frees the record of a message that ended without being handled. `result.reply` is the error for waiting callers. */
 export const free = (tx: Attempt, keys: ServerKeys, result: MessageResult): Effect.Effect<void> =>
-  Effect.asVoid(finish(tx, keys, result, FREE, FREE_RETENTION_MILLIS))
+  Effect.asVoid(finish(tx, keys, result, "Free", FREE_RETENTION_MILLIS))
 
 const finish = Effect.fnUntraced(function*(
   tx: Attempt,
   keys: ServerKeys,
   { reply, key, messageId, tag }: MessageResult,
-  kind: number,
+  _tag: "Done" | "Free",
   retentionMillis: number
 ): Effect.fn.Return<number | undefined> {
   const record = yield* read(tx, keys, key)
   if (record?._tag !== "Open" || record.messageId !== messageId) return undefined
   const expiryMillis = Math.ceil(tx.timeMillis + retentionMillis)
   const isChunked = reply !== undefined && reply.length > Chunks.CHUNK_BYTES
-  write(tx, keys, key, [kind, record.fingerprint, expiryMillis, tag, isChunked ? "chunked" : reply ?? null, messageId])
-  if (isChunked) Chunks.write(tx, replyKey(keys, key), reply)
-  if (record.isIndexed) tx.clear(openIndexKey(keys, key))
-  tx.set(expiryKey(keys, expiryMillis, key), new Uint8Array(0))
-  if (kind === FREE) tx.add(keys.idempotency.count, Counters.MINUS_ONE)
+  const { fingerprint } = record
+  const storeKey = recordKey(keys, key)
+  tx.set(storeKey, encode({ _tag, fingerprint, expiryMillis, tag, reply: isChunked ? "chunked" : reply, messageId }))
+  signalKey(tx.keyspace, tx, storeKey)
+  if (isChunked) LongReplies.of(keys).set(tx, [key], reply)
+  if (record.isIndexed) OpenRecords.of(keys).clear(tx, [key])
+  RecordExpiries.of(keys).set(tx, [expiryMillis, key], null)
+  if (_tag === "Free") RecordCount.of(keys).add(tx, [], -1)
   if (keys.isHosted) yield* ensureAlarmDueBy(tx, keys, expiryMillis)
   return expiryMillis
 })
@@ -219,36 +243,23 @@ export const freeOpen = Effect.fnUntraced(function*(
   keys: ServerKeys,
   reply: Uint8Array
 ) {
-  const { begin, end } = Tuple.range([], keys.idempotency.open)
-  for (const row of yield* tx.getRange(begin, end, { limit: MAX_OPEN_RECORDS })) {
-    const key = decodeIdempotencyKey(row.key, keys.idempotency.open, 0)
+  for (const row of yield* OpenRecords.of(keys).range(tx, { limit: MAX_OPEN_RECORDS })) {
+    const key = row.key?.[0]
     const record = key === undefined ? undefined : yield* read(tx, keys, key)
-    if (key === undefined || record?._tag !== "Open") tx.clear(row.key)
+    if (key === undefined || record?._tag !== "Open") tx.clear(row.rawKey)
     else yield* free(tx, keys, { key, messageId: record.messageId, tag: "", reply })
   }
 })
-
-const decodeIdempotencyKey = (bytes: Uint8Array, prefix: Uint8Array, position: number): string | undefined => {
-  const key = unpackOrEmpty(bytes, prefix)[position]
-  return typeof key === "string" ? key : undefined
-}
-
-const decodeExpiry = (bytes: Uint8Array, prefix: Uint8Array): number | undefined => {
-  const expiry = unpackOrEmpty(bytes, prefix)[0]
-  return isTime(expiry) ? expiry : undefined
-}
 
 /**
  * Returns the earliest expiry time of the server's records: `Infinity` if there are none, and `-Infinity` if the first
  * index entry is damaged.
  */
-export const nextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> => {
-  const { begin, end } = Tuple.range([], keys.idempotency.expiries)
-  return Effect.map(
-    tx.getRange(begin, end, { limit: 1 }),
-    ([row]) => row === undefined ? Infinity : decodeExpiry(row.key, keys.idempotency.expiries) ?? -Infinity
+export const nextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
+  Effect.map(
+    RecordExpiries.of(keys).range(tx, { limit: 1 }),
+    ([row]) => row === undefined ? Infinity : row.key?.[0] ?? -Infinity
   )
-}
 
 /**
  * Sets the alarm of a server without timers to the earliest expiry of its records. Returns whether any record has an
@@ -275,28 +286,27 @@ export const sweep = Effect.fnUntraced(function*(
 ): Effect.fn.Return<SweepResult> {
   const firstExpiry = yield* nextExpiry(tx, keys)
   if (firstExpiry > tx.timeMillis) return { sweptCount: 0, dueMillis: firstExpiry }
-  const { begin } = Tuple.range([], keys.idempotency.expiries)
-  const scanEnd = Tuple.pack([Math.floor(tx.timeMillis) + 1], keys.idempotency.expiries)
-  const due = yield* tx.getRange(begin, scanEnd, { limit: MAX_RECORDS_PER_SWEEP })
-  const idempotencyKeys = due.map(({ key }) => decodeIdempotencyKey(key, keys.idempotency.expiries, 1))
-  yield* tx.prefetch(() => idempotencyKeys.flatMap((key) => key === undefined ? [] : [recordKey(keys, key)]))
+  // A damaged first entry can sort anywhere, so it is deleted alone.
+  const due = yield* RecordExpiries.of(keys).range(
+    tx,
+    firstExpiry === -Infinity ? { limit: 1 } : { before: [Math.floor(tx.timeMillis) + 1], limit: MAX_RECORDS_PER_SWEEP }
+  )
+  for (const { rawKey } of due) tx.clear(rawKey)
+  const entries = due.filter(Table.isIntact).map(({ key }) => key)
+  yield* tx.prefetch(() => entries.map(([, key]) => recordKey(keys, key)))
   let deletedCount = 0
-  for (const [index, { key: indexKey }] of due.entries()) {
-    tx.clear(indexKey)
-    const key = idempotencyKeys[index]
-    const record = key === undefined ? undefined : yield* read(tx, keys, key)
-    if (key === undefined || record === undefined || record._tag === "Open") continue
-    if (record.expiryMillis !== decodeExpiry(indexKey, keys.idempotency.expiries)) continue
+  for (const [expiryMillis, key] of entries) {
+    const record = yield* read(tx, keys, key)
+    if (record === undefined || record._tag === "Open" || record.expiryMillis !== expiryMillis) continue
     clearExpiryAndChunks(tx, keys, key, record)
     tx.clear(recordKey(keys, key))
     if (record._tag === "Done") deletedCount++
   }
-  if (deletedCount > 0) tx.add(keys.idempotency.count, Counters.encode(-deletedCount))
+  const count = RecordCount.of(keys)
+  if (deletedCount > 0) count.add(tx, [], -deletedCount)
   const dueMillis = yield* nextExpiry(tx, keys)
   // Delete the counter together with the last record. The counter is read with a read conflict, so the deletion cannot
   // overwrite a concurrent increment.
-  if (dueMillis === Infinity && Counters.decode(yield* tx.get(keys.idempotency.count)) === 0) {
-    tx.clear(keys.idempotency.count)
-  }
+  if (dueMillis === Infinity && !(yield* count.get(tx, []))) count.clear(tx, [])
   return { sweptCount: due.length, dueMillis }
 })

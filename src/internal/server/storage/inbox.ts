@@ -2,13 +2,14 @@
  * The keys that a sender needs to enqueue a message for a server. They depend only on the server's address, so jobs,
  * which are in a lower layer than servers, use them to send continuations. `layout.ts` has the server's other keys.
  */
-import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import type * as Tuple from "../../../Tuple.ts"
+import { Enqueued, QueueItems } from "../../queue/layout.ts"
 import * as Queue from "../../queue/queue.ts"
-import { libraryPrefix } from "../../tenant/layout.ts"
+import * as Table from "../../table/table.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import { getIndexKeys, markReady, ServerRef } from "./readyIndex.ts"
+import { ServerSpace } from "./spaces.ts"
 
 /** The parts of a definition that determine a server's keys. */
 export interface DefinitionInfo {
@@ -18,21 +19,18 @@ export interface DefinitionInfo {
   readonly history?: number
 }
 
-export class InboxKeys {
+export class InboxKeys extends Table.Instance<typeof ServerSpace> {
   readonly tuid: Tuple.Tuple
-  readonly prefix: Uint8Array
   readonly #tenantPrefix: Uint8Array
   readonly #definition: DefinitionInfo
-  #items: Uint8Array | undefined
-  #push: Uint8Array | undefined
   #ref: ServerRef | undefined
 
   /** Throws a `TupleError` if an element of the tuid cannot be packed into a key. */
   constructor(tenantPrefix: Uint8Array, tuid: Tuple.Tuple, definition: DefinitionInfo) {
+    super(ServerSpace.prefix(tenantPrefix, [definition.name, tuid]))
     this.#tenantPrefix = tenantPrefix
     this.tuid = tuid
     this.#definition = definition
-    this.prefix = Tuple.pack(["s", definition.name, tuid], libraryPrefix(tenantPrefix))
   }
 
   get isHosted(): boolean {
@@ -44,11 +42,11 @@ export class InboxKeys {
   }
 
   get items(): Uint8Array {
-    return this.#items ??= Tuple.pack(["item"], this.prefix)
+    return QueueItems.prefixOf(this)
   }
 
   get push(): Uint8Array {
-    return this.#push ??= Bytes.intern(Tuple.pack(["push"], this.prefix))
+    return Enqueued.prefixOf(this)
   }
 
   /** The server's keys in the indexes of its definition. */

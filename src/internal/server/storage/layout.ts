@@ -1,24 +1,4 @@
-/**
- * The key layout of a server within its tenant. A server's address is the name of its definition and its tuid. The tuid
- * is packed as one nested tuple, so that no server's key range contains another's (rule R6).
- *
- * ```
- * <library> "s" <name> (<tuid>) "header"                       state version and lock, see header.ts
- *                               "state" ...                    the state, see StateCodec
- *                               "item" <versionstamp> <i> <n>  queued messages
- *                               "push" / "pop"                 counters of enqueued and dequeued messages
- *                               "wait" <millis> <caller> <id>  waiting markers of calls
- *                               "lock" <token> <i> <n>         the message that holds the lock, until handled or requeued
- *                               "dead" <versionstamp> <i> <n>  dead letters
- *                               "deadCount"                    number of dead letters
- *                               "idem" / "idemChunk" / ...     idempotency records, see idempotencyRecords.ts, queuedKeys.ts
- *                               "timer" / "timerId" / ...      timers, see timers/storage.ts
- *                               "indexKey" ...                 keys in secondary indexes, see indexes/storage.ts
- *                               "history" ...                  the latest handled messages, see history.ts
- *                               "alarm"                        due time of the server's alarm, see alarmIndex.ts
- *                               "backoff"                      never has a value, see transaction/reservation.ts
- * ```
- */
+/** The address of a server, which is the name of its definition and its tuid, and the keys that most transactions use. */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type * as Schema from "effect/Schema"
@@ -28,15 +8,18 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { getMask } from "../../encoding/redaction.ts"
 import { redact } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
-import { makeQueueRef, type QueueKeys, type QueueRef } from "../../queue/layout.ts"
+import * as Envelopes from "../../queue/envelope.ts"
+import { Dequeued, makeQueueRef, type QueueKeys, type QueueRef } from "../../queue/layout.ts"
 import { clearCountersIfEmpty } from "../../queue/queue.ts"
-import { libraryPrefix } from "../../tenant/layout.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { decodeAlarm, moveAlarm } from "./alarmIndex.ts"
+import { decodeAlarm, moveAlarm, ServerAlarm } from "./alarmIndex.ts"
 import * as Header from "./header.ts"
 import { type DefinitionInfo, InboxKeys } from "./inbox.ts"
 import { clearQueuedMessage } from "./queuedKeys.ts"
+import { DeadIndex, ServerSpace } from "./spaces.ts"
 
 /** Identifies a server within its tenant. */
 export interface Address {
@@ -46,7 +29,7 @@ export interface Address {
 }
 
 /** Returns the key prefix of all servers in a tenant. */
-export const serversPrefix = (tenantPrefix: Uint8Array): Uint8Array => Tuple.pack(["s"], libraryPrefix(tenantPrefix))
+export const serversPrefix = (tenantPrefix: Uint8Array): Uint8Array => ServerSpace.prefix(tenantPrefix, [])
 
 /** One step of a scan over servers. */
 export interface ServerScanStep {
@@ -65,11 +48,10 @@ export const firstServer = (
   Effect.map(tx.getRange(begin, end, { limit: 1, snapshot: true }), ([row]) => {
     if (row === undefined) return undefined
     const { key } = row
-    const prefix = serversPrefix(tx.prefix)
-    const [name, tuid] = unpackOrEmpty(key, prefix)
-    return typeof name === "string" && Array.isArray(tuid) && tuid.length > 0
-      ? { key, address: { name, tuid }, next: Ranges.endOf(Tuple.pack([name, tuid], prefix)) }
-      : { key, address: undefined, next: Bytes.keyAfter(key) }
+    const found = Key.unpack(ServerSpace.columns, key, serversPrefix(tx.prefix).length)
+    if (found === undefined) return { key, address: undefined, next: Bytes.keyAfter(key) }
+    const [name, tuid] = found.elements as Table.PathOf<typeof ServerSpace>
+    return { key, address: { name, tuid }, next: Ranges.endOf(key.subarray(0, found.offset)) }
   })
 
 export { formatTuid }
@@ -86,15 +68,38 @@ export const serverIdentity = ({ definition, keys }: AddressedServer) => ({
   tuid: keys.tuidText ?? formatTuid(keys.tuid)
 })
 
-/** The key prefixes and the counter key of a server's idempotency records. */
-interface IdempotencyKeyspace {
-  readonly records: Uint8Array
-  readonly chunks: Uint8Array
-  readonly expiries: Uint8Array
-  readonly open: Uint8Array
-  readonly queued: Uint8Array
-  readonly count: Uint8Array
-}
+export const Headers = Table.make(ServerSpace, "header", {
+  key: [],
+  value: Value.explained(Header.encode, Header.decode),
+  about: "The version and the size of the state, and the lock.",
+  isHot: true
+})
+
+export const States = Table.make(ServerSpace, "state", {
+  key: [Key.raw("path")],
+  value: Value.bytes,
+  about: "The state, split into keys according to its schema, or packs of those keys after a very large change."
+})
+
+export const WaitingMarkers = Table.make(ServerSpace, "wait", {
+  key: [Key.number("time"), Key.bytes("process"), Key.number("call")],
+  value: Value.bytes,
+  about: "Waiting markers.",
+  isHot: true
+})
+
+export const LockedMessages = Table.make(ServerSpace, "lock", {
+  key: [Key.bytes("token")],
+  value: Value.chunked(Value.explained(Envelopes.encode, Envelopes.decode)),
+  about: "The message whose locked handler is running."
+})
+
+export const Backoff = Table.make(ServerSpace, "backoff", {
+  key: [],
+  value: Value.empty,
+  about: "Never has a value. Clearing it makes the server's writers conflict and back off.",
+  isHot: true
+})
 
 const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
   const { begin, end } = Tuple.range([], prefix)
@@ -103,101 +108,40 @@ const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
 
 /** The keys of one server. They are computed lazily, because a process can hold many servers that each use few keys. */
 export class ServerKeys extends InboxKeys implements QueueKeys {
-  #header: Uint8Array | undefined
-  #state: Uint8Array | undefined
   #allItems: Tuple.KeyRange | undefined
-  #pop: Uint8Array | undefined
-  #waiting: Uint8Array | undefined
-  #lock: Uint8Array | undefined
-  #dead: Uint8Array | undefined
-  #deadCount: Uint8Array | undefined
-  #timers: Uint8Array | undefined
-  #timerIds: Uint8Array | undefined
-  #timerCount: Uint8Array | undefined
-  #history: Uint8Array | undefined
-  #alarm: Uint8Array | undefined
-  #backoff: Uint8Array | undefined
-  #idempotency: IdempotencyKeyspace | undefined
   #prefixString: string | undefined
   #tuidText: string | undefined
-
-  get header(): Uint8Array {
-    return this.#header ??= Bytes.intern(this.#subkey("header"))
-  }
-
-  get state(): Uint8Array {
-    return this.#state ??= this.#subkey("state")
-  }
 
   get allItems(): Tuple.KeyRange {
     return this.#allItems ??= internedRange(this.items)
   }
 
+  get header(): Uint8Array {
+    return Headers.prefixOf(this)
+  }
+
+  get state(): Uint8Array {
+    return States.prefixOf(this)
+  }
+
   get pop(): Uint8Array {
-    return this.#pop ??= Bytes.intern(this.#subkey("pop"))
+    return Dequeued.prefixOf(this)
   }
 
   get waiting(): Uint8Array {
-    return this.#waiting ??= this.#subkey("wait")
-  }
-
-  get lock(): Uint8Array {
-    return this.#lock ??= this.#subkey("lock")
-  }
-
-  get dead(): Uint8Array {
-    return this.#dead ??= this.#subkey("dead")
-  }
-
-  get deadCount(): Uint8Array {
-    return this.#deadCount ??= this.#subkey("deadCount")
-  }
-
-  get deadIndexKey(): Uint8Array {
-    return Tuple.pack([this.tuid], this.ref.indexes.dead)
-  }
-
-  get timers(): Uint8Array {
-    return this.#timers ??= this.#subkey("timer")
-  }
-
-  get timerIds(): Uint8Array {
-    return this.#timerIds ??= this.#subkey("timerId")
-  }
-
-  get timerMessages(): Uint8Array {
-    return this.#subkey("timerMessage")
-  }
-
-  get timerCount(): Uint8Array {
-    return this.#timerCount ??= this.#subkey("timerCount")
-  }
-
-  get history(): Uint8Array {
-    return this.#history ??= this.#subkey("history")
+    return WaitingMarkers.prefixOf(this)
   }
 
   get alarm(): Uint8Array {
-    return this.#alarm ??= this.#subkey("alarm")
+    return ServerAlarm.prefixOf(this)
   }
 
   get backoff(): Uint8Array {
-    return this.#backoff ??= Bytes.intern(this.#subkey("backoff"))
+    return Backoff.prefixOf(this)
   }
 
-  get idempotency(): IdempotencyKeyspace {
-    return this.#idempotency ??= {
-      records: this.#subkey("idem"),
-      chunks: this.#subkey("idemChunk"),
-      expiries: this.#subkey("idemExpiry"),
-      open: this.#subkey("idemOpen"),
-      queued: this.#subkey("idemQueued"),
-      count: this.#subkey("idemCount")
-    }
-  }
-
-  #subkey(name: string): Uint8Array {
-    return Tuple.pack([name], this.prefix)
+  get deadIndexKey(): Uint8Array {
+    return DeadIndex.of(this.ref.indexes).pack([this.tuid])
   }
 
   onRemove(tx: Attempt, message?: Uint8Array): void {
@@ -231,17 +175,17 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   }
 
   waitingKey(millis: number, caller: Uint8Array, id: number): Uint8Array {
-    return Bytes.intern(Tuple.pack([millis, caller, id], this.waiting))
+    return WaitingMarkers.of(this).pack([millis, caller, id])
   }
 
   /** Counts the messages that are stored under the lock instead of in the queue. */
   countDetached(tx: Attempt): Effect.Effect<number> {
-    return Effect.map(tx.get(this.header, true), (bytes) => Header.countLockedMessages(Header.tryDecode(bytes)))
+    return Effect.map(Headers.of(this).get(tx, [], true), Header.countLockedMessages)
   }
 
   /** Returns the key prefix of the message stored under a lock. */
   lockMessage(token: Uint8Array): Uint8Array {
-    return Tuple.pack([token], this.lock)
+    return LockedMessages.of(this).pack([token])
   }
 }
 

@@ -2,21 +2,18 @@
  * The record of a state that a host or consumer cannot load or migrate. The records of a definition form one range, so
  * tools find them without a scan over its servers.
  *
- * ```
- * <library> "d" <name> "unloadable" (<tuid>)   the state's version, the error, and the times of the first and latest failure
- * ```
- *
  * 1. A record changes none of the server's own rows (rule R16). It applies only while the state has its version.
  * 2. The first load of each activation, and each start, reads the record together with the state and deletes it. Later
  *    loads do not read it. `terminate` and `kill` also delete it.
  * 3. The writes of a record are rate-limited by its stored time, however many processes fail.
  */
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { allReads } from "../../runtime/eager.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import { logDebug } from "../../telemetry/logging.ts"
 import { isTime } from "../../tenant/limits.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
@@ -25,6 +22,7 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import * as Header from "./header.ts"
 import type { ServerKeys } from "./layout.ts"
+import { DefinitionSpace } from "./spaces.ts"
 
 /** Minimum time between two writes of a record, for the same version of the state and for different ones. */
 const REFRESH_MILLIS = 60_000
@@ -46,35 +44,33 @@ const LoadFailure = Schema.Struct({
 
 export type LoadFailure = typeof LoadFailure.Type
 
-const isLoadFailure = Schema.is(LoadFailure)
+export const LoadFailures = Table.make(DefinitionSpace, "unloadable", {
+  key: [Key.tuid],
+  value: Value.schema(LoadFailure),
+  about: "Load failures: the states that cannot be loaded or migrated."
+})
 
-/** Returns `undefined` if the record is missing or damaged. */
-export const decodeLoadFailure = (bytes: Uint8Array | undefined): LoadFailure | undefined => {
-  const record = bytes && Result.getOrUndefined(unpackValue(bytes))
-  return isLoadFailure(record) ? record : undefined
-}
+export const loadFailureKey = ({ ref, tuid }: ServerKeys): Uint8Array => LoadFailures.of(ref.indexes).pack([tuid])
 
 /** Records that a state cannot be loaded. Does nothing if the stored state no longer has the given version. */
 export const recordLoadFailure = (
   { keys, tenant }: { readonly keys: ServerKeys; readonly tenant: TenantRuntime },
   { error, version }: { readonly error: Error; readonly version?: string | undefined }
 ): Effect.Effect<void> => {
-  const key = keys.ref.loadFailureKey
+  const failures = LoadFailures.of(keys.ref.indexes)
   const body = withAttempt((tx) =>
-    Effect.map(allReads([tx.get(keys.header), tx.get(key)]), ([headerBytes, bytes]) => {
+    Effect.map(allReads([tx.get(keys.header), failures.get(tx, [keys.tuid])]), ([headerBytes, known]) => {
       const header = Header.tryDecode(headerBytes)
       if (header === undefined || version !== undefined && version !== header.version) return
-      const known = decodeLoadFailure(bytes)
       const isSame = known?.version === header.version
       const ageMillis = Math.abs(tx.timeMillis - (known?.latestMillis ?? -Infinity))
       if (ageMillis < (isSame ? REFRESH_MILLIS : REPLACE_MILLIS)) return
-      const record: LoadFailure = {
+      failures.set(tx, [keys.tuid], {
         version: header.version,
         error: sanitizeText(error.message, MAX_ERROR_CHARS),
         firstMillis: isSame ? known.firstMillis : tx.timeMillis,
         latestMillis: tx.timeMillis
-      }
-      tx.set(key, packValue(record))
+      })
     })
   )
   // The write is idempotent and needs no commit marker.
@@ -87,10 +83,10 @@ export const recordLoadFailure = (
 /** Runs `load`, and deletes the server's record if it succeeds (invariant 2). */
 export const clearingLoadFailure = <A, E, R>(
   tx: Attempt,
-  { ref }: ServerKeys,
+  keys: ServerKeys,
   load: Effect.Effect<A, E, R>
 ): Effect.Effect<A, E, R> =>
   Effect.flatMapEager(
-    tx.get(ref.loadFailureKey, true),
-    (record) => record === undefined ? load : Effect.tap(load, () => Effect.sync(() => tx.clear(ref.loadFailureKey)))
+    tx.get(loadFailureKey(keys), true),
+    (record) => record === undefined ? load : Effect.tap(load, () => Effect.sync(() => tx.clear(loadFailureKey(keys))))
   )

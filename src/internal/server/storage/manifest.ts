@@ -2,10 +2,6 @@
  * The manifest of a server definition. It lets tools display stored data and notify a server without the application's
  * code.
  *
- * ```
- * <library> "d" <name> "manifest"   [format, hosted, messages, states, events] as MessagePack
- * ```
- *
  * 1. The first time a tenant layer starts or hosts servers of a definition, it reads the manifest and rewrites it if it
  *    differs.
  * 2. A manifest keeps the redactions of the manifest that it replaces. A value that one application version marks as
@@ -25,11 +21,13 @@ import { getMask, hasSecret } from "../../encoding/redaction.ts"
 import { type Mask, SECRET, UNKNOWN } from "../../encoding/redactionMask.ts"
 import { describeSchema } from "../../encoding/schemaDescription.ts"
 import { decodeMask, encodeMask, marksSecret } from "../../encoding/storedMask.ts"
-import { libraryPrefix } from "../../tenant/layout.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import { ManifestCache } from "../../tenant/manifestCache.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CHUNK_BYTES } from "../../transaction/chunks.ts"
 import type { Definition, MessageKind, Versioned } from "../definition/model.ts"
+import { DefinitionSpace } from "./spaces.ts"
 
 const FORMAT = 1
 
@@ -55,9 +53,6 @@ export interface ServerManifest {
   /** The redaction mask of the events for each schema version, oldest first. */
   readonly events: ReadonlyArray<Mask>
 }
-
-export const manifestKey = (tenantPrefix: Uint8Array, name: string): Uint8Array =>
-  Tuple.pack(["d", name, "manifest"], libraryPrefix(tenantPrefix))
 
 const KINDS: ReadonlyArray<unknown> = ["call", "cast", "info"] satisfies ReadonlyArray<MessageKind>
 
@@ -133,6 +128,15 @@ const decodeMessage = (data: unknown): MessageManifest | undefined => {
     description: description instanceof Uint8Array ? description : undefined
   }
 }
+
+export const Manifests = Table.make(DefinitionSpace, "manifest", {
+  key: [],
+  value: Value.custom(encode, decode),
+  about: "The manifest: a description of the definition, for tools."
+})
+
+export const manifestKey = (tenantPrefix: Uint8Array, name: string): Uint8Array =>
+  Manifests.in(tenantPrefix, [name]).prefix
 
 const versionMasks = ({ previousVersions, schema }: Versioned): ReadonlyArray<Mask> =>
   [...previousVersions.map((version) => version.schema), schema].map(getMask)

@@ -6,14 +6,12 @@
  * A slow scan sets the alarm for any marker that stays nevertheless (`host/reconciler.ts`, `lifecycle/expiry.ts`).
  */
 import * as Effect from "effect/Effect"
-import * as Tuple from "../../../Tuple.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { isTime, MAX_CALL_TIMEOUT_MILLIS } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { ensureAlarmDueBy } from "./alarmIndex.ts"
 import * as IdempotencyRecords from "./idempotencyRecords.ts"
-import type { ServerKeys } from "./layout.ts"
+import { type ServerKeys, WaitingMarkers } from "./layout.ts"
 
 /** The maximum call timeout, plus an hour for clock skew. */
 const LIFETIME_MILLIS = MAX_CALL_TIMEOUT_MILLIS + 60 * 60_000
@@ -21,15 +19,13 @@ const LIFETIME_MILLIS = MAX_CALL_TIMEOUT_MILLIS + 60 * 60_000
 const MAX_MARKERS_PER_SWEEP = 100
 
 /** Reads the oldest markers. One with a malformed key has expired, so that it does not hide the others. */
-const readOldest = (tx: Attempt, { waiting }: ServerKeys, limit: number) => {
-  const { begin, end } = Tuple.range([], waiting)
-  return Effect.map(tx.getRange(begin, end, { limit, snapshot: true }), (rows) =>
-    rows.map(({ key }) => {
-      const [millis] = unpackOrEmpty(key, waiting)
+const readOldest = (tx: Attempt, keys: ServerKeys, limit: number) =>
+  Effect.map(WaitingMarkers.of(keys).range(tx, { limit, snapshot: true }), (rows) =>
+    rows.map(({ key, rawKey }) => {
+      const millis = key?.[0]
       const dueMillis = isTime(millis) ? Math.max(0, millis + LIFETIME_MILLIS) : 0
-      return { key, dueMillis: isTime(dueMillis) ? dueMillis : 0 }
+      return { key: rawKey, dueMillis: isTime(dueMillis) ? dueMillis : 0 }
     }))
-}
 
 /** Returns the time at which the server's oldest marker expires, or `Infinity`. */
 export const nextMarkerExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>

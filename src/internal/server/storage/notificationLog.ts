@@ -3,13 +3,6 @@
  * reads only what is new instead of scanning the ready index. The log is only a hint: the ready index and the alarm
  * index are the durable record of pending work.
  *
- * ```
- * <library> "d" <name> "log" <versionstamp>  [attempt id, earliest new alarm or null, packed tuids, delegations?], or empty
- *                      "watch" <shard>       number of notifications for the shard
- *                      "watch" "all"         number of notifications by transactions that span many shards
- *                      "watch" "local"       number of notifications that were delivered within a process
- * ```
- *
  * 1. A notification is either delivered to a host in the sender's process when the commit becomes visible, or is
  *    appended to the log by that commit. The same commit changes a watch key that the server's host watches.
  * 2. An empty entry tells its reader that notifications may have been missed, so that it must scan the indexes.
@@ -25,12 +18,16 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import { CurrentLogTrimmer } from "../../tenant/logTrimmer.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { commitBuffer } from "../../transaction/commitBuffer.ts"
 import { nextEntryKey } from "../../transaction/logCursor.ts"
 import { signalKey } from "../../transaction/watch.ts"
+import { DefinitionSpace } from "./spaces.ts"
 
 /** Size of the tuids at which an entry is complete and the transaction starts another one. */
 const MAX_ENTRY_BYTES = 10_000
@@ -43,17 +40,42 @@ const MAX_RETAINED_ENTRIES = 500
 
 const MISSED_NOTIFICATIONS = new Uint8Array(0)
 
-/** The keys of a definition's log. */
-export interface LogKeys {
+/** A value is `[attempt id, earliest new alarm or null, packed tuids, delegations?]`, or empty (invariant 2). */
+export const NotificationLog = Table.make(DefinitionSpace, "log", {
+  key: [Key.versionstamp],
+  value: Value.bytes,
+  about: "The notification log: the servers that recent commits marked ready or delegated."
+})
+
+/**
+ * Every host watches `"all"`, which counts the notifications of transactions that span many shards. No host watches
+ * `"local"`, which counts those that were delivered within a process.
+ */
+export const WatchKeys = Table.make(DefinitionSpace, "watch", {
+  key: [Key.element("shard")],
+  value: Value.counter,
+  about: "The watch key of each shard, which counts its notifications.",
+  isHot: true
+})
+
+/** The keys of one definition. */
+export class IndexKeys extends Table.Instance<typeof DefinitionSpace> {
   readonly name: string
-  readonly log: Uint8Array
-  readonly allShardsKey: Uint8Array
-  readonly localCountKey: Uint8Array
-  watchKey(shard: number): Uint8Array
+  readonly log = NotificationLog.prefixOf(this)
+  readonly #watchKeys: Record<string, Uint8Array> = {}
+
+  constructor(tenantPrefix: Uint8Array, name: string) {
+    super(DefinitionSpace.prefix(tenantPrefix, [name]))
+    this.name = name
+  }
+
+  watchKey(shard: number | "all" | "local"): Uint8Array {
+    return this.#watchKeys[shard] ??= WatchKeys.of(this).pack([shard])
+  }
 }
 
 interface NotifiedServer {
-  readonly indexes: LogKeys
+  readonly indexes: IndexKeys
   readonly packed: Uint8Array
   readonly hash: number
   readonly shard: number
@@ -81,7 +103,7 @@ export interface LogEntry {
   readonly delegations: ReadonlyArray<DelegationRequest>
 }
 
-const append = (tx: Attempt, keys: LogKeys, value: Uint8Array): void => {
+const append = (tx: Attempt, keys: IndexKeys, value: Uint8Array): void => {
   const { bytes, position } = nextEntryKey(tx, keys.log)
   tx.setVersionstampedKey(bytes, position, value)
   Context.get(tx.keyspace.services, CurrentLogTrimmer)?.recordAppend(keys.log, limitLog)
@@ -99,7 +121,7 @@ const incrementWatchKey = (tx: Attempt, key: Uint8Array, count: number): void =>
   signalKey(tx.keyspace, tx, key)
 }
 
-const appendNotifications = (tx: Attempt, keys: LogKeys, notifications: ReadonlyArray<Notification>): void => {
+const appendNotifications = (tx: Attempt, keys: IndexKeys, notifications: ReadonlyArray<Notification>): void => {
   const countsByShard = new Map<number, number>()
   let earliestAlarm = Infinity
   let tuids: Array<Uint8Array> = []
@@ -113,12 +135,12 @@ const appendNotifications = (tx: Attempt, keys: LogKeys, notifications: Readonly
     tuids = []
     bytes = 0
   }
-  if (countsByShard.size > MAX_NOTIFIED_SHARDS) return incrementWatchKey(tx, keys.allShardsKey, notifications.length)
+  if (countsByShard.size > MAX_NOTIFIED_SHARDS) return incrementWatchKey(tx, keys.watchKey("all"), notifications.length)
   for (const [shard, count] of countsByShard) incrementWatchKey(tx, keys.watchKey(shard), count)
 }
 
 /** Delivers or logs the notifications for one definition (invariant 1). */
-const send = (tx: Attempt, keys: LogKeys, notifications: ReadonlyArray<Notification>): void => {
+const send = (tx: Attempt, keys: IndexKeys, notifications: ReadonlyArray<Notification>): void => {
   const host = Context.get(tx.keyspace.services, CurrentLocalHosts)?.get(keys.name)
   const local: Array<Notification> = []
   const remote: Array<Notification> = []
@@ -128,7 +150,7 @@ const send = (tx: Attempt, keys: LogKeys, notifications: ReadonlyArray<Notificat
   }
   if (remote.length > 0) appendNotifications(tx, keys, remote)
   if (host === undefined || local.length === 0) return
-  tx.add(keys.localCountKey, Counters.encode(local.length))
+  tx.add(keys.watchKey("local"), Counters.encode(local.length))
   tx.onPreCommitted.push(() => {
     for (const { alarmMillis, server } of local) {
       if (alarmMillis === undefined) host.wake(server.packed, tx.attemptId)
@@ -146,21 +168,21 @@ export const notifyHosts = (tx: Attempt, server: NotifiedServer, alarmMillis?: n
   void pendingNotifications(tx).push({ server, alarmMillis })
 
 /** Makes all hosts scan the indexes (invariant 2). */
-export const requestScan = (tx: Attempt, keys: LogKeys): void => {
+export const requestScan = (tx: Attempt, keys: IndexKeys): void => {
   append(tx, keys, MISSED_NOTIFICATIONS)
-  incrementWatchKey(tx, keys.allShardsKey, 1)
+  incrementWatchKey(tx, keys.watchKey("all"), 1)
 }
 
 /** Appends requests to run servers. All hosts read them, because a server's shard does not identify its delegate. */
-export const requestDelegations = (tx: Attempt, keys: LogKeys, requests: ReadonlyArray<DelegationRequest>): void => {
+export const requestDelegations = (tx: Attempt, keys: IndexKeys, requests: ReadonlyArray<DelegationRequest>): void => {
   if (requests.length === 0) return
   const delegations = requests.map(({ packedTuid, route }) => [packedTuid, ...route.map(Bytes.fromLatin1)])
   append(tx, keys, packValue([tx.attemptId, null, [], delegations]))
-  incrementWatchKey(tx, keys.allShardsKey, 1)
+  incrementWatchKey(tx, keys.watchKey("all"), 1)
 }
 
 /** Deletes the entries up to and including the entry with the key `last` (invariant 3). */
-export const trimLog = (tx: Attempt, keys: Pick<LogKeys, "log">, last: Uint8Array): void => {
+export const trimLog = (tx: Attempt, keys: Pick<IndexKeys, "log">, last: Uint8Array): void => {
   tx.clearRange(keys.log, last)
   tx.set(last, MISSED_NOTIFICATIONS)
 }

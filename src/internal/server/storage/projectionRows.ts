@@ -1,12 +1,6 @@
 /**
  * The stored state of a definition's projections.
  *
- * ```
- * LIBRARY "e" <name> "projection" "row" <projection>      the position, the lease and the last error
- * LIBRARY "e" <name> "projection" "signal" <projection>   the watch key of the processes that run the projection
- * LIBRARY "e" <name> "projection" "version"               changes when a projection is registered or reset
- * ```
- *
  * 1. A projection is registered while it has a row.
  * 2. A position decreases only in a transaction that changes the version. Retention depends on the version and not on
  *    the rows, so it conflicts with a registration or a reset, but not with the progress of a projection.
@@ -14,21 +8,22 @@
  *    a registration that the store has lost (rule R28).
  */
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { packValue, unpackValue } from "../../encoding/codec.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import { notifySubscribers } from "../../tenant/keyWatcher.ts"
 import { isPathName } from "../../tenant/layout.ts"
 import { isTime } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { type DefinitionEventKeys, getEventKeys, POSITION_BYTES } from "./eventLayout.ts"
+import { type DefinitionEventKeys, EventSpace, getEventKeys, POSITION_BYTES } from "./eventLayout.ts"
 import { changeWatchKey } from "./eventLog.ts"
 
 const ProjectionRow = Schema.Struct({
   /** The position of the last consumed event in the definition's log. It is empty before the first event. */
-  position: Schema.Uint8Array,
+  position: Schema.Uint8Array.check(Schema.makeFilter(({ length }) => length === 0 || length === POSITION_BYTES)),
   /** The runner that may advance the position, and the time that it has to answer a probe. */
   lease: Schema.NullOr(
     Schema.Struct({ owner: Schema.String, timeoutMillis: Schema.Finite.check(Schema.isGreaterThan(0)) })
@@ -43,8 +38,6 @@ export type ProjectionRow = typeof ProjectionRow.Type
 
 const INITIAL_ROW: ProjectionRow = { position: new Uint8Array(), lease: null, failure: null }
 
-const isRow = Schema.is(ProjectionRow)
-
 /** The reasons for a signal. `probe` asks the owner of the lease to show that it is alive, with another signal. */
 const SIGNALS = ["change", "probe", "removal"] as const
 
@@ -56,21 +49,25 @@ export const PROJECTION_NAME_RULE = `a well-formed string of 1 to ${MAX_NAME_LEN
 
 export const isProjectionName = (name: unknown): boolean => isPathName(name) && name.length <= MAX_NAME_LENGTH
 
-const projectionsPrefix = (tenant: Uint8Array, definition: string): Uint8Array =>
-  Tuple.pack(["projection"], getEventKeys(tenant, definition).prefix)
+const projection = Key.kind<string>(isProjectionName)("projection")
 
-/** Returns the prefix of the rows of a definition's projections. */
-export const projectionRowsPrefix = (tenant: Uint8Array, definition: string): Uint8Array =>
-  Tuple.pack(["row"], projectionsPrefix(tenant, definition))
+export const Projections = Table.make(EventSpace, ["projection", "row"], {
+  key: [projection],
+  value: Value.schema(ProjectionRow),
+  about: "The position, the lease and the last error of a projection."
+})
 
-const versionKey = (tenant: Uint8Array, definition: string): Uint8Array =>
-  Tuple.pack(["version"], projectionsPrefix(tenant, definition))
+export const ProjectionSignals = Table.make(EventSpace, ["projection", "signal"], {
+  key: [projection],
+  value: Value.bytes,
+  about: "The watch key of a projection's runners. It also holds a probe, or records a removal."
+})
 
-/** Returns `undefined` if the row is damaged. */
-export const decodeProjectionRow = (bytes: Uint8Array): ProjectionRow | undefined => {
-  const row = Result.getOrUndefined(unpackValue(bytes))
-  return isRow(row) && [0, POSITION_BYTES].includes(row.position.length) ? row : undefined
-}
+export const ProjectionVersion = Table.make(EventSpace, ["projection", "version"], {
+  key: [],
+  value: Value.bytes,
+  about: "Changes when a projection is registered or reset. Retention has a read conflict on it."
+})
 
 export const decodeSignal = (bytes: Uint8Array | undefined): Signal => SIGNALS[bytes?.[0] ?? 0] ?? "change"
 
@@ -80,18 +77,20 @@ export class ProjectionKeys {
   readonly events: DefinitionEventKeys
   readonly row: Uint8Array
   readonly signal: Uint8Array
-  readonly #version: Uint8Array
 
   constructor(tenant: Uint8Array, definition: string, name: string) {
     this.name = name
     this.events = getEventKeys(tenant, definition)
-    this.row = Tuple.pack([name], projectionRowsPrefix(tenant, definition))
-    this.signal = Tuple.pack(["signal", name], projectionsPrefix(tenant, definition))
-    this.#version = versionKey(tenant, definition)
+    this.row = Projections.of(this.events).pack([name])
+    this.signal = ProjectionSignals.of(this.events).pack([name])
+  }
+
+  read(tx: Attempt, snapshot = false): Effect.Effect<Table.Row<unknown, ProjectionRow> | undefined> {
+    return Projections.of(this.events).read(tx, [this.name], snapshot)
   }
 
   write(tx: Attempt, row: ProjectionRow): void {
-    tx.set(this.row, packValue(row))
+    Projections.of(this.events).set(tx, [this.name], row)
   }
 
   /** Stores a later position, and wakes retention, which may be waiting for it. */
@@ -109,7 +108,7 @@ export class ProjectionKeys {
   /** Registers or resets the projection: it starts at the oldest retained event, and no runner has its lease. */
   initialize(tx: Attempt): void {
     this.write(tx, INITIAL_ROW)
-    tx.set(this.#version, tx.attemptId)
+    ProjectionVersion.of(this.events).set(tx, [], tx.attemptId)
     this.notify(tx, "change")
   }
 
@@ -125,12 +124,14 @@ export class ProjectionKeys {
  * projection. The position is empty, and so precedes every event, if a projection has consumed nothing or its row is
  * damaged. The transaction conflicts with any commit that lowers the result (invariant 2).
  */
-export const lowestProjectionPosition = (tx: Attempt, definition: string): Effect.Effect<Uint8Array | undefined> => {
-  const { begin, end } = Tuple.range([], projectionRowsPrefix(tx.prefix, definition))
-  tx.addReadConflict(Bytes.singleKeyRange(versionKey(tx.prefix, definition)))
+export const lowestProjectionPosition = (
+  tx: Attempt,
+  keys: DefinitionEventKeys
+): Effect.Effect<Uint8Array | undefined> => {
+  tx.addReadConflict(Bytes.singleKeyRange(ProjectionVersion.prefixOf(keys)))
   return Effect.map(
-    tx.getRange(begin, end, { snapshot: true }),
-    (rows) => rows.map(({ value }) => (decodeProjectionRow(value) ?? INITIAL_ROW).position).sort(Tuple.compareBytes)[0]
+    Projections.of(keys).range(tx, { snapshot: true }),
+    (rows) => rows.map(({ value = INITIAL_ROW }) => value.position).sort(Tuple.compareBytes)[0]
   )
 }
 
@@ -139,13 +140,12 @@ export const ERASED_MESSAGE = "the error was erased, because it may quote an eve
 
 /** Erases the messages of the stored failures. The transaction conflicts only with projections that have one. */
 export const eraseProjectionErrors = (tx: Attempt, definition: string): Effect.Effect<void> => {
-  const { begin, end } = Tuple.range([], projectionRowsPrefix(tx.prefix, definition))
-  return Effect.map(tx.getRange(begin, end, { snapshot: true }), (rows) => {
-    for (const { key, value } of rows) {
-      const row = decodeProjectionRow(value)
-      if (row === undefined || row.failure === null) continue
-      tx.addReadConflict(Bytes.singleKeyRange(key))
-      tx.set(key, packValue({ ...row, failure: { ...row.failure, message: ERASED_MESSAGE } }))
+  const projections = Projections.in(tx.prefix, [definition])
+  return Effect.map(projections.range(tx, { snapshot: true }), (rows) => {
+    for (const { key, rawKey, value } of rows.filter(Table.isIntact)) {
+      if (value.failure === null) continue
+      tx.addReadConflict(Bytes.singleKeyRange(rawKey))
+      projections.set(tx, key, { ...value, failure: { ...value.failure, message: ERASED_MESSAGE } })
     }
   })
 }

@@ -1,17 +1,5 @@
 /**
- * The ready index of a definition, and the keys of its other indexes.
- *
- * ```
- * <library> "d" <name> "list" (<tuid>)            servers that have a state
- *                      "ready" <shard> (<tuid>)   ready markers; the value is the id of the writing transaction attempt
- *                      "log" <versionstamp>       the notification log, see notificationLog.ts
- *                      "watch" <shard>            the watch keys of the notification log
- *                      "alarm" <millis> (<tuid>)  the alarm index, see alarmIndex.ts
- *                      "dead" (<tuid>)            servers that have dead letters
- *                      "unloadable" (<tuid>)      states that cannot be loaded, see loadFailure.ts
- *                      "manifest"                 the manifest, see manifest.ts
- *                      "catalog" / "index" ...    secondary indexes, see indexes/storage.ts
- * ```
+ * The ready index of a definition, and its list of servers.
  *
  * 1. A transaction that gives a hosted server work also writes its ready marker, with a unique value, and notifies the
  *    server's host (rule H2). These are blind writes, so enqueues never conflict.
@@ -21,9 +9,12 @@
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { libraryPrefix } from "../../tenant/layout.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { notifyHosts } from "./notificationLog.ts"
+import { IndexKeys, notifyHosts } from "./notificationLog.ts"
+import { cachePerDefinition, DefinitionSpace } from "./spaces.ts"
 
 /**
  * Number of shards per definition. Servers are placed on hosts by shard, and each host watches only its own shards, so
@@ -31,66 +22,26 @@ import { notifyHosts } from "./notificationLog.ts"
  */
 export const SHARD_COUNT = 32
 
-/** Number of keys under `IndexKeys.watchKeys`: one per shard, `allShardsKey` and `localCountKey`. */
-export const WATCH_KEY_COUNT = SHARD_COUNT + 2
+export const ServerList = Table.make(DefinitionSpace, "list", {
+  key: [Key.tuid],
+  value: Value.empty,
+  about: "Every server that has a state."
+})
 
-/** The index keys of one definition. */
-export class IndexKeys {
-  readonly name: string
-  readonly list: Uint8Array
-  readonly ready: Uint8Array
-  readonly log: Uint8Array
-  readonly watchKeys: Uint8Array
-  /** The watch key that every host watches. */
-  readonly allShardsKey: Uint8Array
-  /** Counts the notifications that were delivered within a process. It is not watched. */
-  readonly localCountKey: Uint8Array
-  readonly alarms: Uint8Array
-  readonly catalog: Uint8Array
-  readonly dead: Uint8Array
-  readonly unloadable: Uint8Array
-  readonly #watchKeys: Array<Uint8Array> = []
-  readonly #shardPrefixes: Array<Uint8Array> = []
+export const ReadyMarkers = Table.make(DefinitionSpace, "ready", {
+  key: [Key.integer("shard"), Key.tuid],
+  value: Value.bytes,
+  about: "The ready index. A marker holds the id of the transaction attempt that wrote it.",
+  isHot: true
+})
 
-  constructor(tenantPrefix: Uint8Array, name: string) {
-    const prefix = Tuple.pack(["d", name], libraryPrefix(tenantPrefix))
-    this.name = name
-    this.list = Tuple.pack(["list"], prefix)
-    this.ready = Tuple.pack(["ready"], prefix)
-    this.log = Tuple.pack(["log"], prefix)
-    this.watchKeys = Tuple.pack(["watch"], prefix)
-    this.allShardsKey = Bytes.intern(Tuple.pack(["all"], this.watchKeys))
-    this.localCountKey = Bytes.intern(Tuple.pack(["local"], this.watchKeys))
-    this.alarms = Tuple.pack(["alarm"], prefix)
-    this.dead = Tuple.pack(["dead"], prefix)
-    this.unloadable = Tuple.pack(["unloadable"], prefix)
-    this.catalog = Bytes.intern(Tuple.pack(["catalog"], prefix))
-  }
+export { IndexKeys }
 
-  watchKey(shard: number): Uint8Array {
-    return this.#watchKeys[shard] ??= Bytes.intern(Tuple.pack([shard], this.watchKeys))
-  }
+export const getIndexKeys = cachePerDefinition((tenantPrefix, name) => new IndexKeys(tenantPrefix, name))
 
-  /** Returns the key prefix of the ready markers in a shard. */
-  shardPrefix(shard: number): Uint8Array {
-    return this.#shardPrefixes[shard] ??= Tuple.pack([shard], this.ready)
-  }
-
-  alarmKey(millis: number, tuid: Tuple.Tuple): Uint8Array {
-    return Tuple.pack([Math.floor(millis), tuid], this.alarms)
-  }
-}
-
-const indexKeysCache = new WeakMap<Uint8Array, Map<string, IndexKeys>>()
-
-/** Returns the index keys of a definition. They are cached, so that all its servers in a tenant layer share them. */
-export const getIndexKeys = (tenantPrefix: Uint8Array, name: string): IndexKeys => {
-  let byName = indexKeysCache.get(tenantPrefix)
-  if (byName === undefined) indexKeysCache.set(tenantPrefix, byName = new Map())
-  let indexes = byName.get(name)
-  if (indexes === undefined) byName.set(name, indexes = new IndexKeys(tenantPrefix, name))
-  return indexes
-}
+/** Returns the key prefix of each shard's ready markers. */
+export const shardPrefixes = (indexes: IndexKeys): ReadonlyArray<Uint8Array> =>
+  Array.from({ length: SHARD_COUNT }, (_, shard) => ReadyMarkers.of(indexes).pack([shard]))
 
 /** Returns the FNV-1a hash of `bytes`, passed through a final bit mixer, as an unsigned 32-bit integer. */
 export const hash = (bytes: Uint8Array, seed?: number): number => {
@@ -129,16 +80,7 @@ export class ServerRef {
   }
 
   get readyKey(): Uint8Array {
-    return this.#readyKey ??= Bytes.intern(Tuple.pack([this.tuid], this.indexes.shardPrefix(this.shard)))
-  }
-
-  /** Not cached, because it is used only when the server is created or deleted. */
-  get listKey(): Uint8Array {
-    return Tuple.pack([this.tuid], this.indexes.list)
-  }
-
-  get loadFailureKey(): Uint8Array {
-    return Tuple.pack([this.tuid], this.indexes.unloadable)
+    return this.#readyKey ??= ReadyMarkers.of(this.indexes).pack([this.shard, this.tuid])
   }
 }
 

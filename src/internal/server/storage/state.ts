@@ -14,6 +14,7 @@ import type { Definition } from "../definition/model.ts"
 import { migrate } from "../definition/versions.ts"
 import * as Header from "./header.ts"
 import { type AddressedServer, serverIdentity, type ServerKeys } from "./layout.ts"
+import { ServerList } from "./readyIndex.ts"
 import { loadResumably, RESUMABLE_BYTES } from "./stateLoad.ts"
 
 /** Adds the server's name and tuid to any `StateError` that `effect` fails with. */
@@ -118,5 +119,5 @@ export const writeHeader = (tx: Attempt, keys: ServerKeys, header: Header.Server
 
 /** Adds a server to its definition's list. Runs in the transaction that writes the server's first state. */
 export const addToList = (tx: Attempt, keys: ServerKeys): void => {
-  tx.set(keys.ref.listKey, new Uint8Array(0))
+  ServerList.of(keys.ref.indexes).set(tx, [keys.tuid], null)
 }

@@ -1,10 +1,6 @@
 /**
  * Tracks the latest message of each repeating timer, so that the timer sends no other while it is unhandled (rule T6).
  *
- * ```
- * <server> "timerMessage" <generation>    the key of the message's first chunk, without the queue's prefix
- * ```
- *
  * 1. A message is unhandled while that key exists or the message holds the lock. Nothing has to be updated when a
  *    message is handled, dead-lettered or deleted, so no way of removing a message can stop its timer.
  * 2. A message that returns from the lock to the queue gets a new key, which the same transaction records.
@@ -15,14 +11,24 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { allReads } from "../../runtime/eager.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import * as Chunks from "../../transaction/chunks.ts"
-import type { ServerKeys } from "./layout.ts"
+import { LockedMessages, type ServerKeys } from "./layout.ts"
+import { ServerSpace } from "./spaces.ts"
 
 /** Size of a packed versionstamp and a chunk suffix. A record of another size is damaged and is ignored. */
 const RECORD_BYTES = 17
 
-const recordKey = (keys: ServerKeys, generation: Uint8Array): Uint8Array => Tuple.pack([generation], keys.timerMessages)
+export const TimerMessageKeys = Table.make(ServerSpace, "timerMessage", {
+  key: [Key.bytes("generation")],
+  value: Value.bytes,
+  about: "The key of a repeating timer's latest message, without the queue's prefix."
+})
+
+const recordKey = (keys: ServerKeys, generation: Uint8Array): Uint8Array => TimerMessageKeys.of(keys).pack([generation])
 
 /** Records the key of a message that a repeating timer has enqueued in this transaction. */
 export const track = (tx: Attempt, keys: ServerKeys, generation: Uint8Array, item: Chunks.AppendedKey): void =>
@@ -58,7 +64,7 @@ export const filterUnhandled = Effect.fnUntraced(function*<Timer extends { reado
 ): Effect.fn.Return<ReadonlyArray<Timer>> {
   if (timers.length === 0) return timers
   const [[locked], queued] = yield* allReads([
-    Chunks.peek(tx, Tuple.range([], keys.lock), 1),
+    Chunks.peek(tx, LockedMessages.of(keys).bounds(), 1),
     allReads(timers.map(({ generation }) => isQueued(tx, keys, generation)))
   ])
   const holder = locked && Envelopes.tryDecode(locked.bytes)?.timer?.generation

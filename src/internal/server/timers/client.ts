@@ -8,7 +8,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import { checkMessage, encodeMessage, transactionSendMetadata } from "../client/enqueue.ts"
 import { checkSendOptions } from "../client/sendOptions.ts"
 import type { ClientTarget } from "../client/target.ts"
@@ -18,8 +18,8 @@ import { invalidOption } from "../definition/parse.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { declareSecrets } from "../storage/manifest.ts"
 import { isTimerId, parseTimerOptions } from "./options.ts"
-import { cancelTimer, readTimerPage, setTimer } from "./set.ts"
-import type { TimerRow } from "./storage.ts"
+import { cancelTimer, setTimer } from "./set.ts"
+import { type TimerRow, Timers, toTimerRow } from "./storage.ts"
 
 /**
  * Sets a timer that casts a message, and returns the timer's id. The payload can be omitted if the message has none.
@@ -83,16 +83,19 @@ const toTimerInfo = ({ timer }: TimerRow) => {
   }]
 }
 
+/** Maximum number of rows per page. */
+const PAGE_ROWS = 500
+
 /** Lists all timers of a server in order of due time, reading one page per transaction. */
 const listTimers = ({ keys, tenant }: ClientTarget): Effect.Effect<ReadonlyArray<unknown>, BackendError> =>
   Effect.gen(function*() {
     const timers: Array<unknown> = []
-    let from: Uint8Array | undefined
+    let cursor: string | undefined
     do {
-      const { next, rows } = yield* transact(tenant, readTimerPage(keys, from))
-      for (const row of rows) timers.push(...toTimerInfo(row))
-      from = next
-    } while (from !== undefined)
+      const page = yield* transact(tenant, withAttempt((tx) => Timers.of(keys).page(tx, { cursor, limit: PAGE_ROWS })))
+      timers.push(...page.items.map(toTimerRow).flatMap(toTimerInfo))
+      cursor = page.cursor
+    } while (cursor !== undefined)
     return timers
   })
 

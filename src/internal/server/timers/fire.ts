@@ -15,7 +15,6 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import * as Counters from "../../encoding/counters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { exceedsClockSkew, latestDue } from "../../recurrence/missed.ts"
@@ -31,6 +30,7 @@ import { sweepExpired } from "../storage/markerExpiry.ts"
 import * as TimerMessages from "../storage/timerMessages.ts"
 import { toOccurrences } from "./options.ts"
 import * as TimerStorage from "./storage.ts"
+import { TimerCount, TimerIds, Timers } from "./storage.ts"
 
 /** Maximum number of timers, and of message bytes, per transaction. The limits leave space for the batch's state. */
 const MAX_TIMERS_PER_TRANSACTION = 500
@@ -69,7 +69,7 @@ export interface TimerFireResult {
 
 /** Reads the first row of a server's earliest timer. A timer with several chunks is not read completely. */
 export const readFirstTimer = (tx: Attempt, keys: ServerKeys): Effect.Effect<TimerStorage.TimerRow | undefined> => {
-  const { begin, end } = Tuple.range([], keys.timers)
+  const { begin, end } = Timers.of(keys).bounds()
   return Effect.map(tx.getRange(begin, end, { limit: 1 }), (rows) => TimerStorage.assemble(keys, rows, true)[0])
 }
 
@@ -83,7 +83,7 @@ interface EarliestTimers {
 }
 
 const readEarliestTimers = (tx: Attempt, keys: ServerKeys): Effect.Effect<EarliestTimers> => {
-  const { begin, end } = Tuple.range([], keys.timers)
+  const { begin, end } = Timers.of(keys).bounds()
   return Effect.mapEager(
     tx.getRange(begin, end, { limit: INITIAL_READ_ROWS }),
     (rows) => ({ rows: TimerStorage.assemble(keys, rows, true), isComplete: rows.length < INITIAL_READ_ROWS })
@@ -113,7 +113,7 @@ export const fireDueTimers = Effect.fnUntraced(function*(
   const wasRescheduled = processedCount === 0 && earliestDueMillis < Infinity &&
     (yield* rescheduleSkewedTimers(server, tx, rescheduleState, warnings))
   const dueMillis = wasRescheduled || nextDueMillis === undefined ? yield* readFirstDueMillis(tx, keys) : nextDueMillis
-  if (processedCount > 0 && dueMillis === Infinity) tx.clear(keys.timerCount)
+  if (processedCount > 0 && dueMillis === Infinity) TimerCount.of(keys).clear(tx, [])
   const { hosted } = server.definition
   const alarmMillis = hosted ? decodeAlarm(yield* tx.get(keys.alarm)) : undefined
   const shouldSweep = hosted
@@ -136,8 +136,7 @@ export const fireDueTimers = Effect.fnUntraced(function*(
 const readDueTimers = (tx: Attempt, keys: ServerKeys, { isComplete, rows }: EarliestTimers) => {
   const now = tx.timeMillis
   if (isComplete) return Effect.succeed(rows.filter(({ due }) => due <= now))
-  const { begin } = Tuple.range([], keys.timers)
-  const until = Tuple.pack([Math.floor(now) + 1], keys.timers)
+  const { begin, end: until } = Timers.of(keys).bounds({ before: [Math.floor(now) + 1] })
   return Effect.map(
     tx.getRange(begin, until, { limit: PAGE_ROWS }),
     (chunks) => TimerStorage.assemble(keys, chunks, chunks.length < PAGE_ROWS)
@@ -164,7 +163,7 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
   const timers = rows.flatMap(({ timer }) => timer ?? [])
   const [unhandled] = yield* allReads([
     TimerMessages.filterUnhandled(tx, keys, timers.filter(({ recurrence }) => recurrence !== undefined)),
-    tx.prefetch(() => timers.map(({ id }) => TimerStorage.idKey(keys, id)))
+    tx.prefetch(() => timers.map(({ id }) => TimerIds.of(keys).pack([id])))
   ])
   for (const { keys: chunkKeys, timer } of rows) {
     if (processedCount >= MAX_TIMERS_PER_TRANSACTION || bytes > MAX_BYTES_PER_TRANSACTION) {
@@ -177,7 +176,7 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
       warnings.push("a timer could not be decoded and was deleted")
       continue
     }
-    const idRecord = TimerStorage.decodeIdRecord(yield* tx.get(TimerStorage.idKey(keys, timer.id)))
+    const idRecord = yield* TimerIds.of(keys).get(tx, [timer.id])
     if (idRecord?.position === undefined || !Tuple.equalsBytes(idRecord.generation, timer.generation)) continue
     bytes += timer.message.length
     const occurrences = timer.recurrence && toOccurrences(timer.recurrence)
@@ -232,10 +231,9 @@ const retireTimer = (
   hasMessage: boolean
 ): void => {
   if (recurrence !== undefined) TimerMessages.clear(tx, keys, generation)
-  tx.add(keys.timerCount, Counters.MINUS_ONE)
-  const key = TimerStorage.idKey(keys, id)
-  if (hasMessage) tx.set(key, TimerStorage.encodeIdRecord({ generation, position: undefined }))
-  else tx.clear(key)
+  TimerCount.of(keys).add(tx, [], -1)
+  if (hasMessage) TimerIds.of(keys).set(tx, [id], { generation, position: undefined })
+  else TimerIds.of(keys).clear(tx, [id])
 }
 
 /** Stores the next due time of a repeating timer. Its generation does not change. */
@@ -249,7 +247,7 @@ const reschedule = (
   Effect.map(tx.readVersion, (version) => {
     const position = { due, version, index }
     TimerStorage.write(tx, keys, { ...timer, ...position })
-    tx.set(TimerStorage.idKey(keys, timer.id), TimerStorage.encodeIdRecord({ generation: timer.generation, position }))
+    TimerIds.of(keys).set(tx, [timer.id], { generation: timer.generation, position })
   })
 
 interface RecurringTimer {
@@ -267,7 +265,7 @@ export const findSkewedTimers = (
   tx: Attempt,
   keys: ServerKeys
 ): Effect.Effect<ReadonlyArray<RecurringTimer>> => {
-  const { begin, end } = Tuple.range([], keys.timers)
+  const { begin, end } = Timers.of(keys).bounds()
   return Effect.zipWith(
     tx.getRange(begin, end, { limit: SKEW_SCAN_ROWS, reverse: true, snapshot: true }),
     Clock.currentTimeMillis,
@@ -300,7 +298,7 @@ const rescheduleSkewedTimers = Effect.fnUntraced(function*(
     previousCount = count
     for (const { occurrences, timer } of yield* findSkewedTimers(tx, keys)) {
       const next = occurrences.next(now)
-      const idRecord = TimerStorage.decodeIdRecord(yield* tx.get(TimerStorage.idKey(keys, timer.id)))
+      const idRecord = yield* TimerIds.of(keys).get(tx, [timer.id])
       if (next === undefined || idRecord === undefined || !Tuple.equalsBytes(idRecord.generation, timer.generation)) {
         continue
       }
@@ -331,11 +329,9 @@ export const acceptTimerMessage = (
 ): Effect.Effect<boolean> => {
   // The message passed this check earlier, then acquired the lock and was requeued. It stays valid.
   if (isDetached) return Effect.succeed(true)
-  const key = TimerStorage.idKey(keys, id)
-  return Effect.map(tx.get(key), (bytes) => {
-    const idRecord = TimerStorage.decodeIdRecord(bytes)
+  return Effect.map(TimerIds.of(keys).get(tx, [id]), (idRecord) => {
     if (idRecord === undefined || !Tuple.equalsBytes(idRecord.generation, generation)) return false
-    if (idRecord.position === undefined) tx.clear(key)
+    if (idRecord.position === undefined) TimerIds.of(keys).clear(tx, [id])
     return true
   })
 }

@@ -8,7 +8,6 @@
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
-import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Queue from "../../queue/queue.ts"
@@ -24,6 +23,7 @@ import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
 import { readFirstTimer } from "./fire.ts"
 import type { TimerSpec } from "./options.ts"
 import * as TimerStorage from "./storage.ts"
+import { TimerCount, TimerIds } from "./storage.ts"
 
 /**
  * Maximum size of the message of a repeating timer. The transaction that fires it writes the message twice, after the
@@ -48,19 +48,19 @@ export const setTimer = Effect.fnUntraced(function*(
   const index = tx.nextUserVersion()
   const generation = Bytes.concat(tx.attemptId, Uint8Array.of(index >>> 24, index >>> 16, index >>> 8, index))
   const id = spec.id ?? Bytes.toHex(generation)
-  const idKey = TimerStorage.idKey(keys, id)
-  const idRecord = spec.id === undefined ? undefined : TimerStorage.decodeIdRecord(yield* tx.get(idKey))
+  const [ids, count] = [TimerIds.of(keys), TimerCount.of(keys)]
+  const idRecord = spec.id === undefined ? undefined : yield* ids.get(tx, [id])
   if (idRecord !== undefined && spec.ifExists === "ignore") return id
   if (idRecord?.position !== undefined) TimerStorage.remove(tx, keys, idRecord.position, idRecord.generation)
   else {
-    if ((yield* Queue.count(tx, keys.timerCount)) >= definition.maxTimers) {
+    if (((yield* count.get(tx, [], true)) ?? 0) >= definition.maxTimers) {
       return yield* new TooManyTimers({ ...serverIdentity({ definition, keys }), limit: definition.maxTimers })
     }
-    tx.add(keys.timerCount, Counters.PLUS_ONE)
+    count.add(tx, [], 1)
   }
   const position = { due, version: yield* tx.readVersion, index }
   TimerStorage.write(tx, keys, { ...position, id, generation, recurrence, message })
-  tx.set(idKey, TimerStorage.encodeIdRecord({ generation, position }))
+  ids.set(tx, [id], { generation, position })
   yield* notifyTimerDue(definition, tx, keys, due)
   return id
 })
@@ -88,43 +88,20 @@ export const cancelTimer = Effect.fnUntraced(function*(
   id: string
 ): Effect.fn.Return<boolean, never, Transaction> {
   const tx = yield* CurrentAttempt
-  const idKey = TimerStorage.idKey(keys, id)
+  const [ids, count] = [TimerIds.of(keys), TimerCount.of(keys)]
   // A snapshot read of the header suffices: a concurrent termination conflicts on the timer's id record.
-  const [bytes, header] = yield* allReads([tx.get(idKey), tx.get(keys.header, true)])
-  const idRecord = TimerStorage.decodeIdRecord(bytes)
+  const [idRecord, header] = yield* allReads([ids.get(tx, [id]), tx.get(keys.header, true)])
   if (idRecord === undefined) return false
-  tx.clear(idKey)
+  ids.clear(tx, [id])
   if (idRecord.position === undefined) return true
   TimerStorage.remove(tx, keys, idRecord.position, idRecord.generation)
-  tx.add(keys.timerCount, Counters.MINUS_ONE)
+  count.add(tx, [], -1)
   // A server without a state may never run, so nothing else would clean up after its last timer. Delete the counters
   // and the alarm that `setTimer` wrote, unless they are still needed.
   if (header === undefined && (yield* readFirstTimer(tx, keys)) === undefined) {
-    tx.clear(keys.timerCount)
+    count.clear(tx, [])
     yield* Queue.clearCountersIfEmpty(tx, keys)
     yield* setAlarmToNextExpiry(tx, keys)
   }
   return true
 })
-
-/** Maximum number of rows per page. */
-const PAGE_ROWS = 500
-
-/** Reads a page of timers with a snapshot read. `next` is the start of the next page, if there may be one. */
-export const readTimerPage = (
-  keys: ServerKeys,
-  from: Uint8Array | undefined
-): Effect.Effect<
-  { readonly rows: ReadonlyArray<TimerStorage.TimerRow>; readonly next: Uint8Array | undefined },
-  never,
-  Transaction
-> =>
-  Effect.flatMap(CurrentAttempt, (tx) => {
-    const { begin, end } = Tuple.range([], keys.timers)
-    return Effect.map(tx.getRange(from ?? begin, end, { limit: PAGE_ROWS, snapshot: true }), (chunks) => {
-      const isEnd = chunks.length < PAGE_ROWS
-      const rows = TimerStorage.assemble(keys, chunks, isEnd)
-      const last = rows.at(-1)?.keys.at(-1)
-      return { rows, next: isEnd || last === undefined ? undefined : Bytes.keyAfter(last) }
-    })
-  })

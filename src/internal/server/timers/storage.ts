@@ -1,13 +1,5 @@
 /**
- * Key layout and encoding of a server's timers.
- *
- * ```
- * <server> "timer" <due> <version> <index> <generation> <i> <n>   a timer, as a chunked value
- *          "timerId" <id>                                         the id record: generation and position of the timer
- *          "timerMessage" <generation>                            see `storage/timerMessages.ts`
- *          "timerCount"                                           the number of timers
- *          "alarm"                                                due time of a hosted server's alarm
- * ```
+ * The tables of a server's timers.
  *
  * 1. `version` is the read version of the transaction that set the timer, and `index` is a user version of that
  *    transaction. Timers with the same due time therefore sort in the order in which they were set, regardless of
@@ -18,15 +10,18 @@
  */
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
 import type { KeyValue } from "../../../Backend.ts"
-import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import type { CronSource } from "../../recurrence/cronExpression.ts"
 import type { MissedPolicy } from "../../recurrence/missed.ts"
+import * as Key from "../../table/key.ts"
+import * as Table from "../../table/table.ts"
+import * as Value from "../../table/value.ts"
 import { isTime } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import * as Chunks from "../../transaction/chunks.ts"
 import type { ServerKeys } from "../storage/layout.ts"
+import { ServerSpace } from "../storage/spaces.ts"
 import * as TimerMessages from "../storage/timerMessages.ts"
 
 const FORMAT = 1
@@ -59,9 +54,6 @@ export interface TimerRow {
   readonly keys: ReadonlyArray<Uint8Array>
 }
 
-const timerKey = (keys: ServerKeys, { due, index, version }: TimerPosition, generation: Uint8Array): Uint8Array =>
-  Tuple.pack([due, version, index, generation], keys.timers)
-
 /** Checks a stored schedule. The rest of a cron schedule is checked when the expression is parsed. */
 const isRecurrence = (data: any): data is TimerRecurrence =>
   Predicate.isObject(data) && (data.missed === "latest" || data.missed === "skip") &&
@@ -69,15 +61,37 @@ const isRecurrence = (data: any): data is TimerRecurrence =>
     ? typeof data.every === "number" && data.every > 0 && isTime(data.first)
     : typeof data.cron === "string" && typeof data.timeZone === "string")
 
-export const write = (tx: Attempt, keys: ServerKeys, timer: StoredTimer): void => {
-  const { id, generation, message, recurrence } = timer
-  const bytes = packValue([FORMAT, id, generation, recurrence ?? null, message])
-  Chunks.write(tx, timerKey(keys, timer, generation), bytes)
-}
+const TimerValue = Value.fields({
+  id: Schema.String,
+  generation: Schema.Uint8Array,
+  recurrence: Schema.UndefinedOr(Schema.declare(isRecurrence)),
+  message: Schema.Uint8Array
+}, { format: FORMAT })
+
+const version = Key.kind<number | bigint>((element) => typeof element === "number" || typeof element === "bigint")
+
+export const Timers = Table.make(ServerSpace, "timer", {
+  key: [Key.number("due time"), version("version"), Key.number("index"), Key.bytes("generation")],
+  value: Value.chunked(TimerValue),
+  about: "Timers, in order of due time."
+})
+
+export const TimerCount = Table.make(ServerSpace, "timerCount", {
+  key: [],
+  value: Value.counter,
+  about: "The number of timers."
+})
+
+export const write = (tx: Attempt, keys: ServerKeys, timer: StoredTimer): void =>
+  Timers.of(keys).set(tx, [timer.due, timer.version, timer.index, timer.generation], timer)
 
 /** Deletes all chunks of a timer. */
-export const clear = (tx: Attempt, keys: ServerKeys, position: TimerPosition, generation: Uint8Array): void =>
-  Chunks.clear(tx, timerKey(keys, position, generation))
+export const clear = (
+  tx: Attempt,
+  keys: ServerKeys,
+  { due, index, version }: TimerPosition,
+  generation: Uint8Array
+): void => Timers.of(keys).clear(tx, [due, version, index, generation])
 
 /** Deletes a timer that will not be written again. */
 export const remove = (tx: Attempt, keys: ServerKeys, position: TimerPosition, generation: Uint8Array): void => {
@@ -85,37 +99,16 @@ export const remove = (tx: Attempt, keys: ServerKeys, position: TimerPosition, g
   TimerMessages.clear(tx, keys, generation)
 }
 
-/** Returns `undefined` for a malformed key. */
-const decodePosition = (keys: ServerKeys, key: Uint8Array): TimerPosition | undefined => {
-  const elements = Result.getOrUndefined(Tuple.unpackResult(key, keys.timers.length))
-  if (elements?.length !== 4) return undefined
-  const [due, version, index, generation] = elements
-  if (typeof due !== "number" || typeof index !== "number" || !(generation instanceof Uint8Array)) return undefined
-  return typeof version === "number" || typeof version === "bigint" ? { due, version, index } : undefined
+type TimerKey = readonly [due: number, version: number | bigint, index: number, generation: Uint8Array]
+
+export const toTimerRow = ({ chunkKeys, key, value }: Table.Row<TimerKey, Value.Of<typeof TimerValue>>): TimerRow => {
+  const [due = -Infinity, version = 0, index = 0] = key ?? []
+  return { timer: value && isTime(due) ? { due, version, index, ...value } : undefined, due, keys: chunkKeys! }
 }
 
 /** Joins ordered chunks into timers. See `Chunks.assemble` for `isEnd`. */
 export const assemble = (keys: ServerKeys, rows: ReadonlyArray<KeyValue>, isEnd: boolean): ReadonlyArray<TimerRow> =>
-  Chunks.assemble(rows, isEnd).map((value) => {
-    const position = decodePosition(keys, Chunks.keyOf(value))
-    return {
-      timer: position && decodeTimer(position, Chunks.bytesIfIntact(value)),
-      due: position?.due ?? -Infinity,
-      keys: value.keys
-    }
-  })
-
-const decodeTimer = ({ due, index, version }: TimerPosition, bytes: Uint8Array): StoredTimer | undefined => {
-  const data = Result.getOrUndefined(unpackValue(bytes))
-  if (!Array.isArray(data) || data[0] !== FORMAT || !isTime(due)) return undefined
-  const [, id, generation, recurrence, message] = data as Array<unknown>
-  if (typeof id !== "string" || !(generation instanceof Uint8Array) || !(message instanceof Uint8Array)) {
-    return undefined
-  }
-  return recurrence === null || isRecurrence(recurrence)
-    ? { due, version, index, id, generation, recurrence: recurrence ?? undefined, message }
-    : undefined
-}
+  Timers.of(keys).decode(rows, isEnd).map(toTimerRow)
 
 /** The record stored under a timer's id. `position` is `undefined` once the timer has fired for the last time. */
 export interface TimerIdRecord {
@@ -123,9 +116,7 @@ export interface TimerIdRecord {
   readonly position: TimerPosition | undefined
 }
 
-export const idKey = (keys: ServerKeys, id: string): Uint8Array => Tuple.pack([id], keys.timerIds)
-
-export const encodeIdRecord = ({ generation, position }: TimerIdRecord): Uint8Array =>
+const encodeIdRecord = ({ generation, position }: TimerIdRecord): Uint8Array =>
   packValue([
     FORMAT,
     generation,
@@ -133,9 +124,8 @@ export const encodeIdRecord = ({ generation, position }: TimerIdRecord): Uint8Ar
     position === undefined ? null : [position.due, String(position.version), position.index]
   ])
 
-/** Decodes an id record. A missing or damaged record gives `undefined`, which means that there is no timer. */
-export const decodeIdRecord = (bytes: Uint8Array | undefined): TimerIdRecord | undefined => {
-  const data = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
+const decodeIdRecord = (bytes: Uint8Array): TimerIdRecord | undefined => {
+  const data = Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT || !(data[1] instanceof Uint8Array)) return undefined
   const [, generation, position] = data as [unknown, Uint8Array, unknown]
   if (!Array.isArray(position)) return { generation, position: undefined }
@@ -143,3 +133,10 @@ export const decodeIdRecord = (bytes: Uint8Array | undefined): TimerIdRecord | u
   const isValid = isTime(due) && typeof index === "number" && typeof version === "string" && /^\d{1,20}$/.test(version)
   return { generation, position: isValid ? { due, version: BigInt(version), index } : undefined }
 }
+
+/** A missing or damaged id record means that there is no timer. */
+export const TimerIds = Table.make(ServerSpace, "timerId", {
+  key: [Key.string("id")],
+  value: Value.custom(encodeIdRecord, decodeIdRecord),
+  about: "The id record of a timer: its generation and its position."
+})

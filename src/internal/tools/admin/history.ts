@@ -2,12 +2,11 @@
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
-import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { Page } from "../../encoding/page.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
 import * as Header from "../../server/storage/header.ts"
-import { decodeEntry, type HistoryOutcome } from "../../server/storage/history.ts"
+import { History, type HistoryOutcome } from "../../server/storage/history.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ServerLookupError } from "./errors.ts"
 import type * as Input from "./input.ts"
@@ -55,22 +54,23 @@ export const listHistory = Effect.fnUntraced(
     const listed = cursor === undefined ? 0 : Buffer.from(cursor).readUint16BE()
     const remaining = (Header.tryDecode(yield* tx.get(keys.header, true))?.historyLength ?? 0) - listed
     const limit = Math.max(0, Math.min(options.limit, remaining))
-    const range = Tuple.range([], keys.history)
-    const end = cursor === undefined ? range.end : Bytes.concat(keys.history, cursor.subarray(COUNT_BYTES))
+    const history = History.of(keys)
+    const range = history.bounds()
+    const end = cursor === undefined ? range.end : Bytes.concat(history.prefix, cursor.subarray(COUNT_BYTES))
     const rows = yield* tx.getRange(range.begin, end, { limit: limit + 1, reverse: true, snapshot: true })
     const manifest = yield* readManifest(tx, options.definition)
     const items = rows.slice(0, limit).flatMap((row): ReadonlyArray<HistoryRow> => {
-      const entry = decodeEntry(keys, row)
-      if (entry === undefined) return []
-      const { isTruncated, millis, ...fields } = entry
+      const { damage, key, value: entry } = history.decode([row])[0]!
+      if (damage) return []
+      const { isTruncated, ...fields } = entry
       // A later application version may have marked more parts as secret than the one that wrote the entry.
       const mask = payloadMask(manifest, entry.tag)
       const value = toDisplayValue(entry.payload, row.value.length, { mask, values: options.values === true })
       const payload = value._tag === "Shown" && isTruncated ? { ...value, isTruncated } : value
-      return [{ ...fields, endedAt: toDateTime(millis), payload }]
+      return [{ ...fields, endedAt: toDateTime(key[1]), payload }]
     })
     if (rows.length <= limit || limit >= remaining) return { items, cursor: undefined }
     const count = (listed + limit).toString(16).padStart(2 * COUNT_BYTES, "0")
-    return { items, cursor: count + Pagination.encodeCursor(rows[limit - 1]!.key, keys.history) }
+    return { items, cursor: count + Pagination.encodeCursor(rows[limit - 1]!.key, history.prefix) }
   }
 )

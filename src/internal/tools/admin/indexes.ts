@@ -3,9 +3,7 @@ import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import * as Tuple from "../../../Tuple.ts"
 import { closestNames } from "../../diagnostics/closestNames.ts"
-import * as Bytes from "../../encoding/bytes.ts"
 import * as Options from "../../encoding/options.ts"
 import type { Page } from "../../encoding/page.ts"
 import { allReads } from "../../runtime/eager.ts"
@@ -13,7 +11,7 @@ import type { IndexNotReady } from "../../server/definition/indexes.ts"
 import { dropIndex } from "../../server/indexes/drop.ts"
 import { readNotReady } from "../../server/indexes/find.ts"
 import * as Storage from "../../server/indexes/storage.ts"
-import { decodeIndexTuid } from "../../server/storage/readyIndex.ts"
+import * as Table from "../../table/table.ts"
 import { CurrentTenant, type Tenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -22,7 +20,7 @@ import { type InvalidOption, NameNotFound } from "./errors.ts"
 import * as Input from "./input.ts"
 import { requireDefinition } from "./lookup.ts"
 import * as Operation from "./operation.ts"
-import { decodeCursor, encodeCursor, type ListOptions } from "./pagination.ts"
+import { type ListOptions } from "./pagination.ts"
 import { serverSubject } from "./problem.ts"
 import { readDefinitionNames } from "./serverScan.ts"
 import { type Count, countKeys } from "./stats.ts"
@@ -118,15 +116,15 @@ const requireIndex = Effect.fnUntraced(function*({ definition, index: name, vers
 
 const describeIndex = (tx: Attempt, definition: string, index: Storage.Registration): Effect.Effect<IndexRow> => {
   const { id, isDropping, name, unique, version } = index
-  const layout = new Storage.IndexLayout(tx.prefix, definition, id)
+  const layout = Storage.IndexSpace.at(tx.prefix, [definition, id])
   const reads = allReads([
     readNotReady(tx, definition, id, true),
-    tx.get(layout.backfill, true),
-    countKeys(tx, layout.marks),
-    countKeys(tx, layout.problems)
+    Storage.readBackfill(tx, layout, true),
+    countKeys(tx, Storage.IndexMarks.prefixOf(layout)),
+    countKeys(tx, Storage.IndexProblems.prefixOf(layout))
   ])
   return Effect.map(reads, ([reason, position, unindexed, problems]) => {
-    const last = isDropping ? undefined : position && Storage.decodeBackfill(position)
+    const last = isDropping ? undefined : position?.last
     const status = reason === "unregistered" ? "dropping" : reason ?? "ready"
     return { definition, name, version, unique, status, backfilledTo: last && toTuidRow(last), unindexed, problems }
   })
@@ -161,25 +159,11 @@ const readProblems = Effect.fnUntraced(function*(
   { limit, ...options }: Index & ListOptions & { readonly limit: number }
 ): Effect.fn.Return<Page<IndexProblemRow>, InvalidOption | NameNotFound, Transaction> {
   const [tx, { definition }, { id }] = [yield* CurrentAttempt, options, yield* requireIndex(options)]
-  const prefix = new Storage.IndexLayout(tx.prefix, definition, id).problems
-  const range = Tuple.range([], prefix)
-  const begin = yield* decodeCursor(range, prefix, options.cursor)
-  const rows = yield* tx.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
-  const items = rows.slice(0, limit).flatMap(({ key, value }) => {
-    const [tuid, found] = [decodeIndexTuid(key, prefix, 0), Storage.decodeProblem(value)]
-    return tuid === undefined || found === undefined
-      ? []
-      : [{
-        tuid: toTuidRow(tuid),
-        kind: found.kind,
-        problem: found.text,
-        holder: found.holder && toTuidRow(found.holder)
-      }]
-  })
-  return {
-    items,
-    cursor: rows.length > limit ? encodeCursor(Bytes.keyAfter(rows[limit - 1]!.key), prefix) : undefined
-  }
+  const page = yield* Storage.IndexProblems.in(tx.prefix, [definition, id]).page(tx, { cursor: options.cursor, limit })
+  const items = page.items.filter(Table.isIntact).map(({ key: [tuid], value: { holder, kind, text } }) => (
+    { tuid: toTuidRow(tuid), kind, problem: text, holder: holder && toTuidRow(holder) }
+  ))
+  return { items, cursor: page.cursor }
 })
 
 const onOne = {

@@ -14,8 +14,8 @@ import { Heads } from "../../server/outbox/layout.ts"
 import { eventsPrefix, getEventLogKeys } from "../../server/storage/eventLayout.ts"
 import { readLog } from "../../server/storage/eventLog.ts"
 import { type Address, serversPrefix } from "../../server/storage/layout.ts"
-import { decode, manifestKey, type ServerManifest } from "../../server/storage/manifest.ts"
-import { libraryPrefix } from "../../tenant/layout.ts"
+import { Manifests, type ServerManifest } from "../../server/storage/manifest.ts"
+import { DefinitionSpace } from "../../server/storage/spaces.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { AddressNotFound, NameNotFound } from "./errors.ts"
 import { formatElement } from "./tupleSyntax.ts"
@@ -29,7 +29,7 @@ const ROWS_PER_READ = 8
 const MAX_SCAN_BYTES = 4_000_000
 
 /** Returns the key prefix of the manifests and indexes of all definitions in a tenant. */
-export const definitionsPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["d"], libraryPrefix(tenant))
+export const definitionsPrefix = (tenant: Uint8Array): Uint8Array => DefinitionSpace.prefix(tenant, [])
 
 const MANIFEST_CACHE = Symbol("effect-dgen/admin/manifests")
 
@@ -40,8 +40,7 @@ export const readManifest = (
 ): Effect.Effect<ServerManifest | undefined> => {
   const cache = tx.getLocal<Map<string, ServerManifest | undefined>>(MANIFEST_CACHE) ?? new Map()
   if (cache.has(name)) return Effect.succeed(cache.get(name))
-  return Effect.map(tx.get(manifestKey(tx.prefix, name), true), (bytes) => {
-    const manifest = decode(bytes)
+  return Effect.map(Manifests.in(tx.prefix, [name]).get(tx, [], true), (manifest) => {
     cache.set(name, manifest)
     tx.setLocal(MANIFEST_CACHE, cache)
     return manifest

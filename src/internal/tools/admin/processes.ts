@@ -9,7 +9,7 @@ import type { Page } from "../../encoding/page.ts"
 import { genericModel, toDateTime } from "../../jobs/definition/model.ts"
 import * as Listing from "../../jobs/operations/list.ts"
 import { BatchSize } from "../../runtime/batchSize.ts"
-import { decodeProjectionRow, ProjectionKeys } from "../../server/storage/projectionRows.ts"
+import { Projections } from "../../server/storage/projectionRows.ts"
 import { registryPrefix } from "../../tenant/layout.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -114,8 +114,8 @@ const readLeases = (tenant: TenantRuntime, registry: Registry, type: Tuple.Eleme
 const readProjections = (tx: Attempt, registry: Registry, process: RegisteredProcess) =>
   Effect.forEach(rolesOf(process, "projection"), (role) => {
     const [definition, name] = [String(role[0]), String(role[1])]
-    return Effect.map(tx.get(new ProjectionKeys(tx.prefix, definition, name).row, true), (bytes) => {
-      const lease = bytes && decodeProjectionRow(bytes)?.lease
+    return Effect.map(Projections.in(tx.prefix, [definition]).get(tx, [name], true), (row) => {
+      const lease = row?.lease
       const owner = lease && registry.findOwner(lease.owner, Infinity, ["projection", definition, name])
       return { definition: sanitizeText(definition), name: sanitizeText(name), isActive: owner?.id === process.ref.id }
     })

@@ -7,16 +7,15 @@ import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { Page } from "../../encoding/page.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { readBacklog } from "../../server/projections/log.ts"
-import { eventsPrefix, getEventKeys } from "../../server/storage/eventLayout.ts"
+import { EventSpace, eventsPrefix, getEventKeys } from "../../server/storage/eventLayout.ts"
 import { serversPrefix } from "../../server/storage/layout.ts"
 import {
-  decodeProjectionRow,
   isProjectionName,
   PROJECTION_NAME_RULE,
   ProjectionKeys,
-  projectionRowsPrefix
+  type ProjectionRow as StoredRow,
+  Projections
 } from "../../server/storage/projectionRows.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -93,8 +92,13 @@ export interface ProjectionAdmin {
   readonly remove: ProjectionOperation<void>
 }
 
-const toRow = (tx: Attempt, definition: string, name: string, bytes: Uint8Array): Effect.Effect<ProjectionRow> => {
-  const { failure, lease, position } = decodeProjectionRow(bytes) ?? {
+const toRow = (
+  tx: Attempt,
+  definition: string,
+  name: string,
+  stored: StoredRow | undefined
+): Effect.Effect<ProjectionRow> => {
+  const { failure, lease, position } = stored ?? {
     position: new Uint8Array(),
     lease: null,
     failure: {
@@ -121,8 +125,6 @@ const toRow = (tx: Attempt, definition: string, name: string, bytes: Uint8Array)
 const requireDefinition = (tx: Attempt, name: string): Effect.Effect<void, NameNotFound> =>
   requireName(tx, "definition", name, eventsPrefix(tx.prefix), definitionsPrefix(tx.prefix), serversPrefix(tx.prefix))
 
-const firstElement = (key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined => unpackOrEmpty(key, prefix)[0]
-
 const readPage = Effect.fnUntraced(function*(
   { definition: only, limit, ...options }: ProjectionListOptions & { readonly limit: number }
 ): Effect.fn.Return<Page<ProjectionRow>, InvalidOption | NameNotFound, Transaction> {
@@ -133,25 +135,20 @@ const readPage = Effect.fnUntraced(function*(
   let from = yield* Pagination.decodeCursor(range, prefix, options.cursor)
   const items: Array<ProjectionRow> = []
   for (let scanned = 0; scanned < MAX_DEFINITIONS; scanned++) {
-    const [first] = yield* tx.getRange(from, range.end, { limit: 1, snapshot: true })
-    if (first === undefined) return { items, cursor: undefined }
-    const definition = firstElement(first.key, prefix)
-    if (typeof definition !== "string") {
-      from = Bytes.keyAfter(first.key)
+    const [found] = (yield* EventSpace.children(tx, [], { range: { ...range, begin: from }, limit: 1 })).items
+    if (found === undefined) return { items, cursor: undefined }
+    if (found.key === undefined) {
+      from = Bytes.keyAfter(found.rawKey)
       continue
     }
-    const rowsPrefix = projectionRowsPrefix(tx.prefix, definition)
-    const begin = Tuple.compareBytes(from, rowsPrefix) > 0 ? from : rowsPrefix
-    const rows = yield* tx.getRange(begin, Ranges.endOf(rowsPrefix), {
-      limit: limit - items.length + 1,
-      snapshot: true
-    })
-    for (const [index, { key, value }] of rows.entries()) {
-      if (items.length === limit || index === limit) return { items, cursor: Pagination.encodeCursor(key, prefix) }
-      const name = firstElement(key, rowsPrefix)
-      if (typeof name === "string") items.push(yield* toRow(tx, definition, name, value))
+    const projections = Projections.in(tx.prefix, found.key)
+    const begin = Tuple.compareBytes(from, projections.prefix) > 0 ? from : undefined
+    const rows = yield* projections.range(tx, { begin, limit: limit - items.length + 1, snapshot: true })
+    for (const [index, { key, rawKey, value }] of rows.entries()) {
+      if (items.length === limit || index === limit) return { items, cursor: Pagination.encodeCursor(rawKey, prefix) }
+      if (key !== undefined) items.push(yield* toRow(tx, found.key[0], key[0], value))
     }
-    from = Ranges.endOf(Tuple.pack([definition], prefix))
+    from = Ranges.endOf(EventSpace.prefix(tx.prefix, found.key))
   }
   return { items, cursor: Pagination.encodeCursor(from, prefix) }
 })
@@ -168,14 +165,14 @@ const projection = {
 type Projection = Input.Decoded<typeof projection>
 
 /** Runs `use` on a registered projection. Its read is a snapshot read, so progress does not conflict with it. */
-const onProjection = <A>(use: (tx: Attempt, keys: ProjectionKeys, row: Uint8Array) => Effect.Effect<A>) =>
+const onProjection = <A>(use: (tx: Attempt, keys: ProjectionKeys, row: StoredRow | undefined) => Effect.Effect<A>) =>
   Effect.fnUntraced(function*({ definition, name }: Projection) {
     const tx = yield* CurrentAttempt
     const keys = new ProjectionKeys(tx.prefix, definition, name)
-    const row = yield* tx.get(keys.row, true)
-    if (row !== undefined) return yield* use(tx, keys, row)
+    const row = yield* keys.read(tx, true)
+    if (row !== undefined) return yield* use(tx, keys, row.value)
     yield* requireDefinition(tx, definition)
-    const suggestions = yield* suggestNames(tx, name, projectionRowsPrefix(tx.prefix, definition))
+    const suggestions = yield* suggestNames(tx, name, Projections.prefixOf(keys.events))
     return yield* new NameNotFound({ kind: "projection", missing: formatElement(name), suggestions })
   })
 

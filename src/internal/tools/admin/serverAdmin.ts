@@ -18,6 +18,7 @@ import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { descriptionChecksum } from "../../encoding/schemaDescription.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
+import { DeadLetterCount } from "../../queue/layout.ts"
 import * as Queue from "../../queue/queue.ts"
 import { MAX_MESSAGE_BYTES, transactionSendMetadata } from "../../server/client/enqueue.ts"
 import { checkSendOptions } from "../../server/client/sendOptions.ts"
@@ -29,6 +30,7 @@ import { push } from "../../server/storage/inbox.ts"
 import { type Address, ServerKeys } from "../../server/storage/layout.ts"
 import type { ServerManifest } from "../../server/storage/manifest.ts"
 import { cancelTimer as cancelStoredTimer } from "../../server/timers/set.ts"
+import { TimerIds } from "../../server/timers/storage.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -127,7 +129,7 @@ const clearDeadLetters = Effect.fnUntraced(
   function*(server: Input.Server): Effect.fn.Return<number, ServerLookupError, Transaction> {
     const tx = yield* CurrentAttempt
     const keys = serverKeysFor(tx, yield* findServer(tx, server))
-    const count = yield* Queue.count(tx, keys.deadCount)
+    const count = yield* Queue.count(tx, DeadLetterCount.prefixOf(keys))
     DeadLetters.purge(tx, keys)
     yield* Queue.dieIfAborted(tx)
     return count
@@ -237,7 +239,7 @@ export const cancelTimer = Effect.fnUntraced(
   ): Effect.fn.Return<void, ServerLookupError, Transaction> {
     const tx = yield* CurrentAttempt
     const keys = serverKeysFor(tx, yield* findServer(tx, server))
-    yield* requireName(tx, "timer", id, keys.timerIds)
+    yield* requireName(tx, "timer", id, TimerIds.prefixOf(keys))
     yield* cancelStoredTimer(keys, id)
   }
 )

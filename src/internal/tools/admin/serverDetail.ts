@@ -5,14 +5,12 @@
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import type { KeyValue } from "../../../Backend.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { Page } from "../../encoding/page.ts"
 import { UNKNOWN } from "../../encoding/redactionMask.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
@@ -21,12 +19,14 @@ import { type Failure, isFailing } from "../../queue/itemHeader.ts"
 import * as Queue from "../../queue/queue.ts"
 import { decodeAlarm } from "../../server/storage/alarmIndex.ts"
 import * as Header from "../../server/storage/header.ts"
-import * as IdempotencyRecords from "../../server/storage/idempotencyRecords.ts"
+import type * as IdempotencyRecords from "../../server/storage/idempotencyRecords.ts"
+import { Records } from "../../server/storage/idempotencyRecords.ts"
 import type { Address, ServerKeys } from "../../server/storage/layout.ts"
 import type { ServerManifest } from "../../server/storage/manifest.ts"
 import { STATE_LIMIT_BYTES } from "../../server/storage/stateSize.ts"
-import type { TimerRecurrence } from "../../server/timers/storage.ts"
+import { type TimerRecurrence, Timers } from "../../server/timers/storage.ts"
 import * as TimerRows from "../../server/timers/storage.ts"
+import type * as Table from "../../table/table.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import * as Chunks from "../../transaction/chunks.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -360,14 +360,10 @@ export const listTimers = Effect.fnUntraced(
     const { cursor, limit } = input
     const context = yield* makeReadContext(input)
     const { keys, tx } = context
-    const range = Tuple.range([], keys.timers)
-    const begin = yield* Pagination.decodeCursor(range, keys.timers, cursor)
-    const entries = yield* tx.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
-    const isLastPage = entries.length <= limit
-    const rows = TimerRows.assemble(keys, isLastPage ? entries : entries.slice(0, limit), isLastPage)
-    const last = rows.at(-1)?.keys.at(-1)
+    yield* Pagination.decodeCursorBytes(cursor)
+    const page = yield* Timers.of(keys).page(tx, { cursor, limit })
     return {
-      items: rows.map(({ due: dueMillis, timer }): TimerRow => {
+      items: page.items.map(TimerRows.toTimerRow).map(({ due: dueMillis, timer }): TimerRow => {
         const dueAt = toDateTime(dueMillis)
         if (timer === undefined) {
           const problem = "the stored timer cannot be decoded"
@@ -377,19 +373,18 @@ export const listTimers = Effect.fnUntraced(
         const { payload, problem, tag } = decodeMessage(context, timer.message)
         return { id: timer.id, dueAt, tag, payload, recurrence: toRecurrenceRow(timer.recurrence), problem }
       }),
-      cursor: isLastPage || last === undefined ? undefined : Pagination.encodeCursor(Bytes.keyAfter(last), keys.timers)
+      cursor: page.cursor
     }
   }
 )
 
-const toIdempotencyKeyRow = (keys: ServerKeys, { key: storeKey, value }: KeyValue): IdempotencyKeyRow => {
-  const idempotencyKey = unpackOrEmpty(storeKey, keys.idempotency.records)[0]
-  const row = IdempotencyRecords.decode(value)
-  if (row === undefined || typeof idempotencyKey !== "string") {
-    const text = typeof idempotencyKey === "string"
-      ? idempotencyKey
-      : formatElement(new Uint8Array(storeKey.subarray(keys.idempotency.records.length)))
-    return { idempotencyKey: text, state: "damaged", tag: undefined, messageId: undefined, expiresAt: undefined }
+const toIdempotencyKeyRow = (
+  prefix: Uint8Array,
+  { damage, key, rawKey, value: row }: Table.Row<readonly [string], IdempotencyRecords.IdempotencyRecord>
+): IdempotencyKeyRow => {
+  const idempotencyKey = key?.[0] ?? formatElement(new Uint8Array(rawKey.subarray(prefix.length)))
+  if (damage) {
+    return { idempotencyKey, state: "damaged", tag: undefined, messageId: undefined, expiresAt: undefined }
   }
   if (row._tag === "Open") {
     return { idempotencyKey, state: "pending", tag: undefined, messageId: row.messageId, expiresAt: undefined }
@@ -408,15 +403,10 @@ export const listIdempotencyKeys = Effect.fnUntraced(
     const { cursor, limit } = input
     const tx = yield* CurrentAttempt
     const keys = serverKeysFor(tx, yield* findServer(tx, input))
-    const prefix = keys.idempotency.records
-    const range = Tuple.range([], prefix)
-    const begin = yield* Pagination.decodeCursor(range, prefix, cursor)
-    const rows = yield* tx.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
-    const pageRows = rows.slice(0, limit)
-    return {
-      items: pageRows.map((row) => toIdempotencyKeyRow(keys, row)),
-      cursor: rows.length > limit ? Pagination.encodeCursor(Bytes.keyAfter(pageRows.at(-1)!.key), prefix) : undefined
-    }
+    yield* Pagination.decodeCursorBytes(cursor)
+    const records = Records.of(keys)
+    const page = yield* records.page(tx, { cursor, limit })
+    return { items: page.items.map((row) => toIdempotencyKeyRow(records.prefix, row)), cursor: page.cursor }
   }
 )
 

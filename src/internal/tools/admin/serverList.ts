@@ -14,11 +14,14 @@ import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { formatId } from "../../queue/ids.ts"
+import { DeadLetterCount } from "../../queue/layout.ts"
 import * as Queue from "../../queue/queue.ts"
 import { validateDefinitionName } from "../../server/definition/compile.ts"
 import * as Header from "../../server/storage/header.ts"
+import { RecordCount } from "../../server/storage/idempotencyRecords.ts"
 import { type Address, ServerKeys, serversPrefix, validateTuid } from "../../server/storage/layout.ts"
-import { decodeLoadFailure } from "../../server/storage/loadFailure.ts"
+import { LoadFailures } from "../../server/storage/loadFailure.ts"
+import { TimerCount } from "../../server/timers/storage.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, NameNotFound, ServerLookupError } from "./errors.ts"
@@ -162,11 +165,11 @@ export const readServerSummary = Effect.fnUntraced(function*(
       Queue.peek(tx, keys, 1),
       counter(keys.push),
       counter(keys.pop),
-      counter(keys.deadCount),
-      counter(keys.timerCount),
-      counter(keys.idempotency.count),
+      counter(DeadLetterCount.prefixOf(keys)),
+      counter(TimerCount.prefixOf(keys)),
+      counter(RecordCount.prefixOf(keys)),
       readOutbox(tx, address),
-      Effect.map(tx.get(keys.ref.loadFailureKey, true), decodeLoadFailure)
+      LoadFailures.of(keys.ref.indexes).get(tx, [keys.tuid], true)
     ], { concurrency: "unbounded" })
   const { name, tuid } = address
   const hosted = (yield* readManifest(tx, name))?.hosted

@@ -13,7 +13,9 @@ import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { Heads } from "../../server/outbox/layout.ts"
 import { type Address, firstServer, serversPrefix } from "../../server/storage/layout.ts"
-import { decodeIndexTuid, getIndexKeys, SHARD_COUNT } from "../../server/storage/readyIndex.ts"
+import { LoadFailures } from "../../server/storage/loadFailure.ts"
+import { decodeIndexTuid, getIndexKeys, shardPrefixes } from "../../server/storage/readyIndex.ts"
+import { DeadIndex } from "../../server/storage/spaces.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { definitionsPrefix, readManifest } from "./lookup.ts"
 
@@ -115,12 +117,7 @@ export const scanStuckCandidates: AddressScan = Effect.fnUntraced(function*(tx, 
   const indexes = getIndexKeys(tx.prefix, name)
   const read = (index: Uint8Array) => readIndex(tx, name, index, range, limit)
   const sources = (yield* readManifest(tx, name))?.hosted === true
-    ? [
-      indexes.dead,
-      indexes.unloadable,
-      ...Array.from({ length: SHARD_COUNT }, (_, shard) => indexes.shardPrefix(shard))
-    ]
-      .map(read)
+    ? [DeadIndex.prefixOf(indexes), LoadFailures.prefixOf(indexes), ...shardPrefixes(indexes)].map(read)
     : [scanAddresses(tx, range, prefix, limit)]
   const parts = yield* Effect.all([...sources, read(Heads.in(tx.prefix, [name]).prefix)], {
     concurrency: "unbounded"

@@ -4,22 +4,21 @@
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { unpackValue } from "../../encoding/codec.ts"
-import * as Counters from "../../encoding/counters.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
-import { getIndexKeys, WATCH_KEY_COUNT } from "../../server/storage/readyIndex.ts"
-import { libraryPrefix } from "../../tenant/layout.ts"
+import { Members } from "../../server/host/membership.ts"
+import { Alarms } from "../../server/storage/alarmIndex.ts"
+import { WatchKeys } from "../../server/storage/notificationLog.ts"
+import { getIndexKeys, ReadyMarkers, ServerList } from "../../server/storage/readyIndex.ts"
+import { DefinitionSpace } from "../../server/storage/spaces.ts"
+import * as Table from "../../table/table.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption } from "./errors.ts"
 import { readRegistry, type Registry } from "./liveness.ts"
-import { definitionsPrefix, readManifest } from "./lookup.ts"
+import { readManifest } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
 import { type DefinitionInfo, toDefinitionInfo } from "./serverDetail.ts"
 
@@ -107,47 +106,14 @@ export const countKeys = (tx: Attempt, prefix: Uint8Array): Effect.Effect<Count>
 
 const readHosts = (tx: Attempt, { processes }: Registry): Effect.Effect<ReadonlyArray<HostRow>> => {
   const failed = new Set(processes.flatMap(({ ref }) => ref.isAlive ? [] : [ref.id]))
-  const prefix = Tuple.pack(["h"], libraryPrefix(tx.prefix))
-  const { begin, end } = Tuple.range([], prefix)
   return Effect.map(
-    tx.getRange(begin, end, { limit: MAX_HOSTS, snapshot: true }),
+    Members.in(tx.prefix, []).range(tx, { limit: MAX_HOSTS, snapshot: true }),
     (rows) =>
-      rows.flatMap(({ key, value }): ReadonlyArray<HostRow> => {
-        const data = Result.getOrUndefined(unpackValue(value))
-        if (!Array.isArray(data) || typeof data[0] !== "number" || !Array.isArray(data[1])) return []
-        const [instance] = unpackOrEmpty(key, prefix)
-        if (instance instanceof Uint8Array && failed.has(Bytes.toHex(instance))) return []
-        const names = (data[1] as Array<unknown>).filter((name): name is string => typeof name === "string")
-        return [{
-          id: Bytes.toHex(key.subarray(prefix.length)),
-          heartbeat: data[0],
-          definitions: names
-        }]
-      })
+      rows.filter(Table.isIntact).filter(({ key }) => !failed.has(Bytes.toHex(key[0]))).map(({ key, value }) => (
+        { id: Bytes.toHex(Tuple.pack(key)), heartbeat: value.sequence, definitions: value.names }
+      ))
   )
 }
-
-/**
- * Lists the names of the stored definitions, starting at the key `from`. Reads one key per definition and skips the
- * definition's other keys.
- */
-const scanDefinitionNames = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array) {
-  const prefix = definitionsPrefix(tx.prefix)
-  const { end } = Tuple.range([], prefix)
-  const names: Array<string> = []
-  let position = from
-  for (let reads = 0; reads < MAX_DEFINITIONS; reads++) {
-    const [row] = yield* tx.getRange(position, end, { limit: 1, snapshot: true })
-    if (row === undefined) return { names, next: undefined }
-    const [name] = unpackOrEmpty(row.key, prefix)
-    if (typeof name !== "string") position = Bytes.keyAfter(row.key)
-    else {
-      names.push(name)
-      position = Ranges.endOf(Tuple.pack([name], prefix))
-    }
-  }
-  return { names, next: Pagination.encodeCursor(position, prefix) }
-})
 
 const readDefinitionRow = Effect.fnUntraced(function*(
   tx: Attempt,
@@ -155,26 +121,22 @@ const readDefinitionRow = Effect.fnUntraced(function*(
   hosts: ReadonlyArray<HostRow>
 ): Effect.fn.Return<DefinitionRow> {
   const indexes = getIndexKeys(tx.prefix, name)
-  const watchKeyRange = Tuple.range([], indexes.watchKeys)
-  const alarmRange = Tuple.range([], indexes.alarms)
   const [manifest, servers, ready, alarms, watchKeys, [firstAlarm]] = yield* Effect.all([
     readManifest(tx, name),
-    countKeys(tx, indexes.list),
-    countKeys(tx, indexes.ready),
-    countKeys(tx, indexes.alarms),
-    tx.getRange(watchKeyRange.begin, watchKeyRange.end, { limit: WATCH_KEY_COUNT, snapshot: true }),
-    tx.getRange(alarmRange.begin, alarmRange.end, { limit: 1, snapshot: true })
+    countKeys(tx, ServerList.prefixOf(indexes)),
+    countKeys(tx, ReadyMarkers.prefixOf(indexes)),
+    countKeys(tx, Alarms.prefixOf(indexes)),
+    WatchKeys.of(indexes).range(tx, { limit: MAX_COUNT, snapshot: true }),
+    Alarms.of(indexes).range(tx, { limit: 1, snapshot: true })
   ], { concurrency: "unbounded" })
-  const nextAlarmMillis = firstAlarm &&
-    unpackOrEmpty(firstAlarm.key, indexes.alarms)[0]
   return {
     name,
     definition: manifest && toDefinitionInfo(name, manifest),
     servers,
     ready,
     alarms,
-    notifications: watchKeys.reduce((sum, { value }) => sum + Counters.decode(value), 0),
-    nextAlarmAt: typeof nextAlarmMillis === "number" ? toDateTime(nextAlarmMillis) : undefined,
+    notifications: watchKeys.reduce((sum, { value = 0 }) => sum + value, 0),
+    nextAlarmAt: firstAlarm?.key && toDateTime(firstAlarm.key[0]),
     hosts: hosts.filter(({ definitions }) => definitions.includes(name)).length
   }
 })
@@ -184,15 +146,18 @@ export const stats = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Stats, InvalidOption, Transaction> {
   const options = yield* Pagination.validateOptions(input)
   const tx = yield* CurrentAttempt
-  const prefix = definitionsPrefix(tx.prefix)
-  const from = yield* Pagination.decodeCursor(Tuple.range([], prefix), prefix, options.cursor)
-  const [hosts, { names, next: cursor }] = yield* Effect.all([
+  yield* Pagination.decodeCursorBytes(options.cursor)
+  const [hosts, { cursor, items }] = yield* Effect.all([
     Effect.flatMap(readRegistry(tx), (registry) => readHosts(tx, registry)),
-    scanDefinitionNames(tx, from)
+    DefinitionSpace.children(tx, [], { cursor: options.cursor, limit: MAX_DEFINITIONS })
   ], { concurrency: "unbounded" })
   return {
     at: toDateTime(tx.timeMillis),
-    definitions: yield* Effect.forEach(names, (name) => readDefinitionRow(tx, name, hosts), { concurrency: 8 }),
+    definitions: yield* Effect.forEach(
+      items.flatMap(({ key }) => key ?? []),
+      (name) => readDefinitionRow(tx, name, hosts),
+      { concurrency: 8 }
+    ),
     cursor,
     hosts
   }

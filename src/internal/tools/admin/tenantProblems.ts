@@ -13,7 +13,7 @@ import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { genericModel, getJobKeys, toDateTime } from "../../jobs/definition/model.ts"
 import * as Listing from "../../jobs/operations/list.ts"
 import { decodeRow, type StoredJobRow } from "../../jobs/storage/row.ts"
-import { getIndexKeys } from "../../server/storage/readyIndex.ts"
+import { Alarms } from "../../server/storage/alarmIndex.ts"
 import { CurrentTenant, type Tenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -145,11 +145,10 @@ const definitionProblems = Effect.fnUntraced(function*(tx: Attempt, definition: 
   const indexes = yield* Effect.orElseSucceed(indexAdmin.list(definition), () => [])
   const problems = (yield* Effect.forEach(indexes, (index) => indexProblems(definition, index, context))).flat()
   if (!hasNoHost || (yield* readManifest(tx, definition))?.hosted !== true) return problems
-  const { alarms } = getIndexKeys(tx.prefix, definition)
-  const end = Tuple.pack([Math.floor(context.cutoffMillis) + 1], alarms)
-  const [first] = yield* tx.getRange(alarms, end, { limit: 1, snapshot: true })
-  const dueMillis = first && unpackOrEmpty(first.key, alarms)[0]
-  return typeof dueMillis !== "number" ? problems : [
+  const before = [Math.floor(context.cutoffMillis) + 1] as const
+  const [first] = yield* Alarms.in(tx.prefix, [definition]).range(tx, { before, limit: 1, snapshot: true })
+  const dueMillis = first?.key?.[0]
+  return dueMillis === undefined ? problems : [
     ...problems,
     {
       _tag: "noHost",

@@ -7,24 +7,38 @@ import * as RateLimits from "../../../jobs/storage/rateLimits.ts"
 import * as JobRow from "../../../jobs/storage/row.ts"
 import * as JobSettings from "../../../jobs/storage/settings.ts"
 import * as Persistence from "../../../persistence/layout.ts"
+import * as Queue from "../../../queue/layout.ts"
+import * as Membership from "../../../server/host/membership.ts"
+import * as Reconciler from "../../../server/host/reconciler.ts"
+import * as Indexes from "../../../server/indexes/storage.ts"
 import * as Outboxes from "../../../server/outbox/layout.ts"
+import * as Alarms from "../../../server/storage/alarmIndex.ts"
+import * as Events from "../../../server/storage/eventLayout.ts"
+import * as History from "../../../server/storage/history.ts"
+import * as Idempotency from "../../../server/storage/idempotencyRecords.ts"
+import * as Server from "../../../server/storage/layout.ts"
+import * as LoadFailures from "../../../server/storage/loadFailure.ts"
+import * as Manifest from "../../../server/storage/manifest.ts"
+import * as NotificationLog from "../../../server/storage/notificationLog.ts"
+import * as Projections from "../../../server/storage/projectionRows.ts"
+import * as QueuedKeys from "../../../server/storage/queuedKeys.ts"
+import * as ReadyIndex from "../../../server/storage/readyIndex.ts"
+import * as Spaces from "../../../server/storage/spaces.ts"
+import * as TimerMessages from "../../../server/storage/timerMessages.ts"
+import * as Timers from "../../../server/timers/storage.ts"
 import { tablesOf } from "../../../table/catalog.ts"
-import * as Key from "../../../table/key.ts"
-import * as Table from "../../../table/table.ts"
-import * as Value from "../../../table/value.ts"
 import * as Activity from "../../../tenant/activityRows.ts"
 import * as Tenant from "../../../tenant/layout.ts"
 import * as Processes from "../../../tenant/processTables.ts"
 import * as Workflows from "../../../workflows/layout.ts"
+import { DEFINITION_RULES } from "./definitions.ts"
+import { EVENT_RULES } from "./events.ts"
+import { INDEX_RULES } from "./indexes.ts"
 import { JOB_RULES } from "./jobs.ts"
 import { OUTBOX_RULES } from "./outbox.ts"
 import { PERSISTENCE_RULES } from "./persistence.ts"
 import { PROCESS_RULES } from "./processes.ts"
 import { WORKFLOW_RULES } from "./workflows.ts"
-
-const undeclared = (name: string) => ({
-  table: Table.make(Table.Library, name, { key: [Key.raw("rest")], value: Value.bytes, about: "Undeclared." })
-})
 
 export const TABLES = tablesOf([
   // Tenant
@@ -36,12 +50,24 @@ export const TABLES = tablesOf([
   Processes,
 
   // Servers
-  undeclared("h"),
-  undeclared("m"),
-  undeclared("d"),
-  undeclared("reconciler"),
-  undeclared("s"),
-  undeclared("e"),
+  Spaces,
+  Queue,
+  Server,
+  Alarms,
+  History,
+  Idempotency,
+  QueuedKeys,
+  Timers,
+  TimerMessages,
+  ReadyIndex,
+  NotificationLog,
+  LoadFailures,
+  Manifest,
+  Indexes,
+  Events,
+  Projections,
+  Membership,
+  Reconciler,
 
   // Jobs
   JobLayout,
@@ -61,7 +87,11 @@ export const RULES = [
   // Tenant
   ...PERSISTENCE_RULES,
   ...PROCESS_RULES,
+
   // Servers
+  ...DEFINITION_RULES,
+  ...INDEX_RULES,
+  ...EVENT_RULES,
 
   // Jobs
   ...JOB_RULES,

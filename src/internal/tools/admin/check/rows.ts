@@ -1,6 +1,5 @@
 /** Reads all rows under a prefix in one transaction, with limits that respect its five-second lifetime and memory. */
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
 import type { KeyValue } from "../../../../Backend.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../encoding/bytes.ts"
@@ -13,11 +12,6 @@ const ROWS_PER_READ = 1_000
 const MAX_ROWS = 50_000
 const MAX_BYTES = 50_000_000
 
-/** A row with the tuple elements of its key after the prefix. `elements` is `undefined` if the key is not a tuple. */
-export interface ParsedRow extends KeyValue {
-  readonly elements: Tuple.Tuple | undefined
-}
-
 /**
  * Reads all rows under a prefix. Returns `undefined` if they exceed the limits. If a page ends inside `skippable`, the rest
  * of that range is left out, and `hasSkipped` is true.
@@ -26,16 +20,16 @@ export const readAllRows = Effect.fnUntraced(function*(
   tx: Attempt,
   prefix: Uint8Array,
   skippable: Tuple.KeyRange
-): Effect.fn.Return<{ readonly rows: ReadonlyArray<ParsedRow>; readonly hasSkipped: boolean } | undefined> {
+): Effect.fn.Return<{ readonly rows: ReadonlyArray<KeyValue>; readonly hasSkipped: boolean } | undefined> {
   const end = Ranges.endOf(prefix)
-  const rows: Array<ParsedRow> = []
+  const rows: Array<KeyValue> = []
   let bytes = 0
   let hasSkipped = false
   for (let cursor = prefix;;) {
     const page = yield* tx.getRange(cursor, end, { limit: ROWS_PER_READ, snapshot: true })
     for (const row of page) {
       bytes += row.key.length + row.value.length
-      rows.push({ ...row, elements: Result.getOrUndefined(Tuple.unpackResult(row.key, prefix.length)) })
+      rows.push(row)
     }
     if (page.length < ROWS_PER_READ) return { rows, hasSkipped }
     if (rows.length > MAX_ROWS || bytes > MAX_BYTES) return undefined
@@ -46,15 +40,3 @@ export const readAllRows = Effect.fnUntraced(function*(
     }
   }
 })
-
-/** Groups rows by the first element of their keys. */
-export const groupByKind = (rows: ReadonlyArray<ParsedRow>): Map<unknown, Array<ParsedRow>> => {
-  const kinds = new Map<unknown, Array<ParsedRow>>()
-  for (const row of rows) {
-    const kind = row.elements?.[0]
-    const group = kinds.get(kind)
-    if (group === undefined) kinds.set(kind, [row])
-    else group.push(row)
-  }
-  return kinds
-}

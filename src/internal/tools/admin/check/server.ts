@@ -8,55 +8,30 @@ import * as Result from "effect/Result"
 import type { KeyValue } from "../../../../Backend.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import { formatThrownMessage } from "../../../diagnostics/formatError.ts"
-import * as Counters from "../../../encoding/counters.ts"
 import { inSubtree } from "../../../encoding/tuple/ranges.ts"
-import * as DeadLetters from "../../../queue/deadLetters.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
-import { formatId } from "../../../queue/ids.ts"
+import { formatStamp } from "../../../queue/ids.ts"
+import { DeadLetterCount, DeadLetterRows, Dequeued, Enqueued, QueueItems } from "../../../queue/layout.ts"
 import * as Queue from "../../../queue/queue.ts"
-import { decodeAlarm } from "../../../server/storage/alarmIndex.ts"
+import { alarmKey, ServerAlarm } from "../../../server/storage/alarmIndex.ts"
 import * as Header from "../../../server/storage/header.ts"
-import { decodeEntry } from "../../../server/storage/history.ts"
-import type { Address, ServerKeys } from "../../../server/storage/layout.ts"
+import { History } from "../../../server/storage/history.ts"
+import { type Address, Headers, LockedMessages } from "../../../server/storage/layout.ts"
+import { ServerList } from "../../../server/storage/readyIndex.ts"
 import { loadResumably } from "../../../server/storage/stateLoad.ts"
+import { Timers } from "../../../server/timers/storage.ts"
 import { parseRows, rowSize, toJson } from "../../../state/read.ts"
+import * as Table from "../../../table/table.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
-import * as Chunks from "../../../transaction/chunks.ts"
 import { readManifest } from "../lookup.ts"
 import { serverKeysFor } from "../serverList.ts"
 import { formatAddress } from "../tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
 import { checkIdempotencyRecords } from "./idempotency.ts"
 import { checkServerIndexes } from "./indexes.ts"
-import { groupByKind, type ParsedRow, readAllRows } from "./rows.ts"
-import type { ServerSnapshot, SnapshotMessage } from "./serverSnapshot.ts"
+import { readAllRows } from "./rows.ts"
+import { compareCount, type ServerSnapshot } from "./serverSnapshot.ts"
 import { checkTimers } from "./timers.ts"
-
-/** The valid first elements of a server's keys. */
-const KINDS: ReadonlySet<unknown> = new Set([
-  "header",
-  "state",
-  "item",
-  "push",
-  "pop",
-  "wait",
-  "lock",
-  "dead",
-  "deadCount",
-  "idem",
-  "idemChunk",
-  "idemExpiry",
-  "idemOpen",
-  "idemQueued",
-  "idemCount",
-  "timer",
-  "timerId",
-  "timerMessage",
-  "timerCount",
-  "indexKey",
-  "history",
-  "alarm"
-])
 
 export const checkServer = Effect.fnUntraced(function*(
   tx: Attempt,
@@ -69,34 +44,30 @@ export const checkServer = Effect.fnUntraced(function*(
     findings.add("skipped", "too many rows to check in one transaction")
     return findings.all
   }
-  const kinds = groupByKind(read.rows)
-  const rowsOfKind = (kind: string) => kinds.get(kind) ?? []
-  for (const [kind, group] of kinds) {
-    if (!KINDS.has(kind)) findings.add("unknown", `${group.length} rows have unknown keys`)
-  }
-  const header = decodeHeader(rowsOfKind("header")[0], findings)
+  const storedUnder = (prefix: Uint8Array) => read.rows.filter(({ key }) => inSubtree(key, prefix))
+  const rowsOf: ServerSnapshot["rowsOf"] = (table) => table.of(keys).decode(storedUnder(table.prefixOf(keys)))
+  const header = rowsOf(Headers)[0]?.value
+  const [items, deadLetters] = [rowsOf(QueueItems), rowsOf(DeadLetterRows)]
   const messages = [
-    ...checkChunkedMessages(
-      rowsOfKind("item"),
-      keys.items,
-      "message",
-      findings,
-      (value) => Queue.stripHeader(value.bytes)
-    ),
-    ...checkChunkedMessages(
-      rowsOfKind("dead"),
-      keys.dead,
-      "dead letter",
-      findings,
-      (value) => DeadLetters.decode(value.bytes)?.message
-    ),
-    ...checkLock(rowsOfKind("lock"), keys, header, findings)
+    ...items.flatMap(({ value }) => (value && Envelopes.tryDecode(Queue.stripHeader(value))) ?? []),
+    ...deadLetters.filter(Table.isIntact).flatMap(({ key: [stamp], value }) => {
+      const envelope = Envelopes.decode(value.message)
+      if (Result.isFailure(envelope)) {
+        findings.add("unreadable", `dead letter ${formatStamp(stamp)}: ${envelope.failure}`)
+      }
+      return Result.getOrUndefined(envelope) ?? []
+    }),
+    ...rowsOf(LockedMessages).flatMap(({ value }) => value ?? [])
   ]
-  const snapshot: ServerSnapshot = { keys, rowsOfKind, findings, header, messages }
-  checkCounters(snapshot)
-  yield* checkState(tx, snapshot, read.hasSkipped)
-  checkWaitingMarkers(snapshot)
-  checkHistory(snapshot)
+  const snapshot: ServerSnapshot = { keys, rowsOf, findings, header, messages }
+  const [enqueued = 0, dequeued = 0] = [rowsOf(Enqueued)[0]?.value, rowsOf(Dequeued)[0]?.value]
+  compareCount(snapshot, "messages", enqueued - dequeued, items.length)
+  compareCount(snapshot, "dead letters", rowsOf(DeadLetterCount)[0]?.value, deadLetters.length)
+  checkLock(snapshot)
+  yield* checkState(tx, snapshot, storedUnder(keys.state), read.hasSkipped)
+  if (rowsOf(History).length > 0 && header?.historyLength === undefined) {
+    findings.add("orphan", "the server has history entries, but no header that records a history")
+  }
   checkIdempotencyRecords(snapshot)
   checkTimers(snapshot)
   yield* checkIndexes(tx, snapshot)
@@ -104,75 +75,17 @@ export const checkServer = Effect.fnUntraced(function*(
   return findings.all
 })
 
-const decodeHeader = (row: ParsedRow | undefined, findings: Findings): Header.ServerHeader | undefined => {
-  if (row === undefined) return undefined
-  const header = Header.decode(row.value)
-  if (Result.isFailure(header)) findings.add("unreadable", header.failure)
-  return Result.getOrUndefined(header)
-}
-
-/** Checks that each chunked value is complete and contains a decodable message. Returns the valid messages. */
-const checkChunkedMessages = (
-  rows: ReadonlyArray<ParsedRow>,
-  prefix: Uint8Array,
-  label: string,
-  findings: Findings,
-  extractMessage: (value: Chunks.ChunkedValue) => Uint8Array | undefined
-): ReadonlyArray<SnapshotMessage> =>
-  Chunks.assemble(rows, true).flatMap((value) => {
-    const name = formatId(prefix, value)
-    if (value.problem !== undefined) {
-      findings.add("chunks", `${label} ${name}: ${value.problem}`)
-      return []
-    }
-    const bytes = extractMessage(value)
-    const envelope = bytes === undefined ? Result.fail("the row cannot be decoded") : Envelopes.decode(bytes)
-    if (Result.isSuccess(envelope)) return [{ id: envelope.success.id ?? name, envelope: envelope.success }]
-    findings.add("unreadable", `${label} ${name}: ${envelope.failure}`)
-    return []
-  })
-
 /**
  * Checks that the message that holds the lock is stored under the header's lock token, and that no message is stored
  * under another token.
  */
-const checkLock = (
-  rows: ReadonlyArray<ParsedRow>,
-  keys: ServerKeys,
-  header: Header.ServerHeader | undefined,
-  findings: Findings
-): ReadonlyArray<SnapshotMessage> => {
+const checkLock = ({ findings, header, keys, rowsOf }: ServerSnapshot): void => {
   // A lock taken by an out-of-band message has no stored message.
   const key = header?.lock?.attempts === undefined ? undefined : keys.lockMessage(header.lock.token)
-  const current = rows.filter((row) => key !== undefined && inSubtree(row.key, key))
+  const rows = rowsOf(LockedMessages)
+  const current = rows.filter(({ rawKey }) => key !== undefined && inSubtree(rawKey, key))
   if (current.length < rows.length) findings.add("orphan", "a message is stored for a lock that is not held")
-  if (current.length === 0) {
-    if (key !== undefined) findings.add("missing", "the lock's message is missing and has been lost")
-    return []
-  }
-  const { bytes, problem } = Chunks.join(current)
-  const envelope = Envelopes.decode(bytes)
-  if (problem !== undefined) findings.add("chunks", `the lock's message has missing chunks: ${problem}`)
-  else if (Result.isSuccess(envelope)) return [{ id: envelope.success.id ?? "", envelope: envelope.success }]
-  else findings.add("unreadable", `the lock's message cannot be decoded: ${envelope.failure}`)
-  return []
-}
-
-const checkCounters = ({ findings, rowsOfKind }: ServerSnapshot): void => {
-  const counter = (kind: string): bigint => {
-    const [row] = rowsOfKind(kind)
-    if (row !== undefined && row.value.length !== 8) {
-      findings.add("counter", `the counter "${kind}" is not 8 bytes long`)
-    }
-    return Counters.decodeBigInt(row?.value)
-  }
-  const compare = (label: string, storedCount: bigint, actualCount: number) => {
-    if (storedCount !== BigInt(actualCount)) {
-      findings.add("counter", `the counter shows ${storedCount} ${label}, but found ${actualCount}`)
-    }
-  }
-  compare("messages", counter("push") - counter("pop"), Chunks.assemble(rowsOfKind("item"), true).length)
-  compare("dead letters", counter("deadCount"), Chunks.assemble(rowsOfKind("dead"), true).length)
+  if (key && current.length === 0) findings.add("missing", "the lock's message is missing and has been lost")
 }
 
 /** More than the rows of any valid state have. */
@@ -193,66 +106,47 @@ const measureState = (rows: ReadonlyArray<KeyValue>, prefix: Uint8Array): Result
   })
 
 /** A state with many rows is loaded as a server loads it, so that a retry continues the work. */
-const checkState = Effect.fnUntraced(function*(tx: Attempt, snapshot: ServerSnapshot, isPartial: boolean) {
-  const { findings, header, keys, rowsOfKind } = snapshot
-  const rows = rowsOfKind("state")
-  const hasHeader = rowsOfKind("header").length > 0
-  if (!hasHeader && rows.length > 0) findings.add("orphan", "the server has state rows but no header")
-  if (header === undefined) return
-  if (rows.length === 0) return findings.add("missing", "the server has a header but no state")
-  const read = !isPartial ? measureState(rows, keys.state) : yield* loadResumably(tx, keys, header, {
-    identity: [measureState],
-    decode: (all) => Effect.succeed(measureState(all, keys.state)),
-    isEnough: (some) => isTooLarge(some, keys.state)
-  })
-  if (Result.isFailure(read)) findings.add("unreadable", `the state cannot be decoded: ${read.failure}`)
-  else if (read.success !== header.stateSize) {
-    findings.add("counter", `the header shows a state of ${header.stateSize} bytes, but found ${read.success}`)
+const checkState = Effect.fnUntraced(
+  function*(tx: Attempt, snapshot: ServerSnapshot, rows: ReadonlyArray<KeyValue>, isPartial: boolean) {
+    const { findings, header, keys, rowsOf } = snapshot
+    const hasHeader = rowsOf(Headers).length > 0
+    if (!hasHeader && rows.length > 0) findings.add("orphan", "the server has state rows but no header")
+    if (header === undefined) return
+    if (rows.length === 0) return findings.add("missing", "the server has a header but no state")
+    const read = !isPartial ? measureState(rows, keys.state) : yield* loadResumably(tx, keys, header, {
+      identity: [measureState],
+      decode: (all) => Effect.succeed(measureState(all, keys.state)),
+      isEnough: (some) => isTooLarge(some, keys.state)
+    })
+    if (Result.isFailure(read)) findings.add("unreadable", `the state cannot be decoded: ${read.failure}`)
+    else if (read.success !== header.stateSize) {
+      findings.add("counter", `the header shows a state of ${header.stateSize} bytes, but found ${read.success}`)
+    }
   }
-})
-
-const checkHistory = ({ findings, header, keys, rowsOfKind }: ServerSnapshot): void => {
-  const rows = rowsOfKind("history")
-  if (rows.length > 0 && header?.historyLength === undefined) {
-    findings.add("orphan", "the server has history entries, but no header that records a history")
-  }
-  const damagedCount = rows.filter((row) => decodeEntry(keys, row) === undefined).length
-  if (damagedCount > 0) findings.add("unreadable", `${damagedCount} history entries cannot be decoded`)
-}
-
-/** Checks that the keys of the waiting markers have the expected number and types of elements. */
-const checkWaitingMarkers = ({ findings, rowsOfKind }: ServerSnapshot): void => {
-  const isWellFormed = ({ elements }: ParsedRow) =>
-    elements?.length === 4 && typeof elements[1] === "number" && elements[2] instanceof Uint8Array &&
-    typeof elements[3] === "number"
-  const malformedCount = rowsOfKind("wait").filter((row) => !isWellFormed(row)).length
-  if (malformedCount > 0) findings.add("unknown", `${malformedCount} waiting markers are malformed`)
-}
+)
 
 /** Checks the server's entries in the indexes of its definition. */
 const checkIndexes = Effect.fnUntraced(function*(
   tx: Attempt,
-  { findings, header, keys, rowsOfKind }: ServerSnapshot
+  { findings, header, keys, rowsOf }: ServerSnapshot
 ): Effect.fn.Return<void> {
   const { indexes, name, tuid } = keys.ref
   const has = (key: Uint8Array) => Effect.map(tx.get(key, true), (value) => value !== undefined)
-  if (rowsOfKind("header").length > 0 && !(yield* has(keys.ref.listKey))) {
+  if (rowsOf(Headers).length > 0 && !(yield* ServerList.of(indexes).has(tx, [tuid], true))) {
     findings.add("missing", "the server is missing from its definition's server list")
   }
   if ((yield* readManifest(tx, name))?.hosted !== true) return
   const hasReadyMarker = yield* has(keys.ref.readyKey)
-  const hasMessages = rowsOfKind("item").length > 0 || (header !== undefined && Header.countLockedMessages(header) > 0)
+  const hasMessages = rowsOf(QueueItems).length > 0 || (header !== undefined && Header.countLockedMessages(header) > 0)
   if (hasMessages && !hasReadyMarker) {
     findings.add("missing", "the server has messages but no ready marker, so hosts cannot find it")
   }
-  const [alarm] = rowsOfKind("alarm")
-  const millis = decodeAlarm(alarm?.value)
-  if (alarm !== undefined && millis === undefined) findings.add("unreadable", "the alarm cannot be decoded")
+  const millis = rowsOf(ServerAlarm)[0]?.value
   if (hasReadyMarker) return
-  const due = rowsOfKind("timer")[0]?.elements?.[1]
+  const due = rowsOf(Timers)[0]?.key?.[0]
   if (typeof due === "number" && (millis === undefined || millis > due)) {
     findings.add("missing", "the server has timers but no alarm for the earliest one")
-  } else if (millis !== undefined && !(yield* has(indexes.alarmKey(millis, tuid)))) {
+  } else if (millis !== undefined && !(yield* has(alarmKey(keys.ref, millis)))) {
     findings.add("missing", "the server's alarm is missing from the alarm index")
   }
 })

@@ -1,21 +1,33 @@
 /** The input that the checks of one server share. */
+import type * as Tuple from "../../../../Tuple.ts"
 import type * as Envelopes from "../../../queue/envelope.ts"
 import type * as Header from "../../../server/storage/header.ts"
 import type { ServerKeys } from "../../../server/storage/layout.ts"
+import type { ServerSpace } from "../../../server/storage/spaces.ts"
+import type * as Table from "../../../table/table.ts"
 import type { Findings } from "./finding.ts"
-import type { ParsedRow } from "./rows.ts"
 
 /** A server's rows, read in one snapshot, and the findings so far. */
 export interface ServerSnapshot {
   readonly keys: ServerKeys
-  readonly rowsOfKind: (kind: string) => ReadonlyArray<ParsedRow>
+  /** Includes the damaged rows, which `tables.ts` reports. */
+  readonly rowsOf: <K extends Tuple.Tuple, V>(
+    table: Table.Table<typeof ServerSpace, K, V>
+  ) => ReadonlyArray<Table.Row<K, V>>
   readonly findings: Findings
   readonly header: Header.ServerHeader | undefined
   /** All stored messages of the server: queued, locked and dead-lettered. */
-  readonly messages: ReadonlyArray<SnapshotMessage>
+  readonly messages: ReadonlyArray<Envelopes.Envelope>
 }
 
-export interface SnapshotMessage {
-  readonly id: string
-  readonly envelope: Envelopes.Envelope
+/** Reports a counter that differs from the number of `label` that were found. */
+export const compareCount = (
+  { findings }: ServerSnapshot,
+  label: string,
+  stored: number | undefined,
+  actual: number
+): void => {
+  if ((stored ?? 0) !== actual) {
+    findings.add("counter", `the counter shows ${stored ?? 0} ${label}, but found ${actual}`)
+  }
 }

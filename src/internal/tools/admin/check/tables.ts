@@ -33,16 +33,21 @@ const describeKey = (library: Uint8Array, key: Uint8Array) => {
     elements.push(found === undefined ? new Uint8Array(key.subarray(offset)) : found.elements[0]!)
     offset = found?.offset ?? key.length
   }
+  // The keys of secondary indexes can be secret.
+  const indexKeyAt = elements[0] === "d" && elements[2] === "index" || elements[0] === "s" && elements[3] === "indexKey"
+    ? 5
+    : undefined
   const owner = (scope: Finding["scope"], subject: string, length: number) => ({
     scope,
     subject,
-    rest: formatElement(elements.slice(length))
+    rest: formatElement(elements.slice(length, indexKeyAt))
   })
   const [kind, name, tuid] = elements
   if (kind === "j" && name !== undefined) return owner("jobs", formatElement(name), 2)
   if (typeof name !== "string") return owner("tenant", "", 0)
   if (kind === "s" && Key.tuid.is(tuid!)) return owner("server", formatAddress(name, tuid), 3)
-  if (kind === "a" && Key.tuid.is(elements[3]!)) return owner("server", formatAddress(name, elements[3]), 2)
+  const isPerServer = kind === "a" || kind === "e" && (tuid === "log" || tuid === "killed")
+  if (isPerServer && Key.tuid.is(elements[3]!)) return owner("server", formatAddress(name, elements[3]), 2)
   return kind === "d" || kind === "e" || kind === "a" ? owner("definition", name, 2) : owner("tenant", "", 0)
 }
 

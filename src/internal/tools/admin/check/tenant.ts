@@ -25,9 +25,7 @@ import { CurrentAttempt } from "../../../transaction/service.ts"
 import { isTooOld, readAdaptively } from "../scan.ts"
 import { formatAddress, formatElement } from "../tupleSyntax.ts"
 import { checkActivity } from "./activity.ts"
-import { checkDefinitions } from "./definitions.ts"
-import { checkEvents } from "./events.ts"
-import { type CheckPage, type CheckProgress, type Finding, Findings } from "./finding.ts"
+import { type CheckPage, type CheckProgress, type Finding } from "./finding.ts"
 import { checkJobCounters } from "./jobs.ts"
 import { checkOutboxCounter } from "./outbox.ts"
 import { checkServer } from "./server.ts"
@@ -74,14 +72,8 @@ const atNextServer = (inspect: (tx: Attempt, address: Address) => Effect.Effect<
       const { begin, end } = Tuple.range([], prefix)
       const found = yield* firstServer(tx, { begin: from ?? begin, end })
       if (found === undefined) return { findings: [], checkedCount: 0, next: undefined }
-      const { address, key, next } = found
-      if (address !== undefined) return { findings: yield* inspect(tx, address), checkedCount: 1, next }
-      const findings = new Findings("tenant", "")
-      findings.add(
-        "unknown",
-        `unknown key among the server keys: ${formatElement(new Uint8Array(key.subarray(prefix.length)))}`
-      )
-      return { findings: findings.all, checkedCount: 0, next }
+      const { address, next } = found
+      return { findings: address ? yield* inspect(tx, address) : [], checkedCount: address ? 1 : 0, next }
     }
   )
 
@@ -112,8 +104,6 @@ const PHASES: ReadonlyArray<Phase> = [
     skip: atNextServer((_, { name, tuid }) => Effect.succeed(tooBusyFinding("server", formatAddress(name, tuid)))),
     progressField: "servers"
   },
-  { step: checkDefinitions, progressField: "definitions" },
-  { step: checkEvents, progressField: "definitions" },
   eachInstance(JobType, checkJobCounters, "jobs", formatElement),
   eachInstance(Outboxes, checkOutboxCounter, "definition", String)
 ]
