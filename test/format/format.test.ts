@@ -62,6 +62,18 @@ it.live("every feature writes the keys and bytes of the committed tenant", () =>
     assert.deepStrictEqual(Dump.normalize(dump), Dump.normalize(fs.readFileSync(FILE, "latin1")))
   }))
 
+it.live("the consistency check reports how many servers, rows of definitions and rows of jobs it has checked", () =>
+  inLoadedTenant(Effect.gen(function*() {
+    const reports: Array<Admin.CheckProgress> = []
+    yield* Stream.runDrain(Admin.tenants.check({ onProgress: (progress) => void reports.push(progress) }))
+    const count = (keys: RegExp) => fs.readFileSync(FILE, "latin1").match(keys)!.length
+    assert.deepStrictEqual(reports.at(-1), {
+      servers: new Set(fs.readFileSync(FILE, "latin1").match(/^%15%01%02s%00.*?%05.*?(%00|%01)%00%02/gm)).size,
+      definitions: count(/^%15%01%02[ade]%00/gm),
+      jobs: count(/^%15%01%02j%00/gm)
+    })
+  })))
+
 it.live("the committed tenant is consistent, and a new process finishes its work", () =>
   inLoadedTenant(Effect.scoped(Effect.gen(function*() {
     yield* assertConsistent

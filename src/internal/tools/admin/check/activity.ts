@@ -21,5 +21,5 @@ export const checkActivity = Effect.fnUntraced(function*(tx: Attempt): Effect.fn
   if ((yield* allReads(gaps)).some((rows) => rows.length > 0)) {
     findings.add("orphan", "the activity roll-ups have rows of an hour that is not listed")
   }
-  return { findings: findings.all, checkedCount: 0, next: undefined }
+  return { findings: findings.all, next: undefined }
 })

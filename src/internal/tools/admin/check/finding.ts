@@ -45,7 +45,8 @@ export interface CheckProgress {
 /** The result of checking one page. `next` is the start of the next page. */
 export interface CheckPage {
   readonly findings: ReadonlyArray<Finding>
-  readonly checkedCount: number
+  /** What the page adds to the progress of the check. */
+  readonly checked?: Partial<CheckProgress>
   readonly next: Uint8Array | undefined
 }
 

@@ -122,5 +122,7 @@ export const checkTables = Effect.fnUntraced(function*(
     for (const row of rows) checkRow(location, row)
   }
   yield* Effect.all(checks, { concurrency: "unbounded", discard: true })
-  return { findings: findings.flat(), checkedCount: stored.length, next }
+  const kinds = stored.map(({ key }) => unpackLeading(key, library.length, 1)?.elements[0])
+  const count = (...names: Array<unknown>) => kinds.filter((kind) => names.includes(kind)).length
+  return { findings: findings.flat(), checked: { definitions: count("d", "e", "a"), jobs: count("j") }, next }
 })

@@ -8,6 +8,7 @@
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Stream from "effect/Stream"
+import * as Struct from "effect/Struct"
 import type { BackendError } from "../../../../BackendError.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import type { Transaction } from "../../../../Transaction.ts"
@@ -56,8 +57,6 @@ const MAX_SNAPSHOT_ATTEMPTS = 40
 interface Phase {
   readonly step: CheckStep
   readonly skip?: CheckStep
-  /** The progress counter that this phase increments. */
-  readonly progressField?: keyof CheckProgress
 }
 
 const tooBusyFinding = (scope: Finding["scope"], subject: string): ReadonlyArray<Finding> => [
@@ -71,9 +70,9 @@ const atNextServer = (inspect: (tx: Attempt, address: Address) => Effect.Effect<
       const prefix = serversPrefix(tx.prefix)
       const { begin, end } = Tuple.range([], prefix)
       const found = yield* firstServer(tx, { begin: from ?? begin, end })
-      if (found === undefined) return { findings: [], checkedCount: 0, next: undefined }
+      if (found === undefined) return { findings: [], next: undefined }
       const { address, next } = found
-      return { findings: address ? yield* inspect(tx, address) : [], checkedCount: address ? 1 : 0, next }
+      return { findings: address ? yield* inspect(tx, address) : [], checked: { servers: address ? 1 : 0 }, next }
     }
   )
 
@@ -90,7 +89,7 @@ const eachInstance = <A extends Tuple.Element>(
       const { cursor, items } = yield* space.children(tx, [], { limit: 1, cursor: from && Cursor.encode(from, prefix) })
       const key = items[0]?.key
       const next = cursor === undefined ? undefined : Cursor.decode(cursor, prefix)
-      return { findings: key ? yield* use(tx, key[0]) : [], checkedCount: 0, next }
+      return { findings: key ? yield* use(tx, key[0]) : [], next }
     })
   return { step: atNext(inspect), skip: atNext((_, name) => Effect.succeed(tooBusyFinding(scope, format(name)))) }
 }
@@ -101,8 +100,7 @@ const PHASES: ReadonlyArray<Phase> = [
   { step: checkActivity },
   {
     step: atNextServer(checkServer),
-    skip: atNextServer((_, { name, tuid }) => Effect.succeed(tooBusyFinding("server", formatAddress(name, tuid)))),
-    progressField: "servers"
+    skip: atNextServer((_, { name, tuid }) => Effect.succeed(tooBusyFinding("server", formatAddress(name, tuid))))
   },
   eachInstance(JobType, checkJobCounters, "jobs", formatElement),
   eachInstance(Outboxes, checkOutboxCounter, "definition", String)
@@ -136,8 +134,8 @@ export const check = (
     const pageSize = new BatchSize(PAGE_ROWS)
     return Stream.paginate({ at: 0, from: undefined as Uint8Array | undefined }, ({ at, from }) => {
       const phase = PHASES[at]!
-      return Effect.map(runStep(tenant, pageSize, phase, from), ({ findings, checkedCount, next }) => {
-        if (phase.progressField !== undefined) progress[phase.progressField] += checkedCount
+      return Effect.map(runStep(tenant, pageSize, phase, from), ({ checked, findings, next }) => {
+        for (const field of Struct.keys(progress)) progress[field] += checked?.[field] ?? 0
         options.onProgress?.({ ...progress })
         const isLast = next === undefined && at === PHASES.length - 1
         const nextState = next === undefined ? { at: at + 1, from: undefined } : { at, from: next }
