@@ -18,7 +18,7 @@ const API_PATHS = [
   "overview",
   "servers?stuck=1",
   "overview",
-  "jobs"
+  "jobs.types"
 ]
 
 const sleep = (millis: number) => new Promise((resolve) => setTimeout(resolve, millis))

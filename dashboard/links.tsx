@@ -13,6 +13,11 @@ export const ServerLink = (props: { readonly definition: string; readonly tuid: 
 export const jobTypeName = (type: string): string =>
   type.replace(/^\["effect-dgen\/durable","([^"]*)","([^"]*)"\]$/, "$1.$2")
 
+export const toJobRef = ({ id, type }: Readonly<Record<keyof JobRef, { readonly text: string }>>): JobRef => ({
+  type: type.text,
+  id: id.text
+})
+
 export const jobUrl = ({ id, type }: JobRef): string => routeUrl("job", { type, id })
 
 export const ProcessLink = ({ process }: { readonly process: ProcessRef }) => (
@@ -49,6 +54,8 @@ export const describeSubject = (subject: Subject): { kind: string; name: string;
       const [type, id] = [subject.type.text, subject.id.text]
       return { kind: "job", owner: jobTypeName(type), name: id, url: jobUrl({ type, id }) }
     }
+    case "Schedule":
+      return { kind: "schedule", owner: jobTypeName(subject.type.text), name: subject.name, url: routeUrl("schedules") }
     case "Workflow":
       return { kind: "workflow", name: subject.workflow, url: routeUrl("workflows", { workflow: subject.workflow }) }
     case "Execution": {

@@ -13,13 +13,13 @@ const CONTROLS = new Map([
   ["messages retry", "Retry now"],
   ["messages dead-letter", "Dead-letter"],
   ["messages remove", "Delete"],
-  ["requeue-job", "Run now"],
-  ["remove-job", "Remove"],
+  ["jobs requeue", "Run now"],
+  ["jobs remove", "Remove"],
   ["servers unlock", "Unlock"],
   ["servers kill", "Kill"],
   ["servers queue", "Queue"],
-  ["jobs", "Jobs"],
-  ["processes", "Processes"]
+  ["jobs types", "Jobs"],
+  ["processes list", "Processes"]
 ])
 
 /** Says what to do. The words in backticks are CLI commands, and are replaced by the page's controls if it has them. */

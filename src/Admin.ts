@@ -59,12 +59,12 @@ import type * as EventAdmin from "./internal/tools/admin/events.ts"
 import type { HistoryRow } from "./internal/tools/admin/history.ts"
 import { type IndexAdmin, indexAdmin } from "./internal/tools/admin/indexes.ts"
 import * as JobAdmin from "./internal/tools/admin/jobs.ts"
-import { type JobTypeRow, listJobTypes } from "./internal/tools/admin/jobTypes.ts"
+import type { JobTypeRow } from "./internal/tools/admin/jobTypes.ts"
 import { type MessageAdmin, messageOperations } from "./internal/tools/admin/messages.ts"
 import { toFunctions, toStream } from "./internal/tools/admin/operation.ts"
 import type { ListOptions } from "./internal/tools/admin/pagination.ts"
 import * as Problems from "./internal/tools/admin/problem.ts"
-import { type ProcessAdmin, processAdmin } from "./internal/tools/admin/processes.ts"
+import { type ProcessAdmin, processOperations } from "./internal/tools/admin/processes.ts"
 import { type ProjectionAdmin, projectionOperations } from "./internal/tools/admin/projections.ts"
 import type { ScanPage } from "./internal/tools/admin/scan.ts"
 import * as ScheduleAdmin from "./internal/tools/admin/schedules.ts"
@@ -89,6 +89,7 @@ export { InvalidOption } from "./internal/diagnostics/invalidOption.ts"
 export type { Page } from "./internal/encoding/page.ts"
 export { ScheduleNotFound } from "./internal/jobs/definition/errors.ts"
 export type { DurableAction, DurableCounts, DurableListOptions, DurableState } from "./internal/server/outbox/admin.ts"
+export { DurableActionNotFound } from "./internal/server/outbox/admin.ts"
 export type { HistoryOutcome } from "./internal/server/storage/history.ts"
 export type { Activity, ActivityBucket, ActivityOptions } from "./internal/tools/admin/activity.ts"
 export type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
@@ -225,7 +226,7 @@ export const search: (
  * @since 0.1.0
  * @category operations
  */
-export const processes: ProcessAdmin = processAdmin
+export const processes: ProcessAdmin = toFunctions(processOperations)
 
 type ScheduleOperation<A> = (
   type: Tuple.Element,
@@ -400,7 +401,7 @@ export const servers: {
 } = {
   ...toFunctions(serverOperations),
   listAll: toStream(serverOperations.list),
-  durableActions: DurableActions.listServerActions,
+  durableActions: DurableActions.serverActions.call,
   lock: ServerAdmin.lock
 }
 
@@ -506,11 +507,11 @@ export const deadLetters: {
 export const jobs: {
   /**
    * Returns a page of job types, each with its number of jobs per state. `limit` is from 1 to 1,000 and defaults to
-   * 100.
+   * 100. With `type`, the page has only that job type.
    */
   readonly types: (
-    options?: ListOptions
-  ) => Effect.Effect<Page<JobTypeRow>, InvalidOption, Transaction>
+    options?: ListOptions & { readonly type?: Tuple.Element | undefined }
+  ) => Effect.Effect<Page<JobTypeRow>, JobTypeLookupError, Transaction>
 
   /** Returns a page of the jobs of a type, optionally filtered by state. */
   readonly list: (
@@ -574,18 +575,7 @@ export const jobs: {
 
   /** Resumes a paused job type. */
   readonly resume: (type: Tuple.Element) => Effect.Effect<void, JobTypeLookupError, Transaction>
-} = {
-  types: listJobTypes,
-  list: JobAdmin.listJobs,
-  listAll: JobAdmin.listAllJobs,
-  get: JobAdmin.getJob,
-  requeue: JobAdmin.requeueJob,
-  requeueAll: JobAdmin.requeueJobs,
-  remove: JobAdmin.removeJob,
-  removeAll: JobAdmin.removeJobs,
-  pause: JobAdmin.pause,
-  resume: JobAdmin.resume
-}
+} = { ...toFunctions(JobAdmin.jobOperations), listAll: toStream(JobAdmin.jobOperations.list) }
 
 /**
  * Operations on the schedules of a job type. A schedule is stored once a process has started its `layerCron`.
@@ -629,14 +619,7 @@ export const schedules: {
    * `InvalidOption` if 100 requests are already waiting.
    */
   readonly run: ScheduleOperation<readonly [name: string, millis: number]>
-} = {
-  list: ScheduleAdmin.listSchedules,
-  pause: ScheduleAdmin.pauseSchedule,
-  resume: ScheduleAdmin.resumeSchedule,
-  reset: ScheduleAdmin.resetSchedule,
-  remove: ScheduleAdmin.removeSchedule,
-  run: ScheduleAdmin.runSchedule
-}
+} = toFunctions(ScheduleAdmin.scheduleOperations)
 
 /**
  * Operations on the secondary indexes of a definition. An index is addressed by its name and its version. They fail
@@ -726,12 +709,13 @@ export const durableActions: DurableActions.DurableActionsByName & {
   /**
    * Moves a dead action to the end of its server's outbox and resets its attempts.
    *
-   * Returns `false` if no dead action has this id, or if the stored action is too damaged to identify its server.
+   * Fails with `DurableActionNotFound` if no dead action has this id, and with `InvalidOption` if the stored action is
+   * too damaged to identify its server.
    */
   readonly requeue: <Actions>(
     definition: DefinitionWithDurableActions<Actions>,
     id: string
-  ) => Effect.Effect<boolean, InvalidOption, Transaction>
+  ) => Effect.Effect<void, InvalidOption | OutboxAdmin.DurableActionNotFound, Transaction>
 
   /**
    * Requeues all dead actions and returns their number. Runs its own transactions.
@@ -743,11 +727,11 @@ export const durableActions: DurableActions.DurableActionsByName & {
     definition: DefinitionWithDurableActions<Actions>
   ) => Effect.Effect<number, InvalidOption | BackendError, Tenant>
 
-  /** Deletes a dead action. Returns `false` if no dead action has this id. */
+  /** Deletes a dead action. Fails with `DurableActionNotFound` if no dead action has this id. */
   readonly remove: <Actions>(
     definition: DefinitionWithDurableActions<Actions>,
     id: string
-  ) => Effect.Effect<boolean, InvalidOption, Transaction>
+  ) => Effect.Effect<void, InvalidOption | OutboxAdmin.DurableActionNotFound, Transaction>
 
   /**
    * Deletes all dead actions, or at most `limit` of them, and returns their number. Actions in other states are not

@@ -1,11 +1,34 @@
 // The view of one execution: what keeps it from progressing, a timeline of its steps, and the controls that repair it.
-import type { ExecutionPage, ExitRow, StepRow } from "../../src/internal/tools/dashboard/pages/workflows.ts"
-import { queryPath, usePolled } from "../api.ts"
-import { Badge, Card, Loading, Page, Pager, RelativeTime, StaleWarning, StoredText, type Tone } from "../components.tsx"
-import { absoluteTime, duration, relative } from "../format.ts"
+import type { Responses } from "../../src/internal/tools/dashboard/api/types.ts"
+import { type Row, useOperation } from "../api.ts"
+import {
+  Badge,
+  Card,
+  Loaded,
+  Loading,
+  Page,
+  Pager,
+  RelativeTime,
+  StaleWarning,
+  StoredText,
+  type Tone
+} from "../components.tsx"
+import { absoluteTime, duration, relative, storedValue } from "../format.ts"
 import { MutationButton } from "../mutationButton.tsx"
 import { navigate, routeUrl, type ViewProps } from "../route.ts"
 import { ExecutionTable, StatusBadges } from "./workflows.tsx"
+
+type ExecutionPage = Responses["workflows.get"]
+type StepRow = Row<"workflows.steps">
+type ExitRow = NonNullable<StepRow["exit"]>
+
+const MAX_STEPS = 200
+
+/** Returns the value or error of an exit, followed by its defects. It is empty if there is nothing to show. */
+const exitText = ({ defect = "", value }: Partial<ExitRow> = {}): string => {
+  const isVoid = value === undefined || (value._tag === "Shown" && value.value === null)
+  return `${isVoid ? "" : storedValue(value)}\n${defect}`.trim()
+}
 
 const TONES: Readonly<Record<ExitRow["outcome"], Tone>> = {
   succeeded: "good",
@@ -18,7 +41,7 @@ const isFinished = ({ status }: Pick<ExecutionPage, "status">): boolean =>
   !["running", "suspended", "stopped"].includes(status)
 
 export const Execution = ({ route: { params: { cursor, id = "", workflow = "" } } }: ViewProps) => {
-  const { data, failed } = usePolled<ExecutionPage>(queryPath("execution", { workflow, id, cursor }))
+  const { data, failed } = useOperation("workflows.get", { workflow, id, limit: 1 })
   return (
     <Page
       mono
@@ -35,11 +58,11 @@ export const Execution = ({ route: { params: { cursor, id = "", workflow = "" } 
           <StaleWarning failed={failed} />
           {data.problem === undefined ? null : <p class="problem execution-problem">{data.problem.message}</p>}
           <Summary data={data} />
-          {data.result === undefined || data.result.text === "" ?
+          {data.result === undefined || exitText(data.result) === "" ?
             null :
             (
               <Card title={data.result.outcome === "succeeded" ? "Result" : "Failure"}>
-                <StoredText label="Result" text={data.result.text} />
+                <StoredText label="Result" text={exitText(data.result)} />
               </Card>
             )}
           {data.waits.length === 0 ? null : (
@@ -47,21 +70,9 @@ export const Execution = ({ route: { params: { cursor, id = "", workflow = "" } 
               <Timeline label="Waits" steps={data.waits} data={data} />
             </Card>
           )}
-          <Card title="Steps" note="An activity appears once its attempt has ended" pageKey={cursor ?? ""}>
-            {data.steps.length === 0
-              ? <p class="empty">No step has been recorded.</p>
-              : <Timeline label="Steps" steps={data.steps} data={data} />}
-            {(cursor ?? data.cursor) === undefined ? null : (
-              <Pager
-                first={cursor && routeUrl("execution", { workflow, id })}
-                next={data.cursor && routeUrl("execution", { workflow, id, cursor: data.cursor })}
-              >
-                The steps are divided into pages by name.
-              </Pager>
-            )}
-          </Card>
+          <Steps data={data} cursor={cursor} />
           <Card title="Payload">
-            <StoredText label="Payload" text={data.payload} />
+            <StoredText label="Payload" text={storedValue(data.payload)} />
           </Card>
           {data.parents.length === 0 ? null : (
             <Card title="Parents">
@@ -73,6 +84,34 @@ export const Execution = ({ route: { params: { cursor, id = "", workflow = "" } 
     </Page>
   )
 }
+
+const Steps = (
+  { cursor, data, data: { id, workflow } }: { readonly data: ExecutionPage; readonly cursor: string | undefined }
+) => (
+  <Loaded polled={useOperation("workflows.steps", { workflow, id, cursor, limit: MAX_STEPS })}>
+    {({ cursor: next, items }) => (
+      <Card title="Steps" note="An activity appears once its attempt has ended" pageKey={cursor ?? ""}>
+        {items.length === 0
+          ? <p class="empty">No step has been recorded.</p>
+          : (
+            <Timeline
+              label="Steps"
+              steps={[...items].sort((a, b) => a.startedAt - b.startedAt)}
+              data={data}
+            />
+          )}
+        {(cursor ?? next) === undefined ? null : (
+          <Pager
+            first={cursor && routeUrl("execution", { workflow, id })}
+            next={next && routeUrl("execution", { workflow, id, cursor: next })}
+          >
+            The steps are divided into pages by name.
+          </Pager>
+        )}
+      </Card>
+    )}
+  </Loaded>
+)
 
 const Summary = ({ data }: { readonly data: ExecutionPage }) => {
   const facts = [
@@ -111,15 +150,15 @@ const Timeline = ({ data, label, steps }: {
 )
 
 const Step = ({ data, step }: { readonly step: StepRow; readonly data: ExecutionPage }) => {
-  const { attempt = 1, childId, deadline, endedAt, exit, kind, name, startedAt } = step
+  const { attempt = 1, childId, deadlineAt, endedAt, exit, kind, name, startedAt } = step
   const end = isFinished(data) ? data.updatedAt : data.now
   const percent = (at: number) =>
     Math.max(0, Math.min(100, 100 * (at - data.startedAt) / Math.max(1, end - data.startedAt)))
   const isOpen = exit === undefined && !isFinished(data)
   const tone = exit !== undefined ? TONES[exit.outcome] : isOpen ? "busy" : "plain"
   const [left, right] = [percent(startedAt), percent(endedAt ?? end)]
-  const time = isOpen && deadline !== undefined
-    ? `due ${relative(deadline, data.now)}`
+  const time = isOpen && deadlineAt !== undefined
+    ? `due ${relative(deadlineAt, data.now)}`
     : kind === "deferred" && endedAt !== undefined
     ? relative(endedAt, data.now)
     : duration((endedAt ?? end) - startedAt)
@@ -137,14 +176,14 @@ const Step = ({ data, step }: { readonly step: StepRow; readonly data: Execution
           style={{ left: `min(${left}%, 100% - 6px)`, width: `${Math.max(0, right - left)}%` }}
         />
       </span>
-      <span class="timeline-time muted" title={absoluteTime(deadline ?? endedAt ?? startedAt)}>{time}</span>
+      <span class="timeline-time muted" title={absoluteTime(deadlineAt ?? endedAt ?? startedAt)}>{time}</span>
       <span class="timeline-outcome">
         <Badge tone={tone}>{exit?.outcome ?? (isOpen ? "waiting" : "unfinished")}</Badge>
       </span>
-      {exit === undefined || exit.text === "" ? null : (
+      {exitText(exit) === "" ? null : (
         <details>
-          <summary class="mono muted">{exit.text.slice(0, 200)}</summary>
-          <StoredText label={`Result of ${name}`} text={exit.text} />
+          <summary class="mono muted">{exitText(exit).slice(0, 200)}</summary>
+          <StoredText label={`Result of ${name}`} text={exitText(exit)} />
         </details>
       )}
     </li>
@@ -155,7 +194,7 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
   const { id, workflow } = data
   const isOpen = !isFinished(data)
   const hasOpenParent = !data.parents.every(isFinished)
-  const body = (verb: string, fields = {}) => ({ operation: `${verb}-execution`, workflow, id, ...fields })
+  const body = (verb: string, fields = {}) => ({ operation: `workflows.${verb}`, workflow, id, ...fields })
   return (
     <>
       {data.canResume && (

@@ -1,6 +1,6 @@
 // The page of one job.
-import type { JobPage } from "../../src/internal/tools/dashboard/pages/jobs.ts"
-import { queryPath, usePolled } from "../api.ts"
+import type { Responses } from "../../src/internal/tools/dashboard/api/types.ts"
+import { useOperation } from "../api.ts"
 import {
   Alert,
   Badge,
@@ -14,25 +14,24 @@ import {
   StaleWarning,
   StoredText
 } from "../components.tsx"
-import { exact, plural } from "../format.ts"
-import { ServerLink } from "../links.tsx"
+import { exact, plural, storedValue } from "../format.ts"
+import { ServerLink, toJobRef } from "../links.tsx"
 import { ErrorBlock } from "../problems.tsx"
 import { routeUrl, type ViewProps } from "../route.ts"
 import { JobButtons } from "./jobButtons.tsx"
 import { TONES } from "./jobTypes.tsx"
 
 export const Job = ({ route: { params } }: ViewProps) => {
-  const { data, failed } = usePolled<JobPage>(queryPath("job", params))
-  if (data === undefined) {
+  const { data: job, failed } = useOperation("jobs.get", { type: params["type"], id: params["id"] })
+  if (job === undefined) {
     return (
       <Page title="Job">
         <Loading failed={failed} />
       </Page>
     )
   }
-  const { job, now } = data
-  const { action, state, type } = job
-  const [name, noun] = action === undefined ? [job.id, "job" as const] : [action.tag, "durable action" as const]
+  const { action, state, type: { text: type } } = job
+  const [name, noun] = action === undefined ? [job.id.text, "job" as const] : [action.tag, "durable action" as const]
   return (
     <Page
       title={name}
@@ -47,12 +46,12 @@ export const Job = ({ route: { params } }: ViewProps) => {
             )
             : (
               <>
-                Durable action of <ServerLink definition={action.definition} tuid={action.tuid} />
+                Durable action of <ServerLink definition={action.definition} tuid={action.tuid.text} />
               </>
             )} · <Badge tone={TONES[state]}>{state}</Badge>
         </>
       }
-      actions={<JobButtons large job={job} state={state} name={name} noun={noun} />}
+      actions={<JobButtons large job={toJobRef(job)} state={state} name={name} noun={noun} />}
     >
       <StaleWarning failed={failed} />
       {job.error === "" ?
@@ -67,15 +66,17 @@ export const Job = ({ route: { params } }: ViewProps) => {
             <ErrorBlock label="Last error" text={job.error} />
           </Alert>
         )}
-      <Summary job={job} now={now} />
+      <Summary job={job} />
       <Card title="Data">
-        <StoredText label="Data" text={job.data} />
+        <StoredText label="Data" text={storedValue(job.data)} />
       </Card>
     </Page>
   )
 }
 
-const Summary = ({ job, job: { action, onEnd, type }, now }: JobPage) => (
+const Summary = (
+  { job, job: { action, now, onEnd, type: { text: type } } }: { readonly job: Responses["jobs.get"] }
+) => (
   <section class="card" aria-label="Summary">
     <Facts>
       <Fact name="Attempts">{exact(job.attempts)}</Fact>
@@ -94,12 +95,12 @@ const Summary = ({ job, job: { action, onEnd, type }, now }: JobPage) => (
         : <Fact name="Unfinished dependencies">{exact(job.remainingParents)}</Fact>}
       {action && (
         <Fact name="Job" wide>
-          <span class="mono">{job.id}</span> of type <a class="mono" href={routeUrl("jobs", { type })}>{type}</a>
+          <span class="mono">{job.id.text}</span> of type <a class="mono" href={routeUrl("jobs", { type })}>{type}</a>
         </Fact>
       )}
       {onEnd && (
         <Fact name="Continuation" wide>
-          {onEnd.tag} to <ServerLink definition={onEnd.definition} tuid={onEnd.tuid} />
+          {onEnd.tag} to <ServerLink definition={onEnd.definition} tuid={onEnd.tuid.text} />
         </Fact>
       )}
     </Facts>

@@ -21,7 +21,7 @@ export const JobButtons = ({ job: { id, type }, large = false, name, noun, state
             {...shared}
             verb={verb}
             question={state === "pending" ? `Run this ${noun} now?` : `Requeue this ${noun}?`}
-            body={{ operation: "requeue-job", type, id }}
+            body={{ operation: "jobs.requeue", type, id }}
           >
             <code>{name}</code>{" "}
             {isLast ? "will run again, after the other durable actions of its server." : "will be due immediately."}
@@ -32,7 +32,7 @@ export const JobButtons = ({ job: { id, type }, large = false, name, noun, state
         tone="danger"
         verb="Remove"
         question={`Remove this ${noun}?`}
-        body={{ operation: "remove-job", type, id }}
+        body={{ operation: "jobs.remove", type, id }}
       >
         <code>{name}</code> will be permanently deleted.{state === "running" ? " Its handler will be interrupted." : ""}
       </MutationButton>

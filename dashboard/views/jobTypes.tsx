@@ -1,9 +1,12 @@
 // The table of job types, with the number of jobs in each state.
-import type { JobState, JobTypeRow } from "../../src/internal/tools/dashboard/api/types.ts"
+import type { JobState } from "../../src/internal/tools/dashboard/api/types.ts"
+import type { Row } from "../api.ts"
 import { Badge, Count, Table, type Tone } from "../components.tsx"
 import { exact } from "../format.ts"
 import { jobTypeName } from "../links.tsx"
 import { routeUrl } from "../route.ts"
+
+export type JobTypeRow = Omit<Row<"jobs.types">, "oldestDueAt">
 
 export const STATES: ReadonlyArray<JobState> = ["pending", "running", "finished", "dead"]
 
@@ -24,10 +27,10 @@ export const JobTypes = ({ types }: { readonly types: ReadonlyArray<JobTypeRow> 
       { title: "Status" }
     ]}
     rows={types.map((type) => ({
-      key: type.type,
+      key: type.type.text,
       cells: [
         <span key="type">
-          <a class="mono" href={routeUrl("jobs", { type: type.type })}>{jobTypeName(type.type)}</a>{" "}
+          <a class="mono" href={routeUrl("jobs", { type: type.type.text })}>{jobTypeName(type.type.text)}</a>{" "}
           {type.action && (
             <Badge tone="plain">
               durable action{type.action.waiting > 0 ? `, ${exact(type.action.waiting)} waiting` : ""}
@@ -38,7 +41,7 @@ export const JobTypes = ({ types }: { readonly types: ReadonlyArray<JobTypeRow> 
           <a
             key={state}
             class="subtle"
-            href={routeUrl("jobs", { type: type.type, state })}
+            href={routeUrl("jobs", { type: type.type.text, state })}
             aria-label={`${type.counts[state]} ${state}`}
           >
             <Count value={type.counts[state]} {...(state === "dead" ? { tone: "bad" as const } : {})} />

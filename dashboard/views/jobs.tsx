@@ -1,32 +1,48 @@
 // The jobs view: jobs by type and state, with controls to requeue, remove and pause them.
-import type { JobState, JobTypeRow } from "../../src/internal/tools/dashboard/api/types.ts"
-import type { JobRow, JobsPage } from "../../src/internal/tools/dashboard/pages/jobs.ts"
-import { queryPath, usePolled } from "../api.ts"
+import type { JobState, Responses } from "../../src/internal/tools/dashboard/api/types.ts"
+import { type Row, useOperation } from "../api.ts"
 import { Badge, Card, Loaded, Page, Pager, RelativeTime, Table } from "../components.tsx"
 import { exact } from "../format.ts"
-import { jobTypeName, jobUrl, ServerLink } from "../links.tsx"
+import { jobTypeName, jobUrl, ServerLink, toJobRef } from "../links.tsx"
 import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
 import { ErrorLine } from "../problems.tsx"
 import { type Route, routeUrl, type ViewProps } from "../route.ts"
 import { JobButtons } from "./jobButtons.tsx"
-import { JobTypes, STATES, TONES } from "./jobTypes.tsx"
+import { type JobTypeRow, JobTypes, STATES, TONES } from "./jobTypes.tsx"
 
 export const Jobs = ({ route: { params } }: ViewProps) => {
-  const polled = usePolled<JobsPage>(queryPath("jobs", params))
-  const type = params["type"] === undefined ? undefined : polled.data?.types[0]
+  const { cursor, type } = params
+  const polled = useOperation("jobs.types", type === undefined ? { cursor } : { type })
   return (
     <Page title="Jobs" subtitle="Background jobs by type and state">
       <Loaded polled={polled}>
-        {(data) => (
-          <>
-            <Card title="Types">
-              {type === undefined ? <JobTypes types={data.types} /> : <AllTypes selected={type} />}
-            </Card>
-            {type && <JobList data={data} type={type} params={params} />}
-          </>
-        )}
+        {({ cursor: next, items }) => {
+          const selected = type === undefined ? undefined : items[0]
+          return (
+            <>
+              <Card title="Types">
+                {selected === undefined ? <JobTypes types={items} /> : <AllTypes selected={selected} />}
+                {type === undefined && (
+                  <Pager first={cursor && routeUrl("jobs")} next={next && routeUrl("jobs", { cursor: next })} />
+                )}
+              </Card>
+              {selected && <JobsOfType type={selected} params={params} />}
+            </>
+          )
+        }}
       </Loaded>
     </Page>
+  )
+}
+
+const MAX_JOBS = 50
+
+const JobsOfType = ({ params, type }: { readonly type: JobTypeRow; readonly params: Route["params"] }) => {
+  const query = { type: type.type.text, state: params["state"], cursor: params["cursor"], limit: MAX_JOBS }
+  return (
+    <Loaded polled={useOperation("jobs.list", query)}>
+      {(data) => <JobList data={data} type={type} params={params} />}
+    </Loaded>
   )
 }
 
@@ -34,11 +50,11 @@ export const Jobs = ({ route: { params } }: ViewProps) => {
  * Lists all job types with a separate request, because a user who is authorized for only one type is denied that list.
  */
 const AllTypes = ({ selected }: { readonly selected: JobTypeRow }) => {
-  const all = usePolled<JobsPage>("jobs").data?.types ?? [selected]
-  return <JobTypes types={all.map((row) => row.type === selected.type ? selected : row)} />
+  const all = useOperation("jobs.types").data?.items ?? [selected]
+  return <JobTypes types={all.map((row) => row.type.text === selected.type.text ? selected : row)} />
 }
 
-const PauseButton = ({ type: { isPaused, type } }: { readonly type: JobTypeRow }) =>
+const PauseButton = ({ type: { isPaused, type: { text: type } } }: { readonly type: JobTypeRow }) =>
   isPaused
     ? (
       <MutationButton
@@ -46,7 +62,7 @@ const PauseButton = ({ type: { isPaused, type } }: { readonly type: JobTypeRow }
         verb="Resume"
         object={type}
         question="Resume this job type?"
-        body={{ operation: "resume", type }}
+        body={{ operation: "jobs.resume", type }}
       >
         Workers in all processes will resume claiming <code>{type}</code> jobs.
       </MutationButton>
@@ -56,7 +72,7 @@ const PauseButton = ({ type: { isPaused, type } }: { readonly type: JobTypeRow }
         verb="Pause"
         object={type}
         question="Pause this job type?"
-        body={{ operation: "pause", type }}
+        body={{ operation: "jobs.pause", type }}
       >
         Workers in all processes will stop claiming <code>{type}</code>{" "}
         jobs until the type is resumed. Running jobs continue.
@@ -64,13 +80,17 @@ const PauseButton = ({ type: { isPaused, type } }: { readonly type: JobTypeRow }
     )
 
 const JobList = (
-  { data, params, type }: { readonly data: JobsPage; readonly type: JobTypeRow; readonly params: Route["params"] }
+  { data, params, type }: {
+    readonly data: Responses["jobs.list"]
+    readonly type: JobTypeRow
+    readonly params: Route["params"]
+  }
 ) => {
   const { cursor, ...search } = params
   const state = STATES.find((candidate) => candidate === search["state"])
   return (
     <Card
-      title={`Jobs of ${jobTypeName(type.type)}`}
+      title={`Jobs of ${jobTypeName(type.type.text)}`}
       actions={
         <>
           {state !== undefined && type.counts[state] > 0 ? <BulkButtons type={type} state={state} /> : null}
@@ -99,8 +119,8 @@ const JobList = (
           { title: "Attempts", alignEnd: true },
           ACTIONS_COLUMN
         ]}
-        rows={data.jobs.map((job) => ({
-          key: job.id,
+        rows={data.items.map((job) => ({
+          key: job.id.text,
           cells: [
             <JobName key="job" job={job} />,
             <Badge key="state" tone={TONES[job.state]}>{job.state}</Badge>,
@@ -108,9 +128,9 @@ const JobList = (
             exact(job.attempts),
             <span key="actions" class="actions end">
               <JobButtons
-                job={job}
+                job={toJobRef(job)}
                 state={job.state}
-                name={job.action?.tag ?? job.id}
+                name={job.action?.tag ?? job.id.text}
                 noun={job.action ? "durable action" : "job"}
               />
             </span>
@@ -125,19 +145,21 @@ const JobList = (
   )
 }
 
-const JobName = ({ job }: { readonly job: JobRow }) => (
+const JobName = ({ job }: { readonly job: Row<"jobs.list"> }) => (
   <>
-    <a class="mono" href={jobUrl(job)}>{job.action?.tag ?? job.id}</a> {job.action && (
+    <a class="mono" href={jobUrl(toJobRef(job))}>{job.action?.tag ?? job.id.text}</a> {job.action && (
       <>
-        of <ServerLink definition={job.action.definition} tuid={job.action.tuid} />
+        of <ServerLink definition={job.action.definition} tuid={job.action.tuid.text} />
       </>
     )}
-    {job.error === "" ? null : <ErrorLine label={`Error of ${job.id}`} text={job.error} />}
+    {job.error === "" ? null : <ErrorLine label={`Error of ${job.id.text}`} text={job.error} />}
   </>
 )
 
 /** The buttons that requeue or remove all jobs in a state. */
-const BulkButtons = ({ state, type: { counts, type } }: { readonly type: JobTypeRow; readonly state: JobState }) => {
+const BulkButtons = (
+  { state, type: { counts, type: { text: type } } }: { readonly type: JobTypeRow; readonly state: JobState }
+) => {
   const subject = (
     <>
       All {state} jobs of type <code>{type}</code> (currently {exact(counts[state])})
@@ -149,7 +171,7 @@ const BulkButtons = ({ state, type: { counts, type } }: { readonly type: JobType
         <MutationButton
           verb="Requeue all"
           question={`Requeue all ${state} jobs?`}
-          body={{ operation: "requeue-job", type, state }}
+          body={{ operation: "jobs.requeueAll", type, state }}
         >
           {subject} will return to pending.
         </MutationButton>
@@ -158,7 +180,7 @@ const BulkButtons = ({ state, type: { counts, type } }: { readonly type: JobType
         tone="danger"
         verb="Remove all"
         question={`Remove all ${state} jobs?`}
-        body={{ operation: "remove-job", type, state }}
+        body={{ operation: "jobs.removeAll", type, state }}
       >
         {subject} will be permanently deleted.
       </MutationButton>

@@ -1,15 +1,16 @@
 // The processes that use the tenant: whether they are alive, what they run, and which locks and leases they hold.
 import type { ComponentChildren } from "preact"
-import type { ProcessesPage, ProcessRow } from "../../src/internal/tools/dashboard/pages/processes.ts"
-import { queryPath, usePolled } from "../api.ts"
+import { type Row, useOperation } from "../api.ts"
 import { Age, Badge, Card, Loaded, Page, Pager, RelativeTime } from "../components.tsx"
-import { jobTypeName, jobUrl, ServerLink } from "../links.tsx"
+import { jobTypeName, jobUrl, ServerLink, toJobRef } from "../links.tsx"
 import { routeUrl, type ViewProps } from "../route.ts"
+
+const MAX_PROCESSES = 25
 
 export const Processes = ({ route: { params } }: ViewProps) => (
   <Page title="Processes" subtitle="The hosts, consumers and workers of this tenant">
-    <Loaded polled={usePolled<ProcessesPage>(queryPath("processes", params))}>
-      {({ cursor, now, rows }) => (
+    <Loaded polled={useOperation("processes.list", { cursor: params["cursor"], limit: MAX_PROCESSES })}>
+      {({ cursor, items: rows, now }) => (
         <>
           {rows.length > 0 ? null : (
             <Card title="Processes">
@@ -24,7 +25,7 @@ export const Processes = ({ route: { params } }: ViewProps) => (
   </Page>
 )
 
-const Process = ({ now, row }: { readonly row: ProcessRow; readonly now: number }) => {
+const Process = ({ now, row }: { readonly row: Row<"processes.list">; readonly now: number }) => {
   const definitions = (names: ReadonlyArray<string>) =>
     names.map((definition) => <a key={definition} href={routeUrl("servers", { definition })}>{definition}</a>)
   return (
@@ -44,7 +45,7 @@ const Process = ({ now, row }: { readonly row: ProcessRow; readonly now: number 
         <Role name="Started servers" items={definitions(row.started)} />
         <Role
           name="Workers"
-          items={row.jobTypes.map((type) => (
+          items={row.jobTypes.map(({ text: type }) => (
             <a key={type} class="mono" href={routeUrl("jobs", { type })}>{jobTypeName(type)}</a>
           ))}
         />
@@ -65,15 +66,15 @@ const Process = ({ now, row }: { readonly row: ProcessRow; readonly now: number 
         />
         <Role
           name="Locks"
-          items={row.locks.map(({ at, definition, tag, tuid }) => (
+          items={row.locks.map(({ acquiredAt, definition, tag, tuid: { text: tuid } }) => (
             <span key={`${definition} ${tuid}`}>
-              <ServerLink definition={definition} tuid={tuid} /> ({tag}, <Age at={at} now={now} />)
+              <ServerLink definition={definition} tuid={tuid} /> ({tag}, <Age at={acquiredAt} now={now} />)
             </span>
           ))}
         />
         <Role
           name="Running jobs"
-          items={row.leases.map((job) => (
+          items={row.leases.map(toJobRef).map((job) => (
             <a key={jobUrl(job)} class="mono" href={jobUrl(job)}>{jobTypeName(job.type)} {job.id}</a>
           ))}
         />

@@ -1,14 +1,15 @@
 // The schedules view: the last and next occurrence of each schedule.
-import type { ScheduleRow, SchedulesPage } from "../../src/internal/tools/dashboard/pages/schedules.ts"
-import { usePolled } from "../api.ts"
-import { Badge, Card, Loaded, Page, RelativeTime, Table } from "../components.tsx"
+import { type Row, useOperation } from "../api.ts"
+import { Badge, Card, Loaded, Page, Pager, RelativeTime, Table } from "../components.tsx"
 import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
-import { routeUrl } from "../route.ts"
+import { routeUrl, type ViewProps } from "../route.ts"
 
-export const Schedules = () => (
+type ScheduleRow = Row<"schedules.list">
+
+export const Schedules = ({ route: { params: { cursor } } }: ViewProps) => (
   <Page title="Schedules" subtitle="Cron schedules that add jobs">
-    <Loaded polled={usePolled<SchedulesPage>("schedules")}>
-      {({ now, schedules }) => (
+    <Loaded polled={useOperation("schedules.list", { cursor })}>
+      {({ cursor: next, items, now }) => (
         <Card title="Schedules">
           <Table
             label="Schedules"
@@ -22,21 +23,22 @@ export const Schedules = () => (
               { title: "State" },
               ACTIONS_COLUMN
             ]}
-            rows={schedules.map((row) => ({
-              key: `${row.type} ${row.name}`,
+            rows={items.map((row) => ({
+              key: `${row.type.text} ${row.name}`,
               cells: [
                 row.name,
-                <a key="type" class="mono" href={routeUrl("jobs", { type: row.type })}>{row.type}</a>,
+                <a key="type" class="mono" href={routeUrl("jobs", { type: row.type.text })}>{row.type.text}</a>,
                 <span key="cron">
                   <code>{row.cron}</code> {row.timeZone}
                 </span>,
-                <RelativeTime key="last" at={row.lastAt} now={now} />,
-                <RelativeTime key="next" at={row.nextAt} now={now} />,
+                <RelativeTime key="last" at={row.lastOccurrenceAt} now={now} />,
+                <RelativeTime key="next" at={row.nextOccurrenceAt} now={now} />,
                 <ScheduleState key="state" row={row} now={now} />,
                 <Buttons key="actions" row={row} />
               ]
             }))}
           />
+          <Pager first={cursor && routeUrl("schedules")} next={next && routeUrl("schedules", { cursor: next })} />
         </Card>
       )}
     </Loaded>
@@ -49,11 +51,11 @@ const OVERDUE_MILLIS = 60_000
 const ScheduleState = ({ now, row }: { readonly row: ScheduleRow; readonly now: number }) =>
   row.isPaused
     ? <Badge tone="warn">paused</Badge>
-    : row.nextAt !== undefined && now - row.nextAt > OVERDUE_MILLIS
+    : row.nextOccurrenceAt !== undefined && now - row.nextOccurrenceAt > OVERDUE_MILLIS
     ? <Badge tone="bad">overdue</Badge>
     : <Badge tone="good">active</Badge>
 
-const Buttons = ({ row: { isPaused, name, type } }: { readonly row: ScheduleRow }) => {
+const Buttons = ({ row: { isPaused, name, type: { text: type } } }: { readonly row: ScheduleRow }) => {
   const toggle = isPaused ? "Resume" : "Pause"
   return (
     <span class="actions end">
@@ -61,7 +63,7 @@ const Buttons = ({ row: { isPaused, name, type } }: { readonly row: ScheduleRow 
         verb={toggle}
         object={name}
         question={`${toggle} this schedule?`}
-        body={{ operation: isPaused ? "resume-schedule" : "pause-schedule", type, name }}
+        body={{ operation: isPaused ? "schedules.resume" : "schedules.pause", type, name }}
       >
         <code>{name}</code> {isPaused ? "will restart from the current time." : "will add no jobs until it is resumed."}
       </MutationButton>
@@ -69,7 +71,7 @@ const Buttons = ({ row: { isPaused, name, type } }: { readonly row: ScheduleRow 
         verb="Run now"
         object={name}
         question="Run this schedule now?"
-        body={{ operation: "run-schedule", type, name }}
+        body={{ operation: "schedules.run", type, name }}
       >
         One <code>{type}</code> job will be added by a process that runs{" "}
         <code>{name}</code>. Regular occurrences are not affected.
@@ -78,7 +80,7 @@ const Buttons = ({ row: { isPaused, name, type } }: { readonly row: ScheduleRow 
         verb="Reset"
         object={name}
         question="Reset this schedule?"
-        body={{ operation: "reset-schedule", type, name }}
+        body={{ operation: "schedules.reset", type, name }}
       >
         <code>{name}</code> will restart from the current time. Missed occurrences will be dropped.
       </MutationButton>

@@ -1,14 +1,13 @@
 // The workflows view: the numbers of executions by workflow and status, and a list of executions.
-import type {
-  ExecutionRow,
-  ExecutionsPage,
-  Status,
-  WorkflowsPage
-} from "../../src/internal/tools/dashboard/pages/workflows.ts"
-import { queryPath, usePolled } from "../api.ts"
+import { type Row, useOperation } from "../api.ts"
 import { Badge, Card, Loaded, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
 import { boundedCount } from "../format.ts"
 import { routeUrl, type ViewProps } from "../route.ts"
+
+type ExecutionRow = Row<"workflows.list">
+type Status = ExecutionRow["status"]
+
+const MAX_EXECUTIONS = 50
 
 const TONES: Readonly<Record<Status, Tone>> = {
   running: "busy",
@@ -58,7 +57,7 @@ export const ExecutionTable = ({ label, now, rows }: {
 
 export const Workflows = ({ route: { params } }: ViewProps) => {
   const { cursor, status, workflow } = params
-  const polled = usePolled<ExecutionsPage>(queryPath("executions", { workflow, status, cursor }))
+  const polled = useOperation("workflows.list", { workflow, status, cursor, limit: MAX_EXECUTIONS })
   return (
     <Page title="Workflows" subtitle="Executions by workflow and status, newest first">
       <Counts cursor={params["workflowsCursor"]} />
@@ -76,7 +75,7 @@ export const Workflows = ({ route: { params } }: ViewProps) => {
                 </a>
               ))}
             </nav>
-            <ExecutionTable label="Executions" rows={data.executions} now={data.now} />
+            <ExecutionTable label="Executions" rows={data.items} now={data.now} />
             <Pager
               listName="executions"
               first={cursor && routeUrl("workflows", { workflow, status })}
@@ -91,7 +90,7 @@ export const Workflows = ({ route: { params } }: ViewProps) => {
 
 /** Lists the workflows with a separate request, which is denied to a user who is authorized for only one workflow. */
 const Counts = ({ cursor }: { readonly cursor: string | undefined }) => {
-  const { data } = usePolled<WorkflowsPage>(queryPath("workflows", { cursor }))
+  const { data } = useOperation("workflows.types", { cursor })
   return data === undefined ? null : (
     <Card title="Workflows">
       <Table

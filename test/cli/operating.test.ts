@@ -231,24 +231,33 @@ describe("the CLI on a store in use", () => {
             until(Tenant.transact(Mail.counts), ({ dead }) => dead === 3)
           ) as any
         ))
-        const types = yield* runCommand("jobs")
+        const types = yield* runCommand("jobs", "types")
         assert.match(types.out, /"mail" +0 +0 +0 +3/)
-        const listed = yield* runCommand("jobs", "mail", "--state", "dead")
+        const listed = yield* runCommand("jobs", "list", "mail", "--state", "dead")
         assertSanitized(listed)
         assert.match(listed.out, /"a" +dead +1 .*Error: send failed +.*<redacted>/)
-        const shown = yield* runCommand("job", "mail", "a")
+        const shown = yield* runCommand("jobs", "get", "mail", "a")
         assertSanitized(shown)
         assert.include(shown.out, "Error: send failed\\nsecond line")
-        assert.strictEqual((yield* runCommand("job", "mail", "none")).code, 3)
-        assert.strictEqual((yield* runCommand("pause", "mail")).out, "paused\n")
-        assert.include((yield* runCommand("jobs")).out, "paused")
-        assert.strictEqual((yield* runCommand("requeue-job", "mail", "a")).out, "1 requeued\n")
-        assert.strictEqual((yield* runCommand("requeue-job", "mail")).code, 2)
-        assert.strictEqual((yield* runCommand("requeue-job", "mail", "--all")).out, "2 requeued\n")
-        assert.strictEqual((yield* runCommand("remove-job", "mail", "a")).code, 4)
-        assert.strictEqual((yield* runCommand("remove-job", "mail", "a", "--yes")).out, "1 removed\n")
-        assert.strictEqual((yield* runCommand("remove-job", "mail", "--state", "pending", "--yes")).out, "2 removed\n")
-        assert.strictEqual((yield* runCommand("resume", "mail")).out, "resumed\n")
+        assert.strictEqual((yield* runCommand("jobs", "get", "mail", "none")).code, 3)
+        assert.strictEqual((yield* runCommand("jobs", "pause", "mail")).out, "Paused \"mail\".\n")
+        assert.include((yield* runCommand("jobs", "types")).out, "paused")
+        assert.strictEqual(
+          (yield* runCommand("jobs", "requeue", "mail", "a")).out,
+          "Requeued the job \"a\".\n"
+        )
+        assert.strictEqual((yield* runCommand("jobs", "requeue", "mail")).code, 2)
+        assert.strictEqual((yield* runCommand("jobs", "requeue-all", "mail")).out, "Requeued 2 jobs.\n")
+        assert.strictEqual((yield* runCommand("jobs", "remove", "mail", "a")).code, 4)
+        assert.strictEqual(
+          (yield* runCommand("jobs", "remove", "mail", "a", "--yes")).out,
+          "Removed the job \"a\".\n"
+        )
+        assert.strictEqual(
+          (yield* runCommand("jobs", "remove-all", "mail", "--state", "pending", "--yes")).out,
+          "Removed 2 jobs.\n"
+        )
+        assert.strictEqual((yield* runCommand("jobs", "resume", "mail")).out, "Resumed \"mail\".\n")
         const cron = Mail.layerCron("nightly", {
           cron: "0 3 * * *",
           data: () => ({ to: "all", code: Redacted.make("1234") })
@@ -258,7 +267,7 @@ describe("the CLI on a store in use", () => {
           until(Tenant.transact(Admin.schedules.list("mail")), ({ items }) => items.length === 1)
         )
         yield* Effect.scoped(inApplication(scheduleStored as any))
-        assert.match((yield* runCommand("schedules")).out, /"mail" +nightly +0 3 \* \* \*/)
+        assert.match((yield* runCommand("schedules", "list")).out, /"mail" +nightly +0 3 \* \* \*/)
         assert.strictEqual((yield* runCommand("schedules", "pause", "mail", "nightly")).code, 0)
         assert.include((yield* runCommand("schedules", "list", "mail")).out, "paused")
         assert.strictEqual((yield* runCommand("schedules", "reset", "mail", "nightly")).code, 4)
@@ -314,11 +323,11 @@ describe("the CLI on a store in use", () => {
           context
         )
         const env = { EFFECT_DGEN_STORE: store, EFFECT_DGEN_TENANT: "many" }
-        const all = yield* spawnCli(["jobs", "mail", "--all", "--json", "--values"], { env })
+        const all = yield* spawnCli(["jobs", "list", "mail", "--all", "--json", "--values"], { env })
         assert.strictEqual(all.out.trim().split("\n").length, 2_001)
-        const some = yield* spawnCli(["jobs", "mail", "--all", "--json", "--values"], { env, stop: true })
+        const some = yield* spawnCli(["jobs", "list", "mail", "--all", "--json", "--values"], { env, stop: true })
         assert.deepStrictEqual([some.code, some.err], [0, ""])
-        const limited = yield* spawnCli(["jobs", "mail", "--limit", "3"], { env })
+        const limited = yield* spawnCli(["jobs", "list", "mail", "--limit", "3"], { env })
         assert.strictEqual(limited.out.trim().split("\n").length, 4)
         assert.match(limited.err, /3 shown, 3 scanned\. There may be more: --cursor [0-9a-f]+/)
       }).pipe(Effect.scoped, quiet),
@@ -379,12 +388,7 @@ describe("CLI arguments", () => {
           "cast",
           "timers",
           "jobs",
-          "job",
-          "requeue-job",
-          "remove-job",
           "schedules",
-          "pause",
-          "resume",
           "stats",
           "check",
           "copy",
@@ -395,7 +399,7 @@ describe("CLI arguments", () => {
         const killHelp = yield* run(["servers", "kill", "--help"])
         assert.include(killHelp.out, "--yes")
         for (const shell of ["bash", "zsh", "fish"]) {
-          assert.include((yield* run(["--completions", shell])).out, "requeue-job")
+          assert.include((yield* run(["--completions", shell])).out, "requeue-all")
         }
         const vacuumed = yield* run(["vacuum", "--store", store, "--json"])
         assert.deepInclude(parseJsonLines(vacuumed)[0], { store })
@@ -429,7 +433,7 @@ describe("terminal output", () => {
 
   for (const [answer, isConfirmed] of [["y", true], ["n", false], ["", false]] as const) {
     it.live(
-      `remove-job prompts for confirmation and treats ${JSON.stringify(answer)} as ${isConfirmed ? "yes" : "no"}`,
+      `jobs remove prompts for confirmation and treats ${JSON.stringify(answer)} as ${isConfirmed ? "yes" : "no"}`,
       () =>
         Effect.gen(function*() {
           const path = ["asked", `${answer}.`]
@@ -447,7 +451,7 @@ describe("terminal output", () => {
             texts.push(text)
             if (text.includes("[y/N]")) Effect.runSync(Deferred.succeed(prompted, undefined))
           }
-          const args = ["remove-job", "mail", "a", "--store", store, "--tenant", path.join("/")]
+          const args = ["jobs", "remove", "mail", "a", "--store", store, "--tenant", path.join("/")]
           const result = Effect.exit(runTo(args, { out: stream, err: { ...stream, write }, input }))
           const answering = Effect.andThen(Deferred.await(prompted), Effect.sync(() => input.end(`${answer}\n`)))
           const [exit] = yield* Effect.all([result, answering], { concurrency: "unbounded" })

@@ -104,9 +104,9 @@ describe("store strings", () => {
           failureOutput(["tenants", "stats", "--store", ...`x ${text}`.split(" ")]),
           failureOutput(["tenants", "stats", "--store", store, "--tenant", text]),
           failureOutput(["tenants", "stats", "--store", store], { EFFECT_DGEN_TENANT: text }),
-          failureOutput(["jobs", "--limit", text, ...storeArgs]),
-          failureOutput(["jobs", "--cursor", text, ...storeArgs]),
-          failureOutput(["job", text, "1", ...storeArgs]),
+          failureOutput(["jobs", "types", "--limit", text, ...storeArgs]),
+          failureOutput(["jobs", "types", "--cursor", text, ...storeArgs]),
+          failureOutput(["jobs", "get", text, "1", ...storeArgs]),
           failureOutput(["--completions", text])
         ])
         for (const output of outputs) assert.notInclude(output, "hunter2", text)

@@ -114,11 +114,14 @@ it.live("the CLI shows a tenant's problems, processes and durable actions, and f
     assert.deepStrictEqual(lines.at(-1), { problems: 5, isTruncated: false })
     assert.include(yield* cli(filename, "tenants", "stats"), "problems: 5")
     assert.match(yield* cli(filename, "servers", "get", "Cart", "ada"), /stuck +crashing, blockedActions, deadLetters/)
-    assert.match(yield* cli(filename, "processes"), new RegExp(`:${process.pid} +alive.*\n +hosts +Cart\n`))
-    assert.match(yield* cli(filename, "actions", "Cart", "ada"), /\["ada"\] +Send +pending +1 .*no route/)
-    assert.match(yield* cli(filename, "jobs", ACTION_TYPE!), /Cart \["ada"\] +pending/)
-    assert.match(yield* cli(filename, "job", ACTION_TYPE!, ACTION_ID!), /action +Send of Cart \["ada"\]/)
-    assert.match(yield* cli(filename, "jobs", "mail", "--state", "dead"), /mailbox full/)
+    assert.match(yield* cli(filename, "processes", "list"), new RegExp(`:${process.pid} +alive.*\n +hosts +Cart\n`))
+    assert.match(
+      yield* cli(filename, "servers", "durable-actions", "Cart", "ada"),
+      /\["ada"\] +Send +pending +1 .*no route/
+    )
+    assert.match(yield* cli(filename, "jobs", "list", ACTION_TYPE!), /Cart \["ada"\] +pending/)
+    assert.match(yield* cli(filename, "jobs", "get", ACTION_TYPE!, ACTION_ID!), /action +Send of Cart \["ada"\]/)
+    assert.match(yield* cli(filename, "jobs", "list", "mail", "--state", "dead"), /mailbox full/)
     assert.strictEqual(yield* cli(filename, "tenants", "search", "ad"), "Cart [\"ada\"]\n")
     assert.strictEqual(exitCodeFor(yield* Effect.flip(cli(filename, "tenants", "search", "zoe"))), 3)
   }).pipe(application(filename))

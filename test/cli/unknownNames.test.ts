@@ -25,7 +25,7 @@ const serverCommands = (address: string) => [
   `servers cancel-timer ${address} reminder`
 ]
 
-const jobCommands = (job: string) => ["job", "requeue-job", "remove-job"].map((command) => `${command} ${job}`)
+const jobCommands = (job: string) => ["get", "requeue", "remove"].map((command) => `jobs ${command} ${job}`)
 
 const scheduleCommands = (schedule: string) =>
   ["reset", "pause", "resume", "run", "remove"].map((change) => `schedules ${change} ${schedule}`)
@@ -33,10 +33,10 @@ const scheduleCommands = (schedule: string) =>
 /** Returns pairs of the name that the CLI must suggest and the commands that misspell that name. */
 const misspellings = (letter: string): ReadonlyArray<readonly [closest: string, commands: ReadonlyArray<string>]> => [
   [`"llm"`, [
-    ...["pause", "resume", "jobs", "schedules", "schedules list"].map((command) => `${command} lmm`),
-    "requeue-job lmm --all",
-    "remove-job lmm --all",
-    "remove-job lmm --state dead --yes",
+    ...["jobs pause", "jobs resume", "jobs list", "schedules list"].map((command) => `${command} lmm`),
+    "jobs requeue-all lmm",
+    "jobs remove-all lmm",
+    "jobs remove-all lmm --state dead --yes",
     ...jobCommands("lmm prompt-1"),
     ...scheduleCommands("lmm nightly")
   ]],
@@ -72,7 +72,7 @@ describe("unknown names on the command line", () => {
         }
       }
       for (const tenant of ["shop/crats", "shpo/carts", "carts", "shop"]) {
-        for (const command of ["tenants stats", "tenants check", "servers list", "dashboard", "pause llm"]) {
+        for (const command of ["tenants stats", "tenants check", "servers list", "dashboard", "jobs pause llm"]) {
           yield* rejects([...command.split(" "), "--store", store, "--tenant", tenant], "shop/carts")
         }
         yield* rejects(["copy", "--from", store, "--to", `sqlite:${folder}/new.db`, "--tenant", tenant], "shop/carts")

@@ -27,7 +27,7 @@ describe("dashboard authorization", () => {
     Effect.gen(function*() {
       yield* Effect.andThen(cast("Add", "private", ["cart", 1]), seedJobs())
       const byJob = yield* mountDashboard({ authorize: allowLettersOnly })
-      for (const path of [`server?${CART}&`, "servers?", "overview?", "schedules?", "about?"]) {
+      for (const path of [`server?${CART}&`, "servers?", "overview?", "about?"]) {
         assert.strictEqual((yield* byJob(`/dgen/api/${path}${LETTERS}`)).status, 401, path)
       }
       const kill = { operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" }
@@ -39,11 +39,11 @@ describe("dashboard authorization", () => {
         })
         assert.strictEqual(response.status, 401)
       }
-      assert.strictEqual((yield* byJob(`/dgen/api/jobs?type=%22other%22&${LETTERS}`)).status, 401)
-      assert.strictEqual((yield* byJob(`/dgen/api/jobs?${LETTERS}`)).status, 200)
+      assert.strictEqual((yield* byJob(`/dgen/api/jobs.list?type=%22other%22&${LETTERS}`)).status, 401)
+      assert.strictEqual((yield* byJob(`/dgen/api/jobs.list?${LETTERS}`)).status, 200)
 
       const byServer = yield* mountDashboard({ authorize: ({ tuid }) => Effect.succeed(tuid?.[1] === 1) })
-      for (const path of ["servers?", "overview?", "schedules?", "jobs?", `jobs?${LETTERS}&`]) {
+      for (const path of ["servers?", "overview?", "schedules.list?", "jobs.types?", `jobs.list?${LETTERS}&`]) {
         assert.strictEqual((yield* byServer(`/dgen/api/${path}${CART}`)).status, 401, path)
       }
       assert.strictEqual((yield* byServer(`/dgen/api/server?${CART}`)).status, 200)
@@ -59,8 +59,8 @@ describe("dashboard authorization", () => {
       const fetchApp = yield* mountDashboard({ authorize: () => Effect.succeed(true) })
       const text = (path: string) =>
         Effect.flatMap(fetchApp(`/dgen/api/${path}`), (response) => Effect.promise(() => response.text()))
-      assert.include(yield* text("jobs"), "payroll")
-      assert.notInclude(yield* text(`jobs?${LETTERS}`), "payroll")
+      assert.include(yield* text("jobs.types"), "payroll")
+      assert.notInclude(yield* text(`jobs.list?${LETTERS}`), "payroll")
       assert.include(yield* text("overview"), "Payroll")
       assert.notInclude(yield* text("servers?definition=Cart"), "Payroll")
     })
@@ -77,7 +77,7 @@ describe("dashboard authorization", () => {
       const changes = [
         [{ operation: "servers.cast", ...server, tag: "Add" }, { tag: "Add" }],
         [{ operation: "deadLetters.remove", ...server, id: "00" }, { deadLetter: "00" }],
-        [{ operation: "run-schedule", type: "1", name: "daily" }, { schedule: "daily" }]
+        [{ operation: "schedules.run", type: "1", name: "daily" }, { schedule: "daily" }]
       ] as const
       for (const [body, subject] of changes) {
         yield* fetchApp("/dgen/api/mutate", { method: "POST", headers: MUTATION_HEADERS, body })
@@ -138,7 +138,7 @@ describe("dashboard authorization", () => {
       Schema.Literals([...QUERIES.map(({ path }) => path), "about", "mutate", "%zz", "../x"])
     ),
     operation: Arbitrary.schema(
-      Schema.Literals(["kill", "cast", "remove", "pause", "remove-job", "run-schedule", ""])
+      Schema.Literals(["kill", "cast", "remove", "jobs.pause", "jobs.remove", "schedules.run", ""])
     ),
     fields: Arbitrary.array(Arbitrary.all([Arbitrary.schema(Schema.Literals(names)), value] as const), {
       maxLength: 4

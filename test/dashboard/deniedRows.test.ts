@@ -1,9 +1,11 @@
 /** A viewer who is denied some objects learns nothing about them from lists, and still sees the other rows. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Layer } from "effect"
-import type { Dashboard } from "effect-dgen"
+import { Effect, Layer, Schema } from "effect"
+import { Admin, type Dashboard, DgenServer, Jobs, Tenant } from "effect-dgen"
 import { Current, Unindexed } from "../suites/indexes/users.ts"
-import { cartHostLayer, cast, mountDashboard, seedJobs, test, until } from "./support.ts"
+import { orderHostLayer, seedBlockedAction } from "./incident.ts"
+import { cartHostLayer, cast, Letters, mountDashboard, seedJobs, test, until } from "./support.ts"
+import { seedOrder } from "./workflowFixture.ts"
 
 const viewer = (isDenied: (access: Dashboard.Access) => boolean) =>
   Effect.map(
@@ -67,6 +69,126 @@ describe("dashboard lists with denied rows", () => {
       assert.match(yield* (yield* viewer(() => false))("overview"), /Cart.*letters/)
       const read = yield* viewer(({ definition, job }) => definition !== undefined || job !== undefined)
       assert.notMatch(yield* read("overview"), /Cart|letters/)
+    })
+  )
+})
+
+const Reports = Jobs.make("reports", { data: Schema.Int })
+
+class Inbox extends DgenServer.Service<Inbox>()("Inbox", {
+  state: Schema.Int,
+  messages: { Ended: DgenServer.cast({ payload: Jobs.Ended(Schema.Int) }) }
+}) {}
+
+const isBob = ({ tuid }: Dashboard.Access) => tuid?.[0] === "bob"
+
+const addReport = (name: string, n: number) =>
+  Reports.add([name, n], n, { onEnd: Inbox.continuation("Ended", { tuid: [name] }) })
+
+/** Asserts that each response has the secret for a viewer who may read everything, and not for the denied viewer. */
+const assertHidden = Effect.fnUntraced(function*(
+  isDenied: (access: Dashboard.Access) => boolean,
+  secret: string,
+  paths: ReadonlyArray<string>
+) {
+  const [readAll, read] = [yield* viewer(() => false), yield* viewer(isDenied)]
+  for (const path of paths) {
+    assert.include(yield* readAll(path), secret, path)
+    assert.notInclude(yield* read(path), secret, path)
+  }
+  return read
+})
+
+describe("dashboard lists of jobs and executions with denied rows", () => {
+  test(
+    "jobs whose continuations name a denied server are not listed and do not fill the page",
+    Effect.gen(function*() {
+      yield* Tenant.transact(Effect.forEach([0, 1, 2, 3, 4], (n) => addReport("bob", n)))
+      yield* Tenant.transact(addReport("zoe", 0))
+      const path = "jobs.list?type=reports&limit=2"
+      const read = yield* assertHidden(isBob, "bob", [
+        path,
+        "tenants.search?text=[\"bob\",0]",
+        "jobs.get?type=reports&id=[\"bob\",0]"
+      ])
+      const { cursor, items } = JSON.parse(yield* read(path))
+      assert.deepStrictEqual([items.map(({ id }: any) => id.json), cursor], [[["zoe", 0]], undefined])
+    })
+  )
+
+  test(
+    "a process does not list the running job of a denied server",
+    Effect.gen(function*() {
+      yield* Tenant.transact(addReport("bob", 0))
+      yield* Layer.build(Reports.layerWorker(() => Effect.never))
+      yield* until(Admin.processes.list(), ({ items }) => items[0]?.leases.length === 1)
+      yield* assertHidden(isBob, "bob", ["processes.list"])
+    })
+  )
+
+  test(
+    "the durable actions of a denied server are not listed, as actions or as jobs",
+    Effect.gen(function*() {
+      yield* Effect.andThen(Layer.build(orderHostLayer), seedBlockedAction)
+      yield* assertHidden(({ tuid }) => tuid?.[0] === "blocked", "blocked", [
+        "durableActions.list?definition=Order",
+        "jobs.list?type=[\"effect-dgen/durable\",\"Order\",\"Email\"]"
+      ])
+      yield* assertHidden(({ definition }) => definition === "Order", "Order", ["jobs.types", "processes.list"])
+    })
+  )
+
+  test(
+    "the error of a job does not name or quote a denied parent",
+    Effect.gen(function*() {
+      yield* seedJobs("private")
+      yield* Tenant.transact(Reports.add("child", 0, { dependsOn: [{ job: Letters, id: "dies" }] }))
+      const isDenied = ({ job }: Dashboard.Access) => job?.id === "dies"
+      const read = yield* assertHidden(isDenied, "private", ["jobs.list?type=reports", "problems"])
+      assert.match(yield* read("jobs.get?type=reports&id=child"), /"a parent job did not finish"/)
+    })
+  )
+
+  test(
+    "denied job types and schedules are not listed, and a page of schedules continues in the next type",
+    Effect.gen(function*() {
+      const cron = "0 3 1 1 *"
+      for (const name of ["first", "hidden", "last"]) {
+        yield* Layer.build(Letters.layerCron(name, { cron, data: () => ({ text: "" }) }))
+      }
+      yield* Layer.build(Reports.layerCron("yearly", { cron, data: () => 0 }))
+      const readAll = yield* viewer(() => false)
+      yield* until(readAll("schedules.list"), (text) => JSON.parse(text).items.length === 4)
+      yield* assertHidden(({ job }) => job?.type === "letters", "letters", ["jobs.types", "schedules.list"])
+      const read = yield* viewer(({ schedule }) => schedule === "hidden")
+      const names: Array<string> = []
+      for (let query: string | undefined = ""; query !== undefined;) {
+        const { cursor, items }: Admin.Page<Admin.ScheduleRow> = JSON.parse(
+          yield* read(`schedules.list?limit=1${query}`)
+        )
+        names.push(items[0]!.name)
+        query = cursor && `&cursor=${cursor}`
+      }
+      assert.deepStrictEqual(names, ["first", "last", "yearly"])
+    })
+  )
+
+  test(
+    "a denied execution is not named by a list, its parent, its job or a suggestion",
+    Effect.gen(function*() {
+      const { childId, id } = yield* seedOrder
+      const [parent, type] = [`workflow=Order&id=${id}`, "type=[\"effect-dgen/workflow\",\"Shipment\"]"]
+      yield* assertHidden(({ workflow }) => workflow?.id === childId, childId, [
+        "workflows.list",
+        `workflows.get?${parent}`,
+        `workflows.steps?${parent}`,
+        `jobs.list?${type}`,
+        `jobs.get?${type}&id=x`
+      ])
+      yield* assertHidden(({ workflow }) => workflow?.name === "Shipment", "Shipment", [
+        "workflows.types",
+        "jobs.types"
+      ])
     })
   )
 })

@@ -28,14 +28,14 @@ const QUERY_PATHS = [
   "overview",
   "servers",
   `server?definition=Cart&tuid=${tuidParam("cart", 1)}`,
-  "jobs",
-  "schedules",
+  "jobs.types",
+  "schedules.list",
   "problems",
   `state?definition=Cart&tuid=${tuidParam("cart", 1)}`,
-  "job?type=%22letters%22&id=%22dies%22",
+  "jobs.get?type=%22letters%22&id=%22dies%22",
   "projections.list",
   "indexes.list",
-  "processes",
+  "processes.list",
   "tenants.search?text=cart"
 ]
 const ASSET_PATHS = ["", "index.html", "app.js", "style.css", "icon.svg"]
@@ -55,16 +55,16 @@ const MUTATIONS = [
   { operation: "servers.unlock", definition: "Cart", tuid: "[\"cart\",2]" },
   { operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",2]" },
   { operation: "servers.cast", definition: "Cart", tuid: "[\"cart\",2]", tag: "Add", payload: { note: "cast" } },
-  { operation: "requeue-job", type: "\"letters\"", id: "\"dies\"" },
-  { operation: "requeue-job", type: "\"letters\"", state: "dead" },
-  { operation: "remove-job", type: "\"letters\"", id: "\"dies\"" },
-  { operation: "remove-job", type: "\"letters\"", state: "dead" },
-  { operation: "pause", type: "\"letters\"" },
-  { operation: "resume", type: "\"letters\"" },
-  { operation: "pause-schedule", type: "\"letters\"", name: "daily" },
-  { operation: "resume-schedule", type: "\"letters\"", name: "daily" },
-  { operation: "reset-schedule", type: "\"letters\"", name: "daily" },
-  { operation: "run-schedule", type: "\"letters\"", name: "daily" }
+  { operation: "jobs.requeue", type: "\"letters\"", id: "\"dies\"" },
+  { operation: "jobs.requeueAll", type: "\"letters\"", state: "dead" },
+  { operation: "jobs.remove", type: "\"letters\"", id: "\"dies\"" },
+  { operation: "jobs.removeAll", type: "\"letters\"", state: "dead" },
+  { operation: "jobs.pause", type: "\"letters\"" },
+  { operation: "jobs.resume", type: "\"letters\"" },
+  { operation: "schedules.pause", type: "\"letters\"", name: "daily" },
+  { operation: "schedules.resume", type: "\"letters\"", name: "daily" },
+  { operation: "schedules.reset", type: "\"letters\"", name: "daily" },
+  { operation: "schedules.run", type: "\"letters\"", name: "daily" }
 ]
 
 /** Reads the tenant's rows with non-empty values, as hex. A rejected request must not change them. */
@@ -305,7 +305,7 @@ describe("the dashboard's HTTP server", () => {
           "server?definition=Cart&tuid=cart",
           "server?definition=Cart&tuid=%5B%5D",
           "servers?cursor=zz",
-          "jobs?type=%5B"
+          "jobs.list?type=letters&state=%5B"
         ]
       ) {
         const { json, status } = yield* query(path)
@@ -419,13 +419,13 @@ describe("Dashboard.layer", () => {
         (yield* fetchApp(`/dgen/api/server?definition=Cart&tuid=${tuidParam("cart", 1)}`, { headers })).status,
         200
       )
-      assert.strictEqual((yield* fetchApp(`/dgen/api/jobs?type=%22letters%22`, { headers })).status, 200)
+      assert.strictEqual((yield* fetchApp(`/dgen/api/jobs.list?type=%22letters%22`, { headers })).status, 200)
       const before = yield* tenantSnapshot
       const kill = { operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" }
       const write = { method: "POST", headers: { ...headers, ...MUTATION_HEADERS } }
       assert.strictEqual((yield* fetchApp("/dgen/api/mutate", { ...write, body: kill })).status, 401)
       assert.deepStrictEqual(yield* tenantSnapshot, before)
-      const remove = { operation: "remove-job", type: "\"letters\"", id: "\"dies\"" }
+      const remove = { operation: "jobs.remove", type: "\"letters\"", id: "\"dies\"" }
       assert.strictEqual((yield* fetchApp("/dgen/api/mutate", { ...write, body: remove })).status, 200)
 
       assert.isTrue(seen.every(({ tenant }) => tenant.join("/") === "shop/live"))
@@ -436,9 +436,15 @@ describe("Dashboard.layer", () => {
           { operation: "page", isWrite: false, tuid: undefined, job: undefined },
           { operation: "page", isWrite: false, tuid: undefined, job: undefined },
           { operation: "servers.get", isWrite: false, tuid: ["cart", 1], job: undefined },
-          { operation: "jobs", isWrite: false, tuid: undefined, job: { type: "letters", id: undefined } },
+          { operation: "jobs.list", isWrite: false, tuid: undefined, job: { type: "letters", id: undefined } },
+          ...["dies", "ends", "waits"].map((id) => ({
+            operation: "jobs.get" as const,
+            isWrite: false,
+            tuid: undefined,
+            job: { type: "letters", id }
+          })),
           { operation: "servers.kill", isWrite: true, tuid: ["cart", 1], job: undefined },
-          { operation: "remove-job", isWrite: true, tuid: undefined, job: { type: "letters", id: "dies" } }
+          { operation: "jobs.remove", isWrite: true, tuid: undefined, job: { type: "letters", id: "dies" } }
         ]
       )
     })

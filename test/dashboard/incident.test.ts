@@ -32,7 +32,7 @@ describe("the dashboard's API during an incident", () => {
           ["problems", "poisoned"],
           ["problems", "the bank refused"],
           ["problems", "no stamp"],
-          ["processes", "[\\\"locked\\\"]"]
+          ["processes.list", "[\\\"locked\\\"]"]
         ] as const
       ) {
         assert.include((yield* all.query(path)).text, secret)
@@ -55,9 +55,9 @@ describe("the dashboard's API during an incident", () => {
     Effect.gen(function*() {
       yield* seedIncident
       const all = yield* mount(() => true)
-      const some = yield* mount(({ operation }) => operation === "processes")
-      assert.include((yield* all.query("processes")).text, "revenue")
-      const { rows } = JSON.parse((yield* some.query("processes")).text)
+      const some = yield* mount(({ operation }) => operation === "processes.list")
+      assert.include((yield* all.query("processes.list")).text, "revenue")
+      const { items: rows } = JSON.parse((yield* some.query("processes.list")).text)
       assert.lengthOf(rows, 1)
       assert.notInclude(JSON.stringify(rows), "Order")
     })
@@ -113,7 +113,7 @@ describe("the dashboard's API during an incident", () => {
       const { mutate, query } = yield* mount(() => true)
       const [{ job }] = JSON.parse((yield* query(orderRoute("blocked"))).text).problems
       mailer.isUp = true
-      assert.strictEqual((yield* mutate({ operation: "requeue-job", ...job })).status, 200)
+      assert.strictEqual((yield* mutate({ operation: "jobs.requeue", ...job })).status, 200)
       yield* until(orderDetail("blocked"), ({ pendingActions }) => pendingActions === 0)
     })
   )

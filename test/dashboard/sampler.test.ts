@@ -113,7 +113,7 @@ describe("the dashboard's sampler", () => {
       yield* Letters.accept()
       const second = yield* Effect.andThen(advanceSeconds(3), sampler.overview)
       assert.strictEqual(second.definitions[0]!.waiting, 2)
-      assert.deepStrictEqual(second.jobs.map(({ counts, type }) => [type, counts.running]), [["\"letters\"", 1]])
+      assert.deepStrictEqual(second.jobs.map(({ counts, type }) => [type.text, counts.running]), [["\"letters\"", 1]])
     })
   )
 

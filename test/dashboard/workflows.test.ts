@@ -11,20 +11,24 @@ test(
   Effect.gen(function*() {
     const { childId, id } = yield* seedOrder
     const { mutate, query } = yield* serveAndSignIn({ values: true })
-    assert.deepStrictEqual((yield* query("workflows")).json.items.map(({ name }: any) => name), ["Order", "Shipment"])
-    const { executions } = (yield* query("executions?workflow=Order&status=suspended")).json
+    assert.deepStrictEqual((yield* query("workflows.types")).json.items.map(({ name }: any) => name), [
+      "Order",
+      "Shipment"
+    ])
+    const { items: executions } = (yield* query("workflows.list?workflow=Order&status=suspended")).json
     assert.deepStrictEqual(executions.map((row: any) => row.id), [id])
-    const { json, text } = yield* query(`execution?workflow=Order&id=${id}`)
+    assert.notInclude((yield* query(`workflows.get?workflow=Order&id=${id}`)).text, "hunter2")
+    const { json, text } = yield* query(`workflows.steps?workflow=Order&id=${id}`)
     assert.notInclude(text, "hunter2")
     assert.sameDeepMembers(
-      json.steps.map(({ exit, name }: any) => [name, exit?.outcome]),
+      json.items.map(({ exit, name }: any) => [name, exit?.outcome]),
       [["charge", "failed"], ["charge", "succeeded"], ["Shipment", undefined]]
     )
-    assert.deepInclude((yield* query(`execution?workflow=Shipment&id=${childId}`)).json.parents[0], { id })
-    assert.strictEqual((yield* query("executions?status=dead")).status, 400)
-    assert.include((yield* query("executions?workflow=order")).text, "The closest existing name is")
+    assert.deepInclude((yield* query(`workflows.get?workflow=Shipment&id=${childId}`)).json.parents[0], { id })
+    assert.strictEqual((yield* query("workflows.list?status=dead")).status, 400)
+    assert.include((yield* query("workflows.list?workflow=order")).text, "The closest existing name is")
     const change = (verb: string) =>
-      Effect.map(mutate({ operation: `${verb}-execution`, workflow: "Order", id }), ({ status }) => status)
+      Effect.map(mutate({ operation: `workflows.${verb}`, workflow: "Order", id }), ({ status }) => status)
     assert.deepStrictEqual([yield* change("remove"), yield* change("resume"), yield* change("interrupt")], [
       409,
       200,
@@ -47,8 +51,8 @@ test(
     const id = yield* Tenant.transact(DgenWorkflow.startTx(Stuck, {}))
     yield* started.await
     const { mutate, query } = yield* serveAndSignIn()
-    assert.isFalse((yield* query(`execution?workflow=Stuck&id=${id}`)).json.canResume)
-    yield* mutate({ operation: "interrupt-execution", workflow: "Stuck", id, unsafe: true })
+    assert.isFalse((yield* query(`workflows.get?workflow=Stuck&id=${id}`)).json.canResume)
+    yield* mutate({ operation: "workflows.interrupt", workflow: "Stuck", id, unsafe: true })
     yield* untilStatus("Stuck", id, "interrupted")
   })
 )
@@ -60,7 +64,7 @@ test(
     const writes: Array<unknown> = []
     const authorize = ({ isWrite, operation, workflow }: Dashboard.Access) => {
       if (isWrite) writes.push([operation, workflow])
-      return Effect.succeed(operation === "workflows" && workflow?.name === "Shipment")
+      return Effect.succeed(!isWrite && workflow?.name === "Shipment")
     }
     const request = yield* mountDashboard({ path: "/admin", authorize })
     const read = (path: string) =>
@@ -68,14 +72,21 @@ test(
         request(`/admin/api/${path}`),
         (response) => Effect.promise(async () => `${response.status} ${await response.text()}`)
       )
-    for (const path of ["workflows", "executions", "executions?workflow=Order", `execution?workflow=Order&id=${id}`]) {
+    for (
+      const path of [
+        "workflows.types",
+        "workflows.list",
+        "workflows.list?workflow=Order",
+        `workflows.get?workflow=Order&id=${id}`
+      ]
+    ) {
       assert.match(yield* read(path), /^401/)
     }
-    const child = yield* read(`execution?workflow=Shipment&id=${childId}`)
+    const child = yield* read(`workflows.get?workflow=Shipment&id=${childId}`)
     assert.match(child, /^200/)
     assert.notInclude(child, id)
-    assert.match(yield* read("execution?workflow=Shipment&id=x"), new RegExp(`^404.*${childId}`))
-    const operations = ["interrupt-execution", "resume-execution", "remove-execution"]
+    assert.match(yield* read("workflows.get?workflow=Shipment&id=x"), new RegExp(`^404.*${childId}`))
+    const operations = ["workflows.interrupt", "workflows.resume", "workflows.remove"]
     for (const operation of operations) {
       const body = { operation, workflow: "Shipment", id: childId }
       assert.strictEqual(
@@ -86,7 +97,7 @@ test(
     assert.deepStrictEqual(writes, operations.map((operation) => [operation, { name: "Shipment", id: childId }]))
     const { mutate } = yield* serveAndSignIn({ readOnly: true })
     assert.strictEqual(
-      (yield* mutate({ operation: "remove-execution", workflow: "Order", id, force: true })).status,
+      (yield* mutate({ operation: "workflows.remove", workflow: "Order", id, force: true })).status,
       403
     )
     yield* untilStatus("Order", id, "suspended")

@@ -32,7 +32,7 @@ describe("the CLI on PostgreSQL", () => {
       const commands = [
         ["tenants", "list", "--store", misspelt],
         ["vacuum", "--store", misspelt],
-        ["pause", "llm", "--tenant", "app", "--store", misspelt],
+        ["jobs", "pause", "llm", "--tenant", "app", "--store", misspelt],
         ["copy", "--tenant", "app", "--from", misspelt, "--to", `${server.url}?schema=biling_copy`]
       ]
       for (const args of commands) {
@@ -46,7 +46,9 @@ describe("the CLI on PostgreSQL", () => {
     Effect.gen(function*() {
       yield* populate(["shop"])
       const before = yield* allRows
-      for (const command of ["pause lmm --tenant shop", "kill Cart aad --yes --tenant shop", "stats --tenant shpo"]) {
+      for (
+        const command of ["jobs pause lmm --tenant shop", "kill Cart aad --yes --tenant shop", "stats --tenant shpo"]
+      ) {
         const args = [...command.split(" "), "--store", `${server.url}?schema=names`]
         assert.include((yield* Effect.flip(run(args, { write: () => true }))).message, "The closest existing name is")
       }
@@ -78,7 +80,7 @@ describe("the CLI on PostgreSQL", () => {
       assert.strictEqual((yield* cliJson("servers", "queue", "Cart", "[\"cart\",2]")).length, 2)
       assert.include(yield* cli("dead-letters", "list", "Cart", "[\"cart\",1]"), "the gateway refused first")
       assert.include(yield* cli("tenants", "stats"), "1 process hosts servers")
-      assert.include(yield* cli("jobs"), "letters")
+      assert.include(yield* cli("jobs", "types"), "letters")
       assert.include(yield* cli("tenants", "check"), "no problems found")
       paymentGateway.isUp = true
       yield* cli("dead-letters", "requeue-all", "Cart", "[\"cart\",1]")
@@ -91,9 +93,9 @@ describe("the CLI on PostgreSQL", () => {
       yield* cli("servers", "kill", "Cart", "[\"cart\",2]", "--yes")
       const notFound = yield* Effect.flip(cli("servers", "get", "Cart", "[\"cart\",2]"))
       assert.strictEqual(notFound._tag, "AddressNotFound")
-      yield* cli("requeue-job", "letters", "--all")
-      yield* cli("remove-job", "letters", "--state", "finished", "--yes")
-      assert.deepStrictEqual((yield* cliJson("jobs", "letters")).map(({ state }) => state), [
+      yield* cli("jobs", "requeue-all", "letters")
+      yield* cli("jobs", "remove-all", "letters", "--state", "finished", "--yes")
+      assert.deepStrictEqual((yield* cliJson("jobs", "list", "letters")).map(({ state }) => state), [
         "pending",
         "pending",
         undefined

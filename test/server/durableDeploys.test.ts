@@ -141,7 +141,7 @@ describe("durable actions from another application version", () => {
       assert.include(dead!.error, "Ship")
       assert.deepStrictEqual(dead!.tuid, ["orders"])
       // Requeue the action, so that the version that declares it can run it.
-      assert.isTrue(yield* Tenant.transact(Admin.durableActions.requeue(Old, dead!.id)))
+      yield* Tenant.transact(Admin.durableActions.requeue(Old, dead!.id))
       const done: Array<string> = []
       yield* deploy(New, done)
       yield* idle
@@ -235,7 +235,8 @@ describe("corrupt outbox data", () => {
       assert.deepStrictEqual(done, ["Send 0", "Send 2"])
       assert.strictEqual((yield* counts).dead, 1)
       // The job data does not identify its server, so there is no outbox to requeue it to.
-      assert.isFalse(yield* Tenant.transact(Admin.durableActions.requeue(Old, "corrupt")))
+      const error = yield* Effect.flip(Tenant.transact(Admin.durableActions.requeue(Old, "corrupt")))
+      assert.include(error.message, "too damaged")
       assert.strictEqual(yield* Admin.jobs.requeueAll(actionJobType("Orders", "Send")), 0)
       assert.strictEqual(yield* Admin.durableActions.requeueAll(Old), 0)
     })

@@ -92,19 +92,23 @@ storeSuite((store, backend) => {
         yield* changed({ operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",2]" })
         assert.strictEqual((yield* query(`server?definition=Cart&tuid=${tuidParam("cart", 2)}`)).status, 404)
 
-        const jobs = (yield* query(`jobs?type=${encodeURIComponent("\"letters\"")}&state=dead`)).json
-        assert.deepStrictEqual(jobs.jobs.map((job: any) => [job.id, job.state]), [["\"dies\"", "dead"]])
-        yield* changed({ operation: "pause", type: "\"letters\"" })
+        const jobs = (yield* query(`jobs.list?type=${encodeURIComponent("\"letters\"")}&state=dead`)).json
+        assert.deepStrictEqual(jobs.items.map((job: any) => [job.id.text, job.state]), [["\"dies\"", "dead"]])
+        yield* changed({ operation: "jobs.pause", type: "\"letters\"" })
         assert.isTrue(yield* Tenant.transact(Letters.isPaused))
-        yield* changed({ operation: "requeue-job", type: "\"letters\"", id: "\"dies\"" })
-        yield* changed({ operation: "remove-job", type: "\"letters\"", state: "finished" })
+        yield* changed({ operation: "jobs.requeue", type: "\"letters\"", id: "\"dies\"" })
+        yield* changed({ operation: "jobs.removeAll", type: "\"letters\"", state: "finished" })
         assert.deepInclude(yield* Tenant.transact(Letters.counts), { pending: 2, finished: 0, dead: 0 })
-        yield* changed({ operation: "resume", type: "\"letters\"" })
-        for (const operation of ["pause-schedule", "resume-schedule", "reset-schedule", "run-schedule"]) {
+        yield* changed({ operation: "jobs.resume", type: "\"letters\"" })
+        for (const operation of ["schedules.pause", "schedules.resume", "schedules.reset", "schedules.run"]) {
           yield* changed({ operation, type: "\"letters\"", name: "daily" })
         }
-        const { schedules } = (yield* query("schedules")).json
-        assert.deepInclude(schedules[0], { type: "\"letters\"", name: "daily", isPaused: false })
+        const { items: schedules } = (yield* query("schedules.list")).json
+        assert.deepInclude(schedules[0], {
+          type: { text: "\"letters\"", json: "letters" },
+          name: "daily",
+          isPaused: false
+        })
         // The process that runs the schedule adds the requested job asynchronously.
         const counts = yield* until(Tenant.transact(Letters.counts), ({ pending }) => pending > 2)
         assert.strictEqual(counts.pending, 3)
@@ -120,7 +124,7 @@ storeSuite((store, backend) => {
         yield* until(rowOf(1), (row) => row?.deadLetters === 1)
         const { mutate } = yield* serveAndSignIn()
         const removeLetters = { operation: "deadLetters.remove", definition: "Cart", tuid: "[\"cart\",1]" }
-        const remove = { operation: "remove-job", type: "\"letters\"" }
+        const remove = { operation: "jobs.remove", type: "\"letters\"" }
         const before = yield* Tenant.transact(Letters.counts)
         const bodies = [
           removeLetters,

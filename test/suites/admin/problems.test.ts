@@ -274,7 +274,7 @@ storeSuite((store, backend) => {
         ])
         assert.deepInclude(items[0]!.payload, { value: { card: "<redacted>", cents: 5 } })
         const job = yield* transact(Admin.jobs.get(chargeType, items[0]!.id))
-        assert.deepStrictEqual(job.action, { server: "Cart", tuid: items[0]!.tuid, tag: "Charge" })
+        assert.deepStrictEqual(job.action, { definition: "Cart", tuid: items[0]!.tuid, tag: "Charge" })
         assert.strictEqual((yield* transact(Admin.durableActions.counts("Cart"))).pending, 3)
         assert.strictEqual((yield* Effect.flip(transact(Admin.durableActions.counts("Card"))))._tag, "NameNotFound")
 

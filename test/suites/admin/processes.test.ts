@@ -59,7 +59,7 @@ storeSuite((store, backend) => {
         const identity = { hostname: hostname(), pid: process.pid, isAlive: true, isTruncated: false }
         assert.deepInclude(first, { ...identity, hosts: ["Cart"], jobTypes: [], leases: [] })
         assert.deepInclude(first!.locks[0], {
-          server: "Cart",
+          definition: "Cart",
           tuid: { text: "[\"ada\"]", elements: ["ada"] },
           tag: "Pay"
         })

@@ -82,12 +82,14 @@ const ada = { definition: "Cart", tuid: `["ada"]` }
 
 /** Dashboard requests with a misspelt name, each paired with the correct name. */
 const REQUESTS: ReadonlyArray<readonly [request: string | object, closest: string]> = [
-  [`jobs?type="lmm"`, `"llm"`],
+  [`jobs.list?type="lmm"`, `"llm"`],
   ["servers?definition=Crat", `"Cart"`],
   [`server?definition=Crat&tuid=["ada"]`, `"Cart"`],
   [`server?definition=Cart&tuid=["aad"]`, `["ada"]`],
-  ...["pause", "resume"].map((operation) => [{ operation, type: `"lmm"` }, `"llm"`] as const),
-  ...["requeue-job", "remove-job"].map((operation) => [{ operation, type: `"lmm"`, state: "dead" }, `"llm"`] as const),
+  ...["jobs.pause", "jobs.resume"].map((operation) => [{ operation, type: `"lmm"` }, `"llm"`] as const),
+  ...["jobs.requeueAll", "jobs.removeAll"].map((operation) =>
+    [{ operation, type: `"lmm"`, state: "dead" }, `"llm"`] as const
+  ),
   ...["deadLetters.requeueAll", "deadLetters.removeAll"].map((operation) =>
     [{ ...ada, operation, tuid: `["aad"]` }, `["ada"]`] as const
   ),
@@ -96,8 +98,8 @@ const REQUESTS: ReadonlyArray<readonly [request: string | object, closest: strin
   ),
   [{ ...ada, operation: "servers.cast", tuid: `["aad"]`, tag: "Add" }, `["ada"]`],
   [{ ...ada, operation: "servers.cast", definition: "Crat", tag: "Add" }, `"Cart"`],
-  [{ operation: "remove-job", type: `"llm"`, id: `"promt-1"` }, `"prompt-1"`],
-  [{ operation: "run-schedule", type: `"llm"`, name: "nighty" }, `"nightly"`]
+  [{ operation: "jobs.remove", type: `"llm"`, id: `"promt-1"` }, `"prompt-1"`],
+  [{ operation: "schedules.run", type: `"llm"`, name: "nighty" }, `"nightly"`]
 ]
 
 storeSuite((store, backend) => {
@@ -200,8 +202,8 @@ storeSuite((store, backend) => {
           assert.include(text, `The closest existing name is ${closest}`)
         }
         const misspelt = [
-          `jobs?type="llm"&state=deadd`,
-          { operation: "remove-job", type: `"llm"`, stat: "dead" },
+          `jobs.list?type="llm"&state=deadd`,
+          { operation: "jobs.removeAll", type: `"llm"`, stat: "dead" },
           { ...ada, operation: "deadLetters.remove", ID: "0" }
         ]
         for (const request of misspelt) assert.strictEqual((yield* send(request)).status, 400, JSON.stringify(request))

@@ -139,8 +139,8 @@ storeSuite((name, backend) => {
       yield* transact(Work.add("add", "newer", { ifExists: "resubmit" }))
       yield* transact(Work.add("add", "new", { onEnd: other, ifExists: "ignore" }))
       assert.deepStrictEqual((yield* transact(Admin.jobs.get("work", "add"))).onEnd, {
-        server: "Chat",
-        tuid: { text: `["ada"]`, json: ["ada"] },
+        definition: "Chat",
+        tuid: { text: `["ada"]`, elements: ["ada"] },
         tag: "Ended"
       })
       yield* Work.removeAll()

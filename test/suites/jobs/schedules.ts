@@ -2,13 +2,15 @@
 import { Effect } from "effect"
 import { Admin, Tenant, type Tuple } from "effect-dgen"
 
-const toListedSchedule = ({ cron, isPaused, lastOccurrence, name, nextOccurrence, timeZone }: Admin.ScheduleRow) => ({
+const toListedSchedule = (
+  { cron, isPaused, lastOccurrenceAt, name, nextOccurrenceAt, timeZone }: Admin.ScheduleRow
+) => ({
   name,
   cron,
   timeZone,
   isPaused,
-  lastMillis: lastOccurrence?.epochMilliseconds,
-  nextMillis: nextOccurrence?.epochMilliseconds
+  lastMillis: lastOccurrenceAt?.epochMilliseconds,
+  nextMillis: nextOccurrenceAt?.epochMilliseconds
 })
 
 export type ListedSchedule = ReturnType<typeof toListedSchedule>

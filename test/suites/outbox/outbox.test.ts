@@ -105,9 +105,15 @@ storeSuite((name, backend) => {
           yield* mailer.call("Submit", { item: "wait+last" })
           isFixed = true
           recorder.runs.length = 0
-          assert.isTrue(yield* Tenant.transact(Admin.durableActions.requeue(definition, ids[0]!)))
-          assert.isFalse(yield* Tenant.transact(Admin.durableActions.requeue(definition, ids[0]!)))
-          assert.isFalse(yield* Tenant.transact(Admin.durableActions.requeue(definition, "unknown")))
+          yield* Tenant.transact(Admin.durableActions.requeue(definition, ids[0]!))
+          assert.instanceOf(
+            yield* Effect.flip(Tenant.transact(Admin.durableActions.requeue(definition, ids[0]!))),
+            Admin.DurableActionNotFound
+          )
+          assert.instanceOf(
+            yield* Effect.flip(Tenant.transact(Admin.durableActions.requeue(definition, "unknown"))),
+            Admin.DurableActionNotFound
+          )
           assert.strictEqual(yield* Admin.durableActions.removeAll(definition), 1)
           yield* Deferred.succeed(gate, undefined)
           yield* untilDrained(definition)
@@ -121,7 +127,7 @@ storeSuite((name, backend) => {
           yield* untilDrained(definition)
           isFixed = true
           const [dead] = (yield* Tenant.transact(Admin.durableActions.list(definition, { state: "dead" }))).items
-          assert.isTrue(yield* Tenant.transact(Admin.durableActions.requeue(definition, dead!.id)))
+          yield* Tenant.transact(Admin.durableActions.requeue(definition, dead!.id))
           yield* untilDrained(definition)
           assert.strictEqual((yield* actionCounts(definition)).dead, 0)
         })
@@ -151,7 +157,11 @@ storeSuite((name, backend) => {
           const mailer = yield* run(recorder)
           yield* mailer.call("Submit", { item: "good+bad+bad+bad+bad" })
           yield* untilDrained(definition)
-          const remove = (id: string) => Tenant.transact(Admin.durableActions.remove(definition, id))
+          const remove = (id: string) =>
+            Tenant.transact(Admin.durableActions.remove(definition, id)).pipe(
+              Effect.as(true),
+              Effect.catchTag("DurableActionNotFound", () => Effect.succeed(false))
+            )
           const [good, bad] = recorder.runs
           assert.deepStrictEqual([yield* remove(good!.id), yield* remove(bad!.id), yield* remove(bad!.id)], [
             false,

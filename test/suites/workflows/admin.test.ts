@@ -103,10 +103,10 @@ workflowSuite("admin", (test) => {
       const child = yield* untilStatus("Child", childId, "suspended")
       assert.deepStrictEqual(child.parents.map((row) => row.id), [id])
       assert.sameDeepMembers(
-        child.waits.map(({ deadline, kind, name, startedAt }) => [
+        child.waits.map(({ deadlineAt, kind, name, startedAt }) => [
           kind,
           name,
-          deadline && Math.round((deadline.epochMilliseconds - startedAt.epochMilliseconds) / 86_400_000)
+          deadlineAt && Math.round((deadlineAt.epochMilliseconds - startedAt.epochMilliseconds) / 86_400_000)
         ]),
         [["deferred", "gate", undefined], ["sleep", "timeout", 400]]
       )

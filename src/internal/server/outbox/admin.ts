@@ -6,6 +6,7 @@ import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
@@ -100,6 +101,27 @@ export interface DurableAction<out Tag extends string, out Payload> {
  * @category models
  */
 export type DurableListOptions = Listing.ListOptions
+
+/**
+ * The definition has no dead durable action with this id. Nothing was changed.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class DurableActionNotFound
+  extends Schema.TaggedError<DurableActionNotFound>("effect-dgen/Admin/DurableActionNotFound")(
+    "DurableActionNotFound",
+    {
+      definition: Schema.String,
+      id: Schema.String
+    }
+  )
+{
+  override get message(): string {
+    return `${this.definition}: there is no dead durable action ${formatValue(this.id)}: it is not dead, or it was ` +
+      "requeued or removed. List the dead actions again"
+  }
+}
 
 type Action = DurableAction<string, unknown>
 
@@ -281,12 +303,18 @@ export const list = Effect.fnUntraced(function*(
   return { items: items.map((action) => decodeAction(definition, action)), cursor }
 })
 
-/** Runs `use` on the dead action with this id. Returns `false` if there is no such action. */
+/** Runs `use` on the dead action with this id. */
 const withDeadAction = Effect.fnUntraced(function*(
   service: unknown,
   id: string,
-  use: (jobScope: JobScope, name: string, tag: string, id: string, row: StoredJobRow) => Effect.Effect<boolean>
-): Effect.fn.Return<boolean, InvalidOption, Transaction> {
+  use: (
+    jobScope: JobScope,
+    name: string,
+    tag: string,
+    id: string,
+    row: StoredJobRow
+  ) => Effect.Effect<unknown, InvalidOption>
+): Effect.fn.Return<void, InvalidOption | DurableActionNotFound, Transaction> {
   const name = yield* resolveName(service)
   if (typeof id !== "string" || id === "" || id.length > MAX_ID_CHARS || !id.isWellFormed()) {
     return yield* invalidOption(name, "id", `must be the id of a durable action, not ${formatValue(id)}`)
@@ -295,16 +323,28 @@ const withDeadAction = Effect.fnUntraced(function*(
   for (const [tag, jobScope] of yield* readJobScopes(tx, name)) {
     const row = yield* tryLoad(jobScope, id)
     if (row === undefined || row === "unreadable" || row.state !== "dead") continue
-    return yield* use(jobScope, name, tag, id, row)
+    return yield* Effect.asVoid(use(jobScope, name, tag, id, row))
   }
-  return false
+  return yield* new DurableActionNotFound({ definition: name, id })
 })
 
-export const requeue = (service: unknown, id: string): Effect.Effect<boolean, InvalidOption, Transaction> =>
-  withDeadAction(service, id, requeueAction)
+export const requeue = (service: unknown, id: string) =>
+  withDeadAction(
+    service,
+    id,
+    (jobScope, name, tag, _id, row) =>
+      Effect.flatMap(requeueAction(jobScope, name, tag, id, row), (isRequeued) =>
+        isRequeued
+          ? Effect.void
+          : invalidOption(
+            name,
+            "id",
+            "refers to an action that is too damaged to identify its server. Remove the action"
+          ))
+  )
 
-export const remove = (service: unknown, id: string): Effect.Effect<boolean, InvalidOption, Transaction> =>
-  withDeadAction(service, id, (jobScope, _name, _tag, _id, row) => Effect.as(removeJob(jobScope, id, row), true))
+export const remove = (service: unknown, id: string) =>
+  withDeadAction(service, id, (jobScope, _name, _tag, _id, row) => removeJob(jobScope, id, row))
 
 /**
  * Moves an action that has ended to the end of its server's outbox. Returns `false` if the action's data is too damaged

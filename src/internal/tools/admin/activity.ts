@@ -17,7 +17,8 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { addUnsampledBacklogs } from "./backlog.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
-import { validateJobType } from "./jobTypes.ts"
+import { decodeCall } from "./input.ts"
+import { onType } from "./jobTypes.ts"
 import { requireDefinition, requireJobType } from "./lookup.ts"
 import { invalidOption, validateDuration, validateOptions } from "./pagination.ts"
 
@@ -100,7 +101,7 @@ const findSubject = Effect.fnUntraced(function*(
 ): Effect.fn.Return<ActivitySubject, InvalidOption | NameNotFound> {
   if (jobType !== undefined) {
     if (definition !== undefined) return yield* invalidOption("jobType", "cannot be combined with definition")
-    yield* validateJobType(jobType)
+    yield* decodeCall(onType, [jobType])
     return yield* Effect.as(requireJobType(tx, jobType), ["job", jobType] as const)
   }
   if (definition === undefined) return ["tenant"]

@@ -1,13 +1,16 @@
 /** Lists durable actions without their definition. Payloads are redacted with the manifests of the actions' job types. */
 import * as Effect from "effect/Effect"
+import * as Record from "effect/Record"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { unpackValue } from "../../encoding/codec.ts"
+import * as Options from "../../encoding/options.ts"
 import type { Page } from "../../encoding/page.ts"
 import { child, match, UNKNOWN } from "../../encoding/redactionMask.ts"
+import { PAGE_LIMIT } from "../../jobs/operations/list.ts"
 import { readJobManifest } from "../../jobs/storage/manifest.ts"
 import * as OutboxAdmin from "../../server/outbox/admin.ts"
 import { actionJobType } from "../../server/outbox/storage.ts"
@@ -16,10 +19,13 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
+import { firstLine } from "./format.ts"
+import * as Input from "./input.ts"
+import { jobState } from "./jobs.ts"
 import { requireDefinition } from "./lookup.ts"
-import { type ElementRow, toElementRow } from "./problem.ts"
-import { type PageOptions, type ReadOptions, validatePageOptions } from "./serverDetail.ts"
-import { validateAddress } from "./serverList.ts"
+import * as Operation from "./operation.ts"
+import { type ElementRow, plural, serverSubject, toElementRow } from "./problem.ts"
+import type { ReadOptions } from "./serverDetail.ts"
 import { toTuidRow, type Tuid } from "./tupleSyntax.ts"
 import { toDisplayValue, type Value } from "./values.ts"
 
@@ -45,9 +51,15 @@ export interface DurableActionsByName {
     definition: string,
     options?: OutboxAdmin.DurableListOptions & ReadOptions
   ) => Effect.Effect<Page<DurableActionRow>, LookupError, Transaction>
-  readonly requeue: (definition: string, id: string) => Effect.Effect<boolean, LookupError, Transaction>
+  readonly requeue: (
+    definition: string,
+    id: string
+  ) => Effect.Effect<void, LookupError | OutboxAdmin.DurableActionNotFound, Transaction>
   readonly requeueAll: (definition: string) => Effect.Effect<number, LookupError | BackendError, Tenant>
-  readonly remove: (definition: string, id: string) => Effect.Effect<boolean, LookupError, Transaction>
+  readonly remove: (
+    definition: string,
+    id: string
+  ) => Effect.Effect<void, LookupError | OutboxAdmin.DurableActionNotFound, Transaction>
   readonly removeAll: (
     definition: string,
     options?: { readonly limit?: number | undefined }
@@ -77,48 +89,120 @@ const toRow = (tx: Attempt, name: string, action: OutboxAdmin.StoredAction, valu
   })
 }
 
-const toPage = (tx: Attempt, name: string, { cursor, items }: Page<OutboxAdmin.StoredAction>, options?: ReadOptions) =>
-  Effect.map(
-    Effect.forEach(items, (action) => toRow(tx, name, action, options?.values === true), { concurrency: 16 }),
-    (items): Page<DurableActionRow> => ({ items, cursor })
-  )
+const listActions = Effect.fnUntraced(function*(
+  { cursor: start, definition, limit, state, tuid, values }: OutboxAdmin.DurableListOptions & {
+    readonly definition: string
+    readonly tuid?: Tuple.Tuple
+    readonly values: boolean
+  }
+): Effect.fn.Return<Page<DurableActionRow>, LookupError, Transaction> {
+  const tx = yield* CurrentAttempt
+  yield* requireDefinition(tx, definition)
+  const { cursor, items } = yield* OutboxAdmin.listStored(definition, { cursor: start, limit, state }, tuid)
+  return {
+    items: yield* Effect.forEach(items, (item) => toRow(tx, definition, item, values), { concurrency: 16 }),
+    cursor
+  }
+})
 
-/** Fails if `definition` is the name of no definition. The outbox's own operations validate a class. */
-const requireName = (definition: unknown): Effect.Effect<void, LookupError, Transaction> =>
-  typeof definition !== "string"
-    ? Effect.void
-    : Effect.andThen(validateAddress(definition, [0]), withAttempt((tx) => requireDefinition(tx, definition)))
-
-const requireNameFirst = (definition: unknown) =>
-  typeof definition !== "string"
-    ? Effect.void
-    : Effect.flatMap(CurrentTenant, (tenant) => transact(tenant, requireName(definition)))
-
-/** The operations of `Admin.durableActions`, which take a definition's name or its class. */
-export const durableActionAdmin = {
-  counts: (definition: unknown) => Effect.andThen(requireName(definition), OutboxAdmin.counts(definition)),
-  list: Effect.fnUntraced(function*(definition: unknown, options?: OutboxAdmin.DurableListOptions & ReadOptions) {
-    if (typeof definition !== "string") return yield* OutboxAdmin.list(definition, options)
-    yield* requireName(definition)
-    return yield* toPage(yield* CurrentAttempt, definition, yield* OutboxAdmin.listStored(definition, options), options)
-  }),
-  requeue: (definition: unknown, id: string) =>
-    Effect.andThen(requireName(definition), OutboxAdmin.requeue(definition, id)),
-  requeueAll: (definition: unknown) => Effect.andThen(requireNameFirst(definition), OutboxAdmin.requeueAll(definition)),
-  remove: (definition: unknown, id: string) =>
-    Effect.andThen(requireName(definition), OutboxAdmin.remove(definition, id)),
-  removeAll: (definition: unknown, options?: unknown) =>
-    Effect.andThen(requireNameFirst(definition), OutboxAdmin.removeAll(definition, options))
+interface OfDefinition {
+  readonly definition: string
 }
 
-export const listServerActions = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple,
-  input?: PageOptions
-): Effect.fn.Return<Page<DurableActionRow>, LookupError, Transaction> {
-  const options = yield* validatePageOptions(input)
-  const address = yield* validateAddress(name, tuid)
-  const tx = yield* CurrentAttempt
-  yield* requireDefinition(tx, name)
-  return yield* toPage(tx, name, yield* OutboxAdmin.listStored(name, options, address.tuid), options)
+/** The fields that the list of a definition's actions shares with the list of one server's actions. */
+const actionList = {
+  limit: { default: 100, max: PAGE_LIMIT },
+  run: listActions,
+  reveals: ({ tuid }: DurableActionRow, { definition }: OfDefinition) => [serverSubject(definition, tuid)],
+  columns: (row: DurableActionRow) => ({
+    TUID: row.tuid,
+    ACTION: row.tag,
+    STATE: row.job === undefined ? "waiting" : row.state,
+    ATTEMPTS: row.attempts,
+    "JOB TYPE": row.job?.type,
+    ID: row.id,
+    ERROR: firstLine(row.error),
+    PAYLOAD: row.payload
+  })
+}
+
+export const serverActions = Operation.list("servers.durableActions", {
+  ...actionList,
+  description: "List the durable actions of a server, with their jobs",
+  arguments: Input.server,
+  options: { values: Input.values },
+  target: ({ definition, tuid }) => ({ definition, tuid })
 })
+
+const requireName = (definition: string) => withAttempt((tx) => requireDefinition(tx, definition))
+
+const requireNameFirst = (definition: string) =>
+  Effect.flatMap(CurrentTenant, (tenant) => transact(tenant, requireName(definition)))
+
+const onAll = {
+  arguments: { definition: Input.definition },
+  target: ({ definition }: OfDefinition) => ({ definition })
+}
+
+/** The id does not identify the action's server, so the dashboard changes a single action through its job. */
+const onOne = { arguments: { ...onAll.arguments, id: Input.text("Id of a dead durable action") }, target: undefined }
+
+export const durableActionOperations = {
+  counts: Operation.query("durableActions.counts", {
+    ...onAll,
+    description: "Count the durable actions of a definition by state",
+    run: ({ definition }) => Effect.andThen(requireName(definition), OutboxAdmin.counts(definition)),
+    reveals: Operation.onlyTarget
+  }),
+  list: Operation.list("durableActions.list", {
+    ...onAll,
+    ...actionList,
+    description: "List the durable actions of a definition, with their servers and jobs",
+    options: { state: Input.optional(jobState), values: Input.values }
+  }),
+  requeue: Operation.mutation("durableActions.requeue", {
+    ...onOne,
+    description: "Move a dead durable action to the end of its server's outbox",
+    run: ({ definition, id }) => Effect.andThen(requireName(definition), OutboxAdmin.requeue(definition, id)),
+    report: (_, { id }) => `Requeued the durable action ${id}.`
+  }),
+  requeueAll: Operation.mutation("durableActions.requeueAll", {
+    ...onAll,
+    description: "Requeue the dead durable actions of a definition",
+    ownsTransactions: true,
+    run: ({ definition }) => Effect.andThen(requireNameFirst(definition), OutboxAdmin.requeueAll(definition)),
+    report: (count) => `Requeued ${plural(count, "durable action")}.`
+  }),
+  remove: Operation.mutation("durableActions.remove", {
+    ...onOne,
+    description: "Permanently remove a dead durable action",
+    confirm: ({ definition, id }) => `Permanently remove the durable action ${id} of ${definition}?`,
+    run: ({ definition, id }) => Effect.andThen(requireName(definition), OutboxAdmin.remove(definition, id)),
+    report: (_, { id }) => `Removed the durable action ${id}.`
+  }),
+  removeAll: Operation.mutation("durableActions.removeAll", {
+    ...onAll,
+    description: "Permanently remove the dead durable actions of a definition",
+    options: {
+      limit: Input.optional(
+        Input.fromRule(Options.integer(1, Number.MAX_SAFE_INTEGER), "integer", "Maximum number of actions to remove")
+      )
+    },
+    ownsTransactions: true,
+    confirm: ({ definition }) =>
+      Effect.as(requireName(definition), `Permanently remove the dead durable actions of ${definition}?`),
+    run: ({ definition, limit }) =>
+      Effect.andThen(requireNameFirst(definition), OutboxAdmin.removeAll(definition, { limit })),
+    report: (count) => `Removed ${plural(count, "durable action")}.`
+  })
+}
+
+const { counts, list, remove, removeAll, requeue, requeueAll } = OutboxAdmin
+const BY_CLASS = { counts, list, remove, removeAll, requeue, requeueAll }
+
+/** The functions of `Admin.durableActions`. Given a class instead of a name, they call the outbox directly. */
+export const durableActionAdmin = Record.map(
+  durableActionOperations,
+  ({ call }, verb) => (definition: unknown, second?: any) =>
+    typeof definition === "string" ? call(definition, second) : BY_CLASS[verb](definition, second)
+)

@@ -26,15 +26,16 @@ import { Tags } from "../../server/outbox/layout.ts"
 import { advanceOutbox, parseActionJobType } from "../../server/outbox/storage.ts"
 import { isIntact } from "../../table/table.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
+import { jobTypeOf } from "../../workflows/executions.ts"
 import type { InvalidOption, JobTypeLookupError } from "./errors.ts"
+import { formatAge } from "./format.ts"
+import * as Input from "./input.ts"
 import { requireJobType, suggestNames } from "./lookup.ts"
+import * as Operation from "./operation.ts"
 import * as Pagination from "./pagination.ts"
-import { type ElementRow, toElementRow } from "./problem.ts"
-
-/** Maximum and default number of job types in one page. */
-const MAX_TYPES_PER_PAGE = 1_000
-const DEFAULT_TYPES_PER_PAGE = 100
+import { type ElementRow, type Subject, toElementRow } from "./problem.ts"
+import { formatElement } from "./tupleSyntax.ts"
 
 /** Maximum and default number of schedules in one page. */
 export const MAX_SCHEDULES_PER_PAGE = 1_000
@@ -50,7 +51,7 @@ export interface JobTypeRow {
   /** For a durable action, `pending` includes the actions that wait behind earlier ones and are not jobs yet. */
   readonly counts: Listing.Counts
   /** The definition and the tag of a durable action, and the number of those waiting actions. */
-  readonly action?: { readonly server: string; readonly tag: string; readonly waiting: number }
+  readonly action?: { readonly definition: string; readonly tag: string; readonly waiting: number }
   /** The total number of attempts ever started. Sample it twice to compute a rate. */
   readonly runs: number
   readonly isPaused: boolean
@@ -71,30 +72,50 @@ export interface JobTypeRow {
  *
  * When the job of a durable action ends, the action's outbox advances, as it would with the definition.
  */
-const makeAdminModel = (type: Tuple.Element): JobTypeModel => {
+export const makeAdminModel = (type: Tuple.Element): JobTypeModel => {
   const owner = parseActionJobType(type)
   const onEnded = owner && advanceOutbox(owner.name, owner.tag)
   return { ...genericModel(type), maxRunning: Number.MAX_SAFE_INTEGER, onEnded }
 }
 
-export const validateJobType = (type: unknown): Effect.Effect<JobTypeModel, InvalidOption> => {
-  const packed = type === undefined ? undefined : Tuple.packResult([type as Tuple.Element])
-  if (packed === undefined || Result.isFailure(packed)) {
-    return Pagination.invalidOption("type", "must be a tuple element")
-  }
-  return packed.success.length > MAX_TYPE_BYTES
-    ? Pagination.invalidOption(
-      "type",
-      `has ${packed.success.length} bytes, which exceeds the limit of ${MAX_TYPE_BYTES} bytes`
-    )
-    : Effect.succeed(makeAdminModel(type as Tuple.Element))
+export const jobType = Input.fromValidator<Tuple.Element>(
+  (type) => {
+    const packed = type === undefined ? undefined : Tuple.packResult([type as Tuple.Element])
+    if (packed === undefined || Result.isFailure(packed)) return "must be a tuple element"
+    const { length } = packed.success
+    return length > MAX_TYPE_BYTES
+      ? `has ${length} bytes, which exceeds the limit of ${MAX_TYPE_BYTES} bytes`
+      : undefined
+  },
+  "element",
+  "Job type, such as mail, 7 or [\"mail\",\"de\"]"
+)
+
+export interface OfType {
+  readonly type: Tuple.Element
 }
 
-/** Validates a job type and runs an operation on its model. */
-export const withModel = <A, E, R>(
+/** The arguments and the target of an operation on all jobs of a type. */
+export const onType = {
+  arguments: { type: jobType },
+  target: ({ type }: OfType) => ({ job: { type, id: undefined } })
+}
+
+/** Returns the name of the workflow whose executions run as jobs of this type. */
+export const workflowOf = (type: Tuple.Element): string | undefined => {
+  const name = Array.isArray(type) ? type[1] : undefined
+  return typeof name === "string" && formatElement(jobTypeOf(name)) === formatElement(type) ? name : undefined
+}
+
+/** Returns the workflow, execution or definition that is named by a job type, or by the type and id of a job. */
+export const ownerOf = (
   type: Tuple.Element,
-  use: (model: JobTypeModel) => Effect.Effect<A, E | InvalidOption, R>
-): Effect.Effect<A, E | InvalidOption, R> => Effect.flatMap(validateJobType(type), use)
+  id?: Tuple.Element
+): Extract<Subject, { readonly _tag: "Definition" | "Workflow" | "Execution" }> | undefined => {
+  const [workflow, action] = [workflowOf(type), parseActionJobType(type)]
+  if (workflow === undefined) return action && { _tag: "Definition", definition: action.name }
+  return id === undefined ? { _tag: "Workflow", workflow } : { _tag: "Execution", workflow, id: String(id) }
+}
 
 /** Runs an operation on a type that exists, and adds suggestions to the error for a missing job or schedule. */
 export const withExistingType = <A, E>(
@@ -102,11 +123,10 @@ export const withExistingType = <A, E>(
   use: (model: JobTypeModel) => Effect.Effect<A, E | InvalidOption, Transaction>
 ): Effect.Effect<A, E | JobTypeLookupError, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) =>
-    withModel(type, (model) =>
-      Effect.andThen(
-        requireJobType(tx, type),
-        Effect.catch(use(model), (error) => Effect.flip(withSuggestions(tx, type, error)))
-      )))
+    Effect.andThen(
+      requireJobType(tx, type),
+      Effect.catch(use(makeAdminModel(type)), (error) => Effect.flip(withSuggestions(tx, type, error)))
+    ))
 
 const withSuggestions = Effect.fnUntraced(function*<E>(tx: Attempt, type: Tuple.Element, error: E) {
   const keys = getJobKeys(tx.prefix, type)
@@ -129,15 +149,15 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
   tx: Attempt,
   type: Tuple.Element
 ): Effect.fn.Return<JobTypeRow, InvalidOption, Transaction> {
-  const [counts, runs, isPaused, schedules, mask, oldestDueAt] = yield* withModel(type, (model) =>
-    Effect.all([
-      Listing.counts(model),
-      Listing.runs(model),
-      Settings.isPaused(model),
-      Schedules.in(tx.prefix, [type]).range(tx, { limit: MAX_SCHEDULES_PER_PAGE, snapshot: true }),
-      readJobManifest(tx, type),
-      readOldestDueAt(model)
-    ], { concurrency: "unbounded" }))
+  const model = makeAdminModel(type)
+  const [counts, runs, isPaused, schedules, mask, oldestDueAt] = yield* Effect.all([
+    Listing.counts(model),
+    Listing.runs(model),
+    Settings.isPaused(model),
+    Schedules.in(tx.prefix, [type]).range(tx, { limit: MAX_SCHEDULES_PER_PAGE, snapshot: true }),
+    readJobManifest(tx, type),
+    readOldestDueAt(model)
+  ], { concurrency: "unbounded" })
   const owner = parseActionJobType(type)
   const waiting = owner === undefined
     ? 0
@@ -145,7 +165,7 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
   return {
     type: toElementRow(type),
     counts: { ...counts, pending: counts.pending + waiting },
-    ...owner && { action: { server: sanitizeText(owner.name), tag: sanitizeText(owner.tag), waiting } },
+    ...owner && { action: { definition: sanitizeText(owner.name), tag: sanitizeText(owner.tag), waiting } },
     runs,
     isPaused,
     oldestDueAt,
@@ -166,13 +186,48 @@ const readOldestDueAt = (model: JobTypeModel) =>
     })
   })
 
-export const listJobTypes = Effect.fnUntraced(function*(
-  input?: Pagination.ListOptions
+const listJobTypes = Effect.fnUntraced(function*(
+  { cursor: start, limit }: { readonly limit: number; readonly cursor?: string | undefined }
 ): Effect.fn.Return<Page<JobTypeRow>, InvalidOption, Transaction> {
-  const options = yield* Pagination.validateOptions(input)
-  const limit = yield* Pagination.validateLimit(options.limit, DEFAULT_TYPES_PER_PAGE, MAX_TYPES_PER_PAGE)
   const tx = yield* CurrentAttempt
-  yield* Pagination.decodeCursorBytes(options.cursor)
-  const { cursor, items } = yield* readTypes(tx, { limit, cursor: options.cursor })
+  yield* Pagination.decodeCursorBytes(start)
+  const { cursor, items } = yield* readTypes(tx, { limit, cursor: start })
   return { items: yield* Effect.forEach(items, (type) => readJobTypeRow(tx, type), { concurrency: 8 }), cursor }
 })
+
+export const jobTypeOperations = {
+  types: Operation.list("jobs.types", {
+    description: "List job types with their numbers of jobs by state",
+    options: { type: Input.optional(Input.described(jobType, "Only this job type")) },
+    limit: { default: 100, max: 1_000 },
+    target: ({ type }) => type === undefined ? {} : onType.target({ type }),
+    run: ({ type, ...page }): Effect.Effect<Page<JobTypeRow>, JobTypeLookupError, Transaction> =>
+      type === undefined ? listJobTypes(page) : Effect.map(
+        withExistingType(type, () => withAttempt((tx) => readJobTypeRow(tx, type))),
+        (row) => ({ items: [row], cursor: undefined })
+      ),
+    reveals: ({ type }) => [{ _tag: "JobType", type }],
+    columns: ({ counts, isPaused, oldestDueAt, schedules, type }, now) => ({
+      TYPE: type,
+      PENDING: counts.pending,
+      RUNNING: counts.running,
+      FINISHED: counts.finished,
+      DEAD: counts.dead,
+      OVERDUE: oldestDueAt === undefined || oldestDueAt.epochMilliseconds > now ? "" : formatAge(oldestDueAt, now),
+      SCHEDULES: schedules,
+      STATUS: isPaused ? "paused" : "active"
+    })
+  }),
+  pause: Operation.mutation("jobs.pause", {
+    ...onType,
+    description: "Pause a job type, so that workers claim none of its jobs",
+    run: ({ type }) => withExistingType(type, Settings.pause),
+    report: (_, { type }) => `Paused ${formatElement(type)}.`
+  }),
+  resume: Operation.mutation("jobs.resume", {
+    ...onType,
+    description: "Resume a paused job type",
+    run: ({ type }) => withExistingType(type, Settings.resume),
+    report: (_, { type }) => `Resumed ${formatElement(type)}.`
+  })
+}

@@ -5,7 +5,6 @@ import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import type { Mask } from "../../encoding/redactionMask.ts"
 import { type InvalidId, JobNotFound } from "../../jobs/definition/errors.ts"
 import { type State, STATES } from "../../jobs/definition/layout.ts"
 import { checkId, getJobKeys, type JobScope, type JobTypeModel, withJobScope } from "../../jobs/definition/model.ts"
@@ -16,7 +15,6 @@ import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { readJobManifest } from "../../jobs/storage/manifest.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
 import { decodeRow, readData, type StoredJobRow } from "../../jobs/storage/row.ts"
-import * as Settings from "../../jobs/storage/settings.ts"
 import { requeueAction } from "../../server/outbox/admin.ts"
 import { parseActionJobType } from "../../server/outbox/storage.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
@@ -24,16 +22,16 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { JOB_TYPE_PREFIX } from "../../workflows/executions.ts"
 import { InvalidOption, type JobTypeLookupError } from "./errors.ts"
-import { withExistingType, withModel } from "./jobTypes.ts"
+import { firstLine, formatAgo } from "./format.ts"
+import * as Input from "./input.ts"
+import { jobType, jobTypeOperations, makeAdminModel, type OfType, onType, withExistingType } from "./jobTypes.ts"
+import * as Operation from "./operation.ts"
 import * as Pagination from "./pagination.ts"
-import { type ElementRow, toElementRow } from "./problem.ts"
-import { capLimit, type PageReader, type ScanPage, streamPages } from "./scan.ts"
+import { type ElementRow, plural, serverSubject, type Subject, toElementRow } from "./problem.ts"
+import type { ScanPage } from "./scan.ts"
 import type { ReadOptions } from "./serverDetail.ts"
-import { toTuidRow, type Tuid } from "./tupleSyntax.ts"
+import { formatElement, toTuidRow, type Tuid } from "./tupleSyntax.ts"
 import { decodeDisplayValue, type Value } from "./values.ts"
-
-/** Maximum number of jobs that `listAllJobs` reads per transaction. */
-const STREAM_PAGE_SIZE = 100
 
 /**
  * A job, as returned by `Admin.jobs.list` and `Admin.jobs.get`.
@@ -47,9 +45,9 @@ export interface JobRow extends Omit<Listing.ListedJob<unknown>, "id" | "data"> 
   readonly data: Value
   readonly concurrencyKey: ElementRow | undefined
   /** The server that requested the job, if it is a durable action. */
-  readonly action?: { readonly server: string; readonly tuid: Tuid; readonly tag: string }
+  readonly action?: { readonly definition: string; readonly tuid: Tuid; readonly tag: string }
   /** The recipient of the job's continuation, if it has one. */
-  readonly onEnd?: { readonly server: string; readonly tuid: ElementRow; readonly tag: string }
+  readonly onEnd?: { readonly definition: string; readonly tuid: Tuid; readonly tag: string }
 }
 
 /**
@@ -76,15 +74,24 @@ const runBulkOperation = (
 ): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
   Effect.andThen(
     Effect.flatMap(CurrentTenant, (tenant) => transact(tenant, withExistingType(type, () => Effect.void))),
-    withModel(type, use)
+    () => use(makeAdminModel(type))
   )
 
-const toAction = (type: Tuple.Element, { requester }: StoredJobRow): Pick<JobRow, "action"> => {
+/** Returns the server that requested a job, and the server that receives its outcome. */
+export const toJobServers = (type: Tuple.Element, { onEnd, requester }: StoredJobRow): JobServers => {
   const owner = parseActionJobType(type)
-  return owner === undefined || requester === undefined
-    ? {}
-    : { action: { server: sanitizeText(owner.name), tuid: toTuidRow(requester), tag: sanitizeText(owner.tag) } }
+  const toServer = ({ name, tag }: { readonly name: string; readonly tag: string }, tuid: Tuple.Tuple) => ({
+    definition: sanitizeText(name),
+    tuid: toTuidRow(tuid),
+    tag: sanitizeText(tag)
+  })
+  return {
+    ...owner && requester && { action: toServer(owner, requester) },
+    ...onEnd && { onEnd: toServer(onEnd, onEnd.tuid) }
+  }
 }
+
+type JobServers = Pick<JobRow, "action" | "onEnd">
 
 const toJobRow = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow, data: Value): JobRow => ({
   type: toElementRow(type),
@@ -93,74 +100,41 @@ const toJobRow = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow, dat
   ...Listing.toJobStatus(row),
   error: sanitizeText(row.error),
   concurrencyKey: row.concurrencyKey === undefined ? undefined : toElementRow(row.concurrencyKey),
-  ...toAction(type, row),
-  ...row.onEnd && {
-    onEnd: {
-      server: sanitizeText(row.onEnd.name),
-      tuid: toElementRow(row.onEnd.tuid),
-      tag: sanitizeText(row.onEnd.tag)
-    }
-  }
+  ...toJobServers(type, row)
 })
 
-const toDisplayOptions = (mask: Mask | undefined, { values }: ReadOptions) => ({ mask, values: values === true })
+interface Job extends OfType {
+  readonly id: Tuple.Element
+}
 
-export const listJobs = Effect.fnUntraced(function*(
-  type: Tuple.Element,
-  input?: JobListOptions
-): Effect.fn.Return<ScanPage<JobRow>, JobTypeLookupError, Transaction> {
-  const options = yield* Pagination.validateOptions(input)
-  if (options.state !== undefined && !STATES.includes(options.state)) {
-    return yield* Pagination.invalidOption("state", `must be one of ${STATES.join(", ")}`)
-  }
-  const tx = yield* CurrentAttempt
-  const { cursor, limit } = options
-  return yield* withExistingType(type, (model) =>
-    Effect.gen(function*() {
-      const mask = yield* readJobManifest(tx, type)
-      const { scanned, cursor: next, rows } = yield* Listing.readPage(model, { state: options.state, limit, cursor })
-      return {
-        scanned,
-        cursor: next,
-        items: rows.map(({ data, id, row }) =>
-          toJobRow(type, id, row, decodeDisplayValue(data, toDisplayOptions(mask, options)))
-        )
-      }
-    }))
-})
+const listJobs = (
+  { cursor, limit, state, type, values }: OfType & Listing.ListOptions & { readonly values: boolean }
+) =>
+  withExistingType(
+    type,
+    Effect.fnUntraced(function*(model): Effect.fn.Return<ScanPage<JobRow>, InvalidOption, Transaction> {
+      const mask = yield* readJobManifest(yield* CurrentAttempt, type)
+      const { cursor: next, rows, scanned } = yield* Listing.readPage(model, { state, limit, cursor })
+      const items = rows.map(({ data, id, row }) => toJobRow(type, id, row, decodeDisplayValue(data, { mask, values })))
+      return { scanned, cursor: next, items }
+    })
+  )
 
-/** Adapts `listJobs` for a scan over several transactions. */
-export const jobPageReader =
-  (type: Tuple.Element, input?: JobListOptions): PageReader<JobRow, JobTypeLookupError> => (limit, cursor) =>
-    listJobs(type, { ...input, limit: capLimit(input?.limit, limit), cursor: cursor ?? input?.cursor })
-
-export const listAllJobs = (type: Tuple.Element, input?: JobListOptions) =>
-  streamPages(STREAM_PAGE_SIZE, jobPageReader(type, input))
-
-export const getJob = Effect.fnUntraced(function*(
-  type: Tuple.Element,
-  id: Tuple.Element,
-  input?: ReadOptions
-): Effect.fn.Return<JobRow, JobTypeLookupError | InvalidId | JobNotFound, Transaction> {
-  const options = yield* Pagination.validateOptions(input)
-  const tx = yield* CurrentAttempt
-  return yield* withExistingType(type, (model) =>
-    Effect.gen(function*() {
+const getJob = ({ id, type, values }: Job & { readonly values: boolean }) =>
+  withExistingType(
+    type,
+    Effect.fnUntraced(function*(model) {
       yield* checkId(model, id)
+      const tx = yield* CurrentAttempt
       const keys = getJobKeys(tx.prefix, type)
       const bytes = yield* tx.get(keys.job(id), true)
       if (bytes === undefined) return yield* new JobNotFound({ type, id })
       const row = decodeRow(bytes)
       if (row === undefined) return yield* new InvalidOption({ option: "id", problem: DAMAGED_JOB_PROBLEM })
       const { data } = yield* readData(tx, keys, id, row)
-      return toJobRow(
-        type,
-        id,
-        row,
-        decodeDisplayValue(data, toDisplayOptions(yield* readJobManifest(tx, type), options))
-      )
-    }))
-})
+      return toJobRow(type, id, row, decodeDisplayValue(data, { mask: yield* readJobManifest(tx, type), values }))
+    })
+  )
 
 const DAMAGED_JOB_PROBLEM = "refers to a job whose stored row is damaged. Remove the job"
 
@@ -182,9 +156,8 @@ const resubmit = (model: JobTypeModel, id: Tuple.Element) =>
     return yield* Operations.resubmit(model, id, isDelayed ? { scheduledAt: tx.timeMillis } : {})
   })
 
-export const requeueJob = (
-  type: Tuple.Element,
-  id: Tuple.Element
+const requeueJob = (
+  { id, type }: Job
 ): Effect.Effect<State, JobTypeLookupError | InvalidId | JobNotFound, Transaction> =>
   withExistingType(type, (model) =>
     Effect.catchTags(resubmit(model, id), {
@@ -204,10 +177,7 @@ const rejectWorkflowType = (type: Tuple.Element): Effect.Effect<void, InvalidOpt
 const WORKFLOW_JOB_PROBLEM = "belongs to a workflow, whose executions need their jobs. " +
   "Interrupt or remove an execution with `effect-dgen workflows interrupt` or Admin.workflows"
 
-export const removeJob = (
-  type: Tuple.Element,
-  id: Tuple.Element
-): Effect.Effect<void, JobTypeLookupError | InvalidId | JobNotFound, Transaction> =>
+const removeJob = ({ id, type }: Job) =>
   withExistingType(type, (model) =>
     Effect.gen(function*() {
       yield* checkId(model, id)
@@ -232,20 +202,119 @@ export interface BulkJobOptions {
   readonly onProgress?: ((count: number) => void) | undefined
 }
 
-export const requeueJobs = (
-  type: Tuple.Element,
-  options: BulkJobOptions = {}
-): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
-  runBulkOperation(type, (model) => Bulk.requeueAll(model, options, outboxRequeueFor(type)))
+const toBulkOptions = ({ onProgress, state }: Input.Decoded<typeof BULK_OPTIONS>): BulkJobOptions =>
+  state === undefined ? { onProgress } : { onProgress, state }
 
-export const removeJobs = (
-  type: Tuple.Element,
-  options: BulkJobOptions = {}
-): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
-  runBulkOperation(type, (model) => Effect.andThen(rejectWorkflowType(type), Bulk.removeAll(model, options)))
+/** A job belongs to the server that requested it, and to the server that receives its outcome. */
+export const jobSubjects = (
+  { action, id, onEnd, type }: JobServers & Pick<JobRow, "type" | "id">
+): ReadonlyArray<Subject> => [
+  { _tag: "Job", type, id },
+  ...[action, onEnd].flatMap((server) => server === undefined ? [] : [serverSubject(server.definition, server.tuid)])
+]
 
-export const pause = (type: Tuple.Element): Effect.Effect<void, JobTypeLookupError, Transaction> =>
-  withExistingType(type, Settings.pause)
+/** The start of the error of a job whose parent did not finish. The error of a dead parent follows it. */
+const PARENT_FAILURE = /^parent job (.+?) of type (.+?) (?:is dead: |was removed$)/s
 
-export const resume = (type: Tuple.Element): Effect.Effect<void, JobTypeLookupError, Transaction> =>
-  withExistingType(type, Settings.resume)
+/** Ends the error of a job before the first parent that the viewer may not read, or that cannot be identified. */
+export const withoutDeniedParents = Effect.fnUntraced(function*(error: string, mayRead: Operation.MayRead) {
+  for (let rest = error; rest.startsWith("parent job ");) {
+    const [link, id = "", type = ""] = PARENT_FAILURE.exec(rest) ?? []
+    const parent = { _tag: "Job", type: { text: type, json: undefined }, id: { text: id, json: undefined } } as const
+    if (link === undefined || !(yield* mayRead(parent))) {
+      return `${error.slice(0, -rest.length)}a parent job did not finish`
+    }
+    rest = rest.slice(link.length)
+  }
+  return error
+})
+
+const disclosure = {
+  reveals: jobSubjects,
+  redact: (row: JobRow, mayRead: Operation.MayRead) =>
+    Effect.map(withoutDeniedParents(row.error, mayRead), (error): JobRow => ({ ...row, error }))
+}
+
+export const jobState = Input.oneOf(STATES, "Only jobs in this state")
+
+const BULK_OPTIONS = { state: Input.filter(jobState), onProgress: Input.onProgress }
+
+/** `checkId` does the rest of the validation, and fails with `InvalidId`. */
+const jobId = Input.fromValidator<Tuple.Element>(
+  (id) => id === undefined ? "is required" : undefined,
+  "element",
+  "Id of a job"
+)
+
+const onOne = {
+  arguments: { type: jobType, id: jobId },
+  target: ({ id, type }: Job) => ({ job: { type, id } })
+}
+
+export const jobOperations = {
+  ...jobTypeOperations,
+  list: Operation.list("jobs.list", {
+    ...onType,
+    description: "List the jobs of a type",
+    options: { state: Input.optional(jobState), values: Input.values },
+    limit: { default: 100, max: Listing.PAGE_LIMIT },
+    run: listJobs,
+    ...disclosure,
+    columns: ({ action, ...job }, now) => ({
+      ID: job.id,
+      ...action && { SERVER: `${action.definition} ${action.tuid.text}` },
+      STATE: job.state,
+      ATTEMPTS: job.attempts,
+      DUE: job.scheduledAt,
+      ENDED: formatAgo(job.endedAt, now),
+      ERROR: firstLine(job.error),
+      DATA: job.data
+    })
+  }),
+  get: Operation.query("jobs.get", {
+    ...onOne,
+    description: "Show one job",
+    options: { values: Input.values },
+    run: getJob,
+    ...disclosure
+  }),
+  requeue: Operation.mutation("jobs.requeue", {
+    ...onOne,
+    description: "Run a job again, or run a pending job now",
+    run: requeueJob,
+    report: (_, { id }) => `Requeued the job ${formatElement(id)}.`
+  }),
+  requeueAll: Operation.mutation("jobs.requeueAll", {
+    ...onType,
+    description: "Requeue the dead jobs of a type, or with --state its finished jobs",
+    options: BULK_OPTIONS,
+    ownsTransactions: true,
+    run: ({ type, ...options }) =>
+      runBulkOperation(type, (model) => Bulk.requeueAll(model, toBulkOptions(options), outboxRequeueFor(type))),
+    report: (count) => `Requeued ${plural(count, "job")}.`
+  }),
+  remove: Operation.mutation("jobs.remove", {
+    ...onOne,
+    description: "Permanently remove a job in any state, even while it runs",
+    confirm: ({ id, type }) => `Permanently remove job ${formatElement(id)} of type ${formatElement(type)}?`,
+    run: removeJob,
+    report: (_, { id }) => `Removed the job ${formatElement(id)}.`
+  }),
+  removeAll: Operation.mutation("jobs.removeAll", {
+    ...onType,
+    description: "Permanently remove all jobs of a type, or those in one state",
+    options: BULK_OPTIONS,
+    ownsTransactions: true,
+    confirm: ({ state, type }) =>
+      Effect.as(
+        withExistingType(type, () => rejectWorkflowType(type)),
+        `Permanently remove all ${state === undefined ? "" : `${state} `}jobs of type ${formatElement(type)}?`
+      ),
+    run: ({ type, ...options }) =>
+      runBulkOperation(
+        type,
+        (model) => Effect.andThen(rejectWorkflowType(type), Bulk.removeAll(model, toBulkOptions(options)))
+      ),
+    report: (count) => `Removed ${plural(count, "job")}.`
+  })
+}

@@ -87,6 +87,7 @@ export type Subject =
   | { readonly _tag: "Projection"; readonly definition: string; readonly name: string }
   | { readonly _tag: "JobType"; readonly type: ElementRow }
   | { readonly _tag: "Job"; readonly type: ElementRow; readonly id: ElementRow }
+  | { readonly _tag: "Schedule"; readonly type: ElementRow; readonly name: string }
   | { readonly _tag: "Workflow"; readonly workflow: string }
   | { readonly _tag: "Execution"; readonly workflow: string; readonly id: string }
 
@@ -107,6 +108,8 @@ export const formatSubject = (subject: Subject): string => {
       return `jobs of type ${subject.type.text}`
     case "Job":
       return `job ${subject.id.text} of type ${subject.type.text}`
+    case "Schedule":
+      return `schedule ${subject.name} of job type ${subject.type.text}`
     case "Workflow":
       return `workflow ${subject.workflow}`
     case "Execution":

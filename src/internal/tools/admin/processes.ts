@@ -15,12 +15,15 @@ import { CurrentTenant, type Tenant, type TenantRuntime } from "../../tenant/ser
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { jobTypeOf } from "../../workflows/executions.ts"
 import type { InvalidOption } from "./errors.ts"
+import { formatAge } from "./format.ts"
+import { type JobRow, jobSubjects, toJobServers } from "./jobs.ts"
+import { workflowOf } from "./jobTypes.ts"
 import { type ProcessRef, readRegistryFrom, type RegisteredProcess, type Registry } from "./liveness.ts"
 import { readManifest } from "./lookup.ts"
+import * as Operation from "./operation.ts"
 import * as Pagination from "./pagination.ts"
-import { type ElementRow, toElementRow } from "./problem.ts"
+import { type ElementRow, serverSubject, type Subject, toElementRow } from "./problem.ts"
 import { collectPages, readAdaptively } from "./scan.ts"
 import { serverPageReader } from "./serverList.ts"
 import { formatElement, type Tuid } from "./tupleSyntax.ts"
@@ -49,10 +52,10 @@ export interface ProcessRow extends ProcessRef {
   >
   /** The servers whose lock it holds, and the tag of the message that acquired each. */
   readonly locks: ReadonlyArray<
-    { readonly server: string; readonly tuid: Tuid; readonly tag: string; readonly since: DateTime.Utc }
+    { readonly definition: string; readonly tuid: Tuid; readonly tag: string; readonly acquiredAt: DateTime.Utc }
   >
   /** The running jobs whose lease it holds. */
-  readonly leases: ReadonlyArray<{ readonly type: ElementRow; readonly id: ElementRow }>
+  readonly leases: ReadonlyArray<Pick<JobRow, "type" | "id" | "action" | "onEnd">>
   /** Whether `locks` or `leases` may be incomplete, because the bounded search for them ended early. */
   readonly isTruncated: boolean
 }
@@ -74,12 +77,6 @@ export interface ProcessAdmin {
 /** Bounds of the search for the locks of one definition. */
 const LOCK_SEARCH = { limit: Infinity, scanLimit: 5_000, timeLimitMillis: 3_000, cursor: undefined }
 
-/** Returns the name of the workflow whose executions are jobs of this type. */
-export const workflowOf = (type: Tuple.Element): string | undefined => {
-  const name = Array.isArray(type) ? type[1] : undefined
-  return typeof name === "string" && formatElement(jobTypeOf(name)) === formatElement(type) ? name : undefined
-}
-
 /** Returns the remaining elements of a process's roles of one kind. */
 const rolesOf = ({ roles }: RegisteredProcess, kind: string): ReadonlyArray<Tuple.Tuple> =>
   [...roles.values()].flatMap(([first, ...rest]) => first === kind && rest.length > 0 ? [rest] : [])
@@ -95,7 +92,9 @@ const readLocks = Effect.fnUntraced(function*(tenant: TenantRuntime, server: str
     Effect.catchTag(["InvalidOption", "NameNotFound"], () => Effect.succeed({ items: [], cursor: undefined }))
   )
   const held = items.flatMap(({ lock, tuid }) =>
-    lock === undefined ? [] : [{ owner: lock.process?.id, item: { server, tuid, tag: lock.tag, since: lock.since } }]
+    lock === undefined
+      ? []
+      : [{ owner: lock.process?.id, item: { definition: server, tuid, tag: lock.tag, acquiredAt: lock.since } }]
   )
   return { held, isTruncated: cursor !== undefined }
 })
@@ -105,7 +104,7 @@ const readLeases = (tenant: TenantRuntime, registry: Registry, type: Tuple.Eleme
   return Effect.map(readAdaptively(tenant, new BatchSize(Listing.PAGE_LIMIT), readPage), ({ cursor, rows }) => ({
     held: rows.map(({ id, row }) => ({
       owner: registry.findOwner(Bytes.toHex(row.token!), Infinity, ["worker", type])?.id,
-      item: { type: toElementRow(type), id: toElementRow(id) }
+      item: { type: toElementRow(type), id: toElementRow(id), ...toJobServers(type, row) }
     })),
     isTruncated: cursor !== undefined
   }))
@@ -129,9 +128,7 @@ interface Holdings<A> {
 const heldBy = <A>(holdings: ReadonlyArray<Holdings<A>>, { id }: ProcessRef): ReadonlyArray<A> =>
   holdings.flatMap(({ held }) => held.flatMap(({ item, owner }) => owner === id ? [item] : []))
 
-const list: ProcessAdmin["list"] = Effect.fnUntraced(function*(input) {
-  const options = yield* Pagination.validateOptions(input)
-  const limit = yield* Pagination.validateLimit(options.limit, 100, 1_000)
+const list = Effect.fnUntraced(function*({ limit, ...options }: Pagination.ListOptions & { readonly limit: number }) {
   const tenant = yield* CurrentTenant
   const prefix = registryPrefix(tenant.prefix)
   const from = yield* Pagination.decodeCursor(Tuple.range([], prefix), prefix, options.cursor)
@@ -167,4 +164,48 @@ const list: ProcessAdmin["list"] = Effect.fnUntraced(function*(input) {
   return { items, cursor: next && Pagination.encodeCursor(next, prefix) }
 })
 
-export const processAdmin: ProcessAdmin = { list }
+/** What a process runs or holds is listed only if the viewer may read it. */
+const redact = Effect.fnUntraced(function*(row: ProcessRow, mayRead: Operation.MayRead): Effect.fn.Return<ProcessRow> {
+  const visible = <A>(items: ReadonlyArray<A>, toSubject: (item: A) => Subject) =>
+    Effect.filter(items, (item) => mayRead(toSubject(item)))
+  return {
+    ...row,
+    hosts: yield* visible(row.hosts, (definition) => ({ _tag: "Definition", definition })),
+    started: yield* visible(row.started, (definition) => ({ _tag: "Definition", definition })),
+    jobTypes: yield* visible(row.jobTypes, (type) => ({ _tag: "JobType", type })),
+    workflows: yield* visible(row.workflows, (workflow) => ({ _tag: "Workflow", workflow })),
+    projections: yield* visible(row.projections, ({ definition, name }) => ({ _tag: "Projection", definition, name })),
+    locks: yield* visible(row.locks, ({ definition, tuid }) => serverSubject(definition, tuid)),
+    leases: yield* Operation.disclose({ reveals: jobSubjects }, undefined, mayRead)(row.leases)
+  }
+})
+
+export const processOperations = {
+  list: Operation.list("processes.list", {
+    description: "List the processes, with what they run and the locks and leases that they hold",
+    limit: { default: 100, max: 1_000 },
+    ownsTransactions: true,
+    target: () => ({}),
+    run: list,
+    reveals: Operation.onlyTarget,
+    redact,
+    columns: (row, now) => ({
+      process: `${row.name}  ${row.isAlive ? "alive" : "NOT ALIVE"}, started ${formatAge(row.startedAt, now)} ago, ` +
+        `last heartbeat ${formatAge(row.heartbeatAt, now)} ago`,
+      hosts: row.hosts.join(", "),
+      started: row.started.join(", "),
+      jobs: row.jobTypes.map(({ text }) => text).join(", "),
+      workflows: row.workflows.join(", "),
+      projections: row.projections
+        .map(({ definition, isActive, name }) => `${name} of ${definition} (${isActive ? "active" : "standby"})`)
+        .join(", "),
+      locks: row.locks
+        .map((lock) => `${lock.definition} ${lock.tuid.text}: ${lock.tag}, for ${formatAge(lock.acquiredAt, now)}`)
+        .join("\n"),
+      leases: Array.from(
+        Map.groupBy(row.leases, ({ type }) => type.text),
+        ([type, leases]) => `${type}: ${leases.map(({ id }) => id.text).join(", ")}`
+      ).join("\n")
+    })
+  })
+}

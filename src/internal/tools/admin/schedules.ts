@@ -5,15 +5,19 @@ import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { Page } from "../../encoding/page.ts"
 import type { ScheduleNotFound } from "../../jobs/definition/errors.ts"
-import { type JobTypeModel } from "../../jobs/definition/model.ts"
+import type { JobTypeModel } from "../../jobs/definition/model.ts"
 import * as ScheduleAdmin from "../../jobs/schedules/admin.ts"
 import { Schedules } from "../../jobs/schedules/row.ts"
+import { readTypes } from "../../jobs/storage/typeFamilies.ts"
 import { isIntact } from "../../table/table.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, JobTypeLookupError } from "./errors.ts"
-import { MAX_SCHEDULES_PER_PAGE, withExistingType } from "./jobTypes.ts"
+import * as Input from "./input.ts"
+import { jobType, MAX_SCHEDULES_PER_PAGE, type OfType, withExistingType } from "./jobTypes.ts"
+import * as Operation from "./operation.ts"
 import * as Pagination from "./pagination.ts"
 import { type ElementRow, toElementRow } from "./problem.ts"
+import { formatElement } from "./tupleSyntax.ts"
 import { toOptionalDateTime } from "./values.ts"
 
 /**
@@ -31,44 +35,111 @@ export interface ScheduleRow {
   readonly timeZone: string
   readonly isPaused: boolean
   /** The last occurrence that was processed, or `undefined` before the first one. */
-  readonly lastOccurrence: DateTime.Utc | undefined
+  readonly lastOccurrenceAt: DateTime.Utc | undefined
   /** The next occurrence, or `undefined` while paused. A time in the past means that no process runs the schedule. */
-  readonly nextOccurrence: DateTime.Utc | undefined
+  readonly nextOccurrenceAt: DateTime.Utc | undefined
 }
 
-export const listSchedules = Effect.fnUntraced(function*(
-  type: Tuple.Element,
-  input?: Pagination.ListOptions
-): Effect.fn.Return<Page<ScheduleRow>, JobTypeLookupError, Transaction> {
-  const options = yield* Pagination.validateOptions(input)
-  const limit = yield* Pagination.validateLimit(options.limit, MAX_SCHEDULES_PER_PAGE, MAX_SCHEDULES_PER_PAGE)
+type SchedulePage = Effect.fn.Return<Page<ScheduleRow>, JobTypeLookupError, Transaction>
+
+const readOfType = Effect.fnUntraced(function*(type: Tuple.Element, limit: number, start?: string): SchedulePage {
   const tx = yield* CurrentAttempt
-  return yield* withExistingType(type, () =>
-    Effect.gen(function*() {
-      yield* Pagination.decodeCursorBytes(options.cursor)
-      const { cursor, items } = yield* Schedules.in(tx.prefix, [type]).page(tx, { cursor: options.cursor, limit })
-      return {
-        items: items.filter(isIntact).map(({ key: [name], value: row }): ScheduleRow => ({
-          type: toElementRow(type),
-          name,
-          cron: row.expression,
-          timeZone: row.timeZone,
-          isPaused: row.isPaused,
-          lastOccurrence: toOptionalDateTime(row.lastMillis),
-          nextOccurrence: row.isPaused ? undefined : toOptionalDateTime(row.nextMillis)
-        })),
-        cursor
-      }
-    }))
+  yield* Pagination.decodeCursorBytes(start)
+  const { cursor, items } = yield* Schedules.in(tx.prefix, [type]).page(tx, { cursor: start, limit })
+  return {
+    items: items.filter(isIntact).map(({ key: [name], value: row }) => ({
+      type: toElementRow(type),
+      name,
+      cron: row.expression,
+      timeZone: row.timeZone,
+      isPaused: row.isPaused,
+      lastOccurrenceAt: toOptionalDateTime(row.lastMillis),
+      nextOccurrenceAt: row.isPaused ? undefined : toOptionalDateTime(row.nextMillis)
+    })),
+    cursor
+  }
 })
 
-const scheduleOperation =
-  <A>(use: (model: JobTypeModel, name: string) => Effect.Effect<A, ScheduleNotFound | InvalidOption, Transaction>) =>
-  (type: Tuple.Element, name: string): Effect.Effect<A, ScheduleNotFound | JobTypeLookupError, Transaction> =>
-    withExistingType(type, (model) => use(model, name))
+/** Maximum number of job types whose schedules one transaction reads. */
+const MAX_TYPES_PER_PAGE = 25
 
-export const pauseSchedule = scheduleOperation(ScheduleAdmin.pause)
-export const resumeSchedule = scheduleOperation(ScheduleAdmin.resume)
-export const resetSchedule = scheduleOperation(ScheduleAdmin.reset)
-export const removeSchedule = scheduleOperation(ScheduleAdmin.remove)
-export const runSchedule = scheduleOperation(ScheduleAdmin.run)
+/** The cursor is that of the list of job types, followed by a period and that of the type's own schedules. */
+const readOfAllTypes = Effect.fnUntraced(function*(limit: number, start: string = "."): SchedulePage {
+  let [position, within] = start.split(".").map((part) => part || undefined)
+  yield* Pagination.decodeCursorBytes(position)
+  const items: Array<ScheduleRow> = []
+  for (let count = 0; count < MAX_TYPES_PER_PAGE && items.length < limit; count++) {
+    const types: Page<Tuple.Element> = yield* readTypes(yield* CurrentAttempt, { limit: 1, cursor: position })
+    for (const type of types.items) {
+      const page = yield* readOfType(type, limit - items.length, within)
+      items.push(...page.items)
+      if (page.cursor !== undefined) return { items, cursor: `${position ?? ""}.${page.cursor}` }
+    }
+    if (types.cursor === undefined) return { items, cursor: undefined }
+    position = types.cursor
+    within = undefined
+  }
+  return { items, cursor: `${position}.` }
+})
+
+interface Schedule extends OfType {
+  readonly name: string
+}
+
+const formatSchedule = ({ name, type }: Schedule): string =>
+  `schedule ${formatElement(name)} of job type ${formatElement(type)}`
+
+/** The fields of a mutation of one schedule. */
+const onOne = <A>(
+  use: (model: JobTypeModel, name: string) => Effect.Effect<A, ScheduleNotFound | InvalidOption, Transaction>,
+  pastTense: string
+) => ({
+  arguments: { type: jobType, name: Input.text("Name of the schedule") },
+  target: ({ name, type }: Schedule) => ({ job: { type, id: undefined }, schedule: name }),
+  run: ({ name, type }: Schedule) => withExistingType(type, (model) => use(model, name)),
+  report: (_: A, { name }: Schedule) => `${pastTense} the schedule ${name}.`
+})
+
+export const scheduleOperations = {
+  list: Operation.list("schedules.list", {
+    description: "List the schedules of one job type, or of all types",
+    arguments: { type: Input.optional(jobType) },
+    limit: { default: MAX_SCHEDULES_PER_PAGE, max: MAX_SCHEDULES_PER_PAGE },
+    target: ({ type }) => type === undefined ? {} : { job: { type, id: undefined } },
+    run: ({ cursor, limit, type }) =>
+      type === undefined
+        ? readOfAllTypes(limit, cursor)
+        : withExistingType(type, () => readOfType(type, limit, cursor)),
+    reveals: ({ name, type }) => [{ _tag: "Schedule", type, name }],
+    columns: (row) => ({
+      TYPE: row.type,
+      NAME: row.name,
+      CRON: row.cron,
+      ZONE: row.timeZone,
+      LAST: row.lastOccurrenceAt,
+      NEXT: row.isPaused ? "paused" : row.nextOccurrenceAt
+    })
+  }),
+  pause: Operation.mutation("schedules.pause", {
+    ...onOne(ScheduleAdmin.pause, "Paused"),
+    description: "Pause a schedule, so that it adds no jobs"
+  }),
+  resume: Operation.mutation("schedules.resume", {
+    ...onOne(ScheduleAdmin.resume, "Resumed"),
+    description: "Resume a paused schedule from its next occurrence"
+  }),
+  reset: Operation.mutation("schedules.reset", {
+    ...onOne(ScheduleAdmin.reset, "Reset"),
+    description: "Restart a schedule from the current time",
+    confirm: (schedule) => `Reset ${formatSchedule(schedule)}, and drop its missed occurrences and requested runs?`
+  }),
+  remove: Operation.mutation("schedules.remove", {
+    ...onOne(ScheduleAdmin.remove, "Removed"),
+    description: "Remove a schedule but not its jobs",
+    confirm: (schedule) => `Remove ${formatSchedule(schedule)}?`
+  }),
+  run: Operation.mutation("schedules.run", {
+    ...onOne(ScheduleAdmin.run, "Requested a run of"),
+    description: "Request an immediate run of a schedule"
+  })
+}

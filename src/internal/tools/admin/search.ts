@@ -9,16 +9,17 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
-import { JobRows } from "../../jobs/storage/row.ts"
+import { decodeRow, JobRows } from "../../jobs/storage/row.ts"
 import { readTypes } from "../../jobs/storage/typeFamilies.ts"
 import { Heads } from "../../server/outbox/layout.ts"
 import { serversPrefix } from "../../server/storage/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import { workflowsPrefix } from "../../workflows/layout.ts"
-import type { MayRead } from "./operation.ts"
+import { jobSubjects, toJobServers } from "./jobs.ts"
+import { workflowOf } from "./jobTypes.ts"
+import { disclose, type MayRead } from "./operation.ts"
 import { formatSubject, type Subject, toElementRow } from "./problem.ts"
-import { workflowOf } from "./processes.ts"
 import { readDefinitionNames } from "./serverScan.ts"
 import { parseElement, parseElementArgument, toTuidRow } from "./tupleSyntax.ts"
 
@@ -47,6 +48,8 @@ interface Source {
   /** The ids to look for, each as a whole and as a prefix. */
   readonly ids: ReadonlyArray<Tuple.Element>
   readonly toMatch: (id: Tuple.Element) => Match | undefined
+  /** The objects that a match reveals, given its stored value. Default: only the match itself. */
+  readonly reveals?: (id: Tuple.Element, value: Uint8Array) => ReadonlyArray<Subject>
 }
 
 /** Returns the ids that a text can mean: the element that it spells, and the text itself. */
@@ -70,17 +73,25 @@ const prefixRange = (id: Tuple.Element, parent: Uint8Array): Tuple.KeyRange => {
 
 /** Reads up to `limit` ids that start with `id`, and skips the other keys of each. */
 const readMatches = Effect.fnUntraced(
-  function*(tx: Attempt, { parent, toMatch }: Source, id: Tuple.Element, limit: number, from?: Uint8Array) {
+  function*(tx: Attempt, { parent, reveals, toMatch }: Source, id: Tuple.Element, limit: number, from?: Uint8Array) {
     const exact = Tuple.pack([id], parent)
     const { begin, end } = prefixRange(id, parent)
-    const found: Array<{ readonly match: Match; readonly isExact: boolean }> = []
+    const found: Array<
+      { readonly match: Match; readonly isExact: boolean; readonly subjects: ReadonlyArray<Subject> }
+    > = []
     let position = from ?? begin
     for (let step = 0; step < limit; step++) {
       const [row] = yield* tx.getRange(position, end, { limit: 1, snapshot: true })
       if (row === undefined) return { found, next: undefined }
       const [element] = unpackOrEmpty(row.key, parent)
       const match = element === undefined ? undefined : toMatch(element)
-      if (match !== undefined) found.push({ match, isExact: Ranges.inSubtree(row.key, exact) })
+      if (match !== undefined) {
+        found.push({
+          match,
+          isExact: Ranges.inSubtree(row.key, exact),
+          subjects: reveals?.(element!, row.value) ?? [match]
+        })
+      }
       position = element === undefined ? Bytes.keyAfter(row.key) : Ranges.endOf(Tuple.pack([element], parent))
     }
     return { found, next: position }
@@ -103,7 +114,11 @@ const jobSource = (tx: Attempt, type: Tuple.Element, ids: ReadonlyArray<Tuple.El
     ? {
       parent: JobRows.in(tx.prefix, [type]).prefix,
       ids,
-      toMatch: (id) => ({ _tag: "Job", type: toElementRow(type), id: toElementRow(id) })
+      toMatch: (id) => ({ _tag: "Job", type: toElementRow(type), id: toElementRow(id) }),
+      reveals: (id, value) => {
+        const row = decodeRow(value)
+        return jobSubjects({ type: toElementRow(type), id: toElementRow(id), ...row && toJobServers(type, row) })
+      }
     }
     : {
       parent: Tuple.pack([workflow, "state"], workflowsPrefix(tx.prefix)),
@@ -147,11 +162,14 @@ export const findMatches = Effect.fnUntraced(function*<E, R>(
   let denied = 0
   /** Adds the visible matches, and returns whether any was denied. */
   const add = (found: typeof exact) =>
-    Effect.map(Effect.filter(found, ({ match }) => mayRead(match)), (visible) => {
-      for (const { match } of visible) matches.set(formatSubject(match), match)
-      denied += found.length - visible.length
-      return visible.length < found.length
-    })
+    Effect.map(
+      disclose({ reveals: ({ subjects }: typeof found[number]) => subjects }, undefined, mayRead)(found),
+      (visible) => {
+        for (const { match } of visible) matches.set(formatSubject(match), match)
+        denied += found.length - visible.length
+        return visible.length < found.length
+      }
+    )
   const isDone = () => matches.size > limit || denied >= MAX_DENIED
   yield* add(exact)
   for (const { id, source } of ranges) {

@@ -164,7 +164,8 @@ const abandonedLock: Rule = ({ lock, nowMillis }) => {
     _tag: "abandonedLock",
     description: `The lock of "${lock.tag}" ${isExpired ? "has expired" : `belongs to ${owner}`}.`,
     since: isExpired ? lock.expiresAt : lock.since,
-    remedy: "Run `servers unlock` to requeue its message, and check with `processes` that a process runs the server."
+    remedy:
+      "Run `servers unlock` to requeue its message, and check with `processes list` that a process runs the server."
   }
 }
 
@@ -183,7 +184,7 @@ const noHost: Rule = ({ head, hosted, isUnattended, lock }) =>
     _tag: "noHost",
     description: "The server has messages, but no live process hosts its definition.",
     since: head?.sentAt ?? lock?.since,
-    remedy: "Start a process that provides the definition's layerHost. `processes` shows what each process runs."
+    remedy: "Start a process that provides the definition's layerHost. `processes list` shows what each process runs."
   }
 
 const blockedActions: Rule = (facts) => {
@@ -193,15 +194,18 @@ const blockedActions: Rule = (facts) => {
   const hasFailed = row !== undefined && row.error !== ""
   if (row !== undefined && !hasFailed && !isOld(facts, dueAt)) return undefined
   const [status, remedy] = row === undefined
-    ? ["has a missing or damaged job", "Run `tenants check`. To skip the action, run `remove-job`."]
+    ? ["has a missing or damaged job", "Run `tenants check`. To skip the action, run `jobs remove`."]
     : hasFailed
     ? [
       `has failed after ${plural(row.attempts, "attempt")}`,
-      "Fix the cause, then run `requeue-job` to retry it now. To skip the action, run `remove-job`."
+      "Fix the cause, then run `jobs requeue` to retry it now. To skip the action, run `jobs remove`."
     ]
     : row.state === "running"
-    ? ["has not ended", "Find its process with `processes`. To interrupt and skip the action, run `remove-job`."]
-    : ["has not started", "Check with `processes` that a process runs it, and with `jobs` that its type is not paused."]
+    ? ["has not ended", "Find its process with `processes list`. To interrupt and skip the action, run `jobs remove`."]
+    : [
+      "has not started",
+      "Check with `processes list` that a process runs it, and with `jobs types` that its type is not paused."
+    ]
   return {
     _tag: "blockedActions",
     description: `The durable action "${sanitizeText(tag)}" ${status}${

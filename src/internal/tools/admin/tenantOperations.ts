@@ -4,6 +4,7 @@ import * as Struct from "effect/Struct"
 import { transact } from "../../../Tenant.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Input from "./input.ts"
+import { withoutDeniedParents } from "./jobs.ts"
 import * as Operation from "./operation.ts"
 import { findMatches } from "./search.ts"
 import { olderThan } from "./serverOperations.ts"
@@ -13,11 +14,12 @@ import { findProblems, type ProblemReport } from "./tenantProblems.ts"
 export const redactProblems = Effect.fnUntraced(function*(report: ProblemReport, mayRead: Operation.MayRead) {
   const items = yield* Effect.forEach(
     report.items,
-    (problem) =>
-      problem.errorSubject === undefined ? Effect.succeed(problem) : Effect.map(
-        mayRead(problem.errorSubject),
-        (mayQuote) => mayQuote ? problem : Struct.omit(problem, ["error", "errorSubject"])
-      )
+    Effect.fnUntraced(function*(problem) {
+      const { error = "", errorSubject } = problem
+      if (errorSubject === undefined) return problem
+      if (!(yield* mayRead(errorSubject))) return Struct.omit(problem, ["error", "errorSubject"])
+      return errorSubject._tag === "Job" ? { ...problem, error: yield* withoutDeniedParents(error, mayRead) } : problem
+    })
   )
   return { ...report, items } as ProblemReport
 })

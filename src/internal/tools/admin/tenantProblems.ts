@@ -21,14 +21,13 @@ import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import type { Address, State } from "../../workflows/layout.ts"
 import type { InvalidOption } from "./errors.ts"
 import { indexAdmin, type IndexRow } from "./indexes.ts"
-import { type JobTypeRow, listJobTypes } from "./jobTypes.ts"
+import { jobTypeOperations, type JobTypeRow, workflowOf } from "./jobTypes.ts"
 import { readRegistry, type Registry, serverRoles } from "./liveness.ts"
 import { readManifest } from "./lookup.ts"
 import { type MayRead } from "./operation.ts"
 import { adaptively, collect as collectRows, filterPages } from "./pages.ts"
 import type * as Pagination from "./pagination.ts"
 import { plural, type Problem, type StuckReason, type Subject, toElementRow } from "./problem.ts"
-import { workflowOf } from "./processes.ts"
 import { projectionOperations, type ProjectionRow } from "./projections.ts"
 import { type PageReader } from "./scan.ts"
 import { serverPageReader } from "./serverList.ts"
@@ -117,7 +116,7 @@ const isOld = (time: DateTime.Utc | undefined, { cutoffMillis }: Context): boole
   time !== undefined && time.epochMilliseconds <= cutoffMillis
 
 const START_HOST = "Start a process that provides the definition's layerHost."
-const START_WORKER = "Start a process that runs it. `processes` shows what each process runs."
+const START_WORKER = "Start a process that runs it. `processes list` shows what each process runs."
 
 const indexProblems = Effect.fnUntraced(function*(definition: string, index: IndexRow, { registry }: Context) {
   const { name, problems: { count }, status, version } = index
@@ -188,7 +187,7 @@ const projectionProblems = (row: ProjectionRow, context: Context): ReadonlyArray
 
 const overdueProblem = ({ counts, isPaused }: JobTypeRow, hasNoWorker: boolean) =>
   isPaused
-    ? { _tag: "pausedJobs", reason: "the job type is paused", remedy: "Run `resume`." } as const
+    ? { _tag: "pausedJobs", reason: "the job type is paused", remedy: "Run `jobs resume`." } as const
     : hasNoWorker && counts.running === 0
     ? {
       _tag: "noWorker",
@@ -198,7 +197,7 @@ const overdueProblem = ({ counts, isPaused }: JobTypeRow, hasNoWorker: boolean) 
     : {
       _tag: "overdueJobs",
       reason: "the workers have not claimed it",
-      remedy: "Add workers, or raise their concurrency or the limits of the type. `jobs` shows the backlog."
+      remedy: "Add workers, or raise their concurrency or the limits of the type. `jobs types` shows the backlog."
     } as const
 
 /** Looks for a problem in each of the oldest executions that have a status. */
@@ -229,7 +228,7 @@ const stoppedExecution = (tx: Attempt, address: Address) =>
     _tag: "stoppedExecution" as const,
     description: "The execution was suspended by a failure, and waits to be resumed.",
     since: row?.updatedAt,
-    remedy: "Read its steps with `workflows show`, fix the cause, then run `workflows resume`.",
+    remedy: "Read its steps with `workflows get`, fix the cause, then run `workflows resume`.",
     error
   }))
 
@@ -267,7 +266,7 @@ const deadJobSubject = (
   { id, row: { requester } }: { readonly id: Tuple.Element; readonly row: StoredJobRow }
 ): Subject =>
   action !== undefined && requester !== undefined
-    ? { _tag: "Server", definition: action.server, tuid: toTuidRow(requester) }
+    ? { _tag: "Server", definition: action.definition, tuid: toTuidRow(requester) }
     : workflow === undefined
     ? { _tag: "Job", type, id: toElementRow(id) }
     : { _tag: "Execution", workflow, id: String(id) }
@@ -293,7 +292,7 @@ const jobTypeProblems = Effect.fnUntraced(function*(row: JobTypeRow, context: Co
       subject,
       description: `There are dead ${row.action === undefined ? "jobs" : "durable actions"}: ${row.counts.dead}.`,
       since: oldest && toDateTime(oldest.row.endedAt),
-      remedy: "Read the errors with `jobs --state dead`, then run `requeue-job` or `remove-job`.",
+      remedy: "Read the errors with `jobs list --state dead`, then run `jobs requeue` or `jobs remove`.",
       error: oldest && sanitizeText(oldest.row.error),
       errorSubject: oldest && deadJobSubject(row, workflow, oldest)
     })
@@ -363,7 +362,10 @@ export const findProblems = Effect.fnUntraced(function*(
       problemReader(projectionOperations.list.call, (row) => Effect.succeed(projectionProblems(row, context))),
       ({ subject }) => subject
     ),
-    collect(problemReader(listJobTypes, (row) => jobTypeProblems(row, context)), ({ subject }) => subject)
+    collect(
+      problemReader(jobTypeOperations.types.call, (row) => jobTypeProblems(row, context)),
+      ({ subject }) => subject
+    )
   ], { concurrency: 4 })
   return { at: toDateTime(nowMillis), items: found.flat(), isTruncated }
 })

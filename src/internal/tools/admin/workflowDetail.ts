@@ -28,7 +28,6 @@ import type { StoredExit } from "../../workflows/values.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
 import { readRegistry } from "./liveness.ts"
 import * as Pagination from "./pagination.ts"
-import type { PageOptions } from "./serverDetail.ts"
 import { formatElement } from "./tupleSyntax.ts"
 import { toDisplayValue, toOptionalDateTime, type Value } from "./values.ts"
 import * as List from "./workflowList.ts"
@@ -83,7 +82,7 @@ export interface StepRow {
   readonly startedAt: DateTime.Utc
   readonly endedAt: DateTime.Utc | undefined
   /** The time at which a stored sleep ends. */
-  readonly deadline: DateTime.Utc | undefined
+  readonly deadlineAt: DateTime.Utc | undefined
   /** `undefined` until the step has ended. A child's exit has a value once the parent has received it. */
   readonly exit: ExitRow | undefined
 }
@@ -194,7 +193,7 @@ const makeStep = (kind: StepRow["kind"], name: string, at: number, rest?: Partia
   childId: undefined,
   startedAt: toDateTime(at),
   endedAt: undefined,
-  deadline: undefined,
+  deadlineAt: undefined,
   exit: undefined,
   ...rest
 })
@@ -221,7 +220,7 @@ const readChild = Effect.fnUntraced(function*(reader: Reader, address: Address, 
 const readSleep = (reader: Reader, name: string, clock: Entry | undefined): Effect.Effect<StepRow> =>
   Effect.map(readStored(reader, "history", ["deferred", name]), (end) =>
     makeStep("sleep", name, clock?.at ?? 0, {
-      deadline: typeof clock?.value === "number" ? toDateTime(clock.value) : undefined,
+      deadlineAt: typeof clock?.value === "number" ? toDateTime(clock.value) : undefined,
       endedAt: toOptionalDateTime(end?.entry?.at),
       exit: end && toExitRow(reader, end)
     }))
@@ -348,7 +347,7 @@ const readProgress = Effect.fnUntraced(function*(
   if (isDamaged) {
     return report("noJob", "The execution's job is damaged. Remove the job, and then resume the execution.")
   }
-  if (job?.state !== "pending" && (state.status === "running" || waits.some(({ deadline }) => deadline))) {
+  if (job?.state !== "pending" && (state.status === "running" || waits.some(({ deadlineAt }) => deadlineAt))) {
     return report("noJob", "The execution has no job that could run it. Resume the execution.")
   }
   const overdueMillis = job?.state === "pending" ? tx.timeMillis - job.scheduledAt : -Infinity
@@ -380,16 +379,24 @@ export const readStopCause = Effect.fnUntraced(function*(tx: Attempt, address: A
   return defect ?? (value?._tag === "Shown" ? sanitizeText(JSON.stringify(value.value)) : undefined)
 })
 
+interface StepsInput extends Address {
+  readonly limit: number
+  readonly cursor: string | undefined
+  readonly values: boolean
+}
+
+export const listSteps = Effect.fnUntraced(function*({ cursor, id, limit, values, workflow }: StepsInput) {
+  const [tx, address] = [yield* CurrentAttempt, { workflow, id }]
+  yield* List.requireExecution(tx, address, true)
+  return yield* readSteps({ tx, address, values }, limit, cursor)
+})
+
 export const getExecution = Effect.fnUntraced(function*(
-  workflow: string,
-  id: string,
-  input?: PageOptions
+  { cursor, id, limit, values, workflow }: StepsInput
 ): Effect.fn.Return<ExecutionDetail, InvalidOption | NameNotFound, Transaction> {
-  const options = yield* Pagination.validateOptions(input)
-  const limit = yield* Pagination.validateLimit(options.limit, MAX_STEPS_PER_PAGE, MAX_STEPS_PER_PAGE)
   const [tx, address] = [yield* CurrentAttempt, { workflow, id }]
   const state = yield* Effect.flatMap(List.requireExecution(tx, address, true), List.requireIntact)
-  const reader: Reader = { tx, address, values: options.values === true }
+  const reader: Reader = { tx, address, values }
   const [manifest, payload, result, waits, parents] = yield* allReads([
     readJobManifest(tx, jobTypeOf(workflow)),
     readStored(reader, "history", ["payload"]),
@@ -406,6 +413,6 @@ export const getExecution = Effect.fnUntraced(function*(
     ...yield* readProgress(reader, state, waits),
     waits,
     parents,
-    steps: yield* readSteps(reader, limit, options.cursor)
+    steps: yield* readSteps(reader, limit, cursor)
   }
 })

@@ -18,9 +18,9 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { JOB_TYPE_PREFIX, jobTypeOf } from "../../workflows/executions.ts"
 import * as Layout from "../../workflows/layout.ts"
 import { type InvalidOption, NameNotFound } from "./errors.ts"
+import * as Input from "./input.ts"
 import { suggestNames } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
-import { capLimit, type PageReader } from "./scan.ts"
 import { type Count, countKeys } from "./stats.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
@@ -112,16 +112,18 @@ export const readExecutionRows = (
 /** Reads the names of workflows. Registering a workflow or starting an execution leaves a key of its job type. */
 const readNames = (tx: Attempt, limit: number, cursor?: string) => readTypeNames(tx, JOB_TYPE_PREFIX, limit, cursor)
 
-const validateName = (option: string, name: unknown): Effect.Effect<void, InvalidOption> =>
-  typeof name === "string" && name.isWellFormed() && Tuple.pack([name]).length <= ID_LIMIT_BYTES
-    ? Effect.void
-    : Pagination.invalidOption(
-      option,
-      `must be a well-formed string of at most ${ID_LIMIT_BYTES} bytes, not ${formatValue(name)}`
-    )
+/** The field for the name of a workflow or the id of an execution. */
+export const nameField = (description: string) =>
+  Input.fromValidator<string>(
+    (name) =>
+      typeof name === "string" && name.isWellFormed() && Tuple.pack([name]).length <= ID_LIMIT_BYTES
+        ? undefined
+        : `must be a well-formed string of at most ${ID_LIMIT_BYTES} bytes, not ${formatValue(name)}`,
+    "text",
+    description
+  )
 
 const requireWorkflow = Effect.fnUntraced(function*(tx: Attempt, workflow: string) {
-  yield* validateName("workflow", workflow)
   if (yield* JobType.has(tx, [jobTypeOf(workflow)])) return
   const missing = formatElement(workflow)
   const names = (yield* readNames(tx, MAX_WORKFLOWS)).items.map((name) => formatElement(name))
@@ -135,8 +137,6 @@ export const requireExecution = Effect.fnUntraced(function*(
   snapshot: boolean
 ): Effect.fn.Return<Layout.State | undefined, InvalidOption | NameNotFound> {
   const { id, workflow } = address
-  yield* validateName("workflow", workflow)
-  yield* validateName("id", id)
   const bytes = yield* tx.get(Layout.keyOf(tx, address, "state"), snapshot)
   if (bytes !== undefined) return Layout.decodeState(bytes)
   yield* requireWorkflow(tx, workflow)
@@ -163,10 +163,8 @@ const readWorkflowRow = (tx: Attempt, name: string): Effect.Effect<WorkflowRow> 
   )
 
 export const listWorkflows = Effect.fnUntraced(function*(
-  input?: Pagination.ListOptions
+  { limit, ...options }: Pagination.ListOptions & { readonly limit: number }
 ): Effect.fn.Return<Page<WorkflowRow>, InvalidOption, Transaction> {
-  const options = yield* Pagination.validateOptions(input)
-  const limit = yield* Pagination.validateLimit(options.limit, 25, 100)
   const tx = yield* CurrentAttempt
   yield* Pagination.decodeCursorBytes(options.cursor)
   const { cursor, items } = yield* readNames(tx, limit, options.cursor)
@@ -176,7 +174,6 @@ export const listWorkflows = Effect.fnUntraced(function*(
 // --- executions ---
 
 export const findExecutions = Effect.fnUntraced(function*(id: string) {
-  yield* validateName("id", id)
   const tx = yield* CurrentAttempt
   const { items: names } = yield* readNames(tx, MAX_WORKFLOWS)
   return yield* readExecutionRows(tx, names.map((workflow) => ({ workflow, id })))
@@ -230,14 +227,9 @@ const decodePosition = Effect.fnUntraced(function*(cursor: string | undefined) {
 
 /** Merges the ranges of the selected workflows and statuses. An execution keeps its position when its status changes. */
 export const listExecutions = Effect.fnUntraced(function*(
-  input?: ExecutionListOptions
+  { limit, status, workflow, ...options }: ExecutionListOptions & { readonly limit: number }
 ): Effect.fn.Return<Page<ExecutionRow>, InvalidOption | NameNotFound, Transaction> {
-  const { status, workflow, ...options } = yield* Pagination.validateOptions(input)
-  const limit = yield* Pagination.validateLimit(options.limit, 100, MAX_EXECUTIONS_PER_PAGE)
   const cursor = yield* decodePosition(options.cursor)
-  if (status !== undefined && !Layout.STATUSES.includes(status)) {
-    return yield* Pagination.invalidOption("status", `must be one of ${Layout.STATUSES.join(", ")}`)
-  }
   const tx = yield* CurrentAttempt
   const { cursor: next, items: names } = workflow === undefined
     ? yield* readNames(tx, MAX_WORKFLOWS)
@@ -265,8 +257,3 @@ export const listExecutions = Effect.fnUntraced(function*(
     cursor: found.length > limit ? Bytes.toHex(found[limit - 1]!.position) : undefined
   }
 })
-
-/** Adapts `listExecutions` for a scan over several transactions. */
-export const executionPageReader =
-  (input?: ExecutionListOptions): PageReader<ExecutionRow, InvalidOption | NameNotFound> => (limit, cursor) =>
-    listExecutions({ ...input, limit: capLimit(input?.limit, limit), cursor: cursor ?? input?.cursor })

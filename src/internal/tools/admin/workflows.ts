@@ -1,11 +1,11 @@
 /** Admin operations on the executions of workflows. They use only the stored rows, so they work in any process. */
 import * as Effect from "effect/Effect"
+import * as Record from "effect/Record"
 import * as Schema from "effect/Schema"
 import type * as Stream from "effect/Stream"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import { formatValue } from "../../diagnostics/formatValue.ts"
 import type { Page } from "../../encoding/page.ts"
 import { eraseJob } from "../../jobs/storage/removal.ts"
 import { allReads } from "../../runtime/eager.ts"
@@ -16,10 +16,13 @@ import * as Executions from "../../workflows/executions.ts"
 import * as Layout from "../../workflows/layout.ts"
 import { defectExit } from "../../workflows/values.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
-import { invalidOption, type ListOptions, validateOptions } from "./pagination.ts"
-import { streamPages } from "./scan.ts"
+import { formatDuration, formatTime } from "./format.ts"
+import * as Input from "./input.ts"
+import * as Operation from "./operation.ts"
+import type { ListOptions } from "./pagination.ts"
+import type { Subject } from "./problem.ts"
 import type { PageOptions } from "./serverDetail.ts"
-import { type ExecutionDetail, getExecution } from "./workflowDetail.ts"
+import { type ExecutionDetail, getExecution, listSteps, MAX_STEPS_PER_PAGE, type StepRow } from "./workflowDetail.ts"
 import * as List from "./workflowList.ts"
 
 /**
@@ -109,15 +112,6 @@ export interface WorkflowAdmin {
   ) => Effect.Effect<void, LookupError | ExecutionInUse, Transaction>
 }
 
-const validateFlag = <Name extends string>(
-  input: { readonly [K in Name]?: boolean | undefined } | undefined,
-  name: Name
-): Effect.Effect<boolean, InvalidOption> =>
-  Effect.flatMap(validateOptions(input), ({ [name]: value = false }) =>
-    typeof value === "boolean"
-      ? Effect.succeed(value)
-      : invalidOption(name, `must be a boolean, not ${formatValue(value)}`))
-
 const changeExisting = Effect.fnUntraced(function*(
   address: Layout.Address,
   change: (tx: Attempt, address: Layout.Address, state: Layout.State) => Effect.Effect<boolean>
@@ -145,8 +139,7 @@ const clearUnknownStatus = (tx: Attempt, address: Layout.Address): Effect.Effect
     for (const status of Layout.STATUSES) tx.clear(Layout.statusKey(tx, address, { status, startedAt }))
   })
 
-const remove: WorkflowAdmin["remove"] = Effect.fnUntraced(function*(workflow, id, options) {
-  const force = yield* validateFlag(options, "force")
+const remove = Effect.fnUntraced(function*({ force, id, workflow }: Layout.Address & { readonly force: boolean }) {
   const [tx, address] = [yield* CurrentAttempt, { workflow, id }]
   const state = yield* List.requireExecution(tx, address, false)
   if (!force && !Layout.isFinished(yield* List.requireIntact(state))) {
@@ -163,19 +156,140 @@ const remove: WorkflowAdmin["remove"] = Effect.fnUntraced(function*(workflow, id
   Executions.clearRows(tx, address, state)
 })
 
-export const workflowAdmin: WorkflowAdmin = {
-  types: List.listWorkflows,
-  list: List.listExecutions,
-  listAll: (options) => streamPages(List.MAX_EXECUTIONS_PER_PAGE, List.executionPageReader(options)),
-  find: List.findExecutions,
-  get: getExecution,
-  interrupt: (workflow, id, options) =>
-    Effect.flatMap(validateFlag(options, "unsafe"), (isUnsafe) =>
+const EXECUTION = {
+  workflow: List.nameField("Name of the workflow, such as Order"),
+  id: List.nameField("Id of the execution")
+}
+
+const onOne = {
+  arguments: EXECUTION,
+  target: ({ id, workflow }: Layout.Address) => ({ workflow: { name: workflow, id } })
+}
+
+const executionSubject = ({ id, workflow }: Layout.Address): Subject => ({ _tag: "Execution", workflow, id })
+
+const childOf = ({ childId, name }: StepRow): ReadonlyArray<Subject> =>
+  childId === undefined ? [] : [executionSubject({ workflow: name, id: childId })]
+
+/** The cursor of the steps can name a denied child, so a viewer reads the steps with the list `workflows.steps`. */
+const redactExecution = Effect.fnUntraced(function*(
+  detail: ExecutionDetail,
+  mayRead: Operation.MayRead
+): Effect.fn.Return<ExecutionDetail> {
+  return {
+    ...detail,
+    parents: yield* Effect.filter(detail.parents, (parent) => mayRead(executionSubject(parent))),
+    waits: yield* Operation.disclose({ reveals: childOf }, undefined, mayRead)(detail.waits),
+    steps: { items: [], cursor: undefined }
+  }
+})
+
+export const formatStatus = ({ isInterrupting, status }: List.ExecutionRow): string =>
+  isInterrupting ? `${status}, interrupt requested` : status
+
+export const formatStepName = ({ childId, name }: StepRow): string =>
+  childId === undefined ? name : `${name} ${childId}`
+
+export const formatDeadline = ({ deadlineAt }: StepRow): string => deadlineAt ? `until ${formatTime(deadlineAt)}` : ""
+
+const formatElapsed = ({ endedAt, kind, startedAt }: StepRow): string => {
+  if (endedAt === undefined || kind === "deferred") return ""
+  const millis = Math.max(0, Math.round(endedAt.epochMilliseconds - startedAt.epochMilliseconds))
+  return millis < 10_000 ? `${millis}ms` : formatDuration(millis)
+}
+
+const report = (address: Layout.Address, outcome: string): string => `${Layout.formatAddress(address)}: ${outcome}.`
+
+const FINISHED = "it had already finished, so nothing was changed"
+
+export const workflowOperations = {
+  types: Operation.list("workflows.types", {
+    description: "List workflows with their numbers of executions by status",
+    limit: { default: 25, max: 100 },
+    target: () => ({}),
+    run: List.listWorkflows,
+    reveals: ({ name }) => [{ _tag: "Workflow", workflow: name }],
+    columns: ({ counts, name }) => ({ WORKFLOW: name, ...Record.mapKeys(counts, (status) => status.toUpperCase()) })
+  }),
+  list: Operation.list("workflows.list", {
+    description: "List executions, newest first",
+    options: {
+      workflow: Input.optional(EXECUTION.workflow),
+      status: Input.optional(Input.oneOf(Layout.STATUSES, "Only executions with this status"))
+    },
+    limit: { default: 100, max: List.MAX_EXECUTIONS_PER_PAGE },
+    target: ({ workflow }) => workflow === undefined ? {} : { workflow: { name: workflow, id: undefined } },
+    run: List.listExecutions,
+    reveals: (row) => [executionSubject(row)],
+    columns: (row) => ({
+      WORKFLOW: row.workflow,
+      ID: row.id,
+      STATUS: formatStatus(row),
+      STARTED: row.startedAt,
+      UPDATED: row.updatedAt
+    })
+  }),
+  get: Operation.query("workflows.get", {
+    ...onOne,
+    description: "Show an execution with its steps, what it waits for, and its parents and children",
+    options: { values: Input.values, limit: Input.limit(MAX_STEPS_PER_PAGE, MAX_STEPS_PER_PAGE), cursor: Input.cursor },
+    run: getExecution,
+    reveals: Operation.onlyTarget,
+    redact: redactExecution
+  }),
+  interrupt: Operation.mutation("workflows.interrupt", {
+    ...onOne,
+    description: "Interrupt an execution, which runs its compensations",
+    options: { unsafe: Input.flag("Also interrupt the activities that are in progress") },
+    confirm: (address) => `Interrupt ${Layout.formatAddress(address)}, and run its compensations?`,
+    run: ({ id, unsafe, workflow }) =>
       changeExisting(
         { workflow, id },
         (tx, address, state) =>
-          Effect.as(Executions.interrupt(tx, address, isUnsafe ? "unsafe" : "safe"), !Layout.isFinished(state))
-      )),
-  resume: (workflow, id) => changeExisting({ workflow, id }, Executions.resume),
-  remove
+          Effect.as(Executions.interrupt(tx, address, unsafe ? "unsafe" : "safe"), !Layout.isFinished(state))
+      ),
+    report: (isChanged, address) => report(address, isChanged ? "interrupt requested" : FINISHED)
+  }),
+  resume: Operation.mutation("workflows.resume", {
+    ...onOne,
+    description: "Run a stopped, suspended or retrying execution now",
+    run: ({ id, workflow }) => changeExisting({ workflow, id }, Executions.resume),
+    report: (isChanged, address) => report(address, isChanged ? "resumed" : FINISHED)
+  }),
+  remove: Operation.mutation("workflows.remove", {
+    ...onOne,
+    description: "Delete an execution with its history",
+    options: { force: Input.flag("Remove an unfinished execution too, without running its compensations") },
+    confirm: (input) =>
+      `Permanently remove ${Layout.formatAddress(input)}${input.force ? ", without running its compensations" : ""}?`,
+    run: remove,
+    report: (_, address) => report(address, "removed")
+  })
+}
+
+/** The steps that `workflows.get` returns, as a list whose rows the dashboard authorizes one by one. */
+export const executionSteps = Operation.list("workflows.steps", {
+  ...onOne,
+  description: "List the steps of an execution",
+  options: { values: Input.values },
+  limit: { default: MAX_STEPS_PER_PAGE, max: MAX_STEPS_PER_PAGE },
+  run: listSteps,
+  reveals: childOf,
+  columns: (step) => ({
+    STARTED: step.startedAt,
+    TOOK: formatElapsed(step),
+    KIND: step.kind,
+    NAME: formatStepName(step),
+    ATTEMPT: step.attempt,
+    OUTCOME: step.exit?.outcome,
+    RESULT: step.kind === "sleep" ? formatDeadline(step) : step.exit?.value,
+    ...step.exit?.defect === undefined ? {} : { DEFECT: step.exit.defect }
+  })
+})
+
+export const workflowAdmin: WorkflowAdmin = {
+  ...Operation.toFunctions(workflowOperations),
+  listAll: Operation.toStream(workflowOperations.list),
+  find: (id) =>
+    Effect.andThen(Input.decodeCall({ arguments: { id: EXECUTION.id } }, [id]), () => List.findExecutions(id))
 }

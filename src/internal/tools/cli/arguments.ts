@@ -71,12 +71,6 @@ export const address = {
   )
 }
 
-export const type = Argument.String("type").pipe(
-  Argument.withDescription("Job type, such as mail, 7 or [\"mail\",\"de\"]")
-)
-
-export const id = (subject: string) => Argument.String("id").pipe(Argument.withDescription(`Id of ${subject}`))
-
 /** Parses a tuid argument. */
 export const parseTuid = (input: string): Effect.Effect<Tuple.Tuple, UsageError> => {
   const parsed = parseElement(input)

@@ -12,23 +12,23 @@ import { activityCommand } from "./activity.ts"
 import { toUsageError, withoutCredentials } from "./argumentErrors.ts"
 import { copyCommands } from "./copyCommands.ts"
 import { dashboardCommands } from "./dashboard.ts"
-import { diagnosisCommands, tenantViews } from "./diagnosis.ts"
+import { diagnosisViews } from "./diagnosis.ts"
 import { environment } from "./environment.ts"
 import type { NotFound, UsageError } from "./errors.ts"
 import { initCommand } from "./init.ts"
-import { jobCommands } from "./jobs.ts"
+import { jobView } from "./jobs.ts"
 import { toCommands, type View } from "./operations.ts"
 import { CurrentOutput, type Output } from "./output.ts"
 import { readPackageJson } from "./packageFiles.ts"
 import { serverViews } from "./servers.ts"
 import { stateView } from "./state.ts"
 import { tenantCommands } from "./tenants.ts"
-import { workflowsCommand } from "./workflows.ts"
+import { executionView } from "./workflows.ts"
 
 export { UsageError } from "./errors.ts"
 
 /** The hand-written output of some operations. */
-const VIEWS: ReadonlyArray<View> = [...tenantViews, ...serverViews, stateView]
+const VIEWS: ReadonlyArray<View> = [...diagnosisViews, ...serverViews, stateView, jobView, executionView]
 
 const COMMANDS_BY_NOUN = Map.groupBy([
   ...toCommands(OPERATIONS, VIEWS),
@@ -46,12 +46,8 @@ effect-dgen copy --from STORE --to STORE --tenant PATH [--to-tenant PATH] [--res
 effect-dgen sql [--schema NAME]
 effect-dgen init FOLDER
 
-diagnose         processes, actions
-inspect          jobs, job, schedules, dashboard
-repair           requeue-job, remove-job, pause, resume, vacuum
 ${NOUNS.map(({ noun, verbs }) => `${noun.padEnd(16)} ${verbs}`).join("\n")}
-workflows        workflows types, list, show, interrupt, resume or remove
-migrate          copy, sql
+other commands   dashboard, copy, vacuum, sql, init
 
   STORE          sqlite:FILE, foundationdb:CLUSTERFILE, foundationdb: for the default cluster file,
                  postgres://USER:PASSWORD@HOST:PORT/DATABASE, with ?schema=NAME for a schema other than
@@ -70,9 +66,6 @@ const root = Command.make("effect-dgen").pipe(
     ...NOUNS.map(({ commands, noun, verbs }) =>
       Command.make(noun).pipe(Command.withDescription(verbs), Command.withSubcommands(commands))
     ),
-    ...diagnosisCommands,
-    ...jobCommands,
-    workflowsCommand,
     ...copyCommands,
     ...dashboardCommands,
     initCommand

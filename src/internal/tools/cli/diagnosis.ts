@@ -1,22 +1,15 @@
-/** The commands with which an incident begins: `problems`, `processes`, `search` and `actions`. */
-import * as Argument from "effect/cli/Argument"
-import * as Command from "effect/cli/Command"
+/** The output of the commands with which an incident begins: `tenants problems`, `tenants search` and `processes list`. */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import * as Option from "effect/Option"
 import * as Admin from "../../../Admin.ts"
-import { formatAge } from "../admin/format.ts"
-import { execute } from "../admin/operation.ts"
+import { execute, pages } from "../admin/operation.ts"
+import { collect } from "../admin/pages.ts"
+import { processOperations } from "../admin/processes.ts"
 import { tenantOperations } from "../admin/tenantOperations.ts"
-import * as Arguments from "./arguments.ts"
-import { failUsage, NotFound } from "./errors.ts"
-import { jobState } from "./jobs.ts"
+import { NotFound } from "./errors.ts"
 import { view } from "./operations.ts"
-import { type Column, write, writeJson, writeLine, writeNote, writeRows } from "./output.ts"
-import { printPages } from "./pages.ts"
+import { write, writeJson, writeLine, writeNote, writeRows } from "./output.ts"
 import { writeProblem } from "./problemOutput.ts"
-import { inTenant } from "./stores.ts"
-import { formatValueInline } from "./values.ts"
 
 const problems = view(
   tenantOperations.problems,
@@ -35,52 +28,30 @@ const problems = view(
   })
 )
 
-const processLines = (row: Admin.ProcessRow, now: number): ReadonlyArray<readonly [string, ReadonlyArray<string>]> => [
-  ["hosts", row.hosts],
-  ["started", row.started],
-  ["jobs", row.jobTypes.map(({ text }) => text)],
-  ["workflows", row.workflows],
-  [
-    "projections",
-    row.projections.map(({ definition, isActive, name }) =>
-      `${name} of ${definition} (${isActive ? "active" : "standby"})`
-    )
-  ],
-  ...row.locks.map(({ server, since, tag, tuid }) =>
-    ["lock", [`${server} ${tuid.text}: ${tag}, for ${formatAge(since, now)}`]] as const
-  ),
-  ...Array.from(
-    Map.groupBy(row.leases, ({ type }) => type.text),
-    ([type, leases]) => ["leases", [`${type}: ${leases.map(({ id }) => id.text).join(", ")}`]] as const
-  )
-]
-
-const writeProcess = Effect.fnUntraced(function*(row: Admin.ProcessRow, now: number) {
-  const times = `started ${formatAge(row.startedAt, now)} ago, last heartbeat ${formatAge(row.heartbeatAt, now)} ago`
-  yield* writeLine(`${row.name}  ${row.isAlive ? "alive" : "NOT ALIVE"}, ${times}`)
-  for (const [title, items] of processLines(row, now)) {
-    if (items.length > 0) yield* writeLine(`  ${title.padEnd(11)} ${items.join(", ")}`)
-  }
-})
-
-const processes = Command.make("processes", Arguments.tenantFlags, (options) =>
-  inTenant(
-    options,
-    Effect.gen(function*() {
-      const rows: Array<Admin.ProcessRow> = []
-      let cursor: string | undefined
-      do {
-        const page: Admin.Page<Admin.ProcessRow> = yield* Admin.processes.list({ cursor, limit: 1_000 })
-        rows.push(...page.items)
-        cursor = page.cursor
-      } while (cursor !== undefined)
-      if (options.json) return yield* writeRows(rows, [], true)
-      const now = yield* Clock.currentTimeMillis
-      for (const row of rows) yield* writeProcess(row, now)
-      if (rows.length === 0) yield* writeLine("no process runs servers, workers or projections")
-      if (rows.some(({ isTruncated }) => isTruncated)) yield* writeNote("There may be more locks and leases.")
-    })
-  )).pipe(Command.withDescription("List the processes, with what they run and the locks and leases that they hold"))
+/** Prints the columns of each process as lines, because they are too long for a table. */
+const processes = view(
+  processOperations.list,
+  Effect.fnUntraced(function*(input, { json, limit }) {
+    const bounds = {
+      limit,
+      cursor: (input as Admin.ListOptions).cursor,
+      scanLimit: Infinity,
+      timeLimitMillis: Infinity
+    }
+    const { cursor, items } = yield* collect(pages(processOperations.list, input), bounds)
+    if (cursor !== undefined) yield* writeNote(`There are more processes: pass --all, or --cursor ${cursor}`)
+    if (json) return yield* writeRows(items, [], true)
+    for (const row of items) {
+      const { process, ...roles } = processOperations.list.columns(row, yield* Clock.currentTimeMillis)
+      yield* writeLine(String(process))
+      for (const [title, text] of Object.entries(roles).filter(([, text]) => text !== "")) {
+        for (const line of String(text).split("\n")) yield* writeLine(`  ${title.padEnd(11)} ${line}`)
+      }
+    }
+    if (items.length === 0) yield* writeLine("no process runs servers, workers or projections")
+    if (items.some(({ isTruncated }) => isTruncated)) yield* writeNote("There may be more locks and leases.")
+  })
+)
 
 const search = view(
   tenantOperations.search,
@@ -94,39 +65,4 @@ const search = view(
   })
 )
 
-const ACTION_COLUMNS: ReadonlyArray<Column<Admin.DurableActionRow>> = [
-  ["TUID", ({ tuid }) => tuid.text],
-  ["ACTION", ({ tag }) => tag],
-  ["STATE", ({ job, state }) => job === undefined ? "waiting" : state],
-  ["ATTEMPTS", ({ attempts }) => attempts],
-  ["JOB TYPE", ({ job }) => job?.type.text],
-  ["ID", ({ id }) => id],
-  ["ERROR", ({ error }) => error.split("\n")[0]],
-  ["PAYLOAD", ({ payload }) => formatValueInline(payload)]
-]
-
-const actions = Command.make(
-  "actions",
-  {
-    ...Arguments.tenantFlags,
-    ...Arguments.paginationFlags,
-    state: jobState,
-    values: Arguments.values,
-    definition: Arguments.address.definition,
-    tuid: Argument.optional(Arguments.address.tuid)
-  },
-  Effect.fnUntraced(function*(options) {
-    const { definition, state, values } = options
-    const tuid = Option.isSome(options.tuid) ? yield* Arguments.parseTuid(options.tuid.value) : undefined
-    if (tuid !== undefined && state !== undefined) return yield* failUsage("pass either a tuid or --state")
-    const page = (limit: number, cursor: string | undefined) =>
-      tuid === undefined
-        ? Admin.durableActions.list(definition, { cursor, limit, state, values })
-        : Admin.servers.durableActions(definition, tuid, { cursor, limit, values })
-    yield* printPages(options, { columns: ACTION_COLUMNS, page, defaultLimit: 100, pageLimit: 100 })
-  })
-).pipe(Command.withDescription("List the durable actions of a definition or of one server, with their jobs"))
-
-export const diagnosisCommands = [processes, actions] as const
-
-export const tenantViews = [problems, search]
+export const diagnosisViews = [problems, processes, search]

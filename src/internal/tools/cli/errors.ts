@@ -44,6 +44,7 @@ const NOT_FOUND_TAGS: ReadonlySet<unknown> = new Set([
   "AddressNotFound",
   "DeadLetterNotFound",
   "MessageNotFound",
+  "DurableActionNotFound",
   "JobNotFound",
   "ScheduleNotFound"
 ])

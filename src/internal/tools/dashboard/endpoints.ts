@@ -5,26 +5,18 @@ import type { RequestError } from "./api/authorization.ts"
 import { badRequest, type Plan } from "./api/endpoint.ts"
 import { toEndpoints } from "./api/operations.ts"
 import { endpoints as activity } from "./pages/activity.ts"
-import { endpoints as jobs } from "./pages/jobs.ts"
 import { endpoints as overview } from "./pages/overview.ts"
-import { endpoints as processes } from "./pages/processes.ts"
-import { endpoints as schedules } from "./pages/schedules.ts"
 import { endpoints as server } from "./pages/server.ts"
 import { endpoints as servers } from "./pages/servers.ts"
 import { endpoints as state } from "./pages/state.ts"
-import { endpoints as workflows } from "./pages/workflows.ts"
 
 const ENDPOINTS = [
   ...OPERATIONS.flatMap(toEndpoints),
   ...activity,
-  ...jobs,
   ...overview,
-  ...processes,
-  ...schedules,
   ...server,
   ...servers,
-  ...state,
-  ...workflows
+  ...state
 ]
 
 export const QUERIES = ENDPOINTS.filter((endpoint) => endpoint._tag === "Query")

@@ -20,7 +20,7 @@ import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { adaptively, collect } from "../admin/pages.ts"
 import { serverPageReader } from "../admin/serverList.ts"
 import type { DashboardFailure } from "./api/errors.ts"
-import { MAX_JOB_TYPES, toJobTypeRow } from "./api/rows.ts"
+import { MAX_JOB_TYPES } from "./api/rows.ts"
 import type { DefinitionRow, Overview } from "./api/types.ts"
 import * as Stats from "./stats.ts"
 
@@ -124,7 +124,7 @@ const toOverview = (state: SamplerState, now: number): Overview => ({
   definitions: state.stats?.definitions.map((row) => toDefinitionRow(state, row)) ?? [],
   scanned: state.displayedScan.scanned,
   isComplete: state.completedScan !== undefined,
-  jobs: state.types.map(toJobTypeRow)
+  jobs: state.types
 })
 
 /** Starts a sampler that runs on demand until the scope closes. */

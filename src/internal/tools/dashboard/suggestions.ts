@@ -3,6 +3,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatSuggestion } from "../../diagnostics/closestNames.ts"
+import { ownerOf } from "../admin/jobTypes.ts"
 import { parseElement } from "../admin/tupleSyntax.ts"
 import { type Access, type AccessPolicy, RequestError } from "./api/authorization.ts"
 
@@ -38,22 +39,38 @@ const toReadAccess = (access: Access, kind: Kind, name: Tuple.Element): Access =
     case "index":
       return { ...read, operation: "indexes.list", index: { name: (name as any)[0], version: (name as any)[1] } }
     case "job type":
-      return { ...read, operation: "jobs", job: { type: name, id: undefined } }
+      return { ...read, operation: "jobs.list", job: { type: name, id: undefined } }
     case "job":
-      return { ...read, operation: "jobs", job: access.job && { type: access.job.type, id: name } }
+      return { ...read, operation: "jobs.get", job: access.job && { type: access.job.type, id: name } }
     case "schedule":
-      return { ...read, operation: "schedules", schedule: name as string }
+      return { ...read, operation: "schedules.list", schedule: name as string }
     case "workflow":
-      return { ...read, operation: "workflows", workflow: { name: name as string, id: undefined } }
+      return { ...read, operation: "workflows.list", workflow: { name: name as string, id: undefined } }
     case "execution":
       return {
         ...read,
-        operation: "workflows",
+        operation: "workflows.get",
         workflow: access.workflow && { ...access.workflow, id: name as string }
       }
     case "tenant":
       return { ...read, operation: "page", tenant: name as ReadonlyArray<string> }
   }
+}
+
+/** A job type or a job can also name a definition, a workflow or an execution, which the requester must be able to read. */
+const maySuggest = (policy: AccessPolicy, access: Access, kind: Kind, name: Tuple.Element): Effect.Effect<boolean> => {
+  const read = toReadAccess(access, kind, name)
+  const owner = read.job && kind !== "schedule" ? ownerOf(read.job.type, read.job.id) : undefined
+  return Effect.flatMap(policy.authorize(read), (isAuthorized) => {
+    if (isAuthorized !== true || owner === undefined) return Effect.succeed(isAuthorized === true)
+    if (owner._tag === "Definition") {
+      return maySuggest(policy, { ...read, job: undefined }, "definition", owner.definition)
+    }
+    const ofWorkflow = { ...read, job: undefined, workflow: { name: owner.workflow, id: undefined } }
+    return owner._tag === "Workflow"
+      ? maySuggest(policy, ofWorkflow, "workflow", owner.workflow)
+      : maySuggest(policy, ofWorkflow, "execution", owner.id)
+  })
 }
 
 /** Runs an authorized operation. If it fails with a 404, adds the first suggestion that the requester may read. */
@@ -71,7 +88,7 @@ export const withSuggestion = <A>(
         const name = parseElement(text)
         if (
           Result.isSuccess(name) &&
-          (yield* policy.authorize(toReadAccess(access, suggestions.kind, name.success))) === true
+          (yield* maySuggest(policy, access, suggestions.kind, name.success))
         ) {
           return yield* new RequestError({ status, message: message + formatSuggestion([text]) })
         }

@@ -1,14 +1,12 @@
 /** Converts the results of `Admin` to the rows that several pages share. In a row, a stored value is a string. */
 import type * as Admin from "../../../../Admin.ts"
-import type { JobRef, JobTypeRow, Problem, ProblemKind, ServerRow } from "./types.ts"
+import type { JobRef, Problem, ProblemKind, ServerRow } from "./types.ts"
 
 /** Maximum number of job types that a page lists. */
 export const MAX_JOB_TYPES = 200
 
 /** Maximum number of stuck servers per definition, and of other subjects per kind. */
 export const MAX_SUBJECTS = 25
-
-export const pluralize = (count: number, noun: string): string => `${count} ${noun}${count === 1 ? "" : "s"}`
 
 /** The problems in which something is slow or waiting, and nothing has failed. */
 const WARNINGS: ReadonlySet<string> = new Set([
@@ -69,10 +67,3 @@ export const formatValue = (value: Admin.Value): string => {
       return `too large to show: ${value.bytes} bytes`
   }
 }
-
-export const toJobTypeRow = ({ action, counts, isPaused, type }: Admin.JobTypeRow): JobTypeRow => ({
-  type: type.text,
-  counts,
-  isPaused,
-  action: action && { definition: action.server, tag: action.tag, waiting: action.waiting }
-})

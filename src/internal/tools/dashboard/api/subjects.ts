@@ -1,11 +1,13 @@
 /** Authorizes the objects that a query finds outside its target, such as the results of a search. */
 import * as Effect from "effect/Effect"
 import type * as Admin from "../../../../Admin.ts"
+import { ownerOf } from "../../admin/jobTypes.ts"
 import { parseAddress, parseElementField, type RunContext } from "./endpoint.ts"
 
 /** Returns whether the requester may open the page of a subject. A subject whose name cannot be parsed is denied. */
-export const mayOpen = ({ mayRead }: RunContext, subject: Admin.Subject): Effect.Effect<boolean> =>
+export const mayOpen = (context: RunContext, subject: Admin.Subject): Effect.Effect<boolean> =>
   Effect.gen(function*() {
+    const { mayRead } = context
     switch (subject._tag) {
       case "Server":
         return yield* mayRead(
@@ -25,11 +27,17 @@ export const mayOpen = ({ mayRead }: RunContext, subject: Admin.Subject): Effect
       case "Job": {
         const type = yield* parseElementField("type", subject.type.text)
         const id = subject._tag === "Job" ? yield* parseElementField("id", subject.id.text) : undefined
-        return yield* mayRead("jobs", { job: { type, id } })
+        const owner = ownerOf(type, id)
+        return (yield* mayRead(id === undefined ? "jobs.list" : "jobs.get", { job: { type, id } })) &&
+          (owner === undefined || (yield* mayOpen(context, owner)))
+      }
+      case "Schedule": {
+        const type = yield* parseElementField("type", subject.type.text)
+        return yield* mayRead("schedules.list", { job: { type, id: undefined }, schedule: subject.name })
       }
       case "Workflow":
-        return yield* mayRead("workflows", { workflow: { name: subject.workflow, id: undefined } })
+        return yield* mayRead("workflows.list", { workflow: { name: subject.workflow, id: undefined } })
       case "Execution":
-        return yield* mayRead("workflows", { workflow: { name: subject.workflow, id: subject.id } })
+        return yield* mayRead("workflows.get", { workflow: { name: subject.workflow, id: subject.id } })
     }
   }).pipe(Effect.orElseSucceed(() => false))

@@ -16,25 +16,9 @@ export type QueryOperation =
   | "page"
   | Exclude<DeclaredOperation, { readonly kind: "mutation" }>["name"]
   | "overview"
-  | "jobs"
-  | "schedules"
-  | "processes"
-  | "workflows"
 
 /** The operations that change the store. */
-export type MutationOperation =
-  | Extract<DeclaredOperation, { readonly kind: "mutation" }>["name"]
-  | "requeue-job"
-  | "remove-job"
-  | "pause"
-  | "resume"
-  | "reset-schedule"
-  | "pause-schedule"
-  | "resume-schedule"
-  | "run-schedule"
-  | "interrupt-execution"
-  | "resume-execution"
-  | "remove-execution"
+export type MutationOperation = Extract<DeclaredOperation, { readonly kind: "mutation" }>["name"]
 
 export type Operation = QueryOperation | MutationOperation
 
@@ -98,14 +82,6 @@ export interface ServerRow {
 
 export type JobState = "pending" | "running" | "finished" | "dead"
 
-export interface JobTypeRow {
-  readonly type: string
-  readonly counts: { readonly [S in JobState]: number }
-  readonly isPaused: boolean
-  /** The durable action that the jobs run, and the number of such actions that have no job yet. */
-  readonly action: { readonly definition: string; readonly tag: string; readonly waiting: number } | undefined
-}
-
 /** A count. With `isAtLeast`, it is a lower bound. */
 export interface Count {
   readonly count: number
@@ -135,5 +111,5 @@ export interface Overview {
   /** Number of servers scanned. `isComplete` says whether the scan covered all servers. */
   readonly scanned: number
   readonly isComplete: boolean
-  readonly jobs: ReadonlyArray<JobTypeRow>
+  readonly jobs: ReadonlyArray<Admin.JobTypeRow>
 }

@@ -1,10 +1,9 @@
 /** The overview: the tenant's problems and statistics. All viewers share the reads behind both. */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import { DEFAULT_OLDER_THAN_MILLIS, toElementRow } from "../../admin/problem.ts"
+import { DEFAULT_OLDER_THAN_MILLIS } from "../../admin/problem.ts"
 import { redactProblems } from "../../admin/tenantOperations.ts"
 import { findProblems } from "../../admin/tenantProblems.ts"
-import { parseElementArgument } from "../../admin/tupleSyntax.ts"
 import { type Endpoint, query, type RunContext } from "../api/endpoint.ts"
 import { MAX_SUBJECTS, toProblem } from "../api/rows.ts"
 import { mayOpen } from "../api/subjects.ts"
@@ -49,7 +48,7 @@ const readOverview = Effect.fnUntraced(function*(context: RunContext) {
   )
   const jobs = yield* Effect.filter(
     overview.jobs,
-    ({ type }) => mayOpen(context, { _tag: "JobType", type: toElementRow(parseElementArgument(type)) })
+    ({ type }) => mayOpen(context, { _tag: "JobType", type })
   )
   const denied = overview.definitions.filter((row) => !definitions.includes(row))
   return { ...overview, definitions, jobs, scanned: denied.reduce((rest, row) => rest - row.scanned, overview.scanned) }
