@@ -106,7 +106,7 @@ describe("client adapters", () => {
   it("the guide shows the adapters that are tested", () => {
     const declarations = (code: string) => code.slice(code.indexOf("export ")).replaceAll(/\s/g, "")
     const { code } = markdownBlocks("docs/how-to/sql-transactions.md").find((block) =>
-      block.code.includes("const fromDrizzle")
+      block.code.includes("export const fromDrizzle")
     )!
     assert.strictEqual(declarations(code), declarations(read("test/postgres/adapterRecipes.ts")))
   })
