@@ -1,10 +1,11 @@
 /** Checks in simulated time that the waiting markers of crashed callers are deleted without a further message. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Logger } from "effect"
-import { Tenant } from "effect-dgen"
+import { Effect, Fiber, Layer, Logger } from "effect"
+import { MemoryBackend, Tenant } from "effect-dgen"
+import { TestClock } from "effect/testing"
 import { run, type World } from "../../src/testing/Simulation.ts"
 import { accounts, serverRows } from "../suites/host/accounts.ts"
-import { type TestServices, waitingCalls } from "../suites/server/support.ts"
+import { overwrite, serverKeys, type TestServices, waitingCalls } from "../suites/server/support.ts"
 
 const tenant = Tenant.layer(["crashed"])
 
@@ -69,6 +70,43 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
     )
   })
 }
+
+simulated("the marker of a call whose lock a host breaks expires on time, however many servers are idle", (world) =>
+  Effect.gen(function*() {
+    const { open } = accounts("Account", true, { locked: Effect.never })
+    const call = Effect.gen(function*() {
+      // The reconciler needs more than an hour to check these servers, which sort first.
+      for (let n = 0; n < 1_000; n++) yield* (yield* open([0, n])).call("Append", "a")
+      yield* (yield* open([1])).priorityCall("Work")
+    })
+    yield* crashDuring(world, call)
+    yield* leavesNoMarker(true)
+  }))
+
+simulated("the marker of a call that is queued for a terminated started server expires", (world) =>
+  Effect.gen(function*() {
+    const { Account, open } = accounts("Account", false)
+    const server = yield* world.spawn("server", Effect.provide(Effect.flatMap(open([1]), (a) => a.call("Close")), tenant))
+    yield* server.exit
+    yield* crashDuring(world, Effect.flatMap(Account.client({ tuid: [1] }), (account) => account.call("Hang")))
+    yield* leavesNoMarker(false)
+  }))
+
+it.effect("a host that keeps running deletes the markers of a passivated server, a page at a time", () =>
+  Effect.gen(function*() {
+    const account = yield* accounts("Account", true).open([1])
+    const calls = yield* Effect.forkChild(Effect.flip(account.call("Hang")))
+    yield* TestClock.adjust("1 minute")
+    yield* Fiber.join(calls)
+    // A caller that times out deletes its marker, so the test writes those of crashed callers.
+    const keys = yield* serverKeys([1], "Account")
+    const key = (id: number) => keys.waitingKey(0, new Uint8Array(20), id)
+    yield* overwrite(Array.from({ length: 250 }, (_, id) => ({ op: "set", key: key(id), value: Uint8Array.of(2) })))
+    yield* TestClock.adjust("1 day")
+    assert.lengthOf(yield* waitingCalls([1]), 250)
+    yield* TestClock.adjust("1 day")
+    assert.deepStrictEqual(yield* waitingCalls([1]), [])
+  }).pipe(Effect.provide(Layer.provideMerge(tenant, MemoryBackend.layer))))
 
 simulated("the idempotency records of a started server that no longer runs expire", () =>
   Effect.gen(function*() {

@@ -2,7 +2,7 @@
  * Atomic updates of stored values that many fibers change at the same time. Separate transactions would conflict with
  * each other, so the waiting updates of one value share a transaction.
  *
- * Owner: each value with waiting updates has one fiber, which ends with the last of them.
+ * Owner: each value with waiting updates has one coalescer, which ends with the last of them.
  *
  * 1. The updates of a value are applied in the order of their arrival, and each sees the result of the previous one.
  * 2. A caller gets its result when the transaction is durable. If its step throws, only that caller dies.
@@ -14,11 +14,13 @@
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
+import type * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type { BackendError } from "../../BackendError.ts"
 import { monotonicTimeMillis } from "../runtime/clock.ts"
+import { Coalescer } from "../runtime/coalescer.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { Contention } from "../transaction/contention.ts"
@@ -49,8 +51,13 @@ interface Update<S> {
   readonly result: Deferred.Deferred<any, BackendError>
 }
 
+const end = <S>(coalescer: Coalescer<Update<S>>, update: Update<S>, exit: Exit.Exit<unknown, BackendError>): void => {
+  coalescer.delete(update)
+  Deferred.doneUnsafe(update.result, exit)
+}
+
 export const makeUpdater = <S>(tenant: TenantRuntime, storage: Storage<S>): Updater<S> => {
-  const waitingByKey = new Map<string, Set<Update<S>>>()
+  const coalescers = new Map<string, Coalescer<Update<S>>>()
   let arrivals = 0
 
   const apply = Effect.fnUntraced(function*(tx: Attempt, key: string, batch: ReadonlyArray<Update<S>>) {
@@ -70,37 +77,39 @@ export const makeUpdater = <S>(tenant: TenantRuntime, storage: Storage<S>): Upda
     return exits
   })
 
-  const drain = Effect.fnUntraced(function*(key: string, waiting: Set<Update<S>>) {
+  const start = (key: string, context: Context.Context<never>) => {
     const contention = new Contention()
-    while (waiting.size > 0) {
-      const [batch, lastArrival]: [Array<Update<S>>, number] = [[], arrivals]
-      for (const update of waiting) if (batch.push(update) === MAX_BATCH_UPDATES) break
+    const run = Effect.fnUntraced(function*(batch: ReadonlyArray<Update<S>>) {
+      const lastArrival = arrivals
       const exit = yield* Effect.exit(transact(tenant, withAttempt((tx) => apply(tx, key, batch)), { contention }))
-      const end = (update: Update<S>, result: Exit.Exit<unknown, BackendError>) => {
-        waiting.delete(update)
-        Deferred.doneUnsafe(update.result, result)
+      if (Exit.isSuccess(exit)) {
+        coalescer.putBack(batch.slice(exit.value.length).filter(({ result }) => !Deferred.isDoneUnsafe(result)))
+        return exit.value.forEach((result, index) => end(coalescer, batch[index]!, result))
       }
-      if (Exit.isSuccess(exit)) exit.value.forEach((result, index) => end(batch[index]!, result))
-      else {
-        const failed = isStoreFailure(Cause.squash(exit.cause)) ? [...waiting] : batch
-        for (const update of failed) if (update.arrival <= lastArrival) end(update, exit)
-      }
-    }
-    waitingByKey.delete(key)
-  })
+      const failed = isStoreFailure(Cause.squash(exit.cause)) ? [...batch, ...coalescer.waiting] : batch
+      for (const update of failed) if (update.arrival <= lastArrival) end(coalescer, update, exit)
+    })
+    const coalescer: Coalescer<Update<S>> = new Coalescer({
+      component: "persistence",
+      name: "an update of a stored value",
+      context,
+      batchSize: MAX_BATCH_UPDATES,
+      run,
+      onIdle: () => coalescers.delete(key)
+    })
+    coalescers.set(key, coalescer)
+    return coalescer
+  }
 
   return <A>(key: string, step: Step<S, A>) =>
     forbidInHandler(
       "a separate transaction",
       Effect.withFiber(({ context }) => {
         const update = { arrival: ++arrivals, step, result: Deferred.makeUnsafe<A, BackendError>() }
-        const running = waitingByKey.get(key)
-        const waiting = (running ?? new Set<Update<S>>()).add(update)
-        if (running === undefined) {
-          waitingByKey.set(key, waiting)
-          Effect.runForkWith(context)(drain(key, waiting))
-        }
-        return Effect.onInterrupt(Deferred.await(update.result), () => Effect.sync(() => waiting.delete(update)))
+        const coalescer = coalescers.get(key) ?? start(key, context)
+        coalescer.add(update)
+        const drop = () => Effect.sync(() => end(coalescer, update, Exit.interrupt()))
+        return Effect.onInterrupt(Deferred.await(update.result), drop)
       })
     )
 }

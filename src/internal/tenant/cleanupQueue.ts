@@ -12,9 +12,9 @@
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import { monotonicMillis } from "../runtime/clock.ts"
+import { Coalescer } from "../runtime/coalescer.ts"
 import { logDebug } from "../telemetry/logging.ts"
 import type { Keyspace } from "../transaction/attempt.ts"
 import { transact, type TransactionTarget } from "../transaction/retryLoop.ts"
@@ -32,8 +32,7 @@ export class CleanupQueue {
   readonly #context: Context.Context<never>
   /** A key that never has a value. */
   readonly #probeKey: Uint8Array
-  readonly #keys: Array<Uint8Array> = []
-  readonly #idle = Latch.makeUnsafe(true)
+  readonly #keys: Coalescer<Uint8Array>
   /** The monotonic time at which the queue last became busy. */
   #busySinceMillis = 0
 
@@ -42,12 +41,23 @@ export class CleanupQueue {
     this.#target = { ...keyspace, commitMarkers: undefined }
     this.#context = context
     this.#probeKey = Probe.in(keyspace.prefix, [instance]).prefix
+    this.#keys = new Coalescer({
+      component: "replies",
+      name: "deleting the keys of ended operations",
+      context,
+      batchSize: MAX_BATCH_KEYS,
+      run: (keys) =>
+        Effect.catchCause(
+          transact(this.#target, withAttempt((tx) => Effect.sync(() => keys.forEach((key) => tx.clear(key))))),
+          (cause) => logDebug("failed to delete the keys of ended operations", cause)
+        )
+    })
   }
 
   static make(keyspace: Keyspace, instance: Uint8Array): Effect.Effect<CleanupQueue, never, Scope.Scope> {
     return Effect.contextWith((context) => {
       const queue = new CleanupQueue(keyspace, instance, context)
-      return Effect.as(Effect.addFinalizer(() => awaitStoreDuringShutdown(keyspace.backend, queue.#idle.await)), queue)
+      return Effect.as(Effect.addFinalizer(() => awaitStoreDuringShutdown(keyspace.backend, queue.#keys.idle)), queue)
     })
   }
 
@@ -55,9 +65,9 @@ export class CleanupQueue {
   clear(key: Uint8Array, isStoreSlow: boolean): Effect.Effect<void> {
     return Effect.suspend(() => {
       this.add(key)
-      return isStoreSlow || this.#idle.isOpen()
+      return isStoreSlow || this.#keys.isIdle
         ? Effect.void
-        : awaitInterruptedWrite(this.#target.backend, this.#idle.await, this.#busySinceMillis)
+        : awaitInterruptedWrite(this.#target.backend, this.#keys.idle, this.#busySinceMillis)
     })
   }
 
@@ -67,8 +77,8 @@ export class CleanupQueue {
    */
   awaitAfterGrace(work: Effect.Effect<unknown>, graceMillis: number): Effect.Effect<void> {
     const probe = Effect.suspend(() => {
-      if (this.#idle.isOpen()) this.add(this.#probeKey)
-      return this.#idle.await
+      if (this.#keys.isIdle) this.add(this.#probeKey)
+      return this.#keys.idle
     })
     const both = Effect.all([work, probe], { concurrency: "unbounded" })
     return awaitStoreDuringShutdown(this.#target.backend, both, graceMillis)
@@ -76,24 +86,7 @@ export class CleanupQueue {
 
   /** Queues the deletion of a key, without waiting. */
   add(key: Uint8Array): void {
-    if (this.#keys.length < MAX_QUEUED_KEYS) this.#keys.push(key)
-    if (!this.#idle.closeUnsafe()) return
-    this.#busySinceMillis = monotonicMillis(Context.get(this.#context, Clock.Clock))
-    Effect.runForkWith(this.#context)(this.#drain())
-  }
-
-  #drain(): Effect.Effect<void> {
-    return Effect.suspend(() => {
-      const keys = this.#keys.splice(0, MAX_BATCH_KEYS)
-      if (keys.length === 0) {
-        this.#idle.openUnsafe()
-        return Effect.void
-      }
-      const clear = transact(this.#target, withAttempt((tx) => Effect.sync(() => keys.forEach((key) => tx.clear(key)))))
-      return Effect.andThen(
-        Effect.catchCause(clear, (cause) => logDebug("failed to delete the keys of ended operations", cause)),
-        this.#drain()
-      )
-    })
+    if (this.#keys.isIdle) this.#busySinceMillis = monotonicMillis(Context.get(this.#context, Clock.Clock))
+    if (this.#keys.waitingCount < MAX_QUEUED_KEYS) this.#keys.add(key)
   }
 }

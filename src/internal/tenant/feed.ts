@@ -21,6 +21,7 @@ import * as Scope from "effect/Scope"
 import * as Stream from "effect/Stream"
 import type { BackendError } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
+import type { Coalescer } from "../runtime/coalescer.ts"
 import { allReads } from "../runtime/eager.ts"
 import { yieldIfTimeSliceOver } from "../runtime/timeSlice.ts"
 import { traced } from "../telemetry/tracing.ts"
@@ -78,12 +79,15 @@ const isUnused = ({ joining, subscribers }: Feed): boolean => joining.size + sub
 class FeedLoader {
   readonly #tenant: TenantRuntime
   readonly #feedsOf = memoize((_definition: object) => new Map<string, Feed>())
-  readonly #due = new Set<Feed>()
-  readonly #hasWork = Latch.makeUnsafe(false)
+  readonly #due: Coalescer<Feed>
 
   constructor(tenant: TenantRuntime) {
     this.#tenant = tenant
-    tenant.keyWatcher.startLoop("loading the values of subscriptions", this.#hasWork, this.#loadNext)
+    this.#due = tenant.keyWatcher.makeCoalescer("loading the values of subscriptions", BATCH_SIZE, (batch) => {
+      for (const feed of batch) feed.startedLoads++
+      const load = traced(this.#load(batch), "Tenant.subscriptions", () => ({ attributes: { keys: batch.length } }))
+      return Effect.onError(load, () => Effect.sync(() => batch.forEach((feed) => this.#request(feed))))
+    })
   }
 
   /** Adds a subscriber to the source's feed, and requests the load that it starts from. */
@@ -121,24 +125,8 @@ class FeedLoader {
       for (const subscriber of [...feed.subscribers, ...feed.joining.keys()]) subscriber(Exit.fail(closedError))
     } else if (!isUnused(feed)) {
       this.#due.add(feed)
-      this.#hasWork.openUnsafe()
     }
   }
-
-  readonly #loadNext: Effect.Effect<void, BackendError> = Effect.suspend(() => {
-    const batch: Array<Feed> = []
-    for (const feed of this.#due) {
-      if (batch.push(feed) === BATCH_SIZE) break
-    }
-    for (const feed of batch) {
-      this.#due.delete(feed)
-      feed.startedLoads++
-    }
-    if (this.#due.size > 0) this.#hasWork.openUnsafe()
-    if (batch.length === 0) return Effect.void
-    const load = traced(this.#load(batch), "Tenant.subscriptions", () => ({ attributes: { keys: batch.length } }))
-    return Effect.onError(load, () => Effect.sync(() => batch.forEach((feed) => this.#request(feed))))
-  })
 
   /** Loads and publishes the values. A batch is halved if one of its values may be the cause of a failure. */
   #load(batch: ReadonlyArray<Feed>): Effect.Effect<void, BackendError> {
@@ -162,12 +150,8 @@ class FeedLoader {
           return publish(feed, update)
         }, { discard: true }),
       onFailure: (error) => {
-        const half = batch.length >> 1
-        if (half > 0 && (isPermanentFailure(error) || error.reason._tag === "TransactionTooOld")) {
-          return Effect.flatMap(
-            Effect.exit(this.#load(batch.slice(0, half))),
-            (first) => Effect.andThen(this.#load(batch.slice(half)), first)
-          )
+        if (batch.length > 1 && (isPermanentFailure(error) || error.reason._tag === "TransactionTooOld")) {
+          return Effect.sync(() => this.#due.split(batch))
         }
         return isPermanentFailure(error) ? publish(batch[0]!, Exit.fail(error)) : Effect.fail(error)
       }

@@ -1,7 +1,7 @@
 /**
  * Tells the subscribers in a process that a key may have changed (`docs/decisions/0045-live-state.md`).
  *
- * Owner: the tenant layer. One fiber arms all watches. It starts with the first subscription and ends with the layer.
+ * Owner: the tenant layer. One coalescer arms all watches, until the layer closes.
  *
  * 1. A listener is called after the watch has been armed again, so that its next read is at least as recent as the
  *    watch. A new watch also calls its listeners, because they may have read the key before it was armed.
@@ -22,7 +22,7 @@ import type { WatchRequest } from "../../Backend.ts"
 import { BackendError, Closed } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Counters from "../encoding/counters.ts"
-import { backgroundLoop, whenRequested } from "../runtime/backgroundLoop.ts"
+import { Coalescer, type CoalescerOptions } from "../runtime/coalescer.ts"
 import { allReads } from "../runtime/eager.ts"
 import { arePollsPaused, setTimeoutAfterWrite } from "../runtime/polling.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../runtime/sharedTimers.ts"
@@ -102,17 +102,15 @@ export class KeyWatcher {
   readonly #scope: Scope.Scope
   readonly #entries = new Map<string, Entry>()
   /** The entries to arm. Those that have fired go first, so that polling many keys does not delay a change. */
-  readonly #fired = new Set<Entry>()
-  readonly #polled = new Set<Entry>()
-  readonly #hasWork = Latch.makeUnsafe(false)
+  readonly #toArm: Coalescer<Entry>
   readonly #unwatched: PollGroup = { entries: new Set(), delayMillis: UNWATCHED_POLL_MILLIS, cancelTimer: undefined }
   readonly #unreliable: PollGroup = { entries: new Set(), delayMillis: POLL_INTERVAL_MILLIS, cancelTimer: undefined }
-  #isStarted = false
 
   private constructor(target: TransactionTarget, scope: Scope.Scope, context: Context.Context<never>) {
     this.#target = target
     this.#scope = scope
     this.context = context
+    this.#toArm = this.makeCoalescer("watching the keys of subscriptions", BATCH_SIZE, (batch) => this.#arm(batch))
   }
 
   static make(target: TransactionTarget): Effect.Effect<KeyWatcher, never, Scope.Scope> {
@@ -126,20 +124,17 @@ export class KeyWatcher {
   }
 
   /**
-   * Runs `step` whenever `hasWork` is open, until the tenant layer closes. The step starts in a later task. Requests
-   * therefore form batches, and a driver that fires a watch is not called back in the middle of its work.
+   * Creates a coalescer for work that subscribers share, which runs until the tenant layer closes. Its batches start in
+   * a later task, so a driver that fires a watch is not called back in the middle of its work.
    */
-  startLoop(name: string, hasWork: Latch.Latch, step: Effect.Effect<void, BackendError>): void {
-    const next = hasWork.whenOpen(Effect.andThen(Effect.yieldNow, whenRequested(hasWork, step)))
-    const loop = backgroundLoop({ component: "subscriptions", name }, next)
-    Effect.runForkWith(this.context)(Effect.forkIn(loop, this.#scope))
+  makeCoalescer<A>(name: string, batchSize: number, run: CoalescerOptions<A>["run"]): Coalescer<A> {
+    const owner = { component: "subscriptions", context: this.context, scope: this.#scope } as const
+    return new Coalescer({ ...owner, name, batchSize, isDelayed: true, run })
   }
 
   /** Calls `listener` whenever `key` may have changed. Returns a function that ends the subscription. */
   listen(key: Uint8Array, listener: () => void): () => void {
     if (this.closedError !== undefined) return () => {}
-    if (!this.#isStarted) this.startLoop("watching the keys of subscriptions", this.#hasWork, this.#armNext)
-    this.#isStarted = true
     const entry = this.#getEntry(toWatchedKey(this.#target, key))
     entry.listeners.add(listener)
     return () => void (entry.listeners.delete(listener) && entry.listeners.size === 0 && this.#remove(entry))
@@ -175,8 +170,7 @@ export class KeyWatcher {
   /** Cancels the entry's watch and its poll. */
   #dequeue(entry: Entry): void {
     this.#cancelWatch(entry)
-    this.#fired.delete(entry)
-    this.#polled.delete(entry)
+    this.#toArm.delete(entry)
     for (const group of [this.#unwatched, this.#unreliable]) {
       if (!group.entries.delete(entry) || group.entries.size > 0) continue
       group.cancelTimer?.()
@@ -197,8 +191,7 @@ export class KeyWatcher {
 
   #fire(entry: Entry): void {
     entry.hasFired = true
-    this.#fired.add(entry)
-    this.#hasWork.openUnsafe()
+    this.#toArm.add(entry)
   }
 
   #pollLater(group: PollGroup, entry: Entry): void {
@@ -208,10 +201,9 @@ export class KeyWatcher {
     const clock = Context.get(context, Clock.Clock)
     const poll = () => {
       recordMetricSync(fallbacks, 1, context)
-      for (const due of group.entries) this.#polled.add(due)
+      for (const due of group.entries) this.#toArm.add(due, "low")
       group.entries.clear()
       group.cancelTimer = undefined
-      this.#hasWork.openUnsafe()
     }
     group.cancelTimer = arePollsPaused(clock, POLL_INTERVAL_MILLIS)
       ? setTimeoutAfterWrite(clock, context, group.delayMillis, poll)
@@ -251,26 +243,13 @@ export class KeyWatcher {
     return request
   }
 
-  #takeBatch(): ReadonlyArray<{ readonly entry: Entry; readonly hasFired: boolean }> {
-    const batch = []
-    for (const queue of [this.#fired, this.#polled]) {
-      for (const entry of queue) {
-        if (batch.length === BATCH_SIZE) {
-          this.#hasWork.openUnsafe()
-          break
-        }
-        this.#dequeue(entry)
-        batch.push({ entry, hasFired: entry.hasFired })
-        entry.hasFired = false
-      }
+  /** Reads and watches keys in one transaction, and then calls their listeners (invariant 1). */
+  #arm(entries: ReadonlyArray<Entry>): Effect.Effect<void, BackendError> {
+    const batch = entries.map((entry) => ({ entry, hasFired: entry.hasFired }))
+    for (const entry of entries) {
+      this.#dequeue(entry)
+      entry.hasFired = false
     }
-    return batch
-  }
-
-  /** Reads and watches the next keys in one transaction, and then calls their listeners (invariant 1). */
-  readonly #armNext: Effect.Effect<void, BackendError> = Effect.suspend(() => {
-    const batch = this.#takeBatch()
-    if (batch.length === 0) return Effect.void
     let requests: ReadonlyArray<WatchRequest | undefined> = []
     const arm = withAttempt((tx) => {
       requests = batch.map(({ entry }) => this.#watch(tx, entry))
@@ -300,7 +279,7 @@ export class KeyWatcher {
         })
       )
     )
-  })
+  }
 }
 
 /**

@@ -1,7 +1,7 @@
 /**
  * Delegation: a host that cannot run a server, because of the version of its code, asks other hosts to run it (rule H9).
  *
- * Owner: one delegator per host. Its loop runs in the host's scope.
+ * Owner: one delegator per host. Its writes run in the scope of the tenant layer, and one that fails is dropped.
  *
  * 1. The preferred host stays responsible for the server. It is notified of all work, retries with backoff, and
  *    delegates after each turn that it had to decline. A lost request therefore only causes a delay.
@@ -14,14 +14,13 @@
  */
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
-import * as Latch from "effect/Latch"
 import { StateError } from "../../../StateCodec.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { describeSchema, descriptionChecksum } from "../../encoding/schemaDescription.ts"
 import { formatId } from "../../queue/ids.ts"
-import { backgroundLoop, whenRequested } from "../../runtime/backgroundLoop.ts"
 import { WALL_CLOCK_POLL_MILLIS } from "../../runtime/clock.ts"
+import { Coalescer } from "../../runtime/coalescer.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import type { BatchResult } from "../consumer/consumerState.ts"
@@ -86,15 +85,27 @@ export class Delegator {
   readonly #config: HostConfig
   readonly #membership: Membership
   readonly #now: () => number
-  /** The unwritten request of each server, by activation id. */
-  readonly #pending = new Map<string, DelegationRequest>()
-  readonly #hasPending = Latch.makeUnsafe(false)
+  /** The unwritten request of each server. */
+  readonly #requests: Coalescer<DelegationRequest>
 
   constructor(config: HostConfig, membership: Membership, now: () => number) {
     this.checksum = checksumOf(config.behaviour)
     this.#config = config
     this.#membership = membership
     this.#now = now
+    const { behaviour: { definition: { name } }, context, tenant } = config
+    const keys = getIndexKeys(tenant.prefix, name)
+    this.#requests = new Coalescer({
+      component: "hosts",
+      name: `${name}: delegating servers`,
+      context,
+      scope: tenant.scope,
+      isDelayed: true,
+      batchSize: MAX_ENTRY_BYTES,
+      sizeOf: ({ packedTuid, route }) => packedTuid.length + route.join().length,
+      keyOf: ({ packedTuid }) => Bytes.toLatin1(packedTuid),
+      run: (batch) => transact(tenant, withAttempt((tx) => Effect.sync(() => requestDelegations(tx, keys, batch))))
+    })
   }
 
   /** A new host can write a state before this host is notified that it has joined, so a negative result is verified. */
@@ -139,18 +150,6 @@ export class Delegator {
     return isLast
   }
 
-  /** Writes the requests until it is interrupted. Requests that arrive during a transaction share the next one. */
-  get run(): Effect.Effect<never> {
-    const { behaviour: { definition: { name } }, tenant } = this.#config
-    const write = Effect.suspend(() => {
-      const requests = this.#take()
-      const keys = getIndexKeys(tenant.prefix, name)
-      return transact(tenant, withAttempt((tx) => Effect.sync(() => requestDelegations(tx, keys, requests))))
-    })
-    const options = { component: "hosts", name: `${name}: delegating servers` } as const
-    return backgroundLoop(options, whenRequested(this.#hasPending, write))
-  }
-
   #peers(): ReadonlyArray<PeerHost> {
     return this.#membership.peerHosts(this.#config.behaviour.definition.name)
   }
@@ -160,21 +159,7 @@ export class Delegator {
     const { behaviour, context } = this.#config
     const metrics = getServerMetrics(behaviour.definition.name)
     record({ context, metrics }, metrics.delegations, 1)
-    this.#pending.set(id, { packedTuid: Bytes.fromLatin1(id), route })
-    this.#hasPending.openUnsafe()
+    this.#requests.add({ packedTuid: Bytes.fromLatin1(id), route })
     return true
-  }
-
-  #take(): ReadonlyArray<DelegationRequest> {
-    const requests: Array<DelegationRequest> = []
-    let bytes = 0
-    for (const [id, request] of this.#pending) {
-      if (bytes >= MAX_ENTRY_BYTES) break
-      bytes += id.length + request.route.join().length
-      requests.push(request)
-      this.#pending.delete(id)
-    }
-    if (this.#pending.size > 0) this.#hasPending.openUnsafe()
-    return requests
   }
 }

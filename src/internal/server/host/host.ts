@@ -403,7 +403,6 @@ export class Host implements LocalHost {
       })
       this.#onMembershipChange()
       yield* this.#watcher.start
-      yield* Effect.forkScoped(this.#delegator.run)
       yield* Effect.forkScoped(Effect.raceFirst(this.#alarms.run, this.#closing.await))
       yield* Effect.forkScoped(
         backgroundLoop({ component: "hosts", name: `${this.#name}: passivation` }, this.#activations.evictExpired)

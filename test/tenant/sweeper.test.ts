@@ -1,0 +1,41 @@
+/** Tests when a sweeper runs its passes, and how it sizes its batches. */
+import { assert, describe, it } from "@effect/vitest"
+import { Clock, Effect, Layer, Logger } from "effect"
+import { MemoryBackend, Tenant, Transaction } from "effect-dgen"
+import { TestClock } from "effect/testing"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { makeBatchRunner, startSweeper, type Sweeper } from "../../src/internal/tenant/sweeper.ts"
+
+const services = Layer.merge(Tenant.layer(["sweeper"]).pipe(Layer.provide(MemoryBackend.layer)), Logger.layer([]))
+
+/** Returns the times of the passes within a minute. The nth pass reports the nth due time. */
+const passTimes = Effect.fnUntraced(function*(options: Partial<Sweeper>, dueTimes: ReadonlyArray<number>) {
+  const times: Array<number> = []
+  const pass = () => Effect.map(Clock.currentTimeMillis, (now) => dueTimes[times.push(now) - 1] ?? Infinity)
+  yield* startSweeper(yield* CurrentTenant, { component: "jobs", name: "the sweeper", pass, ...options })
+  yield* TestClock.adjust("1 minute")
+  return times
+}, Effect.provide(services))
+
+describe("a sweeper", () => {
+  it.effect("continues at once with overdue work, and otherwise sleeps until the due time or its least pause", () =>
+    Effect.gen(function*() {
+      assert.deepStrictEqual(yield* passTimes({ minPauseMillis: 1_000 }, [0, 5_000, 5_001]), [0, 0, 5_000, 6_000])
+    }))
+
+  it.effect("polls at its interval while it has not caught up", () =>
+    Effect.gen(function*() {
+      const options = { pollMillis: 20_000, startsWithDelay: true, isCaughtUp: () => false }
+      assert.deepStrictEqual(yield* passTimes(options, []), [20_000, 40_000, 60_000])
+    }))
+
+  it.effect("repeats a batch that is too large for the store with fewer items", () =>
+    Effect.gen(function*() {
+      const batch = makeBatchRunner(yield* CurrentTenant, 400)
+      const write = (n: number) => Transaction.set([n], new Uint8Array(90_000))
+      const count = yield* batch((_, limit) =>
+        Effect.as(Effect.forEach(Array.from({ length: limit }, (_, n) => n), write), limit)
+      )
+      assert.strictEqual(count, 100)
+    }).pipe(Effect.provide(services)))
+})
