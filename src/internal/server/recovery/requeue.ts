@@ -5,6 +5,7 @@
  * The message is stored under its lock token from the commit that dequeues it until the commit that finishes handling
  * it. A message is always in exactly one place: the queue, a lock, or the dead letters.
  */
+import { scheduleMarkerExpiry } from "../storage/markerExpiry.ts"
 import * as Effect from "effect/Effect"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
@@ -58,9 +59,12 @@ export const endLock = (
   threshold: number | undefined,
   error: ErrorText | undefined
 ): Effect.Effect<NewDeadLetter | undefined> => {
-  const { attempts: earlier, token } = header.lock!
+  const { attempts: earlier, kind, millis, token } = header.lock!
   clearLock(tx, keys, header)
-  if (earlier === undefined) return Effect.undefined
+  if (earlier === undefined) {
+    // A priority call is not stored, so no later handling clears its waiting marker, and its process may have crashed.
+    return kind === "call" ? Effect.as(scheduleMarkerExpiry(tx, keys, millis), undefined) : Effect.undefined
+  }
   const isCounted = error !== undefined && threshold !== undefined
   const attempts = isCounted ? earlier + 1 : earlier
   return Effect.flatMap(Chunks.read(tx, keys.lockMessage(token)), (stored) => {

@@ -2,7 +2,8 @@
  * The expiry of the waiting markers that crashed callers leave (rule R9). A marker expires when it is older than the
  * maximum call timeout plus the clock skew. The server's alarm triggers the deletion, so the server need not run.
  *
- * A call that is deferred sets that alarm. Other calls do not, because the handling of their message clears the marker.
+ * A call sets that alarm when it is deferred, or when it is a priority call and loses its lock. Other calls do not,
+ * because the handling of their message clears the marker.
  * A slow scan sets the alarm for any marker that stays nevertheless (`host/reconciler.ts`, `lifecycle/expiry.ts`).
  */
 import * as Effect from "effect/Effect"
