@@ -111,6 +111,8 @@ const assertCallsLeakNothing = (count: number, route: "queue" | "handle") => {
     assert.strictEqual(yield* inTenant(callerContext)(pendingReplyCount), 0)
     yield* Effect.andThen(TestClock.adjust("1 second"), idle)
     assert.deepStrictEqual(yield* inTenant(callerContext)(storedReplies), [])
+    // A deferred call sets the server's alarm, which stays until the call's waiting marker would have expired.
+    if (route === "handle") yield* Effect.andThen(TestClock.adjust("26 hours"), idle)
     assert.sameMembers(
       [...new Set((yield* scan(["Counter"])).map(([keyName]) => keyName))],
       route === "queue" ? ["header", "state", "push", "pop"] : ["header", "state", "push"]

@@ -7,7 +7,7 @@ import { Coalescer } from "../../src/internal/runtime/coalescer.ts"
 /** Adds requests at once, and returns the batches that ran within a minute. */
 const batchesOf = Effect.fnUntraced(function*(
   add: (coalescer: Coalescer<string>) => void,
-  run: (batch: ReadonlyArray<string>, coalescer: Coalescer<string>) => Effect.Effect<void, string> = () => Effect.void
+  run: (batch: ReadonlyArray<string>, coalescer: Coalescer<string>) => Effect.Effect<void, Error> = () => Effect.void
 ) {
   const batches: Array<string> = []
   const coalescer: Coalescer<string> = new Coalescer({
@@ -24,7 +24,8 @@ const batchesOf = Effect.fnUntraced(function*(
   return batches
 }, Effect.provide(Logger.layer([])))
 
-const addAll = (requests: string) => (coalescer: Coalescer<string>) => requests.split("").forEach((r) => coalescer.add(r))
+const addAll = (requests: string) => (coalescer: Coalescer<string>) =>
+  requests.split("").forEach((r) => coalescer.add(r))
 
 describe("a coalescer", () => {
   it.effect("runs each waiting request once, in order of priority and arrival", () =>
@@ -39,14 +40,18 @@ describe("a coalescer", () => {
 
   it.effect("continues with the next batch after a failure", () =>
     Effect.gen(function*() {
-      assert.deepStrictEqual(yield* batchesOf(addAll("abcde"), () => Effect.fail("unavailable")), ["abcd", "e"])
+      assert.deepStrictEqual(yield* batchesOf(addAll("abcde"), () => Effect.fail(new Error("unavailable"))), [
+        "abcd",
+        "e"
+      ])
     }))
 
   it.effect("splits a batch until the request that spoils it is alone", () =>
     Effect.gen(function*() {
       const batches = yield* batchesOf(
         addAll("Xbcd"),
-        (batch, coalescer) => Effect.sync(() => batch.length > 1 && batch.includes("X") ? coalescer.split(batch) : undefined)
+        (batch, coalescer) =>
+          Effect.sync(() => batch.length > 1 && batch.includes("X") ? coalescer.split(batch) : undefined)
       )
       assert.deepStrictEqual(batches, ["Xbcd", "Xb", "X", "bc", "d"])
     }))

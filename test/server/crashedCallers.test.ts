@@ -71,26 +71,35 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
   })
 }
 
-simulated("the marker of a call whose lock a host breaks expires on time, however many servers are idle", (world) =>
-  Effect.gen(function*() {
-    const { open } = accounts("Account", true, { locked: Effect.never })
-    const call = Effect.gen(function*() {
-      // The reconciler needs more than an hour to check these servers, which sort first.
-      for (let n = 0; n < 1_000; n++) yield* (yield* open([0, n])).call("Append", "a")
-      yield* (yield* open([1])).priorityCall("Work")
+simulated(
+  "the marker of a call whose lock a host breaks expires on time, however many servers are idle",
+  (world) =>
+    Effect.gen(function*() {
+      const { open } = accounts("Account", true, { locked: Effect.never })
+      const call = Effect.gen(function*() {
+        // The reconciler needs more than an hour to check these servers, which sort first.
+        for (let n = 0; n < 1_000; n++) yield* (yield* open([0, n])).call("Append", "a")
+        yield* (yield* open([1])).priorityCall("Work")
+      })
+      yield* crashDuring(world, call)
+      yield* leavesNoMarker(true)
     })
-    yield* crashDuring(world, call)
-    yield* leavesNoMarker(true)
-  }))
+)
 
-simulated("the marker of a call that is queued for a terminated started server expires", (world) =>
-  Effect.gen(function*() {
-    const { Account, open } = accounts("Account", false)
-    const server = yield* world.spawn("server", Effect.provide(Effect.flatMap(open([1]), (a) => a.call("Close")), tenant))
-    yield* server.exit
-    yield* crashDuring(world, Effect.flatMap(Account.client({ tuid: [1] }), (account) => account.call("Hang")))
-    yield* leavesNoMarker(false)
-  }))
+simulated(
+  "the marker of a call that is queued for a terminated started server expires",
+  (world) =>
+    Effect.gen(function*() {
+      const { Account, open } = accounts("Account", false)
+      const server = yield* world.spawn(
+        "server",
+        Effect.provide(Effect.flatMap(open([1]), (a) => a.call("Close")), tenant)
+      )
+      yield* server.exit
+      yield* crashDuring(world, Effect.flatMap(Account.client({ tuid: [1] }), (account) => account.call("Hang")))
+      yield* leavesNoMarker(false)
+    })
+)
 
 it.effect("a host that keeps running deletes the markers of a passivated server, a page at a time", () =>
   Effect.gen(function*() {

@@ -25,7 +25,7 @@ export interface CoalescerOptions<A> extends RetryOptions {
   readonly keyOf?: (request: A) => unknown
   /** Whether each batch starts in a later task, so that simultaneous requests share it. Otherwise `add` starts it. */
   readonly isDelayed?: boolean
-  readonly run: (batch: ReadonlyArray<A>) => Effect.Effect<unknown, unknown>
+  readonly run: (batch: ReadonlyArray<A>) => Effect.Effect<unknown, Error>
   readonly onIdle?: () => void
 }
 

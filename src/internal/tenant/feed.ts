@@ -64,7 +64,7 @@ export type Update<A, E> = Exit.Exit<Snapshot<A>, E | BackendError>
 type Subscriber = (update: Update<any, any>) => void
 
 interface Feed {
-  readonly source: Source<unknown, unknown>
+  readonly source: Source<unknown, Error>
   readonly stopListening: () => void
   /** The result of the last load, unless that load failed. */
   latest: Snapshot<unknown> | undefined

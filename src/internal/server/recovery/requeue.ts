@@ -5,7 +5,6 @@
  * The message is stored under its lock token from the commit that dequeues it until the commit that finishes handling
  * it. A message is always in exactly one place: the queue, a lock, or the dead letters.
  */
-import { scheduleMarkerExpiry } from "../storage/markerExpiry.ts"
 import * as Effect from "effect/Effect"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
@@ -21,6 +20,7 @@ import { replyIfWaiting } from "../client/replyDelivery.ts"
 import type { ServerHeader } from "../storage/header.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
+import { scheduleMarkerExpiry } from "../storage/markerExpiry.ts"
 import { writeHeader } from "../storage/state.ts"
 import * as TimerMessages from "../storage/timerMessages.ts"
 import { recordUnhandled } from "../storage/unhandledHistory.ts"
