@@ -68,7 +68,7 @@ describe("layerActions", () => {
     })
     // @ts-expect-error Type 'Overflow' is not assignable to type 'never'
     Counter.layerActions({ Announce: () => Effect.fail(new Overflow({ max: 1 })), Beep: () => Effect.void })
-    // @ts-expect-error Type 'number' is not assignable to type 'void | Halt'
+    // @ts-expect-error Type 'number' is not assignable to type 'void | HaltActions'
     Counter.layerActions({ Announce: () => Effect.succeed(1), Beep: () => Effect.void })
     // @ts-expect-error Type 'undefined' is not assignable to type 'Effect<
     Counter.layerActions({ Announce: () => undefined, Beep: () => Effect.void })
