@@ -28,13 +28,14 @@ import { formatStamp } from "./internal/queue/ids.ts"
 import {
   DeadLetterCount,
   isQueueRef,
-  payloadRedactor,
   type QueueKeys,
   queueKeys,
   type QueueRef,
+  readRedactor,
   type RedactPayload
 } from "./internal/queue/layout.ts"
 import * as Queue from "./internal/queue/queue.ts"
+import { allReads } from "./internal/runtime/eager.ts"
 import type { Attempt } from "./internal/transaction/attempt.ts"
 import { CurrentAttempt } from "./internal/transaction/service.ts"
 import { watchKey } from "./internal/transaction/watch.ts"
@@ -83,8 +84,8 @@ export interface DeadLetter {
   /** The tag of the message, or `undefined` if the message cannot be decoded. */
   readonly tag: string | undefined
   /**
-   * The encoded payload, or `undefined` if the message cannot be decoded. Parts that the schema redacts or does not
-   * describe are `Redacted` values.
+   * The encoded payload, or `undefined` if the message cannot be decoded. Parts that any version of the application
+   * redacts, or that none describes, are `Redacted` values.
    */
   readonly payload: unknown
   /** The number of failed delivery attempts. */
@@ -271,11 +272,14 @@ export const peekDeadLetters = (
     if (problem !== undefined) return failInvalidArgument(tx, problem, ".peekDeadLetters")
     const { cursor, limit = DEFAULT_LIMIT } = options
     return Effect.gen(function*() {
-      const rows = yield* DeadLetters.peek(tx, keys, limit, cursor)
+      const [rows, redactPayload] = yield* allReads([
+        DeadLetters.peek(tx, keys, limit, cursor),
+        readRedactor(tx, queue)
+      ])
       const last = rows.at(-1)
       const hasMore = last !== undefined && (yield* DeadLetters.peek(tx, keys, 1, last.id)).length > 0
       return {
-        items: rows.map((row) => toDeadLetter(row, payloadRedactor(queue))),
+        items: rows.map((row) => toDeadLetter(row, redactPayload)),
         cursor: hasMore ? last.id : undefined
       }
     })

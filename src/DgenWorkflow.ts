@@ -166,7 +166,7 @@ export const startTx = <
     const address = { workflow: workflow._tag, id: Values.computeExecutionId(workflow, value) }
     const trace = traceToStore(tx, currentTraceContext(context))
     return Effect.flatMap(
-      Values.encodePayload(workflow, address, value),
+      Effect.tap(Values.encodePayload(workflow, address, value), () => Executions.declareWorkflowSecrets(tx, workflow)),
       (encoded) => Effect.as(Executions.start(tx, address, encoded, trace), address.id)
     )
   })

@@ -2,8 +2,9 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Result, Schema } from "effect"
 import { getCodec } from "../../src/internal/encoding/codec.ts"
+import { mergeMasks } from "../../src/internal/encoding/maskVersions.ts"
 import { getMask } from "../../src/internal/encoding/redaction.ts"
-import { type Mask, redact, union } from "../../src/internal/encoding/redactionMask.ts"
+import { type Mask, redact } from "../../src/internal/encoding/redactionMask.ts"
 import { decodeMask, encodeMask } from "../../src/internal/encoding/storedMask.ts"
 import { toDisplayValue } from "../../src/internal/tools/admin/values.ts"
 import { generateSample, type Sample, SECRET } from "../support/secretSchemas.ts"
@@ -30,10 +31,10 @@ describe("redaction masks", () => {
 
   it.prop("merged masks of two application versions hide the secrets of both, and converge", { seed }, ({ seed }) => {
     const samples = [generateSample(seed, 2), generateSample(seed + 1, 2)]
-    const merged = samples.reduce((before: Mask, { schema }) => stored(union(before, getMask(schema))), [])
+    const merged = samples.reduce((before: Mask, { schema }) => stored(mergeMasks(before, getMask(schema))), [])
     for (const sample of samples) {
       assert.notInclude(shown(merged, encodeSample(sample)), SECRET)
-      assert.deepStrictEqual(encodeMask(union(merged, getMask(sample.schema))), encodeMask(merged))
+      assert.deepStrictEqual(encodeMask(mergeMasks(merged, getMask(sample.schema))), encodeMask(merged))
     }
   }, options)
 

@@ -3,19 +3,25 @@
  * values of every earlier version (decision 0065).
  *
  * `union` is not enough for that, because an old value need not match the alternative that has the secret. A version can
- * wrap the field in an `Option`, add or change a tag, or rename the field in its migration. An alternative or a field
- * that has no counterpart in the other version is therefore assumed to have become that version's new secret.
+ * wrap the field in an `Option`, or add or change a tag. An alternative that the other version lacks is therefore
+ * assumed to have become one of that version's alternatives with a secret.
+ *
+ * A migration is a function, so it can also move a part into any secret of its own or a later version. If there is such
+ * a secret, a part is shown only if the migration's version still describes it in the same place.
  */
 import { memoize } from "effect/Function"
 import { child, type Container, isContainer, type Mask, SECRET, union, UNKNOWN } from "./redactionMask.ts"
 
 /** Returns the mask of the values stored with `version`, from 1. `masks` has one mask per version, oldest first. */
 export const maskOfVersion = (masks: ReadonlyArray<Mask>, version: number): Mask =>
-  masks.slice(version).reduce((own, later) => makeRestrict(true)(own, later), masks[version - 1] ?? UNKNOWN)
+  masks.slice(version).reduce(
+    (own, later, index, rest) => makeRestrict(rest.slice(index).some(hasSecret))(own, later),
+    masks[version - 1] ?? UNKNOWN
+  )
 
 /**
  * Combines the masks that two deploys have for the same schema. An old process can publish its mask after a new one, so
- * the result does not depend on the order. Without a version there is no migration that could rename a field.
+ * the result does not depend on the order. Without a version there is no migration that could move a field.
  */
 export const mergeMasks = (a: Mask, b: Mask): Mask => {
   const restrict = makeRestrict(false)
@@ -47,17 +53,11 @@ const containerHasSecret = memoize((root: Container): boolean => {
 const hasSecret = (mask: Mask): boolean =>
   mask.some((alternative) => isContainer(alternative) ? containerHasSecret(alternative) : alternative === "secret")
 
-/** Returns whether `others` have a secret that is not an entry of `own`, so that a migration may move an entry there. */
-const hasNewSecret = (own: Container, others: ReadonlyArray<Container>): boolean =>
-  others.some(({ entries, rest }) =>
-    hasSecret(rest()) && !hasSecret(own.rest()) ||
-    [...entries].some(([name, mask]) =>
-      hasSecret(mask()) && !hasSecret(child([own], name)) && !(own.entries.has(name) && mask().includes("secret"))
-    )
-  )
-
-/** Returns a function that removes from the mask `own` whatever the mask `other` may redact. */
-const makeRestrict = (mayRename: boolean) => {
+/**
+ * Returns a function that removes from the mask `own` whatever the mask `other` may redact. With `mayMove`, that includes
+ * whatever `other` does not describe.
+ */
+const makeRestrict = (mayMove: boolean) => {
   // Equal inputs must yield the same container, or the mask of a recursive schema would have no end.
   const ids = new Map<Container, number>()
   const idOf = (container: Container) => ids.get(container) ?? ids.set(container, ids.size).size - 1
@@ -66,15 +66,10 @@ const makeRestrict = (mayRename: boolean) => {
   const restrictContainer = (own: Container, others: ReadonlyArray<Container>): Container => {
     const key = [own, ...others].map(idOf).join()
     if (results.has(key)) return results.get(key)!
-    const restrictEntry = (name: string) => {
-      const other = child(others, name)
-      const isRenamed = mayRename && other.length === 0 && hasNewSecret(own, others)
-      return isRenamed ? SECRET : restrict(child([own], name), other)
-    }
     const names = [own, ...others].flatMap(({ entries }) => [...entries.keys()])
     const result: Container = {
       ...own,
-      entries: new Map(names.map((name) => [name, () => restrictEntry(name)])),
+      entries: new Map(names.map((name) => [name, () => restrict(child([own], name), child(others, name))])),
       rest: () => restrict(own.rest(), union(...others.map(({ rest }) => rest())))
     }
     results.set(key, result)
@@ -83,18 +78,22 @@ const makeRestrict = (mayRename: boolean) => {
 
   const restrict = (own: Mask, other: Mask): Mask => {
     if (own.includes("secret") || other.includes("secret")) return SECRET
-    if (!hasSecret(other)) return own
-    const shapes = new Set(own.map(shapeOf))
-    const replacements = other.filter((alternative) => !shapes.has(shapeOf(alternative)) && hasSecret([alternative]))
-    return own.flatMap((alternative): Mask => {
+    if (!mayMove && !hasSecret(other)) return own
+    return union(...own.map((alternative): Mask => {
       const same = other.filter((candidate) => shapeOf(candidate) === shapeOf(alternative))
-      const counterparts = (same.length > 0 ? same : replacements).filter(isContainer)
+      const candidates = same.length > 0 ? same : other.filter((candidate) => mayMove || hasSecret([candidate]))
+      const counterparts = candidates.filter(isContainer)
+      // A migration has replaced the alternative. Its parts can be paired only if there is one possible replacement.
+      if (mayMove && same.length === 0 && counterparts.length !== 1) return UNKNOWN
       if (counterparts.length === 0) return [alternative]
-      // A mask hides what it does not describe, so an alternative whose parts cannot be paired is left out.
-      return isContainer(alternative) && counterparts.every(({ isArray }) => isArray === alternative.isArray)
-        ? [restrictContainer(alternative, counterparts)]
-        : UNKNOWN
-    })
+      if (isContainer(alternative) && counterparts.every(({ isArray }) => isArray === alternative.isArray)) {
+        return [restrictContainer(alternative, counterparts)]
+      }
+      if (mayMove) return UNKNOWN
+      // A mask hides what it does not describe, so an alternative whose parts cannot be paired is left out. A secret takes
+      // its place in the stored mask, or a rollback would describe the alternative again.
+      return hasSecret(own) ? SECRET : counterparts
+    }))
   }
   return restrict
 }

@@ -93,13 +93,15 @@ export interface QueueRef {
 
 interface QueueRefImpl extends QueueRef {
   readonly [TypeId]: (tenantPrefix: Uint8Array) => QueueKeys
-  readonly [RedactId]: RedactPayload
+  readonly [RedactId]: ReadRedactor
 }
 
 /** Returns a payload with its `Redacted` parts hidden, for display. */
 export type RedactPayload = (tag: string | undefined, payload: unknown) => unknown
 
-export const makeQueueRef = (keys: (tenantPrefix: Uint8Array) => QueueKeys, redact: RedactPayload): QueueRefImpl => ({
+type ReadRedactor = (tx: Attempt) => Effect.Effect<RedactPayload>
+
+export const makeQueueRef = (keys: (tenantPrefix: Uint8Array) => QueueKeys, redact: ReadRedactor): QueueRefImpl => ({
   [TypeId]: keys,
   [RedactId]: redact
 })
@@ -109,4 +111,5 @@ export const isQueueRef = (value: unknown): value is QueueRef => Predicate.hasPr
 export const queueKeys = (queue: QueueRef, tenantPrefix: Uint8Array): QueueKeys =>
   (queue as QueueRefImpl)[TypeId](tenantPrefix)
 
-export const payloadRedactor = (queue: QueueRef): RedactPayload => (queue as QueueRefImpl)[RedactId]
+export const readRedactor = (tx: Attempt, queue: QueueRef): Effect.Effect<RedactPayload> =>
+  (queue as QueueRefImpl)[RedactId](tx)

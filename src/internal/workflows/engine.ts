@@ -168,6 +168,8 @@ const prepareStart = Effect.fnUntraced(function*(
   const encoded = yield* Values.encodePayload(workflow, address, payload)
   const trace = currentTraceContext(yield* Effect.context<never>())
   const start: Start = Effect.fnUntraced(function*(tx, kind) {
+    // A process with a worker has written the manifest when that worker started.
+    if (!runners.has(address.workflow)) yield* Executions.declareWorkflowSecrets(tx, workflow)
     const local = kind === "knownChild" ? undefined : runners.get(address.workflow)
     const fresh = local && (yield* local.start(tx, address, encoded, trace, kind === "child"))
     if (fresh !== undefined) return { state: fresh.rows.state, result: undefined, fresh }

@@ -14,6 +14,7 @@
  *    other waits. A completion before that commit is found by those reads, and a later one wakes the execution.
  */
 import * as Effect from "effect/Effect"
+import type * as Workflow from "effect/workflow/Workflow"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { packValue } from "../encoding/codec.ts"
@@ -22,6 +23,7 @@ import * as Ranges from "../encoding/tuple/ranges.ts"
 import { genericJobScope, type JobScope, MAX_TIME_MILLIS } from "../jobs/definition/model.ts"
 import { deferredWrites } from "../jobs/storage/deferredWrites.ts"
 import * as Indexes from "../jobs/storage/indexes.ts"
+import { declareSecrets } from "../jobs/storage/manifest.ts"
 import { recordJobActivity } from "../jobs/storage/metrics.ts"
 import type { StoredJobRow } from "../jobs/storage/row.ts"
 import { newRow } from "../jobs/storage/stateMachine.ts"
@@ -43,7 +45,7 @@ import {
   writeEntry
 } from "./layout.ts"
 import { recordMetric } from "./metrics.ts"
-import type { StoredExit, StoredPayload } from "./values.ts"
+import { maskOfWorkflow, type StoredExit, type StoredPayload } from "./values.ts"
 
 const EMPTY = new Uint8Array(0)
 
@@ -61,6 +63,10 @@ export const JOB_TYPE_PREFIX = "effect-dgen/workflow"
 export const jobTypeOf = (workflow: string): Tuple.Element => [JOB_TYPE_PREFIX, workflow]
 
 export const jobScopeOf = (tx: Attempt, { workflow }: Address): JobScope => genericJobScope(tx, jobTypeOf(workflow))
+
+/** Adds the secrets of a workflow to its manifest. A process that starts executions may be newer than every worker. */
+export const declareWorkflowSecrets = (tx: Attempt, workflow: Workflow.Any): Effect.Effect<void> =>
+  declareSecrets(tx, { type: jobTypeOf(workflow._tag), mask: maskOfWorkflow(workflow) })
 
 /** What the job of an execution becomes: due now, due at a time, finished, or removed (invariant 1). */
 type JobTarget = "due" | number | "finished" | "none"

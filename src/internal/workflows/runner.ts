@@ -24,8 +24,6 @@ import * as Schema from "effect/Schema"
 import * as Scope from "effect/Scope"
 import * as Workflow from "effect/workflow/Workflow"
 import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
-import { getMask } from "../encoding/redaction.ts"
-import { tuple } from "../encoding/redactionMask.ts"
 import { Halt } from "../jobs/definition/errors.ts"
 import * as Jobs from "../jobs/definition/model.ts"
 import { acquireTypeRuntime } from "../jobs/maintenance/typeRuntime.ts"
@@ -263,8 +261,7 @@ export const startRunner = Effect.fnUntraced(function*<E>(
       retry: cappedBackoff("1 second", "30 seconds")
     }),
     ...expiryOptions(workflow._tag, retentionMillis),
-    // The job has no data. Its manifest lets tools redact the payloads and results that other versions have stored.
-    mask: () => tuple(getMask(workflow.payloadSchema), getMask(workflow.successSchema), getMask(workflow.errorSchema))
+    mask: Values.maskOfWorkflow(workflow)
   }
   let waitingRuns = 0
   const freshRuns = new FreshRuns(workflow._tag, model)

@@ -18,6 +18,7 @@ import {
 } from "../encoding/codec.ts"
 import { TOO_DEEP, UnstorableValue } from "../encoding/codecError.ts"
 import { getMask, hasSecret } from "../encoding/redaction.ts"
+import { type Mask, tuple } from "../encoding/redactionMask.ts"
 import { encodeMask } from "../encoding/storedMask.ts"
 import { DATA_LIMIT_BYTES } from "../jobs/definition/model.ts"
 import { type Address, formatAddress, type Masked } from "./layout.ts"
@@ -174,6 +175,14 @@ export const encodeExit = (subject: Subject, schemas: ExitSchemas, exit: AnyExit
 
 export const decodeExit = (subject: Subject, schemas: ExitSchemas, json: unknown): Effect.Effect<AnyExit> =>
   Effect.orDie(convertExit(decodeValue, subject, schemas, fromStoredExit(json, decodeDefect)))
+
+/**
+ * Returns the mask of a workflow's job type. The job has no data. Its manifest lets tools redact the payloads and results
+ * that other versions have stored.
+ */
+export const maskOfWorkflow = memoize(({ errorSchema, payloadSchema, successSchema }: Workflow.Any) => (): Mask =>
+  tuple(getMask(payloadSchema), getMask(successSchema), getMask(errorSchema))
+)
 
 /** Encodes a payload. One that cannot be stored is a defect. */
 export const encodePayload = (

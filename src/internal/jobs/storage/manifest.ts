@@ -86,17 +86,19 @@ export const writeRetention = (
     if (keepsLonger ? stored < millis : stored !== millis) Retention.in(tx.prefix, [type]).set(tx, [], millis)
   })
 
+type MaskedType = Pick<JobTypeModel, "type" | "mask">
+
 const hasSecrets = memoize((mask: JobTypeModel["mask"]): boolean => marksSecret(mask()))
 
 /**
  * Updates the manifest if the type has redacted data. Producers call this because they may be newer than every worker,
  * or run before any worker does.
  */
-export const declareSecrets = (tx: Attempt, model: JobTypeModel): Effect.Effect<void> =>
+export const declareSecrets = (tx: Attempt, model: MaskedType): Effect.Effect<void> =>
   hasSecrets(model.mask) ? mergeMask(tx, model) : Effect.void
 
 /** Merges the model's redaction mask into the manifest. */
-const mergeMask = (tx: Attempt, model: JobTypeModel): Effect.Effect<void> => {
+const mergeMask = (tx: Attempt, model: MaskedType): Effect.Effect<void> => {
   if (manifestCache.isDone(tx, model.mask)) return Effect.void
   const key = Manifest.in(tx.prefix, [model.type]).prefix
   return Effect.map(tx.get(key), (bytes) => {

@@ -7,7 +7,7 @@ import { validateContinuationTag, validateEncodedPayload } from "../definition/c
 import { InvalidTuid, UnknownMessage } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import { formatTuid, validateTuid } from "../storage/layout.ts"
-import { declareSecrets } from "../storage/manifest.ts"
+import { declarePayloadSecrets } from "../storage/manifest.ts"
 
 /** The arguments are validated by the transaction that stores the continuation. */
 export const makeContinuation = (definition: Definition, tag: string, tuid: Tuple.Tuple): Continuation<unknown> =>
@@ -19,7 +19,7 @@ export const makeContinuation = (definition: Definition, tag: string, tuid: Tupl
       const problem = validateContinuationTag(messages, tag)
       return problem === undefined
         // The process that sends the message may not know which of its parts are secret.
-        ? Effect.as(declareSecrets(tx, definition), { name, hosted, tuid, tag })
+        ? Effect.as(declarePayloadSecrets(tx, definition), { name, hosted, tuid, tag })
         : Effect.die(new UnknownMessage({ server: name, tuid: formatTuid(tuid), tag: formatValue(tag), problem }))
     },
     validate: (payload) => validateEncodedPayload(definition.messages, tag, payload)

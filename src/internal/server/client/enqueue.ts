@@ -27,7 +27,7 @@ import { type InvalidOption, InvalidPayload, PayloadTooLarge, QueueFull, Unknown
 import type { CastInput, Definition, Message, MessageKind, SendTerms } from "../definition/model.ts"
 import { push } from "../storage/inbox.ts"
 import { serverIdentity, ServerKeys } from "../storage/layout.ts"
-import { declareSecrets, hasSecretPayloads } from "../storage/manifest.ts"
+import { declarePayloadSecrets, hasSecretPayloads } from "../storage/manifest.ts"
 import { Occupancy } from "./occupancy.ts"
 import {
   findOriginal,
@@ -183,7 +183,7 @@ const admitCasts = Effect.fnUntracedEager(function*(tx: Attempt, server: Recipie
     yield* checkCapacity(tx, server, casts.length)
     for (const cast of casts) yield* markQueued(tx, server, cast)
   }
-  yield* declareSecrets(tx, server.definition)
+  yield* declarePayloadSecrets(tx, server.definition)
   return casts
 })
 
@@ -231,7 +231,7 @@ export const makeCallPrecheck = (
     if (original !== undefined) return yield* Effect.fail(original)
     yield* checkCapacity(tx, server, wasAttempted ? 0 : 1)
     yield* markQueued(tx, server, call)
-    yield* declareSecrets(tx, server.definition)
+    yield* declarePayloadSecrets(tx, server.definition)
   })
   return { keys, run }
 }

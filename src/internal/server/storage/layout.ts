@@ -5,6 +5,7 @@ import type * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import { formatTuid } from "../../diagnostics/formatTuid.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import { mergeMasks } from "../../encoding/maskVersions.ts"
 import { getMask } from "../../encoding/redaction.ts"
 import { redact } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
@@ -18,6 +19,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { decodeAlarm, moveAlarm, ServerAlarm } from "./alarmIndex.ts"
 import * as Header from "./header.ts"
 import { type DefinitionInfo, InboxKeys } from "./inbox.ts"
+import * as Manifest from "./manifest.ts"
 import { clearQueuedMessage } from "./queuedKeys.ts"
 import { DeadIndex, ServerSpace } from "./spaces.ts"
 
@@ -211,9 +213,17 @@ interface PayloadSchemas {
   readonly messages: ReadonlyMap<string, { readonly payload: Schema.Codec<any, any, never, never> | undefined }>
 }
 
-/** Wraps the secrets of a stored payload in `Redacted`, along with any part that the definition does not describe. */
-export const redactPayload = ({ messages }: PayloadSchemas, tag: string | undefined, payload: unknown): unknown =>
-  redact(getMask(messages.get(tag ?? "")?.payload), payload)
+/**
+ * Wraps the secrets of a stored payload in `Redacted`, along with any part that is not described. `manifest` adds the
+ * redactions of other application versions.
+ */
+export const redactPayload = (
+  { messages }: PayloadSchemas,
+  tag: string | undefined,
+  payload: unknown,
+  manifest?: Manifest.ServerManifest
+): unknown =>
+  redact(mergeMasks(getMask(messages.get(tag ?? "")?.payload), Manifest.messageMask(manifest, tag)), payload)
 
 /** Returns a reference to a server's queue that works in any tenant. Resolving it throws if the tuid is invalid. */
 export const serverQueueRef = (definition: DefinitionInfo & PayloadSchemas, tuid: Tuple.Tuple): QueueRef =>
@@ -221,4 +231,8 @@ export const serverQueueRef = (definition: DefinitionInfo & PayloadSchemas, tuid
     const problem = validateTuid(tuid, definition.hosted)
     if (problem !== undefined) throw new TypeError(`invalid tuid: ${problem}`)
     return new ServerKeys(tenantPrefix, tuid, definition)
-  }, (tag, payload) => redactPayload(definition, tag, payload))
+  }, (tx) =>
+    Effect.map(tx.get(Manifest.manifestKey(tx.prefix, definition.name), true), (bytes) => {
+      const manifest = Manifest.decode(bytes)
+      return (tag, payload) => redactPayload(definition, tag, payload, manifest)
+    }))

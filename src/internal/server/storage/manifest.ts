@@ -7,9 +7,9 @@
  * 2. A manifest keeps the redactions of the manifest that it replaces. A value that one application version marks as
  *    secret therefore stays redacted in tools, even if another version does not mark it.
  * 3. A sender can run a newer application version than every host, or start before any host. If its payload schemas
- *    have redacted fields, the sender therefore adds those redactions to the manifest, and creates the manifest if none
- *    exists. A transaction that writes a state with `callTx` does the same for the redactions of the state, and one that
- *    emits an event for those of the events.
+ *    have redacted fields, the sender therefore adds all redactions of its definition to the manifest, and creates the
+ *    manifest if none exists. So does a transaction that writes a state with `callTx`, and one that emits an event if
+ *    any version of the events has redacted fields.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
@@ -115,6 +115,10 @@ export const decode = (bytes: Uint8Array | undefined): ServerManifest | undefine
   }
 }
 
+/** Returns the mask of a message's payload. It describes nothing if the manifest or the message is missing. */
+export const messageMask = (manifest: ServerManifest | undefined, tag: string | undefined): Mask =>
+  manifest?.messages.find((message) => message.tag === tag)?.mask ?? UNKNOWN
+
 const decodeMessage = (data: unknown): MessageManifest | undefined => {
   if (!Array.isArray(data)) return undefined
   const [tag, kind, locks, hasPayload, mask, description] = data as Array<unknown>
@@ -178,12 +182,12 @@ const mergeSecrets = (current: ServerManifest, other: ServerManifest): ServerMan
   ]
 }
 
-/** Returns the manifest that replaces `stored` (invariant 2). */
-const mergeManifests = (stored: ServerManifest, manifest: ServerManifest): ServerManifest => ({
+/** Returns `manifest` with the redactions of `other` added (invariants 2 and 3). */
+const mergeManifests = (other: ServerManifest, manifest: ServerManifest): ServerManifest => ({
   ...manifest,
-  messages: mergeSecrets(manifest, stored),
-  states: mergeVersionMasks(manifest.states, stored.states),
-  events: mergeVersionMasks(manifest.events, stored.events)
+  messages: mergeSecrets(manifest, other),
+  states: mergeVersionMasks(manifest.states, other.states),
+  events: mergeVersionMasks(manifest.events, other.events)
 })
 
 const writtenManifests = new ManifestCache()
@@ -197,47 +201,31 @@ export const writeManifest = (tx: Attempt, definition: Definition): Effect.Effec
 
 const declaredSecrets = new ManifestCache()
 
+/** Adds the secrets of a definition to the manifest. Runs in the transaction that stores a value (invariant 3). */
+export const declareSecrets = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
+  update(tx, definition, declaredSecrets, (stored, local) => mergeManifests(local, stored))
+
+/** Returns the keys that `declareSecrets` would read. */
+export const undeclaredManifestKeys = (tx: Attempt, definition: Definition): ReadonlyArray<Uint8Array> =>
+  declaredSecrets.isDone(tx, definition) ? [] : [manifestKey(tx.prefix, definition.name)]
+
 /** Returns whether any message payload of a definition can contain a secret. */
 export const hasSecretPayloads = memoize(({ messages }: Definition): boolean =>
   [...messages.values()].some(({ payload }) => payload !== undefined && hasSecret(payload))
 )
 
-/** Adds a sender's secrets to the manifest. Runs in the transaction that stores its message (invariant 3). */
-export const declareSecrets = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
-  hasSecretPayloads(definition)
-    ? update(tx, definition, declaredSecrets, (stored, local) => ({ ...stored, messages: mergeSecrets(stored, local) }))
-    : Effect.void
+/** Runs `declareSecrets` if a message can contain a secret. */
+export const declarePayloadSecrets = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
+  hasSecretPayloads(definition) ? declareSecrets(tx, definition) : Effect.void
 
-const declaredStates = new ManifestCache()
+/** Returns whether any version of the events of a definition can contain a secret. */
+export const hasSecretEvents = memoize(({ events }: Definition): boolean =>
+  events !== undefined && [events, ...events.previousVersions].some(({ schema }) => hasSecret(schema))
+)
 
-/** Adds the secrets of a state to the manifest. Runs in the transaction that writes it with `callTx` (invariant 3). */
-export const declareState = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
-  update(
-    tx,
-    definition,
-    declaredStates,
-    (stored, local) => ({ ...stored, states: mergeManifests(stored, local).states })
-  )
-
-/** Returns the keys that `declareState` would read. */
-export const undeclaredManifestKeys = (tx: Attempt, definition: Definition): ReadonlyArray<Uint8Array> =>
-  declaredStates.isDone(tx, definition) ? [] : [manifestKey(tx.prefix, definition.name)]
-
-const declaredEventSecrets = new ManifestCache()
-
-/** Returns whether the events that a definition emits can contain a secret. */
-export const hasSecretEvents = ({ events }: Definition): boolean => events !== undefined && hasSecret(events.schema)
-
-/** Adds an emitter's secrets to the manifest. Runs in the transaction that appends its event (invariant 3). */
+/** Runs `declareSecrets` if an event can contain a secret. */
 export const declareEventSecrets = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
-  hasSecretEvents(definition)
-    ? update(
-      tx,
-      definition,
-      declaredEventSecrets,
-      (stored, local) => ({ ...stored, events: mergeVersionMasks(stored.events, local.events) })
-    )
-    : Effect.void
+  hasSecretEvents(definition) ? declareSecrets(tx, definition) : Effect.void
 
 const update = (
   tx: Attempt,

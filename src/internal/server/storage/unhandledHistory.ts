@@ -23,7 +23,7 @@ export const recordUnhandled = Effect.fnUntraced(function*(
   if (length === undefined) return
   const { payload = null, tag = "", trace } = Envelopes.tryDecode(message) ?? {}
   // The manifest has the secrets of every application version. Without one, the empty mask hides the whole payload.
-  const mask = Manifest.decode(manifest)?.messages.find((message) => message.tag === tag)?.mask ?? []
+  const mask = Manifest.messageMask(Manifest.decode(manifest), tag)
   const entry = { id, tag, outcome, attempts, durationMillis: undefined, traceId: trace?.traceId, payload, mask }
   yield* resizeAndAppend(tx, keys, length, [entry])
 })

@@ -16,7 +16,7 @@ import type { InvalidOption } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
 import { ServerKeys } from "../storage/layout.ts"
-import { declareSecrets } from "../storage/manifest.ts"
+import { declarePayloadSecrets } from "../storage/manifest.ts"
 import { isTimerId, parseTimerOptions } from "./options.ts"
 import { cancelTimer, setTimer } from "./set.ts"
 import { type TimerRow, Timers, toTimerRow } from "./storage.ts"
@@ -41,7 +41,7 @@ export const castLaterTx = (
     const message = yield* Effect.fromResult(
       encodeMessage(server, { ...validated, key }, undefined, yield* transactionSendMetadata)
     )
-    yield* declareSecrets(tx, definition)
+    yield* declarePayloadSecrets(tx, definition)
     return yield* setTimer(definition, server.keys, { message, tag }, timing)
   })
 

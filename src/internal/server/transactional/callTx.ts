@@ -49,7 +49,7 @@ import { recordHistory } from "../pipeline/history.ts"
 import type { Batch, BatchProgress, Delivery } from "../pipeline/model.ts"
 import { prefetchHistory } from "../storage/history.ts"
 import { serverIdentity, ServerKeys } from "../storage/layout.ts"
-import { declareState, undeclaredManifestKeys } from "../storage/manifest.ts"
+import { declareSecrets, undeclaredManifestKeys } from "../storage/manifest.ts"
 import { withServerIdentity } from "../storage/state.ts"
 import { AttemptStates } from "./stateCache.ts"
 
@@ -225,7 +225,7 @@ const handleCall = Effect.fnUntraced(function*(
   if (saved.stored !== undefined) states.set({ definition, keys, saved, isContended: server.isCacheContended })
   if (saved.version !== batch.loaded.header.version) {
     tx.contendFor(keys.prefixString, keys.backoff, true)
-    yield* declareState(tx, definition)
+    yield* declareSecrets(tx, definition)
   }
   return reply.value
 })
