@@ -123,7 +123,7 @@ export type {
 export type { ServerListOptions, ServerRow } from "./internal/tools/admin/serverList.ts"
 export type { LockInfo } from "./internal/tools/admin/serverProblems.ts"
 export type { StateItem, StateNode, StateOptions, StatePage } from "./internal/tools/admin/serverState.ts"
-export type { Count, DefinitionRow, HostRow, Stats } from "./internal/tools/admin/stats.ts"
+export type { Count, DefinitionRow, Stats } from "./internal/tools/admin/stats.ts"
 export type { ProblemOptions, ProblemReport, TenantProblem } from "./internal/tools/admin/tenantProblems.ts"
 export type { TenantListOptions } from "./internal/tools/admin/tenants.ts"
 export type { Tuid } from "./internal/tools/admin/tupleSyntax.ts"
@@ -789,7 +789,7 @@ export const tenants: {
   ) => Effect.Effect<boolean | undefined, BackendError, Backend>
 
   /**
-   * Returns an overview of the tenant: its definitions with their numbers of servers, and the processes that host them.
+   * Returns an overview of the tenant: its definitions with their numbers of servers and hosts. `processes` lists the hosts.
    *
    * One call returns up to 200 definitions. To read more, pass the `cursor` of the result.
    */

@@ -73,7 +73,7 @@ const Group = ({ group, now }: { readonly group: ReadonlyArray<Problems>; readon
 }
 
 const Row = ({ now, problems }: { readonly problems: Problems; readonly now: number }) => {
-  const { description, error, since, subject } = problems[0]!
+  const { description, error, startedAt, subject } = problems[0]!
   return (
     <div class="problem-row">
       <span class="badges">{problems.map(({ kind }) => <ProblemBadge key={kind.name} kind={kind} />)}</span>
@@ -81,7 +81,7 @@ const Row = ({ now, problems }: { readonly problems: Problems; readonly now: num
         <SubjectLink subject={subject} /> <span class="muted">{description}</span>
         {error === undefined ? null : <ErrorLine label="Last error" text={error} />}
       </div>
-      <span class="muted">{since === undefined ? null : <RelativeTime at={since} now={now} />}</span>
+      <span class="muted">{startedAt === undefined ? null : <RelativeTime at={startedAt} now={now} />}</span>
     </div>
   )
 }

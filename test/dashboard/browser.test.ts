@@ -204,7 +204,7 @@ describe("the dashboard in a browser", () => {
     Effect.gen(function*() {
       yield* seedShop()
       const { navigate, page } = yield* openPage()
-      const since = (yield* cartSummary(2))!.lock!.since
+      const since = (yield* cartSummary(2))!.lock!.acquiredAt
       yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 2)}`)
       yield* browse(async () => {
         await page.getByText("locked message", { exact: true }).waitFor()
@@ -213,7 +213,7 @@ describe("the dashboard in a browser", () => {
         await page.getByText("Unlocked Cart [\"cart\",2].").waitFor()
       })
       // The host handles the message again, which takes a new lock.
-      yield* until(cartSummary(2), (row) => row?.lock === undefined || row.lock.since > since)
+      yield* until(cartSummary(2), (row) => row?.lock === undefined || row.lock.acquiredAt > since)
     })
   )
 

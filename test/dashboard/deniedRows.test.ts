@@ -71,6 +71,33 @@ describe("dashboard lists with denied rows", () => {
       assert.notMatch(yield* read("overview"), /Cart|letters/)
     })
   )
+
+  test(
+    "denied job types do not fill the overview",
+    Effect.gen(function*() {
+      const types = [...Array.from({ length: 200 }, (_, n) => `denied-${n}`), "mail"]
+      yield* Tenant.transact(Effect.forEach(types, (type) => Jobs.make(type, { data: Schema.Int }).add(1, 1)))
+      const text = yield* (yield* viewer(({ job }) => String(job?.type).startsWith("denied")))("overview")
+      assert.include(text, "mail")
+      assert.notInclude(text, "denied")
+    })
+  )
+
+  test(
+    "a cursor does not contain the tuid of a denied server, and continues the list",
+    Effect.gen(function*() {
+      for (const name of ["ada", "bob", "zoe"]) yield* cast("Add", "", [name])
+      const read = yield* viewer(({ tuid }) => tuid?.[0] === "bob")
+      const page = (cursor = "") => Effect.map(read(`servers.list?limit=1&cursor=${cursor}`), JSON.parse)
+      const { cursor } = yield* page()
+      // The stored position is after the keys of ada, or at those of bob.
+      for (const encoding of ["hex", "base64url"] as const) {
+        assert.notMatch(Buffer.from(cursor, encoding).toString(), /Cart.*(ada|bob)/s)
+      }
+      const next = yield* page(cursor)
+      assert.deepStrictEqual([next.items[0].tuid.elements, next.cursor], [["zoe"], undefined])
+    })
+  )
 })
 
 const Reports = Jobs.make("reports", { data: Schema.Int })

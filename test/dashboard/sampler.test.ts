@@ -7,6 +7,7 @@ import { Effect, Layer, Logger, Schema } from "effect"
 import { BackendError, DgenQueue, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { mayReadAll } from "../../src/internal/tools/admin/operation.ts"
 import * as ProblemCache from "../../src/internal/tools/dashboard/problemCache.ts"
 import * as Sampler from "../../src/internal/tools/dashboard/sampler.ts"
 import { idle } from "../support/idle.ts"
@@ -60,7 +61,7 @@ describe("the dashboard's sampler", () => {
       const { measuring: sampler, store } = yield* instrumentedSampler
       yield* advanceSeconds(120)
       assert.strictEqual(store.transactions, 0)
-      yield* sampler.overview
+      yield* sampler.overview(mayReadAll)
       yield* advanceSeconds(40)
       const countWhileActive = store.transactions
       assert.isAbove(countWhileActive, 30)
@@ -69,7 +70,7 @@ describe("the dashboard's sampler", () => {
       yield* advanceSeconds(600)
       assert.strictEqual(store.transactions, countWhenIdle)
       // The next request restarts sampling and gets a fresh sample.
-      yield* sampler.overview
+      yield* sampler.overview(mayReadAll)
       assert.isAbove(store.transactions, countWhenIdle)
     })
   )
@@ -78,9 +79,11 @@ describe("the dashboard's sampler", () => {
     "concurrent overview requests cause no additional transactions",
     Effect.gen(function*() {
       const { measuring: sampler, store } = yield* instrumentedSampler
-      yield* sampler.overview
+      yield* sampler.overview(mayReadAll)
       const first = store.transactions
-      yield* Effect.forEach(Array.from({ length: 100 }), () => sampler.overview, { concurrency: "unbounded" })
+      yield* Effect.forEach(Array.from({ length: 100 }), () => sampler.overview(mayReadAll), {
+        concurrency: "unbounded"
+      })
       assert.strictEqual(store.transactions, first)
     })
   )
@@ -97,7 +100,7 @@ describe("the dashboard's sampler", () => {
       yield* advanceSeconds(10)
       yield* scan(1)
       yield* scan(2)
-      const first = yield* sampler.overview
+      const first = yield* sampler.overview(mayReadAll)
       assert.isTrue(first.isComplete)
       assert.deepInclude(first.definitions[0], {
         name: "Scanner",
@@ -111,7 +114,7 @@ describe("the dashboard's sampler", () => {
         yield* Letters.add("x", { text: "t" })
       }))
       yield* Letters.accept()
-      const second = yield* Effect.andThen(advanceSeconds(3), sampler.overview)
+      const second = yield* Effect.andThen(advanceSeconds(3), sampler.overview(mayReadAll))
       assert.strictEqual(second.definitions[0]!.waiting, 2)
       assert.deepStrictEqual(second.jobs.map(({ counts, type }) => [type.text, counts.running]), [["\"letters\"", 1]])
     })
@@ -130,10 +133,10 @@ describe("the dashboard's sampler", () => {
         )
       )
       const { measuring: sampler } = yield* instrumentedSampler
-      const first = yield* sampler.overview
+      const first = yield* sampler.overview(mayReadAll)
       assert.isFalse(first.isComplete)
       assert.isBelow(first.scanned, serverCount)
-      const complete = yield* Effect.repeat(Effect.andThen(advanceSeconds(1), sampler.overview), {
+      const complete = yield* Effect.repeat(Effect.andThen(advanceSeconds(1), sampler.overview(mayReadAll)), {
         until: ({ isComplete }) => isComplete,
         times: 100
       })
@@ -146,14 +149,14 @@ describe("the dashboard's sampler", () => {
     "the sampler reports a failed sample and then continues sampling",
     Effect.gen(function*() {
       const { measuring: sampler, store } = yield* instrumentedSampler
-      yield* sampler.overview
+      yield* sampler.overview(mayReadAll)
       store.failure = new BackendError.BackendError({ reason: new BackendError.Corrupt({ message: "damaged" }) })
       yield* advanceSeconds(3)
-      const failure = yield* Effect.flip(sampler.overview)
+      const failure = yield* Effect.flip(sampler.overview(mayReadAll))
       assert.strictEqual(failure._tag, "BackendError")
       store.failure = undefined
       yield* advanceSeconds(3)
-      assert.isTrue((yield* sampler.overview).isComplete)
+      assert.isTrue((yield* sampler.overview(mayReadAll)).isComplete)
     })
   )
 })

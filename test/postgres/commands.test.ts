@@ -79,7 +79,7 @@ describe("the CLI on PostgreSQL", () => {
       })
       assert.strictEqual((yield* cliJson("servers", "queue", "Cart", "[\"cart\",2]")).length, 2)
       assert.include(yield* cli("dead-letters", "list", "Cart", "[\"cart\",1]"), "the gateway refused first")
-      assert.include(yield* cli("tenants", "stats"), "1 process hosts servers")
+      assert.match(yield* cli("tenants", "stats"), /^Cart +hosted .* 1$/m)
       assert.include(yield* cli("jobs", "types"), "letters")
       assert.include(yield* cli("tenants", "check"), "no problems found")
       paymentGateway.isUp = true

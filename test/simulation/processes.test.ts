@@ -70,7 +70,10 @@ simulate("the lock of a killed process is abandoned, and names that process", (w
     assert.deepStrictEqual(stuck, ["abandonedLock", "longLock", "noHost"])
     assert.isFalse(lock!.process!.isAlive)
     assert.strictEqual((yield* Admin.processes.list()).items[0]!.locks.length, 1)
-    assert.deepStrictEqual((yield* Tenant.transact(Admin.tenants.stats())).hosts, [])
+    assert.deepStrictEqual(
+      (yield* Tenant.transact(Admin.tenants.stats())).definitions.filter(({ hosts }) => hosts > 0),
+      []
+    )
   }))
 
 simulate("an expired lock that no process breaks is abandoned", (world) =>

@@ -30,7 +30,7 @@ export const Problems = ({ data }: { readonly data: ServerPage }) => {
 }
 
 const ProblemAlert = ({ data, problem }: { readonly data: ServerPage; readonly problem: Problem }) => {
-  const { description, kind, messageId, remedy, since } = problem
+  const { description, kind, messageId, remedy, startedAt } = problem
   const message = messageId !== undefined && messageId === data.failing?.id ? data.failing : undefined
   const letter = kind.name === "deadLetters" ? data.deadLetters[0] : undefined
   const error = problem.error ?? letter?.cause
@@ -38,9 +38,9 @@ const ProblemAlert = ({ data, problem }: { readonly data: ServerPage; readonly p
     <Alert
       tone={kind.isError ? "bad" : "warn"}
       title={description}
-      note={since === undefined ? undefined : (
+      note={startedAt === undefined ? undefined : (
         <>
-          began <RelativeTime at={since} now={data.now} />
+          began <RelativeTime at={startedAt} now={data.now} />
         </>
       )}
     >

@@ -124,7 +124,7 @@ storeSuite((store, backend) => {
         yield* cast("Import", { json: 1 })
         const waiting = yield* until(
           transact(Admin.servers.get("Importer", tuid)),
-          ({ undecodableSince }) => undecodableSince !== undefined
+          ({ firstUndecodableAt }) => firstUndecodableAt !== undefined
         )
         assert.strictEqual(waiting.deadLetters, 0)
         const importer = yield* start(newer, true)

@@ -401,9 +401,9 @@ storeSuite((store, backend) => {
         yield* Layer.build(Refund.toLayer(() => Effect.die("no bank")).pipe(Layer.provide(DgenWorkflow.layer())))
         const expected = `execution ${id} of workflow Refund: stoppedExecution`
         yield* until(tenantProblems(), (found) => `${found}` === expected)
-        const [{ error, since } = {}] = (yield* Admin.tenants.problems()).items
+        const [{ error, startedAt } = {}] = (yield* Admin.tenants.problems()).items
         assert.include(error, "no bank")
-        assert.isDefined(since)
+        assert.isDefined(startedAt)
         assert.deepStrictEqual((yield* transact(Admin.search(id.slice(0, 8)))).items, [
           { _tag: "Execution", workflow: "Refund", id }
         ])

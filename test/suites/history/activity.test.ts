@@ -214,7 +214,10 @@ storeSuite((store, backend) =>
         yield* add
         const { buckets, intervalMillis } = yield* read()
         assert.deepStrictEqual([buckets.length, intervalMillis], [289, 300_000])
-        assert.isBelow((yield* Clock.currentTimeMillis) - buckets.at(-1)!.time.epochMilliseconds, 2 * intervalMillis)
+        assert.isBelow(
+          (yield* Clock.currentTimeMillis) - buckets.at(-1)!.startedAt.epochMilliseconds,
+          2 * intervalMillis
+        )
         for (
           const [option, options] of [
             ["window", { window: "25 hours" }],

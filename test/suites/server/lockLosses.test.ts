@@ -320,7 +320,7 @@ storeSuite((name, backend) => {
         const call = yield* Effect.forkChild(server.call("Work", { item: "a" }))
         yield* begun
         yield* server.priorityCast("Note", { item: "b" })
-        yield* until(Clock.currentTimeMillis, (now) => now > seen[0]!.since.epochMilliseconds)
+        yield* until(Clock.currentTimeMillis, (now) => now > seen[0]!.acquiredAt.epochMilliseconds)
         assert.deepStrictEqual(yield* currentLock, seen[0])
         yield* go
         yield* Fiber.join(call)

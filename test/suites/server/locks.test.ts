@@ -61,8 +61,8 @@ storeSuite((name, backend) => {
             assert.strictEqual(lock.tag, "Work")
             assert.strictEqual(lock.kind, "call")
             assert.strictEqual(lock.attempts, mode === "priority" ? undefined : 0)
-            assert.isAtLeast(lock.since.epochMilliseconds, before)
-            assert.isAtMost(lock.since.epochMilliseconds, yield* Clock.currentTimeMillis)
+            assert.isAtLeast(lock.acquiredAt.epochMilliseconds, before)
+            assert.isAtMost(lock.acquiredAt.epochMilliseconds, yield* Clock.currentTimeMillis)
             assert.match(lock.token, /^[0-9a-f]+$/)
             yield* go
             yield* Fiber.join(call)
@@ -222,7 +222,7 @@ storeSuite((name, backend) => {
             const times: Array<number> = []
             const tenant = yield* CurrentTenant
             const since = Tenant.transact(Admin.servers.lock("LockServer", ["LockServer"])).pipe(
-              Effect.map((lock) => Option.getOrThrow(lock).since.epochMilliseconds),
+              Effect.map((lock) => Option.getOrThrow(lock).acquiredAt.epochMilliseconds),
               Effect.provideService(CurrentTenant, tenant)
             )
             const other = yield* startLockServer(() => Effect.never, { consume: false })

@@ -51,7 +51,7 @@ export interface ActivityOptions {
  */
 export interface ActivityBucket {
   /** The start of the interval. */
-  readonly time: DateTime.Utc
+  readonly startedAt: DateTime.Utc
   /** Messages whose handler returned an outcome or a declared error. */
   readonly messages: number
   /** Delivery attempts that crashed. */
@@ -128,7 +128,7 @@ export const activity = Effect.fnUntraced(function*(
   const first = Math.floor((tx.timeMillis - windowMillis) / intervalMillis)
   const count = Math.floor(tx.timeMillis / intervalMillis) - first + 1
   const buckets = Array.from({ length: count }, (_, index) => ({
-    time: toDateTime((first + index) * intervalMillis),
+    startedAt: toDateTime((first + index) * intervalMillis),
     ...emptyValues()
   }))
   for (const [minute, values] of yield* readActivity(tx, subject, first * minutes, (first + count) * minutes - 1)) {

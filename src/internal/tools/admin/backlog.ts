@@ -68,7 +68,7 @@ const readUnattended = Effect.fnUntraced(function*(tx: Attempt, [kind, name]: Ac
 export const addUnsampledBacklogs = Effect.fnUntraced(function*(
   tx: Attempt,
   subject: ActivitySubject,
-  buckets: ReadonlyArray<Values & { readonly time: DateTime.Utc }>
+  buckets: ReadonlyArray<Values & { readonly startedAt: DateTime.Utc }>
 ) {
   const backlogs = (yield* readUnattended(tx, subject)).flatMap(({ since, ...backlog }) =>
     since === undefined || since.epochMilliseconds >= tx.timeMillis
@@ -82,7 +82,7 @@ export const addUnsampledBacklogs = Effect.fnUntraced(function*(
     for (const bucket of buckets.toReversed()) {
       accumulate(bucket, wait, endMillis - sinceMillis)
       sinceMillis = endMillis - bucket[wait]
-      endMillis = bucket.time.epochMilliseconds
+      endMillis = bucket.startedAt.epochMilliseconds
     }
   }
 })

@@ -63,7 +63,7 @@ export interface Problem<out Tag extends string = StuckReason> {
   /** What is wrong, in one sentence. */
   readonly description: string
   /** When the problem began, or the closest time that is stored. */
-  readonly since: DateTime.Utc | undefined
+  readonly startedAt: DateTime.Utc | undefined
   /** What to do. Words in backticks are CLI commands or options. */
   readonly remedy: string
   /** The stored error, which can have several lines. */

@@ -94,7 +94,7 @@ const readLocks = Effect.fnUntraced(function*(tenant: TenantRuntime, server: str
   const held = items.flatMap(({ lock, tuid }) =>
     lock === undefined
       ? []
-      : [{ owner: lock.process?.id, item: { definition: server, tuid, tag: lock.tag, acquiredAt: lock.since } }]
+      : [{ owner: lock.process?.id, item: { definition: server, tuid, tag: lock.tag, acquiredAt: lock.acquiredAt } }]
   )
   return { held, isTruncated: cursor !== undefined }
 })

@@ -98,7 +98,7 @@ export interface MessageRow {
   /** The id of the timer that sent the message. */
   readonly timer: string | undefined
   /** When a consumer first failed to decode the message. */
-  readonly undecodableSince: DateTime.Utc | undefined
+  readonly firstUndecodableAt: DateTime.Utc | undefined
   /** The stored size of the message in bytes. */
   readonly bytes: number
   /** Why the message cannot be decoded, if it is damaged. */
@@ -270,7 +270,7 @@ const toMessageRow = (context: ReadContext, item: Queue.Item): MessageRow => ({
   attempts: item.attempts,
   lastError: item.failure && toLastError(item.failure),
   nextRetryAt: toOptionalDateTime(item.failure?.nextRetryMillis),
-  undecodableSince: toOptionalDateTime(item.firstSeenMillis)
+  firstUndecodableAt: toOptionalDateTime(item.firstSeenMillis)
 })
 
 const toLastError = ({ message, millis, stack }: Failure): MessageRow["lastError"] => ({
@@ -339,7 +339,7 @@ export const listDeadLetters = Effect.fnUntraced(
         id,
         ...decodeMessage(context, message),
         attempts,
-        undecodableSince: undefined,
+        firstUndecodableAt: undefined,
         deadLetteredAt: millis === 0 ? undefined : toDateTime(millis),
         cause: sanitizeText(cause)
       })),
@@ -420,7 +420,7 @@ const readLockedMessage = (
       id: Bytes.toHex(token),
       ...decodeMessage(context, stored.bytes),
       attempts,
-      undecodableSince: undefined
+      firstUndecodableAt: undefined
     })
 
 export const getServer = Effect.fnUntraced(

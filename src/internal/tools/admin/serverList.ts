@@ -77,7 +77,7 @@ export interface ServerRow {
   /** The number of failed delivery attempts of the message at the head of the queue. */
   readonly attempts: number
   /** When a consumer first failed to decode the message at the head of the queue. */
-  readonly undecodableSince: DateTime.Utc | undefined
+  readonly firstUndecodableAt: DateTime.Utc | undefined
   readonly lock: LockInfo | undefined
   /** The numbers of dead letters, timers and idempotency records. */
   readonly deadLetters: number
@@ -200,7 +200,7 @@ export const readServerSummary = Effect.fnUntraced(function*(
     dequeued,
     oldestAt: head?.sentAt,
     attempts: item?.attempts ?? 0,
-    undecodableSince: toOptionalDateTime(item?.firstSeenMillis),
+    firstUndecodableAt: toOptionalDateTime(item?.firstSeenMillis),
     lock,
     deadLetters,
     timers,

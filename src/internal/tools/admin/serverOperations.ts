@@ -83,7 +83,7 @@ export const serverOperations = {
       TUID: row.tuid,
       QUEUE: row.queueLength,
       OLDEST: formatAge(row.oldestAt, now),
-      LOCK: row.lock && `${row.lock.tag} ${formatAge(row.lock.since, now)}`,
+      LOCK: row.lock && `${row.lock.tag} ${formatAge(row.lock.acquiredAt, now)}`,
       DEAD: row.deadLetters,
       TIMERS: row.timers,
       BYTES: row.stateSize ?? 0,

@@ -31,7 +31,7 @@ export interface LockInfo {
   readonly tag: string
   readonly kind: MessageKind
   /** When the lock was acquired, or renewed because its handler had to run again. */
-  readonly since: DateTime.Utc
+  readonly acquiredAt: DateTime.Utc
   /** When its `lockTimeout` ends, or `undefined` if there is none. */
   readonly expiresAt: DateTime.Utc | undefined
   /** The message's earlier failed delivery attempts, or `undefined` if it was sent out of band. */
@@ -48,7 +48,7 @@ export const readLockInfo = (tx: Attempt, name: string, lock: ServerLock): Effec
       token,
       tag: sanitizeText(tag),
       kind,
-      since: toDateTime(millis),
+      acquiredAt: toDateTime(millis),
       expiresAt: isTime(millis + timeoutMillis) ? toDateTime(millis + timeoutMillis) : undefined,
       attempts,
       process: registry.findOwner(token, millis, ...serverRoles(name))
@@ -118,7 +118,7 @@ const unloadableState: Rule = ({ loadFailure }) =>
   loadFailure && {
     _tag: "unloadableState",
     description: "The state cannot be loaded or migrated, so no message is handled.",
-    since: toDateTime(loadFailure.firstMillis),
+    startedAt: toDateTime(loadFailure.firstMillis),
     remedy: "Deploy a version that can load the state. A started server must then be started again.",
     error: sanitizeText(loadFailure.error)
   }
@@ -127,7 +127,7 @@ const crashing: Rule = ({ head }) =>
   head !== undefined && head.item.attempts > 0 && {
     _tag: "crashing",
     description: `The ${head.name} has ${plural(head.item.attempts, "failed attempt")} and blocks the queue.`,
-    since: head.sentAt,
+    startedAt: head.sentAt,
     remedy: `Fix the handler or init, then run \`messages retry\`. ${REPAIR_MESSAGE}`,
     error: head.item.failure && sanitizeText(head.item.failure.stack),
     messageId: head.id
@@ -137,7 +137,7 @@ const paused: Rule = ({ head }) =>
   head?.item.failure !== undefined && head.item.attempts === 0 && head.item.firstSeenMillis === undefined && {
     _tag: "paused",
     description: `The ${head.name} is paused and blocks the queue. It is retried without using up attempts.`,
-    since: head.sentAt,
+    startedAt: head.sentAt,
     remedy: `Remove the cause that the error names. ${REPAIR_MESSAGE}`,
     error: sanitizeText(head.item.failure.stack),
     messageId: head.id
@@ -147,7 +147,7 @@ const undecodable: Rule = ({ head }) =>
   head?.item.firstSeenMillis !== undefined && {
     _tag: "undecodable",
     description: `No running version of the application can decode the ${head.name}, which blocks the queue.`,
-    since: toDateTime(head.item.firstSeenMillis),
+    startedAt: toDateTime(head.item.firstSeenMillis),
     remedy: `Deploy the version that sent it. ${REPAIR_MESSAGE}`,
     messageId: head.id
   }
@@ -163,19 +163,19 @@ const abandonedLock: Rule = ({ lock, nowMillis }) => {
   return {
     _tag: "abandonedLock",
     description: `The lock of "${lock.tag}" ${isExpired ? "has expired" : `belongs to ${owner}`}.`,
-    since: isExpired ? lock.expiresAt : lock.since,
+    startedAt: isExpired ? lock.expiresAt : lock.acquiredAt,
     remedy:
       "Run `servers unlock` to requeue its message, and check with `processes list` that a process runs the server."
   }
 }
 
 const longLock: Rule = (facts) =>
-  facts.lock !== undefined && isOld(facts, facts.lock.since) && {
+  facts.lock !== undefined && isOld(facts, facts.lock.acquiredAt) && {
     _tag: "longLock",
     description: `The locked handler of "${facts.lock.tag}" still holds the lock${
       facts.lock.process === undefined ? "" : `, in ${facts.lock.process.name}`
     }.`,
-    since: facts.lock.since,
+    startedAt: facts.lock.acquiredAt,
     remedy: "Check the logs of that process. Run `servers unlock` to requeue the message, and set lockTimeout."
   }
 
@@ -183,7 +183,7 @@ const noHost: Rule = ({ head, hosted, isUnattended, lock }) =>
   hosted && isUnattended && {
     _tag: "noHost",
     description: "The server has messages, but no live process hosts its definition.",
-    since: head?.sentAt ?? lock?.since,
+    startedAt: head?.sentAt ?? lock?.acquiredAt,
     remedy: "Start a process that provides the definition's layerHost. `processes list` shows what each process runs."
   }
 
@@ -211,7 +211,7 @@ const blockedActions: Rule = (facts) => {
     description: `The durable action "${sanitizeText(tag)}" ${status}${
       waiting === 0 ? "" : `, and blocks ${plural(waiting, "later action")}`
     }.`,
-    since: toOptionalDateTime(row?.addedAt),
+    startedAt: toOptionalDateTime(row?.addedAt),
     remedy,
     ...hasFailed && { error: sanitizeText(row.error) },
     job: { type: toElementRow(type), id: toElementRow(id) }
@@ -222,7 +222,7 @@ const oldMessage: Rule = (facts) =>
   facts.head !== undefined && isOld(facts, facts.head.sentAt) && {
     _tag: "oldMessage",
     description: `The ${facts.head.name} is still waiting at the head of the queue.`,
-    since: facts.head.sentAt,
+    startedAt: facts.head.sentAt,
     remedy: facts.isUnattended
       ? "No live process runs the server. Start one."
       : "If the server has no other problem, it is too slow or no process has started it. Watch it with `servers queue`.",
@@ -233,7 +233,7 @@ const deadLetters: Rule = ({ deadLetters: count }) =>
   count > 0 && {
     _tag: "deadLetters",
     description: `The server has ${plural(count, "dead letter")}.`,
-    since: undefined,
+    startedAt: undefined,
     remedy: "Read the causes with `dead-letters list`, then run `dead-letters requeue` or `dead-letters remove`."
   }
 
@@ -254,7 +254,7 @@ export const findProblems = (facts: ServerFacts): ReadonlyArray<Problem> => [
   ...facts.damage.map((error): Problem => ({
     _tag: "damaged",
     description: `Stored data is damaged: ${error}.`,
-    since: undefined,
+    startedAt: undefined,
     remedy:
       "Run `tenants check`. Restore a backup, or delete the message with `messages remove` or the server with `servers kill`."
   })),

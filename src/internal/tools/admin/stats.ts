@@ -49,7 +49,7 @@ export interface Count {
 export interface DefinitionRow {
   readonly name: string
   /** `undefined` if the definition has no manifest. */
-  readonly definition: DefinitionInfo | undefined
+  readonly manifest: DefinitionInfo | undefined
   /** The number of servers that have a state. */
   readonly servers: Count
   /** The number of hosted servers that have pending work. */
@@ -76,24 +76,6 @@ export interface Stats {
   readonly definitions: ReadonlyArray<DefinitionRow>
   /** The cursor for the remaining definitions, or `undefined` if there are none. */
   readonly cursor: string | undefined
-  readonly hosts: ReadonlyArray<HostRow>
-}
-
-/**
- * A live process that hosts servers. `Admin.processes` has more about it.
- *
- * @since 0.1.0
- * @category models
- */
-export interface HostRow {
-  readonly id: string
-  /**
-   * A counter that the process increments with each heartbeat. The only host process of a tenant sends no heartbeats.
-   * If a counter stops changing, the other processes delete the row after its `heartbeatTimeout`.
-   */
-  readonly heartbeat: number
-  /** The names of the definitions that the process hosts. */
-  readonly definitions: ReadonlyArray<string>
 }
 
 /** Converts a number of rows that were read with a limit of `MAX_COUNT + 1`. */
@@ -104,21 +86,20 @@ export const countKeys = (tx: Attempt, prefix: Uint8Array): Effect.Effect<Count>
   return Effect.map(tx.getRange(begin, end, { limit: MAX_COUNT + 1, snapshot: true }), (rows) => toCount(rows.length))
 }
 
-const readHosts = (tx: Attempt, { processes }: Registry): Effect.Effect<ReadonlyArray<HostRow>> => {
+/** Returns the names of the definitions that each live process hosts. */
+const readHosts = (tx: Attempt, { processes }: Registry): Effect.Effect<ReadonlyArray<ReadonlyArray<string>>> => {
   const failed = new Set(processes.flatMap(({ ref }) => ref.isAlive ? [] : [ref.id]))
   return Effect.map(
     Members.in(tx.prefix, []).range(tx, { limit: MAX_HOSTS, snapshot: true }),
     (rows) =>
-      rows.filter(Table.isIntact).filter(({ key }) => !failed.has(Bytes.toHex(key[0]))).map(({ key, value }) => (
-        { id: Bytes.toHex(Tuple.pack(key)), heartbeat: value.sequence, definitions: value.names }
-      ))
+      rows.filter(Table.isIntact).filter(({ key }) => !failed.has(Bytes.toHex(key[0]))).map(({ value }) => value.names)
   )
 }
 
 const readDefinitionRow = Effect.fnUntraced(function*(
   tx: Attempt,
   name: string,
-  hosts: ReadonlyArray<HostRow>
+  hosts: ReadonlyArray<ReadonlyArray<string>>
 ): Effect.fn.Return<DefinitionRow> {
   const indexes = getIndexKeys(tx.prefix, name)
   const [manifest, servers, ready, alarms, watchKeys, [firstAlarm]] = yield* Effect.all([
@@ -131,13 +112,13 @@ const readDefinitionRow = Effect.fnUntraced(function*(
   ], { concurrency: "unbounded" })
   return {
     name,
-    definition: manifest && toDefinitionInfo(name, manifest),
+    manifest: manifest && toDefinitionInfo(name, manifest),
     servers,
     ready,
     alarms,
     notifications: watchKeys.reduce((sum, { value = 0 }) => sum + value, 0),
     nextAlarmAt: firstAlarm?.key && toDateTime(firstAlarm.key[0]),
-    hosts: hosts.filter(({ definitions }) => definitions.includes(name)).length
+    hosts: hosts.filter((definitions) => definitions.includes(name)).length
   }
 })
 
@@ -158,7 +139,6 @@ export const stats = Effect.fnUntraced(function*(
       (name) => readDefinitionRow(tx, name, hosts),
       { concurrency: 8 }
     ),
-    cursor,
-    hosts
+    cursor
   }
 })

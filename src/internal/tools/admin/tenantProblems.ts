@@ -130,7 +130,7 @@ const indexProblems = Effect.fnUntraced(function*(definition: string, index: Ind
     description: `The index is not ready, because ${
       hasNoHost ? "no live host declares this version of it" : `${plural(count, "server")} cannot be indexed`
     }.`,
-    since: undefined,
+    startedAt: undefined,
     remedy: hasNoHost
       ? "Start a host whose definition declares it. If the version is obsolete, run `indexes drop`."
       : "List the servers with `indexes problems`, and change their states or the index function.",
@@ -153,32 +153,32 @@ const definitionProblems = Effect.fnUntraced(function*(tx: Attempt, definition: 
       _tag: "noHost",
       subject: { _tag: "Definition", definition },
       description: "Timers or other scheduled work are overdue, and no live process hosts the definition.",
-      since: toDateTime(dueMillis),
+      startedAt: toDateTime(dueMillis),
       remedy: START_HOST
     } satisfies TenantProblem
   ]
 })
 
 const projectionProblems = (row: ProjectionRow, context: Context): ReadonlyArray<TenantProblem> => {
-  const { definition, lastError, name, oldestPendingAt: since } = row
+  const { definition, lastError, name, oldestPendingAt: startedAt } = row
   const subject = { _tag: "Projection", definition, name } as const
   if (lastError !== undefined) {
     return [{
       _tag: "failingProjection",
       subject,
       description: `The projection has ${plural(lastError.attempts, "failed attempt")} and does not advance.`,
-      since: since ?? lastError.at,
+      startedAt: startedAt ?? lastError.at,
       remedy: "Fix its handler or the system that it writes to. It is retried automatically.",
       error: sanitizeText(lastError.message)
     }]
   }
-  if (!isOld(since, context)) return []
+  if (!isOld(startedAt, context)) return []
   const hasNoRunner = context.registry.lacks(["projection", definition, name])
   return [{
     _tag: "laggingProjection",
     subject,
     description: `The projection has old events to consume${hasNoRunner ? ", and no live process runs it" : ""}.`,
-    since,
+    startedAt,
     remedy: hasNoRunner
       ? "Start a process that provides its layer. If it is no longer needed, run `projections remove`."
       : "Watch its lag with `projections list`. If the lag grows, make its handler faster."
@@ -227,7 +227,7 @@ const stoppedExecution = (tx: Attempt, address: Address) =>
   Effect.zipWith(readExecutionRow(tx, address), readStopCause(tx, address), (row, error) => ({
     _tag: "stoppedExecution" as const,
     description: "The execution was suspended by a failure, and waits to be resumed.",
-    since: row?.updatedAt,
+    startedAt: row?.updatedAt,
     remedy: "Read its steps with `workflows get`, fix the cause, then run `workflows resume`.",
     error
   }))
@@ -238,7 +238,7 @@ const failingExecution = (tx: Attempt, type: Tuple.Element, { id }: Address) =>
     return job?.state !== "pending" || job.error === "" ? undefined : {
       _tag: "failingExecution" as const,
       description: "The execution's last run has failed. It is retried automatically.",
-      since: toDateTime(job.addedAt),
+      startedAt: toDateTime(job.addedAt),
       remedy: "Deploy a version that can run it, or give it up with `workflows interrupt --unsafe`.",
       error: sanitizeText(job.error)
     }
@@ -254,7 +254,7 @@ const abandonedJobs = Effect.fnUntraced(function*(type: Tuple.Element, subject: 
     _tag: "noWorker",
     subject,
     description: "Work was running in a process that is not alive, and no live process has a worker for it.",
-    since: undefined,
+    startedAt: undefined,
     remedy: START_WORKER
   }] satisfies Array<TenantProblem>
 })
@@ -283,7 +283,7 @@ const jobTypeProblems = Effect.fnUntraced(function*(row: JobTypeRow, context: Co
   if (hasNoWorker && row.counts.running > 0) problems.push(...yield* abandonedJobs(type, subject, registry))
   if (isOld(row.oldestDueAt, context) && (row.isPaused || problems.length === 0)) {
     const { _tag, reason, remedy } = overdueProblem(row, hasNoWorker)
-    problems.push({ _tag, subject, description: `Work is overdue: ${reason}.`, since: row.oldestDueAt, remedy })
+    problems.push({ _tag, subject, description: `Work is overdue: ${reason}.`, startedAt: row.oldestDueAt, remedy })
   }
   if (row.counts.dead > 0) {
     const [oldest] = (yield* Effect.orDie(Listing.readPage(genericModel(type), { state: "dead", limit: 1 }))).rows
@@ -291,7 +291,7 @@ const jobTypeProblems = Effect.fnUntraced(function*(row: JobTypeRow, context: Co
       _tag: "deadJobs",
       subject,
       description: `There are dead ${row.action === undefined ? "jobs" : "durable actions"}: ${row.counts.dead}.`,
-      since: oldest && toDateTime(oldest.row.endedAt),
+      startedAt: oldest && toDateTime(oldest.row.endedAt),
       remedy: "Read the errors with `jobs list --state dead`, then run `jobs requeue` or `jobs remove`.",
       error: oldest && sanitizeText(oldest.row.error),
       errorSubject: oldest && deadJobSubject(row, workflow, oldest)

@@ -11,7 +11,7 @@ import { inTenant } from "./stores.ts"
 const formatWait = (millis: number): string => millis < 1_000 ? `${millis}ms` : formatDuration(millis)
 
 /** The title of each field, and its format if it is not a count. */
-const FIELDS: ReadonlyArray<readonly [string, Exclude<keyof Admin.ActivityBucket, "time">, typeof formatWait?]> = [
+const FIELDS: ReadonlyArray<readonly [string, Exclude<keyof Admin.ActivityBucket, "startedAt">, typeof formatWait?]> = [
   ["MESSAGES", "messages"],
   ["CRASHES", "crashes"],
   ["DEAD LETTERS", "deadLetters"],
@@ -29,7 +29,7 @@ const FIELDS: ReadonlyArray<readonly [string, Exclude<keyof Admin.ActivityBucket
 
 /** Omits the fields that are always 0, except the number of messages. */
 const toColumns = (buckets: Admin.Activity["buckets"]): ReadonlyArray<Column<Admin.ActivityBucket>> => [
-  ["FROM", ({ time }) => formatTime(time)],
+  ["FROM", ({ startedAt }) => formatTime(startedAt)],
   ...FIELDS.filter(([, field]) => field === "messages" || buckets.some((bucket) => bucket[field] > 0)).map(
     ([title, field, format]): Column<Admin.ActivityBucket> => [title, (row) => format?.(row[field]) ?? row[field]]
   )

@@ -29,7 +29,7 @@ const detailLines = (detail: Admin.ServerDetail, now: number): ReadonlyArray<rea
     "lock",
     detail.lock === undefined
       ? "free"
-      : `${detail.lock.tag} (${detail.lock.kind}), for ${formatAge(detail.lock.since, now)}, failed attempts: ${
+      : `${detail.lock.tag} (${detail.lock.kind}), for ${formatAge(detail.lock.acquiredAt, now)}, failed attempts: ${
         detail.lock.attempts ?? 0
       }`
   ],

@@ -35,7 +35,7 @@ const tenants = Command.make(
 
 const definitionColumns: ReadonlyArray<Column<Admin.DefinitionRow>> = [
   ["DEFINITION", ({ name }) => name],
-  ["KIND", ({ definition }) => definition === undefined ? "?" : definition.hosted ? "hosted" : "started"],
+  ["KIND", ({ manifest }) => manifest === undefined ? "?" : manifest.hosted ? "hosted" : "started"],
   ["SERVERS", ({ servers }) => formatCount(servers)],
   ["READY", ({ ready }) => formatCount(ready)],
   ["ALARMS", ({ alarms }) => formatCount(alarms)],
@@ -56,7 +56,7 @@ const stats = Command.make(
   "stats",
   Arguments.tenantFlags,
   Effect.fnUntraced(function*(options) {
-    const { at, definitions, hosts, problems, types } = yield* inTenant(
+    const { at, definitions, problems, types } = yield* inTenant(
       options,
       Effect.gen(function*() {
         const { items } = yield* Tenant.transact(Admin.jobs.types({ limit: 1_000 }))
@@ -73,10 +73,8 @@ const stats = Command.make(
         return { ...first, definitions, types: items, problems }
       })
     )
-    if (options.json) return yield* writeJson({ at, definitions, types, hosts, problems })
-    yield* writeLine(
-      `${hosts.length === 1 ? "1 process hosts" : `${hosts.length} processes host`} servers; ${formatTime(at)}`
-    )
+    if (options.json) return yield* writeJson({ at, definitions, types, problems })
+    yield* writeLine(formatTime(at))
     if (definitions.length > 0) yield* write("\n")
     yield* writeRows(definitions, definitionColumns, false)
     if (types.length > 0) yield* write("\n")

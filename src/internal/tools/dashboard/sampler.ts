@@ -16,8 +16,11 @@ import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import * as Admin from "../../../Admin.ts"
 import { type Tenant, transact } from "../../../Tenant.ts"
+import type { Transaction } from "../../../Transaction.ts"
+import type { Page } from "../../encoding/page.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
-import { adaptively, collect } from "../admin/pages.ts"
+import type { MayRead } from "../admin/operation.ts"
+import { adaptively, collect, filterPages } from "../admin/pages.ts"
 import { serverPageReader } from "../admin/serverList.ts"
 import type { DashboardFailure } from "./api/errors.ts"
 import { MAX_JOB_TYPES } from "./api/rows.ts"
@@ -43,7 +46,8 @@ const IDLE_TIMEOUT_MILLIS = 60_000
 
 /** Read access to the latest samples. */
 export interface Sampler {
-  readonly overview: Effect.Effect<Overview, DashboardFailure>
+  /** The totals of the definitions and job types whose lists the viewer may open. */
+  readonly overview: (mayRead: MayRead) => Effect.Effect<Overview, DashboardFailure, Tenant>
   /** The definition names from the latest round. Empty before the first round. */
   readonly names: Effect.Effect<ReadonlyArray<string>>
 }
@@ -51,7 +55,7 @@ export interface Sampler {
 /** The mutable state of the sampler. */
 class SamplerState {
   stats: Admin.Stats | undefined
-  types: ReadonlyArray<Admin.JobTypeRow> = []
+  types: Page<Admin.JobTypeRow> = { items: [], cursor: undefined }
   failure: DashboardFailure | undefined
   lastQueryAt = -Infinity
   /** The scan in progress. `cursor` is its position, and `completedScan` is the last complete scan (invariant 3). */
@@ -79,11 +83,13 @@ class SamplerState {
   }
 }
 
+const readJobTypes = (cursor?: string) => Admin.jobs.types({ limit: MAX_JOB_TYPES, cursor })
+
 /** Runs one sampling round and returns its duration in milliseconds. */
 const runRound = Effect.fnUntraced(function*(state: SamplerState) {
   const startedAt = yield* Clock.currentTimeMillis
   state.stats = yield* transact(Admin.tenants.stats())
-  state.types = (yield* transact(Admin.jobs.types({ limit: MAX_JOB_TYPES }))).items
+  state.types = yield* transact(readJobTypes())
   const page = yield* collect(state.servers, { ...SCAN_BOUNDS, cursor: state.cursor })
   const now = yield* Clock.currentTimeMillis
   state.currentScan.add(page.items)
@@ -106,8 +112,8 @@ const recordSample = (state: SamplerState, now: number): void => {
 }
 
 const toDefinitionRow = (state: SamplerState, row: Admin.DefinitionRow): DefinitionRow => {
-  const { definition, hosts, name, servers, ready } = row
-  const hosted = definition?.hosted
+  const { hosts, manifest, name, servers, ready } = row
+  const hosted = manifest?.hosted
   return {
     name,
     hosted,
@@ -119,12 +125,45 @@ const toDefinitionRow = (state: SamplerState, row: Admin.DefinitionRow): Definit
   }
 }
 
-const toOverview = (state: SamplerState, now: number): Overview => ({
-  now,
-  definitions: state.stats?.definitions.map((row) => toDefinitionRow(state, row)) ?? [],
-  scanned: state.displayedScan.scanned,
-  isComplete: state.completedScan !== undefined,
-  jobs: state.types
+/** Returns the rows of a sampled page that the viewer may see. Rows of later pages take the places of the denied ones. */
+const visibleRows = <Row, E>(
+  sampled: Page<Row>,
+  read: (cursor: string) => Effect.Effect<Page<Row>, E, Transaction>,
+  isVisible: (row: Row) => Effect.Effect<boolean>
+) => {
+  const source = (_: number, cursor: string | undefined) =>
+    cursor === undefined ? Effect.succeed(sampled) : transact(read(cursor))
+  const bounds = {
+    limit: sampled.items.length,
+    scanLimit: Infinity,
+    timeLimitMillis: MIN_PAUSE_MILLIS,
+    cursor: undefined
+  }
+  return Effect.map(
+    collect<Row, E>(filterPages<Row, E>(source, Effect.filter(isVisible)), bounds),
+    ({ items }) => items
+  )
+}
+
+const toOverview = Effect.fnUntraced(function*(state: SamplerState, mayRead: MayRead) {
+  const toPage = (stats: Admin.Stats | undefined) => ({ items: stats?.definitions ?? [], cursor: stats?.cursor })
+  const definitions = yield* visibleRows(
+    toPage(state.stats),
+    (cursor) => Effect.map(Admin.tenants.stats({ cursor }), toPage),
+    ({ name }) => mayRead({ _tag: "Definition", definition: name })
+  )
+  const types = yield* visibleRows(state.types, readJobTypes, ({ type }) => mayRead({ _tag: "JobType", type }))
+  const scans = yield* Effect.filter(
+    state.displayedScan.byDefinition,
+    ([definition]) => mayRead({ _tag: "Definition", definition })
+  )
+  return {
+    now: yield* Clock.currentTimeMillis,
+    definitions: definitions.map((row) => toDefinitionRow(state, row)),
+    scanned: scans.reduce((sum, [, { scanned }]) => sum + scanned, 0),
+    isComplete: state.completedScan !== undefined,
+    jobs: types
+  } satisfies Overview
 })
 
 /** Starts a sampler that runs on demand until the scope closes. */
@@ -156,11 +195,11 @@ export const make: Effect.Effect<Sampler, never, Tenant | Scope.Scope> = Effect.
     yield* hasViewers.open
   })
   return {
-    overview: Effect.gen(function*() {
+    overview: Effect.fnUntraced(function*(mayRead) {
       yield* recordQuery
       yield* hasSample.await
       if (state.failure !== undefined) return yield* state.failure
-      return toOverview(state, yield* Clock.currentTimeMillis)
+      return yield* toOverview(state, mayRead)
     }),
     names: Effect.map(recordQuery, () => state.stats?.definitions.map(({ name }) => name) ?? [])
   }

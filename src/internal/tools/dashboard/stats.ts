@@ -21,14 +21,10 @@ export const EMPTY_TOTALS: Readonly<DefinitionTotals> = {
 
 /** The running totals of one scan of all servers. */
 export class ServerScan {
-  scanned = 0
   readonly byDefinition = new Map<string, DefinitionTotals>()
 
   add(rows: ReadonlyArray<Admin.ServerRow>): void {
-    for (const row of rows) {
-      this.scanned++
-      this.#count(row)
-    }
+    for (const row of rows) this.#count(row)
   }
 
   #count(row: Admin.ServerRow): void {

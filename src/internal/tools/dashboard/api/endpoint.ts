@@ -12,7 +12,7 @@ import type * as Admin from "../../../../Admin.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import { validateTuid } from "../../../server/storage/layout.ts"
-import type { Failure } from "../../admin/operation.ts"
+import type { Failure, MayRead } from "../../admin/operation.ts"
 import { parseElement } from "../../admin/tupleSyntax.ts"
 import { RequestError, type Subject } from "./authorization.ts"
 import type { CursorCipher } from "./cursors.ts"
@@ -28,7 +28,7 @@ export interface RunContext {
   readonly values: boolean
   readonly cursors: CursorCipher
   /** The latest statistics of the whole tenant. */
-  readonly overview: Effect.Effect<Overview, DashboardFailure>
+  readonly overview: (mayRead: MayRead) => Effect.Effect<Overview, DashboardFailure, Tenant>
   /** The result of the latest search for problems in the whole tenant. */
   readonly problems: Effect.Effect<Admin.ProblemReport, DashboardFailure, Tenant>
   /** The names of all definitions in the latest statistics. */

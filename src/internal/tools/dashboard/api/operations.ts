@@ -2,6 +2,7 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
+import type { Tenant } from "../../../../Tenant.ts"
 import * as Input from "../../admin/input.ts"
 import * as Operation from "../../admin/operation.ts"
 import { collect, filterPages, type PageSource } from "../../admin/pages.ts"
@@ -51,7 +52,7 @@ export const toEndpoints = (operation: Operation.Any): ReadonlyArray<Endpoint> =
   if (target === undefined) return []
   const plan = <A>(
     fields: Readonly<Record<string, unknown>>,
-    run: (input: unknown, context: RunContext) => Effect.Effect<A, Operation.Failure, any>
+    run: (input: unknown, context: RunContext) => Effect.Effect<A, Operation.Failure, Tenant>
   ) =>
     "values" in fields
       ? Effect.fail(badRequest("\"values\" is an option of the dashboard, and not of a request."))

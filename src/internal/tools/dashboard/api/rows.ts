@@ -28,14 +28,14 @@ const toProblemKind = (name: string): ProblemKind => ({
 export const toJobRef = ({ id, type }: Pick<Admin.JobRow, "type" | "id">): JobRef => ({ type: type.text, id: id.text })
 
 export const toProblem = (
-  { _tag, description, error, job, messageId, remedy, since }: Admin.Problem<string>
+  { _tag, description, error, job, messageId, remedy, startedAt }: Admin.Problem<string>
 ): Problem => ({
   kind: toProblemKind(_tag),
   description,
   remedy,
   error,
   messageId,
-  since: since?.epochMilliseconds,
+  startedAt: startedAt?.epochMilliseconds,
   job: job && toJobRef(job)
 })
 
@@ -45,7 +45,7 @@ export const toServerRow = (row: Admin.ServerRow): ServerRow => ({
   waiting: row.queueLength,
   oldestAt: row.oldestAt?.epochMilliseconds,
   attempts: row.attempts,
-  lockedAt: row.lock?.since.epochMilliseconds,
+  lockedAt: row.lock?.acquiredAt.epochMilliseconds,
   dead: row.deadLetters,
   timers: row.timers,
   problems: row.stuck.map(toProblemKind)

@@ -60,7 +60,7 @@ export interface ProblemKind {
 
 export interface Problem extends Pick<Admin.Problem, "description" | "remedy" | "error" | "messageId"> {
   readonly kind: ProblemKind
-  readonly since: number | undefined
+  readonly startedAt: number | undefined
   readonly job: JobRef | undefined
 }
 

@@ -5,7 +5,7 @@ import * as Admin from "../../../../Admin.ts"
 import { transact } from "../../../../Tenant.ts"
 import { badRequest, type Endpoint, query } from "../api/endpoint.ts"
 
-export type ActivityField = Exclude<keyof Admin.ActivityBucket, "time">
+export type ActivityField = Exclude<keyof Admin.ActivityBucket, "startedAt">
 
 export interface ActivityPage {
   readonly now: number
@@ -24,8 +24,8 @@ const readPage = Effect.fnUntraced(function*(options: Admin.ActivityOptions) {
   const page: ActivityPage = {
     now: yield* Clock.currentTimeMillis,
     intervalMillis,
-    buckets: buckets.map(({ time, ...values }) => ({
-      at: time.epochMilliseconds,
+    buckets: buckets.map(({ startedAt, ...values }) => ({
+      at: startedAt.epochMilliseconds,
       ...Object.fromEntries(Object.entries(values).filter(([, value]) => value > 0))
     }))
   }

@@ -39,22 +39,11 @@ const readProblems = Effect.fnUntraced(function*(context: RunContext) {
   } satisfies ProblemsPage
 })
 
-/** The totals of a definition or a job type are shown to the viewers who may open its list. */
-const readOverview = Effect.fnUntraced(function*(context: RunContext) {
-  const overview = yield* context.overview
-  const definitions = yield* Effect.filter(
-    overview.definitions,
-    ({ name }) => mayOpen(context, { _tag: "Definition", definition: name })
-  )
-  const jobs = yield* Effect.filter(
-    overview.jobs,
-    ({ type }) => mayOpen(context, { _tag: "JobType", type })
-  )
-  const denied = overview.definitions.filter((row) => !definitions.includes(row))
-  return { ...overview, definitions, jobs, scanned: denied.reduce((rest, row) => rest - row.scanned, overview.scanned) }
-})
-
 export const endpoints: ReadonlyArray<Endpoint> = [
-  query("overview", "overview", () => Effect.succeed({ target: {}, run: readOverview })),
+  query(
+    "overview",
+    "overview",
+    () => Effect.succeed({ target: {}, run: (context) => context.overview((subject) => mayOpen(context, subject)) })
+  ),
   query("problems", "overview", () => Effect.succeed({ target: {}, run: readProblems }))
 ]

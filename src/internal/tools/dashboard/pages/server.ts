@@ -125,10 +125,10 @@ const toDurableAction = (row: Admin.DurableActionRow): DurableAction => ({
 })
 
 const toLock = (
-  { expiresAt, kind, process, since, tag }: Admin.LockInfo,
+  { expiresAt, kind, process, acquiredAt, tag }: Admin.LockInfo,
   message: Admin.MessageRow | undefined
 ): Lock => ({
-  at: since.epochMilliseconds,
+  at: acquiredAt.epochMilliseconds,
   expiresAt: expiresAt?.epochMilliseconds,
   tag,
   kind,
