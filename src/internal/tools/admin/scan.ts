@@ -41,10 +41,6 @@ export const readAdaptively = <A, E>(
     (error) => isInstanceOf(error, BackendError) && error.isRetryable
   )
 
-/** Caps a requested limit at `size`. An invalid limit is returned unchanged, so that validation rejects it. */
-export const capLimit = (requested: number | undefined, size: number): number =>
-  requested === undefined || Number.isInteger(requested) && requested > size ? size : requested
-
 /**
  * A `Page` that also reports how many entries were scanned. It can be empty and still have a `cursor`.
  *

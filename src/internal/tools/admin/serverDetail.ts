@@ -39,9 +39,6 @@ import { readWholeState } from "./serverState.ts"
 import { formatElement } from "./tupleSyntax.ts"
 import { toDisplayValue, toOptionalDateTime, type Value } from "./values.ts"
 
-/** Maximum number of messages, timers or idempotency records in one page. It is low because each can be large. */
-const MAX_PAGE_SIZE = 200
-
 const DEFAULT_PAGE_SIZE = 50
 
 /**
@@ -282,11 +279,6 @@ const toLastError = ({ message, millis, stack }: Failure): MessageRow["lastError
 /** Returns whether any key lies after `last` and before `end`. */
 const hasMore = (tx: Attempt, last: Uint8Array, end: Uint8Array): Effect.Effect<boolean> =>
   Effect.map(tx.getRange(Bytes.keyAfter(last), end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
-
-export const validatePageOptions = Effect.fnUntraced(function*(input: PageOptions | undefined) {
-  const options = yield* Pagination.validateOptions(input)
-  return { ...options, limit: yield* Pagination.validateLimit(options.limit, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE) }
-})
 
 /** Returns the key after the message whose id is `cursor`, or `undefined` if there is no cursor. */
 const decodeMessageCursor = (

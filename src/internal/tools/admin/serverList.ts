@@ -16,10 +16,9 @@ import * as Envelopes from "../../queue/envelope.ts"
 import { formatId } from "../../queue/ids.ts"
 import { DeadLetterCount } from "../../queue/layout.ts"
 import * as Queue from "../../queue/queue.ts"
-import { validateDefinitionName } from "../../server/definition/compile.ts"
 import * as Header from "../../server/storage/header.ts"
 import { RecordCount } from "../../server/storage/idempotencyRecords.ts"
-import { type Address, ServerKeys, serversPrefix, validateTuid } from "../../server/storage/layout.ts"
+import { type Address, ServerKeys, serversPrefix } from "../../server/storage/layout.ts"
 import { LoadFailures } from "../../server/storage/loadFailure.ts"
 import { TimerCount } from "../../server/timers/storage.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -128,16 +127,6 @@ export interface ServerListOptions {
  */
 export const serverKeysFor = (tx: Attempt, { name, tuid }: Address): ServerKeys =>
   new ServerKeys(tx.prefix, tuid, { name, hosted: false })
-
-/** Validates the two arguments that address a server. */
-export const validateAddress = (name: string, tuid: Tuple.Tuple): Effect.Effect<Address, InvalidOption> => {
-  const nameProblem = validateDefinitionName(name)
-  if (nameProblem !== undefined) return Pagination.invalidOption("definition", nameProblem)
-  const problem = validateTuid(tuid)
-  return problem === undefined
-    ? Effect.succeed({ name, tuid })
-    : Pagination.invalidOption("tuid", `is invalid: ${problem}`)
-}
 
 /** Fails unless the server exists. */
 export const findServer = (

@@ -46,10 +46,6 @@ const ESCAPES: Readonly<Record<string, string>> = { "\r": "\\r", "\n": "\\n", "\
 
 const INVISIBLE = /[\u00ad\u200b-\u200f\u2060-\u206f\ufff9-\ufffb]/g
 
-/** Prints the result of a change, as text or as JSON. */
-export const printResult = (json: boolean, text: string, result: object): Effect.Effect<void, never, Output> =>
-  json ? writeJson(result) : writeLine(text)
-
 /** Quotes an argument for a POSIX shell. */
 export const quoteArgument = (text: string): string =>
   /^\w[\w.-]*$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`
