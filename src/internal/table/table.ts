@@ -167,6 +167,11 @@ export interface Declaration<C extends Key.Columns, V> {
   readonly isHot?: true
 }
 
+/** An instance's cache grows by this many tables. Most servers use only the tables that are declared first. */
+const CACHE_STEP = 12
+
+const NO_PREFIXES: Array<Uint8Array | undefined> = []
+
 export type AnyTable = Table<AnySpace, any, any>
 
 export class Table<S extends AnySpace, K extends Tuple.Tuple, V> implements Shape<V> {
@@ -200,7 +205,11 @@ export class Table<S extends AnySpace, K extends Tuple.Tuple, V> implements Shap
 
   /** Returns the cached prefix. In a table without key columns, it is the key of the only row. */
   prefixOf(instance: Instance<S>): Uint8Array {
-    const prefixes = instance.tablePrefixes ??= Array<undefined>(this.space.tableCount)
+    let prefixes = instance.tablePrefixes ?? NO_PREFIXES
+    if (this.#position >= prefixes.length) {
+      const length = this.#position - this.#position % CACHE_STEP + CACHE_STEP
+      prefixes = instance.tablePrefixes = prefixes.concat(Array<undefined>(length - prefixes.length))
+    }
     return prefixes[this.#position] ??= this.#pack(instance.prefix)
   }
 
