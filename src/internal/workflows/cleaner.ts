@@ -10,6 +10,7 @@
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
 import type * as Scope from "effect/Scope"
 import { genericModel, getJobKeys, type JobTypeModel } from "../jobs/definition/model.ts"
 import { nextRemovalTime, removeExpired } from "../jobs/maintenance/rescuer.ts"
@@ -62,7 +63,7 @@ export const startCleaner = (
     return dueAt
   })
   const pass = Effect.gen(function*() {
-    const workflows = yield* listTypeNames(tenant, JOB_TYPE_PREFIX)
+    const workflows = (yield* listTypeNames(tenant, JOB_TYPE_PREFIX)).filter(Predicate.isString)
     const dueAt = (yield* Effect.forEach(workflows, clean)).reduce((a, b) => Math.min(a, b), Infinity)
     // An execution that cannot be removed stays due, and must not start the next pass at once.
     return Math.max(dueAt, (yield* Clock.currentTimeMillis) + limit(MIN_PAUSE_MILLIS))

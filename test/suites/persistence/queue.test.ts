@@ -134,6 +134,17 @@ storeSuite((name, backend) => {
     )
 
     live(
+      "cleanup reaches a queue whose name is stored as a digest",
+      Effect.gen(function*() {
+        const { next, queue, store } = yield* open({ name: "x".repeat(257) })
+        yield* Effect.andThen(queue.offer("first", { id: "a" }), next)
+        yield* store.cleanup({ timeToLive: Duration.zero, failedTimeToLive: undefined })
+        yield* Effect.all([queue.offer("again", { id: "a" }), queue.offer("other", { id: "b" })])
+        assert.strictEqual((yield* next).value, "again")
+      })
+    )
+
+    live(
       "the longest names and ids that are stored in keys work, and so do errors of any size and content",
       Effect.gen(function*() {
         const { queue } = yield* open({ name: "€".repeat(256), maxAttempts: 1 })

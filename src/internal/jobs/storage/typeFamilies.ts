@@ -31,23 +31,21 @@ export const readTypeNames = Effect.fnUntraced(function*(
   family: string,
   limit: number,
   from?: string
-): Effect.fn.Return<Page<string>> {
+): Effect.fn.Return<Page<Tuple.Element>> {
   const { cursor, items } = yield* readTypes(tx, { family, limit, cursor: from })
   const hasMore = cursor !== undefined && (yield* readTypes(tx, { family, limit: 1, cursor })).cursor !== undefined
   return {
-    items: items.flatMap((type) =>
-      Array.isArray(type) && type.length === 2 && typeof type[1] === "string" ? [type[1]] : []
-    ),
+    items: items.flatMap((type) => Array.isArray(type) && type.length === 2 ? [type[1]] : []),
     cursor: hasMore ? cursor : undefined
   }
 })
 
-/** Returns all names of a family, even those that this process has never used. */
+/** Returns all names of a family, even those that this process has never used. A name can be a digest. */
 export const listTypeNames = Effect.fnUntraced(function*(
   tenant: TenantRuntime,
   family: string
-): Effect.fn.Return<ReadonlyArray<string>, BackendError> {
-  const names: Array<string> = []
+): Effect.fn.Return<ReadonlyArray<Tuple.Element>, BackendError> {
+  const names: Array<Tuple.Element> = []
   let cursor: string | undefined
   do {
     const page = yield* transact(tenant, withAttempt((tx) => readTypeNames(tx, family, PAGE_TYPES, cursor)))

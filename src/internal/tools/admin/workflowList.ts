@@ -110,7 +110,11 @@ export const readExecutionRows = (
 // --- names ---
 
 /** Reads the names of workflows. Registering a workflow or starting an execution leaves a key of its job type. */
-const readNames = (tx: Attempt, limit: number, cursor?: string) => readTypeNames(tx, JOB_TYPE_PREFIX, limit, cursor)
+const readNames = (tx: Attempt, limit: number, cursor?: string) =>
+  Effect.map(
+    readTypeNames(tx, JOB_TYPE_PREFIX, limit, cursor),
+    (page) => ({ ...page, items: page.items.filter((name) => typeof name === "string") })
+  )
 
 /** The field for the name of a workflow or the id of an execution. */
 export const nameField = (description: string) =>
