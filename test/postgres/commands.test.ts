@@ -47,7 +47,11 @@ describe("the CLI on PostgreSQL", () => {
       yield* populate(["shop"])
       const before = yield* allRows
       for (
-        const command of ["jobs pause lmm --tenant shop", "kill Cart aad --yes --tenant shop", "stats --tenant shpo"]
+        const command of [
+          "jobs pause lmm --tenant shop",
+          "servers kill Cart aad --yes --tenant shop",
+          "tenants stats --tenant shpo"
+        ]
       ) {
         const args = [...command.split(" "), "--store", `${server.url}?schema=names`]
         assert.include((yield* Effect.flip(run(args, { write: () => true }))).message, "The closest existing name is")
