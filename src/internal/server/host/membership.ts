@@ -33,6 +33,7 @@ import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
+import { observeSilence, type Silence } from "../../runtime/silence.ts"
 import * as Key from "../../table/key.ts"
 import * as Table from "../../table/table.ts"
 import * as Value from "../../table/value.ts"
@@ -47,9 +48,6 @@ import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
 import { MIN_HEARTBEAT_TIMEOUT_MILLIS } from "../definition/model.ts"
 
 const HEARTBEATS_PER_TIMEOUT = 5
-
-/** Maximum number of intervals for which one heartbeat counts. The excess allows for the transaction's duration. */
-const MAX_COUNTED_INTERVALS = 1.5
 
 /**
  * Delay between a layer's first two heartbeats, in which its peers can notice it and renew their rows. While a peer is
@@ -84,8 +82,8 @@ export interface PeerHost {
 
 interface Peer extends Row {
   readonly isLive: boolean
-  /** Counted time for which the row has been unchanged (invariant 3). */
-  readonly unchangedMillis: number
+  /** For how long the row has been unchanged (invariant 3). */
+  readonly silence: Silence
 }
 
 /** What a layer knows after a successful heartbeat. */
@@ -94,13 +92,11 @@ interface View {
   readonly peers: ReadonlyMap<string, Peer>
   /** The membership version that `peers` reflects. `undefined` if the next heartbeat must read all rows. */
   readonly version: string | undefined
-  /** Monotonic time of the heartbeat. */
-  readonly millis: number
   /** Whether the heartbeat created this layer's row. */
   readonly hasJoined: boolean
 }
 
-const INITIAL_VIEW: View = { peers: new Map(), version: undefined, millis: 0, hasJoined: false }
+const INITIAL_VIEW: View = { peers: new Map(), version: undefined, hasJoined: false }
 
 const decodeRow = (bytes: Uint8Array): Row | undefined => {
   const data = Result.getOrUndefined(unpackValue(bytes))
@@ -236,7 +232,9 @@ export class Membership {
     })
     const restartCounts = (error: BackendError) => {
       if (error.reason._tag === "Conflict") return
-      const peers = new Map(Array.from(this.#view.peers, ([id, peer]) => [id, { ...peer, unchangedMillis: 0 }]))
+      const peers = new Map(
+        Array.from(this.#view.peers, ([id, peer]) => [id, { ...peer, silence: { ...peer.silence, countedMillis: 0 } }])
+      )
       this.#view = { ...this.#view, peers }
     }
     // A heartbeat is idempotent and needs no commit marker.
@@ -250,7 +248,7 @@ export class Membership {
         this.#setView(view)
         if (view.peers.size === 0 && view.version !== undefined) return
         const pending = [...view.peers.values()].filter((peer) => !peer.isLive)
-        const delays = pending.map((peer) => Math.max(INITIAL_INTERVAL_MILLIS, peer.unchangedMillis))
+        const delays = pending.map((peer) => Math.max(INITIAL_INTERVAL_MILLIS, peer.silence.countedMillis))
         loop?.pollAfter(Math.min(this.#intervalMillis, ...delays), this.#detectionMillis)
       })
     )
@@ -272,7 +270,6 @@ export class Membership {
     const checksums = Array.from(this.#hosts.values(), (host) => host.checksum)
     return Effect.gen({ self: this }, function*() {
       const millis = yield* monotonicTimeMillis
-      const countedMillis = Math.min(millis - before.millis, MAX_COUNTED_INTERVALS * intervalMillis)
       const { isComplete, own, rows, version } = yield* this.#read(tx)
       const peers = new Map(isComplete ? [] : before.peers)
       let isChanged = own?.timeoutMillis !== timeoutMillis ||
@@ -281,11 +278,12 @@ export class Membership {
         const id = Bytes.toLatin1(instance)
         if (id === this.#selfId) continue
         const known = before.peers.get(id)
+        const silence = observeSilence(known?.silence, row.sequence, millis, intervalMillis)
         if (known?.sequence !== row.sequence) {
           const isLive = known !== undefined || own !== undefined && before !== INITIAL_VIEW
-          peers.set(id, { ...row, isLive, unchangedMillis: 0 })
-        } else if (known.unchangedMillis + countedMillis < row.timeoutMillis) {
-          peers.set(id, { ...known, unchangedMillis: known.unchangedMillis + countedMillis })
+          peers.set(id, { ...row, isLive, silence })
+        } else if (silence.countedMillis < row.timeoutMillis) {
+          peers.set(id, { ...known, silence })
         } else {
           tx.addReadConflict(Bytes.singleKeyRange(key))
           tx.clear(key)
@@ -304,7 +302,7 @@ export class Membership {
         })
       }
       // This layer's write of the version can overwrite a concurrent one, so the next heartbeat reads all rows.
-      return { peers, version: isChanged ? undefined : version, millis, hasJoined: own === undefined }
+      return { peers, version: isChanged ? undefined : version, hasJoined: own === undefined }
     })
   }
 

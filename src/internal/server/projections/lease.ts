@@ -18,6 +18,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
+import { observeSilence, type Silence } from "../../runtime/silence.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -27,9 +28,6 @@ import type { ProjectionCursor } from "./cursor.ts"
 import { readBacklog } from "./log.ts"
 
 const CHECKS_PER_TIMEOUT = 6
-
-/** Maximum number of intervals for which one check counts. The excess allows for the transaction's duration. */
-const MAX_COUNTED_INTERVALS = 1.5
 
 /** Effects that complete when the projection's signal, or the definition's log, may have changed. */
 export interface Changes {
@@ -41,13 +39,6 @@ export interface Changes {
 export interface Backoff {
   readonly position: Uint8Array
   readonly untilMillis: number
-}
-
-/** The row and signal that a standby last saw, when it saw them, and the counted time without a change. */
-interface Silence {
-  readonly fingerprint: string
-  readonly checkedMillis: number
-  readonly countedMillis: number
 }
 
 /** What a standby does after a check. */
@@ -160,13 +151,10 @@ export class Lease {
       if (count === 0) return { _tag: "Idle", intervalMillis }
 
       const fingerprint = Bytes.toLatin1(signal === undefined ? bytes : Bytes.concat(bytes, signal))
-      const countedMillis = before?.fingerprint !== fingerprint
-        ? 0
-        : before.countedMillis + Math.min(nowMillis - before.checkedMillis, MAX_COUNTED_INTERVALS * intervalMillis)
+      const silence = observeSilence(before, fingerprint, nowMillis, intervalMillis)
       if (decodeSignal(signal) !== "probe") {
-        if (countedMillis >= intervalMillis / 2) keys.notify(tx, "probe")
-      } else if (countedMillis >= lease.timeoutMillis && delayMillis <= 0) return this.#take(tx, row)
-      const silence = { fingerprint, checkedMillis: nowMillis, countedMillis }
+        if (silence.countedMillis >= intervalMillis / 2) keys.notify(tx, "probe")
+      } else if (silence.countedMillis >= lease.timeoutMillis && delayMillis <= 0) return this.#take(tx, row)
       return { _tag: "Waiting", millis: intervalMillis, lagMillis, silence }
     })
   }
