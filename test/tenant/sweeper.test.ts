@@ -23,6 +23,17 @@ describe("a sweeper", () => {
       assert.deepStrictEqual(yield* passTimes({ minPauseMillis: 1_000 }, [0, 5_000, 5_001]), [0, 0, 5_000, 6_000])
     }))
 
+  it.effect("keeps its least pause if the next work becomes due during a pass", () =>
+    Effect.gen(function*() {
+      const times: Array<number> = []
+      const pass = Effect.flatMap(
+        Clock.currentTimeMillis,
+        (now) => Effect.delay(Effect.succeed(times.push(now) < 3 ? now + 1 : Infinity), 10)
+      )
+      yield* passTimes({ minPauseMillis: 1_000, pass: () => pass }, [])
+      assert.deepStrictEqual(times, [0, 1_000, 2_000])
+    }))
+
   it.effect("polls at its interval while it has not caught up", () =>
     Effect.gen(function*() {
       const options = { pollMillis: 20_000, startsWithDelay: true, isCaughtUp: () => false }

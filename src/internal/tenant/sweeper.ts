@@ -50,7 +50,7 @@ export interface Sweeper extends Omit<RetryOptions, "retry"> {
   readonly isCaughtUp?: () => boolean
   /** Whether a poll interval precedes the first pass. */
   readonly startsWithDelay?: boolean
-  /** The least time until a pass for work that is not due yet, so that a steady stream of work forms batches. */
+  /** The least time from the start of one pass to the next unless there is a backlog, so that a steady stream of work forms batches. */
   readonly minPauseMillis?: number
   /** A key whose notifications in this process start a pass. */
   readonly wakeKey?: Uint8Array
@@ -79,11 +79,14 @@ export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effe
     const batch = makeBatchRunner(tenant, batchSize)
     let skipsPass = sweeper.startsWithDelay === true
     const step = Effect.gen(function*() {
+      const startMillis = yield* Clock.currentTimeMillis
       const dueAt = skipsPass ? Infinity : yield* sweeper.pass(batch, loop)
       skipsPass = false
-      const waitMillis = dueAt - (yield* Clock.currentTimeMillis)
+      // Under a steady stream, more work becomes due during every pass, so only work that was due before it is a backlog.
+      const nextMillis = dueAt <= startMillis ? dueAt : Math.max(dueAt, startMillis + minPauseMillis)
+      const waitMillis = nextMillis - (yield* Clock.currentTimeMillis)
       if (waitMillis <= 0) return loop.wake()
-      loop.wakeAfter(Math.ceil(Math.max(waitMillis, minPauseMillis)))
+      loop.wakeAfter(Math.ceil(waitMillis))
       if (pollMillis === undefined) return
       const millis = isJittered ? Math.round(pollMillis * (yield* Random.nextBetween(0.8, 1.2))) : pollMillis
       if (isCaughtUp?.() === false) loop.wakeAfter(millis)
