@@ -196,8 +196,14 @@ export const stream = <A, E>(tenant: TenantRuntime, source: Source<A, E>): Strea
   Stream.fromChannel(Channel.fromTransform((_, scope) => {
     const hasUpdate = Latch.makeUnsafe(false)
     let latest: Update<A, E>
-    const pull = Effect.flatMap(hasUpdate.await, () => {
+    let takenVersion: string | undefined
+    const pull: Effect.Effect<readonly [A], E | BackendError> = Effect.flatMap(hasUpdate.await, () => {
       hasUpdate.closeUnsafe()
+      if (Exit.isSuccess(latest)) {
+        // The value has changed and returned since the subscriber took it.
+        if (latest.value.version === takenVersion) return pull
+        takenVersion = latest.value.version
+      }
       return Exit.map(latest, ({ value }) => [value] as const)
     })
     const subscription = subscribe(tenant, source, (update) => {
