@@ -10,15 +10,12 @@
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import * as Option from "effect/Option"
-import * as Stream from "effect/Stream"
 import { BackendError } from "../../../BackendError.ts"
-import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import type { Page } from "../../encoding/page.ts"
-import { BatchSize } from "../../runtime/batchSize.ts"
-import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
+import type { BatchSize } from "../../runtime/batchSize.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 
 /** Number of transaction attempts before the page size is reduced. */
@@ -95,17 +92,3 @@ export const collectPages = Effect.fnUntraced(function*<Row, E>(
   )
   return { items, scanned, cursor }
 })
-
-/** Streams all items of a list, in pages of at most `max` items. */
-export const streamPages = <Row, E>(
-  max: number,
-  readPage: PageReader<Row, E>
-): Stream.Stream<Row, E | BackendError, Tenant> =>
-  Stream.unwrap(Effect.map(CurrentTenant, (tenant) => {
-    const pageSize = new BatchSize(max)
-    return Stream.paginate(undefined as string | undefined, (position) =>
-      Effect.map(
-        readAdaptively(tenant, pageSize, (size) => readPage(size, position, size)),
-        ({ cursor, items }) => [items, cursor === undefined ? Option.none() : Option.some(cursor)] as const
-      ))
-  }))
