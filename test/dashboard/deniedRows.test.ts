@@ -1,11 +1,12 @@
 /** A viewer who is denied some objects learns nothing about them from lists, and still sees the other rows. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
-import { Admin, type Dashboard, DgenServer, Jobs, Tenant } from "effect-dgen"
+import { Admin, type Dashboard, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
+import { Workflow } from "effect/workflow"
 import { Current, Unindexed } from "../suites/indexes/users.ts"
 import { orderHostLayer, seedBlockedAction } from "./incident.ts"
 import { cartHostLayer, cast, Letters, mountDashboard, seedJobs, test, until } from "./support.ts"
-import { seedOrder } from "./workflowFixture.ts"
+import { seedOrder, untilStatus } from "./workflowFixture.ts"
 
 const viewer = (isDenied: (access: Dashboard.Access) => boolean) =>
   Effect.map(
@@ -216,6 +217,88 @@ describe("dashboard lists of jobs and executions with denied rows", () => {
         "workflows.types",
         "jobs.types"
       ])
+    })
+  )
+})
+
+describe("dashboard errors that are about a denied object", () => {
+  test(
+    "the job of a denied server is not named or quoted by a problem, a suggestion or its child",
+    Effect.gen(function*() {
+      const Filings = Jobs.make("filings", { data: Schema.Int, maxAttempts: 1 })
+      yield* Tenant.transact(Filings.add("bob-1", 0, { onEnd: Inbox.continuation("Ended", { tuid: ["bob"] }) }))
+      yield* Tenant.transact(Reports.add("child", 0, { dependsOn: [{ job: Filings, id: "bob-1" }] }))
+      const job = yield* Effect.flatMap(Filings.accept(), Effect.fromOption)
+      yield* Tenant.transact(Filings.fail(job, new Error("divorce")))
+      const paths = ["problems", "tenants.problems", "jobs.list?type=reports"]
+      yield* assertHidden(isBob, "divorce", paths)
+      yield* assertHidden(isBob, "bob-1", [...paths, "jobs.get?type=filings&id=bob-2"])
+    })
+  )
+
+  test(
+    "the denied job of a durable action is not named or quoted by its server",
+    Effect.gen(function*() {
+      yield* Effect.andThen(Layer.build(orderHostLayer), seedBlockedAction)
+      const { id } = (yield* Tenant.transact(Admin.durableActions.list("Order"))).items.find(({ job }) => job)!
+      const paths = ["problems", "tenants.problems", "servers.list", "durableActions.list?definition=Order"].concat(
+        ["server", "servers.get", "servers.durableActions"].map((path) => `${path}?definition=Order&tuid=["blocked"]`)
+      )
+      for (const secret of [id, "mail server"]) yield* assertHidden(({ job }) => job?.id === id, secret, paths)
+    })
+  )
+
+  test(
+    "a projection does not name the denied server whose event it cannot decode",
+    Effect.gen(function*() {
+      const options = { hosted: true, state: Schema.Int, messages: { Touch: DgenServer.cast() } } as const
+      class Texts extends DgenServer.Service<Texts>()("Diary entry", { ...options, events: Schema.String }) {}
+      class Numbers extends DgenServer.Service<Numbers>()("Diary entry", { ...options, events: Schema.Int }) {}
+      yield* Effect.flatMap(Texts.client({ tuid: ["bob", "]: "] }), (diary) => diary.emit("text"))
+      yield* Layer.build(Numbers.layerProjection("sum", () => Effect.void))
+      yield* until(
+        Tenant.transact(Admin.projections.get("Diary entry", "sum")),
+        ({ lastError }) => lastError !== undefined
+      )
+      yield* assertHidden((access) => access.definition === "Diary entry" && isBob(access), "bob", [
+        "problems",
+        "projections.list",
+        "projections.get?definition=Diary entry&name=sum"
+      ])
+    })
+  )
+
+  test(
+    "the result of an execution does not name its denied child",
+    Effect.gen(function*() {
+      const { childId, id } = yield* seedOrder
+      yield* Tenant.transact(Admin.workflows.remove("Shipment", childId, { force: true }))
+      yield* untilStatus("Order", id, "failed")
+      yield* assertHidden(({ workflow }) => workflow?.id === childId, childId, [
+        `workflows.get?workflow=Order&id=${id}`
+      ])
+    })
+  )
+
+  test(
+    "denied executions do not fill the limit of problems",
+    Effect.gen(function*() {
+      const Stops = Workflow.make("Stops", {
+        payload: { n: Schema.Int },
+        error: Schema.String,
+        idempotencyKey: ({ n }) => `${n}`
+      })
+        .annotate(Workflow.SuspendOnFailure, true)
+      yield* Layer.build(Layer.provide(Stops.toLayer(() => Effect.fail("no")), DgenWorkflow.layer()))
+      const ids = yield* Effect.forEach(
+        [0, 1, 2, 3],
+        (n) =>
+          Effect.tap(Tenant.transact(DgenWorkflow.startTx(Stops, { n })), (id) => untilStatus("Stops", id, "stopped"))
+      )
+      for (const id of ids) {
+        const read = yield* viewer(({ workflow }) => workflow?.id !== undefined && workflow.id !== id)
+        assert.include(yield* read("tenants.problems?limit=1"), id)
+      }
     })
   )
 })

@@ -113,7 +113,10 @@ interface OfDefinition {
 const actionList = {
   limit: { default: 100, max: PAGE_LIMIT },
   run: listActions,
-  reveals: ({ tuid }: DurableActionRow, { definition }: OfDefinition) => [serverSubject(definition, tuid)],
+  reveals: (
+    { job, tuid }: DurableActionRow,
+    { definition }: OfDefinition
+  ) => [serverSubject(definition, tuid), ...job ? [{ _tag: "Job", ...job } as const] : []],
   columns: (row: DurableActionRow) => ({
     TUID: row.tuid,
     ACTION: row.tag,

@@ -4,6 +4,7 @@ import * as Schema from "effect/Schema"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { closestNames } from "../../diagnostics/closestNames.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Options from "../../encoding/options.ts"
 import type { Page } from "../../encoding/page.ts"
 import { allReads } from "../../runtime/eager.ts"
@@ -20,7 +21,7 @@ import { type InvalidOption, NameNotFound } from "./errors.ts"
 import * as Input from "./input.ts"
 import { requireDefinition } from "./lookup.ts"
 import * as Operation from "./operation.ts"
-import { type ListOptions } from "./pagination.ts"
+import { decodeCursorBytes, type ListOptions } from "./pagination.ts"
 import { serverSubject } from "./problem.ts"
 import { readDefinitionNames } from "./serverScan.ts"
 import { type Count, countKeys } from "./stats.ts"
@@ -140,15 +141,16 @@ export const readIndexes = (definition: string): Effect.Effect<ReadonlyArray<Ind
 
 const MAX_DEFINITIONS = 1_000
 
-/** Reads whole definitions until the page has `limit` indexes or more. The cursor is the name of the next definition. */
+/** Reads whole definitions until the page has `limit` indexes or more. The cursor encodes the next definition. */
 const readIndexPage = Effect.fnUntraced(function*(
-  { cursor = "", definition, limit }: ListOptions & { readonly definition: string | undefined; readonly limit: number }
+  { cursor, definition, limit }: ListOptions & { readonly definition: string | undefined; readonly limit: number }
 ) {
+  const first = new TextDecoder().decode(yield* decodeCursorBytes(cursor))
   if (definition !== undefined) return { items: yield* readIndexes(definition), cursor: undefined }
   const { names } = yield* readDefinitionNames(yield* CurrentAttempt, MAX_DEFINITIONS)
   const items: Array<IndexRow> = []
-  for (const name of names.toSorted().filter((name) => name >= cursor)) {
-    if (items.length >= limit) return { items, cursor: name }
+  for (const name of names.toSorted().filter((name) => name >= first)) {
+    if (items.length >= limit) return { items, cursor: Bytes.toHex(new TextEncoder().encode(name)) }
     // The name of a definition can be damaged.
     items.push(...yield* Effect.orElseSucceed(readIndexes(name), () => []))
   }
@@ -159,6 +161,7 @@ const readProblems = Effect.fnUntraced(function*(
   { limit, ...options }: Index & ListOptions & { readonly limit: number }
 ): Effect.fn.Return<Page<IndexProblemRow>, InvalidOption | NameNotFound, Transaction> {
   const [tx, { definition }, { id }] = [yield* CurrentAttempt, options, yield* requireIndex(options)]
+  yield* decodeCursorBytes(options.cursor)
   const page = yield* Storage.IndexProblems.in(tx.prefix, [definition, id]).page(tx, { cursor: options.cursor, limit })
   const items = page.items.filter(Table.isIntact).map(({ key: [tuid], value: { holder, kind, text } }) => (
     { tuid: toTuidRow(tuid), kind, problem: text, holder: holder && toTuidRow(holder) }

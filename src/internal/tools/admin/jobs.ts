@@ -27,7 +27,7 @@ import * as Input from "./input.ts"
 import { jobType, jobTypeOperations, makeAdminModel, type OfType, onType, withExistingType } from "./jobTypes.ts"
 import * as Operation from "./operation.ts"
 import * as Pagination from "./pagination.ts"
-import { type ElementRow, plural, serverSubject, type Subject, toElementRow } from "./problem.ts"
+import { type ElementRow, plural, type Problem, serverSubject, type Subject, toElementRow } from "./problem.ts"
 import type { ScanPage } from "./scan.ts"
 import type { ReadOptions } from "./serverDetail.ts"
 import { formatElement, toTuidRow, type Tuid } from "./tupleSyntax.ts"
@@ -205,13 +205,28 @@ export interface BulkJobOptions {
 const toBulkOptions = ({ onProgress, state }: Input.Decoded<typeof BULK_OPTIONS>): BulkJobOptions =>
   state === undefined ? { onProgress } : { onProgress, state }
 
+const serverSubjects = ({ action, onEnd }: JobServers): ReadonlyArray<Subject> =>
+  [action, onEnd].flatMap((server) => server === undefined ? [] : [serverSubject(server.definition, server.tuid)])
+
 /** A job belongs to the server that requested it, and to the server that receives its outcome. */
 export const jobSubjects = (
-  { action, id, onEnd, type }: JobServers & Pick<JobRow, "type" | "id">
-): ReadonlyArray<Subject> => [
-  { _tag: "Job", type, id },
-  ...[action, onEnd].flatMap((server) => server === undefined ? [] : [serverSubject(server.definition, server.tuid)])
-]
+  { id, type, ...servers }: JobServers & Pick<JobRow, "type" | "id">
+): ReadonlyArray<Subject> => [{ _tag: "Job", type, id }, ...serverSubjects(servers)]
+
+/** Returns the servers to which a job belongs, or none if the job is missing or damaged. */
+export const readJobServers = (type: Tuple.Element, id: Tuple.Element) =>
+  withJobScope(makeAdminModel(type), ({ keys, tx }) =>
+    Effect.map(tx.get(keys.job(id), true), (bytes) => {
+      const row = bytes && decodeRow(bytes)
+      return row === undefined ? [] : serverSubjects(toJobServers(type, row))
+    }))
+
+/** Removes the name and the error of a job that the viewer may not read from the problem of a server. */
+export const withoutDeniedJob = <P extends Problem<string>>(problem: P, mayRead: Operation.MayRead): Effect.Effect<P> =>
+  problem.job === undefined ? Effect.succeed(problem) : Effect.map(
+    mayRead({ _tag: "NamedJob", ...problem.job }),
+    (isVisible) => isVisible ? problem : { ...problem, job: undefined, error: undefined }
+  )
 
 /** The start of the error of a job whose parent did not finish. The error of a dead parent follows it. */
 const PARENT_FAILURE = /^parent job (.+?) of type (.+?) (?:is dead: |was removed$)/s
@@ -220,7 +235,11 @@ const PARENT_FAILURE = /^parent job (.+?) of type (.+?) (?:is dead: |was removed
 export const withoutDeniedParents = Effect.fnUntraced(function*(error: string, mayRead: Operation.MayRead) {
   for (let rest = error; rest.startsWith("parent job ");) {
     const [link, id = "", type = ""] = PARENT_FAILURE.exec(rest) ?? []
-    const parent = { _tag: "Job", type: { text: type, json: undefined }, id: { text: id, json: undefined } } as const
+    const parent = {
+      _tag: "NamedJob",
+      type: { text: type, json: undefined },
+      id: { text: id, json: undefined }
+    } as const
     if (link === undefined || !(yield* mayRead(parent))) {
       return `${error.slice(0, -rest.length)}a parent job did not finish`
     }

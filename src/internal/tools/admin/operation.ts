@@ -48,8 +48,13 @@ export interface Target {
   readonly workflow: { readonly name: string; readonly id: string | undefined } | undefined
 }
 
+/** A job that is known only by its name. The servers to which it belongs are looked up before it is authorized. */
+export interface NamedJob extends Omit<Extract<Subject, { readonly _tag: "Job" }>, "_tag"> {
+  readonly _tag: "NamedJob"
+}
+
 /** Returns whether the viewer may read an object. It runs the application's code, so never call it in a transaction. */
-export type MayRead = (subject: Subject) => Effect.Effect<boolean>
+export type MayRead = (subject: Subject | NamedJob) => Effect.Effect<boolean>
 
 /** The viewer of `Admin` and of the CLI, who has access to the store. */
 export const mayReadAll: MayRead = () => Effect.succeed(true)
@@ -235,7 +240,7 @@ export const disclose = <I, A>({ redact, reveals }: Disclosure<I, A>, input: I, 
     return redact === undefined ? visible : yield* Effect.forEach(visible, (value) => redact(value, mayRead, input))
   })
 
-const mayReadEach = Effect.fnUntraced(function*(mayRead: MayRead, subjects: ReadonlyArray<Subject>) {
+export const mayReadEach = Effect.fnUntraced(function*(mayRead: MayRead, subjects: ReadonlyArray<Subject>) {
   for (const subject of subjects) if (!(yield* mayRead(subject))) return false
   return true
 })

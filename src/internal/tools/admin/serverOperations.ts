@@ -9,9 +9,10 @@ import { listEvents } from "./events.ts"
 import { firstLine, formatAge, formatAgo, formatDuration } from "./format.ts"
 import { listHistory } from "./history.ts"
 import * as Input from "./input.ts"
+import { withoutDeniedJob } from "./jobs.ts"
 import { requireDefinition } from "./lookup.ts"
 import * as Operation from "./operation.ts"
-import { DEFAULT_OLDER_THAN_MILLIS, plural, serverSubject } from "./problem.ts"
+import { DEFAULT_OLDER_THAN_MILLIS, plural, type Problem, serverSubject } from "./problem.ts"
 import * as ServerAdmin from "./serverAdmin.ts"
 import * as ServerDetail from "./serverDetail.ts"
 import { findServer, readServerPage } from "./serverList.ts"
@@ -21,6 +22,15 @@ import { formatAddress, formatElement } from "./tupleSyntax.ts"
 const nameOf = ({ definition, tuid }: Input.Server) => formatAddress(definition, tuid)
 
 const onServer = { arguments: Input.server, target: ({ definition, tuid }: Input.Server) => ({ definition, tuid }) }
+
+export const redactServer = <Row extends { readonly problems: ReadonlyArray<Problem> }>(
+  row: Row,
+  mayRead: Operation.MayRead
+): Effect.Effect<Row> =>
+  Effect.map(
+    Effect.forEach(row.problems, (problem) => withoutDeniedJob(problem, mayRead)),
+    (problems) => ({ ...row, problems })
+  )
 
 /** The pages are small, because each message can be large. */
 const serverList = {
@@ -78,6 +88,7 @@ export const serverOperations = {
     target: ({ definition }) => ({ definition }),
     run: readServerPage,
     reveals: ({ definition, tuid }) => [serverSubject(definition, tuid)],
+    redact: redactServer,
     columns: (row, now) => ({
       DEFINITION: row.definition,
       TUID: row.tuid,
@@ -95,7 +106,8 @@ export const serverOperations = {
     description: "Show one server, including its queue length, lock and state",
     options: { values: Input.values },
     run: ServerDetail.getServer,
-    reveals: Operation.onlyTarget
+    reveals: Operation.onlyTarget,
+    redact: redactServer
   }),
   state: Operation.query("servers.state", {
     ...onServer,

@@ -4,7 +4,7 @@ import * as Struct from "effect/Struct"
 import { transact } from "../../../Tenant.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Input from "./input.ts"
-import { withoutDeniedParents } from "./jobs.ts"
+import { withoutDeniedJob, withoutDeniedParents } from "./jobs.ts"
 import * as Operation from "./operation.ts"
 import { findMatches } from "./search.ts"
 import { olderThan } from "./serverOperations.ts"
@@ -15,10 +15,12 @@ export const redactProblems = Effect.fnUntraced(function*(report: ProblemReport,
   const items = yield* Effect.forEach(
     report.items,
     Effect.fnUntraced(function*(problem) {
-      const { error = "", errorSubject } = problem
-      if (errorSubject === undefined) return problem
-      if (!(yield* mayRead(errorSubject))) return Struct.omit(problem, ["error", "errorSubject"])
-      return errorSubject._tag === "Job" ? { ...problem, error: yield* withoutDeniedParents(error, mayRead) } : problem
+      const { error = "", errorSubjects } = problem
+      if (errorSubjects === undefined) return yield* withoutDeniedJob(problem, mayRead)
+      if (!(yield* Operation.mayReadEach(mayRead, errorSubjects))) {
+        return Struct.omit(problem, ["error", "errorSubjects"])
+      }
+      return { ...problem, error: yield* withoutDeniedParents(error, mayRead) }
     })
   )
   return { ...report, items } as ProblemReport

@@ -9,18 +9,21 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import * as Cursor from "../../encoding/cursor.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { genericModel, getJobKeys, toDateTime } from "../../jobs/definition/model.ts"
 import * as Listing from "../../jobs/operations/list.ts"
-import { decodeRow, type StoredJobRow } from "../../jobs/storage/row.ts"
+import { decodeRow } from "../../jobs/storage/row.ts"
 import { Alarms } from "../../server/storage/alarmIndex.ts"
 import { CurrentTenant, type Tenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
+import { jobTypeOf } from "../../workflows/executions.ts"
 import type { Address, State } from "../../workflows/layout.ts"
 import type { InvalidOption } from "./errors.ts"
 import { indexAdmin, type IndexRow } from "./indexes.ts"
+import { jobSubjects, toJobServers } from "./jobs.ts"
 import { jobTypeOperations, type JobTypeRow, workflowOf } from "./jobTypes.ts"
 import { readRegistry, type Registry, serverRoles } from "./liveness.ts"
 import { readManifest } from "./lookup.ts"
@@ -32,7 +35,7 @@ import { projectionOperations, type ProjectionRow } from "./projections.ts"
 import { type PageReader } from "./scan.ts"
 import { serverPageReader } from "./serverList.ts"
 import { readDefinitionNames } from "./serverScan.ts"
-import { parseElementArgument, toTuidRow } from "./tupleSyntax.ts"
+import { parseElementArgument } from "./tupleSyntax.ts"
 import { readStopCause } from "./workflowDetail.ts"
 import { readExecutionRow, statusPrefix } from "./workflowList.ts"
 
@@ -68,8 +71,8 @@ export interface TenantProblem extends
   >
 {
   readonly subject: Subject
-  /** The server or job to which `error` belongs, if it is not the subject. */
-  readonly errorSubject?: Subject | undefined
+  /** The servers and the job to which `error` belongs, other than the subject. */
+  readonly errorSubjects?: ReadonlyArray<Subject> | undefined
 }
 
 /**
@@ -135,7 +138,7 @@ const indexProblems = Effect.fnUntraced(function*(definition: string, index: Ind
       ? "Start a host whose definition declares it. If the version is obsolete, run `indexes drop`."
       : "List the servers with `indexes problems`, and change their states or the index function.",
     error: first && sanitizeText(`${first.tuid.text}: ${first.problem}`),
-    errorSubject: first && { _tag: "Server", definition, tuid: first.tuid }
+    errorSubjects: first && [{ _tag: "Server", definition, tuid: first.tuid }]
   }] satisfies Array<TenantProblem>
 })
 
@@ -200,28 +203,28 @@ const overdueProblem = ({ counts, isPaused }: JobTypeRow, hasNoWorker: boolean) 
       remedy: "Add workers, or raise their concurrency or the limits of the type. `jobs types` shows the backlog."
     } as const
 
-/** Looks for a problem in each of the oldest executions that have a status. */
-const findInExecutions = (
-  tx: Attempt,
+/** Looks for a problem in each execution that has a status, oldest first. */
+const executionReader = (
   workflow: string,
   status: State["status"],
-  limit: number,
-  find: (address: Address) => Effect.Effect<Omit<TenantProblem, "subject"> | undefined>
-): Found => {
-  const prefix = statusPrefix(tx, workflow, status)
-  const { begin, end } = Tuple.range([], prefix)
-  const inRow = ({ key }: KeyValue) => {
-    const id = unpackOrEmpty(key, prefix)[1]
-    return typeof id !== "string" ? Effect.succeed([]) : Effect.map(
-      find({ workflow, id }),
-      (problem): Array<TenantProblem> => problem ? [{ ...problem, subject: { _tag: "Execution", workflow, id } }] : []
-    )
-  }
-  return Effect.flatMap(
-    tx.getRange(begin, end, { limit, snapshot: true }),
-    (rows) => Effect.map(Effect.forEach(rows, inRow, { concurrency: 16 }), (found) => found.flat())
-  )
-}
+  find: (tx: Attempt, address: Address) => Effect.Effect<Omit<TenantProblem, "subject"> | undefined>
+): PageReader<TenantProblem, never> =>
+  Effect.fnUntraced(function*(limit, cursor, scanLimit) {
+    const tx = yield* CurrentAttempt
+    const prefix = statusPrefix(tx, workflow, status)
+    const { begin, end } = Cursor.narrow(Tuple.range([], prefix), prefix, cursor)
+    const inRow = ({ key }: KeyValue) => {
+      const id = unpackOrEmpty(key, prefix)[1]
+      return typeof id !== "string" ? Effect.succeed([]) : Effect.map(
+        find(tx, { workflow, id }),
+        (problem): Array<TenantProblem> => problem ? [{ ...problem, subject: { _tag: "Execution", workflow, id } }] : []
+      )
+    }
+    const count = Math.min(limit, scanLimit)
+    const rows = yield* tx.getRange(begin, end, { limit: count + 1, snapshot: true })
+    const found = yield* Effect.forEach(rows.slice(0, count), inRow, { concurrency: 16 })
+    return { items: found.flat(), scanned: found.length, cursor: rows[count] && Cursor.encode(rows[count].key, prefix) }
+  })
 
 const stoppedExecution = (tx: Attempt, address: Address) =>
   Effect.zipWith(readExecutionRow(tx, address), readStopCause(tx, address), (row, error) => ({
@@ -232,15 +235,16 @@ const stoppedExecution = (tx: Attempt, address: Address) =>
     error
   }))
 
-const failingExecution = (tx: Attempt, type: Tuple.Element, { id }: Address) =>
-  Effect.map(tx.get(getJobKeys(tx.prefix, type).job(id), true), (bytes) => {
+const failingExecution = (tx: Attempt, { id, workflow }: Address) =>
+  Effect.map(tx.get(getJobKeys(tx.prefix, jobTypeOf(workflow)).job(id), true), (bytes) => {
     const job = bytes && decodeRow(bytes)
     return job?.state !== "pending" || job.error === "" ? undefined : {
       _tag: "failingExecution" as const,
       description: "The execution's last run has failed. It is retried automatically.",
       startedAt: toDateTime(job.addedAt),
       remedy: "Deploy a version that can run it, or give it up with `workflows interrupt --unsafe`.",
-      error: sanitizeText(job.error)
+      error: sanitizeText(job.error),
+      errorSubjects: jobSubjects({ type: toElementRow(jobTypeOf(workflow)), id: toElementRow(id) })
     }
   })
 
@@ -258,18 +262,6 @@ const abandonedJobs = Effect.fnUntraced(function*(type: Tuple.Element, subject: 
     remedy: START_WORKER
   }] satisfies Array<TenantProblem>
 })
-
-/** The error of a durable action belongs to its server, and that of a workflow's job to its execution. */
-const deadJobSubject = (
-  { action, type }: JobTypeRow,
-  workflow: string | undefined,
-  { id, row: { requester } }: { readonly id: Tuple.Element; readonly row: StoredJobRow }
-): Subject =>
-  action !== undefined && requester !== undefined
-    ? { _tag: "Server", definition: action.definition, tuid: toTuidRow(requester) }
-    : workflow === undefined
-    ? { _tag: "Job", type, id: toElementRow(id) }
-    : { _tag: "Execution", workflow, id: String(id) }
 
 const jobTypeProblems = Effect.fnUntraced(function*(row: JobTypeRow, context: Context) {
   const type = parseElementArgument(row.type.text)
@@ -294,16 +286,11 @@ const jobTypeProblems = Effect.fnUntraced(function*(row: JobTypeRow, context: Co
       startedAt: oldest && toDateTime(oldest.row.endedAt),
       remedy: "Read the errors with `jobs list --state dead`, then run `jobs requeue` or `jobs remove`.",
       error: oldest && sanitizeText(oldest.row.error),
-      errorSubject: oldest && deadJobSubject(row, workflow, oldest)
+      errorSubjects: oldest &&
+        jobSubjects({ type: row.type, id: toElementRow(oldest.id), ...toJobServers(type, oldest.row) })
     })
   }
-  if (workflow === undefined) return problems
-  const limit = context.limit + 1
-  return [
-    ...problems,
-    ...yield* findInExecutions(tx, workflow, "stopped", limit, (address) => stoppedExecution(tx, address)),
-    ...yield* findInExecutions(tx, workflow, "running", limit, (address) => failingExecution(tx, type, address))
-  ]
+  return problems
 })
 
 /** Adapts a list, so that a scan counts the problems that `find` derives from its rows. */
@@ -331,12 +318,16 @@ export const findProblems = Effect.fnUntraced(function*(
   const context = { registry, limit, cutoffMillis: Math.max(-Number.MAX_SAFE_INTEGER, nowMillis - olderThan) }
   const definitions = yield* transact(tenant, withAttempt((tx) => readDefinitionNames(tx, MAX_DEFINITIONS)))
   let { isTruncated } = definitions
-  const bounds = { limit, scanLimit: Infinity, timeLimitMillis: TIME_LIMIT_MILLIS, cursor: undefined }
-  const collect = <Row, E>(readPage: PageReader<Row, E>, subjectOf: (row: Row) => Subject) =>
+  const bounds = { limit, timeLimitMillis: TIME_LIMIT_MILLIS, cursor: undefined }
+  const collect = <Row, E>(readPage: PageReader<Row, E>, subjectOf: (row: Row) => Subject, scanLimit = Infinity) =>
     Effect.map(
-      collectRows(filterPages(adaptively(100, readPage), Effect.filter((row: Row) => mayRead(subjectOf(row)))), bounds),
-      ({ cursor, items }) => {
-        isTruncated ||= cursor !== undefined || items.length > limit
+      collectRows(filterPages(adaptively(100, readPage), Effect.filter((row: Row) => mayRead(subjectOf(row)))), {
+        ...bounds,
+        scanLimit
+      }),
+      ({ cursor, items, scanned }) => {
+        // Reaching `scanLimit` alone is no sign of further problems.
+        isTruncated ||= cursor !== undefined && (scanned < scanLimit || items.length >= limit) || items.length > limit
         return items.slice(0, limit)
       }
     )
@@ -356,16 +347,32 @@ export const findProblems = Effect.fnUntraced(function*(
       )
     ]
   })
+  const ofJobs = Effect.gen(function*() {
+    const workflows = new Set<string>()
+    const find = (row: JobTypeRow) => {
+      const workflow = workflowOf(parseElementArgument(row.type.text))
+      if (workflow !== undefined) workflows.add(workflow)
+      return jobTypeProblems(row, context)
+    }
+    const subjectOf = ({ subject }: TenantProblem) => subject
+    const problems = yield* collect(problemReader(jobTypeOperations.types.call, find), subjectOf)
+    for (const workflow of workflows) {
+      if (problems.length > limit) break
+      problems.push(
+        ...yield* collect(executionReader(workflow, "stopped", stoppedExecution), subjectOf),
+        ...yield* collect(executionReader(workflow, "running", failingExecution), subjectOf, limit + 1)
+      )
+    }
+    isTruncated ||= problems.length > limit
+    return problems.slice(0, limit)
+  })
   const found = yield* Effect.all([
     ...definitions.names.map(ofDefinition),
     collect(
       problemReader(projectionOperations.list.call, (row) => Effect.succeed(projectionProblems(row, context))),
       ({ subject }) => subject
     ),
-    collect(
-      problemReader(jobTypeOperations.types.call, (row) => jobTypeProblems(row, context)),
-      ({ subject }) => subject
-    )
+    ofJobs
   ], { concurrency: 4 })
   return { at: toDateTime(nowMillis), items: found.flat(), isTruncated }
 })

@@ -3,12 +3,18 @@ import * as Effect from "effect/Effect"
 import * as Redacted from "effect/Redacted"
 import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
+import type * as Tuple from "../../../Tuple.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import { readJobServers } from "../admin/jobs.ts"
 import { makeCursorCipher } from "./api/cursors.ts"
 import { sanitizeErrors } from "./api/errors.ts"
+import { redactErrors } from "./api/errorTexts.ts"
+import { mayOpen } from "./api/subjects.ts"
 import * as ProblemCache from "./problemCache.ts"
 import type { DashboardSource } from "./routes.ts"
 import * as Sampler from "./sampler.ts"
+import { withoutDeniedJobs } from "./suggestions.ts"
 
 export interface SourceOptions {
   /** Whether to show values that have no redaction mask. */
@@ -28,6 +34,7 @@ export const make = Effect.fnUntraced(function*(
   const problems = yield* ProblemCache.make
   const context = {
     problems: problems.get,
+    jobServers: (type: Tuple.Element, id: Tuple.Element) => transact(tenant, readJobServers(type, id)),
     values: options.values,
     cursors: makeCursorCipher(options.cursorSecret && Redacted.value(options.cursorSecret)),
     overview: sampler.overview,
@@ -37,7 +44,11 @@ export const make = Effect.fnUntraced(function*(
     tenant: tenant.path,
     store: options.store,
     run: (plan, mayRead) => {
-      const result = sanitizeErrors(Effect.provideService(plan.run({ ...context, mayRead }), CurrentTenant, tenant))
+      const request = { ...context, mayRead }
+      const result = sanitizeErrors(Effect.provideService(plan.run(request), CurrentTenant, tenant)).pipe(
+        Effect.flatMap((body) => redactErrors(body, (subject) => mayOpen(request, subject))),
+        Effect.catch((error) => Effect.flip(withoutDeniedJobs(request, plan.subject, error)))
+      )
       return plan.subject.isWrite ? Effect.ensuring(result, problems.invalidate) : result
     }
   }

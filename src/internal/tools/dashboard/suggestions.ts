@@ -4,8 +4,11 @@ import * as Result from "effect/Result"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatSuggestion } from "../../diagnostics/closestNames.ts"
 import { ownerOf } from "../admin/jobTypes.ts"
+import { toElementRow } from "../admin/problem.ts"
 import { parseElement } from "../admin/tupleSyntax.ts"
-import { type Access, type AccessPolicy, RequestError } from "./api/authorization.ts"
+import { type Access, type AccessPolicy, RequestError, type Subject } from "./api/authorization.ts"
+import type { RunContext } from "./api/endpoint.ts"
+import { mayOpen } from "./api/subjects.ts"
 
 type Kind = NonNullable<RequestError["suggestions"]>["kind"]
 
@@ -72,6 +75,20 @@ const maySuggest = (policy: AccessPolicy, access: Access, kind: Kind, name: Tupl
       : maySuggest(policy, ofWorkflow, "execution", owner.id)
   })
 }
+
+/** Removes the suggested jobs that belong to a denied server. Only the store knows the servers of a job. */
+export const withoutDeniedJobs = Effect.fnUntraced(
+  function*(context: RunContext, { job }: Subject, error: RequestError) {
+    const { message, status, suggestions } = error
+    if (job === undefined || suggestions?.kind !== "job") return error
+    const type = toElementRow(job.type)
+    const names = yield* Effect.filter(
+      suggestions.names,
+      (text) => mayOpen(context, { _tag: "NamedJob", type, id: { text, json: undefined } })
+    )
+    return new RequestError({ status, message, suggestions: { kind: "job", names } })
+  }
+)
 
 /** Runs an authorized operation. If it fails with a 404, adds the first suggestion that the requester may read. */
 export const withSuggestion = <A>(

@@ -33,6 +33,11 @@ export interface RunContext {
   readonly problems: Effect.Effect<Admin.ProblemReport, DashboardFailure, Tenant>
   /** The names of all definitions in the latest statistics. */
   readonly definitionNames: Effect.Effect<ReadonlyArray<string>>
+  /** Looks up the servers to which a job belongs. */
+  readonly jobServers: (
+    type: Tuple.Element,
+    id: Tuple.Element
+  ) => Effect.Effect<ReadonlyArray<Admin.Subject>, DashboardFailure>
   /** Returns whether the requester may also run another query. Use it before returning data outside the target. */
   readonly mayRead: (operation: QueryOperation, target: Target) => Effect.Effect<boolean>
 }

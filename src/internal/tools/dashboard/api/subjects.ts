@@ -2,10 +2,11 @@
 import * as Effect from "effect/Effect"
 import type * as Admin from "../../../../Admin.ts"
 import { ownerOf } from "../../admin/jobTypes.ts"
+import { mayReadEach, type NamedJob } from "../../admin/operation.ts"
 import { parseAddress, parseElementField, type RunContext } from "./endpoint.ts"
 
 /** Returns whether the requester may open the page of a subject. A subject whose name cannot be parsed is denied. */
-export const mayOpen = (context: RunContext, subject: Admin.Subject): Effect.Effect<boolean> =>
+export const mayOpen = (context: RunContext, subject: Admin.Subject | NamedJob): Effect.Effect<boolean> =>
   Effect.gen(function*() {
     const { mayRead } = context
     switch (subject._tag) {
@@ -30,6 +31,12 @@ export const mayOpen = (context: RunContext, subject: Admin.Subject): Effect.Eff
         const owner = ownerOf(type, id)
         return (yield* mayRead(id === undefined ? "jobs.list" : "jobs.get", { job: { type, id } })) &&
           (owner === undefined || (yield* mayOpen(context, owner)))
+      }
+      case "NamedJob": {
+        if (!(yield* mayOpen(context, { ...subject, _tag: "Job" }))) return false
+        const type = yield* parseElementField("type", subject.type.text)
+        const servers = yield* context.jobServers(type, yield* parseElementField("id", subject.id.text))
+        return yield* mayReadEach((server) => mayOpen(context, server), servers)
       }
       case "Schedule": {
         const type = yield* parseElementField("type", subject.type.text)

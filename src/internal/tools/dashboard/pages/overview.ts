@@ -1,6 +1,7 @@
 /** The overview: the tenant's problems and statistics. All viewers share the reads behind both. */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
+import type { MayRead } from "../../admin/operation.ts"
 import { DEFAULT_OLDER_THAN_MILLIS } from "../../admin/problem.ts"
 import { redactProblems } from "../../admin/tenantOperations.ts"
 import { findProblems } from "../../admin/tenantProblems.ts"
@@ -22,7 +23,7 @@ export interface ProblemsPage {
 }
 
 const readProblems = Effect.fnUntraced(function*(context: RunContext) {
-  const mayRead = (subject: Subject) => mayOpen(context, subject)
+  const mayRead: MayRead = (subject) => mayOpen(context, subject)
   const shared = yield* context.problems
   const visible = yield* Effect.filter(shared.items, ({ subject }) => mayRead(subject))
   // Denied subjects may have used up the limit of the shared search, so this viewer needs a search of its own.

@@ -3,9 +3,13 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"
 import { type Tenant, transact } from "../../../../Tenant.ts"
+import { serverActions } from "../../admin/durableActions.ts"
+import { disclose, type MayRead } from "../../admin/operation.ts"
+import { redactServer } from "../../admin/serverOperations.ts"
 import { type Address, type Endpoint, type Params, parseAddress, query } from "../api/endpoint.ts"
 import type { DashboardFailure } from "../api/errors.ts"
 import { formatValue, toJobRef, toProblem, toServerRow } from "../api/rows.ts"
+import { mayOpen } from "../api/subjects.ts"
 import type { JobRef, Problem, ProcessRef, ServerRow } from "../api/types.ts"
 
 /** A stored message. Its payload is already formatted as a string. */
@@ -159,7 +163,8 @@ const NO_MANIFEST_HINT =
 const readPage = (
   { definition: name, tuid }: Address,
   cursors: Params,
-  display: Admin.ReadOptions
+  display: { readonly values: boolean },
+  mayRead: MayRead
 ): Effect.Effect<ServerPage, DashboardFailure, Tenant> =>
   Effect.gen(function*() {
     const page = (list: ServerList, limit: number) => ({ ...display, limit, cursor: cursors[list] })
@@ -180,10 +185,12 @@ const readPage = (
     return {
       now: yield* Clock.currentTimeMillis,
       server: toServerRow(detail),
-      problems: detail.problems.map(toProblem),
+      problems: (yield* redactServer(detail, mayRead)).problems.map(toProblem),
       failing: failingMessage && toMessage(failingMessage),
       history: history.items.map(toHistoryRow),
-      actions: actions.items.map(toDurableAction),
+      actions: (yield* disclose(serverActions, { definition: name, tuid, ...display }, mayRead)(actions.items)).map(
+        toDurableAction
+      ),
       hosted: detail.hosted,
       hint: manifest === undefined ? NO_MANIFEST_HINT : undefined,
       state: state && formatValue(state),
@@ -225,7 +232,10 @@ export const endpoints: ReadonlyArray<Endpoint> = [
     (params) =>
       Effect.map(
         parseAddress(params),
-        (target) => ({ target, run: ({ values }) => readPage(target, params, { values }) })
+        (target) => ({
+          target,
+          run: (context) => readPage(target, params, { values: context.values }, (subject) => mayOpen(context, subject))
+        })
       )
   )
 ]

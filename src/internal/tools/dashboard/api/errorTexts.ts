@@ -1,0 +1,62 @@
+/**
+ * Ends each stored error in a response before the first server or execution that the viewer may not read. The error of
+ * a visible object can be about a denied one: a job fails because a server's queue is full, or a projection because a
+ * server's event cannot be decoded. Such a message of the library starts with the address and a colon.
+ */
+import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import * as Result from "effect/Result"
+import { validateTuid } from "../../../server/storage/layout.ts"
+import type { MayRead } from "../../admin/operation.ts"
+import { serverSubject, type Subject } from "../../admin/problem.ts"
+import { parseElement } from "../../admin/tupleSyntax.ts"
+
+/** The properties of rows and pages that hold the text of an error. */
+const ERROR_FIELDS: ReadonlySet<string> = new Set(["error", "cause", "defect", "message", "stack"])
+
+const QUOTED = String.raw`"(?:[^"\\]|\\.){0,500}"`
+
+/** The repetitions are bounded, because an error can quote untrusted input. */
+const ADDRESS = new RegExp(
+  String
+    .raw`(?<=^|: )(?:workflow (${QUOTED}), execution (${QUOTED})|((?:(?!: ).){1,200}?) (\[(?:${QUOTED}|[^"\s]){0,500}?\])): `,
+  "gm"
+)
+
+const parse = (text = "") => Result.getOrUndefined(parseElement(text))
+
+const toSubject = ([, workflow, id, definition, tuid = ""]: RegExpExecArray): Subject | undefined =>
+  definition === undefined
+    ? { _tag: "Execution", workflow: String(parse(workflow)), id: String(parse(id)) }
+    : validateTuid(parse(tuid)) === undefined
+    ? serverSubject(definition, { text: tuid, elements: [] })
+    : undefined
+
+const redactText = Effect.fnUntraced(function*(text: string, mayRead: MayRead) {
+  for (const match of text.matchAll(ADDRESS)) {
+    const subject = toSubject(match)
+    if (subject !== undefined && !(yield* mayRead(subject))) {
+      return `${text.slice(0, match.index)}the error is about an object that you may not read`
+    }
+  }
+  return text
+})
+
+/** Returns a copy of a response with its errors redacted. The response can be shared, so it is not changed. */
+export const redactErrors = <A>(body: A, mayRead: MayRead): Effect.Effect<A> =>
+  Effect.suspend(() => {
+    const errors: Array<readonly [row: Record<string, unknown>, field: string]> = []
+    const copy = (value: unknown): unknown => {
+      if (Array.isArray(value)) return value.map(copy)
+      if (!Predicate.isObject(value) || Object.getPrototypeOf(value) !== Object.prototype) return value
+      // A stored value belongs to its row, and is shown as it is.
+      if (value._tag === "Shown") return value
+      const row = Object.fromEntries(Object.entries(value).map(([field, item]) => [field, copy(item)]))
+      for (const field of ERROR_FIELDS) if (typeof row[field] === "string") errors.push([row, field])
+      return row
+    }
+    const result = copy(body) as A
+    const redact = ([row, field]: typeof errors[number]) =>
+      Effect.map(redactText(row[field] as string, mayRead), (text) => row[field] = text)
+    return Effect.as(Effect.forEach(errors, redact), result)
+  })
