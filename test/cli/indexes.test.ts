@@ -23,6 +23,9 @@ it.live("the CLI shows indexes and their problems without their keys, and drops 
     assert.match(yield* indexes("list", "--definition", "User"), /email +1 +yes +problems +0 +1/)
     const problems = yield* indexes("problems", "User", "email", "1")
     assert.isTrue(/\["\w+"] +duplicate +\["\w+"]/.test(problems) && !problems.includes("secret"), problems)
+    for (const list of [["list"], ["problems", "User", "email", "1"]]) {
+      assert.include((yield* Effect.flip(indexes(...list, "--cursor", "zz"))).message, "cursor of a previous page")
+    }
     assert.deepInclude(yield* Effect.flip(indexes("drop", "User", "email", "1")), { _tag: "NotConfirmed" })
     assert.deepInclude(yield* Effect.flip(indexes("drop", "User", "emial", "1")), { _tag: "NameNotFound" })
     assert.deepInclude(yield* Effect.flip(indexes("drop", "User", "email")), { _tag: "UsageError" })
