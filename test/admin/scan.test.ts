@@ -2,10 +2,9 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type Backend, BackendError, MemoryBackend, Tenant } from "effect-dgen"
-import { BatchSize } from "../../src/internal/runtime/batchSize.ts"
 import { withRole } from "../../src/internal/tenant/registry.ts"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { collectPages } from "../../src/internal/tools/admin/scan.ts"
+import { CurrentTenant, type TenantRuntime } from "../../src/internal/tenant/service.ts"
+import { adaptively, collect } from "../../src/internal/tools/admin/pages.ts"
 import { serverPageReader } from "../../src/internal/tools/admin/serverList.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { Journal } from "./busyServer.ts"
@@ -45,6 +44,13 @@ const instrumentedTenant = Effect.gen(function*() {
 
 const all = { scanLimit: Infinity, timeLimitMillis: 60_000, cursor: undefined }
 
+const scan = (
+  tenant: TenantRuntime,
+  pageSize: number,
+  read: ReturnType<typeof serverPageReader>,
+  bounds: Parameters<typeof collect>[1]
+) => Effect.provideService(collect(adaptively(pageSize, read), bounds), CurrentTenant, tenant)
+
 const test = (title: string, body: Effect.Effect<void, unknown, Tenant.Tenant>) =>
   itVirtual(title, () => Effect.provide(body, Tenant.layer(["scan"]).pipe(Layer.provide(MemoryBackend.layer))))
 
@@ -56,7 +62,7 @@ describe("server scans", () => {
       // Without a live host, every server would be stuck.
       yield* withRole(yield* CurrentTenant, ["host", "Journal"], Tenant.transact)
       const stuck = serverPageReader({ definition: "Journal", stuck: true, olderThan: 3_600_000 })
-      const found = yield* collectPages(tenant, new BatchSize(100), stuck, { ...all, limit: 1 })
+      const found = yield* scan(tenant, 100, stuck, { ...all, limit: 1 })
       assert.deepStrictEqual([found.items.length, found.scanned, found.cursor], [0, SERVERS, undefined])
       assert.isAtMost(store.transactions, SERVERS / 100 + 1)
     }).pipe(Effect.scoped)
@@ -68,7 +74,7 @@ describe("server scans", () => {
       const seen: Array<string> = []
       let cursor: string | undefined
       do {
-        const page = yield* collectPages(tenant, new BatchSize(100), serverPageReader(), {
+        const page = yield* scan(tenant, 100, serverPageReader(), {
           ...all,
           limit: 30,
           cursor
@@ -85,7 +91,7 @@ describe("server scans", () => {
     Effect.gen(function*() {
       const { store, tenant } = yield* instrumentedTenant
       store.reads = 50
-      const { items } = yield* collectPages(tenant, new BatchSize(1_000), serverPageReader(), {
+      const { items } = yield* scan(tenant, 1_000, serverPageReader(), {
         ...all,
         limit: Infinity
       })

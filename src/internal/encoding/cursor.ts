@@ -5,6 +5,7 @@
  */
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "./bytes.ts"
+import { unpackLeading } from "./tuple/reader.ts"
 
 /** A cursor can be a key of maximum length, followed by one byte. */
 const MAX_BYTES = 10_001
@@ -33,4 +34,13 @@ export const narrow = (
   const key = decode(cursor, prefix)
   const position = Tuple.compareBytes(key, begin) < 0 ? begin : Tuple.compareBytes(key, end) < 0 ? key : end
   return reverse ? { begin, end: position } : { begin: position, end }
+}
+
+/** Prefixes a cursor with what else its list must remember, such as the part of the list that the cursor belongs to. */
+export const withLabel = (label: string | number, cursor = ""): string => Bytes.toHex(Tuple.pack([label])) + cursor
+
+/** Reverses `withLabel`. The caller must check the label's type, and reject the cursor if it is wrong. */
+export const splitLabel = (labelled: string): readonly [label: unknown, cursor: string | undefined] => {
+  const found = unpackLeading(Bytes.fromHex(labelled), 0, 1)
+  return [found?.elements[0], found && labelled.slice(2 * found.offset) || undefined]
 }

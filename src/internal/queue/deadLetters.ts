@@ -64,6 +64,10 @@ export const peek = (
   return Effect.map(Chunks.peek(tx, range, limit), (values) => values.map((value) => toRow(keys, value)))
 }
 
+/** Reads a page of dead letters, oldest first, with snapshot reads. */
+export const page = (tx: Attempt, keys: QueueKeys, options: Chunks.PageOptions) =>
+  Chunks.page(tx, DeadLetterRows.prefixOf(keys), options, (value) => toRow(keys, value))
+
 /** Removes a dead letter and returns it. Returns `undefined` if the id does not exist. */
 export const remove = (
   tx: Attempt,

@@ -70,6 +70,10 @@ export const peek = (
     (values) => values.map((value) => toItem(keys, value))
   )
 
+/** Reads a page of the queue with snapshot reads. */
+export const page = (tx: Attempt, keys: QueueKeys, options: Chunks.PageOptions) =>
+  Chunks.page(tx, keys.items, options, (value) => toItem(keys, value))
+
 /** Returns the item with an id. */
 export const find = (tx: Attempt, keys: QueueKeys, id: string): Effect.Effect<Item | undefined> =>
   Effect.map(findById(tx, keys.items, id), (value) => value && toItem(keys, value))

@@ -15,6 +15,8 @@ import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
+import * as Cursor from "../encoding/cursor.ts"
+import type { Page } from "../encoding/page.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
 import type { Attempt } from "./attempt.ts"
 import { nextEntryKey } from "./logCursor.ts"
@@ -170,3 +172,23 @@ export const peek = (
     })
   return scan(limit)
 }
+
+/** The `cursor` must satisfy `Cursor.isCursor`. */
+export interface PageOptions {
+  readonly limit: number
+  readonly cursor?: string | undefined
+}
+
+/** Like `peek`, but for a list of the values under `prefix`. A second read shows whether another page follows. */
+export const page = Effect.fnUntraced(function*<A>(
+  tx: Attempt,
+  prefix: Uint8Array,
+  { cursor, limit }: PageOptions,
+  decode: (value: ChunkedValue) => A
+): Effect.fn.Return<Page<A>> {
+  const range = Cursor.narrow(Tuple.range([], prefix), prefix, cursor)
+  const values = yield* peek(tx, range, limit)
+  const next = values.length === 0 ? undefined : Bytes.keyAfter(values.at(-1)!.keys.at(-1)!)
+  const hasMore = next !== undefined && (yield* tx.getRange(next, range.end, { limit: 1, snapshot: true })).length > 0
+  return { items: values.map(decode), cursor: hasMore ? Cursor.encode(next, prefix) : undefined }
+})

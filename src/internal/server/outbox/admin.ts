@@ -12,9 +12,8 @@ import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
-import * as Bytes from "../../encoding/bytes.ts"
 import { unpackValue } from "../../encoding/codec.ts"
-import { EXPECTED, isCursor } from "../../encoding/cursor.ts"
+import * as Cursor from "../../encoding/cursor.ts"
 import { validateFilterOptions } from "../../encoding/filterOptions.ts"
 import type { Page } from "../../encoding/page.ts"
 import { Requesters, type State, STATES } from "../../jobs/definition/layout.ts"
@@ -25,9 +24,7 @@ import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
 import { removeJob } from "../../jobs/storage/removal.ts"
 import { JobRows, readData, type StoredJobRow } from "../../jobs/storage/row.ts"
-import * as Key from "../../table/key.ts"
 import { isIntact } from "../../table/table.ts"
-import * as Value from "../../table/value.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -179,14 +176,11 @@ const readJobAction = Effect.fnUntraced(function*(tx: Attempt, name: string, tag
   return row === undefined ? [] : [jobToAction(tag, id, row, (yield* readData(tx, keys, id, row)).data)]
 })
 
-/** A list of actions consists of parts, in the order of their names. Each part has its own cursors. */
+/** A list of actions consists of parts, in the order of their names. The name labels the part's own cursors. */
 type Part = readonly [
   name: string,
   read: (limit: number, cursor: string | undefined) => Effect.Effect<Page<StoredAction>, never, Transaction>
 ]
-
-/** The cursor of a list holds the name of a part, and that part's cursor unless the page begins with the part. */
-const Position = Value.tuple(Key.string("part"), Key.kind<string | null>((at) => at === null || isCursor(at))("cursor"))
 
 const readWaiting =
   (tx: Attempt, name: string, within: readonly [] | readonly [Tuple.Tuple]): Part[1] => (limit, cursor) =>
@@ -263,18 +257,17 @@ export const listStored = Effect.fnUntraced(function*(
   tuid?: Tuple.Tuple
 ): Effect.fn.Return<Page<StoredAction>, InvalidOption, Transaction> {
   const { cursor, limit, state } = yield* parseOptions(name, Listing.LIST_RULES, options)
-  const position = cursor === undefined ? ["", null] as const : Position.decode(Bytes.fromHex(cursor))
-  if (position === undefined) return yield* invalidOption(name, "cursor", `must be ${EXPECTED}`)
+  const [first, position] = cursor === undefined ? [""] : Cursor.splitLabel(cursor)
+  if (typeof first !== "string") return yield* invalidOption(name, "cursor", `must be ${Cursor.EXPECTED}`)
   const tx = yield* CurrentAttempt
   const tags = yield* readStoredTags(tx, name)
   const items: Array<StoredAction> = []
-  const continueAt = (part: string, at: string | null) => ({ items, cursor: Bytes.toHex(Position.encode([part, at])) })
   for (const [part, read] of tuid ? serverParts(tx, name, tags, tuid) : definitionParts(tx, name, tags, state)) {
-    if (part < position[0]) continue
-    if (items.length >= limit) return continueAt(part, null)
-    const page = yield* read(limit - items.length, part === position[0] ? position[1] ?? undefined : undefined)
+    if (part < first) continue
+    if (items.length >= limit) return { items, cursor: Cursor.withLabel(part) }
+    const page = yield* read(limit - items.length, part === first ? position : undefined)
     items.push(...page.items)
-    if (page.cursor !== undefined) return continueAt(part, page.cursor)
+    if (page.cursor !== undefined) return { items, cursor: Cursor.withLabel(part, page.cursor) }
   }
   return { items, cursor: undefined }
 })

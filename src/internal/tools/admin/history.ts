@@ -1,8 +1,9 @@
 /** Reads a server's history without its definition. */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
+import * as Schema from "effect/Schema"
 import type { Transaction } from "../../../Transaction.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Cursor from "../../encoding/cursor.ts"
 import type { Page } from "../../encoding/page.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
 import * as Header from "../../server/storage/header.ts"
@@ -42,22 +43,18 @@ export interface HistoryRow {
   readonly payload: Value
 }
 
-/** A cursor has the number of entries on earlier pages, which ends the list at the history's length, and a key suffix. */
-const COUNT_BYTES = 2
-
+/** The label of a cursor is the number of entries on earlier pages, which ends the list at the history's length. */
 export const listHistory = Effect.fnUntraced(
   function*(options: Input.ServerPage): Effect.fn.Return<Page<HistoryRow>, ServerLookupError, Transaction> {
     const tx = yield* CurrentAttempt
-    const cursor = yield* Pagination.decodeCursorBytes(options.cursor)
-    if (cursor !== undefined && cursor.length <= COUNT_BYTES) return yield* Pagination.invalidCursor(options.cursor)
+    const [listed, cursor] = options.cursor === undefined ? [0] : Cursor.splitLabel(options.cursor)
+    if (!Schema.is(Schema.Natural)(listed)) return yield* Pagination.invalidCursor(options.cursor)
     const keys = serverKeysFor(tx, yield* findServer(tx, options))
-    const listed = cursor === undefined ? 0 : Buffer.from(cursor).readUint16BE()
     const remaining = (Header.tryDecode(yield* tx.get(keys.header, true))?.historyLength ?? 0) - listed
     const limit = Math.max(0, Math.min(options.limit, remaining))
     const history = History.of(keys)
-    const range = history.bounds()
-    const end = cursor === undefined ? range.end : Bytes.concat(history.prefix, cursor.subarray(COUNT_BYTES))
-    const rows = yield* tx.getRange(range.begin, end, { limit: limit + 1, reverse: true, snapshot: true })
+    const { begin, end } = Cursor.narrow(history.bounds(), history.prefix, cursor, true)
+    const rows = yield* tx.getRange(begin, end, { limit: limit + 1, reverse: true, snapshot: true })
     const manifest = yield* readManifest(tx, options.definition)
     const items = rows.slice(0, limit).flatMap((row): ReadonlyArray<HistoryRow> => {
       const { damage, key, value: entry } = history.decode([row])[0]!
@@ -70,7 +67,6 @@ export const listHistory = Effect.fnUntraced(
       return [{ ...fields, endedAt: toDateTime(key[1]), payload }]
     })
     if (rows.length <= limit || limit >= remaining) return { items, cursor: undefined }
-    const count = (listed + limit).toString(16).padStart(2 * COUNT_BYTES, "0")
-    return { items, cursor: count + Pagination.encodeCursor(rows[limit - 1]!.key, history.prefix) }
+    return { items, cursor: Cursor.withLabel(listed + limit, Cursor.encode(rows[limit - 1]!.key, history.prefix)) }
   }
 )

@@ -21,7 +21,7 @@ import { type InvalidOption, NameNotFound } from "./errors.ts"
 import * as Input from "./input.ts"
 import { requireDefinition } from "./lookup.ts"
 import * as Operation from "./operation.ts"
-import { decodeCursorBytes, type ListOptions } from "./pagination.ts"
+import { type ListOptions } from "./pagination.ts"
 import { serverSubject } from "./problem.ts"
 import { readDefinitionNames } from "./serverScan.ts"
 import { type Count, countKeys } from "./stats.ts"
@@ -145,7 +145,7 @@ const MAX_DEFINITIONS = 1_000
 const readIndexPage = Effect.fnUntraced(function*(
   { cursor, definition, limit }: ListOptions & { readonly definition: string | undefined; readonly limit: number }
 ) {
-  const first = new TextDecoder().decode(yield* decodeCursorBytes(cursor))
+  const first = new TextDecoder().decode(Bytes.fromHex(cursor ?? ""))
   if (definition !== undefined) return { items: yield* readIndexes(definition), cursor: undefined }
   const { names } = yield* readDefinitionNames(yield* CurrentAttempt, MAX_DEFINITIONS)
   const items: Array<IndexRow> = []
@@ -161,7 +161,6 @@ const readProblems = Effect.fnUntraced(function*(
   { limit, ...options }: Index & ListOptions & { readonly limit: number }
 ): Effect.fn.Return<Page<IndexProblemRow>, InvalidOption | NameNotFound, Transaction> {
   const [tx, { definition }, { id }] = [yield* CurrentAttempt, options, yield* requireIndex(options)]
-  yield* decodeCursorBytes(options.cursor)
   const page = yield* Storage.IndexProblems.in(tx.prefix, [definition, id]).page(tx, { cursor: options.cursor, limit })
   const items = page.items.filter(Table.isIntact).map(({ key: [tuid], value: { holder, kind, text } }) => (
     { tuid: toTuidRow(tuid), kind, problem: text, holder: holder && toTuidRow(holder) }

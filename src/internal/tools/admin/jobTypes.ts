@@ -33,7 +33,6 @@ import { formatAge } from "./format.ts"
 import * as Input from "./input.ts"
 import { requireJobType, suggestNames } from "./lookup.ts"
 import * as Operation from "./operation.ts"
-import * as Pagination from "./pagination.ts"
 import { type ElementRow, type Subject, toElementRow } from "./problem.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
@@ -190,7 +189,6 @@ const listJobTypes = Effect.fnUntraced(function*(
   { cursor: start, limit }: { readonly limit: number; readonly cursor?: string | undefined }
 ): Effect.fn.Return<Page<JobTypeRow>, InvalidOption, Transaction> {
   const tx = yield* CurrentAttempt
-  yield* Pagination.decodeCursorBytes(start)
   const { cursor, items } = yield* readTypes(tx, { limit, cursor: start })
   return { items: yield* Effect.forEach(items, (type) => readJobTypeRow(tx, type), { concurrency: 8 }), cursor }
 })

@@ -20,6 +20,7 @@ import { transact } from "../../transaction/retryLoop.ts"
 import type { InvalidOption } from "./errors.ts"
 import * as Input from "./input.ts"
 import { adaptively, type PageSource, streamRows } from "./pages.ts"
+import { validateCursor } from "./pagination.ts"
 import type { Subject } from "./problem.ts"
 import type { Count } from "./stats.ts"
 import type { Value } from "./values.ts"
@@ -106,6 +107,8 @@ interface QueryFields<I, A, E, R> extends Common<I>, Disclosure<I, A> {
 interface ListFields<I, P extends Page<unknown>, E, R> extends Common<I>, Disclosure<I, P["items"][number]> {
   readonly limit: { readonly default: number; readonly max: number }
   readonly run: (input: I & { readonly limit: number; readonly cursor: string | undefined }) => Effect.Effect<P, E, R>
+  /** Whether `run` validates cursors of another format than that of `encoding/cursor.ts`. */
+  readonly hasOwnCursors?: true
   /** The cells of a row in the CLI's table, by the titles of their columns. */
   readonly columns: (row: P["items"][number], nowMillis: number) => Readonly<Record<string, Cell>>
 }
@@ -188,10 +191,16 @@ export const list = <
   declaration:
     & Declaration<Args, Opts, Owns>
     & ListFields<NoInfer<Input.Decoded<Args & Opts>>, P, E, NoInfer<Requires<Owns>>>
-): List<Name, Input.Decoded<Args & Opts>, P, E, Requires<Owns>> => {
-  const { limit, options } = declaration
+): List<Name, Input.Decoded<Args & Opts>, P, E | InvalidOption, Requires<Owns>> => {
+  const { hasOwnCursors, limit, options } = declaration
   const paging = { limit: Input.limit(limit.default, limit.max), cursor: Input.cursor }
-  return declare("list", name, { ...declaration as any, options: { ...options, ...paging } })
+  // The field accepts any text, because the dashboard decrypts a cursor only after it has decoded the request.
+  const run = (input: any, ...rest: ReadonlyArray<unknown>) =>
+    Effect.andThen(
+      validateCursor(hasOwnCursors ? undefined : input.cursor),
+      () => (declaration.run as any)(input, ...rest) as Effect.Effect<P, E>
+    )
+  return declare("list", name, { ...declaration as any, options: { ...options, ...paging }, run })
 }
 
 /** Returns the functions of a group of operations. */

@@ -1,13 +1,9 @@
-/**
- * Option validation and cursors for admin lists. A cursor is the hexadecimal key suffix at which the next page begins.
- * A malformed cursor is rejected, and one outside the listed range is clamped to it.
- */
+/** The options of admin lists, and their validation. */
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
-import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Cursor from "../../encoding/cursor.ts"
 import { durationToMillis } from "../../encoding/timeInput.ts"
 import { InvalidOption } from "./errors.ts"
 
@@ -60,32 +56,9 @@ export const validateDuration = (
       : invalidOption(option, `must be a duration such as "10 minutes", not ${formatValue(input)}`)
   })
 
-/** Returns the key at which a page begins, clamped to the range. */
-export const decodeCursor = (
-  { begin, end }: Tuple.KeyRange,
-  prefix: Uint8Array,
-  cursor: unknown
-): Effect.Effect<Uint8Array, InvalidOption> =>
-  Effect.map(decodeCursorBytes(cursor), (suffix) => {
-    if (suffix === undefined) return begin
-    const key = Bytes.concat(prefix, suffix)
-    if (Tuple.compareBytes(key, begin) < 0) return begin
-    return Tuple.compareBytes(key, end) < 0 ? key : end
-  })
-
-/** Validates a hexadecimal cursor and returns its bytes, or `undefined` if there is no cursor. */
-export const decodeCursorBytes = (cursor: unknown): Effect.Effect<Uint8Array | undefined, InvalidOption> => {
-  if (cursor === undefined) return Effect.undefined
-  return typeof cursor === "string" && /^([0-9a-f]{2})*$/.test(cursor) && cursor.length <= 2 * MAX_CURSOR_BYTES
-    ? Effect.succeed(Bytes.fromHex(cursor))
-    : invalidCursor(cursor)
-}
+/** Validates the format of a cursor. `Operation.list` does this for every list. */
+export const validateCursor = (cursor: unknown): Effect.Effect<void, InvalidOption> =>
+  cursor === undefined || Cursor.isCursor(cursor) ? Effect.void : invalidCursor(cursor)
 
 export const invalidCursor = (cursor: unknown): Effect.Effect<never, InvalidOption> =>
-  invalidOption("cursor", `must be the cursor of a previous page, not ${formatValue(cursor)}`)
-
-/** Maximum size of a decoded cursor in bytes. A cursor can be a key of maximum length followed by a zero byte. */
-const MAX_CURSOR_BYTES = 10_001
-
-/** Returns the cursor of the page that begins at `key`. */
-export const encodeCursor = (key: Uint8Array, prefix: Uint8Array): string => Bytes.toHex(key.subarray(prefix.length))
+  invalidOption("cursor", `must be ${Cursor.EXPECTED}, not ${formatValue(cursor)}`)

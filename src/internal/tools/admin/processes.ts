@@ -5,6 +5,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import * as Cursor from "../../encoding/cursor.ts"
 import type { Page } from "../../encoding/page.ts"
 import { genericModel, toDateTime } from "../../jobs/definition/model.ts"
 import * as Listing from "../../jobs/operations/list.ts"
@@ -22,9 +23,10 @@ import { workflowOf } from "./jobTypes.ts"
 import { type ProcessRef, readRegistryFrom, type RegisteredProcess, type Registry } from "./liveness.ts"
 import { readManifest } from "./lookup.ts"
 import * as Operation from "./operation.ts"
-import * as Pagination from "./pagination.ts"
+import { adaptively, collect } from "./pages.ts"
+import type * as Pagination from "./pagination.ts"
 import { type ElementRow, serverSubject, type Subject, toElementRow } from "./problem.ts"
-import { collectPages, readAdaptively } from "./scan.ts"
+import { readAdaptively } from "./scan.ts"
 import { serverPageReader } from "./serverList.ts"
 import { formatElement, type Tuid } from "./tupleSyntax.ts"
 
@@ -88,7 +90,7 @@ const readLocks = Effect.fnUntraced(function*(tenant: TenantRuntime, server: str
   if (manifest?.messages.some(({ locks }) => locks) !== true) return { held: [], isTruncated: false }
   // With an age of zero, every lock makes its server stuck.
   const readPage = serverPageReader({ definition: server, stuck: true, olderThan: 0 })
-  const { cursor, items } = yield* collectPages(tenant, new BatchSize(200), readPage, LOCK_SEARCH).pipe(
+  const { cursor, items } = yield* collect(adaptively(200, readPage), LOCK_SEARCH).pipe(
     Effect.catchTag(["InvalidOption", "NameNotFound"], () => Effect.succeed({ items: [], cursor: undefined }))
   )
   const held = items.flatMap(({ lock, tuid }) =>
@@ -131,7 +133,7 @@ const heldBy = <A>(holdings: ReadonlyArray<Holdings<A>>, { id }: ProcessRef): Re
 const list = Effect.fnUntraced(function*({ limit, ...options }: Pagination.ListOptions & { readonly limit: number }) {
   const tenant = yield* CurrentTenant
   const prefix = registryPrefix(tenant.prefix)
-  const from = yield* Pagination.decodeCursor(Tuple.range([], prefix), prefix, options.cursor)
+  const from = Cursor.narrow(Tuple.range([], prefix), prefix, options.cursor).begin
   const registry = yield* transact(tenant, withAttempt((tx) => readRegistryFrom(tx, from)))
   const page = registry.processes.slice(0, limit)
   const definitions = new Set(page.flatMap((process) => [...namesOf(process, "host"), ...namesOf(process, "started")]))
@@ -161,7 +163,7 @@ const list = Effect.fnUntraced(function*({ limit, ...options }: Pagination.ListO
     }
   })
   const next = registry.processes[limit]?.key ?? registry.next
-  return { items, cursor: next && Pagination.encodeCursor(next, prefix) }
+  return { items, cursor: next && Cursor.encode(next, prefix) }
 })
 
 /** What a process runs or holds is listed only if the viewer may read it. */

@@ -5,6 +5,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import * as Cursor from "../../encoding/cursor.ts"
 import type { Page } from "../../encoding/page.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { readBacklog } from "../../server/projections/log.ts"
@@ -24,7 +25,7 @@ import { firstLine, formatDuration } from "./format.ts"
 import * as Input from "./input.ts"
 import { definitionsPrefix, requireName, suggestNames } from "./lookup.ts"
 import * as Operation from "./operation.ts"
-import * as Pagination from "./pagination.ts"
+import type * as Pagination from "./pagination.ts"
 import { type Count, MAX_COUNT, toCount } from "./stats.ts"
 import { formatElement } from "./tupleSyntax.ts"
 import { toOptionalDateTime } from "./values.ts"
@@ -132,7 +133,7 @@ const readPage = Effect.fnUntraced(function*(
   if (only !== undefined) yield* requireDefinition(tx, only)
   const prefix = eventsPrefix(tx.prefix)
   const range = Tuple.range(only === undefined ? [] : [only], prefix)
-  let from = yield* Pagination.decodeCursor(range, prefix, options.cursor)
+  let from = Cursor.narrow(range, prefix, options.cursor).begin
   const items: Array<ProjectionRow> = []
   for (let scanned = 0; scanned < MAX_DEFINITIONS; scanned++) {
     const [found] = (yield* EventSpace.children(tx, [], { range: { ...range, begin: from }, limit: 1 })).items
@@ -145,12 +146,12 @@ const readPage = Effect.fnUntraced(function*(
     const begin = Tuple.compareBytes(from, projections.prefix) > 0 ? from : undefined
     const rows = yield* projections.range(tx, { begin, limit: limit - items.length + 1, snapshot: true })
     for (const [index, { key, rawKey, value }] of rows.entries()) {
-      if (items.length === limit || index === limit) return { items, cursor: Pagination.encodeCursor(rawKey, prefix) }
+      if (items.length === limit || index === limit) return { items, cursor: Cursor.encode(rawKey, prefix) }
       if (key !== undefined) items.push(yield* toRow(tx, found.key[0], key[0], value))
     }
     from = Ranges.endOf(EventSpace.prefix(tx.prefix, found.key))
   }
-  return { items, cursor: Pagination.encodeCursor(from, prefix) }
+  return { items, cursor: Cursor.encode(from, prefix) }
 })
 
 const projection = {

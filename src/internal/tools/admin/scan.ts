@@ -8,8 +8,7 @@
  * Each page is consistent, but the whole scan is not. An item that moves during the scan can be returned twice or
  * missed.
  */
-import * as Clock from "effect/Clock"
-import * as Effect from "effect/Effect"
+import type * as Effect from "effect/Effect"
 import { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
@@ -65,30 +64,3 @@ export interface ScanBounds {
   readonly scanLimit: number
   readonly timeLimitMillis: number
 }
-
-/** Reads pages and merges them into a single page, until the list ends or one of the bounds is reached. */
-export const collectPages = Effect.fnUntraced(function*<Row, E>(
-  tenant: TenantRuntime,
-  pageSize: BatchSize,
-  readPage: PageReader<Row, E>,
-  { cursor: start, limit, scanLimit, timeLimitMillis }: ScanBounds & { readonly cursor: string | undefined }
-): Effect.fn.Return<ScanPage<Row>, E | BackendError> {
-  const deadline = (yield* Clock.currentTimeMillis) + timeLimitMillis
-  const items: Array<Row> = []
-  let scanned = 0
-  let cursor = start
-  do {
-    const [itemsLeft, scansLeft, position] = [limit - items.length, scanLimit - scanned, cursor]
-    const result: Effect.Success<ReturnType<typeof readPage>> = yield* readAdaptively(
-      tenant,
-      pageSize,
-      (size) => readPage(Math.min(size, itemsLeft), position, Math.min(size, scansLeft))
-    )
-    items.push(...result.items)
-    scanned += result.scanned ?? result.items.length
-    cursor = result.cursor
-  } while (
-    cursor !== undefined && items.length < limit && scanned < scanLimit && (yield* Clock.currentTimeMillis) < deadline
-  )
-  return { items, scanned, cursor }
-})

@@ -3,6 +3,7 @@ import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
+import * as Cursor from "../../encoding/cursor.ts"
 import type { Page } from "../../encoding/page.ts"
 import type { ScheduleNotFound } from "../../jobs/definition/errors.ts"
 import type { JobTypeModel } from "../../jobs/definition/model.ts"
@@ -44,7 +45,6 @@ type SchedulePage = Effect.fn.Return<Page<ScheduleRow>, JobTypeLookupError, Tran
 
 const readOfType = Effect.fnUntraced(function*(type: Tuple.Element, limit: number, start?: string): SchedulePage {
   const tx = yield* CurrentAttempt
-  yield* Pagination.decodeCursorBytes(start)
   const { cursor, items } = yield* Schedules.in(tx.prefix, [type]).page(tx, { cursor: start, limit })
   return {
     items: items.filter(isIntact).map(({ key: [name], value: row }) => ({
@@ -63,23 +63,24 @@ const readOfType = Effect.fnUntraced(function*(type: Tuple.Element, limit: numbe
 /** Maximum number of job types whose schedules one transaction reads. */
 const MAX_TYPES_PER_PAGE = 25
 
-/** The cursor is that of the list of job types, followed by a period and that of the type's own schedules. */
-const readOfAllTypes = Effect.fnUntraced(function*(limit: number, start: string = "."): SchedulePage {
-  let [position, within] = start.split(".").map((part) => part || undefined)
-  yield* Pagination.decodeCursorBytes(position)
+/** The cursor is that of one type's schedules. Its label is the cursor of the list of job types. */
+const readOfAllTypes = Effect.fnUntraced(function*(limit: number, start?: string): SchedulePage {
+  const [label, first] = start ? Cursor.splitLabel(start) : [""]
+  if (!Cursor.isCursor(label)) return yield* Pagination.invalidCursor(start)
+  let [position, within] = [label, first]
   const items: Array<ScheduleRow> = []
   for (let count = 0; count < MAX_TYPES_PER_PAGE && items.length < limit; count++) {
     const types: Page<Tuple.Element> = yield* readTypes(yield* CurrentAttempt, { limit: 1, cursor: position })
     for (const type of types.items) {
       const page = yield* readOfType(type, limit - items.length, within)
       items.push(...page.items)
-      if (page.cursor !== undefined) return { items, cursor: `${position ?? ""}.${page.cursor}` }
+      if (page.cursor !== undefined) return { items, cursor: Cursor.withLabel(position, page.cursor) }
     }
     if (types.cursor === undefined) return { items, cursor: undefined }
     position = types.cursor
     within = undefined
   }
-  return { items, cursor: `${position}.` }
+  return { items, cursor: Cursor.withLabel(position) }
 })
 
 interface Schedule extends OfType {

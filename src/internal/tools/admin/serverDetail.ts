@@ -14,7 +14,7 @@ import { UNKNOWN } from "../../encoding/redactionMask.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
-import { formatId, rangeForId } from "../../queue/ids.ts"
+import { formatId } from "../../queue/ids.ts"
 import { type Failure, isFailing } from "../../queue/itemHeader.ts"
 import * as Queue from "../../queue/queue.ts"
 import { decodeAlarm } from "../../server/storage/alarmIndex.ts"
@@ -30,10 +30,9 @@ import type * as Table from "../../table/table.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import * as Chunks from "../../transaction/chunks.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import type { InvalidOption, ServerLookupError } from "./errors.ts"
+import type { ServerLookupError } from "./errors.ts"
 import type * as Input from "./input.ts"
 import { readManifest } from "./lookup.ts"
-import * as Pagination from "./pagination.ts"
 import { findServer, readServerSummary, serverKeysFor, type ServerRow } from "./serverList.ts"
 import { readWholeState } from "./serverState.ts"
 import { formatElement } from "./tupleSyntax.ts"
@@ -276,56 +275,20 @@ const toLastError = ({ message, millis, stack }: Failure): MessageRow["lastError
   at: toDateTime(millis)
 })
 
-/** Returns whether any key lies after `last` and before `end`. */
-const hasMore = (tx: Attempt, last: Uint8Array, end: Uint8Array): Effect.Effect<boolean> =>
-  Effect.map(tx.getRange(Bytes.keyAfter(last), end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
-
-/** Returns the key after the message whose id is `cursor`, or `undefined` if there is no cursor. */
-const decodeMessageCursor = (
-  prefix: Uint8Array,
-  cursor: unknown
-): Effect.Effect<Uint8Array | undefined, InvalidOption> => {
-  if (cursor === undefined) return Effect.undefined
-  const range = typeof cursor === "string" ? rangeForId(prefix, cursor) : undefined
-  return range === undefined
-    ? Pagination.invalidOption("cursor", "must be the cursor of a previous page")
-    : Effect.succeed(range.end)
-}
-
-/** Validates the cursor before the server is looked up, and therefore with an empty key prefix. */
-const checkMessageCursor = (input: Input.ServerPage) =>
-  Effect.as(decodeMessageCursor(new Uint8Array(), input.cursor), input)
-
-/** Returns the id of the page's last message if more messages follow, and `undefined` otherwise. */
-const nextMessageCursor = (tx: Attempt, prefix: Uint8Array, last: Chunks.ChunkedValue | undefined) =>
-  last === undefined
-    ? Effect.undefined
-    : Effect.map(
-      hasMore(tx, last.keys.at(-1)!, Tuple.range([], prefix).end),
-      (more) => more ? formatId(prefix, last) : undefined
-    )
-
 export const listQueue = Effect.fnUntraced(
   function*(input: Input.ServerPage): Effect.fn.Return<Page<MessageRow>, ServerLookupError, Transaction> {
-    const { cursor, limit } = yield* checkMessageCursor(input)
     const context = yield* makeReadContext(input)
     const { keys, tx } = context
-    const items = yield* Queue.peek(tx, keys, limit, yield* decodeMessageCursor(keys.items, cursor))
-    return {
-      items: items.map((item) => toMessageRow(context, item)),
-      cursor: yield* nextMessageCursor(tx, keys.items, items.at(-1))
-    }
+    const { cursor, items } = yield* Queue.page(tx, keys, input)
+    return { items: items.map((item) => toMessageRow(context, item)), cursor }
   }
 )
 
 export const listDeadLetters = Effect.fnUntraced(
   function*(input: Input.ServerPage): Effect.fn.Return<Page<DeadLetterRow>, ServerLookupError, Transaction> {
-    const { cursor, limit } = yield* checkMessageCursor(input)
     const context = yield* makeReadContext(input)
     const { keys, tx } = context
-    const rows = yield* DeadLetters.peek(tx, keys, limit, cursor)
-    const last = rows.at(-1)
-    const hasNextPage = last !== undefined && (yield* DeadLetters.peek(tx, keys, 1, last.id)).length > 0
+    const { cursor, items: rows } = yield* DeadLetters.page(tx, keys, input)
     return {
       items: rows.map(({ attempts, cause, id, message, millis }) => ({
         id,
@@ -335,7 +298,7 @@ export const listDeadLetters = Effect.fnUntraced(
         deadLetteredAt: millis === 0 ? undefined : toDateTime(millis),
         cause: sanitizeText(cause)
       })),
-      cursor: hasNextPage ? last.id : undefined
+      cursor
     }
   }
 )
@@ -352,7 +315,6 @@ export const listTimers = Effect.fnUntraced(
     const { cursor, limit } = input
     const context = yield* makeReadContext(input)
     const { keys, tx } = context
-    yield* Pagination.decodeCursorBytes(cursor)
     const page = yield* Timers.of(keys).page(tx, { cursor, limit })
     return {
       items: page.items.map(TimerRows.toTimerRow).map(({ due: dueMillis, timer }): TimerRow => {
@@ -395,7 +357,6 @@ export const listIdempotencyKeys = Effect.fnUntraced(
     const { cursor, limit } = input
     const tx = yield* CurrentAttempt
     const keys = serverKeysFor(tx, yield* findServer(tx, input))
-    yield* Pagination.decodeCursorBytes(cursor)
     const records = Records.of(keys)
     const page = yield* records.page(tx, { cursor, limit })
     return { items: page.items.map((row) => toIdempotencyKeyRow(records.prefix, row)), cursor: page.cursor }

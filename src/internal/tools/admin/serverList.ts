@@ -11,6 +11,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Counters from "../../encoding/counters.ts"
+import * as Cursor from "../../encoding/cursor.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { formatId } from "../../queue/ids.ts"
@@ -27,7 +28,6 @@ import type { InvalidOption, NameNotFound, ServerLookupError } from "./errors.ts
 import type * as Input from "./input.ts"
 import { readRegistry, serverRoles } from "./liveness.ts"
 import { readManifest, requireDefinition, requireServer } from "./lookup.ts"
-import * as Pagination from "./pagination.ts"
 import { DEFAULT_OLDER_THAN_MILLIS, type Problem, type StuckReason } from "./problem.ts"
 import type { PageReader, ScanPage } from "./scan.ts"
 import { findProblems, type LockInfo, readLockInfo, readOutbox } from "./serverProblems.ts"
@@ -230,7 +230,7 @@ export const readServerPage = Effect.fnUntraced(function*(
   const range = server === undefined
     ? Ranges.descendants(keyPrefix)
     : Ranges.nestedSubtree(prefix, Tuple.pack([server], keyPrefix))
-  let position: Uint8Array | undefined = yield* Pagination.decodeCursor(range, keyPrefix, options.cursor)
+  let position: Uint8Array | undefined = Cursor.narrow(range, keyPrefix, options.cursor).begin
   const items: Array<ServerRow> = []
   let scanned = 0
   let bytes = 0
@@ -260,7 +260,7 @@ export const readServerPage = Effect.fnUntraced(function*(
     scanned += batch.scanned
     position = batch.next
   }
-  return { items, scanned, cursor: position === undefined ? undefined : Pagination.encodeCursor(position, keyPrefix) }
+  return { items, scanned, cursor: position === undefined ? undefined : Cursor.encode(position, keyPrefix) }
 })
 
 /** Reads the servers for a scan over several transactions. */

@@ -161,6 +161,7 @@ export const serverOperations = {
     options: { values: Input.values, reverse: Input.flag("List the newest events first") },
     limit: { default: 100, max: 1_000 },
     run: listEvents,
+    hasOwnCursors: true,
     columns: (row) => ({ CURSOR: row.cursor, TIME: row.emittedAt, VERSION: row.version, EVENT: row.event })
   }),
   history: Operation.list("servers.history", {

@@ -127,7 +127,7 @@ export const stats = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Stats, InvalidOption, Transaction> {
   const options = yield* Pagination.validateOptions(input)
   const tx = yield* CurrentAttempt
-  yield* Pagination.decodeCursorBytes(options.cursor)
+  yield* Pagination.validateCursor(options.cursor)
   const [hosts, { cursor, items }] = yield* Effect.all([
     Effect.flatMap(readRegistry(tx), (registry) => readHosts(tx, registry)),
     DefinitionSpace.children(tx, [], { cursor: options.cursor, limit: MAX_DEFINITIONS })

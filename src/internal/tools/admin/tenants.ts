@@ -104,9 +104,9 @@ export interface TenantListOptions extends Pagination.ListOptions {
 }
 
 /** Decodes a cursor, which is the packed path of the last listed tenant, relative to `under`. */
-const decodeCursor = (cursor: unknown): Effect.Effect<ReadonlyArray<string>, InvalidOption> =>
-  Effect.flatMap(Pagination.decodeCursorBytes(cursor), (bytes) => {
-    const path = bytes === undefined ? [] : Result.getOrUndefined(Tuple.unpackResult(bytes))
+const decodeCursor = (cursor = ""): Effect.Effect<ReadonlyArray<string>, InvalidOption> =>
+  Effect.flatMap(Pagination.validateCursor(cursor), () => {
+    const path = Result.getOrUndefined(Tuple.unpackResult(Bytes.fromHex(cursor)))
     return path?.every((name) => typeof name === "string") ? Effect.succeed(path) : Pagination.invalidCursor(cursor)
   })
 

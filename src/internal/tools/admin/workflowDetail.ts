@@ -7,6 +7,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import * as Cursor from "../../encoding/cursor.ts"
 import { mergeMasks } from "../../encoding/maskVersions.ts"
 import type { Page } from "../../encoding/page.ts"
 import { ANY, child, type Mask, UNKNOWN } from "../../encoding/redactionMask.ts"
@@ -248,17 +249,18 @@ export const compareSteps = (a: StepRow, b: StepRow): number =>
   a.startedAt.epochMilliseconds - b.startedAt.epochMilliseconds || endMillis(a) - endMillis(b)
 
 const readSteps = Effect.fnUntraced(function*(reader: Reader, limit: number, cursor: string | undefined) {
+  yield* Pagination.validateCursor(cursor)
   const { address, tx } = reader
   const prefix = keyOf(tx, address, "history")
   const range = Tuple.range([], prefix)
-  let begin = yield* Pagination.decodeCursor(range, prefix, cursor)
+  let { begin } = Cursor.narrow(range, prefix, cursor)
   const items: Array<StepRow> = []
   for (let bytes = 0, count = 0;;) {
     const isFull = items.length >= limit || count >= 2 * limit + 1 || bytes >= MAX_PAGE_BYTES
     const batchSize = isFull ? 1 : Math.min(BATCH_ROWS, limit - items.length)
     const values = yield* Chunks.peek(tx, { begin, end: range.end }, batchSize)
     if (values.length === 0 || isFull) {
-      return { items: items.sort(compareSteps), cursor: values[0] && Pagination.encodeCursor(begin, prefix) }
+      return { items: items.sort(compareSteps), cursor: values[0] && Cursor.encode(begin, prefix) }
     }
     const steps = yield* allReads(
       values.map((value) => readStep(reader, unpackOrEmpty(Chunks.keyOf(value), prefix), toStored(value)))

@@ -170,7 +170,6 @@ export const listWorkflows = Effect.fnUntraced(function*(
   { limit, ...options }: Pagination.ListOptions & { readonly limit: number }
 ): Effect.fn.Return<Page<WorkflowRow>, InvalidOption, Transaction> {
   const tx = yield* CurrentAttempt
-  yield* Pagination.decodeCursorBytes(options.cursor)
   const { cursor, items } = yield* readNames(tx, limit, options.cursor)
   return { items: yield* Effect.forEach(items, (name) => readWorkflowRow(tx, name), { concurrency: 4 }), cursor }
 })
@@ -220,9 +219,8 @@ class StatusScan {
 }
 
 const decodePosition = Effect.fnUntraced(function*(cursor: string | undefined) {
-  const bytes = yield* Pagination.decodeCursorBytes(cursor)
-  if (bytes === undefined) return undefined
-  const position = unpackOrEmpty(bytes)
+  if (cursor === undefined) return undefined
+  const position = unpackOrEmpty(Bytes.fromHex(cursor))
   const isValid = position.map((element) => typeof element).join() === "number,string,string"
   return isValid && Tuple.pack([position[1]!]).length <= ID_LIMIT_BYTES
     ? position
