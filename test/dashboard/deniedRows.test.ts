@@ -3,8 +3,10 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { Admin, type Dashboard, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import { linkChild } from "../../src/internal/workflows/executions.ts"
 import { Current, Unindexed } from "../suites/indexes/users.ts"
-import { orderHostLayer, seedBlockedAction } from "./incident.ts"
+import { Order, orderDetail, orderHostLayer, orderRoute, seedBlockedAction } from "./incident.ts"
 import { cartHostLayer, cast, Letters, mountDashboard, seedJobs, test, until } from "./support.ts"
 import { seedOrder, untilStatus } from "./workflowFixture.ts"
 
@@ -85,6 +87,16 @@ describe("dashboard lists with denied rows", () => {
   )
 
   test(
+    "denied names do not use up the suggestions for a missing name",
+    Effect.gen(function*() {
+      for (let n = 0; n < 8; n++) yield* cast("Add", "", ["bob", n])
+      yield* cast("Add", "", ["zoe"])
+      const read = yield* viewer(({ tuid }) => tuid?.[0] === "bob" && tuid[1] !== 9)
+      assert.match(yield* read("servers.get?definition=Cart&tuid=[\"bob\",9]"), /closest existing name is ...zoe/)
+    })
+  )
+
+  test(
     "a cursor does not contain the tuid of a denied server, and continues the list",
     Effect.gen(function*() {
       for (const name of ["ada", "bob", "zoe"]) yield* cast("Add", "", [name])
@@ -148,9 +160,41 @@ describe("dashboard lists of jobs and executions with denied rows", () => {
     "a process does not list the running job of a denied server",
     Effect.gen(function*() {
       yield* Tenant.transact(addReport("bob", 0))
-      yield* Layer.build(Reports.layerWorker(() => Effect.never))
+      yield* Layer.build(Reports.layerWorker(() => Effect.never, { shutdownGrace: 0 }))
       yield* until(Admin.processes.list(), ({ items }) => items[0]?.leases.length === 1)
       yield* assertHidden(isBob, "bob", ["processes.list"])
+    })
+  )
+
+  test(
+    "the running jobs of a denied server do not use up the leases of a process",
+    Effect.gen(function*() {
+      yield* Tenant.transact(Effect.forEach(Array.from({ length: 1_000 }), (_, n) => addReport("bob", n)))
+      yield* Layer.build(Reports.layerWorker(() => Effect.never, { concurrency: 1_001, shutdownGrace: 0 }))
+      const untilRunning = (count: number) =>
+        until(Tenant.transact(Admin.jobs.types()), ({ items }) => items[0]!.counts.running === count)
+      yield* untilRunning(1_000)
+      yield* Effect.andThen(Tenant.transact(addReport("zoe", 0)), untilRunning(1_001))
+      const [{ isTruncated, leases }] = JSON.parse(yield* (yield* viewer(isBob))("processes.list")).items
+      assert.deepStrictEqual([leases.map(({ id }: any) => id.json), isTruncated], [[["zoe", 0]], false])
+    })
+  )
+
+  test(
+    "denied parents do not use up the parents of an execution",
+    Effect.gen(function*() {
+      const start = (workflow: string, n: number) => {
+        const definition = Workflow.make(workflow, { payload: { n: Schema.Int }, idempotencyKey: () => String(n) })
+        return Effect.map(Tenant.transact(DgenWorkflow.startTx(definition, { n })), (id) => ({ workflow, id }))
+      }
+      const child = yield* start("Child", 0)
+      for (let n = 0; n <= 100; n++) {
+        const parent = yield* start(n < 100 ? "Denied" : "Visible", n)
+        yield* Tenant.transact(Effect.map(CurrentAttempt, (tx) => linkChild(tx, parent, child, {})))
+      }
+      const read = yield* viewer(({ workflow }) => workflow?.name === "Denied")
+      const { parents } = JSON.parse(yield* read(`workflows.get?workflow=Child&id=${child.id}`))
+      assert.deepStrictEqual(parents.map(({ workflow }: Admin.ExecutionRow) => workflow), ["Visible"])
     })
   )
 
@@ -245,6 +289,23 @@ describe("dashboard errors that are about a denied object", () => {
         ["server", "servers.get", "servers.durableActions"].map((path) => `${path}?definition=Order&tuid=["blocked"]`)
       )
       for (const secret of [id, "mail server"]) yield* assertHidden(({ job }) => job?.id === id, secret, paths)
+    })
+  )
+
+  test(
+    "a denied durable action does not use up the page of its server, whose cursor is encrypted",
+    Effect.gen(function*() {
+      yield* Effect.andThen(Layer.build(orderHostLayer), seedBlockedAction)
+      const order = yield* Order.client({ tuid: ["blocked"] })
+      for (let n = 0; n < 13; n++) yield* order.cast("Confirm")
+      yield* until(orderDetail("blocked"), ({ queueLength }) => queueLength === 0)
+      const read = yield* viewer(({ job }) => job !== undefined)
+      const page = (cursor = "") => Effect.map(read(`${orderRoute("blocked")}&actions=${cursor}`), JSON.parse)
+      const first = yield* page()
+      const next = yield* page(first.cursor.actions)
+      assert.deepStrictEqual([first.actions.length, next.actions.length, next.cursor.actions], [25, 2, undefined])
+      const plain = yield* Tenant.transact(Admin.servers.durableActions("Order", ["blocked"], { limit: 25 }))
+      assert.include((yield* page(plain.cursor)).message, "The cursor is invalid")
     })
   )
 

@@ -24,12 +24,24 @@ const send = Effect.fnUntraced(function*(
   return { status, isStoreUsed }
 })
 
+const refused = (status: number) => ({ status, isStoreUsed: false })
+
 describe("admin operations in the dashboard", () => {
-  for (const operation of OPERATIONS.filter(({ target }) => target !== undefined)) {
+  for (const operation of OPERATIONS) {
+    if (operation.target === undefined) {
+      test(
+        `${operation.name} has no target, so it is refused for every requester and does not reach the store`,
+        Effect.gen(function*() {
+          assert.deepStrictEqual(yield* send(operation, {}), refused(400))
+          assert.deepStrictEqual(yield* send(operation, { isAllowed: false }), refused(401))
+          assert.deepStrictEqual(yield* send(operation, { readOnly: true }), refused(400))
+        })
+      )
+      continue
+    }
     test(
       `${operation.name} reaches the store only if it is authorized, permitted and has no unknown property`,
       Effect.gen(function*() {
-        const refused = (status: number) => ({ status, isStoreUsed: false })
         assert.isTrue((yield* send(operation, {})).isStoreUsed)
         assert.deepStrictEqual(yield* send(operation, { isAllowed: false }), refused(401))
         assert.deepStrictEqual(yield* send(operation, { extra: { unknown: "1" } }), refused(400))

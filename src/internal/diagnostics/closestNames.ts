@@ -1,13 +1,17 @@
 /** Suggestions for a name that does not exist: the existing names, ranked by edit distance. */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 
 /** Maximum number of names that are compared. */
 export const MAX_CANDIDATES = 2_500
 
-/**
- * Maximum number of suggestions. Several are needed because the dashboard omits names that the requester may not see.
- */
 const MAX_SUGGESTIONS = 5
+
+/** Maximum number of suggestions in an error. The dashboard raises it, because it omits the denied names afterwards. */
+export const SuggestionLimit = Context.Reference<number>("effect-dgen/SuggestionLimit", {
+  defaultValue: () => MAX_SUGGESTIONS
+})
 
 /** The distance is quadratic in the length, so only this many characters after the common prefix are compared. */
 const COMPARED_CHARS = 64
@@ -37,12 +41,20 @@ const distance = (a: string, b: string): number => {
 }
 
 /** Returns the names closest to `wanted`, best match first. Case is ignored. */
-export const closestNames = (wanted: string, names: ReadonlyArray<string>): ReadonlyArray<string> =>
+export const closestNames = (
+  wanted: string,
+  names: ReadonlyArray<string>,
+  limit = MAX_SUGGESTIONS
+): ReadonlyArray<string> =>
   Array.from(new Set(names.slice(0, MAX_CANDIDATES)), (name) => ({ name, distance: distance(wanted, name) }))
     .filter(({ name }) => name !== wanted)
     .toSorted((a, b) => a.distance - b.distance)
-    .slice(0, MAX_SUGGESTIONS)
+    .slice(0, limit)
     .map(({ name }) => name)
+
+/** Returns the closest names for an error that the dashboard can receive, up to `SuggestionLimit`. */
+export const suggest = (wanted: string, names: ReadonlyArray<string>): Effect.Effect<ReadonlyArray<string>> =>
+  Effect.map(SuggestionLimit, (limit) => closestNames(wanted, names, limit))
 
 /** Schema of the error field that holds the result of `closestNames`. */
 export const Suggestions = Schema.optionalKey(Schema.Array(Schema.String))

@@ -3,7 +3,7 @@ import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import { closestNames } from "../../diagnostics/closestNames.ts"
+import { suggest } from "../../diagnostics/closestNames.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Options from "../../encoding/options.ts"
 import type { Page } from "../../encoding/page.ts"
@@ -112,7 +112,7 @@ const requireIndex = Effect.fnUntraced(function*({ definition, index: name, vers
   if (index !== undefined) return index
   const missing = formatElement([name.toWellFormed(), version])
   const names = catalog.map((registered) => formatElement([registered.name, registered.version]))
-  return yield* new NameNotFound({ kind: "index", missing, suggestions: closestNames(missing, names) })
+  return yield* new NameNotFound({ kind: "index", missing, suggestions: yield* suggest(missing, names) })
 })
 
 const describeIndex = (tx: Attempt, definition: string, index: Storage.Registration): Effect.Effect<IndexRow> => {

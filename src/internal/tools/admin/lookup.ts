@@ -4,7 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
-import { closestNames } from "../../diagnostics/closestNames.ts"
+import { suggest } from "../../diagnostics/closestNames.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
@@ -87,7 +87,7 @@ export const suggestNames = Effect.fnUntraced(function*(
     const pivot = Tuple.pack([missing], prefix)
     return [scanNames(tx, prefix, { begin, end: pivot }, true), scanNames(tx, prefix, { begin: pivot, end }, false)]
   })
-  return closestNames(formatElement(missing), (yield* Effect.all(scans, { concurrency: "unbounded" })).flat())
+  return yield* suggest(formatElement(missing), (yield* Effect.all(scans, { concurrency: "unbounded" })).flat())
 })
 
 const isStored = (tx: Attempt, name: Tuple.Element, prefix: Uint8Array): Effect.Effect<boolean> => {

@@ -106,7 +106,11 @@ interface QueryFields<I, A, E, R> extends Common<I>, Disclosure<I, A> {
 
 interface ListFields<I, P extends Page<unknown>, E, R> extends Common<I>, Disclosure<I, P["items"][number]> {
   readonly limit: { readonly default: number; readonly max: number }
-  readonly run: (input: I & { readonly limit: number; readonly cursor: string | undefined }) => Effect.Effect<P, E, R>
+  /** A list whose rows contain limited lists must own its transactions, and skip the entries that `mayRead` denies. */
+  readonly run: (
+    input: I & { readonly limit: number; readonly cursor: string | undefined },
+    mayRead: MayRead
+  ) => Effect.Effect<P, E, R>
   /** Whether `run` validates cursors of another format than that of `encoding/cursor.ts`. */
   readonly hasOwnCursors?: true
   /** The cells of a row in the CLI's table, by the titles of their columns. */
@@ -225,10 +229,11 @@ const MAX_ROWS_PER_TRANSACTION = 200
 /** Returns the pages of a list for a decoded input. Each page is read in a transaction of its own. */
 export const pages = <I, P extends Page<unknown>, E>(
   { limit: { max }, ownsTransactions, run }: Pick<List<string, I, P, E>, "limit" | "ownsTransactions" | "run">,
-  input: I
+  input: I,
+  mayRead = mayReadAll
 ): PageSource<P["items"][number], E> => {
   const read = (limit: number, cursor: string | undefined, scanLimit: number): Effect.Effect<P, E, any> =>
-    run({ ...input, limit: Math.min(limit, max), cursor, scanLimit })
+    run({ ...input, limit: Math.min(limit, max), cursor, scanLimit }, mayRead)
   return ownsTransactions ? read : adaptively(Math.min(max, MAX_ROWS_PER_TRANSACTION), read)
 }
 

@@ -9,7 +9,6 @@ import * as Cursor from "../../encoding/cursor.ts"
 import type { Page } from "../../encoding/page.ts"
 import { genericModel, toDateTime } from "../../jobs/definition/model.ts"
 import * as Listing from "../../jobs/operations/list.ts"
-import { BatchSize } from "../../runtime/batchSize.ts"
 import { Projections } from "../../server/storage/projectionRows.ts"
 import { registryPrefix } from "../../tenant/layout.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "../../tenant/service.ts"
@@ -23,11 +22,10 @@ import { workflowOf } from "./jobTypes.ts"
 import { type ProcessRef, readRegistryFrom, type RegisteredProcess, type Registry } from "./liveness.ts"
 import { readManifest } from "./lookup.ts"
 import * as Operation from "./operation.ts"
-import { adaptively, collect } from "./pages.ts"
+import { adaptively, collect, filterPages } from "./pages.ts"
 import type * as Pagination from "./pagination.ts"
 import { type ElementRow, serverSubject, type Subject, toElementRow } from "./problem.ts"
-import { readAdaptively } from "./scan.ts"
-import { serverPageReader } from "./serverList.ts"
+import { serverPageReader, type ServerRow } from "./serverList.ts"
 import { formatElement, type Tuid } from "./tupleSyntax.ts"
 
 /**
@@ -79,18 +77,24 @@ export interface ProcessAdmin {
 /** Bounds of the search for the locks of one definition. */
 const LOCK_SEARCH = { limit: Infinity, scanLimit: 5_000, timeLimitMillis: 3_000, cursor: undefined }
 
+/** Bounds of the search for the leases of one job type. */
+const LEASE_SEARCH = { ...LOCK_SEARCH, limit: Listing.PAGE_LIMIT }
+
 /** Returns the remaining elements of a process's roles of one kind. */
 const rolesOf = ({ roles }: RegisteredProcess, kind: string): ReadonlyArray<Tuple.Tuple> =>
   [...roles.values()].flatMap(([first, ...rest]) => first === kind && rest.length > 0 ? [rest] : [])
 
 const namesOf = (process: RegisteredProcess, kind: string) => rolesOf(process, kind).map(([name]) => String(name))
 
-const readLocks = Effect.fnUntraced(function*(tenant: TenantRuntime, server: string) {
+const readLocks = Effect.fnUntraced(function*(tenant: TenantRuntime, server: string, mayRead: Operation.MayRead) {
   const manifest = yield* transact(tenant, withAttempt((tx) => readManifest(tx, server)))
   if (manifest?.messages.some(({ locks }) => locks) !== true) return { held: [], isTruncated: false }
   // With an age of zero, every lock makes its server stuck.
-  const readPage = serverPageReader({ definition: server, stuck: true, olderThan: 0 })
-  const { cursor, items } = yield* collect(adaptively(200, readPage), LOCK_SEARCH).pipe(
+  const source = filterPages(
+    adaptively(200, serverPageReader({ definition: server, stuck: true, olderThan: 0 })),
+    Effect.filter(({ tuid }: ServerRow) => mayRead(serverSubject(server, tuid)))
+  )
+  const { cursor, items } = yield* collect(source, LOCK_SEARCH).pipe(
     Effect.catchTag(["InvalidOption", "NameNotFound"], () => Effect.succeed({ items: [], cursor: undefined }))
   )
   const held = items.flatMap(({ lock, tuid }) =>
@@ -101,16 +105,22 @@ const readLocks = Effect.fnUntraced(function*(tenant: TenantRuntime, server: str
   return { held, isTruncated: cursor !== undefined }
 })
 
-const readLeases = (tenant: TenantRuntime, registry: Registry, type: Tuple.Element) => {
-  const readPage = (limit: number) => Effect.orDie(Listing.readPage(genericModel(type), { state: "running", limit }))
-  return Effect.map(readAdaptively(tenant, new BatchSize(Listing.PAGE_LIMIT), readPage), ({ cursor, rows }) => ({
-    held: rows.map(({ id, row }) => ({
-      owner: registry.findOwner(Bytes.toHex(row.token!), Infinity, ["worker", type])?.id,
-      item: { type: toElementRow(type), id: toElementRow(id), ...toJobServers(type, row) }
-    })),
-    isTruncated: cursor !== undefined
-  }))
-}
+const readLeases = Effect.fnUntraced(function*(registry: Registry, type: Tuple.Element, mayRead: Operation.MayRead) {
+  const readPage = (limit: number, cursor: string | undefined) =>
+    Effect.map(Effect.orDie(Listing.readPage(genericModel(type), { state: "running", limit, cursor })), (page) => ({
+      cursor: page.cursor,
+      items: page.rows.map(({ id, row }) => ({
+        owner: registry.findOwner(Bytes.toHex(row.token!), Infinity, ["worker", type])?.id,
+        item: { type: toElementRow(type), id: toElementRow(id), ...toJobServers(type, row) }
+      }))
+    }))
+  const source = filterPages(
+    adaptively(Listing.PAGE_LIMIT, readPage),
+    (rows) => Effect.filter(rows, ({ item }) => Operation.mayReadEach(mayRead, jobSubjects(item)))
+  )
+  const { cursor, items } = yield* collect(source, LEASE_SEARCH)
+  return { held: items, isTruncated: cursor !== undefined }
+})
 
 const readProjections = (tx: Attempt, registry: Registry, process: RegisteredProcess) =>
   Effect.forEach(rolesOf(process, "projection"), (role) => {
@@ -130,18 +140,25 @@ interface Holdings<A> {
 const heldBy = <A>(holdings: ReadonlyArray<Holdings<A>>, { id }: ProcessRef): ReadonlyArray<A> =>
   holdings.flatMap(({ held }) => held.flatMap(({ item, owner }) => owner === id ? [item] : []))
 
-const list = Effect.fnUntraced(function*({ limit, ...options }: Pagination.ListOptions & { readonly limit: number }) {
+const list = Effect.fnUntraced(function*(
+  { limit, ...options }: Pagination.ListOptions & { readonly limit: number },
+  mayRead: Operation.MayRead
+) {
   const tenant = yield* CurrentTenant
   const prefix = registryPrefix(tenant.prefix)
   const from = Cursor.narrow(Tuple.range([], prefix), prefix, options.cursor).begin
   const registry = yield* transact(tenant, withAttempt((tx) => readRegistryFrom(tx, from)))
   const page = registry.processes.slice(0, limit)
-  const definitions = new Set(page.flatMap((process) => [...namesOf(process, "host"), ...namesOf(process, "started")]))
+  const definitions = new Set(
+    page.flatMap((process) => [...namesOf(process, "host"), ...namesOf(process, "started")])
+  )
   const types = new Map(
     page.flatMap((process) => rolesOf(process, "worker")).map(([type]) => [formatElement(type!), type!])
   )
-  const locks = yield* Effect.forEach(definitions, (name) => readLocks(tenant, name), { concurrency: 4 })
-  const leases = yield* Effect.forEach(types.values(), (type) => readLeases(tenant, registry, type), { concurrency: 4 })
+  const locks = yield* Effect.forEach(definitions, (name) => readLocks(tenant, name, mayRead), { concurrency: 4 })
+  const leases = yield* Effect.forEach(types.values(), (type) => readLeases(registry, type, mayRead), {
+    concurrency: 4
+  })
   const projections = yield* transact(
     tenant,
     withAttempt((tx) => Effect.forEach(page, (process) => readProjections(tx, registry, process), { concurrency: 8 }))
@@ -166,7 +183,7 @@ const list = Effect.fnUntraced(function*({ limit, ...options }: Pagination.ListO
   return { items, cursor: next && Cursor.encode(next, prefix) }
 })
 
-/** What a process runs or holds is listed only if the viewer may read it. */
+/** What a process runs is listed only if the viewer may read it. The searches have skipped the denied locks and leases. */
 const redact = Effect.fnUntraced(function*(row: ProcessRow, mayRead: Operation.MayRead): Effect.fn.Return<ProcessRow> {
   const visible = <A>(items: ReadonlyArray<A>, toSubject: (item: A) => Subject) =>
     Effect.filter(items, (item) => mayRead(toSubject(item)))
@@ -176,9 +193,7 @@ const redact = Effect.fnUntraced(function*(row: ProcessRow, mayRead: Operation.M
     started: yield* visible(row.started, (definition) => ({ _tag: "Definition", definition })),
     jobTypes: yield* visible(row.jobTypes, (type) => ({ _tag: "JobType", type })),
     workflows: yield* visible(row.workflows, (workflow) => ({ _tag: "Workflow", workflow })),
-    projections: yield* visible(row.projections, ({ definition, name }) => ({ _tag: "Projection", definition, name })),
-    locks: yield* visible(row.locks, ({ definition, tuid }) => serverSubject(definition, tuid)),
-    leases: yield* Operation.disclose({ reveals: jobSubjects }, undefined, mayRead)(row.leases)
+    projections: yield* visible(row.projections, ({ definition, name }) => ({ _tag: "Projection", definition, name }))
   }
 })
 

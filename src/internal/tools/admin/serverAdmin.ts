@@ -12,7 +12,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import { DeadLetterNotFound } from "../../../DgenQueue.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import { closestNames } from "../../diagnostics/closestNames.ts"
+import { suggest } from "../../diagnostics/closestNames.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { descriptionChecksum } from "../../encoding/schemaDescription.ts"
@@ -79,10 +79,10 @@ const deadLetterNotFound = (
   keys: ServerKeys,
   id: string
 ): Effect.Effect<never, DeadLetterNotFound> =>
-  Effect.flatMap(DeadLetters.peek(tx, keys, MAX_SUGGESTION_CANDIDATES, undefined), (rows) => {
-    const suggestions = closestNames(formatValue(id), rows.map((row) => formatElement(row.id)))
-    return Effect.fail(new DeadLetterNotFound({ id: formatValue(id), suggestions }))
-  })
+  DeadLetters.peek(tx, keys, MAX_SUGGESTION_CANDIDATES, undefined).pipe(
+    Effect.flatMap((rows) => suggest(formatValue(id), rows.map((row) => formatElement(row.id)))),
+    Effect.flatMap((suggestions) => Effect.fail(new DeadLetterNotFound({ id: formatValue(id), suggestions })))
+  )
 
 export const requeueDeadLetter = Effect.fnUntraced(
   function*(

@@ -39,7 +39,7 @@ export const MAX_STEPS_PER_PAGE = 1_000
 const MAX_PAGE_BYTES = 2_000_000
 const BATCH_ROWS = 50
 
-const MAX_PARENTS = 100
+const MAX_PARENTS = 1_000
 
 /** Time after which a job that is due and unclaimed is reported, in milliseconds. */
 const UNCLAIMED_MILLIS = 10_000
@@ -123,7 +123,7 @@ export interface ExecutionDetail extends List.ExecutionRow {
   readonly canResume: boolean
   /** What a suspended execution waits for, up to 100 items. */
   readonly waits: ReadonlyArray<StepRow>
-  /** The executions that have started or awaited this one, up to 100. */
+  /** The executions that have started or awaited this one, up to 1,000. */
   readonly parents: ReadonlyArray<List.ExecutionRow>
   /** A page of the history, which includes the children. Each page is in order of time, but the pages are not. */
   readonly steps: Page<StepRow>

@@ -3,7 +3,7 @@ import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import { closestNames } from "../../diagnostics/closestNames.ts"
+import { suggest } from "../../diagnostics/closestNames.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { Page } from "../../encoding/page.ts"
@@ -131,7 +131,7 @@ const requireWorkflow = Effect.fnUntraced(function*(tx: Attempt, workflow: strin
   if (yield* JobType.has(tx, [jobTypeOf(workflow)])) return
   const missing = formatElement(workflow)
   const names = (yield* readNames(tx, MAX_WORKFLOWS)).items.map((name) => formatElement(name))
-  return yield* new NameNotFound({ kind: "workflow", missing, suggestions: closestNames(missing, names) })
+  return yield* new NameNotFound({ kind: "workflow", missing, suggestions: yield* suggest(missing, names) })
 })
 
 /** Returns the state of an execution, or `undefined` if its row is damaged. Fails if the execution does not exist. */

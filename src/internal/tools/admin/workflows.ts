@@ -171,14 +171,18 @@ const executionSubject = ({ id, workflow }: Layout.Address): Subject => ({ _tag:
 const childOf = ({ childId, name }: StepRow): ReadonlyArray<Subject> =>
   childId === undefined ? [] : [executionSubject({ workflow: name, id: childId })]
 
+/** Maximum number of parents that a viewer receives. Denied parents do not count. */
+const MAX_SHOWN_PARENTS = 100
+
 /** The cursor of the steps can name a denied child, so a viewer reads the steps with the list `workflows.steps`. */
 const redactExecution = Effect.fnUntraced(function*(
   detail: ExecutionDetail,
   mayRead: Operation.MayRead
 ): Effect.fn.Return<ExecutionDetail> {
+  const parents = yield* Effect.filter(detail.parents, (parent) => mayRead(executionSubject(parent)))
   return {
     ...detail,
-    parents: yield* Effect.filter(detail.parents, (parent) => mayRead(executionSubject(parent))),
+    parents: parents.slice(0, MAX_SHOWN_PARENTS),
     waits: yield* Operation.disclose({ reveals: childOf }, undefined, mayRead)(detail.waits),
     steps: { items: [], cursor: undefined }
   }

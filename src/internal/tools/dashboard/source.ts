@@ -4,6 +4,7 @@ import * as Redacted from "effect/Redacted"
 import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
+import { MAX_CANDIDATES, SuggestionLimit } from "../../diagnostics/closestNames.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { readJobServers } from "../admin/jobs.ts"
@@ -46,6 +47,7 @@ export const make = Effect.fnUntraced(function*(
     run: (plan, mayRead) => {
       const request = { ...context, mayRead }
       const result = sanitizeErrors(Effect.provideService(plan.run(request), CurrentTenant, tenant)).pipe(
+        Effect.provideService(SuggestionLimit, MAX_CANDIDATES),
         Effect.flatMap((body) => redactErrors(body, (subject) => mayOpen(request, subject))),
         Effect.catch((error) => Effect.flip(withoutDeniedJobs(request, plan.subject, error)))
       )

@@ -1,5 +1,6 @@
 /** Adds the closest existing name to a 404, but only if `authorize` allows the requester to read that name. */
 import * as Effect from "effect/Effect"
+import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatSuggestion } from "../../diagnostics/closestNames.ts"
@@ -76,13 +77,22 @@ const maySuggest = (policy: AccessPolicy, access: Access, kind: Kind, name: Tupl
   })
 }
 
-/** Removes the suggested jobs that belong to a denied server. Only the store knows the servers of a job. */
+const SEARCH_MILLIS = 2_000
+
+/** Returns the first name that is allowed, or no name if none is found within `SEARCH_MILLIS`. */
+const firstAllowed = (names: ReadonlyArray<string>, isAllowed: (name: string) => Effect.Effect<boolean>) =>
+  Effect.findFirst(names, isAllowed).pipe(
+    Effect.timeoutOption(SEARCH_MILLIS),
+    Effect.map((found) => Option.toArray(Option.flatten(found)))
+  )
+
+/** Keeps the first suggested job that belongs to no denied server. Only the store knows the servers of a job. */
 export const withoutDeniedJobs = Effect.fnUntraced(
   function*(context: RunContext, { job }: Subject, error: RequestError) {
     const { message, status, suggestions } = error
     if (job === undefined || suggestions?.kind !== "job") return error
     const type = toElementRow(job.type)
-    const names = yield* Effect.filter(
+    const names = yield* firstAllowed(
       suggestions.names,
       (text) => mayOpen(context, { _tag: "NamedJob", type, id: { text, json: undefined } })
     )
@@ -101,15 +111,11 @@ export const withSuggestion = <A>(
     Effect.fnUntraced(function*(error) {
       const { message, status, suggestions } = error
       if (suggestions === undefined) return yield* error
-      for (const text of suggestions.names) {
-        const name = parseElement(text)
-        if (
-          Result.isSuccess(name) &&
-          (yield* maySuggest(policy, access, suggestions.kind, name.success))
-        ) {
-          return yield* new RequestError({ status, message: message + formatSuggestion([text]) })
-        }
-      }
-      return yield* error
+      const names = yield* firstAllowed(suggestions.names, (text) =>
+        Result.match(parseElement(text), {
+          onFailure: () => Effect.succeed(false),
+          onSuccess: (name) => maySuggest(policy, access, suggestions.kind, name)
+        }))
+      return yield* new RequestError({ status, message: message + formatSuggestion(names) })
     })
   )

@@ -41,7 +41,7 @@ const read = Effect.fnUntraced(function*(operation: Operation.Query | Operation.
     const [visible] = yield* Operation.disclose(operation, input, mayRead)([result])
     return visible ?? (yield* DENIED)
   }
-  const source = filterPages(Operation.pages(operation, input), Operation.disclose(operation, input, mayRead))
+  const source = filterPages(Operation.pages(operation, input, mayRead), Operation.disclose(operation, input, mayRead))
   const { cursor, items } = yield* readVisiblePage(source, input, context)
   return { items, cursor }
 })

@@ -4,10 +4,11 @@ import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"
 import { type Tenant, transact } from "../../../../Tenant.ts"
 import { serverActions } from "../../admin/durableActions.ts"
-import { disclose, type MayRead } from "../../admin/operation.ts"
+import { disclose, type Failure, type MayRead, pages } from "../../admin/operation.ts"
+import { filterPages } from "../../admin/pages.ts"
 import { redactServer } from "../../admin/serverOperations.ts"
-import { type Address, type Endpoint, type Params, parseAddress, query } from "../api/endpoint.ts"
-import type { DashboardFailure } from "../api/errors.ts"
+import { type Address, type Endpoint, type Params, parseAddress, query, type RunContext } from "../api/endpoint.ts"
+import { readVisiblePage } from "../api/operations.ts"
 import { formatValue, toJobRef, toProblem, toServerRow } from "../api/rows.ts"
 import { mayOpen } from "../api/subjects.ts"
 import type { JobRef, Problem, ProcessRef, ServerRow } from "../api/types.ts"
@@ -163,24 +164,31 @@ const NO_MANIFEST_HINT =
 const readPage = (
   { definition: name, tuid }: Address,
   cursors: Params,
-  display: { readonly values: boolean },
-  mayRead: MayRead
-): Effect.Effect<ServerPage, DashboardFailure, Tenant> =>
+  context: RunContext
+): Effect.Effect<ServerPage, Failure, Tenant> =>
   Effect.gen(function*() {
+    const display = { values: context.values }
+    const mayRead: MayRead = (subject) => mayOpen(context, subject)
     const page = (list: ServerList, limit: number) => ({ ...display, limit, cursor: cursors[list] })
     // A read without a cursor has none that could expire.
     const latestEvents = Admin.servers.events(name, tuid, { ...display, limit: MAX_EVENTS, reverse: true }).pipe(
       Effect.catchTag("CursorExpired", (error) => Effect.die(error))
     )
-    const [detail, queue, deadLetters, timers, events, history, actions] = yield* transact(Effect.all([
+    const [detail, queue, deadLetters, timers, events, history] = yield* transact(Effect.all([
       Admin.servers.get(name, tuid, display),
       Admin.servers.queue(name, tuid, page("queue", MAX_MESSAGES)),
       Admin.deadLetters.list(name, tuid, page("dead", MAX_MESSAGES)),
       Admin.servers.timers(name, tuid, page("timers", MAX_TIMERS)),
       latestEvents,
-      Admin.servers.history(name, tuid, page("history", MAX_HISTORY)),
-      Admin.servers.durableActions(name, tuid, page("actions", MAX_MESSAGES))
+      Admin.servers.history(name, tuid, page("history", MAX_HISTORY))
     ]))
+    // The job of an action can be denied. The rows and cursors of the other lists reveal only the server itself.
+    const input = { ...display, definition: name, tuid }
+    const actions = yield* readVisiblePage(
+      filterPages(pages(serverActions, input), disclose(serverActions, input, mayRead)),
+      page("actions", MAX_MESSAGES),
+      context
+    )
     const { failingMessage, lock, lockedMessage, manifest, state } = detail
     return {
       now: yield* Clock.currentTimeMillis,
@@ -188,9 +196,7 @@ const readPage = (
       problems: (yield* redactServer(detail, mayRead)).problems.map(toProblem),
       failing: failingMessage && toMessage(failingMessage),
       history: history.items.map(toHistoryRow),
-      actions: (yield* disclose(serverActions, { definition: name, tuid, ...display }, mayRead)(actions.items)).map(
-        toDurableAction
-      ),
+      actions: actions.items.map(toDurableAction),
       hosted: detail.hosted,
       hint: manifest === undefined ? NO_MANIFEST_HINT : undefined,
       state: state && formatValue(state),
@@ -234,7 +240,7 @@ export const endpoints: ReadonlyArray<Endpoint> = [
         parseAddress(params),
         (target) => ({
           target,
-          run: (context) => readPage(target, params, { values: context.values }, (subject) => mayOpen(context, subject))
+          run: (context) => readPage(target, params, context)
         })
       )
   )
