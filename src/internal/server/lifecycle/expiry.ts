@@ -11,7 +11,6 @@
  *    timers.
  */
 import * as Effect from "effect/Effect"
-import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
@@ -21,10 +20,11 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { Alarms, decodeAlarm, dueMillisOf, ensureAlarmDueBy, moveAlarm } from "../storage/alarmIndex.ts"
 import { nextExpiry } from "../storage/idempotencyRecords.ts"
 import type { DefinitionInfo } from "../storage/inbox.ts"
-import { firstServer, ServerKeys, type ServerScanStep, serversPrefix } from "../storage/layout.ts"
+import { ServerKeys } from "../storage/layout.ts"
 import { Manifests } from "../storage/manifest.ts"
 import { nextMarkerExpiry, sweepExpired } from "../storage/markerExpiry.ts"
 import { getIndexKeys } from "../storage/readyIndex.ts"
+import { ServerSpace } from "../storage/spaces.ts"
 
 /** Interval at which the alarm index is polled for servers that terminated in other processes, in milliseconds. */
 const POLL_INTERVAL_MILLIS = 60_000
@@ -44,7 +44,7 @@ export const notifyExpiry = ({ backend, prefix }: TenantRuntime, name: string): 
 /** Starts the sweepers of a definition, unless they are already running in this tenant layer. */
 export const startExpiry = (tenant: TenantRuntime, definition: DefinitionInfo): Effect.Effect<void> => {
   const { hosted, name } = definition
-  let cursor: Uint8Array | undefined
+  let cursor: string | undefined
   const scan = runSweeper(tenant, {
     component: "expiry",
     name: `${name}: the scan for expired rows`,
@@ -71,18 +71,15 @@ export const startExpiry = (tenant: TenantRuntime, definition: DefinitionInfo): 
 
 /** Checks up to `limit` servers from `cursor`, and returns the next cursor unless it has reached the last server. */
 const setMissingAlarms = Effect.fnUntraced(
-  function*(tx: Attempt, definition: DefinitionInfo, cursor: Uint8Array | undefined, limit: number) {
-    const { begin, end } = Tuple.range([definition.name], serversPrefix(tx.prefix))
-    for (let count = 0; count < limit; count++) {
-      const found: ServerScanStep | undefined = yield* firstServer(tx, { begin: cursor ?? begin, end })
-      if (found === undefined) return undefined
-      cursor = found.next
-      if (found.address === undefined) continue
-      const keys = new ServerKeys(tx.prefix, found.address.tuid, definition)
+  function*(tx: Attempt, definition: DefinitionInfo, cursor: string | undefined, limit: number) {
+    const page = yield* ServerSpace.children(tx, [], { within: [definition.name], cursor, limit })
+    for (const { key } of page.items) {
+      if (key === undefined) continue
+      const keys = new ServerKeys(tx.prefix, key[1], definition)
       const [markerMillis, recordMillis] = yield* allReads([nextMarkerExpiry(tx, keys), nextExpiry(tx, keys)])
       yield* ensureAlarmDueBy(tx, keys, Math.min(markerMillis, Math.max(0, recordMillis) + SCAN_INTERVAL_MILLIS))
     }
-    return cursor
+    return page.cursor
   }
 )
 

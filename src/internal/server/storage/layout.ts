@@ -5,10 +5,10 @@ import type * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import { formatTuid } from "../../diagnostics/formatTuid.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import * as Cursor from "../../encoding/cursor.ts"
 import { mergeMasks } from "../../encoding/maskVersions.ts"
 import { getMask } from "../../encoding/redaction.ts"
 import { redact } from "../../encoding/redactionMask.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { Dequeued, makeQueueRef, type QueueKeys, type QueueRef } from "../../queue/layout.ts"
 import { clearCountersIfEmpty } from "../../queue/queue.ts"
@@ -33,28 +33,17 @@ export interface Address {
 /** Returns the key prefix of all servers in a tenant. */
 export const serversPrefix = (tenantPrefix: Uint8Array): Uint8Array => ServerSpace.prefix(tenantPrefix, [])
 
-/** One step of a scan over servers. */
-export interface ServerScanStep {
-  readonly key: Uint8Array
-  /** `undefined` if `key` does not belong to a server. */
-  readonly address: Address | undefined
-  /** The key at which the scan continues, after all keys of this server. */
-  readonly next: Uint8Array
-}
-
-/** Finds the first server in a range under `serversPrefix`, with a snapshot read. */
-export const firstServer = (
-  tx: Attempt,
-  { begin, end }: Tuple.KeyRange
-): Effect.Effect<ServerScanStep | undefined> =>
-  Effect.map(tx.getRange(begin, end, { limit: 1, snapshot: true }), ([row]) => {
-    if (row === undefined) return undefined
-    const { key } = row
-    const found = Key.unpack(ServerSpace.columns, key, serversPrefix(tx.prefix).length)
-    if (found === undefined) return { key, address: undefined, next: Bytes.keyAfter(key) }
-    const [name, tuid] = found.elements as Table.PathOf<typeof ServerSpace>
-    return { key, address: { name, tuid }, next: Ranges.endOf(key.subarray(0, found.offset)) }
-  })
+/**
+ * Finds the first server in a range under `serversPrefix`, for a scan that keeps its position as a key. `address` is
+ * `undefined` if `key` belongs to no server. `next` follows all keys of the server.
+ */
+export const firstServer = (tx: Attempt, range: Tuple.KeyRange) =>
+  Effect.map(ServerSpace.children(tx, [], { range, limit: 1 }), ({ cursor, items: [found] }) =>
+    found && {
+      key: found.rawKey,
+      address: found.key && { name: found.key[0], tuid: found.key[1] },
+      next: Cursor.decode(cursor!, serversPrefix(tx.prefix))
+    })
 
 export { formatTuid }
 

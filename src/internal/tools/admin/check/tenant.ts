@@ -17,7 +17,7 @@ import * as Cursor from "../../../encoding/cursor.ts"
 import { JobType } from "../../../jobs/definition/layout.ts"
 import { BatchSize } from "../../../runtime/batchSize.ts"
 import { Outboxes } from "../../../server/outbox/layout.ts"
-import { type Address, firstServer, serversPrefix } from "../../../server/storage/layout.ts"
+import { ServerSpace } from "../../../server/storage/spaces.ts"
 import type * as Table from "../../../table/table.ts"
 import { CurrentTenant, type TenantRuntime } from "../../../tenant/service.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
@@ -63,45 +63,32 @@ const tooBusyFinding = (scope: Finding["scope"], subject: string): ReadonlyArray
   { kind: "skipped", scope, subject, problem: "too many concurrent writes; run the check again later" }
 ]
 
-/** Returns a step that runs `inspect` on the next server. */
-const atNextServer = (inspect: (tx: Attempt, address: Address) => Effect.Effect<ReadonlyArray<Finding>>) =>
-  Effect.fnUntraced(
-    function*(tx: Attempt, from: Uint8Array | undefined): Effect.fn.Return<CheckPage> {
-      const prefix = serversPrefix(tx.prefix)
-      const { begin, end } = Tuple.range([], prefix)
-      const found = yield* firstServer(tx, { begin: from ?? begin, end })
-      if (found === undefined) return { findings: [], next: undefined }
-      const { address, next } = found
-      return { findings: address ? yield* inspect(tx, address) : [], checked: { servers: address ? 1 : 0 }, next }
-    }
-  )
-
-/** Returns a phase that checks each instance of a space in one snapshot. */
-const eachInstance = <A extends Tuple.Element>(
-  space: Table.Space<any, readonly [], readonly [A]>,
-  inspect: (tx: Attempt, name: A) => Effect.Effect<ReadonlyArray<Finding>, never, Transaction>,
+/** Returns a phase that checks each instance of a space in one snapshot. Each one adds `checked` to the progress. */
+const eachInstance = <K extends Array<Tuple.Element>>(
+  space: Table.Space<any, readonly [], Readonly<K>>,
+  inspect: (tx: Attempt, ...key: K) => Effect.Effect<ReadonlyArray<Finding>, never, Transaction>,
   scope: Finding["scope"],
-  format: (name: A) => string
+  format: (...key: K) => string,
+  checked: Partial<CheckProgress> = {}
 ): Phase => {
   const atNext = (use: typeof inspect): CheckStep =>
     Effect.fnUntraced(function*(tx, from) {
-      const prefix = space.prefix(tx.prefix, [])
+      const prefix = Tuple.pack(space.elements([]), tx.prefix)
       const { cursor, items } = yield* space.children(tx, [], { limit: 1, cursor: from && Cursor.encode(from, prefix) })
       const key = items[0]?.key
       const next = cursor === undefined ? undefined : Cursor.decode(cursor, prefix)
-      return { findings: key ? yield* use(tx, key[0]) : [], next }
+      return key ? { findings: yield* use(tx, ...key), checked, next } : { findings: [], next }
     })
-  return { step: atNext(inspect), skip: atNext((_, name) => Effect.succeed(tooBusyFinding(scope, format(name)))) }
+  return { step: atNext(inspect), skip: atNext((_, ...key) => Effect.succeed(tooBusyFinding(scope, format(...key)))) }
 }
 
 /** The phases of the check, in order. */
 const PHASES: ReadonlyArray<Phase> = [
   { step: checkTables },
   { step: checkActivity },
-  {
-    step: atNextServer(checkServer),
-    skip: atNextServer((_, { name, tuid }) => Effect.succeed(tooBusyFinding("server", formatAddress(name, tuid))))
-  },
+  eachInstance(ServerSpace, (tx, name, tuid) => checkServer(tx, { name, tuid }), "server", formatAddress, {
+    servers: 1
+  }),
   eachInstance(JobType, checkJobCounters, "jobs", formatElement),
   eachInstance(Outboxes, checkOutboxCounter, "definition", String)
 ]
