@@ -5,7 +5,6 @@ import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
-import { validateDefinitionName } from "../../server/definition/compile.ts"
 import {
   accumulateAll,
   type ActivitySubject,
@@ -17,10 +16,10 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { addUnsampledBacklogs } from "./backlog.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
-import { decodeCall } from "./input.ts"
-import { onType } from "./jobTypes.ts"
+import * as Input from "./input.ts"
+import { jobType } from "./jobTypes.ts"
 import { requireDefinition, requireJobType } from "./lookup.ts"
-import { invalidOption, validateDuration, validateOptions } from "./pagination.ts"
+import { invalidOption } from "./pagination.ts"
 
 /**
  * Options of `Admin.tenants.activity`.
@@ -95,18 +94,22 @@ export interface Activity {
 const MINUTE_MILLIS = 60_000
 const DAY_MILLIS = 24 * 60 * MINUTE_MILLIS
 
+const OPTIONS = {
+  definition: Input.optional(Input.definition),
+  jobType: Input.optional(jobType),
+  window: Input.optional(Input.duration("How far back to read"), DAY_MILLIS),
+  interval: Input.optional(Input.duration("The length of a bucket"), 5 * MINUTE_MILLIS)
+}
+
 const findSubject = Effect.fnUntraced(function*(
   tx: Attempt,
-  { definition, jobType }: ActivityOptions
+  { definition, jobType }: Input.Decoded<typeof OPTIONS>
 ): Effect.fn.Return<ActivitySubject, InvalidOption | NameNotFound> {
   if (jobType !== undefined) {
     if (definition !== undefined) return yield* invalidOption("jobType", "cannot be combined with definition")
-    yield* decodeCall(onType, [jobType])
     return yield* Effect.as(requireJobType(tx, jobType), ["job", jobType] as const)
   }
   if (definition === undefined) return ["tenant"]
-  const problem = validateDefinitionName(definition)
-  if (problem !== undefined) return yield* invalidOption("definition", problem)
   return yield* Effect.as(requireDefinition(tx, definition), ["server", definition] as const)
 })
 
@@ -114,12 +117,11 @@ export const activity = Effect.fnUntraced(function*(
   input?: ActivityOptions
 ): Effect.fn.Return<Activity, InvalidOption | NameNotFound, Transaction> {
   const tx = yield* CurrentAttempt
-  const options = yield* validateOptions(input)
-  const windowMillis = yield* validateDuration("window", options.window, DAY_MILLIS)
+  const options = yield* Input.decodeCall({ options: OPTIONS }, [input])
+  const { interval: intervalMillis, window: windowMillis } = options
   if (windowMillis < MINUTE_MILLIS || windowMillis > DAY_MILLIS) {
     return yield* invalidOption("window", "must be from 1 minute to 24 hours")
   }
-  const intervalMillis = yield* validateDuration("interval", options.interval, 5 * MINUTE_MILLIS)
   const subject = yield* findSubject(tx, options)
   const [minutes, rowMinutes] = [intervalMillis / MINUTE_MILLIS, minutesPerRow(subject)]
   if (minutes === 0 || minutes % rowMinutes !== 0 || intervalMillis > DAY_MILLIS) {

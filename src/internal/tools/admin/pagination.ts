@@ -1,10 +1,7 @@
 /** The options of admin lists, and their validation. */
-import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
-import * as Predicate from "effect/Predicate"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Cursor from "../../encoding/cursor.ts"
-import { durationToMillis } from "../../encoding/timeInput.ts"
 import { InvalidOption } from "./errors.ts"
 
 /**
@@ -20,41 +17,8 @@ export interface ListOptions {
   readonly cursor?: string | undefined
 }
 
-/** Validates that `options` is an object. Returns an empty object for `undefined`. */
-export const validateOptions = <O extends object>(options: O | undefined): Effect.Effect<O, InvalidOption> =>
-  options === undefined || Predicate.isObject(options)
-    ? Effect.succeed(options ?? {} as O)
-    : invalidOption("options", `must be an object, not ${formatValue(options)}`)
-
 export const invalidOption = (option: string, problem: string): Effect.Effect<never, InvalidOption> =>
   Effect.fail(new InvalidOption({ option, problem }))
-
-/** Validates that `limit` is an integer from 1 to `max`. Returns `fallback` for `undefined`. */
-export const validateLimit = (
-  limit: unknown,
-  fallback: number,
-  max: number,
-  option = "limit"
-): Effect.Effect<number, InvalidOption> =>
-  limit === undefined
-    ? Effect.succeed(fallback)
-    : Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= max
-    ? Effect.succeed(limit as number)
-    : invalidOption(option, `must be an integer from 1 to ${max}, not ${formatValue(limit)}`)
-
-/** Validates a non-negative duration and returns it in milliseconds. Returns `fallback` for `undefined`. */
-export const validateDuration = (
-  option: string,
-  input: Duration.Input | undefined,
-  fallback: number
-): Effect.Effect<number, InvalidOption> =>
-  Effect.suspend(() => {
-    if (input === undefined) return Effect.succeed(fallback)
-    const millis = durationToMillis(input)
-    return millis >= 0
-      ? Effect.succeed(millis)
-      : invalidOption(option, `must be a duration such as "10 minutes", not ${formatValue(input)}`)
-  })
 
 /** Validates the format of a cursor. `Operation.list` does this for every list. */
 export const validateCursor = (cursor: unknown): Effect.Effect<void, InvalidOption> =>

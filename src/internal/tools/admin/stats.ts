@@ -17,6 +17,7 @@ import * as Table from "../../table/table.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption } from "./errors.ts"
+import * as Input from "./input.ts"
 import { readRegistry, type Registry } from "./liveness.ts"
 import { readManifest } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
@@ -125,7 +126,7 @@ const readDefinitionRow = Effect.fnUntraced(function*(
 export const stats = Effect.fnUntraced(function*(
   input?: { readonly cursor?: string | undefined }
 ): Effect.fn.Return<Stats, InvalidOption, Transaction> {
-  const options = yield* Pagination.validateOptions(input)
+  const options = yield* Input.decodeCall({ options: { cursor: Input.cursor } }, [input])
   const tx = yield* CurrentAttempt
   yield* Pagination.validateCursor(options.cursor)
   const [hosts, { cursor, items }] = yield* Effect.all([

@@ -13,6 +13,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import type { Page } from "../../encoding/page.ts"
 import { checkPath } from "../../tenant/path.ts"
 import { type InvalidOption, NameNotFound } from "./errors.ts"
+import * as Input from "./input.ts"
 import * as Pagination from "./pagination.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
@@ -110,19 +111,29 @@ const decodeCursor = (cursor = ""): Effect.Effect<ReadonlyArray<string>, Invalid
     return path?.every((name) => typeof name === "string") ? Effect.succeed(path) : Pagination.invalidCursor(cursor)
   })
 
+/** `streamTenants` validates `under`. */
+const SELECTION = {
+  under: Input.fromValidator<ReadonlyArray<string> | undefined>(
+    () => undefined,
+    undefined,
+    "Only tenants below this path"
+  ),
+  cursor: Input.cursor
+}
+
 export const listAllTenants = (
   input?: Omit<TenantListOptions, "limit">
 ): Stream.Stream<ReadonlyArray<string>, InvalidOption | NameNotFound | BackendError, Backend> =>
   Stream.unwrap(Effect.flatMap(
-    Pagination.validateOptions(input),
+    Input.decodeCall({ options: SELECTION }, [input]),
     ({ cursor, under }) => Effect.map(decodeCursor(cursor), (after) => streamTenants(under, after))
   ))
 
 export const listTenants = Effect.fnUntraced(function*(
   input?: TenantListOptions
 ): Effect.fn.Return<Page<ReadonlyArray<string>>, InvalidOption | NameNotFound | BackendError, Backend> {
-  const options = yield* Pagination.validateOptions(input)
-  const limit = yield* Pagination.validateLimit(options.limit, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE)
+  const fields = { ...SELECTION, limit: Input.limit(DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE) }
+  const { limit, ...options } = yield* Input.decodeCall({ options: fields }, [input])
   const paths = yield* Stream.runCollect(Stream.take(listAllTenants(options), limit + 1))
   const items = paths.slice(0, limit)
   if (paths.length <= limit) return { items, cursor: undefined }
