@@ -22,7 +22,6 @@ export const encode = (amount: number | bigint): Uint8Array => {
 }
 
 export const PLUS_ONE = encode(1)
-export const MINUS_ONE = encode(-1)
 
 /** Decodes a counter exactly. */
 export const decodeBigInt = (bytes: Uint8Array | undefined): bigint =>

@@ -1,45 +1,28 @@
 /**
- * The key layout of a tenant. The application's keys and the library's keys are in disjoint keyspaces (rule R6): every
- * key that the application writes begins with `USER`.
- *
- * ```
- * (the prefix itself)               format version (FoundationDB only)  backend/shared/formatMarker.ts
- * USER    <tuple>                   the application's keys
- * LIBRARY "p" ...                   tenant layers and their roles       processTables.ts
- * LIBRARY "copy"                    progress of an unfinished copy      tools/cli/copy.ts
- * LIBRARY "h" <layer>               heartbeat of a host                 server/host/membership.ts
- * LIBRARY "m"                       membership version                  server/host/membership.ts
- * LIBRARY "w" <bucket>              shared watch keys (FoundationDB)    keyWatcher.ts
- * LIBRARY "r" ...                   roll-ups of the activity            activityRows.ts
- * LIBRARY "v" ...                   values, caches and rate limits      persistence/layout.ts
- * LIBRARY "d" <name> ...            indexes of a definition's servers   server/storage/readyIndex.ts
- * LIBRARY "s" <name> (<tuid>) ...   servers                             server/storage/layout.ts
- * LIBRARY "e" <name> ...            event logs                          server/storage/eventLayout.ts
- * LIBRARY "j" <type> ...            jobs                                jobs/definition/layout.ts
- * LIBRARY "f" <workflow> ...        workflow executions                 workflows/layout.ts
- * LIBRARY "a" <name> ...            outboxes of durable actions         server/outbox/storage.ts
- * ```
+ * The keyspaces of a tenant. The application's keys and the library's keys are disjoint (rule R6): every key that the
+ * application writes begins with `USER`. `ARCHITECTURE.md` lists the library's tables. On FoundationDB, the tenant's
+ * prefix itself holds the format version (`backend/shared/formatMarker.ts`).
  */
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Key from "../table/key.ts"
 import * as Table from "../table/table.ts"
 import * as Value from "../table/value.ts"
+import { Process, Roles } from "./processTables.ts"
 
 const USER = Tuple.pack([0])
-const LIBRARY = Tuple.pack([1])
 
 /** Returns the prefix of the application's keys. */
 export const userPrefix = (tenant: Uint8Array): Uint8Array => Bytes.concat(tenant, USER)
 
 /** Returns the prefix of the library's keys. */
-export const libraryPrefix = (tenant: Uint8Array): Uint8Array => Bytes.concat(tenant, LIBRARY)
+export const libraryPrefix = (tenant: Uint8Array): Uint8Array => Table.Library.prefix(tenant, [])
 
 /** Returns the prefix of the per-process keys of all tenant layers. */
-export const processesPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["p"], libraryPrefix(tenant))
+export const processesPrefix = (tenant: Uint8Array): Uint8Array => Process.prefix(tenant, [])
 
 /** Returns the prefix of the process registry. It sorts after the keys of all tenant layers. */
-export const registryPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["p", "registry"], libraryPrefix(tenant))
+export const registryPrefix = (tenant: Uint8Array): Uint8Array => Roles.in(tenant, []).prefix
 
 export const CopyProgress = Table.make(Table.Library, "copy", {
   key: [],
