@@ -15,6 +15,7 @@ import { Admin, type Backend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
 import * as path from "node:path"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
+import { notifyExpiry } from "../../src/internal/server/lifecycle/expiry.ts"
 import * as Header from "../../src/internal/server/storage/header.ts"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import { SeededRandom } from "../../src/internal/simulation/random.ts"
@@ -303,6 +304,9 @@ const settle = (observed: Observations, offset: { aheadMillis: number }, sweeps:
       offset.aheadMillis += CLOCK_JUMP_MILLIS
       yield* Effect.scoped(send(observed, `last${sweep}`, 1))
       yield* wakeConsumers
+      // The sweeper of the alarms that deferred calls have set would notice the jump only at its next poll.
+      const tenant = yield* CurrentTenant
+      for (const name of ["Account", "Journal"]) notifyExpiry(tenant, name)
       yield* Effect.sleep(POLL_MILLIS)
       left = yield* findLeftovers
     }
