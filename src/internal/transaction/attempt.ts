@@ -6,7 +6,8 @@
  *
  * 1. The first failure is recorded in `failure`. From then on the attempt cannot commit, even if the body catches the
  *    error (rule R3): reads die, and the retry loop checks `failure` before anything else.
- * 2. A non-snapshot read adds a read conflict for exactly the keys that it read from the store.
+ * 2. A non-snapshot read adds a read conflict for exactly the keys that it read from the snapshot, also if
+ *    they came from the cache (`readCache.ts`).
  * 3. A versionstamped key or value cannot be read in the attempt that writes it (rule R4).
  * 4. `size` counts keys (with a fixed allowance for the tenant prefix), values and both ends of every conflict range
  *    (rule R5). The limit is checked on every write, so no store receives an oversized transaction.
@@ -37,6 +38,7 @@ import { allReads, evaluateEager, isResolved } from "../runtime/eager.ts"
 import { AttemptCommitRequest } from "./commitRequest.ts"
 import { rejection } from "./failures.ts"
 import { Overlay } from "./overlay.ts"
+import { type Read, ReadCache } from "./readCache.ts"
 
 /** Maximum number of user versions in one transaction. The user version of a versionstamp has two bytes. */
 const MAX_USER_VERSIONS = 65_535
@@ -149,9 +151,6 @@ export class Attempt {
   readonly #readKeys = new Map<string, Uint8Array>()
   #readRanges: Map<string, KeyRange> | undefined
   readonly watches: Array<WatchRequest> = []
-  #prefetched: Map<string, Uint8Array | undefined> | undefined
-  /** The prefetched ranges, by their first key. */
-  #prefetchedRows: Map<string, { readonly high: string; readonly rows: ReadonlyArray<KeyValue> }> | undefined
   #locals: Map<symbol, unknown> | undefined
   readonly #participants: Array<SavepointParticipant> = []
   /** Functions that restore each participant to the state in which it was registered. */
@@ -159,6 +158,7 @@ export class Attempt {
   #userVersion = 0
   #closed = false
   readonly driver: DriverTransaction
+  readonly reads: ReadCache
   readonly prefix: Uint8Array
   readonly attemptId: Uint8Array
   readonly attemptNumber: number
@@ -177,10 +177,13 @@ export class Attempt {
       readonly attemptNumber: number
       readonly timeMillis: number
       readonly history?: AttemptHistory | undefined
+      /** The cache of another attempt with the same driver transaction. */
+      readonly reads?: ReadCache | undefined
     }
   ) {
     this.history = options.history
     this.driver = driver
+    this.reads = options.reads ?? new ReadCache(driver, options.timeMillis)
     this.keyspace = options.keyspace
     this.prefix = options.keyspace.prefix
     this.epoch = options.keyspace.backend.timeline.epoch
@@ -202,6 +205,7 @@ export class Attempt {
   /** Ends the attempt. Later calls from fibers that outlive it fail with `Closed`. */
   close(): void {
     this.#closed = true
+    this.reads.close()
     this.driver.close()
     if (this.onEnd.length > 0) { for (const hook of this.onEnd.splice(0)) hook() }
   }
@@ -268,62 +272,25 @@ export class Attempt {
     if (entry === undefined && this.#overlay.isCleared(keyString)) return Effect.undefined
     if (!this.#checkKey(key)) return this.#die()
     if (!snapshot) this.#addReadKey(keyString, key)
-    const read = this.#prefetched?.has(keyString) ?
-      Effect.succeed(this.#prefetched.get(keyString))
-      : this.#trackRead(this.driver.get(key))
+    const read = this.#trackRead(this.reads.get(key, keyString))
     return entry === undefined ? read : Effect.mapEager(read, (value) => addBytes(value, entry.operand))
   }
 
   /** Reads a key from the snapshot, without a read conflict and regardless of this attempt's writes. */
   getCommitted(key: Uint8Array): Effect.Effect<Uint8Array | undefined> {
-    return this.isAborted() || !this.#checkKey(key) ? this.#die() : this.#trackRead(this.driver.get(key))
+    return this.isAborted() || !this.#checkKey(key) ? this.#die() : this.#trackRead(this.reads.get(key))
   }
 
   /**
-   * Reads several keys concurrently and caches them for later `get` calls, which saves round trips to a remote store.
-   * Does nothing on an in-process store. The read conflict on a key is added by the later `get`, not here.
+   * Reads keys and ranges concurrently, so that later reads find them in the cache and save round trips. Does nothing
+   * on an in-process store. The later reads add the read conflicts.
    */
-  prefetch(keys: () => ReadonlyArray<Uint8Array>): Effect.Effect<void> {
+  prefetch(reads: () => ReadonlyArray<Read>): Effect.Effect<void> {
     if (!this.keyspace.backend.isRemote) return Effect.void
     if (this.isAborted()) return this.#die()
-    const prefetched = this.#prefetched ??= new Map()
-    const missing = new Map<string, Uint8Array>()
-    for (const key of keys()) {
-      const keyString = Bytes.toLatin1(key)
-      if (!this.#checkKey(key)) return this.#die()
-      if (!prefetched.has(keyString)) missing.set(keyString, key)
-    }
-    if (missing.size === 0) return Effect.void
-    return Effect.asVoid(allReads(Array.from(
-      missing,
-      ([keyString, key]) =>
-        Effect.mapEager(this.#trackRead(this.driver.get(key)), (value) => prefetched.set(keyString, value))
-    )))
-  }
-
-  /** Like `prefetch`, for the first `limit` keys of a range. */
-  prefetchRange(range: () => KeyRange, limit: number): Effect.Effect<void> {
-    if (!this.keyspace.backend.isRemote) return Effect.void
-    if (this.isAborted()) return this.#die()
-    const prefetched = this.#prefetched ??= new Map()
-    const { begin, end } = range()
-    return Effect.mapEager(this.#trackRead(this.driver.getRange(begin, end, { limit, reverse: false })), (rows) => {
-      for (const { key, value } of rows) prefetched.set(Bytes.toLatin1(key), value)
-    })
-  }
-
-  /**
-   * Like `prefetch`, for a later `getRange` of exactly this range without a limit. It has no effect if the range has
-   * `maxRows` rows or more.
-   */
-  prefetchRows(range: KeyRange, maxRows: number): Effect.Effect<void> {
-    if (!this.keyspace.backend.isRemote) return Effect.void
-    if (this.isAborted()) return this.#die()
-    const read = this.#trackRead(this.driver.getRange(range.begin, range.end, { limit: maxRows, reverse: false }))
-    return Effect.mapEager(read, (rows) => {
-      const [low, high] = [Bytes.toLatin1(range.begin), Bytes.toLatin1(range.end)]
-      if (rows.length < maxRows) (this.#prefetchedRows ??= new Map()).set(low, { high, rows })
-    })
+    return Effect.asVoid(allReads(
+      reads().map((read) => "limit" in read ? this.#trackRead(this.reads.getRange(read)) : this.getCommitted(read))
+    ))
   }
 
   getRange(
@@ -346,10 +313,7 @@ export class Attempt {
       !this.#overlay.touches(low, high) &&
       !this.#unreadableRanges.some((range) => range.begin < high && low < range.end)
     ) {
-      const prefetched = limit === Infinity && !reverse ? this.#prefetchedRows?.get(low) : undefined
-      const read = prefetched?.high === high
-        ? Effect.succeed(prefetched.rows)
-        : this.#trackRead(this.driver.getRange(begin, end, { limit, reverse }))
+      const read = this.#trackRead(this.reads.getRange({ begin, end, limit, reverse }, low, high))
       return Effect.mapEager(read, (rows) => {
         if (!snapshot) this.#addRangeConflict(begin, end, rows, limit, reverse)
         return rows
@@ -462,7 +426,7 @@ export class Attempt {
 
   /** The version of the snapshot, which is the version of the newest commit visible to this attempt. */
   get readVersion(): Effect.Effect<bigint> {
-    return this.isAborted() ? this.#die() : this.#trackRead(this.driver.readVersion)
+    return this.isAborted() ? this.#die() : this.#trackRead(this.reads.version)
   }
 
   // --- internal ---
@@ -595,7 +559,7 @@ export class Attempt {
       const remaining = fetchLimit - rows.size
       const begin = Bytes.fromLatin1(part.begin)
       const end = Bytes.fromLatin1(part.end)
-      const storeRows = yield* this.#trackRead(this.driver.getRange(begin, end, { limit: remaining, reverse }))
+      const storeRows = yield* this.#trackRead(this.reads.getRange({ begin, end, limit: remaining, reverse }))
       if (!snapshot) this.#addRangeConflict(begin, end, storeRows, remaining, reverse)
       for (const row of storeRows) rows.set(Bytes.toLatin1(row.key), row.value)
       if (storeRows.length >= remaining) {
@@ -624,7 +588,7 @@ export class Attempt {
   #readableBound(low: string, high: string, reverse: boolean): Effect.Effect<string> {
     const overlapping = this.#unreadableRanges.filter(({ begin, end }) => begin < high && end > low)
     if (overlapping.length === 0) return Effect.succeed(reverse ? low : high)
-    return Effect.map(this.#trackRead(this.driver.readVersion), (version) => {
+    return Effect.map(this.#trackRead(this.reads.version), (version) => {
       let bound = reverse ? low : high
       for (const range of overlapping) {
         const begin = Bytes.fromLatin1(range.begin)

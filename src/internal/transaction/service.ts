@@ -39,6 +39,7 @@ export const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx:
   Effect.withFiber((fiber) => {
     const scheduler = tx.scheduler = new CountingScheduler(fiber.getRef(Scheduler.Scheduler))
     scheduler.root = fiber
+    tx.reads.context ??= fiber.context
     return Effect.setContext(
       body,
       Context.add(Context.add(fiber.context, CurrentAttempt, tx), Scheduler.Scheduler, scheduler)

@@ -58,10 +58,11 @@ export const callOriginOf = (marker: Uint8Array): Uint8Array => marker.subarray(
 
 /** Reads the first waiting markers of a server, so that a small batch can reply without a further round trip. */
 export const prefetchWaitingMarkers = (tx: Attempt, keys: ServerKeys, batchLimit: number): Effect.Effect<void> =>
-  tx.prefetchRange(
-    () => Tuple.range([], keys.waiting),
-    Math.min(MAX_PREFETCHED_MARKERS, MIN_PREFETCHED_MARKERS + batchLimit)
-  )
+  tx.prefetch(() => [{
+    ...Tuple.range([], keys.waiting),
+    limit: Math.min(MAX_PREFETCHED_MARKERS, MIN_PREFETCHED_MARKERS + batchLimit),
+    reverse: false
+  }])
 
 /** Marks a handled call as awaiting a deferred reply, if its caller is still waiting. */
 export const markDeferred = (tx: Attempt, keys: ServerKeys, caller: Caller): Effect.Effect<void> => {

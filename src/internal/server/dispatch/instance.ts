@@ -22,7 +22,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { allReads, suspendEager } from "../../runtime/eager.ts"
+import { suspendEager } from "../../runtime/eager.ts"
 import type { LinkedList } from "../../runtime/linkedList.ts"
 import { WaitGroup } from "../../runtime/waitGroup.ts"
 import { CHANGED_IN_PLACE } from "../../state/listDiff.ts"
@@ -270,9 +270,9 @@ const MAX_PREFETCHED_ROWS = 100
  */
 export const prefetchState = ({ cache, isCacheContended, keys }: ServerInstance, tx: Attempt): Effect.Effect<unknown> =>
   cache === undefined || isCacheContended
-    ? allReads([
-      tx.prefetchRows(Tuple.range([], keys.state), MAX_PREFETCHED_ROWS),
-      cache === undefined ? tx.prefetch(() => [Catalogs.prefixOf(keys.ref.indexes), loadFailureKey(keys)]) : Effect.void
+    ? tx.prefetch(() => [
+      { ...Tuple.range([], keys.state), limit: MAX_PREFETCHED_ROWS, reverse: false },
+      ...cache === undefined ? [Catalogs.prefixOf(keys.ref.indexes), loadFailureKey(keys)] : []
     ])
     : Effect.void
 
