@@ -168,6 +168,8 @@ export class Attempt {
   readonly epoch: number
   /** Absent if the attempt cannot be retried. */
   readonly history: AttemptHistory | undefined
+  /** The attempt that precedes this one in a shared commit (`sharedCommit.ts`). */
+  readonly earlier: Attempt | undefined
 
   constructor(
     driver: DriverTransaction,
@@ -179,9 +181,12 @@ export class Attempt {
       readonly history?: AttemptHistory | undefined
       /** The cache of another attempt with the same driver transaction. */
       readonly reads?: ReadCache | undefined
+      readonly earlier?: Attempt | undefined
     }
   ) {
     this.history = options.history
+    this.earlier = options.earlier
+    if (options.earlier !== undefined) this.#userVersion = options.earlier.#userVersion
     this.driver = driver
     this.reads = options.reads ?? new ReadCache(driver, options.timeMillis)
     this.keyspace = options.keyspace

@@ -8,8 +8,9 @@
  *    any of its lists conflicts with it. Readers do not conflict with each other.
  * 2. A transaction joins all of its lists at once, and waits only between two attempts. Waiting therefore cannot deadlock.
  * 3. A first attempt runs without waiting, and joins when it is about to commit. If it is not its turn, it has probably
- *    read a value that is about to change, so it conflicts without asking the store. An in-process store has no such
- *    values, because its commits are visible at once. There, an attempt needs its turn only after a conflict (invariant 5).
+ *    read a value that is about to change, so it is repeated without asking the store. So is one that began before the
+ *    latest commit of one of its objects. An in-process store has no such values, because its commits are visible at
+ *    once. There, an attempt needs its turn only after a conflict (invariant 5).
  * 4. A transaction keeps its position until its writes are visible. If the store rejects it, the cause is elsewhere, and it
  *    backs off with the delays of `contention.ts`. Later transactions wait behind it. Attempts that were in flight together
  *    count as one conflict, and overlapping delays use one random number, so the transactions of a process resume together.
@@ -18,16 +19,26 @@
  * 6. A transaction that keeps conflicting clears the backoff keys of its objects in a separate commit, which cannot
  *    conflict. Every writer of an object has a read conflict on that key, so the others conflict and back off in turn.
  * 7. A turn that lasts longer than `MAX_TURN_MILLIS` ends, so a transaction that waits for something else blocks no other.
+ * 8. A transaction that has waited shares its turn with those that wait for nothing else (`sharedCommit.ts`). They keep
+ *    their positions, and take no turn of their own until that commit ends. Each consecutive conflict halves their
+ *    maximum number, because the keys of one member may be the cause.
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import * as Bytes from "../encoding/bytes.ts"
 import { monotonicMillis } from "../runtime/clock.ts"
+import { isManualClock } from "../runtime/timeSlice.ts"
 import type { Attempt, ContendedObject, Keyspace } from "./attempt.ts"
 import { ATTEMPTS_PER_DELAY, Contention } from "./contention.ts"
+import { type Candidate, type Member, runSharedCommit } from "./sharedCommit.ts"
 
 const MAX_TURN_MILLIS = 1_000
+
+const MAX_MEMBERS = 256
+
+/** Number of lists that are kept without a user, because a busy object has none between two shared commits. */
+const MAX_IDLE_LISTS = 256
 
 /** Delays are longer than those of a batch, because each change of the committing process discards more work. */
 const DELAY_SCALE = 5
@@ -44,12 +55,15 @@ interface WaitList {
   /** The value of `admissions` at the latest conflict. */
   admissionsAtConflict: number
   resumeMillis: number
+  /** The wall-clock time at which the latest write became visible. */
+  writtenMillis: number
   /** Number of open reservations that have used the list. */
   users: number
 }
 
 const getShared = memoize((_services: Keyspace["services"]) => ({
   lists: new Map<string, WaitList>(),
+  idle: new Set<string>(),
   /** Number of attempts that were sent to the store. */
   admissions: 0,
   /** The random number of the current delays, and the time at which the last of them ends (invariant 4). */
@@ -57,7 +71,12 @@ const getShared = memoize((_services: Keyspace["services"]) => ({
   resumeMillis: -Infinity
 }))
 
-export class Reservation {
+/** Returns whether transactions of this process have recently taken turns on an object. */
+export const hasWaitList = ({ keyspace }: Attempt, id: string): boolean => getShared(keyspace.services).lists.has(id)
+
+export class Reservation implements Candidate {
+  latest: Attempt
+  mustRunAlone = false
   readonly #shared: ReturnType<typeof getShared>
   readonly #clock: Clock.Clock
   /** The objects of all attempts so far. */
@@ -69,65 +88,98 @@ export class Reservation {
   #admission: number | undefined
   #conflicts = 0
   #wake: (() => void) | undefined
+  #isCandidate = false
+  /** The driver of the next attempt, if that is part of a shared commit. */
+  #member: Member | undefined
 
-  constructor(keyspace: Keyspace, clock: Clock.Clock) {
-    this.#shared = getShared(keyspace.services)
+  constructor(tx: Attempt, clock: Clock.Clock) {
+    this.latest = tx
+    this.#shared = getShared(tx.keyspace.services)
     this.#clock = clock
   }
 
   /** Returns whether an attempt that writes may commit now (invariant 3). */
-  admit(tx: Attempt, objects: ReadonlyMap<string, ContendedObject>): boolean {
+  admit(tx: Attempt, objects: ReadonlyMap<string, ContendedObject>, isMember: boolean): boolean {
+    this.latest = tx
     let hasNewObjects = false
     for (const [id, object] of objects) {
       if (object.isWritten) tx.addReadConflict(Bytes.singleKeyRange(object.backoffKey))
       const known = this.#objects.get(id)
-      if (known !== undefined && (known.isWritten || !object.isWritten)) continue
+      // A member keeps its position, so it cannot join further lists (invariant 2).
+      if (isMember || known !== undefined && (known.isWritten || !object.isWritten)) continue
       hasNewObjects = true
       this.#objects.set(id, { ...object, list: known?.list ?? this.#openList(id) })
     }
     if (hasNewObjects) this.leave()
     this.#join()
-    const contended = [...this.#objects.values()].filter(({ list }) => list.conflicts > 0)
-    if (!this.#tryTurn() && (tx.keyspace.backend.isRemote || contended.length > 0)) return false
+    const all = [...this.#objects.values()]
+    const contended = all.filter(({ list }) => list.conflicts > 0)
+    const isEarly = hasNewObjects && (this.#delayMillis() > 0 || all.some(({ list }) => tx.timeMillis < list.writtenMillis))
+    if (!isMember && (isEarly || !this.#tryTurn()) && (tx.keyspace.backend.isRemote || contended.length > 0)) return false
     this.#admission = ++this.#shared.admissions
     if (contended.length > 0) tx.onCommit.push(() => contended.forEach(({ list }) => list.conflicts = 0))
+    const onVisible = () => {
+      for (const { isWritten, list } of all) if (isWritten) list.writtenMillis = this.#clock.currentTimeMillisUnsafe()
+      if (contended.length === 0) this.leave()
+    }
     // This hook must be the last, so that the next transaction finds the caches up to date.
-    else tx.beforeCommit.push(() => tx.onPreCommitted.push(() => this.leave()))
+    tx.beforeCommit.push(() => tx.onPreCommitted.push(onVisible))
     return true
   }
 
-  /** Records a conflict, and returns the delay that precedes `awaitTurn` (invariant 4). `random` is from 0 to 1. */
+  /** Records a conflict in the store, and returns the delay of the next turn (invariant 4). `random` is from 0 to 1. */
   recordConflict(attemptMillis: number, random: number): number {
-    this.#join()
     const [admission, shared, nowMillis] = [this.#admission, this.#shared, monotonicMillis(this.#clock)]
     if (admission === undefined) return 0
     this.#admission = undefined
     this.#conflicts++
-    // The backoff is not part of a turn (invariant 7).
-    this.#turnMillis = Infinity
     if (nowMillis >= shared.resumeMillis) shared.random = random
-    let resumeMillis = nowMillis
     for (const { list } of this.#objects.values()) {
-      if (admission > list.admissionsAtConflict) {
-        list.admissionsAtConflict = shared.admissions
-        list.resumeMillis = nowMillis +
-          list.contention.delayMillis(++list.conflicts, attemptMillis, nowMillis, shared.random)
-      }
-      resumeMillis = Math.max(resumeMillis, list.resumeMillis)
+      if (admission <= list.admissionsAtConflict) continue
+      list.admissionsAtConflict = shared.admissions
+      const delayMillis = list.contention.delayMillis(++list.conflicts, attemptMillis, nowMillis, shared.random)
+      // The other writers back off further only if the requests follow each other closely (invariant 6).
+      list.resumeMillis = nowMillis + delayMillis / (this.#conflicts > STARVATION_CONFLICTS ? DELAY_SCALE : 1)
+      shared.resumeMillis = Math.max(shared.resumeMillis, list.resumeMillis)
     }
-    shared.resumeMillis = Math.max(shared.resumeMillis, resumeMillis)
-    // The other writers back off further only if the requests follow each other closely (invariant 6).
-    return (resumeMillis - nowMillis) / (this.#conflicts > STARVATION_CONFLICTS ? DELAY_SCALE : 1)
+    return this.#delayMillis()
   }
 
-  /** Waits until the next attempt may start. `clearKeys` commits the request to back off (invariant 6). */
-  awaitTurn(clearKeys: (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<void>): Effect.Effect<void> {
-    return this.#conflicts > STARVATION_CONFLICTS
-      ? Effect.andThen(
-        this.#turn(),
-        () => clearKeys(Array.from(this.#objects.values(), ({ backoffKey }) => backoffKey))
-      )
-      : this.#turn()
+  /**
+   * Waits until the next attempt may start, and returns its driver if it is part of a shared commit. `clearKeys` commits
+   * the request to back off (invariant 6).
+   */
+  awaitTurn(clearKeys: (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<void>): Effect.Effect<Member | undefined> {
+    return Effect.gen({ self: this }, function*() {
+      for (this.#member = undefined;;) {
+        yield* this.#turn()
+        if (this.#member !== undefined) return this.#member
+        // The backoff is not part of a turn (invariant 7).
+        this.#turnMillis = Infinity
+        const delayMillis = this.#delayMillis()
+        yield* delayMillis === 0 ? Effect.yieldNow : Effect.sleep(delayMillis)
+        if (this.#conflicts > STARVATION_CONFLICTS) {
+          yield* clearKeys(Array.from(this.#objects.values(), ({ backoffKey }) => backoffKey))
+        }
+        const candidates = this.#findCandidates()
+        if (candidates.length === 1) return void this.#tryTurn()
+        for (const candidate of candidates) candidate.#isCandidate = true
+        yield* Effect.forkDetach(runSharedCommit(candidates, this.#clock))
+      }
+    })
+  }
+
+  start(member: Member): boolean {
+    if (this.#wake === undefined) return false
+    this.#member = member
+    this.#turnMillis = monotonicMillis(this.#clock)
+    this.#wake()
+    return true
+  }
+
+  release(): void {
+    this.#isCandidate = false
+    this.#wakeInTurn()
   }
 
   /** Gives up the position, and wakes the transactions whose turn it is then. */
@@ -143,12 +195,19 @@ export class Reservation {
         if (isWriter) break
       }
     }
-    for (const other of next) if (other.#wake !== undefined && other.#tryTurn()) other.#wake()
+    for (const other of next) other.#wakeInTurn()
   }
 
   close(): void {
+    const { idle, lists } = this.#shared
+    this.#member?.close()
     this.leave()
-    for (const [id, { list }] of this.#objects) if (--list.users === 0) this.#shared.lists.delete(id)
+    for (const [id, { list }] of this.#objects) if (--list.users === 0) idle.add(id)
+    for (const id of idle) {
+      if (idle.size <= MAX_IDLE_LISTS) break
+      idle.delete(id)
+      lists.delete(id)
+    }
   }
 
   #openList(id: string): WaitList {
@@ -158,9 +217,10 @@ export class Reservation {
       conflicts: 0,
       admissionsAtConflict: 0,
       resumeMillis: 0,
+      writtenMillis: 0,
       users: 0
     }
-    if (list.users++ === 0) this.#shared.lists.set(id, list)
+    if (list.users++ === 0 && !this.#shared.idle.delete(id)) this.#shared.lists.set(id, list)
     return list
   }
 
@@ -170,21 +230,48 @@ export class Reservation {
     for (const { isWritten, list } of this.#objects.values()) list.entries.set(this, isWritten)
   }
 
-  /** Returns the first transaction that must end its turn before this one's begins (invariant 1). */
-  #findBlocker(): Reservation | undefined {
+  #delayMillis(): number {
+    const resumeMillis = Math.max(...Array.from(this.#objects.values(), ({ list }) => list.resumeMillis))
+    return isManualClock(this.#clock) ? 0 : Math.max(0, resumeMillis - monotonicMillis(this.#clock))
+  }
+
+  /** Returns the first transaction, other than `members`, that must end its turn before this one's begins (invariant 1). */
+  #findBlocker(members?: ReadonlySet<Reservation>): Reservation | undefined {
     for (const { isWritten, list } of this.#objects.values()) {
       for (const [other, isWriter] of list.entries) {
         if (other === this) break
-        if (isWritten || isWriter) return other
+        if ((isWritten || isWriter) && members?.has(other) !== true) return other
       }
     }
     return undefined
   }
 
+  /** Returns this transaction and those that can share its turn, in the order of their lists (invariant 8). */
+  #findCandidates(): ReadonlyArray<Reservation> {
+    const conflicts = Math.max(...Array.from(this.#objects.values(), ({ list }) => list.conflicts))
+    const limit = this.mustRunAlone ? 1 : MAX_MEMBERS / 2 ** conflicts
+    const members = new Set<Reservation>([this])
+    for (const member of members) {
+      for (const { list } of member.#objects.values()) {
+        for (const other of list.entries.keys()) {
+          if (members.has(other)) continue
+          const isWaiting = other.#wake !== undefined && !other.#isCandidate && !other.mustRunAlone
+          if (members.size >= limit || !isWaiting || other.#findBlocker(members) !== undefined) break
+          members.add(other)
+        }
+      }
+    }
+    return [...members]
+  }
+
   #tryTurn(): boolean {
-    if (this.#findBlocker() !== undefined) return false
+    if (this.#isCandidate || this.#findBlocker() !== undefined) return false
     this.#turnMillis = monotonicMillis(this.#clock)
     return true
+  }
+
+  #wakeInTurn(): void {
+    if (this.#wake !== undefined && this.#tryTurn()) this.#wake()
   }
 
   #turn(): Effect.Effect<void> {
@@ -202,6 +289,8 @@ export class Reservation {
       return this.#turn()
     }
     return Effect.suspend(() => {
+      if (this.#member !== undefined) return Effect.void
+      this.#turnMillis = Infinity
       this.#join()
       return this.#tryTurn()
         ? Effect.void

@@ -12,7 +12,7 @@
  *    hooks run once, when the commit is durable. A read-only attempt also commits, so the data it read is durable when
  *    it succeeds. A hook that throws is reported as an internal error, and affects neither the other hooks nor the
  *    transaction.
- * 4. On stores where a commit result can be unknown, every attempt after the first reads the commit marker before it
+ * 4. On stores where a commit result can be unknown, every attempt after the first commit reads the commit marker before it
  *    runs the body (rule R1, `commitMarkers.ts`). If an earlier attempt was applied, its watches fire, because the
  *    driver has discarded them.
  * 5. The loop ends on success, on a non-retryable error, or when it has spent `RETRY_BUDGET_MILLIS`.
@@ -24,7 +24,8 @@
  *    (`../runtime/timeSlice.ts`), or if the stack is deep (`../runtime/stackDepth.ts`).
  * 7. After a change of the store, an attempt starts only when its tenant layer has recovered (`recovery.ts`).
  * 8. A transaction that writes and uses contended objects commits only in its turn (`reservation.ts`). Waiting for that
- *    turn does not spend the retry budget, unless the transaction itself backs off.
+ *    turn does not spend the retry budget, unless the transaction itself backs off. An attempt that is not in its turn,
+ *    or cannot share a commit (`sharedCommit.ts`), does not count towards `maxAttempts`.
  * 9. A `TestClock` does not move while attempts are in progress (`../runtime/testTime.ts`).
  */
 import * as Cause from "effect/Cause"
@@ -34,7 +35,7 @@ import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import { memoize } from "effect/Function"
 import { type DriverTransaction, TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
-import { BackendError, Conflict } from "../../BackendError.ts"
+import type { BackendError } from "../../BackendError.ts"
 import { equalsBytes } from "../../Tuple.ts"
 import { confirmReads } from "../backend/shared/confirmReads.ts"
 import * as Bytes from "../encoding/bytes.ts"
@@ -58,6 +59,7 @@ import { isStoreFailure } from "./failures.ts"
 import { dieIfInHandler } from "./handlerGuard.ts"
 import { Reservation } from "./reservation.ts"
 import { provideAttempt, type Transaction, withAttempt } from "./service.ts"
+import { type Member, NOT_IN_TURN } from "./sharedCommit.ts"
 import { completeWrite, type Restore } from "./storeWaits.ts"
 import { runTwiceAndCompare, StrictMode } from "./strictMode.ts"
 
@@ -170,6 +172,8 @@ export const transactIn = <A, E>(
       hasSpeculated: false,
       maySpeculate: true,
       reservation: undefined,
+      deferrals: 0,
+      member: undefined,
       retained: undefined
     }
     return Effect.onExitPrimitive(nextAttempt(state), () => void state.reservation?.close())
@@ -213,6 +217,10 @@ interface RetryState<A, E> extends AttemptHistory {
   hasSpeculated: boolean
   maySpeculate: boolean
   reservation: Reservation | undefined
+  /** Number of attempts that ended with `NOT_IN_TURN`. */
+  deferrals: number
+  /** The driver of the current attempt, if that is part of a shared commit. */
+  member: Member | undefined
 }
 
 const nextAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<A, E | BackendError> => {
@@ -232,10 +240,14 @@ const nextAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<A, E | Backen
 /** Starts the next attempt after a failure, or fails the transaction (invariant 5). */
 const retryOrFail = <A, E>(
   state: RetryState<A, E>,
-  { error, inCommit }: Extract<AttemptOutcome<A, E>, { readonly _tag: "Failed" }>
+  { error: failure, inCommit }: Extract<AttemptOutcome<A, E>, { readonly _tag: "Failed" }>
 ): Effect.Effect<A, E | BackendError> => {
-  const { clock, observer, marker, attempts, target } = state
-  const isSpeculationFailure = state.hasSpeculated && !error.isMaybeCommitted
+  const { clock, observer, marker, reservation, target } = state
+  const error = state.member?.isAccepted === false ? NOT_IN_TURN : failure
+  state.member = undefined
+  if (error === NOT_IN_TURN) state.deferrals++
+  const attempts = state.attempts - state.deferrals
+  const isSpeculationFailure = state.hasSpeculated && !error.isMaybeCommitted && error !== NOT_IN_TURN
   state.maySpeculate = state.hasSpeculated = false
   if (isSpeculationFailure) {
     state.attempts--
@@ -246,6 +258,9 @@ const retryOrFail = <A, E>(
     if (marker !== undefined) marker.hasUnknownCommit = true
   }
   state.spentMillis += Math.min(MAX_ATTEMPT_MILLIS, clock.currentTimeMillisUnsafe() - state.startedMillis)
+  if (reservation !== undefined && error.reason._tag === "Conflict" && error !== NOT_IN_TURN) {
+    state.spentMillis += reservation.recordConflict(attemptMillis(state), attemptRandom(state))
+  }
   const isExhausted = state.spentMillis > RETRY_BUDGET_MILLIS ||
     (state.unknownCommitError === undefined && attempts >= (observer.maxAttempts ?? Infinity))
   const retryable = error.isRetryable || (error.isMaybeCommitted && marker !== undefined && inCommit)
@@ -254,14 +269,12 @@ const retryOrFail = <A, E>(
     // the transaction fails with that attempt's unknown-commit error instead of the latest error.
     if (marker !== undefined && inCommit) marker.retire()
     if (state.unknownCommitError === undefined) return Effect.fail(error)
-    target.recovery?.recordUnknown(makeAttemptId(target.backend.processId, state.transactionNumber, attempts))
+    target.recovery?.recordUnknown(makeAttemptId(target.backend.processId, state.transactionNumber, state.attempts))
     return Effect.fail(state.unknownCommitError)
   }
   observer.onRetry?.(error, attempts)
-  if (state.reservation !== undefined && error.reason._tag === "Conflict") {
-    return Effect.flatMap(awaitTurn(state, state.reservation), () => nextAttempt(state))
-  }
-  state.reservation?.leave()
+  if (reservation !== undefined && error.reason._tag === "Conflict") return retryInTurn(state, reservation)
+  reservation?.leave()
   const waitMillis = observer.contention !== undefined && error.reason._tag === "Conflict" && !isManualClock(clock)
     ? contentionMillis(state, observer.contention)
     : backoffMillis(error, attempts)
@@ -291,11 +304,8 @@ const contentionMillis = <A, E>(state: RetryState<A, E>, contention: Contention)
     attemptRandom(state)
   )
 
-/** Waits for the transaction's next turn (invariant 8). */
-const awaitTurn = <A, E>(state: RetryState<A, E>, reservation: Reservation): Effect.Effect<void> => {
-  const backoff = reservation.recordConflict(attemptMillis(state), attemptRandom(state))
-  const delayMillis = isManualClock(state.clock) ? 0 : backoff
-  state.spentMillis += delayMillis
+/** Waits for the transaction's next turn, and starts the next attempt (invariant 8). */
+const retryInTurn = <A, E>(state: RetryState<A, E>, reservation: Reservation): Effect.Effect<A, E | BackendError> => {
   // Repeating this commit is harmless, so it needs no commit marker.
   const clearKeys = (keys: ReadonlyArray<Uint8Array>) =>
     Effect.ignore(transact(
@@ -303,15 +313,11 @@ const awaitTurn = <A, E>(state: RetryState<A, E>, reservation: Reservation): Eff
       withAttempt((tx) => Effect.sync(() => keys.forEach((key) => tx.clear(key)))),
       { maxAttempts: 1 }
     ))
-  return Effect.andThen(
-    delayMillis === 0 ? Effect.yieldNow : Effect.sleep(delayMillis),
-    () => reservation.awaitTurn(clearKeys)
-  )
+  return Effect.flatMap(reservation.awaitTurn(clearKeys), (member) => {
+    state.member = member
+    return nextAttempt(state)
+  })
 }
-
-const NOT_IN_TURN = new BackendError({
-  reason: new Conflict({ message: "another transaction of this process is changing the same server" })
-})
 
 /** Commits an attempt, or makes it conflict if it is not its turn (invariant 8). */
 const commitInTurn = <A, E>(tx: Attempt, value: A, state: RetryState<A, E>): Effect.Effect<AttemptOutcome<A, E>> => {
@@ -319,7 +325,7 @@ const commitInTurn = <A, E>(tx: Attempt, value: A, state: RetryState<A, E>): Eff
   if (objects === undefined || !tx.hasWrites || tx.failure !== undefined) {
     return commitAttempt(tx, value, state)
   }
-  if ((state.reservation ??= new Reservation(state.target, state.clock)).admit(tx, objects)) {
+  if ((state.reservation ??= new Reservation(tx, state.clock)).admit(tx, objects, state.member !== undefined)) {
     return commitAttempt(tx, value, state)
   }
   return Effect.succeed(failed(NOT_IN_TURN, false))
@@ -334,7 +340,7 @@ const runAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<AttemptOutcome
   Effect.uninterruptibleMask((restore) => {
     state.attempts++
     state.startedMillis = state.clock.currentTimeMillisUnsafe()
-    const beginResult = evaluateEager(state.target.backend.begin)
+    const beginResult = state.member === undefined ? evaluateEager(state.target.backend.begin) : Effect.succeed(state.member)
     return isResolved(beginResult) ?
       runWithDriver(beginResult.value, state, state.startedMillis, restore) :
       Effect.matchEffect(beginResult, {
@@ -354,6 +360,7 @@ const runWithDriver = <A, E>(
   // This check follows `begin`, which can itself detect a change.
   if (target.recovery?.isPending === true) {
     driver.close()
+    state.member = undefined
     return restore(runAfterRecovery(state, target.recovery))
   }
   const id = makeAttemptId(target.backend.processId, state.transactionNumber, attempts)
@@ -362,8 +369,10 @@ const runWithDriver = <A, E>(
     attemptId: id,
     attemptNumber: attempts,
     timeMillis,
-    history: state
+    history: state,
+    earlier: state.member?.earlier
   })
+  if (state.member !== undefined) state.member.tx = tx
   const testTime = observer.isPoll === true ? undefined : getTestTime(state.clock)
   if (testTime !== undefined) tx.onCommit.push(() => tx.hasWrites && testTime.recordWrite())
   if (observer.isUrgent === true) driver.markUrgent?.()
@@ -381,7 +390,7 @@ const runWithDriver = <A, E>(
     }
   )
   return Effect.onExitPrimitive(
-    marker === undefined || attempts === 1
+    marker === undefined || attempts === 1 || results.length === 0
       ? run
       : recoverOrRun(tx, marker, restore, run, observer, results),
     () => {

@@ -14,6 +14,7 @@ import { singleKeyRange } from "../../encoding/bytes.ts"
 import { detachFromTimer, withId, withoutExpiry } from "../../queue/envelope.ts"
 import { monotonicMillis } from "../../runtime/clock.ts"
 import { TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
+import { hasWaitList } from "../../transaction/reservation.ts"
 import { type HeaderChange, save, stop, stopKilled, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
 import { record } from "../dispatch/metrics.ts"
@@ -97,7 +98,7 @@ const toSaveFailure = (
 /** Makes a batch take turns with the transactions that call its server, or the servers that its handlers called. */
 const takeTurns = ({ server: { definition, keys }, tx }: Batch): void => {
   if (!definition.hasTransactionalCalls) return
-  if (tx.contendedObjects === undefined) tx.addReadConflict(singleKeyRange(keys.backoff))
+  if (tx.contendedObjects === undefined && !hasWaitList(tx, keys.prefixString)) tx.addReadConflict(singleKeyRange(keys.backoff))
   else tx.contendFor(keys.prefixString, keys.backoff, true)
 }
 

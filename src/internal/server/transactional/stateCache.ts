@@ -40,7 +40,10 @@ export class AttemptStates {
   readonly #undoLog: Array<readonly [id: string, previous: CachedState | undefined]> = []
   readonly #callCounts = new Map<string, number>()
 
+  readonly #earlier: AttemptStates | undefined
+
   private constructor(tx: Attempt) {
+    this.#earlier = tx.earlier?.getLocal(ATTEMPT_STATES)
     this.#shared = getSharedCache(tx.keyspace.services)
     tx.addSavepointParticipant(() => {
       const { length } = this.#undoLog
@@ -67,7 +70,7 @@ export class AttemptStates {
   }
 
   get(definition: Definition, { prefixString: id }: ServerKeys): CachedState | undefined {
-    const state = this.#states.get(id) ?? this.#shared.recent.get(id) ?? this.#shared.older.get(id)
+    const state = this.#written(id) ?? this.#shared.recent.get(id) ?? this.#shared.older.get(id)
     return state?.definition === definition ? state : undefined
   }
 
@@ -88,6 +91,11 @@ export class AttemptStates {
     const count = this.#callCounts.get(id) ?? 0
     this.#callCounts.set(id, count + 1)
     return count
+  }
+
+  /** Returns the latest state of this attempt, or of those that precede it in a shared commit. */
+  #written(id: string): CachedState | undefined {
+    return this.#states.get(id) ?? (this.#earlier && this.#earlier.#written(id))
   }
 
   #share(state: CachedState): void {
