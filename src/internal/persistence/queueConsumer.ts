@@ -41,7 +41,7 @@ import { WaitGroup } from "../runtime/waitGroup.ts"
 import { logWarning } from "../telemetry/logging.ts"
 import { addIdleCheck } from "../tenant/idleChecks.ts"
 import { withTenantScope } from "../tenant/lifetime.ts"
-import { isStoreFailure } from "../transaction/failures.ts"
+import { isConflict, isStoreFailure } from "../transaction/failures.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { awaitStoreDuringShutdown, completeWrite } from "../transaction/storeWaits.ts"
 
@@ -236,7 +236,7 @@ export class QueueConsumer {
     const commit = Effect.flatMap(settlement, (body) =>
       Effect.retry(transact(this.#runtime.tenant, body), {
         schedule: SETTLE_RETRY,
-        while: (error) => !this.#isClosed && isStoreFailure(error)
+        while: (error) => !this.#isClosed && (isStoreFailure(error) || isConflict(error))
       }))
     const logged = Effect.catch(commit, (error) =>
       logWarning(

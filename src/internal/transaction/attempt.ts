@@ -406,6 +406,13 @@ export class Attempt {
     this.#addSize(keySize(this, range.begin) + keySize(this, range.end))
   }
 
+  /** Drops all read conflicts but the one on `key`, for an attempt whose writes depend on no other read. */
+  keepReadConflict(key: Uint8Array): void {
+    this.#readRanges = undefined
+    this.#readKeys.clear()
+    this.#readKeys.set(Bytes.toLatin1(key), key)
+  }
+
   #addReadKey(keyString: string, key: Uint8Array): void {
     if (this.#readKeys.has(keyString)) return
     this.#readKeys.set(keyString, key)

@@ -62,6 +62,8 @@ export class CommitMarker {
   write(tx: Attempt): void {
     tx.addReadConflict(Bytes.singleKeyRange(this.key))
     tx.set(this.key, tx.attemptId)
+    // A retry reads the marker.
+    tx.reads.log.push(this.key)
   }
 
   /**

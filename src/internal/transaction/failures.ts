@@ -43,6 +43,9 @@ export const isStoreFailure = (error: unknown): boolean =>
   isBackendError(error) && !isCausedByTransaction(error) && error.reason._tag !== "Conflict" &&
   error.reason._tag !== "TransactionTooOld"
 
+/** Returns whether a value is the error of a transaction that gave up under contention, which is never a crash (rule G4). */
+export const isConflict = (error: unknown): boolean => isBackendError(error) && error.reason._tag === "Conflict"
+
 /** Returns whether waiting for the store cannot help. Such an error ends a stream that resumes after any other. */
 export const isPermanentFailure = (error: BackendError): boolean =>
   isCausedByTransaction(error) || ["Closed", "Corrupt", "FormatMismatch"].includes(error.reason._tag)

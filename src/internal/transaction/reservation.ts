@@ -151,6 +151,7 @@ export class Reservation implements Candidate {
    */
   awaitTurn(clearKeys: (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<void>): Effect.Effect<Member | undefined> {
     return Effect.gen({ self: this }, function*() {
+      const context = yield* Effect.context<never>()
       for (this.#member = undefined;;) {
         yield* this.#turn()
         if (this.#member !== undefined) return this.#member
@@ -164,7 +165,8 @@ export class Reservation implements Candidate {
         const candidates = this.#findCandidates()
         if (candidates.length === 1) return void this.#tryTurn()
         for (const candidate of candidates) candidate.#isCandidate = true
-        yield* Effect.forkDetach(runSharedCommit(candidates, this.#clock))
+        // The commit must start even if this fiber is interrupted, but only when it waits again.
+        Effect.runForkWith(context)(Effect.andThen(Effect.yieldNow, runSharedCommit(candidates, this.#clock)))
       }
     })
   }

@@ -188,10 +188,10 @@ class SharedCommit {
 
 /** Runs the next attempts of the candidates in one commit, and releases the candidates. */
 export const runSharedCommit = Effect.fnUntraced(function*(candidates: ReadonlyArray<Candidate>, clock: Clock.Clock) {
-  const { latest } = candidates[0]!
+  const { attemptId, keyspace } = candidates[0]!.latest
   let commit: SharedCommit | undefined
-  const exit = yield* Effect.exit(Effect.flatMap(latest.keyspace.backend.begin, (driver) => {
-    const shared = new Attempt(driver, { ...latest, timeMillis: clock.currentTimeMillisUnsafe() })
+  const exit = yield* Effect.exit(Effect.flatMap(keyspace.backend.begin, (driver) => {
+    const shared = new Attempt(driver, { keyspace, attemptId, attemptNumber: 1, timeMillis: clock.currentTimeMillisUnsafe() })
     const started = commit = new SharedCommit(shared)
     return shared.prefetch(() => candidates.flatMap(({ latest }) => latest.reads.log)).pipe(
       Effect.andThen(() => started.runMembers(candidates, clock)),

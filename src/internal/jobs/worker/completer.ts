@@ -3,7 +3,7 @@ import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { formatCause, formatThrown } from "../../diagnostics/formatError.ts"
-import { isStoreFailure } from "../../transaction/failures.ts"
+import { isConflict, isStoreFailure } from "../../transaction/failures.ts"
 import { JobTooLarge } from "../definition/errors.ts"
 import { encodeData, type JobScope, type JobTypeModel, retryDelay } from "../definition/model.ts"
 import { isLeasedWith, prefetchRows, tryLoad } from "../storage/indexes.ts"
@@ -41,7 +41,7 @@ export const toHandlerOutcome = (
   exit: Exit.Exit<unknown, unknown>
 ): HandlerOutcome => {
   if (Exit.isFailure(exit)) {
-    if (leased.interruptReason !== undefined) return { _tag: "Release" }
+    if (leased.interruptReason !== undefined || isConflict(Cause.squash(exit.cause))) return { _tag: "Release" }
     return { _tag: "Fail", failure: Cause.squash(exit.cause), message: formatCause(exit.cause) }
   }
   if (exit.value === undefined) return { _tag: "Finish", data: undefined }

@@ -6,7 +6,8 @@
  *    failed delivery attempt is recorded.
  * 2. A batch that exceeds a limit runs again with fewer messages, and only a message that fails as the first of its
  *    batch gets a failed delivery attempt. A host without `consumeK` treats every crash in that way. A batch that
- *    repeatedly conflicts is halved, because shorter batches conflict less.
+ *    repeatedly conflicts is halved, because shorter batches conflict less. If its transaction gives up, the next turn
+ *    continues, and nothing has failed (rule G4).
  */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
@@ -16,7 +17,7 @@ import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import { describeCause } from "../../queue/itemHeader.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { traced } from "../../telemetry/tracing.ts"
-import { exceedsStoreLimits, isCausedByTransaction, isStoreFailure } from "../../transaction/failures.ts"
+import { exceedsStoreLimits, isCausedByTransaction, isConflict, isStoreFailure } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { ImpureTransaction, StrictMode } from "../../transaction/strictMode.ts"
 import type { WatchLoop } from "../../transaction/watchLoop.ts"
@@ -114,7 +115,7 @@ const shortenBatchOrFail = (
   consumer: ConsumerState,
   error: TurnFailure | UnreadableState
 ): Effect.Effect<BatchResult, TurnFailure | UnreadableState> => {
-  const size = countsAgainstMessage(server, consumer, error) ? undefined : shorterBatchSize(consumer, error)
+  const size = isConflict(error) ? consumer.batchLimit : countsAgainstMessage(server, consumer, error) ? undefined : shorterBatchSize(consumer, error)
   if (size === undefined) return Effect.fail(error)
   consumer.batchLimit = size
   return Effect.succeed({ _tag: "Continue", deadLetter: undefined })

@@ -11,7 +11,7 @@ import { isInstanceOf, tryOr } from "../../diagnostics/formatValue.ts"
 import { getValidator, isTooDeep } from "../../encoding/codec.ts"
 import { UnstorableValue } from "../../encoding/codecError.ts"
 import { InvalidId, JobTooLarge } from "../../jobs/definition/errors.ts"
-import { isUnstorable } from "../../transaction/failures.ts"
+import { isConflict, isUnstorable } from "../../transaction/failures.ts"
 import { ReplyTooLarge } from "../client/replyCodec.ts"
 import { InvalidOption, InvalidTuid, Locked, PayloadTooLarge, QueueFull, TooManyTimers } from "../definition/errors.ts"
 import { IndexNotReady, InvalidIndexKeys, UniqueViolation } from "../definition/indexes.ts"
@@ -26,7 +26,8 @@ const PAUSING_ERRORS: ReadonlyArray<{ readonly matches: (error: unknown) => bool
   { matches: (error) => isInstanceOf(error, Locked) && error.operation === "callTx", blockedBy: "a locked server" },
   { matches: (error) => calleeStateErrors.has(error as object), blockedBy: "the unreadable state of another server" },
   { matches: (error) => isInstanceOf(error, IndexNotReady), blockedBy: "an index that is not ready" },
-  { matches: (error) => isInstanceOf(error, QueueFull), blockedBy: "a full queue" }
+  { matches: (error) => isInstanceOf(error, QueueFull), blockedBy: "a full queue" },
+  { matches: isConflict, blockedBy: "other transactions" }
 ]
 
 /** Returns whether an error is that of a valid state that cannot be stored, for example because of its size. */

@@ -155,7 +155,7 @@ export const make = (
   isClosing: false,
   cache: undefined,
   isCacheContended: false,
-  mayHaveLoadFailure: parts.definition.hosted,
+  mayHaveLoadFailure: parts.definition.hosted && parts.isCallee !== true,
   slowEncoding: undefined,
   nextExpiryMillis: Infinity,
   isConsumerIdle: false,

@@ -8,9 +8,10 @@ import type { AppliedMessage, Batch } from "./model.ts"
 
 /** Records a batch, after its state has been written. Also applies a change of the definition's `history`. */
 export const recordHistory = (batch: Batch): Effect.Effect<void> => {
-  const { applied, loaded, server: { definition: { history }, keys }, tx } = batch
+  const { applied, loaded, server: { definition: { history }, keys }, source, tx } = batch
   const isResized = (loaded.header.historyLength ?? 0) !== history
-  if (history === 0 && !isResized) return Effect.void
+  // A `callTx` that only reads leaves the change to a writer.
+  if (isResized ? source.kind === "transaction" && !tx.hasWrites : history === 0) return Effect.void
   const entries = applied.flatMap((message) => toEntry(batch, message) ?? [])
   return (isResized ? resizeAndAppend : appendHistory)(tx, keys, history, entries)
 }
@@ -30,6 +31,7 @@ const toEntry = ({ loaded, runner, source, tx }: Batch, message: AppliedMessage)
     outcome,
     attempts: isExpired ? input.attempt - 1 : input.attempt,
     payload: data,
+    isCallTx: source.kind === "transaction",
     mask: getMask(input.message.payload),
     ...traceToStore(tx, { traceId: trace?.traceId, durationMillis })
   }

@@ -8,6 +8,7 @@ import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import type { BatchSize } from "../../runtime/batchSize.ts"
 import { runInChildFiber, suspendUserEffect } from "../../telemetry/defects.ts"
 import { traced } from "../../telemetry/tracing.ts"
+import { isConflict } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { HandlerTimeout } from "../definition/errors.ts"
@@ -113,7 +114,8 @@ export const deliverInTransaction = (handler: Handler<Transaction>): Delivery =>
         // The handler has not run, so only the store can have failed.
         if (latest === undefined) return Effect.failCause(cause as Cause.Cause<BackendError>)
         const { batch, runner } = latest
-        if (batch.events.length > 1 && exceedsLimits(Cause.squash(cause))) {
+        const error = Cause.squash(cause)
+        if (isConflict(error) || batch.events.length > 1 && exceedsLimits(error)) {
           size.shrink(batch.events.length)
           return Effect.succeed(toOutcome(batch, false))
         }

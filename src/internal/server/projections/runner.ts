@@ -30,7 +30,7 @@ import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { counter, recordMetricSync, series } from "../../telemetry/metrics.ts"
 import { addIdleCheck } from "../../tenant/idleChecks.ts"
-import { isStoreFailure } from "../../transaction/failures.ts"
+import { isConflict, isStoreFailure } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
@@ -194,7 +194,7 @@ export class Runner {
       const message = formatError(cause)
       this.#record("failures", 1)
       yield* logWarning(`${cursor.label} failed to handle a batch`, cause)
-      const delayMillis = isStoreFailure(error) ? STORE_FAILURE_DELAY_MILLIS : yield* this.#nextDelay(batch, error)
+      const delayMillis = isStoreFailure(error) || isConflict(error) ? STORE_FAILURE_DELAY_MILLIS : yield* this.#nextDelay(batch, error)
       // The backoff is set first, because releasing the lease interrupts this fiber.
       this.#backoff = { position: batch.start, untilMillis: (yield* monotonicTimeMillis) + delayMillis }
       if (delayMillis === Infinity) {

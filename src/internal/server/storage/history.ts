@@ -9,6 +9,8 @@
  *    more before its own. It reads without a conflict. Transactions that commit concurrently, which requires that they
  *    leave the state and the queue unchanged, therefore share positions. Readers skip the surplus entries.
  * 3. An entry contains no redacted part of its payload, and has a bounded size.
+ * 4. A history makes no read-only transaction conflict with the writers of its callees. Such a transaction records no
+ *    `callTx`. If it records its own messages, it keeps only the read conflict of invariant 1.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -70,6 +72,7 @@ interface EntryFields {
 
 export interface NewEntry extends EntryFields {
   readonly mask: Mask
+  readonly isCallTx?: boolean
 }
 
 export interface StoredEntry extends EntryFields {
@@ -145,7 +148,14 @@ interface Append {
   readonly entries: ReadonlyArray<NewEntry>
 }
 
-const pendingAppends = commitBuffer<Append>((tx, appends) => {
+// The other buffers are written first, so that `hasWrites` includes them.
+const pendingAppends = commitBuffer<Append>((tx, appends) => void tx.beforeCommit.push(() => write(tx, appends)))
+
+const write = (tx: Attempt, all: ReadonlyArray<Append>): void => {
+  // After the writes of an earlier member of a shared commit, a snapshot is valid only if its reads do not conflict.
+  const isReadOnly = !tx.hasWrites && tx.contendedObjects !== undefined && tx.earlier === undefined
+  const appends = isReadOnly ? all.filter(({ entries }) => entries[0]!.isCallTx !== true) : all
+  if (isReadOnly && appends.length > 0) tx.keepReadConflict(appends[0]!.keys.header)
   const suffix = [Math.floor(tx.timeMillis), tx.attemptId.slice(0, TRANSACTION_ID_BYTES)] as const
   for (const group of Map.groupBy(appends, ({ keys }) => keys.prefixString).values()) {
     const { keys, length, position } = group.at(-1)!
@@ -160,7 +170,7 @@ const pendingAppends = commitBuffer<Append>((tx, appends) => {
     if (tx.driver.speculativeReads === undefined) continue
     tx.onPreCommitted.push(() => predictions.set(keys, { hits: 0, ...predictions.get(keys), next, epoch: tx.epoch }))
   }
-})
+}
 
 export const clearHistory = (tx: Attempt, keys: ServerKeys): void => History.of(keys).clear(tx, [])
 
