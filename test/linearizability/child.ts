@@ -1,6 +1,7 @@
 /** Child process of the linearizability test: `node child.ts <store> <root> host|client`. It executes requests. */
 import { Cause, Effect, FiberSet, Layer, Logger } from "effect"
 import { Tenant } from "effect-dgen"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { backendOf } from "../suites/host/shared.ts"
 import { prefixOf } from "./checker.ts"
 import * as Lists from "./lists.ts"
@@ -8,9 +9,18 @@ import { behaviour, HostedList, type Request, type Response, StartedList } from 
 
 const [, , store, root, role] = process.argv
 const servers = [...Array(Lists.SERVERS).keys()]
+const hosted = HostedList.behaviour(behaviour)
+
+/** The yield lets concurrent transactions overlap on SQLite too. */
+const callTx = Effect.fnUntraced(function*(server: number, value: number | undefined) {
+  const address = { tuid: [server] }
+  const reply = yield* value === undefined ? hosted.callTx("Read", address) : hosted.callTx("Append", value, address)
+  yield* Effect.yieldNow
+  return { ...reply, isShared: (yield* CurrentAttempt).earlier !== undefined }
+}, Tenant.transact)
 
 const startHost = Effect.gen(function*() {
-  const host = yield* Layer.build(HostedList.layerHost(HostedList.behaviour(behaviour)))
+  const host = yield* Layer.build(HostedList.layerHost(hosted))
   return [
     ...yield* Effect.forEach(
       servers.slice(0, Lists.STARTED_SERVERS),
@@ -28,13 +38,14 @@ const serve = Effect.gen(function*() {
   const clients = yield* Effect.forEach(servers, Lists.clientOf)
   const execute = Effect.fnUntraced(function*({ idempotencyKey, route, server, timeoutMillis, value }: Request) {
     if (route === "state") return { list: prefixOf((yield* clients[server]!.state) ?? []) }
+    if (route === "callTx") return yield* callTx(server, value)
     const options = { timeout: timeoutMillis, ...idempotencyKey === undefined ? {} : { idempotencyKey } }
     const { call } = (route === "client" ? clients : handles)[server]!
     const send = route === "priority" ? handles[server]!.priorityCall : call
     return yield* value === undefined ? send("Read", undefined, options) : send("Append", value, options)
   })
   const respond = (response: Response) => process.send!(response)
-  const run = yield* FiberSet.makeRuntime()
+  const run = yield* FiberSet.makeRuntime<Tenant.Tenant>()
   process.on("message", (request: Request) =>
     run(Effect.matchCause(execute(request), {
       onSuccess: (reply) => respond({ id: request.id, ...reply }),

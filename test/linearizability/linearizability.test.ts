@@ -1,6 +1,6 @@
 // @module-tag slow
 /**
- * Records calls, priority calls and state reads from real processes while hosts are killed and suspended, and checks
+ * Records calls, priority calls, transactions and state reads from real processes while hosts are killed and suspended, and checks
  * that the history of every server is linearizable. `SEED` repeats the random choices of a run, but not its timing.
  */
 import { assert, describe, it } from "@effect/vitest"
@@ -42,6 +42,7 @@ const KINDS: Record<string, (operation: Recorded) => boolean> = {
   "priority calls": ({ route }) => route === "priority",
   "calls handled by the caller's process": (operation) => operation.route === "handle" && isHandledLocally(operation),
   "calls handled by another process": (operation) => operation.route === "client" && !isHandledLocally(operation),
+  "transactions that follow another in a shared commit": ({ response }) => response !== undefined && "list" in response && response.isShared === true,
   "operations on started servers": ({ server }) => server < STARTED_SERVERS
 }
 const MIN_REPLIES_PER_KIND = 20

@@ -14,7 +14,7 @@ const success = Schema.Struct({
   list: Schema.Struct({ length: Schema.Int, last: Schema.NullOr(Schema.Int) }),
   handledBy: Schema.Int
 })
-const messages = { Append: DgenServer.call({ payload: Schema.Int, success }), Read: DgenServer.call({ success }) }
+const messages = { Append: DgenServer.call({ payload: Schema.Int, success, transactional: true }), Read: DgenServer.call({ success, transactional: true }) }
 
 export class HostedList extends DgenServer.Service<HostedList>()("HostedList", { hosted: true, state, messages }) {}
 export class StartedList extends DgenServer.Service<StartedList>()("StartedList", { state, messages }) {}
@@ -33,8 +33,8 @@ export const behaviour = {
 export const clientOf = (server: number) =>
   server < STARTED_SERVERS ? StartedList.client({ tuid: [server] }) : HostedList.client({ tuid: [server] })
 
-/** `client` and `state` use a plain client. `handle` and `priority` use a handle, so they need a host. */
-export type Route = "client" | "handle" | "priority" | "state"
+/** `client` and `state` use a plain client. `handle` and `priority` use a handle, so they need a host. `callTx` needs a hosted server. */
+export type Route = "client" | "handle" | "priority" | "state" | "callTx"
 
 export interface Request {
   readonly id: number
@@ -47,5 +47,5 @@ export interface Request {
 }
 
 export type Response =
-  | { readonly id: number; readonly list: Prefix; readonly handledBy?: number }
+  | { readonly id: number; readonly list: Prefix; readonly handledBy?: number; readonly isShared?: boolean }
   | { readonly id: number; readonly error: string }

@@ -9,7 +9,7 @@ import { fork } from "node:child_process"
 import { once } from "node:events"
 import * as path from "node:path"
 import type { Operation } from "./checker.ts"
-import { type Request, type Response, type Route, SERVERS } from "./lists.ts"
+import { type Request, type Response, type Route, SERVERS, STARTED_SERVERS } from "./lists.ts"
 
 /** How long a caller waits before it goes on to its next operation. A later response is still recorded. */
 const CALLER_WAIT = "300 millis"
@@ -101,9 +101,19 @@ const sendRandomOperation = Effect.fnUntraced(function*(history: History, childr
   }
 })
 
+/** Sends transactions that call the same server to one process at once, so that they can share a commit. */
+const sendTransactions = Effect.fnUntraced(function*(history: History, children: ReadonlyArray<Child>) {
+  const [child, server] = [yield* pick(children), yield* Random.nextIntBetween(STARTED_SERVERS, SERVERS - 1)]
+  const send = Effect.flatMap(chance(0.85), (isAppend) => {
+    const value = isAppend ? ++history.clock : undefined
+    return child.send({ server, value, route: "callTx", idempotencyKey: undefined, timeoutMillis: 0 })
+  })
+  yield* Effect.replicateEffect(send, 6, { concurrency: "unbounded" })
+})
+
 /** Sends operations one after another, forever. `children` can change meanwhile. */
 export const runCaller = (history: History, children: ReadonlyArray<Child>) =>
   Effect.forever(Effect.andThen(
-    sendRandomOperation(history, children),
+    Effect.flatMap(chance(0.05), (isBurst) => (isBurst ? sendTransactions : sendRandomOperation)(history, children)),
     Effect.flatMap(Random.next, (random) => Effect.sleep(random * MAX_PAUSE_MILLIS))
   ))

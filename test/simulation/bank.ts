@@ -92,11 +92,11 @@ const transfer = Effect.fnUntraced(function*(observed: Observations) {
   if ((yield* Random.next) < 0.1) yield* Effect.ignore(client.cast("Hold"))
 })
 
-/** Sends transfers from several fibers, and checks the sum of a snapshot after each. */
+/** Sends bursts of transfers, which can share commits, and checks the sum of a snapshot after each. */
 export const send = (observed: Observations, count: number) => {
   const step = Effect.gen(function*() {
     yield* Effect.sleep((yield* Random.next) * 500)
-    yield* transfer(observed)
+    yield* Effect.replicateEffect(transfer(observed), yield* Random.nextIntBetween(1, 5), { concurrency: "unbounded" })
     const exit = yield* Effect.exit(readBalances)
     if (Exit.hasDies(exit) || Exit.isSuccess(exit) && exit.value.reduce((a, b) => a + b) !== TOTAL) {
       observed.problems.push(`a snapshot of the balances is ${exit}`)
@@ -111,7 +111,7 @@ export const send = (observed: Observations, count: number) => {
 export const host = (observed: Observations) =>
   Effect.gen(function*() {
     yield* Layer.build(Layer.fresh(hostLayer))
-    yield* Effect.replicateEffect(transfer(observed), 3)
+    yield* Effect.replicateEffect(transfer(observed), 6, { concurrency: "unbounded" })
     return yield* Effect.never
   }).pipe(Effect.scoped, Effect.provide(tenant), Effect.retry(retryOnBackendError))
 

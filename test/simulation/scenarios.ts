@@ -366,7 +366,7 @@ const bank = (name: string, faults: Faults): Scenario =>
     program: Effect.fnUntraced(function*(world, observed) {
       yield* world.spawn("host one", Bank.host(observed), RESTART)
       yield* world.spawn("host two", Bank.host(observed), RESTART)
-      yield* awaitAll(world, { a: Bank.send(observed, 15), b: Bank.send(observed, 15) })
+      yield* awaitAll(world, { a: Bank.send(observed, 9), b: Bank.send(observed, 9) })
       return yield* Bank.settle(world, observed)
     })
   })

@@ -1,7 +1,7 @@
 /** Tests the history of handled messages (rule P6). */
 import { assert, describe } from "@effect/vitest"
-import { Clock, Effect, Redacted, Schema, Stream } from "effect"
-import { Admin, DgenServer, Tenant } from "effect-dgen"
+import { Clock, Effect, Layer, Redacted, Schema, Stream } from "effect"
+import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
 import { History } from "../../../src/internal/server/storage/history.ts"
 import {
@@ -16,6 +16,7 @@ import {
   until
 } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
+import { makeBank } from "../transactional/bank.ts"
 import { at, historyPage, shown, summary, till } from "./till.ts"
 
 const rows = Effect.flatMap(serverKeys(at.tuid, "Till"), (keys) => rowsUnder(History.prefixOf(keys)))
@@ -122,6 +123,46 @@ storeSuite((store, backend) =>
         yield* Effect.flip(Tenant.transact(Effect.andThen(addTx(4), addTx(-2))))
         assert.deepStrictEqual(yield* summary, ["Add 2 reply 1", "Add -1 error 1", "Add 3 reply 1"])
         assert.lengthOf(yield* rows, 3)
+      })
+    )
+
+    test(
+      "a transaction that only reads with callTx writes nothing, also after a deploy has changed the history's length",
+      Effect.gen(function*() {
+        yield* Tenant.transact(till(3).addTx(1))
+        const tenant = yield* interceptedTenant({ before: () => Effect.die("the transaction wrote") })
+        for (const { addTx } of [till(3), till(5), till(0)]) {
+          yield* inTenant(tenant)(Tenant.transact(Effect.all([addTx(0), Effect.flip(addTx(-1))])))
+        }
+        yield* Tenant.transact(Effect.all([till(3).addTx(0), Transaction.add(["n"], 1)]))
+        assert.deepStrictEqual(yield* summary, ["Add 1 reply 1", "Add 0 reply 1"])
+      })
+    )
+
+    test(
+      "the history of a call that only reads other servers does not make it conflict with their writers",
+      Effect.gen(function*() {
+        const { add } = makeBank()
+        class Report extends DgenServer.Service<Report>()("Report", {
+          hosted: true,
+          history: 5,
+          state: Schema.Int,
+          messages: { Open: DgenServer.call(), Sum: DgenServer.call({ success: Schema.Int }) }
+        }) {}
+        const report = Report.behaviour({
+          init: Effect.succeed(0),
+          handlers: {
+            Open: () => DgenServer.reply(undefined, 1),
+            Sum: (_, state) => Effect.map(Effect.orDie(add("a", 0)), (sum) => DgenServer.reply(sum, state))
+          }
+        })
+        const write = inTenant(yield* Effect.context<Tenant.Tenant>())(Effect.orDie(Tenant.transact(add("a", 1))))
+        const tenant = yield* interceptedTenant({ before: () => Effect.asVoid(write) })
+        yield* inTenant(tenant)(Layer.build(Report.layerHost(report)))
+        const client = yield* inTenant(tenant)(Report.client(at))
+        yield* client.call("Open")
+        assert.isAbove(yield* client.call("Sum"), 100)
+        assert.lengthOf((yield* Tenant.transact(Admin.servers.history("Report", at.tuid))).items, 2)
       })
     )
 
