@@ -5,15 +5,17 @@ import { Effect, Layer, Schema } from "effect"
 import { Admin, DgenServer, Jobs, PostgresBackend, Tenant } from "effect-dgen"
 import { Client } from "pg"
 import { afterAll } from "vitest"
+import { Account, at, balances, makeBank } from "../suites/transactional/bank.ts"
 import { freezeTime } from "../support/frozenTime.ts"
 import { COMMIT_QUERY, freshSchema, server } from "./support.ts"
 
-const sent = { reads: 0, commits: 0 }
+const sent = { all: 0, reads: 0, commits: 0 }
 
 const { query } = Client.prototype
 const counted = function(this: Client, ...args: ReadonlyArray<unknown>): unknown {
   const [first] = args
   const text = typeof first === "string" ? first : (first as { readonly text: string }).text
+  sent.all++
   if (text.includes(".read(")) sent.reads++
   if (COMMIT_QUERY.test(text)) sent.commits++
   return Reflect.apply(query, this, args)
@@ -58,6 +60,22 @@ const measureCalls = (count: number, concurrency: number) =>
 const expectedReplies = (count: number) => Array.from({ length: count }, (_, index) => index + 4)
 
 describe("round trips to PostgreSQL", () => {
+  it.live.each([1, 200])("calls to %d servers that all callTx one server take at most half a query each", (servers) =>
+    Effect.gen(function*() {
+      yield* freezeTime
+      const { add, host, scripts } = makeBank()
+      scripts.pay = add("common", 1)
+      yield* host()
+      const call = (index: number) =>
+        Effect.flatMap(Account.client(at(index % servers)), (it) => it.call("Run", "pay", { timeout: "60 seconds" }))
+      const run = Effect.forEach(Array(CALLS).keys(), call, { concurrency: 2 * CALLERS })
+      yield* run
+      sent.all = 0
+      yield* run
+      assert.isAtMost(sent.all / CALLS, 0.5)
+      assert.deepStrictEqual(yield* balances("common"), [100 + 2 * CALLS])
+    }).pipe(Effect.scoped, Effect.provide(tenant())))
+
   it.live("after a warm-up, each sequential call takes one round trip, which is its commit", () =>
     Effect.gen(function*() {
       const { replies, commits, reads } = yield* measureCalls(50, 1)
@@ -80,7 +98,7 @@ describe("round trips to PostgreSQL", () => {
         { tuid: ["Recorded"] }
       )
       for (const amount of expectedReplies(20)) yield* handle.call("Add", amount)
-      Object.assign(sent, { reads: 0, commits: 0 })
+      Object.assign(sent, { all: 0, reads: 0, commits: 0 })
       for (const amount of expectedReplies(50)) yield* handle.call("Add", amount)
       assert.strictEqual(sent.commits, 50)
       assert.isAtMost(sent.reads, 10)

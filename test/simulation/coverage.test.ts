@@ -5,8 +5,9 @@ import { afterEach, vi } from "vitest"
 import { TimeSlicer } from "../../src/internal/runtime/timeSlice.ts"
 import { SimulatedSpeculation } from "../../src/internal/simulation/speculativeReads.ts"
 import { Attempt } from "../../src/internal/transaction/attempt.ts"
+import { Member } from "../../src/internal/transaction/sharedCommit.ts"
 import * as Bursts from "./bursts.ts"
-import { bursts, rareFaults } from "./scenarios.ts"
+import { bursts, rareFaults, scenarios } from "./scenarios.ts"
 
 /** A test ends at the first seed that suffices. Any change of the library can change which seed that is. */
 const SEEDS = Array.from({ length: 40 }, (_, index) => index + 1)
@@ -44,6 +45,22 @@ const countPaths = () => {
   })
   return counts
 }
+
+it.live("the simulator runs shared commits that succeed, conflict and have an unknown result", () =>
+  Effect.gen(function*() {
+    const missing = new Set(["Success", "Conflict", "CommitUnknown"])
+    const { commit } = Member.prototype
+    vi.spyOn(Member.prototype, "commit").mockImplementation(function(this: Member, ...args) {
+      const record = (tag: string) => Effect.sync(() => this.earlier && this.isAccepted && missing.delete(tag))
+      return commit.apply(this, args).pipe(Effect.tap(record("Success")), Effect.tapError(({ reason }) => record(reason._tag)))
+    })
+    const bank = scenarios.find(({ name }) => name === "bank")!
+    for (const seed of SEEDS) {
+      assert.deepStrictEqual((yield* Effect.provide(bank.run(seed), Logger.layer([]))).problems, [], `seed ${seed}`)
+      if (missing.size === 0) return
+    }
+    assert.fail(`no shared commit ended with ${[...missing]}`)
+  }))
 
 for (const isHosted of [false, true]) {
   describe(`bursts on ${isHosted ? "hosted" : "started"} servers`, () => {
