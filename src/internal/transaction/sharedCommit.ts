@@ -127,7 +127,7 @@ class SharedCommit {
 
   hasStampIn(begin: Uint8Array, end: Uint8Array): boolean {
     const [low, high] = [Bytes.toLatin1(begin), Bytes.toLatin1(end)]
-    return this.#stampedPrefixes.values().some((prefix) => low <= prefix ? prefix < high : low.startsWith(prefix))
+    return [...this.#stampedPrefixes].some((prefix) => low <= prefix ? prefix < high : low.startsWith(prefix))
   }
 
   /** Adds the request of a member, unless it is refused (invariants 1 to 4). */

@@ -191,7 +191,8 @@ storeSuite((store, backend) =>
         const { addTx } = till(8)
         for (const amount of range(4)) yield* Tenant.transact(addTx(amount))
         let runs = 0
-        const read = Tenant.transact(Effect.suspend(() => (runs++, Effect.andThen(addTx(0), Effect.yieldNow))))
+        const body = Effect.all([addTx(0), Transaction.add(["reads"], 1), Effect.yieldNow])
+        const read = Tenant.transact(Effect.suspend(() => (runs++, body)))
         yield* Effect.all(range(6).map(() => read), { concurrency: "unbounded" })
         assert.strictEqual(runs, 6)
         const first = yield* historyPage({ limit: 5 })

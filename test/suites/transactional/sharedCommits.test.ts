@@ -198,13 +198,14 @@ storeSuite((name, backend) => {
       assert.strictEqual(new Set(values.map(({ value }) => value.join())).size, 2)
     })
 
-    gen("the watch of a waiting transaction fires for the write of the next one", function*() {
+    gen("a waiting transaction that watches a key sees the write of the next one, or is told of it", function*() {
       const process = yield* makeProcess
-      const [watch] = yield* process.results([
-        () => Effect.andThen(process.pay(0), Transaction.watch([1])),
+      const [watcher] = yield* process.results([
+        () => Effect.all([Transaction.get([1]), Transaction.watch([1]), process.pay(0)]),
         () => process.pay(1)
       ])
-      yield* (watch as Transaction.Watch).changed
+      const [value, watch] = watcher as [unknown, Transaction.Watch]
+      if (value === undefined) yield* watch.changed
     })
 
     gen("a slow member holds up neither the earlier nor the later ones, and commits once", function*() {
