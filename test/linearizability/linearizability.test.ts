@@ -42,7 +42,8 @@ const KINDS: Record<string, (operation: Recorded) => boolean> = {
   "priority calls": ({ route }) => route === "priority",
   "calls handled by the caller's process": (operation) => operation.route === "handle" && isHandledLocally(operation),
   "calls handled by another process": (operation) => operation.route === "client" && !isHandledLocally(operation),
-  "transactions that follow another in a shared commit": ({ response }) => response !== undefined && "list" in response && response.isShared === true,
+  "transactions that follow another in a shared commit": ({ response }) =>
+    response !== undefined && "list" in response && response.isShared === true,
   "operations on started servers": ({ server }) => server < STARTED_SERVERS
 }
 const MIN_REPLIES_PER_KIND = 20

@@ -14,7 +14,10 @@ const success = Schema.Struct({
   list: Schema.Struct({ length: Schema.Int, last: Schema.NullOr(Schema.Int) }),
   handledBy: Schema.Int
 })
-const messages = { Append: DgenServer.call({ payload: Schema.Int, success, transactional: true }), Read: DgenServer.call({ success, transactional: true }) }
+const messages = {
+  Append: DgenServer.call({ payload: Schema.Int, success, transactional: true }),
+  Read: DgenServer.call({ success, transactional: true })
+}
 
 export class HostedList extends DgenServer.Service<HostedList>()("HostedList", { hosted: true, state, messages }) {}
 export class StartedList extends DgenServer.Service<StartedList>()("StartedList", { state, messages }) {}

@@ -60,21 +60,24 @@ const measureCalls = (count: number, concurrency: number) =>
 const expectedReplies = (count: number) => Array.from({ length: count }, (_, index) => index + 4)
 
 describe("round trips to PostgreSQL", () => {
-  it.live.each([1, 200])("calls to %d servers that all callTx one server take at most half a query each", (servers) =>
-    Effect.gen(function*() {
-      yield* freezeTime
-      const { add, host, scripts } = makeBank()
-      scripts.pay = add("common", 1)
-      yield* host()
-      const call = (index: number) =>
-        Effect.flatMap(Account.client(at(index % servers)), (it) => it.call("Run", "pay", { timeout: "60 seconds" }))
-      const run = Effect.forEach(Array(CALLS).keys(), call, { concurrency: 2 * CALLERS })
-      yield* run
-      sent.all = 0
-      yield* run
-      assert.isAtMost(sent.all / CALLS, 0.5)
-      assert.deepStrictEqual(yield* balances("common"), [100 + 2 * CALLS])
-    }).pipe(Effect.scoped, Effect.provide(tenant())))
+  it.live.each([1, 200])(
+    "calls to %d servers that all callTx one server take at most half a query each",
+    (servers) =>
+      Effect.gen(function*() {
+        yield* freezeTime
+        const { add, host, scripts } = makeBank()
+        scripts.pay = add("common", 1)
+        yield* host()
+        const call = (index: number) =>
+          Effect.flatMap(Account.client(at(index % servers)), (it) => it.call("Run", "pay", { timeout: "60 seconds" }))
+        const run = Effect.forEach(Array(CALLS).keys(), call, { concurrency: 2 * CALLERS })
+        yield* run
+        sent.all = 0
+        yield* run
+        assert.isAtMost(sent.all / CALLS, 0.5)
+        assert.deepStrictEqual(yield* balances("common"), [100 + 2 * CALLS])
+      }).pipe(Effect.scoped, Effect.provide(tenant()))
+  )
 
   it.live("after a warm-up, each sequential call takes one round trip, which is its commit", () =>
     Effect.gen(function*() {

@@ -52,7 +52,10 @@ it.live("the simulator runs shared commits that succeed, conflict and have an un
     const { commit } = Member.prototype
     vi.spyOn(Member.prototype, "commit").mockImplementation(function(this: Member, ...args) {
       const record = (tag: string) => Effect.sync(() => this.earlier && this.isAccepted && missing.delete(tag))
-      return commit.apply(this, args).pipe(Effect.tap(record("Success")), Effect.tapError(({ reason }) => record(reason._tag)))
+      return commit.apply(this, args).pipe(
+        Effect.tap(record("Success")),
+        Effect.tapError(({ reason }) => record(reason._tag))
+      )
     })
     const bank = scenarios.find(({ name }) => name === "bank")!
     for (const seed of SEEDS) {

@@ -114,8 +114,11 @@ export class Reservation implements Candidate {
     this.#join()
     const all = [...this.#objects.values()]
     const contended = all.filter(({ list }) => list.conflicts > 0)
-    const isEarly = hasNewObjects && (this.#delayMillis() > 0 || all.some(({ list }) => tx.timeMillis < list.writtenMillis))
-    if (!isMember && (isEarly || !this.#tryTurn()) && (tx.keyspace.backend.isRemote || contended.length > 0)) return false
+    const isEarly = hasNewObjects &&
+      (this.#delayMillis() > 0 || all.some(({ list }) => tx.timeMillis < list.writtenMillis))
+    if (!isMember && (isEarly || !this.#tryTurn()) && (tx.keyspace.backend.isRemote || contended.length > 0)) {
+      return false
+    }
     this.#admission = ++this.#shared.admissions
     if (contended.length > 0) tx.onCommit.push(() => contended.forEach(({ list }) => list.conflicts = 0))
     const onVisible = () => {

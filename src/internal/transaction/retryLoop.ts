@@ -340,7 +340,9 @@ const runAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<AttemptOutcome
   Effect.uninterruptibleMask((restore) => {
     state.attempts++
     state.startedMillis = state.clock.currentTimeMillisUnsafe()
-    const beginResult = state.member === undefined ? evaluateEager(state.target.backend.begin) : Effect.succeed(state.member)
+    const beginResult = state.member === undefined
+      ? evaluateEager(state.target.backend.begin)
+      : Effect.succeed(state.member)
     return isResolved(beginResult) ?
       runWithDriver(beginResult.value, state, state.startedMillis, restore) :
       Effect.matchEffect(beginResult, {

@@ -1,7 +1,7 @@
 /** Tests transactions that wait for the same server and share a commit (rule G4). */
 import { assert, describe } from "@effect/vitest"
 import { Context, Effect, Exit, Fiber, Latch, Layer, Schema, Stream } from "effect"
-import { Admin, Backend, BackendError, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
+import { Admin, Backend, type BackendError, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
 import { untilTrue } from "../../support/until.ts"
 import { captureLogs, conflict, inTenant, interceptedTenant, makeTests, until } from "../server/support.ts"
@@ -193,7 +193,9 @@ storeSuite((name, backend) => {
       const set = (key: number) => () =>
         Effect.andThen(process.pay(key), Transaction.setVersionstampedValue(["value", key], [stamp]))
       yield* process.results([append(0), append(1), append(2), set(3), set(4)])
-      const [log, values] = yield* transact(Effect.all([Transaction.getRange(["log"]), Transaction.getRange(["value"])]))
+      const [log, values] = yield* transact(
+        Effect.all([Transaction.getRange(["log"]), Transaction.getRange(["value"])])
+      )
       assert.deepStrictEqual(log.map(({ value }) => value[0]), [0, 1, 2])
       assert.strictEqual(new Set(values.map(({ value }) => value.join())).size, 2)
     })
@@ -270,7 +272,9 @@ storeSuite((name, backend) => {
       scripts.pay = Effect.tap(add("hot", 1), Effect.sync(() => runs++))
       yield* inTenant(tenant)(host())
       const call = (key: number) =>
-        inTenant(tenant)(Effect.flatMap(Account.client(at(key)), (it) => it.call("Run", "pay", { timeout: "1 minute" })))
+        inTenant(tenant)(
+          Effect.flatMap(Account.client(at(key)), (it) => it.call("Run", "pay", { timeout: "1 minute" }))
+        )
       gate.closeUnsafe()
       const calls = yield* Effect.forkChild(Effect.forEach(range(21), call, { concurrency: "unbounded" }))
       yield* untilTrue(() => runs === 21)

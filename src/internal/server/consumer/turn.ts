@@ -115,7 +115,11 @@ const shortenBatchOrFail = (
   consumer: ConsumerState,
   error: TurnFailure | UnreadableState
 ): Effect.Effect<BatchResult, TurnFailure | UnreadableState> => {
-  const size = isConflict(error) ? consumer.batchLimit : countsAgainstMessage(server, consumer, error) ? undefined : shorterBatchSize(consumer, error)
+  const size = isConflict(error)
+    ? consumer.batchLimit
+    : countsAgainstMessage(server, consumer, error)
+    ? undefined
+    : shorterBatchSize(consumer, error)
   if (size === undefined) return Effect.fail(error)
   consumer.batchLimit = size
   return Effect.succeed({ _tag: "Continue", deadLetter: undefined })

@@ -194,7 +194,9 @@ export class Runner {
       const message = formatError(cause)
       this.#record("failures", 1)
       yield* logWarning(`${cursor.label} failed to handle a batch`, cause)
-      const delayMillis = isStoreFailure(error) || isConflict(error) ? STORE_FAILURE_DELAY_MILLIS : yield* this.#nextDelay(batch, error)
+      const delayMillis = isStoreFailure(error) || isConflict(error)
+        ? STORE_FAILURE_DELAY_MILLIS
+        : yield* this.#nextDelay(batch, error)
       // The backoff is set first, because releasing the lease interrupts this fiber.
       this.#backoff = { position: batch.start, untilMillis: (yield* monotonicTimeMillis) + delayMillis }
       if (delayMillis === Infinity) {
