@@ -24,8 +24,9 @@
  *    (`../runtime/timeSlice.ts`), or if the stack is deep (`../runtime/stackDepth.ts`).
  * 7. After a change of the store, an attempt starts only when its tenant layer has recovered (`recovery.ts`).
  * 8. A transaction that writes and uses contended objects commits only in its turn (`reservation.ts`). Waiting for that
- *    turn does not spend the retry budget, unless the transaction itself backs off. An attempt that is not in its turn,
- *    or cannot share a commit (`sharedCommit.ts`), does not count towards `maxAttempts`.
+ *    turn does not spend the retry budget, unless the transaction itself backs off. An attempt is deferred if it is not
+ *    in its turn, or if its shared commit (`sharedCommit.ts`) refuses it or conflicts. Its own keys may not be the cause, so
+ *    it counts neither for `maxAttempts` nor for `onRetry`.
  * 9. A `TestClock` does not move while attempts are in progress (`../runtime/testTime.ts`).
  */
 import * as Cause from "effect/Cause"
@@ -217,7 +218,7 @@ interface RetryState<A, E> extends AttemptHistory {
   hasSpeculated: boolean
   maySpeculate: boolean
   reservation: Reservation | undefined
-  /** Number of attempts that ended with `NOT_IN_TURN`. */
+  /** Number of deferred attempts (invariant 8). */
   deferrals: number
   /** The driver of the current attempt, if that is part of a shared commit. */
   member: Member | undefined
@@ -244,10 +245,11 @@ const retryOrFail = <A, E>(
 ): Effect.Effect<A, E | BackendError> => {
   const { clock, observer, marker, reservation, target } = state
   const error = state.member?.isAccepted === false ? NOT_IN_TURN : failure
+  const isDeferred = error === NOT_IN_TURN || state.member !== undefined && error.reason._tag === "Conflict"
   state.member = undefined
-  if (error === NOT_IN_TURN) state.deferrals++
+  if (isDeferred) state.deferrals++
   const attempts = state.attempts - state.deferrals
-  const isSpeculationFailure = state.hasSpeculated && !error.isMaybeCommitted && error !== NOT_IN_TURN
+  const isSpeculationFailure = state.hasSpeculated && !error.isMaybeCommitted && !isDeferred
   state.maySpeculate = state.hasSpeculated = false
   if (isSpeculationFailure) {
     state.attempts--
@@ -272,7 +274,7 @@ const retryOrFail = <A, E>(
     target.recovery?.recordUnknown(makeAttemptId(target.backend.processId, state.transactionNumber, state.attempts))
     return Effect.fail(state.unknownCommitError)
   }
-  observer.onRetry?.(error, attempts)
+  if (!isDeferred) observer.onRetry?.(error, attempts)
   if (reservation !== undefined && error.reason._tag === "Conflict") return retryInTurn(state, reservation)
   reservation?.leave()
   const waitMillis = observer.contention !== undefined && error.reason._tag === "Conflict" && !isManualClock(clock)

@@ -22,7 +22,8 @@ export const tryClearReadyMarker = (
   consumer: ConsumerState,
   last: Queue.Item | undefined
 ): Effect.Effect<boolean> => {
-  if (!server.isHosted || !consumer.mayClearMarker) return Effect.succeed(false)
+  // A retry leaves the marker, so that a busy producer cannot starve the batch or its shared commit.
+  if (!server.isHosted || !consumer.mayClearMarker || tx.attemptNumber > 1) return Effect.succeed(false)
   const { keys } = server
   const clear = (): boolean => {
     if (!clearReady(tx, keys.ref)) return false

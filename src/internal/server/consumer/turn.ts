@@ -99,9 +99,6 @@ const resetAttempt = (consumer: ConsumerState): void => {
 /** Makes the next transaction attempt of a batch less likely to fail (invariant 2). */
 const prepareRetry = (server: ServerInstance, consumer: ConsumerState, error: BackendError, attempts: number): void => {
   const { _tag } = error.reason
-  // Clearing the ready marker conflicts with concurrent enqueues. Skip it on the retry, so that a busy producer cannot
-  // starve the batch.
-  if (_tag === "Conflict") consumer.mayClearMarker = false
   if (_tag === "TransactionTooOld" || _tag === "Conflict" && attempts > MAX_CONFLICTS) {
     consumer.batchLimit = Math.max(1, Math.floor(consumer.startedCount / 2))
   }
