@@ -10,6 +10,7 @@
  * @since 0.1.0
  */
 import * as Schema from "effect/Schema"
+import { tryOr } from "./internal/diagnostics/formatValue.ts"
 
 const TypeId = "~effect-dgen/BackendError"
 
@@ -428,4 +429,4 @@ export class BackendError extends Schema.TaggedError<BackendError>("effect-dgen/
  * @category guards
  */
 export const isBackendError = (u: unknown): u is BackendError =>
-  typeof u === "object" && u !== null && (u as any)[TypeId] === TypeId
+  typeof u === "object" && u !== null && tryOr(() => (u as any)[TypeId] === TypeId, false)

@@ -130,10 +130,15 @@ storeSuite((store, backend) =>
       "a transaction that only reads with callTx writes nothing, also after a deploy has changed the history's length",
       Effect.gen(function*() {
         yield* Tenant.transact(till(3).addTx(1))
-        const tenant = yield* interceptedTenant({ before: () => Effect.die("the transaction wrote") })
+        let commits = 0
+        const tenant = yield* interceptedTenant({ before: () => Effect.sync(() => void commits++) })
+        // The first transaction of a tenant layer may create a commit marker.
+        yield* inTenant(tenant)(Tenant.transact(Effect.void))
+        commits = 0
         for (const { addTx } of [till(3), till(5), till(0)]) {
           yield* inTenant(tenant)(Tenant.transact(Effect.all([addTx(0), Effect.flip(addTx(-1))])))
         }
+        assert.strictEqual(commits, 0)
         yield* Tenant.transact(Effect.all([till(3).addTx(0), Transaction.add(["n"], 1)]))
         assert.deepStrictEqual(yield* summary, ["Add 1 reply 1", "Add 0 reply 1"])
       })
