@@ -1,9 +1,10 @@
 /**
  * A durable engine for Effect's workflows (`effect/workflow`). Define workflows, activities, clocks and deferreds with
  * Effect's own API, and provide `DgenWorkflow.layer`. Executions are stored in the tenant and survive crashes and
- * deployments. One process runs an execution at a time, and a suspended execution costs only its storage.
+ * deployments. One process runs an execution at a time, and a suspended execution needs only its storage.
  *
- * A workflow's function is replayed from its start after each suspension or crash, so its side effects belong in
+ * A workflow's function sees its events in one recorded order, so `Effect.all`, `race`, `timeout`, `sleep` and forks are
+ * durable. It can be replayed from its start after any suspension or crash, so its side effects belong in
  * activities. An ordinary activity runs at least once and must be idempotent. An `activityTx` takes effect exactly once.
  * `startTx` and `completeTx` start or signal a workflow in the commit of a handler or of any other transaction.
  *
@@ -50,10 +51,20 @@ export interface LayerOptions {
    */
   readonly retention?: Duration.Input | undefined
   /**
-   * Maximum number of executions of each workflow that this process runs at a time. Executions that are suspended, or
-   * that wait for a child or a `DurableClock`, do not count. Defaults to 200.
+   * Maximum number of executions of each workflow that this process runs at a time. Executions that are suspended do
+   * not count. Defaults to 200.
    */
   readonly concurrency?: number | undefined
+  /**
+   * Maximum number of suspended runs, of all workflows, that this process keeps in memory. If it is the next to run such an
+   * execution, it continues the run without a replay. With 0, every wake-up replays. Defaults to 1,000.
+   */
+  readonly maxCachedRuns?: number | undefined
+  /**
+   * Number of runs that an execution may lose to expired leases since its last completed activity. It is then stopped until
+   * it is resumed, so that an activity that crashes its process does not crash every worker. Defaults to 5.
+   */
+  readonly maxLostRuns?: number | undefined
   /** The time without a heartbeat after which another process takes over an execution. Defaults to 30 seconds. */
   readonly leaseTimeout?: Duration.Input | undefined
   /** Time that activities in progress have to end during a shutdown. Defaults to 2 seconds. */
@@ -66,6 +77,8 @@ const RULES = {
     Duration.toMillis("7 days")
   ),
   concurrency: Options.optional(Options.integer(1, 5_000), 200),
+  maxCachedRuns: Options.optional(Options.integer(0, 1_000_000), 1_000),
+  maxLostRuns: Options.optional(Options.limit, 5),
   leaseTimeoutMillis: ATTEMPT_RULES.leaseTimeoutMillis,
   shutdownGraceMillis: Options.optional(Options.duration, 2_000)
 }
@@ -73,7 +86,7 @@ const RULES = {
 /**
  * Provides Effect's `WorkflowEngine` on the current tenant. The process runs the workflows whose `toLayer` it builds. It
  * can start, await, signal and interrupt any other workflow of the tenant. Failures of the store are retried. An invalid
- * option is a defect.
+ * option is a defect, and so is a second workflow or function with a name that is already registered.
  *
  * **Example** (Running a workflow)
  *

@@ -1,71 +1,42 @@
-/**
- * Runs activities, and records each attempt's exit as a step (rule W4). A step is durable before the workflow sees it,
- * and the workflow always sees the stored form, so the first run and a replay behave alike.
- */
+/** Runs activities and the offers to queues as calls of a run (`calls.ts`), and records their exits (rule W4). */
 import * as Cause from "effect/Cause"
-import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import { PersistedQueueError, PersistedQueueFactory } from "effect/persistence/PersistedQueue"
 import * as Schema from "effect/Schema"
 import * as Activity from "effect/workflow/Activity"
 import * as Workflow from "effect/workflow/Workflow"
 import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
+import { StateError } from "../../StateCodec.ts"
 import { hasSecret } from "../encoding/redaction.ts"
 import { findPause } from "../server/dispatch/backpressure.ts"
 import { logWarning } from "../telemetry/logging.ts"
 import type { Transaction } from "../transaction/service.ts"
-import { type Entry, expectNoEntry, formatAddress, keyOf, type Path, readEntryAt, writeEntry } from "./layout.ts"
-import { recordMetric } from "./metrics.ts"
-import { addressOf, backOff, findRun, type Instance, type Run } from "./run.ts"
+import { type Frame, withFrame } from "./calls.ts"
+import { isSilent } from "./functionContext.ts"
+import { DURABLE_QUEUE_PREFIX, formatAddress, SLEEP_PREFIX, toEventKey } from "./layout.ts"
+import { backoffMillis } from "./lease.ts"
 import * as Values from "./values.ts"
+import { makeInstance, releaseInstance } from "./workflowFunction.ts"
 
-/** Effect runs a short `DurableClock.sleep` as an activity whose name has this prefix. */
-const SLEEP_PREFIX = "DurableClock/"
+/** Decodes a stored exit. One that no longer decodes stops a run (rule W13), and is a defect of any other caller. */
+export const decodeStored = (
+  subject: Values.Subject,
+  schemas: Values.ExitSchemas,
+  json: unknown
+): Effect.Effect<Values.AnyExit> =>
+  Effect.catch(
+    Values.decodeExit(subject, schemas, json),
+    (error) => withFrame((frame) => frame?.run.reportMismatch(error.message) ?? Effect.die(error))
+  )
 
-/** Releases the resources of a suspended instance. Its compensations and workflow finalizers do not run (rule W5). */
-export const releaseInstance = (instance: Instance): Effect.Effect<void> => {
-  // `intoResult` is the only public way to mark a scope as abandoned, which the copies of an instance rely on.
-  instance.abandoned = true
-  const abandoned = { ...instance, interrupted: false, suspended: false }
-  const close = Effect.provideService(Workflow.intoResult(Effect.interrupt), WorkflowInstance, abandoned)
-  return Effect.catchCause(close, (cause) =>
-    Cause.hasInterruptsOnly(cause)
-      ? Effect.void
-      : logWarning(`${formatAddress(addressOf(instance))}: a finalizer failed during a suspension`, cause))
-    .pipe(Effect.asVoid)
-}
-
-const requireRun = Effect.fnUntraced(function*(name: string) {
-  const instance = yield* WorkflowInstance
-  const address = addressOf(instance)
-  const run = yield* findRun(address)
-  if (run !== undefined) return { instance, run, subject: { address, name: `the result of the activity "${name}"` } }
-  const problem = `the activity "${name}" must run inside a workflow that DgenWorkflow.layer is running`
-  return yield* Effect.die(new Error(`${formatAddress(address)}: ${problem}`))
-})
-
-/** Commits the exit that `produce` returns together with its writes, unless the step exists. Returns the step. */
-const commitStep = <E>(
-  run: Run,
-  path: Path,
-  startedAt: number,
-  produce: Effect.Effect<Values.StoredExit, E, Transaction>,
-  runsUserCode: boolean
-): Effect.Effect<Entry, E> => {
-  const key = keyOf(run.tenant, run.address, "history", path)
-  return run.commit(
-    (tx) => (expectNoEntry(tx, key), readEntryAt(tx, run.address, key)),
-    (tx, existing) =>
-      existing !== undefined ? Effect.succeed(existing) : Effect.map(
-        Effect.tap(produce, recordMetric(tx, run.address.workflow, "steps")),
-        (value) => writeEntry(tx, key, { at: tx.timeMillis, startedAt, value })
-      ),
-    runsUserCode
-  ).pipe(Effect.tap((entry) => Effect.sync(() => run.remember(path, entry))))
-}
-
-const toResult = ({ value }: Entry): Workflow.Result<unknown, unknown> =>
-  new Workflow.Complete({ exit: Values.fromStoredExit(value, Values.decodeDefect) })
+const requireFrame = (name: string): Effect.Effect<Frame & { readonly subject: Values.Subject }> =>
+  withFrame((frame) =>
+    frame === undefined
+      ? Effect.die(new Error(`the activity "${name}" must run inside a workflow that DgenWorkflow.layer is running`))
+      : Effect.succeed({ ...frame, subject: { address: frame.run.address, name: `the result of the activity "${name}"` } })
+  )
 
 /** `SuspendOnFailure` turns an encoded error into a defect, which tools show. Decoding it hides its redacted parts. */
 const redactCause = (subject: Values.Subject, { errorSchema }: Values.ExitSchemas, result: Workflow.Suspended) =>
@@ -77,34 +48,41 @@ const redactCause = (subject: Values.Subject, { errorSchema }: Values.ExitSchema
     }
   )
 
-export const executeActivity = Effect.fnUntraced(function*(activity: Activity.Any, attempt: number) {
-  const { instance, run, subject } = yield* requireRun(activity.name)
-  const path = ["step", activity.name, attempt] as const
-  const recorded = run.get(path)
-  if (recorded !== undefined) return toResult(recorded)
-  yield* run.order.awaitIdle
-  if (run.isAbandoned) return yield* run.abort
-  if (run.isStopping) return yield* Effect.andThen(run.activities.idle, run.abort)
-  if (yield* run.hasInterrupt) return new Workflow.Suspended({})
-  const own = Object.assign(run.makeInstance(), { interrupted: instance.interrupted })
-  const startedAt = yield* Clock.currentTimeMillis
-  const schemas = activity as unknown as Values.ExitSchemas
-  const record = (result: Workflow.Result<unknown, unknown>): Effect.Effect<Workflow.Result<unknown, unknown>> => {
-    if (result._tag === "Suspended") return Effect.andThen(releaseInstance(own), redactCause(subject, schemas, result))
-    // An `activityTx` that succeeded has recorded its step.
-    const existing = run.get(path)
-    if (existing !== undefined) return Effect.succeed(toResult(existing))
-    const stored = Values.toStoredExit(result.exit, Values.encodeDefect)
-    const exit = Values.checkStorable(subject, Values.withMask(schemas, stored))
-    return Effect.map(commitStep(run, path, startedAt, Values.orDefectExit(exit), false), toResult)
+export const executeActivity = Effect.fnUntraced(function*(
+  activity: Activity.Any & Values.ExitSchemas & { readonly execute: Effect.Effect<unknown, unknown, any> },
+  attempt: number
+) {
+  const { name } = activity
+  const { subject, ...frame } = yield* requireFrame(name)
+  const { run } = frame
+  // Effect runs a sleep below its `inMemoryThreshold` as an activity. In the function, that sleep is a durable timer.
+  if (frame.call === undefined && name.startsWith(SLEEP_PREFIX)) {
+    // @effect-diagnostics-next-line anyUnknownInErrorContext:off
+    return new Workflow.Complete({ exit: Exit.succeed(yield* activity.execute as Effect.Effect<void>) })
   }
-  // @effect-diagnostics-next-line anyUnknownInErrorContext:off
-  const body = Workflow.intoResult(activity.executeEncoded as Effect.Effect<unknown, unknown>)
-  // The side effect has happened, so an interruption must not discard its result.
-  const step = Effect.uninterruptibleMask((restore) =>
-    Effect.flatMap(restore(Effect.provideService(body, WorkflowInstance, own)), record)
-  )
-  return yield* activity.name.startsWith(SLEEP_PREFIX) ? run.withoutSlot(step, step) : run.activities.track(step)
+  const path = ["step", name, attempt] as const
+  const key = toEventKey(path)
+  if (frame.call === undefined && run.loop.isKnown(key) && run.loop.nextOrdinal(key) === 1) {
+    const advice = "so it returns the first result without running. Give each call its own name"
+    yield* logWarning(`${formatAddress(run.address)}: the activity "${name}" is called again, ${advice}`)
+  }
+  const [{ interrupted }, context] = [yield* WorkflowInstance, yield* Effect.context<never>()]
+  const body = Effect.suspend(() => {
+    const own = Object.assign(makeInstance(run), { interrupted })
+    // @effect-diagnostics-next-line anyUnknownInErrorContext:off
+    const result = Workflow.intoResult(activity.executeEncoded as Effect.Effect<unknown, unknown>)
+    return Effect.uninterruptibleMask((restore) =>
+      Effect.flatMap(restore(Effect.provideService(result, WorkflowInstance, own)), (result): Effect.Effect<unknown> => {
+        if (result._tag === "Suspended") {
+          return Effect.andThen(releaseInstance(run, own), redactCause(subject, activity, result))
+        }
+        const stored = Values.withMask(activity, Values.toStoredExit(result.exit, Values.encodeDefect))
+        return Values.orDefectExit(Values.checkStorable(subject, stored))
+      })
+    )
+  })
+  const stored = yield* run.calls.perform(frame, path, isSilent(context) ? Effect.withSpan(body, name) : body)
+  return new Workflow.Complete({ exit: yield* decodeStored(subject, activity, stored) })
 })
 
 /**
@@ -116,9 +94,9 @@ export const transactionalBody = Effect.fnUntraced(function*<E>(
   schemas: Values.ExitSchemas,
   execute: Effect.Effect<unknown, E, Transaction>
 ) {
-  const { instance, run, subject } = yield* requireRun(name)
+  const { call, run, subject } = yield* requireFrame(name)
+  if (call === undefined) return yield* Effect.die(new Error(`the activity "${name}" must be yielded, not its execute`))
   const path = ["step", name, yield* Activity.CurrentAttempt] as const
-  const startedAt = yield* Clock.currentTimeMillis
   const isDeclared = Schema.is(schemas.errorSchema as Schema.Top)
   const produce = Effect.matchCauseEffect(execute, {
     // The cause is wrapped, so that it cannot be taken for a failure of the store.
@@ -126,10 +104,9 @@ export const transactionalBody = Effect.fnUntraced(function*<E>(
     onSuccess: (value) => Effect.orDie(Values.encodeExit(subject, schemas, Exit.succeed(value)))
   })
   for (let pauses = 0;; pauses++) {
-    const outcome = yield* Effect.result(commitStep(run, path, startedAt, produce, true))
+    const outcome = yield* Effect.result(run.calls.transact(call, path, produce))
     if (outcome._tag === "Success") {
-      const exit = yield* Values.decodeExit(subject, schemas, outcome.success.value)
-      return yield* exit as Exit.Exit<unknown, E>
+      return yield* (yield* decodeStored(subject, schemas, outcome.success.value)) as Exit.Exit<unknown, E>
     }
     const cause = Cause.fromReasons(
       outcome.failure.cause.reasons.map((reason) =>
@@ -138,14 +115,46 @@ export const transactionalBody = Effect.fnUntraced(function*<E>(
     )
     const pause = Cause.hasFails(cause) ? undefined : findPause(cause)
     if (pause === undefined) return yield* Effect.failCause(cause)
-    if (pauses === 0) {
-      yield* logWarning(
-        `${formatAddress(run.address)}: the activity "${name}" waits for ${pause.blockedBy}`,
-        pause.error
-      )
-    }
-    yield* run.withoutSlot(backOff(pauses), backOff(pauses))
-    // The activity has had no effect yet, and its wait has no limit.
-    if (yield* run.hasInterrupt) return yield* Workflow.suspend(instance)
+    const waits = `${formatAddress(run.address)}: the activity "${name}" waits for ${pause.blockedBy}`
+    // Only another version can read that state.
+    if (pause.error instanceof StateError) return yield* run.reportMismatch(`${waits}: ${pause.error.message}`)
+    if (pauses === 0) yield* logWarning(waits, pause.error)
+    // The activity has had no effect yet. It only waits, so it delays no interrupt and needs no slot.
+    const key = toEventKey(["pause", run.loop.nextOrdinal("~pause")])
+    yield* run.loop.wait(key, { kind: "timer", isOrdered: false, deadline: run.now + backoffMillis(pauses) })
   }
 })
+
+const OFFER_SCHEMAS = { successSchema: Schema.String, errorSchema: PersistedQueueError }
+
+/** Records the offers that a workflow's function makes to the context's queues, so that a replay does not repeat them. */
+export const recordOffers = (context: Context.Context<never>, isResumed: boolean): Context.Context<never> => {
+  const factory = Context.getOrUndefined(context, PersistedQueueFactory)
+  const record = (frame: Frame, queue: string, id: string, offer: Effect.Effect<string, PersistedQueueError>) => {
+    const { address, calls, history, loop, services } = frame.run
+    const subject = { address, name: `the offer to "${queue}"` }
+    const path = ["value", `offer/${queue}/${id}#${loop.nextOrdinal(`offer/${queue}/${id}`)}`] as const
+    const exit = Effect.flatMap(Effect.exit(offer), (exit) => Values.encodeExit(subject, OFFER_SCHEMAS, exit))
+    // A resume adds the element of a `DurableQueue` again, in case an operator has removed it.
+    const isRepeated = isResumed && queue.startsWith(DURABLE_QUEUE_PREFIX) && history.get(path) !== undefined &&
+      history.get(["deferred", `${queue}/${id}`]) === undefined
+    return calls.perform(frame, path, Values.orDefectExit(exit)).pipe(
+      Effect.tap(isRepeated ? services.outside(Effect.ignore(offer)) : Effect.void),
+      Effect.flatMap((stored) => decodeStored(subject, OFFER_SCHEMAS, stored)),
+      Effect.flatMap((exit) => exit as Exit.Exit<string, PersistedQueueError>)
+    )
+  }
+  return factory === undefined ? context : Context.add(context, PersistedQueueFactory, {
+    make: (options) =>
+      Effect.map(factory.make(options), (queue) => ({
+        ...queue,
+        offer: (value, settings) =>
+          withFrame((frame) => {
+            const offer = queue.offer(value, settings)
+            if (frame === undefined || frame.call !== undefined) return offer
+            const checked = Effect.catchTag(offer, "SchemaError", Effect.die) as Effect.Effect<string, never>
+            return record(frame, options.name, settings?.id ?? "", checked)
+          })
+      }))
+  })
+}

@@ -3,6 +3,9 @@
  * executions that only other processes run.
  *
  * Owner: the layer's scope. When it closes, callers that still wait for an execution are interrupted.
+ *
+ * 1. An operation of a workflow's function is recorded like a step, so a replay does not repeat it (rule W9).
+ * 2. A child is started and linked to its parent under the parent's lease. The parent's inbox receives its end.
  */
 import type * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -18,6 +21,8 @@ import type { DurableClock } from "effect/workflow/DurableClock"
 import type * as DurableDeferred from "effect/workflow/DurableDeferred"
 import * as Workflow from "effect/workflow/Workflow"
 import * as WorkflowEngine from "effect/workflow/WorkflowEngine"
+import { formatElement } from "../diagnostics/formatElement.ts"
+import { packValue } from "../encoding/codec.ts"
 import { MAX_TIME_MILLIS } from "../jobs/definition/model.ts"
 import { allReads } from "../runtime/eager.ts"
 import { logWarning } from "../telemetry/logging.ts"
@@ -25,31 +30,26 @@ import { currentTraceContext } from "../telemetry/traceContext.ts"
 import { subscribeToKey } from "../tenant/keyWatcher.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
-import { type Watch, watchKey } from "../transaction/watch.ts"
-import { POLL_INTERVAL_MILLIS } from "../transaction/watchLoop.ts"
-import { executeActivity } from "./activities.ts"
-import { findSuspendedChild } from "./children.ts"
+import { decodeStored, executeActivity } from "./activities.ts"
+import { CurrentFrame, type Frame, withFrame } from "./calls.ts"
 import { startCleaner } from "./cleaner.ts"
 import * as Executions from "./executions.ts"
-import {
-  type Address,
-  DURABLE_QUEUE_PREFIX,
-  formatAddress,
-  isFinished,
-  keyOf,
-  readEntry,
-  readState,
-  type State
-} from "./layout.ts"
-import { addressOf, CurrentRun, findRun, persist, type Run } from "./run.ts"
+import * as Layout from "./layout.ts"
+import { type Address, isFinished, keyOf, readEntry, readState, type State } from "./layout.ts"
+import { persist } from "./lease.ts"
+import { RunCache } from "./runCache.ts"
 import { type Settings, startRunner } from "./runner.ts"
 import type { FreshRun, FreshRuns, Status } from "./starts.ts"
 import * as Values from "./values.ts"
+import type { Instance } from "./workflowFunction.ts"
 
 type Outcome = Workflow.Result<unknown, unknown>
 
 /** Replaces Effect's default schedule for the callers of a suspended execution. `awaitComplete` misses no result. */
 const NO_POLLING = Schedule.spaced(Duration.infinity)
+
+/** What an operation counts towards the size of a commit. Its reads are sequential, so a commit has at most about 50. */
+const OPERATION_BYTES = 18_000
 
 interface Engine {
   readonly tenant: TenantRuntime
@@ -85,21 +85,54 @@ const readStatus = (tx: Attempt, address: Address): Effect.Effect<Status> =>
     ([state, result]) => ({ state, result: result?.value })
   )
 
-const decodeResult = (workflow: Workflow.Any, address: Address, result: unknown): Effect.Effect<Values.AnyExit> =>
-  Values.decodeExit({ address, name: "the result" }, workflow, result)
+const decodeResult = (workflow: Workflow.Any, address: Address, result: unknown): Effect.Effect<Outcome> =>
+  Effect.map(decodeStored({ address, name: "the result" }, workflow, result), (exit) => new Workflow.Complete({ exit }))
 
 const toOutcome = (workflow: Workflow.Any, address: Address, { result, state }: Status): Effect.Effect<Outcome> => {
-  if (state === undefined) {
-    const problem = "the execution no longer exists. An operator has removed it, or its retention has ended"
-    return Effect.die(new Error(`${formatAddress(address)}: ${problem}`))
-  }
-  if (isFinished(state)) {
-    return Effect.map(decodeResult(workflow, address, result), (exit) => new Workflow.Complete({ exit }))
-  }
+  if (state === undefined) return Effect.die(Layout.missingExecution(address))
+  if (isFinished(state)) return decodeResult(workflow, address, result)
   const exit = result === undefined ? Exit.void : Values.fromStoredExit(result, Values.decodeDefect)
   const cause = Exit.isFailure(exit) ? exit.cause as Cause.Cause<never> : undefined
   return Effect.succeed(new Workflow.Suspended(state.status === "stopped" ? { cause, failed: true } : { cause }))
 }
+
+const addressOf = ({ executionId, workflow }: Instance): Address => ({ workflow: workflow._tag, id: executionId })
+
+/** Returns the frame if it belongs to a run of the given execution. */
+const ownFrame = ({ tenant }: Engine, frame: Frame | undefined, { id, workflow }: Address): Frame | undefined =>
+  frame?.run.owner.tenant === tenant && frame.run.address.id === id && frame.run.address.workflow === workflow
+    ? frame
+    : undefined
+
+const toOperation = ({ run }: Frame, kind: string, { id, workflow }: Address): Layout.Path => {
+  const name = `${kind}/${workflow}/${id}`
+  return ["value", `${name}#${run.loop.nextOrdinal(name)}`]
+}
+
+/** Runs an effect whose value is JSON. In a workflow's function, it is a call that is recorded (invariant 1). */
+const recorded = <A>(kind: string, address: Address, effect: Effect.Effect<A>): Effect.Effect<A> =>
+  withFrame((frame) =>
+    frame === undefined || frame.call !== undefined ? effect : Effect.flatMap(
+      frame.run.calls.perform(frame, toOperation(frame, kind, address), Effect.map(effect, (value) => ({ _tag: "Success", value }))),
+      (stored) => Values.fromStoredExit(stored, Values.decodeDefect) as Exit.Exit<A>
+    )
+  )
+
+/** Runs an idempotent transaction that writes about `bytes`. A workflow's function makes it part of its next commit. */
+const operate = <A>(
+  { tenant }: Engine,
+  kind: string,
+  address: Address,
+  body: (tx: Attempt) => Effect.Effect<A>,
+  bytes = 0
+): Effect.Effect<A> =>
+  withFrame((frame) => {
+    if (frame?.run.owner.tenant === tenant && frame.call === undefined) {
+      return frame.run.calls.stage(frame, toOperation(frame, kind, address), bytes + OPERATION_BYTES, body)
+    }
+    const abandon = frame && Effect.andThen(Effect.sync(() => frame.run.drop()), Effect.interrupt)
+    return recorded(kind, address, persist(tenant, address, body, abandon))
+  })
 
 const untilClosed = ({ closed }: Engine) => Effect.raceFirst(Effect.andThen(closed.await, Effect.interrupt))
 
@@ -124,40 +157,25 @@ const isSettled = (state: State): boolean => state.status !== "running"
 /** The status of an execution after a start, and its run if it was started eagerly (`starts.ts`). */
 interface Started extends Status {
   readonly fresh?: FreshRun
-  readonly watch?: Watch
 }
-
-/**
- * Watches the state row from the starting transaction on, which saves the reads of a subscription. The first change is
- * usually the result. A backend that limits its watches needs the shared watches of subscriptions.
- */
-const watchStarted = (tx: Attempt, address: Address, started: Started): Started =>
-  started.fresh !== undefined || started.state?.status !== "running" || tx.keyspace.backend.maxWatches !== undefined
-    ? started
-    : { ...started, watch: watchKey(tx, keyOf(tx, address, "state")) }
 
 /** Like `awaitStatus`, after a start. The store is not read if this process runs the execution to its end. */
 const awaitStarted = (
   engine: Engine,
   address: Address,
-  { fresh, watch, ...status }: Started,
+  { fresh, ...status }: Started,
   isDone: (state: State) => boolean
 ): Effect.Effect<Status> => {
   if (status.state === undefined || isDone(status.state)) return Effect.succeed(status)
-  const read = () => awaitStatus(engine, address, isDone)
-  if (watch !== undefined) {
-    return Effect.timeoutOption(Effect.ignore(watch.changed), POLL_INTERVAL_MILLIS).pipe(
-      Effect.andThen(persist(engine.tenant, address, (tx) => readStatus(tx, address))),
-      untilClosed(engine),
-      Effect.flatMap((changed) => awaitStarted(engine, address, changed, isDone))
-    )
-  }
-  if (fresh?.ended === undefined) return read()
-  return Effect.flatMap(fresh.ended.await, () => fresh.finished === undefined ? read() : Effect.succeed(fresh.finished))
+  const read = () => fresh?.finished === undefined ? awaitStatus(engine, address, isDone) : Effect.succeed(fresh.finished)
+  return fresh === undefined ? read() : Effect.flatMap(fresh.ended.await, read)
 }
 
-/** Starts an execution unless it exists. A child that its parent has started before gets no eager start. */
-type Start = (tx: Attempt, kind: "root" | "child" | "knownChild") => Effect.Effect<Started>
+/** Starts an execution unless it exists. */
+interface Start {
+  readonly run: (tx: Attempt, isChild: boolean) => Effect.Effect<Started>
+  readonly payload: Values.StoredPayload
+}
 
 const prepareStart = Effect.fnUntraced(function*(
   { runners }: Engine,
@@ -167,132 +185,146 @@ const prepareStart = Effect.fnUntraced(function*(
 ) {
   const encoded = yield* Values.encodePayload(workflow, address, payload)
   const trace = currentTraceContext(yield* Effect.context<never>())
-  const start: Start = Effect.fnUntraced(function*(tx, kind) {
+  const run: Start["run"] = Effect.fnUntraced(function*(tx, isChild) {
     // A process with a worker has written the manifest when that worker started.
     if (!runners.has(address.workflow)) yield* Executions.declareWorkflowSecrets(tx, workflow)
-    const local = kind === "knownChild" ? undefined : runners.get(address.workflow)
-    const fresh = local && (yield* local.start(tx, address, encoded, trace, kind === "child"))
+    const local = runners.get(address.workflow)
+    const fresh = local && (yield* local.start(tx, address, encoded, trace, isChild))
     if (fresh !== undefined) return { state: fresh.rows.state, result: undefined, fresh }
     const state = yield* Executions.start(tx, address, encoded, trace)
     return isSettled(state) ? yield* readStatus(tx, address) : { state, result: undefined }
   })
-  return start
+  return { run, payload: encoded }
 })
 
-/**
- * Starts a child under its parent's lease. The parent keeps a copy of the child's exit, so a replay does not read it. It is
- * uninterruptible, because the run must know every child that it has started when it interrupts them.
- */
-const startChild = (parent: Run, child: Address, start: Start): Effect.Effect<Started> => {
+/** Invariant 2. A child that the history knows is not started again, because an operator may have removed it. */
+const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<void> => {
+  const { address: parent, calls, history } = frame.run
   const path = ["child", child.workflow, child.id] as const
-  return parent.commit(
-    (tx) => parent.get(path) === undefined ? Effect.succeed(false) : Executions.isLinked(tx, parent.address, child),
-    (tx, isLinked) =>
-      Effect.map(start(tx, parent.get(path) === undefined ? "child" : "knownChild"), (status) => {
-        const exit = isFinished(status.state!) ? status.result : undefined
-        if (exit === undefined && isLinked) return status
-        const link = exit !== undefined
-          ? { value: exit }
-          : parent.isFinalizing
-          ? { isFromFinalizer: true as const }
-          : {}
-        const entry = Executions.linkChild(tx, parent.address, child, link)
-        tx.onCommit.push(() => parent.remember(path, entry))
-        return status
+  const link = (tx: Attempt) =>
+    history.get(path) !== undefined ? Effect.void : Effect.map(start.run(tx, true), ({ result, state }) => {
+      const entry = Executions.linkChild(tx, parent, child, {})
+      tx.onCommit.push(() => {
+        history.remember(path, entry)
+        if (isFinished(state!)) history.put(path, { at: state!.updatedAt, value: result })
       })
-  ).pipe(Effect.uninterruptible)
+    })
+  const operation = frame.call === undefined ? toOperation(frame, "start", child) : path
+  return calls.stage(frame, ["value", Layout.toEventKey(operation)], packValue(start.payload).length + OPERATION_BYTES, link)
 }
 
-/** Waits until a child finishes or suspends, or the parent is interrupted. Unless it has finished, the parent suspends. */
-const awaitChild = Effect.fnUntraced(function*(engine: Engine, parent: Run, child: Address, start: Start) {
-  const isKnown = parent.get(["child", child.workflow, child.id]) !== undefined
-  const suspended = isKnown ? yield* findSuspendedChild(parent, child) : undefined
-  let status: Started = suspended ?? (yield* startChild(parent, child, start))
-  if (!isSettled(status.state!)) {
-    const settled = Effect.raceFirst(
-      awaitStarted(engine, child, status, isSettled),
-      Effect.as(parent.awaitInterrupt, status)
-    )
-    status = yield* parent.withoutSlot(settled, Effect.succeed(status))
-    // This copies the exit. If a restore has removed the child, it abandons the run.
-    if (status.state === undefined || isFinished(status.state)) status = yield* startChild(parent, child, start)
-  }
-  if (!isFinished(status.state!)) parent.addWait(["child", child.workflow, child.id], () => true)
-  return status
+/** Starts an execution that is not a child, and waits for it unless `isDone` is `undefined`. */
+const executeRoot = Effect.fnUntraced(function*(
+  engine: Engine,
+  address: Address,
+  start: Start,
+  isDone: ((state: State) => boolean) | undefined
+): Effect.fn.Return<Status | undefined> {
+  const { timeline } = engine.tenant.backend
+  const { epoch } = timeline
+  const call = (yield* CurrentCall) ?? {}
+  const status: Started = yield* operate(
+    engine,
+    "start",
+    address,
+    (tx) => call.epoch === tx.epoch ? readStatus(tx, address) : start.run(tx, false)
+  )
+  call.epoch = epoch
+  if (isDone === undefined) return undefined
+  const settled = yield* awaitStarted(engine, address, status, isDone)
+  // A restore has removed the execution.
+  const isLost = settled.state === undefined && timeline.epoch !== epoch
+  return isLost ? yield* executeRoot(engine, address, start, isDone) : settled
 })
 
 const execute = Effect.fnUntraced(function*(
   engine: Engine,
   workflow: Workflow.Any,
-  options: Parameters<WorkflowEngine.Encoded["execute"]>[1]
+  { detached, discard, executionId: id, parent, payload }: Parameters<WorkflowEngine.Encoded["execute"]>[1]
 ): Effect.fn.Return<Outcome | void> {
-  const address = { workflow: workflow._tag, id: options.executionId }
-  const run = options.parent && options.detached !== true ? yield* findRun(addressOf(options.parent)) : undefined
-  const parent = run?.tenant === engine.tenant ? run : undefined
-  const known = parent?.get(["child", address.workflow, address.id])
-  if (known !== undefined && options.discard) return
-  if (known?.value !== undefined) {
-    return new Workflow.Complete({ exit: yield* decodeResult(workflow, address, known.value) })
+  const address = { workflow: workflow._tag, id }
+  const start = yield* prepareStart(engine, workflow, address, payload)
+  const frame = yield* withFrame(Effect.succeed)
+  const isChild = parent !== undefined && detached !== true && ownFrame(engine, frame, addressOf(parent)) !== undefined
+  if (!isChild || ownFrame(engine, frame, address) !== undefined) {
+    // A parent of another tenant or engine must not suspend, because nothing would wake it.
+    const isDone = discard ? undefined : parent === undefined ? isSettled : isFinished
+    const status = yield* recorded("execute", address, executeRoot(engine, address, start, isDone))
+    return discard ? undefined : yield* toOutcome(workflow, address, status!)
   }
-  const start = yield* prepareStart(engine, workflow, address, options.payload)
-  if (parent !== undefined && !parent.isRunOf(address)) {
-    if (options.discard) return yield* Effect.asVoid(startChild(parent, address, start))
-    if (known === undefined && (yield* parent.hasInterrupt)) return new Workflow.Suspended({})
-    return yield* toOutcome(workflow, address, yield* awaitChild(engine, parent, address, start))
-  }
-  const { timeline } = engine.tenant.backend
-  const { epoch } = timeline
-  const call = (yield* CurrentCall) ?? {}
-  const status: Started = yield* persist(
-    engine.tenant,
-    address,
-    (tx) =>
-      Effect.map(
-        call.epoch === tx.epoch ? readStatus(tx, address) : start(tx, "root"),
-        (started) => options.discard ? started : watchStarted(tx, address, started)
-      )
-  )
-  call.epoch = epoch
-  if (options.discard) return
-  // A parent of another tenant or engine must not suspend, because nothing would wake it.
-  const settled = yield* awaitStarted(engine, address, status, options.parent === undefined ? isSettled : isFinished)
-  // A restore has removed the execution.
-  if (settled.state === undefined && timeline.epoch !== epoch) return yield* execute(engine, workflow, options)
-  return yield* toOutcome(workflow, address, settled)
+  const { call, run: { history, loop } } = frame!
+  yield* startChild(frame!, address, start)
+  if (discard) return
+  const path = ["child", address.workflow, id] as const
+  yield* loop.wait(Layout.toEventKey(path), { kind: "signal", isOrdered: call === undefined })
+  return yield* decodeResult(workflow, address, history.get(path)!.value)
 })
 
-const deferredResult = Effect.fnUntraced(function*({ tenant }: Engine, { name }: DurableDeferred.Any) {
+/** Effect stores the result of a race in a deferred whose name has this prefix. */
+const RACE_PREFIX = "raceAll/"
+
+/** Waits if the caller is `DurableDeferred.await` in a run. Any other caller gets `None` for a deferred without an exit. */
+const deferredResult = Effect.fnUntraced(function*(engine: Engine, deferred: DurableDeferred.AnyWithProps) {
+  const { name } = deferred
   const instance = yield* WorkflowEngine.WorkflowInstance
   const address = addressOf(instance)
-  const run = yield* findRun(address)
-  const entry = yield* run?.findDeferred(name, instance) ??
-    persist(tenant, address, (tx) => readEntry(tx, address, "history", ["deferred", name]))
-  return entry === undefined ? Option.none() : Option.some(Values.fromStoredExit(entry.value))
+  const frame = ownFrame(engine, yield* withFrame(Effect.succeed), address)
+  const awaits = frame === undefined ? 0 : instance.awaitedDeferreds.get(name) ?? 0
+  if (awaits > 0) instance.awaitedDeferreds.set(name, awaits - 1)
+  // The branches of a race must replay, because they register compensations.
+  else if (frame !== undefined && frame.call === undefined && name.startsWith(RACE_PREFIX)) return Option.none()
+  const read = (tx: Attempt) => Effect.map(readEntry(tx, address, "history", ["deferred", name]), (entry) => entry?.value)
+  const stored = yield* awaits > 0 ? frame!.run.awaitDeferred(frame!, name) : operate(engine, `read/${name}`, address, read)
+  if (stored === undefined || stored === null) return Option.none()
+  return Option.some(yield* decodeStored({ address, name: `the exit of the deferred "${name}"` }, deferred, stored))
 })
 
 const deferredDone = Effect.fnUntraced(function*(
-  { tenant }: Engine,
+  engine: Engine,
   { deferredName, executionId, exit, workflowName }: Parameters<WorkflowEngine.Encoded["deferredDone"]>[0]
 ) {
-  const address = { workflow: workflowName, id: executionId }
-  const run = yield* findRun(address)
+  const [address, path] = [{ workflow: workflowName, id: executionId }, ["deferred", deferredName] as const]
+  const frame = ownFrame(engine, yield* withFrame(Effect.succeed), address)
   const checked = yield* Effect.result(Values.toDeferredExit(address, deferredName, yield* CurrentDeferred, exit))
   const stored = checked._tag === "Success" ? checked.success : Values.defectExit(checked.failure)
-  yield* run?.complete(deferredName, stored) ??
-    persist(tenant, address, (tx) => Executions.writeOnce(tx, address, ["deferred", deferredName], stored))
+  const write = (tx: Attempt) =>
+    Effect.map(Executions.writeOnce(tx, address, path, stored, frame !== undefined), (entry) => {
+      if (frame !== undefined) tx.onCommit.push(() => frame.run.history.remember(path, entry!))
+    })
+  const [kind, bytes] = [`signal/${deferredName}`, packValue(stored).length]
+  // An activity completes a deferred of its own execution under the lease too.
+  yield* frame?.call === undefined
+    ? operate(engine, kind, address, write, bytes)
+    : frame.run.calls.stage(frame, ["value", kind], bytes, write)
   if (checked._tag === "Success") return
   // A run must not continue with a value that its replay would not get.
-  yield* run === undefined ? logWarning(checked.failure.message) : Effect.die(checked.failure)
+  yield* frame === undefined ? logWarning(checked.failure.message) : Effect.die(checked.failure)
 })
 
-const scheduleClock = Effect.fnUntraced(function*({ tenant }: Engine, address: Address, clock: DurableClock) {
-  const { name } = clock.deferred
-  const now = yield* Clock.currentTimeMillis
-  const deadline = Math.min(MAX_TIME_MILLIS, Math.ceil(now + Duration.toMillis(clock.duration)))
-  const run = yield* findRun(address)
-  yield* run?.scheduleClock(name, deadline) ??
-    persist(tenant, address, (tx) => Executions.writeOnce(tx, address, ["clock", name], deadline))
-})
+const scheduleClock = (engine: Engine, address: Address, { deferred: { name }, duration }: DurableClock) =>
+  withFrame((current) => {
+    const [frame, millis] = [ownFrame(engine, current, address), Duration.toMillis(duration)]
+    if (frame !== undefined) return Effect.sync(() => frame.run.scheduleClock(frame, name, millis))
+    return Effect.flatMap(Clock.currentTimeMillis, (now) => {
+      const deadline = Math.min(MAX_TIME_MILLIS, Math.ceil(now + millis))
+      const write = (tx: Attempt) => Effect.asVoid(Executions.writeOnce(tx, address, ["clock", name], deadline))
+      return operate(engine, `clock/${name}`, address, write)
+    })
+  })
+
+/** Claims the name of a workflow until the scope closes. Only the same workflow with the same function can share it. */
+const claimName = (claims: Set<readonly [Workflow.Any, unknown]>, claim: readonly [Workflow.Any, unknown]) =>
+  Effect.acquireRelease(
+    Effect.suspend(() => {
+      const [workflow, run] = claim
+      const isTaken = [...claims].some((other) => other[0]._tag === workflow._tag && (other[0] !== workflow || other[1] !== run))
+      const problem = "another workflow or function with this name is already registered. Give each workflow its own name"
+      return isTaken
+        ? Effect.die(new Error(`workflow ${formatElement(workflow._tag)}: ${problem}`))
+        : Effect.succeed(claims.add(claim))
+    }),
+    () => Effect.sync(() => claims.delete(claim))
+  )
 
 const addRunner = ({ runners }: Engine, name: string, starts: FreshRuns): Effect.Effect<void, never, Scope.Scope> =>
   Effect.acquireRelease(
@@ -304,15 +336,19 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
   const engine: Engine = { tenant, closed: Latch.makeUnsafe(false), runners: new Map() }
   yield* Effect.addFinalizer(() => engine.closed.open)
   yield* startCleaner(tenant, settings.retentionMillis, (workflow) => engine.runners.has(workflow))
+  const [cache, claims] = [new RunCache(settings.maxCachedRuns), new Set<readonly [Workflow.Any, unknown]>()]
   const transactOn =
-    <A>(body: (tx: Attempt, address: Address) => Effect.Effect<A>) => ({ _tag: workflow }: Workflow.Any, id: string) =>
-      persist(tenant, { workflow, id }, (tx) => body(tx, { workflow, id }))
-  const interrupt = (mode: "safe" | "unsafe") => transactOn((tx, address) => Executions.interrupt(tx, address, mode))
-  const base = WorkflowEngine.makeUnsafe({
+    <A>(kind: string, body: (tx: Attempt, address: Address) => Effect.Effect<A>) =>
+    ({ _tag: workflow }: Workflow.Any, id: string) =>
+      operate(engine, kind, { workflow, id }, (tx) => body(tx, { workflow, id }))
+  const interrupt = (mode: "safe" | "unsafe") =>
+    transactOn("interrupt", (tx, address) => Executions.interrupt(tx, address, mode))
+  const encoded: Omit<WorkflowEngine.Encoded, "activityExecute" | "deferredResult"> = {
     register: (workflow, run): Effect.Effect<void, never, Scope.Scope> =>
       startRunner(
         tenant,
         settings,
+        cache,
         workflow,
         // @effect-diagnostics-next-line anyUnknownInErrorContext:off
         (payload, id) => Effect.provideService(run(payload, id), WorkflowEngine.WorkflowEngine, service)
@@ -326,37 +362,40 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
       ) as Effect.Effect<never>,
     poll: (workflow, id) =>
       Effect.flatMap(
-        transactOn(readStatus)(workflow, id),
+        transactOn("poll", readStatus)(workflow, id),
         (status) =>
-          status.state !== undefined && isSettled(status.state)
+          status.state && isSettled(status.state)
             ? Effect.asSome(toOutcome(workflow, { workflow: workflow._tag, id }, status))
             : Effect.succeedNone
       ),
     interrupt: (workflow, id) =>
       Effect.flatMap(CurrentCall, (call) => call?.ignoresInterrupt ? Effect.void : interrupt("safe")(workflow, id)),
     interruptUnsafe: interrupt("unsafe"),
-    resume: transactOn((tx, address) => Effect.asVoid(Executions.resume(tx, address))),
+    resume: transactOn("resume", (tx, address) => Effect.asVoid(Executions.resume(tx, address))),
     awaitComplete: ({ _tag: workflow }, id) => Effect.asVoid(awaitStatus(engine, { workflow, id }, isFinished)),
-    activityExecute: executeActivity,
-    deferredResult: (deferred) => deferredResult(engine, deferred),
     deferredDone: (options) => deferredDone(engine, options),
     scheduleClock: ({ _tag: workflow }, { clock, executionId: id }) => scheduleClock(engine, { workflow, id }, clock)
-  })
+  }
+  const base = WorkflowEngine.makeUnsafe(encoded as WorkflowEngine.Encoded)
   const service: WorkflowEngine.WorkflowEngine["Service"] = {
     ...base,
+    register: (workflow, run) => Effect.andThen(claimName(claims, [workflow, run]), base.register(workflow, run)),
+    // Effect's versions of these two turn a stored value that no longer decodes into a defect.
+    activityExecute: executeActivity as never,
+    deferredResult: (deferred) => deferredResult(engine, deferred as never) as never,
     execute: (workflow, options) =>
       Effect.provideServiceEffect(
         base.execute(workflow, { ...options, suspendedRetrySchedule: options.suspendedRetrySchedule ?? NO_POLLING }),
         CurrentCall,
         Effect.map(
-          CurrentRun,
-          (run): Call => ({ ignoresInterrupt: run?.tenant === tenant || run?.isFinalizing === true })
+          CurrentFrame,
+          (frame): Call => ({ ignoresInterrupt: frame?.run.owner.tenant === tenant || frame?.run.isFinalizing === true })
         )
       ),
     deferredDone: (deferred, options) => {
       const done = (exit: typeof options.exit) =>
         Effect.provideService(base.deferredDone(deferred, { ...options, exit }), CurrentDeferred, deferred)
-      if (!options.deferredName.startsWith(DURABLE_QUEUE_PREFIX)) return done(options.exit)
+      if (!options.deferredName.startsWith(Layout.DURABLE_QUEUE_PREFIX)) return done(options.exit)
       // A worker whose result cannot be encoded would repeat its work, and the execution would wait forever.
       const address = { workflow: options.workflowName, id: options.executionId }
       const subject = { address, name: `the result of "${deferred.name}"` }

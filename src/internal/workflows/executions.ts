@@ -4,22 +4,23 @@
  * 1. A running execution has a job that is due or leased. A suspended one has a job that is due at its earliest
  *    deadline, or no job if it has no deadline. A finished one has a finished job, whose retention removes its rows. So
  *    do the deferreds of an execution that does not exist.
- * 2. `suspend` reads everything that the run waits for, and every transaction that completes one of those reads the
- *    state row. One of the two therefore sees the other's write (rule W2).
- * 3. Only `scheduleWake` sets a due time in the future, and only for a leased job. A wake-up is therefore never postponed.
+ * 2. Whatever ends a wait is added to the execution's inbox, by a transaction that reads the state row. The transaction
+ *    that suspends a run reads the inbox and writes the state row. One of the two therefore sees the other (rule W2).
+ * 3. Only `suspend` sets a due time in the future, and only for a leased job. A wake-up is therefore never postponed.
  * 4. A step, a deferred and a clock are written once. The first value stays.
  * 5. A transaction handles at most `PAGE_ROWS` parents. If an execution finishes with more, its job stays due,
  *    and the next run wakes them.
- * 6. A run with more than `PAGE_ROWS` waits marks the execution as suspended first, and keeps its lease while it reads the
- *    other waits. A completion before that commit is found by those reads, and a later one wakes the execution.
  */
 import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import * as Record from "effect/Record"
 import type * as Workflow from "effect/workflow/Workflow"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { packValue } from "../encoding/codec.ts"
 import * as Counters from "../encoding/counters.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
+import { unpackOrEmpty } from "../encoding/unpackOrEmpty.ts"
 import { genericJobScope, type JobScope, MAX_TIME_MILLIS } from "../jobs/definition/model.ts"
 import { deferredWrites } from "../jobs/storage/deferredWrites.ts"
 import * as Indexes from "../jobs/storage/indexes.ts"
@@ -34,14 +35,18 @@ import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "../transaction/chunks.ts"
 import {
   type Address,
+  decodeState,
   type Entry,
+  fitToKey,
   isFinished,
+  isOpen,
   keyOf,
   type Path,
   readEntry,
   readState,
   type State,
   statusKey,
+  statusPrefix,
   writeEntry
 } from "./layout.ts"
 import { recordMetric } from "./metrics.ts"
@@ -52,10 +57,7 @@ const EMPTY = new Uint8Array(0)
 /** The job has no data. The payload is in the history, because a suspended execution may have no job. */
 const NO_DATA = packValue(null)
 
-/** Maximum number of waits that are stored for tools. */
-const MAX_STORED_WAITS = 100
-
-/** Maximum number of parents, children or waits that one transaction handles. */
+/** Maximum number of parents or children that one transaction handles. */
 export const PAGE_ROWS = 256
 
 export const JOB_TYPE_PREFIX = "effect-dgen/workflow"
@@ -100,13 +102,13 @@ const setJob = Effect.fnUntraced(function*(tx: Attempt, address: Address, target
   if (target === "finished") deferredWrites(tx).notify(jobScope.keys.changedWatchKey)
 })
 
-const writeState = (tx: Attempt, address: Address, before: State | undefined, change: Partial<State>): State => {
-  const after: State = {
+export const writeState = (tx: Attempt, address: Address, before: State | undefined, change: Partial<State>): State => {
+  const after = Record.filter({
     ...before ?? { status: "running", startedAt: tx.timeMillis, interrupt: "none", isResumed: false },
     ...change,
     updatedAt: tx.timeMillis,
     revision: (before?.revision ?? 0) + 1
-  }
+  } as Record<string, unknown>, Predicate.isNotUndefined) as State
   const key = keyOf(tx, address, "state")
   tx.set(key, packValue(after))
   notifySubscribers(tx, key)
@@ -116,21 +118,25 @@ const writeState = (tx: Attempt, address: Address, before: State | undefined, ch
   return after
 }
 
-/** Tells the current run that a deferred is complete or that it must be interrupted. */
-const signal = (tx: Attempt, address: Address): void => {
+/** Reads the ordinal of the next signal. Concurrent signals get the same one. */
+const readOrdinal = (tx: Attempt, address: Address): Effect.Effect<number> =>
+  Effect.mapEager(tx.get(keyOf(tx, address, "signal"), true), Counters.decode)
+
+/** Counts a signal, and tells the current run of it. */
+const signal = (tx: Attempt, address: Address, state: State | undefined): void => {
   const key = keyOf(tx, address, "signal")
   tx.add(key, Counters.PLUS_ONE)
-  notifySubscribers(tx, key)
+  if (state?.status === "running") notifySubscribers(tx, key)
 }
 
 /** Marks a suspended or stopped execution as running. */
 export const markRunning = (tx: Attempt, address: Address, state: State, change?: Partial<State>): void => {
-  writeState(tx, address, state, { ...change, status: "running" })
+  writeState(tx, address, state, { ...change, status: "running", problem: undefined })
   Chunks.clear(tx, keyOf(tx, address, "waits"))
   Chunks.clear(tx, keyOf(tx, address, "result"))
 }
 
-const wake = (tx: Attempt, address: Address, state: State, change?: Partial<State>): Effect.Effect<void> =>
+export const wake = (tx: Attempt, address: Address, state: State, change?: Partial<State>): Effect.Effect<void> =>
   Effect.map(setJob(tx, address, "due", decodeTraceContext(state.trace)), () => markRunning(tx, address, state, change))
 
 /** Writes the rows of a new execution, whose job the caller adds. */
@@ -161,16 +167,17 @@ export const start = Effect.fnUntraced(function*(
   return yield* create(tx, address, payload, trace)
 })
 
-/** A parent's history can name a child without a link, if the child was removed while the parent had failed. */
-export const isLinked = (tx: Attempt, parent: Address, child: Address): Effect.Effect<boolean> =>
-  Effect.mapEager(tx.get(keyOf(tx, child, "parent", [parent.workflow, parent.id])), (link) => link !== undefined)
-
-/** Records a child of `parent`, with its exit if it has finished. */
+/** Records a child of `parent`. The entry must fit one chunk, because it can replace one that does. */
 export const linkChild = (tx: Attempt, parent: Address, child: Address, link: Omit<Entry, "at">): Entry => {
   tx.set(keyOf(tx, child, "parent", [parent.workflow, parent.id]), EMPTY)
-  const key = keyOf(tx, parent, "history", ["child", child.workflow, child.id])
-  Chunks.clear(tx, key)
-  return writeEntry(tx, key, { at: tx.timeMillis, ...link })
+  return writeEntry(tx, keyOf(tx, parent, "history", ["child", child.workflow, child.id]), { at: tx.timeMillis, ...link })
+}
+
+/** Invariant 2. */
+const addToInbox = (tx: Attempt, address: Address, state: State, path: Path, ordinal: number): Effect.Effect<void> => {
+  tx.set(keyOf(tx, address, "inbox", [ordinal, Tuple.pack(path.map(fitToKey))]), EMPTY)
+  signal(tx, address, state)
+  return state.status === "suspended" ? wake(tx, address, state) : Effect.void
 }
 
 /**
@@ -184,65 +191,53 @@ export const writeOnce = Effect.fnUntraced(function*(
   value: unknown,
   isOwn = false
 ) {
-  const [state, existing] = yield* allReads([readState(tx, address), readEntry(tx, address, "history", path)])
+  const [state, existing, ordinal] = yield* allReads([
+    readState(tx, address),
+    readEntry(tx, address, "history", path),
+    readOrdinal(tx, address)
+  ])
   if (existing !== undefined || (state !== undefined && isFinished(state))) return existing
-  if (state === undefined) yield* setJob(tx, address, "finished")
-  else if (state.status === "suspended") yield* wake(tx, address, state)
-  else if (state.status === "running" && !isOwn) signal(tx, address)
-  return writeEntry(tx, keyOf(tx, address, "history", path), { at: tx.timeMillis, value })
+  // The first run reads the whole history.
+  if (state === undefined) yield* (signal(tx, address, state), setJob(tx, address, "finished"))
+  else if (!isOwn) yield* addToInbox(tx, address, state, path, ordinal)
+  return writeEntry(tx, keyOf(tx, address, "history", path), { at: tx.timeMillis, ordinal, value })
 })
 
 export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Address, mode: "safe" | "unsafe") {
-  const state = yield* readState(tx, address)
+  const [state, ordinal] = yield* allReads([readState(tx, address), readOrdinal(tx, address)])
   if (state === undefined || isFinished(state) || state.interrupt === "unsafe" || state.interrupt === mode) return
-  if (state.status !== "running") return yield* wake(tx, address, state, { interrupt: mode })
-  writeState(tx, address, state, { interrupt: mode })
-  if (mode === "safe") return signal(tx, address)
-  // The replay applies the interrupt.
-  yield* replay(tx, address, state)
+  const change = { interrupt: mode, interruptedAt: state.interruptedAt ?? { at: tx.timeMillis, ordinal } }
+  signal(tx, address, state)
+  if (state.status !== "running") return yield* wake(tx, address, state, change)
+  writeState(tx, address, state, change)
+  if (mode === "safe") return
+  // A run that only runs activities watches no signal, so its lease is revoked. The replay delivers the interrupt.
+  yield* setJob(tx, address, "due")
+  deferredWrites(tx).notify(jobScopeOf(tx, address).keys.revokedWatchKey)
 })
 
-/** Makes a running or suspended execution load its history again. A run in progress is abandoned, in any process. */
-export const replay = (tx: Attempt, address: Address, state: State): Effect.Effect<void> =>
-  state.status !== "running" ? wake(tx, address, state) : Effect.map(
-    setJob(tx, address, "due"),
-    () => deferredWrites(tx).notify(jobScopeOf(tx, address).keys.revokedWatchKey)
-  )
+/** Interrupts the child of an interrupted parent, unless it has another parent that is neither finished nor interrupted. */
+export const interruptChild = (tx: Attempt, child: Address, from?: Uint8Array): Effect.Effect<void> =>
+  Effect.flatMap(readParents(tx, child, from), ({ next, parents }) =>
+    Effect.flatMap(allReads(parents.map((parent) => readState(tx, parent))), (states) =>
+      states.some((state) => state?.interrupt === "none" && !isFinished(state))
+        ? Effect.void
+        : next === undefined
+        ? interrupt(tx, child, "safe")
+        : interruptChild(tx, child, next)))
 
 /** Runs an execution now. Returns `false` if it does not exist, or has finished for good. */
 export const resume = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
   const state = yield* readState(tx, address)
-  if (state === undefined || (isFinished(state) && state.canRunAgain !== true)) return false
-  if (state.status !== "running") return yield* Effect.as(wake(tx, address, state, { canRunAgain: false }), true)
+  if (!isOpen(state)) return false
+  const change = { canRunAgain: false, isResumed: true }
+  if (state.status !== "running") return yield* Effect.as(wake(tx, address, state, change), true)
   const job = yield* Indexes.load(jobScopeOf(tx, address), address.id)
   if (job?.state === "running") writeState(tx, address, state, { isResumed: true })
   // The job may be waiting for a retry, or an operator may have removed it.
   else if (job?.state !== "pending" || job.order === undefined) yield* setJob(tx, address, "due")
   return true
 })
-
-/** Returns the time at which a wait ends: `-Infinity` if it has ended, and `Infinity` if it has no deadline. */
-const readWakeTime = (tx: Attempt, address: Address, path: Path): Effect.Effect<number> =>
-  path[0] === "child"
-    ? Effect.map(
-      readState(tx, { workflow: path[1], id: path[2] }),
-      (child) => child === undefined || isFinished(child) ? -Infinity : Infinity
-    )
-    : Effect.map(
-      allReads([readEntry(tx, address, "history", path), readEntry(tx, address, "history", ["clock", path[1]!])]),
-      ([deferred, clock]) => deferred !== undefined ? -Infinity : clock?.value as number | undefined ?? Infinity
-    )
-
-export const readEarliestWakeTime = (
-  tx: Attempt,
-  address: Address,
-  waits: ReadonlyArray<Path>
-): Effect.Effect<number> =>
-  Effect.mapEager(allReads(waits.map((path) => readWakeTime(tx, address, path))), (times) => Math.min(...times))
-
-/** Ends the lease of a suspended execution. */
-export const scheduleWake = (tx: Attempt, address: Address, wakeAt: number): Effect.Effect<void> =>
-  setJob(tx, address, wakeAt <= tx.timeMillis ? "due" : wakeAt < MAX_TIME_MILLIS ? wakeAt : "none")
 
 /** Reads the state row, and prefetches the job for the transaction that ends a run. */
 export const readToEndRun = (tx: Attempt, address: Address): Effect.Effect<State> =>
@@ -252,32 +247,36 @@ export const readToEndRun = (tx: Attempt, address: Address): Effect.Effect<State
     ([state]) => state!
   )
 
-export interface Suspension {
+export interface Suspension extends Pick<State, "cachedRun" | "problem"> {
+  readonly status: "suspended" | "stopped"
+  /** What the execution waits for, for tools. */
   readonly waits: ReadonlyArray<Path>
-  /** Whether `SuspendOnFailure` has stopped the execution. */
-  readonly isStopped: boolean
-  readonly cause: StoredExit | undefined
-  /** Whether a finalizer has suspended the run. An interrupt is then no reason to run again. */
-  readonly isExitFinal: boolean
+  readonly wakeAt: number
+  readonly cause?: StoredExit | undefined
 }
 
-/**
- * Ends a run that must wait. If the wait is already over, the execution runs again (invariant 2). If waits remain to be
- * read, the run keeps its lease, and the result is the earliest wake time of the first page (invariant 6).
- */
+/** Ends a run that must wait. The caller has found the inbox empty (invariant 2). */
 export const suspend = Effect.fnUntraced(function*(tx: Attempt, address: Address, state: State, run: Suspension) {
-  const waits = run.isStopped ? [] : run.waits
-  const wakeAt = yield* readEarliestWakeTime(tx, address, waits.slice(0, PAGE_ROWS))
-  if (wakeAt <= tx.timeMillis || state.isResumed || (state.interrupt !== "none" && !run.isExitFinal)) {
-    if (state.isResumed) writeState(tx, address, state, { isResumed: false })
-    return yield* Effect.as(setJob(tx, address, "due"), undefined)
-  }
-  const hasMore = waits.length > PAGE_ROWS
-  if (!hasMore) yield* scheduleWake(tx, address, wakeAt)
-  writeState(tx, address, state, { status: run.isStopped ? "stopped" : "suspended" })
-  writeEntry(tx, keyOf(tx, address, "waits"), { at: tx.timeMillis, value: run.waits.slice(0, MAX_STORED_WAITS) })
-  if (run.cause !== undefined) writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: run.cause })
-  return hasMore ? wakeAt : undefined
+  if (state.isResumed) return yield* setJob(tx, address, "due")
+  const { cachedRun, cause, problem, status, wakeAt } = run
+  yield* setJob(tx, address, wakeAt <= tx.timeMillis ? "due" : wakeAt < MAX_TIME_MILLIS ? wakeAt : "none")
+  writeState(tx, address, state, { status, cachedRun, problem })
+  writeEntry(tx, keyOf(tx, address, "waits"), { at: tx.timeMillis, value: run.waits })
+  if (cause !== undefined) writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: cause })
+})
+
+/** Wakes a page of the executions whose history did not fit the code. Returns the key at which more may follow. */
+export const retryMismatched = Effect.fnUntraced(function*(tx: Attempt, workflow: string, from?: Uint8Array) {
+  const prefix = statusPrefix(tx, workflow, "stopped")
+  const rows = yield* tx.getRange(from ?? prefix, Ranges.endOf(prefix), { limit: PAGE_ROWS, snapshot: true })
+  yield* allReads(rows.map(({ key }) => {
+    const address = { workflow, id: String(unpackOrEmpty(key, prefix)[1]) }
+    return Effect.flatMap(tx.get(keyOf(tx, address, "state")), (bytes) => {
+      const state = bytes && decodeState(bytes)
+      return state?.problem?.kind === "mismatch" ? wake(tx, address, state) : Effect.void
+    })
+  }))
+  return rows.length < PAGE_ROWS ? undefined : Bytes.keyAfter(rows.at(-1)!.key)
 })
 
 /** Some parents of an execution, and the key at which more may follow (invariant 5). */
@@ -302,11 +301,13 @@ export const readParents = (
   }))
 }
 
-export const wakeParents = (tx: Attempt, { parents }: ParentPage): Effect.Effect<unknown> =>
+/** Tells parents that a child has ended. */
+export const wakeParents = (tx: Attempt, child: Address, parents: ReadonlyArray<Address>): Effect.Effect<unknown> =>
   allReads(parents.map((parent) =>
     Effect.flatMap(
-      readState(tx, parent),
-      (state) => state?.status === "suspended" ? wake(tx, parent, state) : Effect.void
+      allReads([readState(tx, parent), readOrdinal(tx, parent)]),
+      ([state, ordinal]) =>
+        isOpen(state) ? addToInbox(tx, parent, state, ["child", child.workflow, child.id], ordinal) : Effect.void
     )
   ))
 
@@ -317,10 +318,10 @@ export const finish = Effect.fnUntraced(function*(
   state: State,
   page: ParentPage,
   exit: StoredExit,
-  capturesDefects: boolean
+  canRunAgain: boolean
 ) {
   yield* setJob(tx, address, page.next === undefined ? "finished" : "due")
-  if (page.next === undefined) yield* wakeParents(tx, page)
+  if (page.next === undefined) yield* wakeParents(tx, address, page.parents)
   const isInterrupted = exit._tag === "Failure" && exit.cause.every(({ _tag }) => _tag === "Interrupt")
   const status = exit._tag === "Success" ? "succeeded" : isInterrupted ? "interrupted" : "failed"
   const field = status === "succeeded" ? "workflowsSucceeded" : "workflowsFailed"
@@ -328,13 +329,13 @@ export const finish = Effect.fnUntraced(function*(
   writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: exit })
   yield* recordMetric(tx, address.workflow, status)
   yield* recordMetric(tx, address.workflow, "durationMillis", Math.max(0, tx.timeMillis - state.startedAt))
-  const canRunAgain = !capturesDefects && exit._tag === "Failure" && exit.cause.some(({ _tag }) => _tag === "Die")
-  return writeState(tx, address, state, canRunAgain ? { status, canRunAgain } : { status })
+  const ended = { status, cachedRun: undefined, problem: undefined } as const
+  return writeState(tx, address, state, canRunAgain ? { ...ended, canRunAgain } : ended)
 })
 
 /** Clears the rows of an execution, but not its job. */
 export const clearRows = (tx: Attempt, address: Address, state: State | undefined): void => {
-  for (const kind of ["signal", "parent", "result", "waits", "history"] as const) {
+  for (const kind of ["signal", "inbox", "parent", "result", "waits", "history"] as const) {
     Chunks.clear(tx, keyOf(tx, address, kind))
   }
   tx.clear(keyOf(tx, address, "state"))
@@ -350,7 +351,7 @@ export const expire = Effect.fnUntraced(function*(
   const [state, { next, parents }] = yield* allReads([readState(tx, address), readParents(tx, address)])
   if (state !== undefined && !isFinished(state)) return "keep"
   const states = yield* allReads(parents.map((parent) => readState(tx, parent)))
-  const ended = parents.filter((_, index) => states[index] === undefined || isFinished(states[index]))
+  const ended = parents.filter((_, index) => !isOpen(states[index]))
   if (next !== undefined || ended.length < parents.length) {
     // A shared child may never be without an unfinished parent, so the other links must not accumulate.
     for (const { id, workflow } of ended) tx.clear(keyOf(tx, address, "parent", [workflow, id]))

@@ -31,7 +31,10 @@ export const workflowsPrefix = (tenantPrefix: Uint8Array): Uint8Array => Workflo
 /** Effect gives the queue and the deferreds of a `DurableQueue` names with this prefix. */
 export const DURABLE_QUEUE_PREFIX = "DurableQueue/"
 
-type Kind = "state" | "signal" | "parent" | "result" | "waits" | "history"
+/** Effect gives the deferred or the activity of a `DurableClock` a name with this prefix. */
+export const SLEEP_PREFIX = "DurableClock/"
+
+type Kind = "state" | "signal" | "inbox" | "parent" | "result" | "waits" | "history"
 
 /** Maximum length of a name in a key, in UTF-16 code units. */
 const MAX_NAME_LENGTH = 1_000
@@ -56,14 +59,23 @@ export const statusKey = (
   state: Pick<State, "status" | "startedAt">
 ): Uint8Array => Statuses.in(prefix, [workflow]).pack([state.status, Math.floor(state.startedAt), id])
 
+export const statusPrefix = ({ prefix }: Attempt, workflow: string, status: State["status"]): Uint8Array =>
+  Tuple.pack([workflow, "status", status], workflowsPrefix(prefix))
+
 /** The position of an entry in the history. */
 export type Path =
   | readonly ["payload"]
   | readonly ["step", name: string, attempt: number]
-  | readonly ["deferred" | "clock", name: string]
+  | readonly ["deferred" | "clock" | "value", name: string]
   | readonly ["child", workflow: string, id: string]
+  | readonly ["turn", number: number]
 
-/** A `"running"` execution has a job that is due or leased. A `"stopped"` one was suspended by `SuspendOnFailure`. */
+/** Returns the key by which a run knows an entry, and the event that the entry belongs to. */
+export const toEventKey = (path: Tuple.Tuple): string => JSON.stringify(path.map(fitToKey))
+
+export const fromEventKey = (key: string): Path => JSON.parse(key) as Path
+
+/** A `"running"` execution has a job that is due or leased. A `"stopped"` one has none, and no signal wakes it. */
 export const STATUSES = ["running", "suspended", "stopped", "succeeded", "failed", "interrupted"] as const
 
 const State = Schema.Struct({
@@ -73,8 +85,16 @@ const State = Schema.Struct({
   /** Makes every version of the row different, which watches need. */
   revision: Schema.Int,
   interrupt: Schema.Literals(["none", "safe", "unsafe"]),
-  /** Whether `resume` was called during the current run. */
+  /** The time and the signal ordinal of the first request for an interrupt. */
+  interruptedAt: Schema.optional(Schema.Struct({ at: Schema.Finite, ordinal: Schema.Int })),
+  /** Whether `resume` was called since the latest run began. */
   isResumed: Schema.Boolean,
+  /** Identifies the suspended run that a process keeps in memory. Any other run removes it when it begins (rule W12). */
+  cachedRun: Schema.optional(Schema.String),
+  /** Why the engine has stopped the execution (rule W13), or why its run makes no progress (rule W11). */
+  problem: Schema.optional(
+    Schema.Struct({ kind: Schema.Literals(["mismatch", "lostRuns", "blocked"]), message: Schema.String })
+  ),
   /** Whether the execution has failed with a defect that its workflow does not capture. `resume` then runs it again. */
   canRunAgain: Schema.optionalKey(Schema.Boolean),
   /** The encoded context of the span that started the execution. The job holds it too, but does not always exist. */
@@ -85,6 +105,10 @@ export type State = typeof State.Type
 
 export const isFinished = ({ status }: State): boolean =>
   status === "succeeded" || status === "failed" || status === "interrupted"
+
+/** Whether an execution exists and may still run. */
+export const isOpen = (state: State | undefined): state is State =>
+  state !== undefined && (!isFinished(state) || state.canRunAgain === true)
 
 /** Returns `undefined` if the row is damaged. */
 export const decodeState = (bytes: Uint8Array): State | undefined => States.value.decode(bytes)
@@ -111,8 +135,10 @@ export interface Entry extends Masked {
   readonly at: number
   /** The time at which a step began. */
   readonly startedAt?: number
-  /** Whether a finalizer has started a child. An interrupt of the parent does not reach such a child. */
-  readonly isFromFinalizer?: true
+  /** Orders the signals of one execution that have the same time. */
+  readonly ordinal?: number
+  /** How a clock has ended, and when. */
+  readonly end?: { readonly at: number; readonly hasFired: boolean }
   readonly value?: unknown
 }
 
@@ -142,7 +168,13 @@ export const Statuses = Table.make(Workflow, "status", {
 export const Signals = Table.make(Workflow, "signal", {
   key: [ID],
   value: Value.bytes,
-  about: "The watch key that tells a run to read its signals again."
+  about: "Counts the signals. A run watches it, and then reads its inbox."
+})
+
+export const Inbox = Table.make(Workflow, "inbox", {
+  key: [ID, Key.integer("ordinal"), Key.bytes("path")],
+  value: Value.empty,
+  about: "The deferreds, clocks and ends of children that no run has read yet."
 })
 
 export const Parents = Table.make(Workflow, "parent", {
@@ -187,6 +219,18 @@ export const Children = Table.make(History, "child", {
   about: "A child, and its exit once the parent has seen it."
 })
 
+export const Turns = Table.make(History, "turn", {
+  key: [Key.integer("number")],
+  value: ENTRY,
+  about: "The order and the times of the events that one commit has recorded, and the cancelled timers and calls."
+})
+
+export const OperationValues = Table.make(History, "value", {
+  key: [Key.string("operation")],
+  value: ENTRY,
+  about: "The result of an operation of the workflow's function, such as a poll."
+})
+
 /** Returns `undefined` if the value is damaged. */
 export const decodeEntry = (value: Chunks.ChunkedValue): Entry | undefined => ENTRY.decode(Chunks.bytesIfIntact(value))
 
@@ -205,12 +249,17 @@ export const readEntry = (
 export const readEntryAt = (tx: Attempt, address: Address, key: Uint8Array): Effect.Effect<Entry | undefined> =>
   Effect.flatMap(Chunks.read(tx, key), (value) => value === undefined ? Effect.undefined : requireEntry(address, value))
 
-/** Predicts that there is no entry at `key`, which saves the round trip of reading it. */
-export const expectNoEntry = (tx: Attempt, key: Uint8Array): void =>
-  speculate(tx, { begin: key, end: Ranges.endOf(key) }, undefined)
+/** Predicts that no key has this prefix, which saves the round trip of reading it. */
+export const expectEmpty = (tx: Attempt, prefix: Uint8Array): void =>
+  speculate(tx, { begin: prefix, end: Ranges.endOf(prefix) }, undefined)
 
 /** Writes an entry. Any earlier entry at `key` must have been cleared. */
 export const writeEntry = (tx: Attempt, key: Uint8Array, entry: Entry): Entry => {
   Chunks.write(tx, key, packValue(entry))
   return entry
 }
+
+export const missingExecution = (address: Address): Error =>
+  new Error(
+    `${formatAddress(address)}: the execution no longer exists. An operator has removed it, or its retention has ended`
+  )

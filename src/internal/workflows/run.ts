@@ -1,523 +1,400 @@
 /**
- * One run of an execution: its copy of the history, what it waits for, and its writes under the job's lease.
+ * One run of a workflow's function, and the driver that connects its event loop to its history.
  *
- * Owner: the job handler (`runner.ts`). The run's timers and its watch end with the handler's scope.
+ * Owner: the job handler (`runner.ts`) while the run has a lease, and the engine's cache while it is suspended.
  *
- * 1. Every write of a run first checks the fencing token (rule W3). If the lease is lost or the store has changed, the
- *    run is abandoned: its fibers are interrupted, it runs no more compensations and it writes nothing more.
- * 2. A failure of the store is retried, or abandons the run. The workflow's code never sees it.
- * 3. Only the lease owner writes steps, so the history that was loaded stays complete. Other processes complete deferreds
- *    and request interrupts. `refresh` reads those, and one call serves all the fibers that were waiting for it.
- * 4. A deferred that was found missing is a wait. If it completes while the workflow still awaits it, the run is
- *    preempted: it is suspended at once, and the replay sees the value.
- * 5. A run watches its signal key only after its first wait, so a run without waits costs no watch.
- * 6. A transaction predicts that the job row and the state row are as the run last saw them. The store validates that
- *    with the commit, so a step is one round trip.
+ * 1. The driver takes one turn at a time: it runs the function until it waits, and then delivers one event, commits or
+ *    sleeps. It records a new event, or starts a call, only when no recorded event can be delivered.
+ * 2. The end of a call commits before its delivery. The marks of other events commit before the next call has an effect.
+ * 3. A timer fires only after the inbox has been read at or after its deadline, so an earlier signal goes first.
+ * 4. Events are held back while the function is not where it was when they were recorded: while it does asynchronous work,
+ *    and for `PATIENCE_MILLIS` at a gap (`eventLoop.ts`) that a new call or a shared primitive may close.
+ * 5. An interrupt first reaches the children, which the run takes from the history, and is then recorded. Until its
+ *    delivery, the function starts no call, except at a gap: the steps behind it may need their compensations.
+ * 6. A run watches its signal key only while it sleeps with a wait, so a run of only activities costs no watch.
+ * 7. A run whose code does not fit the history stores no mark, so the code that fits finds the order unchanged.
  */
-import type * as Clock from "effect/Clock"
+import * as Arr from "effect/Array"
+import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
+import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
-import type * as Fiber from "effect/Fiber"
+import type * as Exit from "effect/Exit"
+import * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
-import type * as Scope from "effect/Scope"
-import * as Semaphore from "effect/Semaphore"
+import * as Scheduler from "effect/Scheduler"
+import * as Tracer from "effect/Tracer"
 import type * as Workflow from "effect/workflow/Workflow"
-import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
-import { type BackendError, isBackendError } from "../../BackendError.ts"
-import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import * as Ranges from "../encoding/tuple/ranges.ts"
-import { getJobKeys } from "../jobs/definition/model.ts"
-import { isLeasedWith } from "../jobs/storage/indexes.ts"
-import { decodeRow } from "../jobs/storage/row.ts"
-import { monotonicMillis, sleepUntil } from "../runtime/clock.ts"
+import { MAX_TIME_MILLIS } from "../jobs/definition/model.ts"
+import { completesWithin, sleepUntil } from "../runtime/clock.ts"
 import { allReads } from "../runtime/eager.ts"
-import { WaitGroup } from "../runtime/waitGroup.ts"
 import { logWarning } from "../telemetry/logging.ts"
-import { subscribeToKey } from "../tenant/keyWatcher.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
-import type { Attempt } from "../transaction/attempt.ts"
-import * as Chunks from "../transaction/chunks.ts"
-import { isCausedByTransaction, isPermanentFailure } from "../transaction/failures.ts"
-import { transact } from "../transaction/retryLoop.ts"
-import { type Transaction, withAttempt } from "../transaction/service.ts"
-import { speculate } from "../transaction/speculation.ts"
-import { CompletionOrder } from "./completionOrder.ts"
-import { jobTypeOf, markRunning, PAGE_ROWS, writeOnce } from "./executions.ts"
-import {
-  type Address,
-  type Entry,
-  expectNoEntry,
-  fitToKey,
-  formatAddress,
-  isFinished,
-  keyOf,
-  type Path,
-  readEntry,
-  readState,
-  requireEntry,
-  requireState,
-  type State
-} from "./layout.ts"
-import type { FreshRun, LeasedRows } from "./starts.ts"
-import type { StoredExit } from "./values.ts"
+import { Calls, CurrentFrame, type Frame, withFrame } from "./calls.ts"
+import { compareArrivals, EventLoop, type Mark, MAX_OPS, type Wait } from "./eventLoop.ts"
+import { interruptChild, PAGE_ROWS, writeState } from "./executions.ts"
+import { FunctionContext } from "./functionContext.ts"
+import type { History } from "./history.ts"
+import * as Layout from "./layout.ts"
+import type { Lease } from "./lease.ts"
 
-export type Instance = WorkflowInstance["Service"]
-
-/** The run to which the current fiber belongs. */
-export const CurrentRun = Context.Reference<Run | undefined>("effect-dgen/workflows/CurrentRun", {
-  defaultValue: () => undefined
-})
-
-/** Number of history rows per transaction. A retry reads fewer, in case the rows are large. */
-const HISTORY_PAGE_ROWS = 2_048
-
-/** More than the number of chunks of the largest entry. */
-const MIN_PAGE_ROWS = 64
+export const START = Layout.toEventKey(["payload"])
+export const INTERRUPT = Layout.toEventKey(["interrupt"])
 
 /** Age after which a run reads the state row again before it starts an activity, in milliseconds. */
 const MAX_STATE_AGE_MILLIS = 100
 
-const MAX_RETRY_MILLIS = 1_000
+/** A run keeps its lease for a timer that is due within this time, and waits this long for a cancelled call to end. */
+const LINGER_MILLIS = 1_000
 
-/** Effect stores the result of a race in a deferred whose name has this prefix. */
-const RACE_PREFIX = "raceAll/"
+/** Time for which a run waits for something other than an event before it reports that or goes on (rule W11). */
+const PATIENCE_MILLIS = 10_000
 
-const CLOCK_EXIT: StoredExit = { _tag: "Success", value: null }
+/** Number of turns after which the driver yields to the process. */
+const TURNS_PER_SLICE = 256
 
-/** Sleeps before the retry that follows `failures` earlier retries. */
-export const backOff = (failures: number): Effect.Effect<void> =>
-  Effect.sleep(Math.min(MAX_RETRY_MILLIS, 100 * 2 ** failures))
-
-/**
- * Runs a transaction until the store accepts it (invariant 2). The body must be idempotent, because an attempt with an
- * unknown result is repeated. The body's own errors must not be of type `BackendError`.
- */
-export const persist = <A, E = never>(
-  tenant: TenantRuntime,
-  address: Address,
-  body: (tx: Attempt) => Effect.Effect<A, E, Transaction>,
-  runsUserCode = false
-): Effect.Effect<A, E> => {
-  const retry = (error: BackendError, failures: number) =>
-    Effect.withFiber((fiber): Effect.Effect<A, E> => {
-      const run = fiber.getRef(CurrentRun)
-      if (isCausedByTransaction(error)) return Effect.die(error)
-      const isPermanent = isPermanentFailure(error) || tenant.recovery.isStopped
-      if (run?.isAbandoned === true) return run.abort
-      if (isPermanent && run?.isEnded === false) {
-        return Effect.andThen(logWarning(`${formatAddress(run.address)}: the run is abandoned`, error), run.abort)
-      }
-      if (isPermanent) return Effect.die(error)
-      const log = logWarning(`${formatAddress(address)}: a transaction failed and will be retried`, error)
-      return Effect.andThen(Effect.andThen(log, backOff(failures)), attempt(failures + 1))
-    })
-  const attempt = (failures: number): Effect.Effect<A, E> =>
-    Effect.catch(
-      transact(tenant, withAttempt(body), { runsUserCode }),
-      (error) => isBackendError(error) ? retry(error, failures) : Effect.fail(error as E)
-    )
-  return attempt(0)
-}
-
-const LEASE_LOST = Symbol("lease lost")
-
-const toMapKey = (path: Tuple.Tuple): string => JSON.stringify(path.map(fitToKey))
-
-interface Wait {
-  readonly path: Path
-  /** Returns whether the workflow still waits. The losing branch of a race does not. */
-  readonly isActive: () => boolean
-}
+export type Outcome =
+  | { readonly _tag: "Complete"; readonly exit: Exit.Exit<unknown, unknown> }
+  /** The function waits for events. With `suspended`, only a replay can continue it. */
+  | { readonly _tag: "Idle"; readonly wakeAt: number; readonly suspended: Workflow.Suspended | undefined }
+  | { readonly _tag: "Mismatch"; readonly message: string }
+  | { readonly _tag: "Shutdown" }
 
 /** The part of a worker that its runs use. */
 export interface RunOwner {
   readonly tenant: TenantRuntime
   readonly workflow: Workflow.Any
-  /** Adds a slot to the worker, for a run that only waits (rule W6). Returns `false` if there are too many. */
-  readonly addSlot: () => boolean
-  readonly removeSlot: () => void
+  readonly isStopping: () => boolean
+  /** Whether the worker has a free slot and no backlog, so that a run may keep its slot for a short timer (rule W6). */
+  readonly hasSpareSlot: () => boolean
 }
 
+const SHUTDOWN: Outcome = { _tag: "Shutdown" }
+
+/** The next thing that the driver does: return an outcome, run an effect, or take another turn. */
+type Turn = Outcome | Effect.Effect<unknown> | undefined
+
 export class Run {
-  readonly tenant: TenantRuntime
-  readonly address: Address
-  readonly instance: Instance
-  readonly order = new CompletionOrder((effect) => this.fork(effect))
-  interrupt: State["interrupt"] = "none"
-  isAbandoned = false
-  /** Whether the worker is shutting down. The run then starts no activity. */
-  isStopping = false
-  /** Whether the handler has ended. A fiber that outlives it is then an ordinary client. */
-  isEnded = false
-  /** Whether the function's exit is final, so that an interrupt can no longer change it. */
-  isExitFinal = false
-  /** Whether the history holds a step or a child, which may need a compensation. */
-  hasSteps = false
-  /** Number of lookups in the history, which shows whether a replay makes progress. */
-  lookups = 0
-  /** The fiber of the workflow's function, and the fiber that runs it and then its finalizers. */
-  body: Fiber.Fiber<unknown, unknown> | undefined
-  root: Fiber.Fiber<unknown, unknown> | undefined
-  readonly #owner: RunOwner
-  readonly #token: Uint8Array
-  readonly #scope: Scope.Scope
+  readonly owner: RunOwner
+  readonly address: Layout.Address
+  readonly history: History
+  readonly loop: EventLoop
+  readonly calls = new Calls(this)
+  readonly services: FunctionContext
+  /** The exit of the function and its finalizers. */
+  exit: Exit.Exit<unknown, unknown> | undefined
+  /** Set if the function has suspended itself, or has failed under `SuspendOnFailure`. */
+  suspended: Workflow.Suspended | undefined
+  /** Why the code does not fit the history (rule W13). */
+  mismatch: string | undefined
+  /** The fiber of the function and its finalizers, and what must precede its interruption in a drop. */
+  root: { readonly fiber: Fiber.Fiber<unknown, unknown>; readonly beforeDrop: () => void } | undefined
+  /** Called once if a fiber continues while the run is suspended. */
+  onWake: (() => void) | undefined
   readonly #clock: Clock.Clock
-  readonly #epoch: number
-  readonly #jobKey: Tuple.KeyRange
-  readonly #stateKey: Tuple.KeyRange
-  /** Invariant 6. */
-  #rows: LeasedRows | undefined
-  readonly #history = new Map<string, Entry>()
-  readonly #waits = new Map<string, Array<Wait>>()
-  /** The deferreds that are read again after each signal, and those of them that the next refresh reads. */
-  readonly #missing = new Set<string>()
-  readonly #unread = new Set<string>()
-  /** The deferreds that the run has completed before it began to suspend. Only an `await` still waits for those. */
-  readonly #completed = new Set<string>()
-  readonly #timers = new Set<string>()
-  readonly #refreshLock = Semaphore.makeUnsafe(1)
-  #refreshRequests = 0
-  #servedRequests = 0
-  #stateReadAtMillis = -Infinity
-  #signalCount = 0
-  #isWatching = false
-  #waitingFibers = 0
-  /** The running activities, which a shutdown waits for. */
-  readonly activities = new WaitGroup()
-  readonly #interrupted = Latch.makeUnsafe(false)
+  readonly #dispatcher: Scheduler.SchedulerDispatcher
+  readonly #changed = Latch.makeUnsafe(false)
+  #isChanged = true
+  #deliveredAt: number
+  #isReportedBlocked = false
+  #stopWatching: (() => void) | undefined
 
-  constructor(owner: RunOwner, id: string, token: Uint8Array, scope: Scope.Scope, clock: Clock.Clock) {
-    this.tenant = owner.tenant
-    this.address = { workflow: owner.workflow._tag, id }
-    this.#owner = owner
-    this.#token = token
-    this.#scope = scope
-    this.#clock = clock
-    this.#epoch = owner.tenant.backend.timeline.epoch
-    const jobKeys = getJobKeys(owner.tenant.prefix, jobTypeOf(owner.workflow._tag))
-    this.#jobKey = Bytes.singleKeyRange(jobKeys.job(id))
-    this.#stateKey = Bytes.singleKeyRange(keyOf(owner.tenant, this.address, "state"))
-    this.instance = this.makeInstance()
+  constructor(owner: RunOwner, address: Layout.Address, history: History, context: Context.Context<never>) {
+    this.owner = owner
+    this.address = address
+    this.history = history
+    this.#clock = Context.get(context, Clock.Clock)
+    this.#dispatcher = Context.get(context, Scheduler.Scheduler).makeDispatcher()
+    this.#deliveredAt = this.now
+    const { startedAt } = history.get(["payload"]) ?? {}
+    const start: ReadonlyArray<Mark> = startedAt === undefined ? [] : [[`${START}0`, startedAt]]
+    this.loop = new EventLoop([...start, ...history.marks.splice(0)], this.onChange, this.#dispatcher)
+    const real = Context.add(context, CurrentFrame, { run: this })
+    this.services = new FunctionContext(real, this.loop, JSON.stringify(address), (duration) => this.#sleep(duration))
+    history.onEntry = (key, entry) => this.#onEntry(key, entry)
+    for (const [key, entry] of history.entries) this.#onEntry(key, entry)
   }
 
-  /** Returns an instance that counts as abandoned once the run is, whatever Effect assigns to it (invariant 1). */
-  makeInstance(): Instance {
-    let isAbandoned = false
-    return Object.defineProperty(WorkflowInstance.initial(this.#owner.workflow, this.address.id), "abandoned", {
-      enumerable: true,
-      get: () => isAbandoned || this.isAbandoned,
-      set: (value: boolean) => {
-        isAbandoned = value
-      }
-    })
+  /** The real time. */
+  get now(): number {
+    return this.#clock.currentTimeMillisUnsafe()
   }
 
-  isRunOf({ id, workflow }: Address): boolean {
-    return id === this.address.id && workflow === this.address.workflow && (this.isAbandoned || !this.isEnded)
-  }
-
-  /** Whether the workflow's function has ended. Only its finalizers then run, and no interrupt stops those. */
+  /** Whether the function has ended or has been interrupted, so that only finalizers run. */
   get isFinalizing(): boolean {
-    return this.body?.pollUnsafe() !== undefined
+    return !this.loop.waits.has(INTERRUPT)
   }
 
-  abandon(): void {
-    this.isAbandoned = true
-    const fiber = this.body === undefined || this.isFinalizing ? this.root : this.body
-    fiber?.interruptUnsafe()
+  /** Whether a fiber has continued since the driver found the run idle. */
+  get isChanged(): boolean {
+    return this.#isChanged
   }
 
-  /** Abandons the run and interrupts the current fiber. */
-  get abort(): Effect.Effect<never> {
-    return Effect.andThen(Effect.sync(() => this.abandon()), Effect.interrupt)
+  /** Wakes the driver. It may be called inside Effect's runtime. */
+  readonly onChange = (): void => {
+    if (this.#isChanged) return
+    this.#isChanged = true
+    this.#dispatcher.scheduleTask(() => (this.#changed.openUnsafe(), this.onWake?.()), 0)
   }
 
-  /** Runs an effect in the background until the run ends. */
-  fork(effect: Effect.Effect<unknown>): Effect.Effect<void> {
-    return Effect.asVoid(Effect.forkIn(Effect.interruptible(effect), this.#scope))
+  /** Stores the deadline of a clock unless it has one. */
+  scheduleClock({ call }: Frame, name: string, millis: number): void {
+    if (this.history.get(["clock", name]) !== undefined) return
+    const at = call === undefined && !this.loop.isReplaying ? this.loop.timeMillis : this.now
+    this.history.put(["clock", name], { at, value: Math.min(MAX_TIME_MILLIS, Math.ceil(at + millis)) })
   }
 
-  get(path: Path): Entry | undefined {
-    this.lookups++
-    return this.#history.get(toMapKey(path))
+  /** Waits for a deferred, and returns its stored exit. */
+  awaitDeferred({ call }: Frame, name: string): Effect.Effect<unknown> {
+    const [path, clock] = [["deferred", name], ["clock", name]] as const
+    const end = (hasFired: boolean) => {
+      const entry = this.history.get(clock)
+      if (entry && !entry.end?.hasFired) this.history.put(clock, { ...entry, end: { at: this.now, hasFired } })
+    }
+    const wait = this.loop.wait(Layout.toEventKey(path), {
+      kind: name.startsWith(Layout.SLEEP_PREFIX) ? "timer" : "signal",
+      isOrdered: call === undefined,
+      onRecord: ({ ordinal }) => ordinal === undefined && end(true),
+      onCancel: () => end(false)
+    })
+    const fired = { _tag: "Success", value: null }
+    return Effect.map(wait, () => this.history.get(clock)?.end?.hasFired ? fired : this.history.get(path)?.value)
   }
 
-  /** Whether the history holds more than the payload. */
-  get hasHistory(): boolean {
-    return this.#history.size > 1
-  }
-
-  /** The children of the workflow's function whose exit the run has not seen. */
-  get openChildren(): ReadonlyArray<Address> {
-    return [...this.#history].flatMap(([key, { isFromFinalizer, value }]) => {
-      if (value !== undefined || isFromFinalizer) return []
-      const [kind, workflow, id] = JSON.parse(key) as [string, string, string]
-      return kind === "child" ? [{ workflow, id }] : []
+  /** Stops the run, because its code does not fit its history. */
+  reportMismatch(message: string): Effect.Effect<never> {
+    return Effect.suspend(() => {
+      this.mismatch ??= message
+      return this.loop.wait("mismatch", { kind: "manual", isOrdered: false }) as Effect.Effect<never>
     })
   }
 
-  remember(path: Path, entry: Entry): void {
-    this.hasSteps ||= path[0] === "step" || path[0] === "child"
-    const key = toMapKey(path)
-    if (path[0] === "deferred" && !path[1].startsWith(RACE_PREFIX) && !this.#history.has(key)) {
-      // A clock completes at its deadline, however late a run records that.
-      const deadline = this.#history.get(toMapKey(["clock", path[1]]))?.value as number | undefined
-      this.order.add(key, Math.min(entry.at, deadline ?? Infinity))
-    }
-    this.#history.set(key, entry)
+  stageMarks(): void {
+    this.history.stageMarks(this.loop.takeMarks(), this.now)
   }
 
-  /** Runs a transaction under the lease (invariant 1). `read` shares the round trip that checks the lease. */
-  commit<B, A, E = never>(
-    read: (tx: Attempt) => Effect.Effect<B>,
-    write: (tx: Attempt, value: B) => Effect.Effect<A, E, Transaction>,
-    runsUserCode = false
-  ): Effect.Effect<A, E> {
-    const body = (tx: Attempt) => {
-      const [known, signalCount] = [this.#rows, this.#signalCount]
-      if (known !== undefined) {
-        speculate(tx, this.#jobKey, known.jobRow)
-        speculate(tx, this.#stateKey, known.stateRow)
-      }
-      return Effect.flatMap(
-        // The lease key is not read, so that a heartbeat causes no conflict.
-        allReads([tx.get(this.#jobKey.begin), tx.get(this.#stateKey.begin, true), read(tx)]),
-        ([jobRow, stateRow, value]): Effect.Effect<A, E | typeof LEASE_LOST, Transaction> => {
-          const isKnown = known !== undefined && jobRow === known.jobRow && stateRow === known.stateRow
-          const isLeased = isKnown || isLeasedWith(jobRow && decodeRow(jobRow), this.#token)
-          if (this.isAbandoned || tx.epoch !== this.#epoch || !isLeased) return Effect.fail(LEASE_LOST)
-          const decoded = isKnown ? Effect.succeed(known.state) : requireState(this.address, stateRow)
-          return Effect.flatMapEager(decoded, (state) => {
-            tx.onCommit.push(() => {
-              this.#observe({ jobRow, stateRow, state }, signalCount)
-              if (tx.hasSet(this.#stateKey.begin)) this.#rows = undefined
-            })
-            return write(tx, value)
-          })
-        }
+  /** Drives the run until it has an outcome (invariant 1). It ends with interruption if the run is abandoned. */
+  advance(lease: Lease): Effect.Effect<Outcome> {
+    const { tenant } = this.owner
+    const signalKey = Layout.keyOf(tenant, this.address, "signal")
+    const notify = () => (this.history.isNotified = true, this.onChange())
+    return Effect.gen({ self: this }, function*() {
+      this.onWake = undefined
+      this.services.span = yield* Effect.serviceOption(Tracer.ParentSpan)
+      const stopListening = tenant.backend.notifier.listen(Bytes.toLatin1(signalKey), notify)
+      yield* Effect.addFinalizer(() =>
+        Effect.sync(() => (stopListening(), this.#stopWatching?.(), this.#stopWatching = undefined))
       )
-    }
-    return Effect.catch(
-      persist(this.tenant, this.address, body, runsUserCode),
-      (error) => error === LEASE_LOST ? this.abort : Effect.fail(error as E)
-    )
-  }
-
-  /** Records the signals of this process, which need no watch. Returns a function that ends the subscription. */
-  listen(): () => void {
-    return this.tenant.backend.notifier.listen(Bytes.toLatin1(keyOf(this.tenant, this.address, "signal")), () => {
-      this.#signalCount++
-      this.#stateReadAtMillis = -Infinity
-    })
-  }
-
-  /** Reads the history, and completes the clocks that are due. Returns `false` if there is nothing to run. */
-  load(fresh: FreshRun | undefined): Effect.Effect<boolean> {
-    if (fresh?.epoch === this.#epoch) {
-      this.remember(["payload"], fresh.payload)
-      this.#observe(fresh.rows, this.#signalCount)
-      return Effect.succeed(true)
-    }
-    return Effect.gen({ self: this }, function*() {
-      const prefix = keyOf(this.tenant, this.address, "history")
-      const clocks: Array<string> = []
-      for (let cursor = prefix;;) {
-        const [state, { isEnd, values }] = yield* this.commit((tx) => {
-          const limit = Math.max(MIN_PAGE_ROWS, HISTORY_PAGE_ROWS >> Math.min(8, 2 * (tx.attemptNumber - 1)))
-          const page = Effect.map(tx.getRange(cursor, Ranges.endOf(prefix), { limit, snapshot: true }), (rows) => {
-            const isEnd = rows.length < limit
-            return { isEnd, values: Chunks.assemble(rows, isEnd) }
-          })
-          return allReads([readState(tx, this.address, true), page])
-        }, (tx, read) =>
-          Effect.sync(() => {
-            // A deadline makes the job due without a change to the state row.
-            const [state] = read
-            if (state?.status === "suspended" || state?.status === "stopped") markRunning(tx, this.address, state)
-            return read
-          }))
-        if (state === undefined || isFinished(state)) return false
-        for (const value of values) {
-          const path = Tuple.unpack(Chunks.keyOf(value), prefix.length) as unknown as Path
-          this.remember(path, yield* requireEntry(this.address, value))
-          if (path[0] === "clock") clocks.push(path[1])
-        }
-        if (!isEnd) {
-          cursor = Bytes.keyAfter(values.at(-1)!.keys.at(-1)!)
-          continue
-        }
-        const now = this.#clock.currentTimeMillisUnsafe()
-        const due = clocks.filter((name) => this.get(["clock", name])!.value as number <= now)
-        yield* Effect.forEach(due, (name) => this.complete(name, CLOCK_EXIT), { concurrency: 64, discard: true })
-        return true
+      const watch = () => void (this.#stopWatching ??= tenant.keyWatcher.listen(signalKey, notify))
+      for (let turns = 1;; turns++) {
+        const turn = this.#takeTurn(lease, watch)
+        if (Effect.isEffect(turn)) yield* turn
+        else if (turn !== undefined) return turn
+        else if (turns % TURNS_PER_SLICE === 0) yield* Effect.yieldNow
       }
+    }).pipe(Effect.scoped)
+  }
+
+  /** Ends the run without a trace in the store (rule W12). */
+  drop(): void {
+    this.onWake = undefined
+    this.loop.drop(() => (this.root?.beforeDrop(), this.root?.fiber.interruptUnsafe()))
+    this.onChange()
+  }
+
+  /** Drops the run, and gives its finalizers some time. */
+  get close(): Effect.Effect<void> {
+    return Effect.suspend(() => {
+      this.drop()
+      const fibers = [...this.calls.cancelled, ...this.exit === undefined && this.root ? [this.root.fiber] : []]
+      return fibers.length === 0 ? Effect.void : Effect.asVoid(completesWithin(Fiber.awaitAll(fibers), LINGER_MILLIS))
     })
-  }
-
-  /** Whether an interrupt has been requested. It is `false` for the finalizers. */
-  get hasInterrupt(): Effect.Effect<boolean> {
-    const check = () => this.interrupt !== "none" && !this.isFinalizing
-    return Effect.suspend(() =>
-      this.interrupt !== "none" || monotonicMillis(this.#clock) - this.#stateReadAtMillis <= MAX_STATE_AGE_MILLIS
-        ? Effect.succeed(check())
-        : Effect.map(this.#refresh, check)
-    )
-  }
-
-  /** Completes when an interrupt is requested. It never completes for the finalizers. */
-  get awaitInterrupt(): Effect.Effect<void> {
-    return Effect.suspend(() => this.isFinalizing ? Effect.never : Effect.andThen(this.#watch, this.#interrupted.await))
-  }
-
-  /** Returns a deferred's entry. If there is none, the deferred becomes a wait (invariant 4). */
-  findDeferred(name: string, instance: Instance): Effect.Effect<Entry | undefined> {
-    return Effect.gen({ self: this }, function*() {
-      const path = ["deferred", name] as const
-      const receive = Effect.suspend(() => Effect.as(this.order.awaitTurn(toMapKey(path)), this.get(path)))
-      if (this.get(path) !== undefined) return yield* receive
-      const isAwaited = instance.awaitedDeferreds.has(name)
-      // A race looks for its own earlier result, which only a run writes.
-      if (!isAwaited && name.startsWith(RACE_PREFIX)) return undefined
-      this.#missing.add(name)
-      this.#unread.add(name)
-      yield* Effect.tapDefect(this.#refresh, () => Effect.sync(() => this.#missing.delete(name)))
-      if (this.get(path) !== undefined) return yield* receive
-      this.addWait(path, () => isAwaited ? instance.awaitedDeferreds.has(name) : !this.#completed.has(name))
-      yield* this.#watch
-      return undefined
-    })
-  }
-
-  addWait(path: Path, isActive: () => boolean): void {
-    const key = toMapKey(path)
-    this.#waits.set(key, [...(this.#waits.get(key) ?? []).filter((wait) => wait.isActive()), { path, isActive }])
-  }
-
-  get waits(): ReadonlyArray<Path> {
-    return [...this.#waits.values()].flatMap((waits) => waits.some((wait) => wait.isActive()) ? [waits[0]!.path] : [])
-  }
-
-  /** Completes a deferred of this execution. */
-  complete(name: string, exit: StoredExit): Effect.Effect<void> {
-    const path = ["deferred", name] as const
-    if (!this.instance.suspended) this.#completed.add(name)
-    return Effect.suspend(() =>
-      this.get(path) !== undefined
-        ? Effect.void
-        : Effect.flatMap(this.#writeOnce(path, exit), (entry) => this.#onCompleted(name, entry))
-    )
-  }
-
-  /** Stores the deadline of a clock unless it has one, and completes the clock's deferred if the run lasts that long. */
-  scheduleClock(name: string, deadline: number): Effect.Effect<void> {
-    return Effect.gen({ self: this }, function*() {
-      const path = ["clock", name] as const
-      if (this.get(["deferred", name]) !== undefined || this.#timers.has(name)) return
-      const entry = this.get(path) ?? (yield* this.#writeOnce(path, deadline))
-      const dueAt = entry.value as number
-      const isDue = Effect.sync(() => this.#clock.currentTimeMillisUnsafe() >= dueAt)
-      const sleep = Effect.repeat(Effect.andThen(sleepUntil(dueAt), isDue), { until: (hasEnded) => hasEnded })
-      this.#timers.add(name)
-      yield* this.fork(Effect.andThen(sleep, this.complete(name, CLOCK_EXIT)))
-    })
-  }
-
-  /** Runs `wait` without occupying one of the worker's slots. Runs `orElse` if too many runs are waiting. */
-  withoutSlot<A, E, R>(wait: Effect.Effect<A, E, R>, orElse: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
-    return Effect.acquireUseRelease(
-      Effect.sync(() => (this.#waitingFibers > 0 || this.#owner.addSlot()) && ++this.#waitingFibers > 0),
-      (hasSlot) => hasSlot ? wait : orElse,
-      (hasSlot) => Effect.sync(() => void (hasSlot && --this.#waitingFibers === 0 && this.#owner.removeSlot()))
-    )
   }
 
   // --- internal ---
 
-  #writeOnce(path: Path, value: unknown): Effect.Effect<Entry> {
-    // A leased execution is unfinished, so there is always an entry.
-    const key = keyOf(this.tenant, this.address, "history", path)
-    return this.commit(
-      (tx) => (expectNoEntry(tx, key), writeOnce(tx, this.address, path, value, true)),
-      (_, entry) => Effect.succeed(entry!)
+  #onEntry(key: string, entry: Layout.Entry): void {
+    const [kind, name] = Layout.fromEventKey(key)
+    if (kind === "clock") this.loop.setDeadline(Layout.toEventKey(["deferred", name]), entry.value as number)
+    else if (kind !== "step" && kind !== "value" && entry.value !== undefined) this.loop.arrive(key, entry)
+  }
+
+  /** The sleep of the function's clock. A timer is identified by its duration and its ordinal (rule W10). */
+  #sleep(duration: Duration.Duration): Effect.Effect<void> {
+    const millis = Duration.toMillis(duration)
+    return withFrame((frame) => {
+      // An activity can have a value that has captured the function's clock.
+      if (frame?.run !== this || frame.call !== undefined) return this.#clock.sleep(duration)
+      if (millis <= 0) return this.loop.isDropped ? Effect.interrupt : Effect.yieldNow
+      const name = `${Layout.SLEEP_PREFIX}${millis} ms #${this.loop.nextOrdinal(String(millis))}`
+      if (millis < Infinity) this.scheduleClock(frame, name, millis)
+      return Effect.asVoid(this.awaitDeferred(frame, name))
+    })
+  }
+
+  #commit(lease: Lease): Effect.Effect<void> {
+    this.stageMarks()
+    return this.history.commit(lease, { write: () => Effect.void })
+  }
+
+  /** Returns the function's wait for an interrupt, if one has been requested. */
+  #findInterrupt({ state }: Lease): Wait | undefined {
+    return state?.interrupt === "none" ? undefined : this.loop.waits.get(INTERRUPT)
+  }
+
+  #takeTurn(lease: Lease, watch: () => void): Turn {
+    const { calls, history, loop } = this
+    if (loop.isDropped) return Effect.interrupt
+    this.#isChanged = true
+    const progress = loop.run()
+    if (progress === "yielded") return this.owner.isStopping() ? this.#leave(lease, SHUTDOWN) : Effect.yieldNow
+    const { now } = this
+    const isCancelling = calls.cancelled.size > 0 && (now < this.#deliveredAt + LINGER_MILLIS || calls.isInProgress)
+    if (this.exit !== undefined && !isCancelling) return { _tag: "Complete", exit: this.exit }
+    const interrupt = this.#findInterrupt(lease)
+    const isUnsafe = lease.state?.interrupt === "unsafe"
+    // An operator gives the execution up, or there is nothing to compensate.
+    const isForced = interrupt !== undefined && (isUnsafe || history.entries.size === 1)
+    if (this.mismatch !== undefined && !isForced) return this.#leave(lease, { _tag: "Mismatch", message: this.mismatch })
+    if (progress === "spinning") {
+      const message = `the function has run ${MAX_OPS} operations without waiting. A loop needs a new name in each round`
+      return interrupt ? this.#interrupt(lease, interrupt) : this.#leave(lease, { _tag: "Mismatch", message })
+    }
+    if (history.hasUnread) return this.#commit(lease)
+    const { async, running, semaphore, shared } = loop.fibers.counts
+    const [isAsync, isPatient] = [async + running > 0, now < this.#deliveredAt + PATIENCE_MILLIS]
+    const hasCalls = () => !isUnsafe && (loop.unstarted.size > 0 || loop.nextEnded !== undefined || calls.isInProgress)
+    const isAtGap = !isAsync && isPatient && loop.hasGap && (semaphore + shared > 0 || hasCalls())
+    const isHeld = isAsync || isAtGap
+    if (this.#isReportedBlocked && isPatient) return this.#reportBlocked(lease, false)
+    if (!isHeld && this.#deliver()) return undefined
+    const [next, ended] = [isHeld ? undefined : loop.nextArrival(Math.min(now, history.readAt)), loop.nextEnded]
+    if (ended !== undefined && (next === undefined || ended.at < next.at)) {
+      loop.record(loop.takeEnded(), now)
+      return this.#commit(lease)
+    }
+    if (interrupt !== undefined && !isAtGap && !calls.isInProgress && ended === undefined) {
+      const isFirst = next === undefined || compareArrivals(lease.state!.interruptedAt!, next) <= 0
+      const isReady = isAsync ? !isPatient && (isUnsafe || !loop.hasGap) : isForced || loop.deadEnd === undefined
+      if (isFirst && isReady) return this.#interrupt(lease, interrupt)
+    }
+    if (next !== undefined) return void loop.record([next], now)
+    const mayStart = !isAsync || !loop.hasEventsAhead
+    const started = mayStart ? this.#startCalls(lease, isAtGap) : undefined
+    if (started !== undefined) return started
+    const [transaction] = isAsync ? [] : calls.transactions
+    if (transaction !== undefined) return (calls.transactions.delete(transaction), transaction(lease))
+    if (history.isNotified || (!isHeld && loop.nextDeadline <= now)) return this.#commit(lease)
+    return this.#wait(lease, watch, { isAsync, isCancelling, isHeld, isPatient })
+  }
+
+  /** Sleeps until there is work, or returns the outcome of a run that has none. */
+  #wait(
+    lease: Lease,
+    watch: () => void,
+    { isAsync, isCancelling, isHeld, isPatient }: Record<"isAsync" | "isCancelling" | "isHeld" | "isPatient", boolean>
+  ): Turn {
+    const { calls, loop, now } = this
+    const { isInProgress } = calls
+    const { semaphore, shared } = loop.fibers.counts
+    const awaitsEvents = loop.counts.signal + loop.counts.timer + loop.counts.call > 0
+    // A primitive that no event can release belongs to others. So, usually, does a semaphore.
+    const isBlocked = isAsync || (semaphore + shared > 0 && !awaitsEvents) || (semaphore > 0 && isPatient)
+    const isBusy = isInProgress || isHeld || isBlocked || isCancelling
+    if (this.owner.isStopping() && !isInProgress && !isCancelling && (isBusy || loop.unstarted.size > 0)) {
+      return (this.stageMarks(), this.#leave(lease, SHUTDOWN))
+    }
+    if (isBlocked && !isPatient && !this.#isReportedBlocked) return this.#reportBlocked(lease, true)
+    const deadline = isHeld ? Infinity : loop.nextDeadline
+    if (isBusy || (deadline <= now + LINGER_MILLIS && this.owner.hasSpareSlot())) {
+      if (loop.counts.signal > 0 || (!isInProgress && !(isAsync && isPatient))) watch()
+      const patience = isCancelling ? LINGER_MILLIS : isHeld || isBlocked ? PATIENCE_MILLIS : Infinity
+      const patientUntil = this.#deliveredAt + patience
+      return this.#sleepUntil(Math.min(deadline, patientUntil > now ? patientUntil : Infinity))
+    }
+    const { deadEnd } = loop
+    if (deadEnd !== undefined) {
+      const [kind, name] = Layout.fromEventKey(deadEnd.key)
+      const what = kind === "step" ? "the activity" : kind === "deferred" ? "the timer" : "the operation"
+      return this.#leave(lease, { _tag: "Mismatch", message: `${what} "${name}" is awaited, but was cancelled earlier` })
+    }
+    this.#isChanged = false
+    // If the primitive belongs to others and the run is dropped, nothing would wake the execution.
+    const retryAt = semaphore + shared > 0 ? now + Math.max(PATIENCE_MILLIS, now - loop.timeMillis) : Infinity
+    const suspended = this.suspended ?? [...calls.open].find((call) => call.suspended)?.suspended
+    return { _tag: "Idle", wakeAt: Math.min(deadline, retryAt), suspended }
+  }
+
+  #sleepUntil(at: number): Effect.Effect<void> {
+    this.#isChanged = false
+    this.#changed.closeUnsafe()
+    return at === Infinity ? this.#changed.await : Effect.raceFirst(this.#changed.await, sleepUntil(at))
+  }
+
+  #deliver(): boolean {
+    const isDelivered = this.loop.deliver()
+    if (isDelivered) this.#deliveredAt = this.now
+    return isDelivered
+  }
+
+  /** Returns `undefined` if no call may start (invariants 2 and 5). */
+  #startCalls(lease: Lease, isAtGap: boolean): Effect.Effect<void> | undefined {
+    const { history, loop } = this
+    const find = () =>
+      this.owner.isStopping() ? [] : [...loop.unstarted].filter(({ isOrdered }) =>
+        !isOrdered || isAtGap || this.#findInterrupt(lease) === undefined
+      )
+    const calls = find()
+    if (calls.length === 0) return undefined
+    const start = (waits: ReadonlyArray<Wait>) =>
+      Effect.sync(() => {
+        for (const wait of waits) if (loop.unstarted.delete(wait)) wait.start!(wait)
+      })
+    const isCurrent = !loop.hasNewEvents && !history.isNotified && this.now - history.readAt <= MAX_STATE_AGE_MILLIS
+    if (isCurrent || calls.every(({ isStaged }) => isStaged)) return start(calls)
+    // A signal that the commit finds may cancel the calls.
+    return Effect.flatMap(this.#commit(lease), () => start(isAtGap || !loop.nextArrival(-Infinity) ? find() : []))
+  }
+
+  /** Invariant 5. */
+  #interrupt(lease: Lease, wait: Wait): Effect.Effect<void> {
+    const children = [...wait.isRecorded ? [] : this.history.entries].flatMap(([key, { value }]) => {
+      const path = Layout.fromEventKey(key)
+      return path[0] === "child" && value === undefined ? [{ workflow: path[1], id: path[2] }] : []
+    })
+    const interruptPage = (page: ReadonlyArray<Layout.Address>) =>
+      lease.commit(() => Effect.void, (tx) => allReads(page.map((child) => interruptChild(tx, child))))
+    return Effect.map(Effect.forEach(Arr.chunksOf(children, PAGE_ROWS), interruptPage), () => {
+      this.mismatch = undefined
+      this.loop.record([{ wait, at: this.now }], this.now)
+      this.#deliver()
+    })
+  }
+
+  #reportBlocked(lease: Lease, isBlocked: boolean): Effect.Effect<void> {
+    this.#isReportedBlocked = isBlocked
+    const message = `the function has waited over ${PATIENCE_MILLIS / 1_000} seconds for something that is not an ` +
+      "event, such as a promise or a semaphore"
+    const problem = isBlocked ? { kind: "blocked" as const, message } : undefined
+    return Effect.andThen(
+      isBlocked ? logWarning(`${Layout.formatAddress(this.address)}: ${message}`) : Effect.void,
+      lease.commit(
+        (tx) => Layout.readState(tx, this.address),
+        (tx, state) => Effect.sync(() => void writeState(tx, this.address, state, { problem }))
+      )
     )
   }
 
-  /** Records durable rows, whose read began after `signalCount` signals. */
-  #observe(rows: LeasedRows, signalCount: number): void {
-    const { state } = this.#rows = rows
-    if (signalCount === this.#signalCount) this.#stateReadAtMillis = monotonicMillis(this.#clock)
-    if (state === undefined || state.interrupt === "none") return
-    this.interrupt = state.interrupt
-    this.#interrupted.openUnsafe()
-  }
-
-  /** Reads the state row and the unread deferreds (invariant 3). */
-  get #refresh(): Effect.Effect<void> {
-    return Effect.suspend(() => {
-      const request = ++this.#refreshRequests
-      return this.#refreshLock.withPermits(1)(Effect.gen({ self: this }, function*() {
-        if (request <= this.#servedRequests) return
-        const [served, unread] = [this.#refreshRequests, [...this.#unread].filter((name) => this.#missing.has(name))]
-        this.#unread.clear()
-        yield* Effect.onError(this.#readDeferreds(unread), () => this.#markUnread(unread))
-        this.#servedRequests = served
-      }))
-    })
-  }
-
-  #markUnread(names: Iterable<string>): Effect.Effect<void> {
-    return Effect.sync(() => {
-      for (const name of names) this.#unread.add(name)
-    })
-  }
-
-  /** Runs one transaction per page, and at least one. */
-  #readDeferreds(all: ReadonlyArray<string>): Effect.Effect<void> {
-    return Effect.gen({ self: this }, function*() {
-      for (let start = 0; start === 0 || start < all.length; start += PAGE_ROWS) {
-        const names = all.slice(start, start + PAGE_ROWS)
-        const entries = yield* this.commit(
-          (tx) => allReads(names.map((name) => readEntry(tx, this.address, "history", ["deferred", name]))),
-          (_, read) => Effect.succeed(read)
-        )
-        for (const [index, entry] of entries.entries()) if (entry) yield* this.#onCompleted(names[index]!, entry)
-      }
-    })
-  }
-
-  #onCompleted(name: string, entry: Entry): Effect.Effect<void> {
-    const path = ["deferred", name] as const
-    this.remember(path, entry)
-    this.#missing.delete(name)
-    // Another fiber preempts the run, because the current one may be part of it.
-    return !this.#waits.has(toMapKey(path)) ? Effect.void : this.fork(Effect.sync(() => {
-      if (!this.instance.awaitedDeferreds.has(name) || this.isFinalizing) return
-      this.instance.suspended = true
-      this.body?.interruptUnsafe()
-    }))
-  }
-
-  /** Refreshes the run after each signal (invariant 5). */
-  get #watch(): Effect.Effect<void> {
-    if (this.#isWatching) return Effect.void
-    this.#isWatching = true
-    const subscribe = subscribeToKey(this.tenant, keyOf(this.tenant, this.address, "signal"))
-    const refresh = Effect.andThen(this.#markUnread(this.#missing), this.#refresh)
-    return this.fork(
-      Effect.scoped(Effect.flatMap(subscribe, (changed) => Effect.forever(Effect.andThen(refresh, changed))))
-    )
+  /** Gives the activities in progress time to end, and stores their results without marks (invariant 7). */
+  #leave(lease: Lease, outcome: Outcome): Turn {
+    const { calls, history, loop } = this
+    for (const ended of loop.takeEnded()) {
+      if (!ended.wait.isStaged) ended.wait.onRecord?.(ended)
+    }
+    if (history.hasStaged) return history.commit(lease, { write: () => Effect.void })
+    const until = this.#deliveredAt + PATIENCE_MILLIS
+    const isAwaited = calls.isInProgress && calls.transactions.size < calls.open.size && this.now < until
+    return isAwaited ? this.#sleepUntil(until) : outcome
   }
 }
-
-/** Returns the run of the current fiber, if it is a run of the given execution. */
-export const findRun = (address: Address): Effect.Effect<Run | undefined> =>
-  Effect.withFiber((fiber) => {
-    const run = fiber.getRef(CurrentRun)
-    return Effect.succeed(run?.isRunOf(address) === true ? run : undefined)
-  })
-
-export const addressOf = ({ executionId, workflow }: Instance): Address => ({
-  workflow: workflow._tag,
-  id: executionId
-})

@@ -3,27 +3,21 @@
  *
  * Owner: the scope in which the workflow was registered.
  *
- * 1. A run ends its own job, in the transaction that suspends or finishes the execution. A run that ends in any other way
- *    is abandoned, and its job runs again. The job has no limit on attempts.
- * 2. The workflow's function has its own fiber. The run interrupts that fiber, and then decides what the exit means before
- *    Effect runs any compensation. An interrupt first reaches the children, which the run takes from the history.
- * 3. A run that waits for a child or a short sleep adds a slot to the worker (rule W6). Beyond `MAX_WAITING_RUNS`, a parent
- *    suspends instead. A sleep then keeps its slot, but ends without help.
- * 4. A shutdown abandons a run as soon as none of its activities is in progress, and at the latest after the grace period.
- * 5. If a compensation suspends, the run skips the remaining ones. The replay runs them in their order.
+ * 1. A run ends its own job, in the transaction that suspends, stops or finishes the execution. A run that ends in any
+ *    other way is abandoned, and its job runs again. The job has no limit on attempts.
+ * 2. A handler leaves its run either in the cache or dropped.
+ * 3. A shutdown abandons a run as soon as none of its activities is in progress, and at the latest after the grace period.
+ * 4. An execution whose history does not fit the code is released once, and retried once, so that other versions can claim
+ *    it. Then it is stopped, until a registration of the workflow or a `resume` (rule W13).
  */
-import * as Arr from "effect/Array"
 import * as Cause from "effect/Cause"
-import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
-import * as Fiber from "effect/Fiber"
-import * as Scheduler from "effect/Scheduler"
+import * as Iterable from "effect/Iterable"
 import * as Schema from "effect/Schema"
-import * as Scope from "effect/Scope"
 import * as Workflow from "effect/workflow/Workflow"
-import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
+import * as Bytes from "../encoding/bytes.ts"
 import { Halt } from "../jobs/definition/errors.ts"
 import * as Jobs from "../jobs/definition/model.ts"
 import { acquireTypeRuntime } from "../jobs/maintenance/typeRuntime.ts"
@@ -34,226 +28,225 @@ import { declineJob } from "../jobs/worker/declinedJobs.ts"
 import { startWorker } from "../jobs/worker/layer.ts"
 import { cappedBackoff } from "../runtime/backgroundLoop.ts"
 import { allReads } from "../runtime/eager.ts"
-import { wrapFinalizers } from "../runtime/scopeFinalizers.ts"
-import { suspendUserEffect } from "../telemetry/defects.ts"
+import { logError } from "../telemetry/logging.ts"
 import { CurrentTenant, type TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
+import * as Chunks from "../transaction/chunks.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { allowLateNotification } from "../transaction/watch.ts"
-import { releaseInstance } from "./activities.ts"
-import { interruptChildren } from "./children.ts"
+import { recordOffers } from "./activities.ts"
 import { expiryOptions } from "./cleaner.ts"
 import * as Executions from "./executions.ts"
+import { History } from "./history.ts"
+import { type Address, formatAddress, fromEventKey, isFinished, readState, type State } from "./layout.ts"
+import { Lease, persist } from "./lease.ts"
 import { recordMetric } from "./metrics.ts"
-import { CurrentRun, Run, type RunOwner } from "./run.ts"
+import { type Outcome, Run, type RunOwner } from "./run.ts"
+import type { RunCache } from "./runCache.ts"
 import { type FreshRun, FreshRuns, predictEnd } from "./starts.ts"
 import * as Values from "./values.ts"
+import { type Execute, startFunction } from "./workflowFunction.ts"
 
-/** Maximum number of runs per worker that wait without a slot. Each has a fiber and a lease. */
-const MAX_WAITING_RUNS = 5_000
-
-/** The replay after `interruptUnsafe` registers the compensations. It ends after this many milliseconds without progress. */
-const UNSAFE_REPLAY_MILLIS = 1_000
-
-/**
- * Number of operations that the replay of an interrupted execution runs without yielding. A branch that yields between two
- * steps can be ended by a suspending sibling, before it has registered all its compensations.
- */
-const INTERRUPTED_REPLAY_OPS = 4_000_000
+/** Maximum number of waits that are stored for tools. */
+const MAX_STORED_WAITS = 100
 
 export interface Settings {
   readonly concurrency: number
   readonly retentionMillis: number
   readonly leaseTimeoutMillis: number
   readonly shutdownGraceMillis: number
+  readonly maxCachedRuns: number
+  readonly maxLostRuns: number
 }
 
-/** The workflow's function, with all its services except the instance. */
-type Execute<E> = (payload: object, executionId: string) => Effect.Effect<unknown, E, WorkflowInstance>
+interface Runner<E> extends RunOwner {
+  readonly model: Jobs.JobTypeModel
+  readonly maxLostRuns: number
+  readonly cache: RunCache
+  readonly execute: Execute<E>
+  /** The runs that have a lease. */
+  readonly active: Set<Run>
+}
 
-type Outcome = Workflow.Result<unknown, unknown>
+const encodeResult = ({ address, owner }: Run, exit: Values.AnyExit) =>
+  Values.orDefectExit(Values.encodeExit({ address, name: "the result" }, owner.workflow, exit))
 
-const awaitStall = (run: Run, lookups = run.lookups): Effect.Effect<void> =>
-  Effect.flatMap(Effect.sleep(UNSAFE_REPLAY_MILLIS), () => run.lookups === lookups ? Effect.void : awaitStall(run))
+/** Lets `resume` repeat the activities that have died, and those that their defects have cancelled. */
+const discardDefects = ({ history, loop }: Run): void => {
+  const died = [...history.entries].filter(([key, { value }]) =>
+    fromEventKey(key)[0] === "step" && Exit.hasDies(Values.fromStoredExit(value))
+  ).map(([key]) => key)
+  loop.discard(died)
+  for (const key of died) history.stage(0, (tx) => Effect.sync(() => Chunks.clear(tx, history.keyOf(fromEventKey(key)))))
+}
 
-/** Runs the workflow's function, and applies an abandonment or an interrupt to its exit (invariant 2). */
-const runBody = Effect.fnUntraced(function*<E>(run: Run, body: Effect.Effect<unknown, E, WorkflowInstance>) {
-  const { instance } = run
-  const fiber = run.body = yield* Effect.forkChild(
-    run.interrupt === "none" ? body : Effect.provideService(body, Scheduler.MaxOpsBeforeYield, INTERRUPTED_REPLAY_OPS)
-  )
-  if (run.isAbandoned) run.abandon()
-  if (run.interrupt === "unsafe") yield* run.fork(Effect.andThen(awaitStall(run), Fiber.interrupt(fiber)))
-  const exit = yield* Fiber.await(fiber)
-  const isStopped = Exit.isFailure(exit) && Context.get(instance.workflow.annotations, Workflow.SuspendOnFailure)
-  const isInterrupted = run.interrupt === "unsafe" || (run.interrupt === "safe" && (instance.suspended || isStopped))
-  run.isExitFinal = isInterrupted || !(instance.suspended || isStopped)
-  if (!isInterrupted && !run.isAbandoned) return yield* exit
-  instance.suspended = false
-  if (!run.isAbandoned) yield* interruptChildren(run)
-  instance.interrupted = !run.isAbandoned
-  return yield* Effect.interrupt
-})
-
-/** Runs the workflow's function and, unless the run is suspended, its finalizers. */
-const runToOutcome = Effect.fnUntraced(function*<E>(run: Run, body: Effect.Effect<unknown, E, WorkflowInstance>) {
-  const { instance } = run
-  if (run.isAbandoned) return yield* Effect.interrupt
-  let isCompensationSuspended = false
-  const skipRemaining = (exit: Exit.Exit<void>) => {
-    if (!instance.suspended || instance.abandoned || !Exit.hasInterrupts(exit)) return Effect.void
-    isCompensationSuspended = true
-    return releaseInstance(instance)
-  }
-  // Invariant 5. A scope runs its next finalizer however the previous one has ended.
-  const guard = Effect.sync(() => wrapFinalizers(instance.scope, Effect.onExit(skipRemaining)))
-  const root = run.root = yield* Workflow.intoResult(Effect.ensuring(runBody(run, body), guard)).pipe(
-    Effect.provideService(WorkflowInstance, instance),
-    Effect.forkChild({ startImmediately: true })
-  )
-  const abandon = Effect.andThen(Effect.sync(() => run.abandon()), Fiber.await(root))
-  const exit = yield* Effect.onInterrupt(Fiber.await(root), () => abandon).pipe(
-    Effect.ensuring(
-      Effect.suspend(() => instance.scope.state._tag === "Closed" ? Effect.void : releaseInstance(instance))
-    )
-  )
-  if (run.isAbandoned) return yield* Effect.interrupt
-  const isSuspended = isCompensationSuspended ||
-    (Exit.isFailure(exit) && instance.suspended && Cause.hasInterruptsOnly(exit.cause))
-  if (isSuspended) return new Workflow.Suspended({ failed: instance.failed })
-  return Exit.isSuccess(exit) ? exit.value as Outcome : new Workflow.Complete({ exit })
-})
-
-/** Commits the end of a run (invariant 1). */
-const commitOutcome = Effect.fnUntraced(function*(
-  run: Run,
-  token: Uint8Array,
-  outcome: Outcome,
-  fresh: FreshRun | undefined
-) {
-  const { address, instance } = run
-  const encode = (exit: Values.AnyExit) =>
-    Values.orDefectExit(Values.encodeExit({ address, name: "the result" }, instance.workflow, exit))
-  if (outcome._tag === "Complete") {
-    const result = yield* encode(outcome.exit)
-    const capturesDefects = Context.get(instance.workflow.annotations, Workflow.CaptureDefects)
-    const state = yield* run.commit(
-      (tx) => {
-        predictEnd(tx, address, fresh)
-        return allReads([Executions.readToEndRun(tx, address), Executions.readParents(tx, address)])
-      },
-      (tx, [state, page]) =>
-        Effect.map(Executions.finish(tx, address, state, page, result, capturesDefects), (finished) => {
-          trackLocalCompletion(tx, token)
-          if (fresh?.ended !== undefined && page.parents.length === 0) allowLateNotification(tx)
-          return finished
-        })
-    )
-    if (fresh !== undefined) fresh.finished = { state, result }
-    return
-  }
-  const suspension = {
-    waits: run.waits,
-    isStopped: outcome.failed === true,
-    cause: outcome.cause && (yield* encode(Exit.failCause(outcome.cause))),
-    isExitFinal: run.isExitFinal
-  }
-  yield* commitSuspension(run, token, suspension)
-})
-
-/** Suspends an execution, in several transactions if it has many waits (`executions.ts`, invariant 6). */
-const commitSuspension = Effect.fnUntraced(function*(run: Run, token: Uint8Array, suspension: Executions.Suspension) {
-  const { address } = run
-  const readState = (tx: Attempt) => Executions.readToEndRun(tx, address)
-  const first = yield* run.commit(
-    readState,
-    (tx, state) =>
-      Effect.map(Executions.suspend(tx, address, state, suspension), (wakeAt) => {
-        if (wakeAt === undefined) trackLocalCompletion(tx, token)
-        return wakeAt
+const commitResult = Effect.fnUntraced(function*(run: Run, lease: Lease, exit: Values.AnyExit, fresh?: FreshRun) {
+  const { address, history, owner: { workflow } } = run
+  const result = yield* encodeResult(run, exit)
+  const canRunAgain = !Context.get(workflow.annotations, Workflow.CaptureDefects) &&
+    Exit.hasDies(Values.fromStoredExit(result))
+  if (canRunAgain) discardDefects(run)
+  run.stageMarks()
+  const state = yield* history.commit(lease, {
+    read: (tx) => {
+      predictEnd(tx, address, fresh)
+      return allReads([Executions.readToEndRun(tx, address), Executions.readParents(tx, address)])
+    },
+    write: (tx, [state, page]) =>
+      Effect.map(Executions.finish(tx, address, state, page, result, canRunAgain), (finished) => {
+        trackLocalCompletion(tx, lease.token)
+        if (fresh !== undefined && page.parents.length === 0) allowLateNotification(tx)
+        return finished
       })
-  )
-  if (first === undefined) return
-  const times = yield* Effect.forEach(
-    Arr.chunksOf(suspension.waits, Executions.PAGE_ROWS).slice(1),
-    (page) => run.commit((tx) => Executions.readEarliestWakeTime(tx, address, page), (_, time) => Effect.succeed(time))
-  )
-  yield* run.commit(
-    readState,
-    (tx) => (trackLocalCompletion(tx, token), Executions.scheduleWake(tx, address, Math.min(first, ...times)))
-  )
+  })
+  if (fresh !== undefined) fresh.finished = { state, result }
+})
+
+/** Returns `false` if the run must continue, because a signal or an interrupt has arrived. */
+const commitSuspension = Effect.fnUntraced(function*<E>(
+  { cache, tenant }: Runner<E>,
+  run: Run,
+  lease: Lease,
+  { suspended, wakeAt }: Extract<Outcome, { _tag: "Idle" }>
+) {
+  const { address, history, loop } = run
+  const isCached = suspended === undefined && cache.capacity > 0 && !run.owner.isStopping()
+  const paths = Iterable.map(Iterable.filter(loop.waits.values(), ({ key }) => /^\["(deferred|child)"/.test(key)), ({ key }) => fromEventKey(key))
+  const suspension: Executions.Suspension = {
+    status: suspended?.failed ? "stopped" : "suspended",
+    waits: [...Iterable.take(paths, MAX_STORED_WAITS)],
+    wakeAt: suspended?.failed ? Infinity : wakeAt,
+    cause: suspended?.cause && (yield* encodeResult(run, Exit.failCause(suspended.cause))),
+    cachedRun: isCached ? Bytes.toHex(lease.token) : undefined
+  }
+  // The end of the function has cancelled its branches, which a repaired function awaits.
+  if (run.suspended !== undefined) loop.discard()
+  loop.seal()
+  run.stageMarks()
+  const { interrupt } = lease.state!
+  const isSuspended = yield* history.commit(lease, {
+    inbox: "conflict",
+    read: (tx) => Executions.readToEndRun(tx, address),
+    write: (tx, state, hasNews) =>
+      hasNews || state.interrupt !== interrupt
+        ? Effect.succeed(false)
+        : (trackLocalCompletion(tx, lease.token), Effect.as(Executions.suspend(tx, address, state, suspension), true))
+  })
+  if (!isSuspended || !isCached) return isSuspended
+  const wake = persist(tenant, address, (tx) =>
+    Effect.flatMap(readState(tx, address), (state) =>
+      state?.status === "suspended" ? Executions.wake(tx, address, state) : Effect.void))
+  const fork = Effect.runForkWith(yield* Effect.context<never>())
+  run.onWake = () => (run.onWake = undefined, void fork(wake))
+  cache.add({ run, token: suspension.cachedRun!, epoch: lease.epoch })
+  if (run.isChanged) run.onWake?.()
+  return true
+})
+
+/** Stops an execution without compensating it (rule W13). */
+const commitStop = Effect.fnUntraced(function*(lease: Lease, address: Address, problem: State["problem"] & {}) {
+  const { interrupt } = lease.state!
+  const cause = Values.defectExit(new Error(problem.message))
+  yield* lease.commit((tx) => Executions.readToEndRun(tx, address), (tx, state) => {
+    trackLocalCompletion(tx, lease.token)
+    // The next run may be able to deliver a new interrupt.
+    const wakeAt = state.interrupt === interrupt ? Infinity : 0
+    return Executions.suspend(tx, address, state, { status: "stopped", waits: [], wakeAt, cause, problem })
+  })
+  yield* logError(`${problem.message}. The execution is stopped`)
 })
 
 /** Wakes the parents of a finished execution, one page per transaction (`executions.ts`, invariant 5). */
-const wakeAllParents = (run: Run, from?: Uint8Array): Effect.Effect<void> =>
+const wakeAllParents = (lease: Lease, address: Address, from?: Uint8Array): Effect.Effect<void> =>
   Effect.flatMap(
-    run.commit(
-      (tx) => Executions.readParents(tx, run.address, from),
-      (tx, page) => Effect.as(Executions.wakeParents(tx, page), page.next)
+    lease.commit(
+      (tx) => Executions.readParents(tx, address, from),
+      (tx, { next, parents }) => Effect.as(Executions.wakeParents(tx, address, parents), next)
     ),
-    (next) => next === undefined ? Effect.void : wakeAllParents(run, next)
+    (next) => next === undefined ? Effect.void : wakeAllParents(lease, address, next)
   )
 
-const runExecution = Effect.fnUntraced(function*<E>(
-  run: Run,
-  token: Uint8Array,
-  execute: Execute<E>,
-  fresh: FreshRun | undefined
-) {
-  const { address, instance: { workflow } } = run
-  // The worker then finishes the job.
-  if (!(yield* run.load(fresh))) return yield* wakeAllParents(run)
-  if (run.hasHistory) yield* recordMetric(undefined, address.workflow, "replays")
-  const subject = { address, name: "the payload" }
-  const payload = yield* Effect.result(Values.decodeValue(subject, workflow.payloadSchema, run.get(["payload"])?.value))
-  // Another version of the application may be able to decode the payload and run the compensations, so the job is retried.
-  const isGivenUp = run.interrupt === "unsafe" || (run.interrupt === "safe" && !run.hasSteps)
-  if (payload._tag === "Failure" && !isGivenUp) return yield* Effect.fail(payload.failure)
-  if (payload._tag === "Failure") yield* interruptChildren(run)
-  const outcome = payload._tag === "Failure"
-    ? new Workflow.Complete({ exit: Exit.interrupt() })
-    : yield* runToOutcome(run, suspendUserEffect(() => execute(payload.success as object, address.id)))
-  yield* commitOutcome(run, token, outcome, fresh)
-  return COMPLETED
+/** Continues the cached run or starts another. Returns `undefined` if the execution has finished or has been stopped. */
+const acquireRun = Effect.fnUntraced(function*<E>(runner: Runner<E>, lease: Lease, address: Address, fresh?: FreshRun) {
+  const cached = runner.cache.take(address)
+  if (cached !== undefined) {
+    cached.run.onWake = undefined
+    const isCurrent = fresh === undefined && cached.epoch === lease.epoch && cached.run.owner === runner &&
+      (yield* Effect.onError(cached.run.history.continueFrom(lease, cached.token), () => cached.run.close))
+    if (isCurrent && lease.lostRuns === 0) return cached.run
+    yield* cached.run.close
+  }
+  const history = new History(runner.tenant, address)
+  if (fresh !== undefined) history.remember(["payload"], fresh.payload)
+  if (fresh !== undefined) history.readAt = fresh.payload.at
+  const state = fresh === undefined ? yield* history.load(lease) : fresh.rows.state
+  if (state === undefined) return yield* Effect.as(wakeAllParents(lease, address), undefined)
+  if (lease.lostRuns >= runner.maxLostRuns) {
+    const message = `${formatAddress(address)}: ${lease.lostRuns} runs in a row were lost without completing an ` +
+      "activity. The next activity may crash its process"
+    return yield* Effect.as(commitStop(lease, address, { kind: "lostRuns", message }), undefined)
+  }
+  if (history.entries.size > 1 || history.marks.length > 0) yield* recordMetric(undefined, address.workflow, "replays")
+  const run = new Run(runner, address, history, yield* Effect.context<never>())
+  startFunction(run, runner.execute, recordOffers(run.services.context, state.isResumed))
+  return run
 })
 
-const handleJob = Effect.fnUntraced(function*<E>(
-  owner: RunOwner,
-  model: Jobs.JobTypeModel,
-  execute: Execute<E>,
-  stopping: Effect.Effect<void>,
-  job: Job<unknown>,
-  fresh: FreshRun | undefined
-) {
-  const token = getFencingToken(job)!
-  const run = new Run(owner, String(job.id), token, yield* Scope.Scope, yield* Clock.Clock)
-  const stopListening = run.listen()
-  yield* Effect.addFinalizer(() => Effect.sync(() => (run.isEnded = true, stopListening())))
-  const stop = Effect.gen(function*() {
-    run.isStopping = true
-    yield* run.activities.idle
-    // A run whose function has ended is about to commit its result.
-    if (run.root?.pollUnsafe() === undefined) run.abandon()
+/** Returns `COMPLETED` if the run has ended its job, and `undefined` if the worker must finish it. */
+const runJob = Effect.fnUntraced(function*<E>(runner: Runner<E>, job: Job<unknown>, lease: Lease, fresh?: FreshRun) {
+  const address = { workflow: runner.workflow._tag, id: String(job.id) }
+  const run = yield* acquireRun(runner, lease, address, fresh)
+  if (run === undefined) return lease.state === undefined || isFinished(lease.state) ? undefined : COMPLETED
+  runner.active.add(run)
+  const drive = Effect.gen(function*() {
+    for (;;) {
+      const outcome = yield* run.advance(lease)
+      if (outcome._tag === "Complete") yield* commitResult(run, lease, outcome.exit, fresh)
+      if (outcome._tag !== "Idle" || (yield* commitSuspension(runner, run, lease, outcome))) return outcome
+    }
   })
-  yield* run.fork(Effect.andThen(stopping, stop))
-  const exit = yield* Effect.exit(Effect.provideService(runExecution(run, token, execute, fresh), CurrentRun, run))
-  // Only an undecodable payload fails a run that was not abandoned.
-  const isDeclined = !run.isAbandoned && Exit.hasFails(exit) &&
-    declineJob(model, job.id, yield* Clock.currentTimeMillis)
-  if (Exit.isSuccess(exit) || !run.isAbandoned && !isDeclined) return yield* exit
-  // Another process continues these two at once. Any other job that is still leased is retried with a backoff.
-  if (run.isStopping || isDeclined) yield* Effect.ignore(transact(owner.tenant, release(model, job)))
-  return yield* new Halt({ type: job.type, id: job.id })
-}, Effect.scoped)
+  const outcome = yield* Effect.onExit(drive, () => (runner.active.delete(run), runner.cache.has(run) ? Effect.void : run.close))
+  if (outcome._tag === "Complete" || outcome._tag === "Idle") return COMPLETED
+  // Invariant 4. Another process continues a released job at once.
+  if (outcome._tag === "Shutdown" || declineJob(runner.model, job.id, run.now)) {
+    yield* Effect.ignore(transact(runner.tenant, release(runner.model, job)))
+    return yield* Effect.interrupt
+  }
+  const prefix = formatAddress(address)
+  const message = outcome.message.startsWith(prefix) ? outcome.message : `${prefix}: ${outcome.message}`
+  if (job.attempt < 2) return yield* Effect.fail(new Error(message))
+  return yield* Effect.as(commitStop(lease, address, { kind: "mismatch", message }), COMPLETED)
+})
+
+const handleJob = <E>(runner: Runner<E>, job: Job<unknown>, fresh: FreshRun | undefined) =>
+  Effect.suspend(() => {
+    const current = fresh?.epoch === runner.tenant.backend.timeline.epoch ? fresh : undefined
+    const address = { workflow: runner.workflow._tag, id: String(job.id) }
+    const lease = new Lease(runner.tenant, address, getFencingToken(job)!, current?.rows)
+    // A job that is still leased is retried with a backoff.
+    return Effect.catchCauseIf(
+      runJob(runner, job, lease, current),
+      Cause.hasInterruptsOnly,
+      () => Effect.fail(new Halt({ type: job.type, id: job.id }))
+    )
+  })
+
+/** Wakes the executions that other code has stopped, one page per transaction (invariant 4). */
+const retryStopped = (tenant: TenantRuntime, workflow: string, from?: Uint8Array): Effect.Effect<void> =>
+  Effect.flatMap(
+    persist(tenant, { workflow, id: "*" }, (tx: Attempt) => Executions.retryMismatched(tx, workflow, from)),
+    (next) => next === undefined ? Effect.void : retryStopped(tenant, workflow, next)
+  )
 
 /** Runs the executions of a workflow until the scope closes. */
 export const startRunner = Effect.fnUntraced(function*<E>(
   tenant: TenantRuntime,
   settings: Settings,
+  cache: RunCache,
   workflow: Workflow.Any,
   execute: Execute<E>
 ) {
-  const { concurrency, leaseTimeoutMillis, retentionMillis, shutdownGraceMillis } = settings
+  const { concurrency, leaseTimeoutMillis, maxLostRuns, retentionMillis, shutdownGraceMillis } = settings
   const model: Jobs.JobTypeModel = {
     ...Jobs.make(Executions.jobTypeOf(workflow._tag), {
       data: Schema.Null,
@@ -263,31 +256,25 @@ export const startRunner = Effect.fnUntraced(function*<E>(
     ...expiryOptions(workflow._tag, retentionMillis),
     mask: Values.maskOfWorkflow(workflow)
   }
-  let waitingRuns = 0
-  const freshRuns = new FreshRuns(workflow._tag, model)
-  const owner: RunOwner = {
-    tenant,
-    workflow,
-    addSlot: () => {
-      if (waitingRuns >= MAX_WAITING_RUNS) return false
-      waitingRuns++
-      freshRuns.worker?.onSlotFreed()
-      return true
-    },
-    removeSlot: () => void waitingRuns--
+  let isStopping = false
+  const freshRuns = new FreshRuns(model)
+  const runner: Runner<E> = {
+    ...{ tenant, workflow, model, maxLostRuns, cache, execute, active: new Set() },
+    isStopping: () => isStopping,
+    hasSpareSlot: () => freshRuns.worker?.canStartEagerly === true
   }
+  // Finalizers run in reverse order: the runs learn of the shutdown, the worker drains, and the cache is emptied.
+  yield* Effect.addFinalizer(() => cache.dropAll(runner))
   freshRuns.worker = yield* startWorker<unknown, never>(
     yield* Effect.provideService(acquireTypeRuntime(model), CurrentTenant, tenant),
     model,
     { model, concurrency, graceMillis: shutdownGraceMillis },
-    {
-      jobs: () => concurrency + waitingRuns,
-      isBatched: false,
-      startsEagerly: true,
-      waitingJobs: () => waitingRuns,
-      preloader: freshRuns
-    },
-    (stopping) => (job) => handleJob(owner, model, execute, stopping, job, freshRuns.get(job))
+    { jobs: () => concurrency, isBatched: false, startsEagerly: true },
+    () => (job) => handleJob(runner, job, freshRuns.get(job))
   )
+  const stop = Effect.sync(() => (isStopping = true, runner.active.forEach((run) => run.onChange())))
+  yield* Effect.forkScoped(Effect.interruptible(Effect.andThen(freshRuns.worker.stopping, stop)))
+  yield* Effect.addFinalizer(() => stop)
+  yield* Effect.forkScoped(Effect.interruptible(retryStopped(tenant, workflow._tag)))
   return freshRuns
 })

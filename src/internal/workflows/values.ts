@@ -173,8 +173,8 @@ export const encodeExitValues = (
 export const encodeExit = (subject: Subject, schemas: ExitSchemas, exit: AnyExit): Effect.Effect<StoredExit, Error> =>
   Effect.flatMap(encodeExitValues(subject, schemas, exit), (stored) => checkStorable(subject, stored))
 
-export const decodeExit = (subject: Subject, schemas: ExitSchemas, json: unknown): Effect.Effect<AnyExit> =>
-  Effect.orDie(convertExit(decodeValue, subject, schemas, fromStoredExit(json, decodeDefect)))
+export const decodeExit = (subject: Subject, schemas: ExitSchemas, json: unknown): Effect.Effect<AnyExit, Error> =>
+  convertExit(decodeValue, subject, schemas, fromStoredExit(json, decodeDefect))
 
 /**
  * Returns the mask of a workflow's job type. The job has no data. Its manifest lets tools redact the payloads and results

@@ -43,7 +43,6 @@ import type { InvalidOption } from "../definition/errors.ts"
 import { RunningCounts, Transitions } from "../definition/layout.ts"
 import {
   decodeData,
-  elementToMapKey,
   type JobScope,
   type JobTypeModel,
   parseOptions,
@@ -95,19 +94,6 @@ const MAX_CLAIM_WRITE_BYTES = 4_000_000
 /** A due time that is never reached. */
 const NEVER = Infinity
 
-/** Maximum number of jobs that one scan preloads. Beyond that, the handlers' own reads share their round trips. */
-const MAX_PRELOADED = 32
-
-/** Reads what a handler needs first, in the round trip that reads the row of its job. */
-export interface Preloader {
-  /** Reads for a candidate, without read conflicts. The returned function runs if the transaction claims the job. */
-  preload(jobScope: JobScope, id: Tuple.Element): Effect.Effect<OnClaimed>
-  /** Called if the handler does not start right after the commit, because the data then becomes outdated. */
-  discard(job: Job<any>): void
-}
-
-export type OnClaimed = (job: Job<any>) => Effect.Effect<void>
-
 export interface ClaimRequest {
   readonly limit: number
   /** The latest due time to claim, in milliseconds since the epoch. It defaults to the current time. */
@@ -116,7 +102,6 @@ export interface ClaimRequest {
   readonly isBusy?: boolean
   /** If set, only this suspect is claimed, provided that it is still pending. */
   readonly suspect?: PoisonSuspect | undefined
-  readonly preloader?: Preloader | undefined
 }
 
 export interface ClaimResult {
@@ -154,8 +139,6 @@ class ClaimScan {
   /** Number of updates to the rate logs of concurrency keys. */
   rateLogWrites = 0
   dataBytes = 0
-  /** The results of `Preloader.preload`, by job id. */
-  readonly preloaded = new Map<string, OnClaimed>()
   readonly jobScope: JobScope
   readonly runtime: JobTypeRuntime
   readonly declined: DeclinedJobs
@@ -263,7 +246,6 @@ const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: U
   const started: StoredJobRow = start(jobScope, id, row, token)
   scan.jobs.push(makeJob(jobScope.model.type, id, token, started, decoded.success))
   scan.rows.push(started)
-  if (scan.preloaded.size > 0) yield* scan.preloaded.get(elementToMapKey(id))?.(scan.jobs.at(-1)!) ?? Effect.void
 })
 
 /** Returns the number of queue entries to read in order to find `count` candidates. */
@@ -278,10 +260,9 @@ const spreadRows = ({ claimSpread }: JobTypeRuntime, limit: number): number =>
 const scanQueue = Effect.fnUntraced(function*(
   scan: ClaimScan,
   limit: number,
-  cursor: PendingCursor,
-  preloader: Preloader | undefined
+  cursor: PendingCursor
 ) {
-  const { jobScope, preloaded, runtime } = scan
+  const { jobScope, runtime } = scan
   const isUnreserved = ({ key }: PendingEntry) =>
     !scan.declined.skips(key) && !runtime.reservations.has(Bytes.toLatin1(key))
   const bypassed: Array<PendingEntry> = []
@@ -299,12 +280,7 @@ const scanQueue = Effect.fnUntraced(function*(
       const remaining = limit - scan.jobs.length
       yield* cursor.fill(pageRows(runtime, remaining + scan.declined.size))
       const ids = () => cursor.upcoming(remaining, isUnreserved).map(({ position }) => position.id)
-      const preloads = preloader === undefined ?
-        [] :
-        ids().slice(0, MAX_PRELOADED - preloaded.size).map((id) =>
-          Effect.mapEager(preloader.preload(jobScope, id), (onClaimed) => preloaded.set(elementToMapKey(id), onClaimed))
-        )
-      yield* allReads([prefetchRows(jobScope, ids, false), ...preloads])
+      yield* prefetchRows(jobScope, ids, false)
     }
     // When the queue is exhausted, go back to the bypassed candidates.
     const entry = cursor.shift() ?? bypassed.shift()
@@ -365,7 +341,7 @@ export const claimJobs = Effect.fnUntraced(function*(
     yield* recordClaims(scan)
     return { ...empty, jobs: scan.jobs, rows: scan.rows, hasMore: true, isIsolated: scan.isIsolated }
   }
-  const isFull = yield* scanQueue(scan, Math.min(capacity, allowance.jobs), cursor, request.preloader)
+  const isFull = yield* scanQueue(scan, Math.min(capacity, allowance.jobs), cursor)
   const hasMore = isFull && scan.skipped < MAX_SKIPPED
   // A fixed `maxScheduledTime` does not advance with the clock, so later jobs never become due.
   const nextDueAt = hasFixedDueTime ? NEVER : Math.min(cursor.nextDueAt, scan.declined.nextMillis)

@@ -51,7 +51,7 @@ export const isSuspect = (model: JobTypeModel, row: StoredJobRow, nowMillis: num
 
 /** The interface through which the isolator coordinates a worker. */
 export interface IsolationMember {
-  /** Number of jobs that the worker has leased, except those that only wait for other jobs or for time. */
+  /** Number of jobs that the worker has leased. */
   readonly leaseCount: number
   /** Makes the worker check again whether it may claim jobs. */
   readonly wake: () => void

@@ -58,7 +58,6 @@ import {
   claimJobs,
   type ClaimRequest,
   type ClaimResult,
-  type Preloader,
   transactClaim
 } from "./claim.ts"
 import { ClaimBackoff } from "./claimBackoff.ts"
@@ -104,9 +103,6 @@ export interface WorkerCapacity {
   readonly isBatched: boolean
   /** Whether jobs can skip the queue (invariant 9). The type must have no limits. */
   readonly startsEagerly?: boolean
-  /** Number of handlers that only wait. They may wait for a suspect, so they do not delay its isolation (invariant 6). */
-  readonly waitingJobs?: () => number
-  readonly preloader?: Preloader
 }
 
 const SHUTDOWN_REASON = new Error("the worker is shutting down")
@@ -208,7 +204,7 @@ export class Worker<E> implements IsolationMember {
   }
 
   get leaseCount(): number {
-    return Math.max(0, this.#usedSlots - (this.#capacity.waitingJobs?.() ?? 0))
+    return this.#usedSlots
   }
 
   /** Whether a new job may skip the queue (invariant 9). */
@@ -225,7 +221,7 @@ export class Worker<E> implements IsolationMember {
       if (!isReserved) return
       isReserved = false
       this.#reservedSlots.leave()
-      this.onSlotFreed()
+      this.#onSlotFreed()
     }
     this.#reservedSlots.enter()
     tx.onEnd.push(release)
@@ -248,8 +244,7 @@ export class Worker<E> implements IsolationMember {
     this.#wakeup.openUnsafe()
   }
 
-  /** Reports that a job has ended or has begun to wait. */
-  onSlotFreed(): void {
+  #onSlotFreed(): void {
     this.#isolator.onJobRemoved(this)
     if (!this.#isQueueDrained) this.#wakeup.openUnsafe()
   }
@@ -368,8 +363,8 @@ export class Worker<E> implements IsolationMember {
     const untilMillis = this.#backoff.nextClaimMillis(now)
     if (untilMillis > now) return { request: undefined, untilMillis }
     const suspect = permit._tag === "SuspectOnly" ? permit.suspect : undefined
-    const [isBusy, { preloader }] = [this.#isolator.isBusy(completing), this.#capacity]
-    return { request: { limit: free, maxScheduledTime: undefined, isBusy, suspect, preloader }, untilMillis: Infinity }
+    const isBusy = this.#isolator.isBusy(completing)
+    return { request: { limit: free, maxScheduledTime: undefined, isBusy, suspect }, untilMillis: Infinity }
   }
 
   /** Waits for local work, for `event`, for `untilMillis`, or until a prefetched job is overdue (invariant 1). */
@@ -433,7 +428,6 @@ export class Worker<E> implements IsolationMember {
       })
       this.#prefetched.sort((a, b) => compare(sortKey(a.job), sortKey(b.job)))
       this.#startHandlers()
-      for (const { job } of this.#prefetched) this.#capacity.preloader?.discard(job)
       if (result.hasMore || (result.jobs.length > 0 && result.suspect !== undefined)) return Effect.void
       if (result.suspect !== undefined) {
         const retryMillis = this.#isolator.requestIsolation(this, result.suspect, this.#now, result.leaseTimeoutMillis)
@@ -540,7 +534,7 @@ export class Worker<E> implements IsolationMember {
     if (this.#latestById.get(mapKey) === leased) this.#latestById.delete(mapKey)
     if (this.#latestById.size === 0) this.#latestById = new Map()
     this.#leases.delete(leased)
-    this.onSlotFreed()
+    this.#onSlotFreed()
   }
 
   get #usedSlots(): number {

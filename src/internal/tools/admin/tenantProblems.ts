@@ -14,13 +14,14 @@ import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { genericModel, getJobKeys, toDateTime } from "../../jobs/definition/model.ts"
 import * as Listing from "../../jobs/operations/list.ts"
 import { decodeRow } from "../../jobs/storage/row.ts"
+import { allReads } from "../../runtime/eager.ts"
 import { Alarms } from "../../server/storage/alarmIndex.ts"
 import { CurrentTenant, type Tenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import { jobTypeOf } from "../../workflows/executions.ts"
-import type { Address, State } from "../../workflows/layout.ts"
+import { type Address, decodeState, keyOf, type State, statusPrefix } from "../../workflows/layout.ts"
 import type { InvalidOption } from "./errors.ts"
 import { indexAdmin, type IndexRow } from "./indexes.ts"
 import { jobSubjects, toJobServers } from "./jobs.ts"
@@ -36,8 +37,7 @@ import { type PageReader } from "./scan.ts"
 import { serverPageReader } from "./serverList.ts"
 import { readDefinitionNames } from "./serverScan.ts"
 import { parseElementArgument } from "./tupleSyntax.ts"
-import { readStopCause } from "./workflowDetail.ts"
-import { readExecutionRow, statusPrefix } from "./workflowList.ts"
+import { readStopCause, STOP_REMEDIES } from "./workflowDetail.ts"
 
 /**
  * A problem anywhere in a tenant. A server has the tags of `StuckReason`. The other subjects have these:
@@ -226,27 +226,46 @@ const executionReader = (
     return { items: found.flat(), scanned: found.length, cursor: rows[count] && Cursor.encode(rows[count].key, prefix) }
   })
 
+const readExecutionState = (tx: Attempt, address: Address) =>
+  Effect.map(tx.get(keyOf(tx, address, "state"), true), (bytes) => bytes && decodeState(bytes))
+
 const stoppedExecution = (tx: Attempt, address: Address) =>
-  Effect.zipWith(readExecutionRow(tx, address), readStopCause(tx, address), (row, error) => ({
+  Effect.zipWith(readExecutionState(tx, address), readStopCause(tx, address), (state, error) => ({
     _tag: "stoppedExecution" as const,
-    description: "The execution was suspended by a failure, and waits to be resumed.",
-    startedAt: row?.updatedAt,
-    remedy: "Read its steps with `workflows get`, fix the cause, then run `workflows resume`.",
+    description: state?.problem === undefined
+      ? "The execution was suspended by a failure, and waits to be resumed."
+      : "The engine has stopped the execution without compensating it.",
+    startedAt: state && toDateTime(state.updatedAt),
+    remedy: state?.problem === undefined
+      ? "Read its steps with `workflows get`, fix the cause, then run `workflows resume`."
+      : STOP_REMEDIES[state.problem.kind],
     error
   }))
 
-const failingExecution = (tx: Attempt, { id, workflow }: Address) =>
-  Effect.map(tx.get(getJobKeys(tx.prefix, jobTypeOf(workflow)).job(id), true), (bytes) => {
-    const job = bytes && decodeRow(bytes)
-    return job?.state !== "pending" || job.error === "" ? undefined : {
+const failingExecution = Effect.fnUntraced(function*(tx: Attempt, { id, workflow }: Address) {
+  const [state, bytes] = yield* allReads([
+    readExecutionState(tx, { workflow, id }),
+    tx.get(getJobKeys(tx.prefix, jobTypeOf(workflow)).job(id), true)
+  ])
+  const job = bytes && decodeRow(bytes)
+  if (state?.problem !== undefined) {
+    return {
       _tag: "failingExecution" as const,
-      description: "The execution's last run has failed. It is retried automatically.",
-      startedAt: toDateTime(job.addedAt),
-      remedy: "Deploy a version that can run it, or give it up with `workflows interrupt --unsafe`.",
-      error: sanitizeText(job.error),
-      errorSubjects: jobSubjects({ type: toElementRow(jobTypeOf(workflow)), id: toElementRow(id) })
+      description: "The execution's run makes no progress.",
+      startedAt: toDateTime(state.updatedAt),
+      remedy: STOP_REMEDIES[state.problem.kind],
+      error: sanitizeText(state.problem.message)
     }
-  })
+  }
+  return job?.state !== "pending" || job.error === "" ? undefined : {
+    _tag: "failingExecution" as const,
+    description: "The execution's last run has failed. It is retried automatically.",
+    startedAt: toDateTime(job.addedAt),
+    remedy: "Deploy a version that can run it, or give it up with `workflows interrupt --unsafe`.",
+    error: sanitizeText(job.error),
+    errorSubjects: jobSubjects({ type: toElementRow(jobTypeOf(workflow)), id: toElementRow(id) })
+  }
+})
 
 /** Returns the problem of a running job whose lease no live process will recover. */
 const abandonedJobs = Effect.fnUntraced(function*(type: Tuple.Element, subject: Subject, registry: Registry) {

@@ -24,7 +24,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import * as Chunks from "../../transaction/chunks.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { jobScopeOf, jobTypeOf } from "../../workflows/executions.ts"
-import { type Address, decodeEntry, type Entry, isFinished, keyOf, type State } from "../../workflows/layout.ts"
+import { type Address, decodeEntry, type Entry, isFinished, keyOf, SLEEP_PREFIX, type State } from "../../workflows/layout.ts"
 import type { StoredExit } from "../../workflows/values.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
 import { readRegistry } from "./liveness.ts"
@@ -44,9 +44,6 @@ const MAX_PARENTS = 1_000
 /** Time after which a job that is due and unclaimed is reported, in milliseconds. */
 const UNCLAIMED_MILLIS = 10_000
 
-/** Effect's prefix for the activity or the deferred of a sleep. */
-const SLEEP_PREFIX = "DurableClock/"
-
 /** Effect's name for the deferred of a `DurableQueue` element: the queue's name and the element's id. */
 const QUEUE_DEFERRED = /^(DurableQueue\/.*)\/([0-9a-f]+)$/s
 
@@ -65,8 +62,8 @@ export interface ExitRow {
 }
 
 /**
- * An entry in the history of an execution. An activity appears once an attempt has ended, and so does a sleep that
- * Effect runs in memory.
+ * An entry in the history of an execution. An activity appears once an attempt has ended. A sleep without a name, such as
+ * that of a timeout, is named by its duration and its ordinal. One that was cancelled has the outcome `interrupted`.
  *
  * @since 0.1.0
  * @category models
@@ -94,7 +91,9 @@ export interface StepRow {
  * - `noWorker`: no live process runs the workflow, or none has claimed the execution for over 10 seconds.
  * - `paused`: the workflow's job type is paused.
  * - `retrying`: the last run ended with an error, such as a payload that cannot be decoded.
- * - `stopped`: the execution has failed under `Workflow.SuspendOnFailure`.
+ * - `stopped`: the execution has failed under `Workflow.SuspendOnFailure`, its history does not fit the code, or it has
+ *   lost `maxLostRuns` runs.
+ * - `blocked`: the workflow's function has waited over 10 seconds for something that is not an event, such as a promise.
  * - `noJob`: the execution's job is missing or damaged.
  * - `queueElement`: the job of the `DurableQueue` element that the execution waits for is dead or was removed.
  *
@@ -102,7 +101,7 @@ export interface StepRow {
  * @category models
  */
 export interface ExecutionProblem {
-  readonly kind: "noWorker" | "paused" | "retrying" | "stopped" | "noJob" | "queueElement"
+  readonly kind: "noWorker" | "paused" | "retrying" | "stopped" | "blocked" | "noJob" | "queueElement"
   readonly message: string
 }
 
@@ -217,13 +216,14 @@ const readChild = Effect.fnUntraced(function*(reader: Reader, address: Address, 
   })
 })
 
-/** A stored sleep has a clock entry, and a deferred of the same name once it has ended. */
+/** A stored sleep has a clock entry. A deferred of the same name can end it early. */
 const readSleep = (reader: Reader, name: string, clock: Entry | undefined): Effect.Effect<StepRow> =>
   Effect.map(readStored(reader, "history", ["deferred", name]), (end) =>
     makeStep("sleep", name, clock?.at ?? 0, {
       deadlineAt: typeof clock?.value === "number" ? toDateTime(clock.value) : undefined,
-      endedAt: toOptionalDateTime(end?.entry?.at),
-      exit: end && toExitRow(reader, end)
+      endedAt: toOptionalDateTime(end?.entry?.at ?? clock?.end?.at),
+      exit: end ? toExitRow(reader, end) : clock?.end &&
+        { outcome: clock.end.hasFired ? "succeeded" : "interrupted", value: undefined, defect: undefined }
     }))
 
 /** Returns `undefined` for an entry that is not shown as a step of its own. */
@@ -252,7 +252,8 @@ const readSteps = Effect.fnUntraced(function*(reader: Reader, limit: number, cur
   yield* Pagination.validateCursor(cursor)
   const { address, tx } = reader
   const prefix = keyOf(tx, address, "history")
-  const range = Tuple.range([], prefix)
+  // The turns and the values of operations follow the steps, and are not shown.
+  const range = { ...Tuple.range([], prefix), end: Tuple.pack(["turn"], prefix) }
   let { begin } = Cursor.narrow(range, prefix, cursor)
   const items: Array<StepRow> = []
   for (let bytes = 0, count = 0;;) {
@@ -303,6 +304,12 @@ const readParents = ({ address, tx }: Reader): Effect.Effect<ReadonlyArray<List.
 
 // --- problems ---
 
+export const STOP_REMEDIES = {
+  mismatch: "Deploy a version that fits its history, which continues it, or give it up with `workflows interrupt --unsafe`.",
+  lostRuns: "Fix what crashes the process and run `workflows resume`, or compensate it with `workflows interrupt`.",
+  blocked: "Move that work into an activity, or end the execution with `workflows interrupt`."
+}
+
 const readQueueProblem = (tx: Attempt, { kind, name }: StepRow): Effect.Effect<ExecutionProblem | undefined> => {
   const [, queue, id] = kind === "deferred" ? QUEUE_DEFERRED.exec(name) ?? [] : []
   if (queue === undefined || id === undefined) return Effect.undefined
@@ -339,6 +346,10 @@ const readProgress = Effect.fnUntraced(function*(
   const lacksWorker = registry.lacks(["worker", jobScope.model.type])
   const noWorker = report("noWorker", "No live process runs the workflow. Start a process that builds its layer.")
   if (isLeased && lacksWorker && !isFinished(state)) return noWorker
+  if (state.problem !== undefined) {
+    const { kind, message } = state.problem
+    return report(kind === "blocked" ? kind : "stopped", `${sanitizeText(message)}. ${STOP_REMEDIES[kind]}`)
+  }
   if (isFinished(state) || isLeased) return { isLeased, canResume, problem: undefined }
   if (state.status === "stopped") {
     return report(

@@ -34,7 +34,8 @@ export const MAX_EXECUTIONS_PER_PAGE = 1_000
  *
  * - `running`: a process runs it, or it waits for a process.
  * - `suspended`: it waits for a deferred, a sleep or a child.
- * - `stopped`: it has failed under `Workflow.SuspendOnFailure`, and waits for `resume` or `interrupt`.
+ * - `stopped`: it has failed under `Workflow.SuspendOnFailure`, its history does not fit the code, or it has lost
+ *   `maxLostRuns` runs. Nothing has been compensated, and it waits for `resume` or `interrupt`.
  * - `succeeded`, `failed` or `interrupted`.
  *
  * @since 0.1.0
@@ -155,13 +156,10 @@ export const requireIntact = (state: Layout.State | undefined): Effect.Effect<La
 
 // --- workflows ---
 
-export const statusPrefix = (tx: Attempt, workflow: string, status: ExecutionStatus): Uint8Array =>
-  Tuple.pack([workflow, "status", status], Layout.workflowsPrefix(tx.prefix))
-
 const readWorkflowRow = (tx: Attempt, name: string): Effect.Effect<WorkflowRow> =>
   Effect.map(
     allReads(Layout.STATUSES.map((status) =>
-      Effect.map(countKeys(tx, statusPrefix(tx, name, status)), (count) => [status, count] as const)
+      Effect.map(countKeys(tx, Layout.statusPrefix(tx, name, status)), (count) => [status, count] as const)
     )),
     (counts) => ({ name, counts: Object.fromEntries(counts) as WorkflowRow["counts"] })
   )
@@ -195,7 +193,7 @@ class StatusScan {
   constructor(tx: Attempt, workflow: string, status: ExecutionStatus, cursor: Tuple.Tuple | undefined) {
     this.#tx = tx
     this.#workflow = workflow
-    this.#prefix = statusPrefix(tx, workflow, status)
+    this.#prefix = Layout.statusPrefix(tx, workflow, status)
     const key = Tuple.pack(cursor?.slice(0, 2) ?? [], this.#prefix)
     const isIncluded = cursor === undefined || Tuple.compareBytes(Tuple.pack([workflow]), Tuple.pack([cursor[2]!])) < 0
     this.#end = isIncluded ? Ranges.endOf(key) : key

@@ -102,8 +102,7 @@ export interface WorkflowAdmin {
    *
    * Fails with `ExecutionInUse` if the execution has not finished, or an unfinished parent has not received its result.
    * With `force: true`, it is deleted anyway and no compensation runs. A run in progress is abandoned and can write
-   * nothing more. Waiting callers and those parents get a defect that says that the execution was removed. A parent that
-   * is running is replayed for this, so its activities in progress run again.
+   * nothing more. Waiting callers and those parents get a defect that says that the execution was removed.
    */
   readonly remove: (
     workflow: string,
@@ -121,13 +120,13 @@ const changeExisting = Effect.fnUntraced(function*(
   return yield* change(tx, address, state)
 })
 
-/** Returns the unfinished parents that have no copy of the exit. Their replay would start a missing child again. */
+/** Returns the unfinished parents that have no copy of the exit. They would wait for a missing child forever. */
 const readWaitingParents = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address) {
   const { parents: all } = yield* Executions.readParents(tx, address, undefined, Infinity)
   const states = yield* allReads(all.map((parent) => Layout.readState(tx, parent)))
-  const parents = states.flatMap((state, n) => state && !Layout.isFinished(state) ? [{ parent: all[n]!, state }] : [])
+  const parents = all.filter((_, index) => Layout.isOpen(states[index]))
   const links = yield* allReads(
-    parents.map(({ parent }) => Layout.readEntry(tx, parent, "history", ["child", address.workflow, address.id]))
+    parents.map((parent) => Layout.readEntry(tx, parent, "history", ["child", address.workflow, address.id]))
   )
   return parents.filter((_, index) => links[index] !== undefined && links[index].value === undefined)
 })
@@ -148,9 +147,8 @@ const remove = Effect.fnUntraced(function*({ force, id, workflow }: Layout.Addre
   const parents = yield* readWaitingParents(tx, address)
   if (!force && parents.length > 0) return yield* new ExecutionInUse({ workflow, id, reason: "parent" })
   const exit = defectExit(new Error(`${Layout.formatAddress(address)}: an operator has removed the execution`))
-  for (const { parent } of parents) Executions.linkChild(tx, parent, address, { value: exit })
-  const active = parents.filter(({ state }) => state.status !== "stopped")
-  yield* allReads(active.map(({ parent, state }) => Executions.replay(tx, parent, state)))
+  for (const parent of parents) Executions.linkChild(tx, parent, address, { value: exit })
+  yield* Executions.wakeParents(tx, address, parents)
   if (state === undefined) yield* clearUnknownStatus(tx, address)
   yield* eraseJob(Executions.jobScopeOf(tx, address), id)
   Executions.clearRows(tx, address, state)

@@ -41,16 +41,16 @@ export const WORKFLOW_RULES = [
     const problem = "an entry of the status index does not match the state row"
     return expect(matches, "orphan", `${Layout.formatAddress(address)}: ${problem}`)
   }),
-  ...[Layout.Signals, Layout.Parents, Layout.Results, Layout.Waits].map((table: Layout.ExecutionTable) =>
+  ...[Layout.Inbox, Layout.Parents, Layout.Results, Layout.Waits].map((table: Layout.ExecutionTable) =>
     rule(table, (tx, row) => {
       const address = { workflow: row.path[0], id: row.key[0] }
       return expectOwner(row, address, hasState(tx, address))
     })
   ),
-  // A history can precede its state row, as long as the execution has a job.
-  ...[Layout.Payloads, Layout.Steps, Layout.DeferredsAndClocks, Layout.Children].map((table: Layout.HistoryTable) =>
-    rule(table, (tx, row) => {
-      const address = { workflow: row.path[0], id: row.path[1] }
+  // Signals and a history can precede the state row, as long as the execution has a job.
+  ...[Layout.Signals, Layout.Payloads, Layout.Steps, Layout.DeferredsAndClocks, Layout.Children, Layout.Turns, Layout.OperationValues].map((table: Layout.ExecutionTable | Layout.HistoryTable) =>
+    rule(table as Layout.HistoryTable, (tx, row) => {
+      const address = { workflow: row.path[0], id: row.path[1] ?? row.key[0] }
       const exists = Effect.flatMap(hasState(tx, address), (has) => has ? Effect.succeed(true) : hasJob(tx, address))
       return expectOwner(row, address, exists)
     })

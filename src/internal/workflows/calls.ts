@@ -1,0 +1,188 @@
+/**
+ * The calls of a run: its activities, and the operations of its function that are recorded like steps (rule W9).
+ *
+ * Owner: the run. A call's fiber is interrupted when the call is cancelled or the run is dropped.
+ *
+ * 1. A call's entry commits with its mark, before the call is delivered (rule W4). The caller reads the stored form, so a
+ *    first run and a replay behave alike.
+ * 2. A call that has an entry does not start, unless it follows a cancelled call of the same name.
+ * 3. Only the driver runs the transaction of an `activityTx`, one at a time, and it delivers the result next. No event can
+ *    therefore cancel a call whose transaction has committed.
+ */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import type * as Fiber from "effect/Fiber"
+import * as Workflow from "effect/workflow/Workflow"
+import type { Attempt } from "../transaction/attempt.ts"
+import * as Chunks from "../transaction/chunks.ts"
+import type { Transaction } from "../transaction/service.ts"
+import type { Wait } from "./eventLoop.ts"
+import { FiberStates } from "./fiberStates.ts"
+import { type Entry, expectEmpty, type Path, readEntryAt, toEventKey, writeEntry } from "./layout.ts"
+import type { Lease } from "./lease.ts"
+import { recordMetric } from "./metrics.ts"
+import type { Run } from "./run.ts"
+import { defectExit, encodeDefect, toStoredExit } from "./values.ts"
+
+/** A call that runs in a fiber of its own. */
+export interface Call {
+  readonly wait: Wait
+  readonly fibers: FiberStates
+  hasEnded: boolean
+  /** Set if the call has suspended the execution instead of ending. */
+  suspended?: Workflow.Suspended
+}
+
+/** Where a fiber runs: in a workflow's function, or in one of its calls. */
+export interface Frame {
+  readonly run: Run
+  readonly call?: Call
+}
+
+export const CurrentFrame = Context.Reference<Frame | undefined>("effect-dgen/workflows/CurrentFrame", {
+  defaultValue: () => undefined
+})
+
+/** A fiber that has outlived its call is an ordinary client. */
+export const frameOf = (fiber: Fiber.Fiber<unknown, unknown>): Frame | undefined => {
+  const frame = fiber.getRef(CurrentFrame)
+  return frame?.call?.hasEnded === true ? undefined : frame
+}
+
+export const withFrame = <A, E, R>(use: (frame: Frame | undefined) => Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
+  Effect.withFiber((fiber) => use(frameOf(fiber)))
+
+export class Calls {
+  /** The calls that have started, and are neither recorded nor cancelled. */
+  readonly open = new Set<Call>()
+  /** The fibers of cancelled calls that are still running their finalizers. */
+  readonly cancelled = new Set<Fiber.Fiber<unknown, unknown>>()
+  /** The transactions that wait for the driver (invariant 3). */
+  readonly transactions = new Set<(lease: Lease) => Effect.Effect<void>>()
+  readonly #run: Run
+
+  constructor(run: Run) {
+    this.#run = run
+  }
+
+  /** Whether a call does more than wait for events (rule W11). */
+  get isInProgress(): boolean {
+    for (const { fibers, suspended } of this.open) if (suspended === undefined && !fibers.isWaiting) return true
+    return false
+  }
+
+  /** Runs `body` with the real services, and records its value. An exit that is not a success is recorded as the value. */
+  perform({ call }: Frame, path: Path, body: Effect.Effect<unknown>): Effect.Effect<unknown> {
+    const { history, loop } = this.#run
+    return Effect.withFiber(({ context }) => {
+      const start = (wait: Wait) =>
+        wait.generation === 0 && history.get(path) !== undefined
+          ? loop.complete(wait, this.#run.now)
+          : this.#fork(wait, path, context, body)
+      const wait = loop.wait(toEventKey(path), { kind: "call", isOrdered: call === undefined, start })
+      return Effect.map(wait, () => history.get(path)?.value)
+    })
+  }
+
+  /** Runs an idempotent transaction as part of the run's next commit, and records its value unless it is `undefined`. */
+  stage<A>({ call }: Frame, path: Path, bytes: number, body: (tx: Attempt) => Effect.Effect<A>): Effect.Effect<A> {
+    const { history, loop } = this.#run
+    const write = (tx: Attempt) =>
+      Effect.map(body(tx), (value) => {
+        if (value === undefined) return
+        Chunks.clear(tx, history.keyOf(path))
+        const entry = writeEntry(tx, history.keyOf(path), { at: tx.timeMillis, value })
+        tx.onCommit.push(() => history.remember(path, entry))
+      })
+    const wait = loop.wait(toEventKey(path), {
+      kind: "call",
+      isOrdered: call === undefined,
+      isStaged: true,
+      start: (wait) => loop.complete(wait, this.#run.now),
+      onRecord: () => history.stage(bytes, write)
+    })
+    return Effect.map(wait, () => history.get(path)?.value as A)
+  }
+
+  /** Commits the value that `produce` returns together with its writes, unless the step exists. Returns the step. */
+  transact<E>(call: Call, path: Path, produce: Effect.Effect<unknown, E, Transaction>): Effect.Effect<Entry, E> {
+    const run = this.#run
+    const { history, loop } = run
+    const [key, startedAt] = [history.keyOf(path), run.now]
+    const commit = (lease: Lease) => {
+      run.stageMarks()
+      const isOwn = call.wait.key === toEventKey(path)
+      const [turn, mark] = [history.nextTurn(), loop.markOf(call.wait, run.now)]
+      const committed = history.commit(lease, {
+        read: (tx) => (expectEmpty(tx, key), readEntryAt(tx, run.address, key)),
+        write: (tx, existing) => {
+          if (isOwn && call.wait.isOrdered) writeEntry(tx, history.keyOf(turn), { at: tx.timeMillis, value: [mark] })
+          return existing !== undefined ? Effect.succeed(existing) : Effect.map(
+            Effect.tap(produce, this.#countStep(tx, lease)),
+            (value) => writeEntry(tx, key, { at: tx.timeMillis, startedAt, value })
+          )
+        },
+        runsUserCode: true
+      })
+      return Effect.map(committed, (entry) => {
+        history.remember(path, entry)
+        if (isOwn) loop.record([{ wait: call.wait, at: entry.at }], run.now, mark)
+        return entry
+      })
+    }
+    return Effect.flatMap(Effect.context<never>(), (context) =>
+      Effect.callback<Entry, E>((resume) => {
+        const request = (lease: Lease) =>
+          Effect.flatMap(
+            Effect.exit(Effect.setContext(Effect.suspend(() => commit(lease)), context)),
+            (exit) => lease.isLost ? Effect.interrupt : Effect.sync(() => resume(exit))
+          )
+        this.transactions.add(request)
+        run.onChange()
+        return Effect.sync(() => void this.transactions.delete(request))
+      }))
+  }
+
+  // --- internal ---
+
+  #countStep(tx: Attempt, lease: Lease): Effect.Effect<void> {
+    lease.recordProgress(tx)
+    return recordMetric(tx, this.#run.address.workflow, "steps")
+  }
+
+  #fork(wait: Wait, path: Path, outer: Context.Context<never>, body: Effect.Effect<unknown>): void {
+    const run = this.#run
+    const fibers = new FiberStates(() => fibers.counts.event > 0 && run.onChange())
+    const call: Call = { wait, fibers, hasEnded: false }
+    const startedAt = run.now
+    let value: unknown
+    this.open.add(call)
+    wait.onRecord = ({ at }) => {
+      this.open.delete(call)
+      // An `activityTx` has recorded its step, and the first value of a name stays.
+      if (value === undefined || (wait.generation === 0 && run.history.get(path) !== undefined)) return
+      run.history.put(path, { at, startedAt, value })
+      if (path[0] === "step") run.history.stage(0, (tx, lease) => this.#countStep(tx, lease))
+    }
+    const fiber = Effect.runForkWith(Context.add(run.services.leave(outer, fibers), CurrentFrame, { run, call }))(body)
+    wait.onCancel = () => {
+      this.open.delete(call)
+      if (call.hasEnded) return
+      this.cancelled.add(fiber)
+      fiber.interruptUnsafe()
+    }
+    fiber.addObserver((exit) => {
+      call.hasEnded = true
+      this.cancelled.delete(fiber)
+      if (wait.isRecorded || wait.waiters.size === 0) return run.onChange()
+      value = Exit.isSuccess(exit) ? exit.value ?? null : toFailure(exit)
+      if (value instanceof Workflow.Suspended) call.suspended = value
+      else run.loop.complete(wait, run.now)
+      run.onChange()
+    })
+  }
+}
+
+const toFailure = (exit: Exit.Exit<unknown>): unknown =>
+  Exit.hasDies(exit) ? toStoredExit(exit, encodeDefect) : defectExit(new Error("the activity was interrupted"))

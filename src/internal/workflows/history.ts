@@ -1,0 +1,269 @@
+/**
+ * A run's copy of its execution's history, and the writes that it has not committed yet.
+ *
+ * Owner: the run. Only its driver commits, so the commits of a history never overlap.
+ *
+ * 1. Only the lease owner writes steps and turns, so the history that was loaded stays complete. What other processes add
+ *    is also in the inbox, which every commit reads.
+ * 2. Staged writes commit in their order, and the entry of an event is staged before its mark. Whatever prefix of them is
+ *    durable is therefore a valid history. Each is idempotent.
+ * 3. A row of the inbox is cleared by a later commit than the one that has read it. The run thus has the row even if it
+ *    never learns the result of that commit.
+ */
+import * as Arr from "effect/Array"
+import * as Effect from "effect/Effect"
+import * as Tuple from "../../Tuple.ts"
+import * as Bytes from "../encoding/bytes.ts"
+import { packValue } from "../encoding/codec.ts"
+import * as Ranges from "../encoding/tuple/ranges.ts"
+import { allReads } from "../runtime/eager.ts"
+import type { TenantRuntime } from "../tenant/service.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import * as Chunks from "../transaction/chunks.ts"
+import type { Transaction } from "../transaction/service.ts"
+import type { Mark } from "./eventLoop.ts"
+import { markRunning, writeState } from "./executions.ts"
+import * as Layout from "./layout.ts"
+import type { Lease } from "./lease.ts"
+import { defectExit } from "./values.ts"
+
+/** Number of history rows and of inbox rows per transaction. A retry reads fewer, in case the rows are large. */
+const HISTORY_PAGE_ROWS = 2_048
+const INBOX_PAGE_ROWS = 64
+
+/** More than the number of chunks of the largest entry. */
+const MIN_PAGE_ROWS = 64
+
+/** A transaction takes staged writes until they have this many bytes. One entry can exceed it. */
+const MAX_COMMIT_BYTES = 1_000_000
+
+/** What a write counts besides its value. It covers the keys, and limits a transaction to 500 writes. */
+const WRITE_BYTES = 2_000
+
+const MARKS_PER_TURN = 256
+
+type Write = (tx: Attempt, lease: Lease) => Effect.Effect<unknown>
+
+interface InboxRow {
+  readonly key: Uint8Array
+  readonly path: Layout.Path
+  /** `undefined` if the run has the entry. */
+  readonly entry: Layout.Entry | undefined
+}
+
+interface Inbox {
+  readonly rows: ReadonlyArray<InboxRow>
+  readonly hasMore: boolean
+  readonly readAt: number
+}
+
+export interface CommitOptions<B, A, E> {
+  readonly read?: (tx: Attempt) => Effect.Effect<B>
+  readonly write: (tx: Attempt, value: B, hasNews: boolean) => Effect.Effect<A, E, Transaction>
+  /** With `conflict`, the transaction fails if a row is added to the inbox. Defaults to `snapshot`. */
+  readonly inbox?: "conflict" | "snapshot"
+  readonly runsUserCode?: boolean
+}
+
+const shrink = (rows: number, { attemptNumber }: Attempt): number => rows >> Math.min(8, 2 * (attemptNumber - 1))
+
+export class History {
+  readonly entries = new Map<string, Layout.Entry>()
+  /** The marks of earlier runs. */
+  readonly marks: Array<Mark> = []
+  /** The time by which every signal has been read, unless `hasUnread`. */
+  readAt = -Infinity
+  hasUnread = false
+  /** Whether a signal has been reported since the latest commit began. */
+  isNotified = false
+  /** Called with each entry that is added. */
+  onEntry: (key: string, entry: Layout.Entry) => void = () => {}
+  readonly #tenant: TenantRuntime
+  readonly #address: Layout.Address
+  readonly #inboxPrefix: Uint8Array
+  readonly #staged: Array<{ readonly bytes: number; readonly write: Write }> = []
+  /** The rows of the inbox that have been read and not yet cleared (invariant 3). */
+  readonly #consumed = new Set<string>()
+  #turns = 0
+
+  constructor(tenant: TenantRuntime, address: Layout.Address) {
+    this.#tenant = tenant
+    this.#address = address
+    this.#inboxPrefix = Layout.keyOf(tenant, address, "inbox")
+  }
+
+  get hasStaged(): boolean {
+    return this.#staged.length > 0
+  }
+
+  get(path: Layout.Path): Layout.Entry | undefined {
+    return this.entries.get(Layout.toEventKey(path))
+  }
+
+  /** Adds an entry that is stored or staged. */
+  remember(path: Layout.Path, entry: Layout.Entry): void {
+    const key = Layout.toEventKey(path)
+    this.entries.set(key, entry)
+    this.onEntry(key, entry)
+  }
+
+  keyOf(path: Layout.Path): Uint8Array {
+    return Layout.keyOf(this.#tenant, this.#address, "history", path)
+  }
+
+  stage(bytes: number, write: Write): void {
+    this.#staged.push({ bytes: bytes + WRITE_BYTES, write })
+  }
+
+  /** Adds or replaces an entry, and stages its write. */
+  put(path: Layout.Path, entry: Layout.Entry): void {
+    // A clock always has one chunk, which the write replaces.
+    this.#stageEntry(path, entry, path[0] !== "clock" && this.get(path) !== undefined)
+    this.remember(path, entry)
+  }
+
+  /** Returns the path for the marks of one commit. Paths that are never written leave harmless holes. */
+  nextTurn(): Layout.Path {
+    return ["turn", this.#turns++]
+  }
+
+  stageMarks(marks: ReadonlyArray<Mark>, at: number): void {
+    for (const value of Arr.chunksOf(marks, MARKS_PER_TURN)) this.#stageEntry(this.nextTurn(), { at, value }, false)
+  }
+
+  /** Commits the staged writes (invariant 2). The last transaction also runs `options.write`. */
+  commit<B, A, E = never>(lease: Lease, options: CommitOptions<B, A, E>): Effect.Effect<A, E> {
+    return Effect.suspend(() => {
+      let bytes = 0
+      const page = Arr.takeWhile(this.#staged, (staged) => (bytes += staged.bytes) - staged.bytes < MAX_COMMIT_BYTES)
+      const apply = (tx: Attempt) => Effect.forEach(page, ({ write }) => write(tx, lease), { discard: true })
+      const unstage = () => void this.#staged.splice(0, page.length)
+      if (page.length < this.#staged.length || (options.runsUserCode === true && bytes >= MAX_COMMIT_BYTES)) {
+        return Effect.flatMap(lease.commit(() => Effect.void, apply), () => (unstage(), this.commit(lease, options)))
+      }
+      const isExpectedEmpty = !this.isNotified && this.#consumed.size === 0
+      this.isNotified = false
+      const committed = lease.commit(
+        (tx) => {
+          if (isExpectedEmpty) Layout.expectEmpty(tx, this.#inboxPrefix)
+          const read = options.read?.(tx) ?? Effect.undefined as Effect.Effect<B>
+          return allReads([this.#readInbox(tx, options.inbox !== "conflict"), read])
+        },
+        (tx, [inbox, value]) =>
+          Effect.flatMap(apply(tx), () =>
+            Effect.map(options.write(tx, value, inbox.rows.length > 0), (result) => ({ inbox, result }))),
+        options.runsUserCode
+      )
+      return Effect.map(committed, ({ inbox, result }) => (unstage(), this.#receive(inbox), result))
+    })
+  }
+
+  /** Returns whether this history is still current, because no other run has begun since `cachedRun` (rule W12). */
+  continueFrom(lease: Lease, cachedRun: string): Effect.Effect<boolean> {
+    return Effect.map(
+      lease.commit(
+        (tx) => allReads([this.#readInbox(tx, true), Layout.readState(tx, this.#address)]),
+        (tx, [inbox, state]) =>
+          Effect.sync(() => {
+            if (state?.cachedRun !== cachedRun || state.isResumed) return undefined
+            // A deadline makes the job due without a change to the state row.
+            if (state.status !== "running") markRunning(tx, this.#address, state)
+            return inbox
+          })
+      ),
+      (inbox) => inbox !== undefined && (this.#receive(inbox), true)
+    )
+  }
+
+  /** Reads the whole history. Returns the state in which the run found the execution, unless there is nothing to run. */
+  load(lease: Lease): Effect.Effect<Layout.State | undefined> {
+    return Effect.gen({ self: this }, function*() {
+      const prefix = Layout.keyOf(this.#tenant, this.#address, "history")
+      for (let cursor = prefix, first: Layout.State | undefined;;) {
+        const [{ isEnd, values }, inbox] = yield* lease.commit((tx) => {
+          const limit = Math.max(MIN_PAGE_ROWS, shrink(HISTORY_PAGE_ROWS, tx))
+          const page = Effect.map(tx.getRange(cursor, Ranges.endOf(prefix), { limit, snapshot: true }), (rows) => {
+            const isEnd = rows.length < limit
+            return { isEnd, values: Chunks.assemble(rows, isEnd) }
+          })
+          return allReads([page, this.#readInbox(tx, true)])
+        }, (tx, read, state) => Effect.as(first === undefined ? this.#begin(tx, state) : Effect.void, read))
+        first ??= lease.state
+        if (first === undefined || Layout.isFinished(first)) return undefined
+        for (const value of values) {
+          const path = Tuple.unpack(Chunks.keyOf(value), prefix.length) as unknown as Layout.Path
+          const entry = yield* Layout.requireEntry(this.#address, value)
+          if (path[0] !== "turn") this.remember(path, entry)
+          else this.#turns = (this.marks.push(...entry.value as ReadonlyArray<Mark>), path[1] + 1)
+        }
+        if (isEnd) return (this.#receive(inbox), first)
+        cursor = Bytes.keyAfter(values.at(-1)!.keys.at(-1)!)
+      }
+    })
+  }
+
+  // --- internal ---
+
+  /** Removes from the state row what earlier runs have left there. */
+  #begin(tx: Attempt, state: Layout.State | undefined): Effect.Effect<void> {
+    if (state === undefined || Layout.isFinished(state)) return Effect.void
+    const isWaiting = state.status !== "running"
+    if (!isWaiting && !state.isResumed && (state.cachedRun ?? state.problem) === undefined) return Effect.void
+    const change = { isResumed: false, cachedRun: undefined, problem: undefined }
+    tx.addReadConflict(Bytes.singleKeyRange(Layout.keyOf(tx, this.#address, "state")))
+    return Effect.sync(() => void (isWaiting ? markRunning : writeState)(tx, this.#address, state, change))
+  }
+
+  #stageEntry(path: Layout.Path, entry: Layout.Entry, replaces: boolean): void {
+    const [key, bytes] = [this.keyOf(path), packValue(entry)]
+    this.stage(key.length + bytes.length, (tx) =>
+      Effect.sync(() => {
+        if (replaces) Chunks.clear(tx, key)
+        Chunks.write(tx, key, bytes)
+      }))
+  }
+
+  #readInbox(tx: Attempt, snapshot: boolean): Effect.Effect<Inbox> {
+    const [prefix, readAt] = [this.#inboxPrefix, tx.timeMillis]
+    const limit = Math.max(1, shrink(INBOX_PAGE_ROWS, tx)) + this.#consumed.size
+    return Effect.flatMapEager(tx.getRange(prefix, Ranges.endOf(prefix), { limit, snapshot }), (found) => {
+      const rows = found.filter(({ key }) => !this.#consumed.has(Bytes.toLatin1(key))).map(({ key }) => {
+        const [ordinal, packed] = Tuple.unpack(key, prefix.length) as [number, Uint8Array]
+        const path = Tuple.unpack(packed) as unknown as Layout.Path
+        return Effect.map(this.#readAnnounced(tx, path), (entry) => ({ key, path, entry: entry && { ...entry, ordinal } }))
+      })
+      return Effect.mapEager(allReads(rows), (rows) => ({ rows, hasMore: found.length === limit, readAt }))
+    })
+  }
+
+  /** Reads the entry that a row of the inbox announces. That of a child is its result. */
+  #readAnnounced(tx: Attempt, path: Layout.Path): Effect.Effect<Layout.Entry | undefined> {
+    if (this.get(path)?.value !== undefined) return Effect.undefined
+    const own = Layout.readEntry(tx, this.#address, "history", path)
+    if (path[0] !== "child") return own
+    const child = { workflow: path[1], id: path[2] }
+    return Effect.map(
+      allReads([own, Layout.readState(tx, child), Layout.readEntry(tx, child, "result")]),
+      ([copy, state, result]) => {
+        if (copy?.value !== undefined) return copy
+        // A child that has been resumed ends again.
+        if (state !== undefined) return Layout.isFinished(state) ? result : undefined
+        return { at: tx.timeMillis, value: defectExit(Layout.missingExecution(child)) }
+      }
+    )
+  }
+
+  #receive({ hasMore, readAt, rows }: Inbox): void {
+    this.hasUnread = hasMore
+    this.readAt = readAt
+    for (const { entry, key, path } of rows) {
+      if (entry !== undefined && this.get(path)?.value === undefined) {
+        if (path[0] === "child") this.put(path, entry)
+        else this.remember(path, entry)
+      }
+      const mapKey = Bytes.toLatin1(key)
+      this.#consumed.add(mapKey)
+      this.stage(0, (tx) => Effect.sync(() => (tx.clear(key), tx.onCommit.push(() => this.#consumed.delete(mapKey)))))
+    }
+  }
+}

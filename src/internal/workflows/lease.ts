@@ -1,0 +1,145 @@
+/**
+ * The transactions of a run, under the lease of its job.
+ *
+ * Owner: the job handler (`runner.ts`). A run that is kept in memory continues under another lease.
+ *
+ * 1. Every transaction first checks the fencing token (rule W3). If the lease is lost or the store has changed, the
+ *    transaction ends with interruption, and so does every later one.
+ * 2. A failure of the store is retried, or loses the lease. The workflow's code never sees it.
+ * 3. A transaction predicts that the job row and the state row are as the run last saw them. The store validates that
+ *    with the commit, so a step is one round trip.
+ */
+import * as Effect from "effect/Effect"
+import { type BackendError, isBackendError } from "../../BackendError.ts"
+import type * as Tuple from "../../Tuple.ts"
+import * as Bytes from "../encoding/bytes.ts"
+import { getJobKeys } from "../jobs/definition/model.ts"
+import { isLeasedWith } from "../jobs/storage/indexes.ts"
+import { decodeRow, type StoredJobRow, writeRow } from "../jobs/storage/row.ts"
+import { allReads } from "../runtime/eager.ts"
+import { logWarning } from "../telemetry/logging.ts"
+import type { TenantRuntime } from "../tenant/service.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import { isCausedByTransaction, isPermanentFailure } from "../transaction/failures.ts"
+import { transact } from "../transaction/retryLoop.ts"
+import { type Transaction, withAttempt } from "../transaction/service.ts"
+import { speculate } from "../transaction/speculation.ts"
+import { jobScopeOf, jobTypeOf } from "./executions.ts"
+import { type Address, formatAddress, keyOf, requireState, type State } from "./layout.ts"
+
+/** Returns the delay before the retry that follows `failures` earlier retries, in milliseconds. */
+export const backoffMillis = (failures: number): number => Math.min(1_000, 100 * 2 ** failures)
+
+/**
+ * Runs a transaction until the store accepts it (invariant 2). The body must be idempotent, because an attempt with an
+ * unknown result is repeated. The body's own errors must not be of type `BackendError`. A run passes `abandon`, so that a
+ * permanent failure does not become its result.
+ */
+export const persist = <A, E = never>(
+  tenant: TenantRuntime,
+  address: Address,
+  body: (tx: Attempt) => Effect.Effect<A, E, Transaction>,
+  abandon?: Effect.Effect<never>,
+  runsUserCode = false
+): Effect.Effect<A, E> => {
+  const retry = (error: BackendError, failures: number): Effect.Effect<A, E> => {
+    const isPermanent = isPermanentFailure(error) || tenant.recovery.isStopped
+    if (isCausedByTransaction(error) || (isPermanent && abandon === undefined)) return Effect.die(error)
+    const text = isPermanent ? "the run is abandoned" : "a transaction failed and will be retried"
+    return Effect.andThen(
+      logWarning(`${formatAddress(address)}: ${text}`, error),
+      isPermanent ? abandon! : Effect.delay(attempt(failures + 1), backoffMillis(failures))
+    )
+  }
+  const attempt = (failures: number): Effect.Effect<A, E> =>
+    Effect.catch(
+      transact(tenant, withAttempt(body), { runsUserCode }),
+      (error) => isBackendError(error) ? retry(error, failures) : Effect.fail(error as E)
+    )
+  return attempt(0)
+}
+
+const LEASE_LOST = Symbol("lease lost")
+
+/** The stored job row and state row of a running execution, and the decoded state. */
+export interface LeasedRows {
+  readonly jobRow: Uint8Array | undefined
+  readonly stateRow: Uint8Array | undefined
+  readonly state: State | undefined
+}
+
+export class Lease {
+  readonly token: Uint8Array
+  readonly epoch: number
+  /** The state that the latest transaction has read. */
+  state: State | undefined
+  isLost = false
+  readonly #tenant: TenantRuntime
+  readonly #address: Address
+  readonly #jobKey: Tuple.KeyRange
+  readonly #stateKey: Tuple.KeyRange
+  /** Invariant 3. */
+  #rows: LeasedRows | undefined
+  #job: StoredJobRow | undefined
+
+  constructor(tenant: TenantRuntime, address: Address, token: Uint8Array, rows: LeasedRows | undefined) {
+    this.token = token
+    this.epoch = tenant.backend.timeline.epoch
+    this.state = rows?.state
+    this.#tenant = tenant
+    this.#address = address
+    this.#jobKey = Bytes.singleKeyRange(getJobKeys(tenant.prefix, jobTypeOf(address.workflow)).job(address.id))
+    this.#stateKey = Bytes.singleKeyRange(keyOf(tenant, address, "state"))
+    this.#rows = rows
+  }
+
+  /** Number of runs whose lease has expired since the latest step (rule W13). */
+  get lostRuns(): number {
+    return this.#job?.expiredLeases ?? 0
+  }
+
+  /** Resets `lostRuns`, in the transaction that records a step. */
+  recordProgress(tx: Attempt): void {
+    if (this.lostRuns === 0) return
+    writeRow(tx, jobScopeOf(tx, this.#address).keys, this.#address.id, this.#job, { ...this.#job!, expiredLeases: 0 })
+  }
+
+  /** Runs a transaction under the lease (invariant 1). `read` shares the round trip that checks the lease. */
+  commit<B, A, E = never>(
+    read: (tx: Attempt) => Effect.Effect<B>,
+    write: (tx: Attempt, value: B, state: State | undefined) => Effect.Effect<A, E, Transaction>,
+    runsUserCode = false
+  ): Effect.Effect<A, E> {
+    const body = (tx: Attempt) => {
+      const known = this.#rows
+      if (known !== undefined) {
+        speculate(tx, this.#jobKey, known.jobRow)
+        speculate(tx, this.#stateKey, known.stateRow)
+      }
+      return Effect.flatMap(
+        // The lease key is not read, so that a heartbeat causes no conflict.
+        allReads([tx.get(this.#jobKey.begin), tx.get(this.#stateKey.begin, true), read(tx)]),
+        ([jobRow, stateRow, value]): Effect.Effect<A, E | typeof LEASE_LOST, Transaction> => {
+          const isKnown = known !== undefined && jobRow === known.jobRow && stateRow === known.stateRow
+          if (!isKnown) this.#job = jobRow && decodeRow(jobRow)
+          const isLeased = isKnown || isLeasedWith(this.#job, this.token)
+          if (this.isLost || tx.epoch !== this.epoch || !isLeased) return Effect.fail(LEASE_LOST)
+          const decoded = isKnown ? Effect.succeed(known.state) : requireState(this.#address, stateRow)
+          return Effect.flatMapEager(decoded, (state) => {
+            tx.onCommit.push(() => {
+              this.state = state
+              const isChanged = tx.hasSet(this.#stateKey.begin) || tx.hasSet(this.#jobKey.begin)
+              this.#rows = isChanged ? undefined : { jobRow, stateRow, state }
+            })
+            return write(tx, value, state)
+          })
+        }
+      )
+    }
+    const lose = Effect.suspend(() => (this.isLost = true, Effect.interrupt))
+    return Effect.catch(
+      persist(this.#tenant, this.#address, body, lose, runsUserCode),
+      (error) => error === LEASE_LOST ? lose : Effect.fail(error as E)
+    )
+  }
+}

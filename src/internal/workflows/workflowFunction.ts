@@ -1,0 +1,109 @@
+/**
+ * Starts a workflow's function in a run's event loop, and decides what its exit means before Effect compensates.
+ *
+ * Owner: the run. Dropping it interrupts these fibers.
+ *
+ * 1. An interrupt applies only to the function. Its wait ends with the function, so no interrupt reaches a compensation.
+ * 2. A function that suspends itself, or fails under `SuspendOnFailure`, is still open to an interrupt.
+ * 3. A dropped run releases its resources, and runs no compensation or workflow finalizer (rule W12).
+ */
+import * as Cause from "effect/Cause"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Fiber from "effect/Fiber"
+import * as Scope from "effect/Scope"
+import * as Workflow from "effect/workflow/Workflow"
+import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
+import { suspendUserEffect } from "../telemetry/defects.ts"
+import { logWarning } from "../telemetry/logging.ts"
+import { formatAddress } from "./layout.ts"
+import { INTERRUPT, type Run, START } from "./run.ts"
+import * as Values from "./values.ts"
+
+export type Instance = WorkflowInstance["Service"]
+
+/** The workflow's function, with all its services except the instance. */
+export type Execute<E> = (payload: object, executionId: string) => Effect.Effect<unknown, E, WorkflowInstance>
+
+/**
+ * Counts the calls of `DurableDeferred.await` that have not reached the engine, which tells them from a plain lookup. The
+ * engine removes each count, so Effect's own removal at the end of a race must not make it negative.
+ */
+class AwaitCounts extends Map<string, number> {
+  override set(name: string, count: number): this {
+    return count > 0 ? super.set(name, count) : (this.delete(name), this)
+  }
+}
+
+/** Returns an instance that counts as abandoned once the run is dropped, whatever Effect assigns to it (invariant 3). */
+export const makeInstance = ({ address, loop, owner }: Run): Instance => {
+  let isAbandoned = false
+  const instance = WorkflowInstance.initial(owner.workflow, address.id, { awaitedDeferreds: new AwaitCounts() })
+  return Object.defineProperty(instance, "abandoned", {
+    enumerable: true,
+    get: () => isAbandoned || loop.isDropped,
+    set: (value: boolean) => void (isAbandoned = value)
+  })
+}
+
+/** Closes the scope of an instance as abandoned. If it is already closing, its remaining compensations are skipped. */
+export const releaseInstance = ({ address }: Run, instance: Instance): Effect.Effect<void> => {
+  // `intoResult` is the only public way to mark a scope as abandoned, which the copies of an instance rely on.
+  instance.abandoned = true
+  const abandoned = { ...instance, interrupted: false, suspended: false }
+  const close = Effect.provideService(Workflow.intoResult(Effect.interrupt), WorkflowInstance, abandoned)
+  return Effect.catchCause(Effect.asVoid(close), (cause) =>
+    Cause.hasInterruptsOnly(cause)
+      ? Effect.void
+      : logWarning(`${formatAddress(address)}: a finalizer failed during a suspension`, cause))
+}
+
+const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance, execute: Execute<E>) {
+  const { address, history, loop, owner: { workflow } } = run
+  yield* loop.wait(START, { kind: "signal", isOrdered: true })
+  const body = yield* Values.decodeValue(
+    { address, name: "the payload" },
+    workflow.payloadSchema,
+    history.get(["payload"])?.value
+  ).pipe(
+    Effect.catch(({ message }) => run.reportMismatch(message)),
+    Effect.flatMap((payload) => suspendUserEffect(() => execute(payload as object, address.id))),
+    Effect.forkChild
+  )
+  const interrupt = yield* loop.wait(INTERRUPT, { kind: "manual", isOrdered: true }).pipe(
+    Effect.map(() => (instance.interrupted = true, run.suspended = undefined, body.interruptUnsafe())),
+    Effect.forkChild({ startImmediately: true })
+  )
+  const exit = yield* Fiber.await(body)
+  if (Exit.isSuccess(exit) && !instance.interrupted) return exit.value
+  const cause = Exit.isFailure(exit) ? exit.cause : Cause.interrupt()
+  if (instance.interrupted || !(instance.suspended || Context.get(workflow.annotations, Workflow.SuspendOnFailure))) {
+    return yield* Effect.failCause(cause)
+  }
+  const failure = { cause: Cause.die(Cause.squash(cause)), failed: true }
+  run.suspended = new Workflow.Suspended(Cause.hasInterruptsOnly(cause) ? {} : failure)
+  instance.suspended = false
+  yield* Fiber.await(interrupt)
+  return yield* Effect.interrupt
+})
+
+export const startFunction = <E>(run: Run, execute: Execute<E>, context: Context.Context<never>): void => {
+  const instance = makeInstance(run)
+  const release = releaseInstance(run, instance)
+  // This finalizer is added last, so it runs before the compensations.
+  const guard = Scope.addFinalizer(instance.scope, Effect.suspend(() => run.loop.isDropped ? release : Effect.void))
+  const fork = Effect.runForkWith(Context.add(context, WorkflowInstance, instance))
+  const fiber = fork(Effect.onExit(
+    Workflow.intoResult(Effect.ensuring(runFunction(run, instance, execute), guard)),
+    (exit) => Exit.isSuccess(exit) && exit.value._tag === "Suspended" ? release : Effect.void
+  ))
+  run.root = { fiber, beforeDrop: () => run.exit === undefined && instance.scope.state._tag === "Closed" && fork(release) }
+  fiber.addObserver((exit) => {
+    const result = Exit.isSuccess(exit) ? exit.value : undefined
+    if (result?._tag === "Complete" && !instance.suspended) run.exit = result.exit
+    // A finalizer has called `Workflow.suspend`.
+    else if (instance.suspended) run.suspended = new Workflow.Suspended({})
+    else run.exit = exit
+  })
+}
