@@ -201,6 +201,8 @@ const prepareStart = Effect.fnUntraced(function*(
 const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<void> => {
   const { address: parent, calls, history } = frame.run
   const path = ["child", child.workflow, child.id] as const
+  // The calls of activities are unordered, so they must not use up the function's ordinals.
+  const operation = frame.call === undefined ? toOperation(frame, Layout.START_CHILD, child) : path
   const link = (tx: Attempt) =>
     history.get(path) !== undefined ? Effect.void : Effect.map(start.run(tx, true), ({ result, state }) => {
       const entry = Executions.linkChild(tx, parent, child, {})
@@ -209,8 +211,7 @@ const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<v
         if (isFinished(state!)) history.put(path, { at: state!.updatedAt, value: result })
       })
     })
-  const operation = frame.call === undefined ? toOperation(frame, "start", child) : path
-  return calls.stage(frame, ["value", Layout.toEventKey(operation)], packValue(start.payload).length + OPERATION_BYTES, link)
+  return calls.stage(frame, operation, packValue(start.payload).length + OPERATION_BYTES, link)
 }
 
 /** Starts an execution that is not a child, and waits for it unless `isDone` is `undefined`. */

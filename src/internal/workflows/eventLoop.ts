@@ -322,11 +322,10 @@ export class EventLoop {
     if (!this.#isSealed) this.#add(SEAL)
   }
 
-  /** Lets the next run start the cancelled timers and calls, and the delivered calls with the given keys, again. */
-  discard(keys: ReadonlyArray<string> = []): void {
-    for (const id of [...this.#cancelled, ...keys.map((key) => `${key}${this.#generations.get(key) ?? 0}`)]) {
-      this.#add([id, "discarded"])
-    }
+  /** Lets the next run start the cancelled timers and calls again, and the delivered calls that `isRepeated` selects. */
+  discard(isRepeated: (key: string) => boolean = () => false): void {
+    const ids = [...this.#delivered].filter(isRepeated).map((key) => `${key}${this.#generations.get(key) ?? 0}`)
+    for (const id of [...this.#cancelled, ...ids]) this.#add([id, "discarded"])
   }
 
   /** Returns the marks that were added since the last call. */

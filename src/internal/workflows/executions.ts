@@ -39,7 +39,7 @@ import {
   type Entry,
   fitToKey,
   isFinished,
-  isOpen,
+  isUnfinished,
   keyOf,
   type Path,
   readEntry,
@@ -205,7 +205,7 @@ export const writeOnce = Effect.fnUntraced(function*(
 
 export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Address, mode: "safe" | "unsafe") {
   const [state, ordinal] = yield* allReads([readState(tx, address), readOrdinal(tx, address)])
-  if (state === undefined || isFinished(state) || state.interrupt === "unsafe" || state.interrupt === mode) return
+  if (!isUnfinished(state) || state.interrupt === "unsafe" || state.interrupt === mode) return
   const change = { interrupt: mode, interruptedAt: state.interruptedAt ?? { at: tx.timeMillis, ordinal } }
   signal(tx, address, state)
   if (state.status !== "running") return yield* wake(tx, address, state, change)
@@ -229,7 +229,7 @@ export const interruptChild = (tx: Attempt, child: Address, from?: Uint8Array): 
 /** Runs an execution now. Returns `false` if it does not exist, or has finished for good. */
 export const resume = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
   const state = yield* readState(tx, address)
-  if (!isOpen(state)) return false
+  if (state === undefined || (isFinished(state) && state.canRunAgain !== true)) return false
   const change = { canRunAgain: false, isResumed: true }
   if (state.status !== "running") return yield* Effect.as(wake(tx, address, state, change), true)
   const job = yield* Indexes.load(jobScopeOf(tx, address), address.id)
@@ -307,7 +307,7 @@ export const wakeParents = (tx: Attempt, child: Address, parents: ReadonlyArray<
     Effect.flatMap(
       allReads([readState(tx, parent), readOrdinal(tx, parent)]),
       ([state, ordinal]) =>
-        isOpen(state) ? addToInbox(tx, parent, state, ["child", child.workflow, child.id], ordinal) : Effect.void
+        isUnfinished(state) ? addToInbox(tx, parent, state, ["child", child.workflow, child.id], ordinal) : Effect.void
     )
   ))
 
@@ -351,7 +351,7 @@ export const expire = Effect.fnUntraced(function*(
   const [state, { next, parents }] = yield* allReads([readState(tx, address), readParents(tx, address)])
   if (state !== undefined && !isFinished(state)) return "keep"
   const states = yield* allReads(parents.map((parent) => readState(tx, parent)))
-  const ended = parents.filter((_, index) => !isOpen(states[index]))
+  const ended = parents.filter((_, index) => !isUnfinished(states[index]))
   if (next !== undefined || ended.length < parents.length) {
     // A shared child may never be without an unfinished parent, so the other links must not accumulate.
     for (const { id, workflow } of ended) tx.clear(keyOf(tx, address, "parent", [workflow, id]))

@@ -34,6 +34,9 @@ export const DURABLE_QUEUE_PREFIX = "DurableQueue/"
 /** Effect gives the deferred or the activity of a `DurableClock` a name with this prefix. */
 export const SLEEP_PREFIX = "DurableClock/"
 
+/** The start of the name of the operation that starts a child. */
+export const START_CHILD = "startChild"
+
 type Kind = "state" | "signal" | "inbox" | "parent" | "result" | "waits" | "history"
 
 /** Maximum length of a name in a key, in UTF-16 code units. */
@@ -106,9 +109,7 @@ export type State = typeof State.Type
 export const isFinished = ({ status }: State): boolean =>
   status === "succeeded" || status === "failed" || status === "interrupted"
 
-/** Whether an execution exists and may still run. */
-export const isOpen = (state: State | undefined): state is State =>
-  state !== undefined && (!isFinished(state) || state.canRunAgain === true)
+export const isUnfinished = (state: State | undefined): state is State => state !== undefined && !isFinished(state)
 
 /** Returns `undefined` if the row is damaged. */
 export const decodeState = (bytes: Uint8Array): State | undefined => States.value.decode(bytes)

@@ -38,7 +38,7 @@ import { recordOffers } from "./activities.ts"
 import { expiryOptions } from "./cleaner.ts"
 import * as Executions from "./executions.ts"
 import { History } from "./history.ts"
-import { type Address, formatAddress, fromEventKey, isFinished, readState, type State } from "./layout.ts"
+import { type Address, formatAddress, fromEventKey, isFinished, readState, START_CHILD, type State } from "./layout.ts"
 import { Lease, persist } from "./lease.ts"
 import { recordMetric } from "./metrics.ts"
 import { type Outcome, Run, type RunOwner } from "./run.ts"
@@ -71,13 +71,19 @@ interface Runner<E> extends RunOwner {
 const encodeResult = ({ address, owner }: Run, exit: Values.AnyExit) =>
   Values.orDefectExit(Values.encodeExit({ address, name: "the result" }, owner.workflow, exit))
 
-/** Lets `resume` repeat the activities that have died, and those that their defects have cancelled. */
+/**
+ * Lets `resume` repeat the activities that have died, and those that their defects have cancelled. It also repeats the
+ * starts of children, because a finished parent neither keeps an unfinished child nor learns of its end.
+ */
 const discardDefects = ({ history, loop }: Run): void => {
-  const died = [...history.entries].filter(([key, { value }]) =>
-    fromEventKey(key)[0] === "step" && Exit.hasDies(Values.fromStoredExit(value))
-  ).map(([key]) => key)
-  loop.discard(died)
-  for (const key of died) history.stage(0, (tx) => Effect.sync(() => Chunks.clear(tx, history.keyOf(fromEventKey(key)))))
+  const repeated = new Set<string>()
+  for (const [key, { value }] of history.entries) {
+    const path = fromEventKey(key)
+    if (path[0] === "step" ? !Exit.hasDies(Values.fromStoredExit(value)) : value !== undefined) continue
+    repeated.add(key)
+    history.stage(0, (tx) => Effect.sync(() => Chunks.clear(tx, history.keyOf(path))))
+  }
+  loop.discard((key) => repeated.has(key) || key.startsWith(`["value","${START_CHILD}/`))
 }
 
 const commitResult = Effect.fnUntraced(function*(run: Run, lease: Lease, exit: Values.AnyExit, fresh?: FreshRun) {

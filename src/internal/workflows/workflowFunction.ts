@@ -48,16 +48,17 @@ export const makeInstance = ({ address, loop, owner }: Run): Instance => {
 }
 
 /** Closes the scope of an instance as abandoned. If it is already closing, its remaining compensations are skipped. */
-export const releaseInstance = ({ address }: Run, instance: Instance): Effect.Effect<void> => {
-  // `intoResult` is the only public way to mark a scope as abandoned, which the copies of an instance rely on.
-  instance.abandoned = true
-  const abandoned = { ...instance, interrupted: false, suspended: false }
-  const close = Effect.provideService(Workflow.intoResult(Effect.interrupt), WorkflowInstance, abandoned)
-  return Effect.catchCause(Effect.asVoid(close), (cause) =>
-    Cause.hasInterruptsOnly(cause)
-      ? Effect.void
-      : logWarning(`${formatAddress(address)}: a finalizer failed during a suspension`, cause))
-}
+export const releaseInstance = ({ address }: Run, instance: Instance): Effect.Effect<void> =>
+  Effect.suspend(() => {
+    // `intoResult` is the only public way to mark a scope as abandoned, which the copies of an instance rely on.
+    instance.abandoned = true
+    const abandoned = { ...instance, interrupted: false, suspended: false }
+    const close = Effect.provideService(Workflow.intoResult(Effect.interrupt), WorkflowInstance, abandoned)
+    return Effect.catchCause(Effect.asVoid(close), (cause) =>
+      Cause.hasInterruptsOnly(cause)
+        ? Effect.void
+        : logWarning(`${formatAddress(address)}: a finalizer failed during a suspension`, cause))
+  })
 
 const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance, execute: Execute<E>) {
   const { address, history, loop, owner: { workflow } } = run

@@ -124,7 +124,7 @@ const changeExisting = Effect.fnUntraced(function*(
 const readWaitingParents = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address) {
   const { parents: all } = yield* Executions.readParents(tx, address, undefined, Infinity)
   const states = yield* allReads(all.map((parent) => Layout.readState(tx, parent)))
-  const parents = all.filter((_, index) => Layout.isOpen(states[index]))
+  const parents = all.filter((_, index) => Layout.isUnfinished(states[index]))
   const links = yield* allReads(
     parents.map((parent) => Layout.readEntry(tx, parent, "history", ["child", address.workflow, address.id]))
   )
