@@ -202,7 +202,7 @@ const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<v
   const { address: parent, calls, history } = frame.run
   const path = ["child", child.workflow, child.id] as const
   // The calls of activities are unordered, so they must not use up the function's ordinals.
-  const operation = frame.call === undefined ? toOperation(frame, Layout.START_CHILD, child) : path
+  const operation = frame.call === undefined ? toOperation(frame, Layout.START_CHILD, child) : ["value", Layout.toEventKey(path)] as const
   const link = (tx: Attempt) =>
     history.get(path) !== undefined ? Effect.void : Effect.map(start.run(tx, true), ({ result, state }) => {
       const entry = Executions.linkChild(tx, parent, child, {})

@@ -54,10 +54,16 @@ const PATIENCE_MILLIS = 10_000
 /** Number of turns after which the driver yields to the process. */
 const TURNS_PER_SLICE = 256
 
+/** The function waits for events. With `suspended`, only a replay can continue it. */
+export interface Idle {
+  readonly _tag: "Idle"
+  readonly wakeAt: number
+  readonly suspended: Workflow.Suspended | undefined
+}
+
 export type Outcome =
   | { readonly _tag: "Complete"; readonly exit: Exit.Exit<unknown, unknown> }
-  /** The function waits for events. With `suspended`, only a replay can continue it. */
-  | { readonly _tag: "Idle"; readonly wakeAt: number; readonly suspended: Workflow.Suspended | undefined }
+  | Idle
   | { readonly _tag: "Mismatch"; readonly message: string }
   | { readonly _tag: "Shutdown" }
 
@@ -86,6 +92,8 @@ export class Run {
   exit: Exit.Exit<unknown, unknown> | undefined
   /** Set if the function has suspended itself, or has failed under `SuspendOnFailure`. */
   suspended: Workflow.Suspended | undefined
+  /** The latest outcome, until the driver continues. */
+  idle: Idle | undefined
   /** Why the code does not fit the history (rule W13). */
   mismatch: string | undefined
   /** The fiber of the function and its finalizers, and what must precede its interruption in a drop. */
@@ -180,7 +188,7 @@ export class Run {
     const signalKey = Layout.keyOf(tenant, this.address, "signal")
     const notify = () => (this.history.isNotified = true, this.onChange())
     return Effect.gen({ self: this }, function*() {
-      this.onWake = undefined
+      this.idle = undefined
       this.services.span = yield* Effect.serviceOption(Tracer.ParentSpan)
       const stopListening = tenant.backend.notifier.listen(Bytes.toLatin1(signalKey), notify)
       yield* Effect.addFinalizer(() =>
@@ -323,7 +331,7 @@ export class Run {
     // If the primitive belongs to others and the run is dropped, nothing would wake the execution.
     const retryAt = semaphore + shared > 0 ? now + Math.max(PATIENCE_MILLIS, now - loop.timeMillis) : Infinity
     const suspended = this.suspended ?? [...calls.open].find((call) => call.suspended)?.suspended
-    return { _tag: "Idle", wakeAt: Math.min(deadline, retryAt), suspended }
+    return this.idle = { _tag: "Idle", wakeAt: Math.min(deadline, retryAt), suspended }
   }
 
   #sleepUntil(at: number): Effect.Effect<void> {

@@ -41,7 +41,7 @@ import { History } from "./history.ts"
 import { type Address, formatAddress, fromEventKey, isFinished, readState, START_CHILD, type State } from "./layout.ts"
 import { Lease, persist } from "./lease.ts"
 import { recordMetric } from "./metrics.ts"
-import { type Outcome, Run, type RunOwner } from "./run.ts"
+import { type Idle, Run, type RunOwner } from "./run.ts"
 import type { RunCache } from "./runCache.ts"
 import { type FreshRun, FreshRuns, predictEnd } from "./starts.ts"
 import * as Values from "./values.ts"
@@ -113,7 +113,7 @@ const commitSuspension = Effect.fnUntraced(function*<E>(
   { cache, tenant }: Runner<E>,
   run: Run,
   lease: Lease,
-  { suspended, wakeAt }: Extract<Outcome, { _tag: "Idle" }>
+  { suspended, wakeAt }: Idle
 ) {
   const { address, history, loop } = run
   const isCached = suspended === undefined && cache.capacity > 0 && !run.owner.isStopping()

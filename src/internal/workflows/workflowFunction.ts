@@ -72,21 +72,24 @@ const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance,
     Effect.flatMap((payload) => suspendUserEffect(() => execute(payload as object, address.id))),
     Effect.forkChild
   )
+  let isInterrupted = false
   const interrupt = yield* loop.wait(INTERRUPT, { kind: "manual", isOrdered: true }).pipe(
-    Effect.map(() => (instance.interrupted = true, run.suspended = undefined, body.interruptUnsafe())),
+    Effect.map(() => (isInterrupted = true, body.interruptUnsafe())),
     Effect.forkChild({ startImmediately: true })
   )
   const exit = yield* Fiber.await(body)
-  if (Exit.isSuccess(exit) && !instance.interrupted) return exit.value
-  const cause = Exit.isFailure(exit) ? exit.cause : Cause.interrupt()
-  if (instance.interrupted || !(instance.suspended || Context.get(workflow.annotations, Workflow.SuspendOnFailure))) {
-    return yield* Effect.failCause(cause)
+  if (Exit.isSuccess(exit) && !isInterrupted) return exit.value
+  let cause = Exit.isFailure(exit) ? exit.cause : Cause.interrupt()
+  if (!isInterrupted && (instance.suspended || Context.get(workflow.annotations, Workflow.SuspendOnFailure))) {
+    const failure = { cause: Cause.die(Cause.squash(cause)), failed: true }
+    run.suspended = new Workflow.Suspended(Cause.hasInterruptsOnly(cause) ? {} : failure)
+    yield* Fiber.await(interrupt)
+    cause = Cause.interrupt()
   }
-  const failure = { cause: Cause.die(Cause.squash(cause)), failed: true }
-  run.suspended = new Workflow.Suspended(Cause.hasInterruptsOnly(cause) ? {} : failure)
-  instance.suspended = false
-  yield* Fiber.await(interrupt)
-  return yield* Effect.interrupt
+  // As on Effect's engines, the function's own finalizers have not seen the interrupt on the instance.
+  run.suspended = undefined
+  Object.assign(instance, { interrupted: isInterrupted, suspended: false })
+  return yield* Effect.failCause(cause)
 })
 
 export const startFunction = <E>(run: Run, execute: Execute<E>, context: Context.Context<never>): void => {
@@ -99,7 +102,11 @@ export const startFunction = <E>(run: Run, execute: Execute<E>, context: Context
     Workflow.intoResult(Effect.ensuring(runFunction(run, instance, execute), guard)),
     (exit) => Exit.isSuccess(exit) && exit.value._tag === "Suspended" ? release : Effect.void
   ))
-  run.root = { fiber, beforeDrop: () => run.exit === undefined && instance.scope.state._tag === "Closed" && fork(release) }
+  const beforeDrop = () => {
+    if (run.idle !== undefined) Object.assign(instance, { suspended: true, cause: run.idle.suspended?.cause })
+    if (run.exit === undefined && instance.scope.state._tag === "Closed") fork(release)
+  }
+  run.root = { fiber, beforeDrop }
   fiber.addObserver((exit) => {
     const result = Exit.isSuccess(exit) ? exit.value : undefined
     if (result?._tag === "Complete" && !instance.suspended) run.exit = result.exit
