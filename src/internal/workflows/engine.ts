@@ -82,7 +82,8 @@ const CurrentDeferred = Context.Service<never, Values.ExitSchemas>("effect-dgen/
 const readStatus = (tx: Attempt, address: Address): Effect.Effect<Status> =>
   Effect.map(
     allReads([readState(tx, address), readEntry(tx, address, "result")]),
-    ([state, result]) => ({ state, result: result?.value })
+    // A workflow's function records the status, and `undefined` cannot be stored.
+    ([state, result]) => ({ ...state && { state }, ...result && { result: result.value } })
   )
 
 const decodeResult = (workflow: Workflow.Any, address: Address, result: unknown): Effect.Effect<Outcome> =>
@@ -113,7 +114,7 @@ const toOperation = ({ run }: Frame, kind: string, { id, workflow }: Address): L
 const recorded = <A>(kind: string, address: Address, effect: Effect.Effect<A>): Effect.Effect<A> =>
   withFrame((frame) =>
     frame === undefined || frame.call !== undefined ? effect : Effect.flatMap(
-      frame.run.calls.perform(frame, toOperation(frame, kind, address), Effect.map(effect, (value) => ({ _tag: "Success", value }))),
+      frame.run.calls.perform(frame, toOperation(frame, kind, address), Effect.map(effect, (value) => ({ _tag: "Success", value: value ?? null }))),
       (stored) => Values.fromStoredExit(stored, Values.decodeDefect) as Exit.Exit<A>
     )
   )
@@ -190,9 +191,9 @@ const prepareStart = Effect.fnUntraced(function*(
     if (!runners.has(address.workflow)) yield* Executions.declareWorkflowSecrets(tx, workflow)
     const local = runners.get(address.workflow)
     const fresh = local && (yield* local.start(tx, address, encoded, trace, isChild))
-    if (fresh !== undefined) return { state: fresh.rows.state, result: undefined, fresh }
+    if (fresh !== undefined) return { state: fresh.rows.state, fresh }
     const state = yield* Executions.start(tx, address, encoded, trace)
-    return isSettled(state) ? yield* readStatus(tx, address) : { state, result: undefined }
+    return isSettled(state) ? yield* readStatus(tx, address) : { state }
   })
   return { run, payload: encoded }
 })

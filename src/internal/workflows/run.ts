@@ -280,7 +280,7 @@ export class Run {
     const [next, ended] = [isHeld ? undefined : loop.nextArrival(Math.min(now, history.readAt)), loop.nextEnded]
     if (ended !== undefined && (next === undefined || ended.at < next.at)) {
       loop.record(loop.takeEnded(), now)
-      return this.#commit(lease)
+      return history.hasStaged ? this.#commit(lease) : undefined
     }
     if (interrupt !== undefined && !isAtGap && !calls.isInProgress && ended === undefined) {
       const isFirst = next === undefined || compareArrivals(lease.state!.interruptedAt!, next) <= 0

@@ -29,8 +29,8 @@ import type { StoredPayload } from "./values.ts"
 
 /** The state of an execution, and its stored exit or the cause of its suspension. */
 export interface Status {
-  readonly state: State | undefined
-  readonly result: unknown
+  readonly state?: State | undefined
+  readonly result?: unknown
 }
 
 /** Age up to which a run is unlikely to have had a heartbeat, in milliseconds (invariant 3). */

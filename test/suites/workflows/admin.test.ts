@@ -289,7 +289,7 @@ workflowSuite("admin", (test) => {
           [Flow, Child],
           (each) => Effect.forkChild(defectOf(each.execute({ n: 1 })))
         )
-        yield* untilDetail("Child", id, ({ parents, ...row }) => row.status === status && parents[0]?.status === status)
+        yield* untilDetail("Child", id, ({ parents, ...row }) => row.status === status && parents[0]?.status === "suspended")
         yield* untilTrue(() => log.length === (status === "running" ? 2 : 1))
         yield* Effect.sleep(200)
         assert.deepInclude(yield* Effect.flip(transact(workflows.remove("Child", id))), { reason: "unfinished" })
@@ -331,7 +331,7 @@ workflowSuite("admin", (test) => {
   )
 
   test(
-    "the defect of a redacted step that no longer decodes does not show its value",
+    "the problem of a redacted step that no longer decodes does not show its value",
     Effect.gen(function*() {
       const version = <A>(schema: Schema.Codec<A>, value: A) => {
         const execute = Effect.succeed(Redacted.make(value))
@@ -340,7 +340,7 @@ workflowSuite("admin", (test) => {
       }
       const [old, id] = [yield* version(Schema.String, "hunter2"), yield* start(Flow, 1)]
       yield* Effect.all([untilStatus("Flow", id, "suspended"), old.stop, version(Schema.Int, 1), openGate(Flow, 1)])
-      assert.notInclude(JSON.stringify(yield* untilStatus("Flow", id, "failed")), "hunter2")
+      assert.notInclude(JSON.stringify(yield* untilStatus("Flow", id, "stopped")), "hunter2")
     })
   )
 

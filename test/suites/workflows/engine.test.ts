@@ -5,7 +5,7 @@ import { Admin, Tenant } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow, WorkflowEngine } from "effect/workflow"
 import { byTier } from "../../support/tier.ts"
 import { untilTrue } from "../../support/until.ts"
-import { defectOf, define, Gate, openGate, startProcess, step, untilResult, workflowSuite } from "./support.ts"
+import { defectOf, define, Gate, openGate, startProcess, step, UNCACHED, untilResult, workflowSuite } from "./support.ts"
 
 const Flow = define("Flow")
 const Child = define("Child")
@@ -61,14 +61,15 @@ workflowSuite("the engine", (test) => {
     "the first deadline of a clock stays, however often the execution is replayed",
     Effect.gen(function*() {
       let runs = 0
-      yield* startProcess(Flow.toLayer(() => (runs++, Effect.as(sleep("nap", 3_000), "awake"))))
+      yield* startProcess(Flow.toLayer(() => (runs++, Effect.as(sleep("nap", 3_000), "awake"))), UNCACHED)
       const startedAt = yield* Clock.currentTimeMillis
       const id = yield* Flow.execute({ n: 1 }, { discard: true })
-      yield* Effect.sleep(2_000)
+      // A run would keep its lease for the last second.
+      yield* Effect.sleep(1_000)
       yield* Flow.resume(id)
       assert.strictEqual(yield* Flow.execute({ n: 1 }), "awake")
       const elapsed = (yield* Clock.currentTimeMillis) - startedAt
-      assert.isTrue(elapsed >= 3_000 && elapsed < 5_000, `${elapsed} ms`)
+      assert.isTrue(elapsed >= 3_000 && elapsed < 4_000, `${elapsed} ms`)
       assert.strictEqual(runs, 3)
     })
   )
@@ -122,9 +123,8 @@ workflowSuite("the engine", (test) => {
     "a deferred that completes between a run's last read and its suspension wakes it",
     Effect.gen(function*() {
       const [suspending, proceed] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
-      // The resources of a run are released after its function has ended and before the suspension commits.
-      const pause = Effect.addFinalizer(() => Effect.andThen(suspending.open, proceed.await))
-      yield* startProcess(Flow.toLayer(() => Effect.andThen(Workflow.provideScope(pause), DurableDeferred.await(Gate))))
+      const { delayRequest } = yield* startProcess(Flow.toLayer(() => DurableDeferred.await(Gate)))
+      delayRequest("waits", Effect.andThen(suspending.open, proceed.await))
       yield* Flow.execute({ n: 1 }, { discard: true })
       yield* suspending.await
       yield* openGate(Flow, 1)
@@ -137,11 +137,9 @@ workflowSuite("the engine", (test) => {
     "a child that finishes while its parent is suspending wakes the parent",
     Effect.gen(function*() {
       const [suspending, proceed] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
-      const pause = Effect.andThen(suspending.open, proceed.await)
-      yield* startProcess(Layer.merge(
-        Flow.toLayer(({ n }) => Effect.ensuring(Child.execute({ n }), pause)),
-        Child.toLayer(() => DurableDeferred.await(Gate))
-      ))
+      const { delayRequest } = yield* startProcess(Flow.toLayer(({ n }) => Child.execute({ n })))
+      yield* startProcess(Child.toLayer(() => DurableDeferred.await(Gate)))
+      delayRequest("waits", Effect.andThen(suspending.open, proceed.await))
       yield* Flow.execute({ n: 1 }, { discard: true })
       yield* suspending.await
       yield* openGate(Child, 1)
@@ -155,7 +153,7 @@ workflowSuite("the engine", (test) => {
     "executions whose deferreds complete at the moment at which they suspend all finish",
     Effect.gen(function*() {
       const arrivals = Array.from({ length: byTier({ quick: 40, full: 300 }) }, () => Latch.makeUnsafe())
-      const worker = Flow.toLayer(({ n }) => Effect.onExit(DurableDeferred.await(Gate), () => arrivals[n]!.open))
+      const worker = Flow.toLayer(({ n }) => Effect.andThen(arrivals[n]!.open, DurableDeferred.await(Gate)))
       yield* startProcess(worker)
       yield* startProcess(worker)
       yield* Effect.forEach(

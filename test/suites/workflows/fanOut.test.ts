@@ -7,7 +7,7 @@ import { inject } from "vitest"
 import { PAGE_ROWS } from "../../../src/internal/workflows/executions.ts"
 import { byTier } from "../../support/tier.ts"
 import { until, untilTrue } from "../../support/until.ts"
-import { define, Gate, openGate, startProcess, step, untilResult, workflowSuite } from "./support.ts"
+import { define, Gate, openGate, startProcess, step, UNCACHED, untilResult, workflowSuite } from "./support.ts"
 
 const Flow = define("Flow")
 const Child = define("Child")
@@ -53,7 +53,7 @@ workflowSuite("fan-out", (test) => {
       const children = Array.range(1, 60)
       let runs = 0
       const all = Effect.forEach(children, (n) => Child.execute({ n }), { concurrency: "unbounded" })
-      const { store } = yield* startProcess(Flow.toLayer(() => (runs++, Effect.map(all, (all) => `${all.length}`))))
+      const { store } = yield* startProcess(Flow.toLayer(() => (runs++, Effect.map(all, (all) => `${all.length}`))), UNCACHED)
       yield* startProcess(Child.toLayer(() => DurableDeferred.await(Gate)))
       yield* Effect.andThen(Flow.execute({ n: 1 }, { discard: true }), untilResult(Flow, 1, "Suspended"))
       const before = store.transactions

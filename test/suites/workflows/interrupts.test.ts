@@ -5,7 +5,7 @@ import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow } from "effect/workflow"
 import { until, untilTrue } from "../../support/until.ts"
 import { Account, makeBank, Overdrawn } from "../transactional/bank.ts"
-import { define, Gate, openGate, startProcess, step, untilResult, workflowSuite } from "./support.ts"
+import { define, Gate, openGate, startProcess, step, UNCACHED, untilResult, workflowSuite } from "./support.ts"
 
 const Flow = define("Flow")
 const Child = define("Child")
@@ -38,7 +38,7 @@ workflowSuite("interrupts", (test) => {
             "work",
             Effect.andThen(proceed.await, status === "failed" ? Effect.fail("no") : Effect.void)
           )
-        })))
+        })), UNCACHED)
         const id = yield* start
         yield* untilTrue(() => log.length > 0)
         yield* interrupt(id)
@@ -154,17 +154,15 @@ workflowSuite("interrupts", (test) => {
   )
 
   test(
-    "an interrupt reaches a child whose start is still being committed when its parent's function ends",
+    "an interrupt reaches a child whose start is still being committed",
     Effect.gen(function*() {
-      const [proceed, committed] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
-      const race = Effect.raceFirst(Child.execute({ n: 1 }, { discard: true }), committed.await)
       const id = yield* start
-      yield* interrupt(id)
-      const { delayReply } = yield* startProcess(
-        Flow.toLayer(() => proceed.await.pipe(Effect.andThen(race), Effect.andThen(DurableDeferred.await(Gate))))
-      )
-      delayReply("child", Effect.andThen(committed.open, Effect.sleep(500)))
-      yield* proceed.open
+      const proceed = Latch.makeUnsafe()
+      const child = Effect.andThen(step([], "first", proceed.await), Child.execute({ n: 1 }, { discard: true }))
+      const { delayReply, run } = yield* startProcess(Flow.toLayer(() => Effect.andThen(child, DurableDeferred.await(Gate))))
+      const [committed, interrupted] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
+      delayReply("child", Effect.andThen(committed.open, interrupted.await))
+      yield* Effect.all([proceed.open, committed.await, run(interrupt(id)), interrupted.open])
       yield* untilStatus(id, "interrupted")
       const child = yield* Tenant.transact(Admin.workflows.get("Child", yield* Child.executionId({ n: 1 })))
       assert.isTrue(child.isInterrupting)

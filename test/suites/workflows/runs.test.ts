@@ -5,7 +5,7 @@ import { Admin, Jobs, Tenant } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { byTier } from "../../support/tier.ts"
 import { until, untilTrue } from "../../support/until.ts"
-import { countRows, define, Gate, openGate, startProcess, step, untilResult, workflowSuite } from "./support.ts"
+import { countRows, define, Gate, openGate, startProcess, step, UNCACHED, untilResult, workflowSuite } from "./support.ts"
 
 const Flow = define("Flow")
 const Child = define("Child")
@@ -108,7 +108,7 @@ workflowSuite("runs", (test) => {
   )
 
   test(
-    "a suspension releases resources, runs no compensation or finalizer, and costs no transactions",
+    "a suspension without a cache releases resources, runs no compensation or finalizer, and costs no transactions",
     Effect.gen(function*() {
       const log: Array<string> = []
       const note = (line: string) => () => Effect.sync(() => void log.push(line))
@@ -125,10 +125,11 @@ workflowSuite("runs", (test) => {
             effects: [waitInBranch]
           })
         })),
-        SHORT
+        { ...SHORT, ...UNCACHED }
       )
       yield* Flow.execute({ n: 1 }, { discard: true })
       yield* untilResult(Flow, 1, "Suspended")
+      yield* untilTrue(() => log.length > 0)
       assert.deepStrictEqual(log, ["released"])
       yield* Effect.sleep(1_000)
       const before = store.transactions
@@ -150,7 +151,7 @@ workflowSuite("runs", (test) => {
         for (let i = 0; i < steps; i++) yield* step([], `step ${i}`)
         transactions.push(store.transactions)
         return yield* DurableDeferred.await(Gate)
-      })))
+      })), UNCACHED)
       yield* Flow.execute({ n: 1 }, { discard: true })
       yield* untilResult(Flow, 1, "Suspended")
       const before = store.transactions

@@ -199,7 +199,7 @@ workflowSuite("starts", (test) => {
   )
 
   test(
-    "suspended executions hold no memory, and a worker reads none of them",
+    "suspended executions hold no memory beyond the cache, and a worker reads none of them",
     Effect.gen(function*() {
       const instances: Array<WeakRef<object>> = []
       const worker = Flow.toLayer(Effect.fnUntraced(function*({ n }) {
@@ -209,12 +209,12 @@ workflowSuite("starts", (test) => {
         if (n % 2 === 0) yield* DurableClock.sleep({ name: "nap", duration: "30 days" })
         return yield* DurableDeferred.await(Gate)
       }))
-      const first = yield* startProcess(worker)
+      const first = yield* startProcess(worker, { maxCachedRuns: 10 })
       yield* first.run(Effect.forEach(range(0, 100), (n) => Flow.execute({ n }, { discard: true }), { concurrency: 8 }))
       yield* untilNone("running")
       const countAlive = Effect.sync(() => (collectGarbage(), instances.filter((weak) => weak.deref()).length))
       // A loop of the worker can still refer to its last job.
-      yield* until(countAlive, (alive) => alive <= 2)
+      yield* until(countAlive, (alive) => alive <= 10 + 2)
       yield* first.stop
       const { store } = yield* startProcess(worker, { concurrency: 1 })
       yield* Flow.execute({ n: -1 })

@@ -48,6 +48,9 @@ export type Body = Effect.Effect<
   Engine | WorkflowEngine.WorkflowInstance | Workflow.Execution<string> | Scope.Scope
 >
 
+/** The options of a process that replays an execution at every wake-up. */
+export const UNCACHED = { maxCachedRuns: 0 } as const
+
 export const Gate = DurableDeferred.make("gate", { success: Schema.String })
 
 export const tokenOf = (workflow: Flow, n: number) =>
@@ -92,7 +95,8 @@ export const defectOf = <R>(effect: Effect.Effect<unknown, unknown, R>) =>
 
 /**
  * Starts another process that runs `workflows`. While `store.isDown`, the process cannot begin a transaction.
- * `delayReply(word, delay)` delays the reply to the next commit that writes a key which contains `word`.
+ * `delayReply(word, delay)` delays the reply to the next commit that writes a key which contains `word`, and
+ * `delayRequest` delays that commit itself.
  */
 export const startProcess = Effect.fnUntraced(function*<E>(
   workflows: Layer.Layer<never, E, Engine | Tenant.Tenant>,
@@ -100,8 +104,9 @@ export const startProcess = Effect.fnUntraced(function*<E>(
 ) {
   const [{ path }, backend] = [yield* CurrentTenant, yield* Backend.Backend]
   const store = { isDown: false, transactions: 0, rangeRows: 0 }
-  let late: { readonly word: string; readonly delay: Effect.Effect<unknown> } | undefined
-  const delayReply = (word: string, delay: Effect.Effect<unknown>) => void (late = { word, delay })
+  let late: { readonly word: string; readonly delay: Effect.Effect<unknown>; readonly isReply: boolean } | undefined
+  const delayReply = (word: string, delay: Effect.Effect<unknown>) => void (late = { word, delay, isReply: true })
+  const delayRequest = (word: string, delay: Effect.Effect<unknown>) => void (late = { word, delay, isReply: false })
   const takeDelay = ({ mutations }: Backend.CommitRequest) =>
     Effect.suspend(() => {
       if (!late || !mutations.some((each) => "key" in each && Buffer.from(each.key).includes(late!.word))) {
@@ -115,7 +120,11 @@ export const startProcess = Effect.fnUntraced(function*<E>(
     const [getRange, commit] = [driver.getRange.bind(driver), driver.commit.bind(driver)]
     return Object.assign(driver, {
       commit: (...args: Parameters<typeof commit>) =>
-        late === undefined ? commit(...args) : Effect.tap(commit(...args), takeDelay(args[0])),
+        late === undefined
+          ? commit(...args)
+          : late.isReply
+          ? Effect.tap(commit(...args), takeDelay(args[0]))
+          : Effect.andThen(takeDelay(args[0]), () => commit(...args)),
       getRange: (...args: Parameters<typeof getRange>) =>
         Effect.mapEager(getRange(...args), (rows) => (store.rangeRows += rows.length, rows))
     })
@@ -133,5 +142,5 @@ export const startProcess = Effect.fnUntraced(function*<E>(
   const context = yield* Layer.buildWithScope(Layer.fresh(layer), scope)
   /** Runs an effect in the process. */
   const run = <A, E2, R>(effect: Effect.Effect<A, E2, R>) => Effect.provideContext(effect, context)
-  return { store, delayReply, run, stop: Scope.close(scope, Exit.void) }
+  return { store, delayReply, delayRequest, run, stop: Scope.close(scope, Exit.void) }
 })

@@ -10,12 +10,12 @@ import { until } from "../../support/until.ts"
 import { hasRemoteWatches } from "../time.ts"
 import {
   type Body,
-  defectOf,
   define,
   Gate,
   openGate,
   startProcess,
   step,
+  UNCACHED,
   untilResult,
   workflowSuite
 } from "./support.ts"
@@ -104,7 +104,7 @@ workflowSuite("changed code", (test) => {
   )
 
   test(
-    "a step's schema can gain an optional field, and a stored step that no longer decodes is a defect",
+    "a step's schema can gain an optional field, and a stored step that no longer decodes stops the execution",
     Effect.gen(function*() {
       const log: Array<string> = []
       const record = <S extends Schema.Codec<unknown, unknown>>(name: string, success: S, value: S["Type"]) =>
@@ -113,7 +113,7 @@ workflowSuite("changed code", (test) => {
           () => Effect.sync(() => log.push(name))
         )
       const fields = { n: Schema.Int }
-      yield* deploy(
+      const id = yield* deploy(
         Effect.andThen(
           Effect.all([record("a", Schema.Struct(fields), { n: 1 }), record("b", Schema.Int, 1)]),
           awaitGate
@@ -124,8 +124,11 @@ workflowSuite("changed code", (test) => {
         )
       )
       yield* openGate(Flow, 1)
-      assert.include(yield* defectOf(Flow.execute({ n: 1 })), "Expected string")
-      assert.deepStrictEqual(log, ["a", "b", "a"])
+      const detail = Tenant.transact(Admin.workflows.get("Flow", id))
+      const { problem } = yield* until(detail, ({ status }) => status === "stopped")
+      assert.match(problem!.message, /the activity "b".*Expected string/s)
+      // Each attempt to replay passes "a".
+      assert.deepStrictEqual([log.slice(0, 2), new Set(log.slice(2))], [["a", "b"], new Set("a")])
     })
   )
 })
@@ -135,7 +138,8 @@ workflowSuite("observability", (test) => {
     "the metrics count committed starts, steps, replays and ends, and measure durations",
     Effect.gen(function*() {
       yield* startProcess(
-        Flow.toLayer(({ n }) => Effect.andThen(step([], "a"), n === 1 ? awaitGate : Effect.fail("no")))
+        Flow.toLayer(({ n }) => Effect.andThen(step([], "a"), n === 1 ? awaitGate : Effect.fail("no"))),
+        UNCACHED
       )
       yield* Effect.flip(Tenant.transact(Effect.andThen(DgenWorkflow.startTx(Flow, { n: 3 }), Effect.fail("rollback"))))
       yield* Tenant.transact(DgenWorkflow.startTx(Flow, { n: 1 }))
