@@ -35,7 +35,10 @@ const requireFrame = (name: string): Effect.Effect<Frame & { readonly subject: V
   withFrame((frame) =>
     frame === undefined
       ? Effect.die(new Error(`the activity "${name}" must run inside a workflow that DgenWorkflow.layer is running`))
-      : Effect.succeed({ ...frame, subject: { address: frame.run.address, name: `the result of the activity "${name}"` } })
+      : Effect.succeed({
+        ...frame,
+        subject: { address: frame.run.address, name: `the result of the activity "${name}"` }
+      })
   )
 
 /** `SuspendOnFailure` turns an encoded error into a defect, which tools show. Decoding it hides its redacted parts. */
@@ -72,13 +75,16 @@ export const executeActivity = Effect.fnUntraced(function*(
     // @effect-diagnostics-next-line anyUnknownInErrorContext:off
     const result = Workflow.intoResult(activity.executeEncoded as Effect.Effect<unknown, unknown>)
     return Effect.uninterruptibleMask((restore) =>
-      Effect.flatMap(restore(Effect.provideService(result, WorkflowInstance, own)), (result): Effect.Effect<unknown> => {
-        if (result._tag === "Suspended") {
-          return Effect.andThen(releaseInstance(run, own), redactCause(subject, activity, result))
+      Effect.flatMap(
+        restore(Effect.provideService(result, WorkflowInstance, own)),
+        (result): Effect.Effect<unknown> => {
+          if (result._tag === "Suspended") {
+            return Effect.andThen(releaseInstance(run, own), redactCause(subject, activity, result))
+          }
+          const stored = Values.withMask(activity, Values.toStoredExit(result.exit, Values.encodeDefect))
+          return Values.orDefectExit(Values.checkStorable(subject, stored))
         }
-        const stored = Values.withMask(activity, Values.toStoredExit(result.exit, Values.encodeDefect))
-        return Values.orDefectExit(Values.checkStorable(subject, stored))
-      })
+      )
     )
   })
   const stored = yield* run.calls.perform(frame, path, isSilent(context) ? Effect.withSpan(body, name) : body)

@@ -114,7 +114,11 @@ const toOperation = ({ run }: Frame, kind: string, { id, workflow }: Address): L
 const recorded = <A>(kind: string, address: Address, effect: Effect.Effect<A>): Effect.Effect<A> =>
   withFrame((frame) =>
     frame === undefined || frame.call !== undefined ? effect : Effect.flatMap(
-      frame.run.calls.perform(frame, toOperation(frame, kind, address), Effect.map(effect, (value) => ({ _tag: "Success", value: value ?? null }))),
+      frame.run.calls.perform(
+        frame,
+        toOperation(frame, kind, address),
+        Effect.map(effect, (value) => ({ _tag: "Success", value: value ?? null }))
+      ),
       (stored) => Values.fromStoredExit(stored, Values.decodeDefect) as Exit.Exit<A>
     )
   )
@@ -168,7 +172,8 @@ const awaitStarted = (
   isDone: (state: State) => boolean
 ): Effect.Effect<Status> => {
   if (status.state === undefined || isDone(status.state)) return Effect.succeed(status)
-  const read = () => fresh?.finished === undefined ? awaitStatus(engine, address, isDone) : Effect.succeed(fresh.finished)
+  const read = () =>
+    fresh?.finished === undefined ? awaitStatus(engine, address, isDone) : Effect.succeed(fresh.finished)
   return fresh === undefined ? read() : Effect.flatMap(fresh.ended.await, read)
 }
 
@@ -203,7 +208,9 @@ const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<v
   const { address: parent, calls, history } = frame.run
   const path = ["child", child.workflow, child.id] as const
   // The calls of activities are unordered, so they must not use up the function's ordinals.
-  const operation = frame.call === undefined ? toOperation(frame, Layout.START_CHILD, child) : ["value", Layout.toEventKey(path)] as const
+  const operation = frame.call === undefined
+    ? toOperation(frame, Layout.START_CHILD, child)
+    : ["value", Layout.toEventKey(path)] as const
   const link = (tx: Attempt) =>
     history.get(path) !== undefined ? Effect.void : Effect.map(start.run(tx, true), ({ result, state }) => {
       const entry = Executions.linkChild(tx, parent, child, {})
@@ -275,8 +282,11 @@ const deferredResult = Effect.fnUntraced(function*(engine: Engine, deferred: Dur
   if (awaits > 0) instance.awaitedDeferreds.set(name, awaits - 1)
   // The branches of a race must replay, because they register compensations.
   else if (frame !== undefined && frame.call === undefined && name.startsWith(RACE_PREFIX)) return Option.none()
-  const read = (tx: Attempt) => Effect.map(readEntry(tx, address, "history", ["deferred", name]), (entry) => entry?.value)
-  const stored = yield* awaits > 0 ? frame!.run.awaitDeferred(frame!, name) : operate(engine, `read/${name}`, address, read)
+  const read = (tx: Attempt) =>
+    Effect.map(readEntry(tx, address, "history", ["deferred", name]), (entry) => entry?.value)
+  const stored = yield* awaits > 0
+    ? frame!.run.awaitDeferred(frame!, name)
+    : operate(engine, `read/${name}`, address, read)
   if (stored === undefined || stored === null) return Option.none()
   return Option.some(yield* decodeStored({ address, name: `the exit of the deferred "${name}"` }, deferred, stored))
 })
@@ -319,8 +329,11 @@ const claimName = (claims: Set<readonly [Workflow.Any, unknown]>, claim: readonl
   Effect.acquireRelease(
     Effect.suspend(() => {
       const [workflow, run] = claim
-      const isTaken = [...claims].some((other) => other[0]._tag === workflow._tag && (other[0] !== workflow || other[1] !== run))
-      const problem = "another workflow or function with this name is already registered. Give each workflow its own name"
+      const isTaken = [...claims].some((other) =>
+        other[0]._tag === workflow._tag && (other[0] !== workflow || other[1] !== run)
+      )
+      const problem =
+        "another workflow or function with this name is already registered. Give each workflow its own name"
       return isTaken
         ? Effect.die(new Error(`workflow ${formatElement(workflow._tag)}: ${problem}`))
         : Effect.succeed(claims.add(claim))
@@ -391,7 +404,9 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
         CurrentCall,
         Effect.map(
           CurrentFrame,
-          (frame): Call => ({ ignoresInterrupt: frame?.run.owner.tenant === tenant || frame?.run.isFinalizing === true })
+          (frame): Call => ({
+            ignoresInterrupt: frame?.run.owner.tenant === tenant || frame?.run.isFinalizing === true
+          })
         )
       ),
     deferredDone: (deferred, options) => {

@@ -170,7 +170,10 @@ export const start = Effect.fnUntraced(function*(
 /** Records a child of `parent`. The entry must fit one chunk, because it can replace one that does. */
 export const linkChild = (tx: Attempt, parent: Address, child: Address, link: Omit<Entry, "at">): Entry => {
   tx.set(keyOf(tx, child, "parent", [parent.workflow, parent.id]), EMPTY)
-  return writeEntry(tx, keyOf(tx, parent, "history", ["child", child.workflow, child.id]), { at: tx.timeMillis, ...link })
+  return writeEntry(tx, keyOf(tx, parent, "history", ["child", child.workflow, child.id]), {
+    at: tx.timeMillis,
+    ...link
+  })
 }
 
 /** Invariant 2. */
@@ -218,13 +221,18 @@ export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Addre
 
 /** Interrupts the child of an interrupted parent, unless it has another parent that is neither finished nor interrupted. */
 export const interruptChild = (tx: Attempt, child: Address, from?: Uint8Array): Effect.Effect<void> =>
-  Effect.flatMap(readParents(tx, child, from), ({ next, parents }) =>
-    Effect.flatMap(allReads(parents.map((parent) => readState(tx, parent))), (states) =>
-      states.some((state) => state?.interrupt === "none" && !isFinished(state))
-        ? Effect.void
-        : next === undefined
-        ? interrupt(tx, child, "safe")
-        : interruptChild(tx, child, next)))
+  Effect.flatMap(
+    readParents(tx, child, from),
+    ({ next, parents }) =>
+      Effect.flatMap(allReads(parents.map((parent) => readState(tx, parent))), (states) =>
+        states.some((state) =>
+            state?.interrupt === "none" && !isFinished(state)
+          )
+          ? Effect.void
+          : next === undefined
+          ? interrupt(tx, child, "safe")
+          : interruptChild(tx, child, next))
+  )
 
 /** Runs an execution now. Returns `false` if it does not exist, or has finished for good. */
 export const resume = Effect.fnUntraced(function*(tx: Attempt, address: Address) {

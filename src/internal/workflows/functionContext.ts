@@ -54,8 +54,11 @@ export class FunctionContext {
     replace(Random.Random, () => seededRandom(seed))
     replace(WebCrypto, () => orderedCrypto)
     replace(Supervisor.Supervisor, (outer) => outer ? Supervisor.combine(outer, loop.fibers) : loop.fibers)
-    replace(Logger.CurrentLoggers, (loggers) =>
-      new Set([Logger.make((options) => loop.isReplaying || loggers.forEach((logger) => logger.log(options)))]))
+    replace(
+      Logger.CurrentLoggers,
+      (loggers) =>
+        new Set([Logger.make((options) => loop.isReplaying || loggers.forEach((logger) => logger.log(options)))])
+    )
     replace(Metric.MetricRegistry, (registry) =>
       new Proxy(registry, {
         get: (_, name) => {

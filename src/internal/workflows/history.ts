@@ -150,8 +150,10 @@ export class History {
           return allReads([this.#readInbox(tx, options.inbox !== "conflict"), read])
         },
         (tx, [inbox, value]) =>
-          Effect.flatMap(apply(tx), () =>
-            Effect.map(options.write(tx, value, inbox.rows.length > 0), (result) => ({ inbox, result }))),
+          Effect.flatMap(
+            apply(tx),
+            () => Effect.map(options.write(tx, value, inbox.rows.length > 0), (result) => ({ inbox, result }))
+          ),
         options.runsUserCode
       )
       return Effect.map(committed, ({ inbox, result }) => (unstage(), this.#receive(inbox), result))
@@ -230,7 +232,10 @@ export class History {
       const rows = found.filter(({ key }) => !this.#consumed.has(Bytes.toLatin1(key))).map(({ key }) => {
         const [ordinal, packed] = Tuple.unpack(key, prefix.length) as [number, Uint8Array]
         const path = Tuple.unpack(packed) as unknown as Layout.Path
-        return Effect.map(this.#readAnnounced(tx, path), (entry) => ({ key, path, entry: entry && { ...entry, ordinal } }))
+        return Effect.map(
+          this.#readAnnounced(tx, path),
+          (entry) => ({ key, path, entry: entry && { ...entry, ordinal } })
+        )
       })
       return Effect.mapEager(allReads(rows), (rows) => ({ rows, hasMore: found.length === limit, readAt }))
     })

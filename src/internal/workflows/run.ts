@@ -264,9 +264,12 @@ export class Run {
     const isUnsafe = lease.state?.interrupt === "unsafe"
     // An operator gives the execution up, or there is nothing to compensate.
     const isForced = interrupt !== undefined && (isUnsafe || history.entries.size === 1)
-    if (this.mismatch !== undefined && !isForced) return this.#leave(lease, { _tag: "Mismatch", message: this.mismatch })
+    if (this.mismatch !== undefined && !isForced) {
+      return this.#leave(lease, { _tag: "Mismatch", message: this.mismatch })
+    }
     if (progress === "spinning") {
-      const message = `the function has run ${MAX_OPS} operations without waiting. A loop needs a new name in each round`
+      const message =
+        `the function has run ${MAX_OPS} operations without waiting. A loop needs a new name in each round`
       return interrupt ? this.#interrupt(lease, interrupt) : this.#leave(lease, { _tag: "Mismatch", message })
     }
     if (history.hasUnread) return this.#commit(lease)
@@ -325,7 +328,10 @@ export class Run {
     if (deadEnd !== undefined) {
       const [kind, name] = Layout.fromEventKey(deadEnd.key)
       const what = kind === "step" ? "the activity" : kind === "deferred" ? "the timer" : "the operation"
-      return this.#leave(lease, { _tag: "Mismatch", message: `${what} "${name}" is awaited, but was cancelled earlier` })
+      return this.#leave(lease, {
+        _tag: "Mismatch",
+        message: `${what} "${name}" is awaited, but was cancelled earlier`
+      })
     }
     this.#isChanged = false
     // If the primitive belongs to others and the run is dropped, nothing would wake the execution.
@@ -350,9 +356,9 @@ export class Run {
   #startCalls(lease: Lease, isAtGap: boolean): Effect.Effect<void> | undefined {
     const { history, loop } = this
     const find = () =>
-      this.owner.isStopping() ? [] : [...loop.unstarted].filter(({ isOrdered }) =>
-        !isOrdered || isAtGap || this.#findInterrupt(lease) === undefined
-      )
+      this.owner.isStopping() ?
+        [] :
+        [...loop.unstarted].filter(({ isOrdered }) => !isOrdered || isAtGap || this.#findInterrupt(lease) === undefined)
     const calls = find()
     if (calls.length === 0) return undefined
     const start = (waits: ReadonlyArray<Wait>) =>

@@ -117,7 +117,10 @@ const commitSuspension = Effect.fnUntraced(function*<E>(
 ) {
   const { address, history, loop } = run
   const isCached = suspended === undefined && cache.capacity > 0 && !run.owner.isStopping()
-  const paths = Iterable.map(Iterable.filter(loop.waits.values(), ({ key }) => /^\["(deferred|child)"/.test(key)), ({ key }) => fromEventKey(key))
+  const paths = Iterable.map(
+    Iterable.filter(loop.waits.values(), ({ key }) => /^\["(deferred|child)"/.test(key)),
+    ({ key }) => fromEventKey(key)
+  )
   const suspension: Executions.Suspension = {
     status: suspended?.failed ? "stopped" : "suspended",
     waits: [...Iterable.take(paths, MAX_STORED_WAITS)],
@@ -139,9 +142,15 @@ const commitSuspension = Effect.fnUntraced(function*<E>(
         : (trackLocalCompletion(tx, lease.token), Effect.as(Executions.suspend(tx, address, state, suspension), true))
   })
   if (!isSuspended || !isCached) return isSuspended
-  const wake = persist(tenant, address, (tx) =>
-    Effect.flatMap(readState(tx, address), (state) =>
-      state?.status === "suspended" ? Executions.wake(tx, address, state) : Effect.void))
+  const wake = persist(
+    tenant,
+    address,
+    (tx) =>
+      Effect.flatMap(
+        readState(tx, address),
+        (state) => state?.status === "suspended" ? Executions.wake(tx, address, state) : Effect.void
+      )
+  )
   const fork = Effect.runForkWith(yield* Effect.context<never>())
   run.onWake = () => (run.onWake = undefined, void fork(wake))
   cache.add({ run, token: suspension.cachedRun!, epoch: lease.epoch })
@@ -211,7 +220,10 @@ const runJob = Effect.fnUntraced(function*<E>(runner: Runner<E>, job: Job<unknow
       if (outcome._tag !== "Idle" || (yield* commitSuspension(runner, run, lease, outcome))) return outcome
     }
   })
-  const outcome = yield* Effect.onExit(drive, () => (runner.active.delete(run), runner.cache.has(run) ? Effect.void : run.close))
+  const outcome = yield* Effect.onExit(
+    drive,
+    () => (runner.active.delete(run), runner.cache.has(run) ? Effect.void : run.close)
+  )
   if (outcome._tag === "Complete" || outcome._tag === "Idle") return COMPLETED
   // Invariant 4. Another process continues a released job at once.
   if (outcome._tag === "Shutdown" || declineJob(runner.model, job.id, run.now)) {

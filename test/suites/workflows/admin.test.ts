@@ -289,7 +289,11 @@ workflowSuite("admin", (test) => {
           [Flow, Child],
           (each) => Effect.forkChild(defectOf(each.execute({ n: 1 })))
         )
-        yield* untilDetail("Child", id, ({ parents, ...row }) => row.status === status && parents[0]?.status === "suspended")
+        yield* untilDetail(
+          "Child",
+          id,
+          ({ parents, ...row }) => row.status === status && parents[0]?.status === "suspended"
+        )
         yield* untilTrue(() => log.length === (status === "running" ? 2 : 1))
         yield* Effect.sleep(200)
         assert.deepInclude(yield* Effect.flip(transact(workflows.remove("Child", id))), { reason: "unfinished" })

@@ -5,7 +5,17 @@ import { Admin, Tenant } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow, WorkflowEngine } from "effect/workflow"
 import { byTier } from "../../support/tier.ts"
 import { untilTrue } from "../../support/until.ts"
-import { defectOf, define, Gate, openGate, startProcess, step, UNCACHED, untilResult, workflowSuite } from "./support.ts"
+import {
+  defectOf,
+  define,
+  Gate,
+  openGate,
+  startProcess,
+  step,
+  UNCACHED,
+  untilResult,
+  workflowSuite
+} from "./support.ts"
 
 const Flow = define("Flow")
 const Child = define("Child")

@@ -53,7 +53,10 @@ workflowSuite("fan-out", (test) => {
       const children = Array.range(1, 60)
       let runs = 0
       const all = Effect.forEach(children, (n) => Child.execute({ n }), { concurrency: "unbounded" })
-      const { store } = yield* startProcess(Flow.toLayer(() => (runs++, Effect.map(all, (all) => `${all.length}`))), UNCACHED)
+      const { store } = yield* startProcess(
+        Flow.toLayer(() => (runs++, Effect.map(all, (all) => `${all.length}`))),
+        UNCACHED
+      )
       yield* startProcess(Child.toLayer(() => DurableDeferred.await(Gate)))
       yield* Effect.andThen(Flow.execute({ n: 1 }, { discard: true }), untilResult(Flow, 1, "Suspended"))
       const before = store.transactions

@@ -28,17 +28,20 @@ workflowSuite("interrupts", (test) => {
         const log: Array<string> = []
         const proceed = Latch.makeUnsafe()
         let runs = 0
-        yield* startProcess(Flow.toLayer(Effect.fnUntraced(function*() {
-          assert.isBelow(++runs, 5)
-          yield* Workflow.addFinalizer(() =>
-            Effect.ignore(Effect.all([step(log, "first"), DurableDeferred.await(Gate), step(log, "second")]))
-          )
-          return yield* step(
-            log,
-            "work",
-            Effect.andThen(proceed.await, status === "failed" ? Effect.fail("no") : Effect.void)
-          )
-        })), UNCACHED)
+        yield* startProcess(
+          Flow.toLayer(Effect.fnUntraced(function*() {
+            assert.isBelow(++runs, 5)
+            yield* Workflow.addFinalizer(() =>
+              Effect.ignore(Effect.all([step(log, "first"), DurableDeferred.await(Gate), step(log, "second")]))
+            )
+            return yield* step(
+              log,
+              "work",
+              Effect.andThen(proceed.await, status === "failed" ? Effect.fail("no") : Effect.void)
+            )
+          })),
+          UNCACHED
+        )
         const id = yield* start
         yield* untilTrue(() => log.length > 0)
         yield* interrupt(id)
@@ -159,7 +162,9 @@ workflowSuite("interrupts", (test) => {
       const id = yield* start
       const proceed = Latch.makeUnsafe()
       const child = Effect.andThen(step([], "first", proceed.await), Child.execute({ n: 1 }, { discard: true }))
-      const { delayReply, run } = yield* startProcess(Flow.toLayer(() => Effect.andThen(child, DurableDeferred.await(Gate))))
+      const { delayReply, run } = yield* startProcess(
+        Flow.toLayer(() => Effect.andThen(child, DurableDeferred.await(Gate)))
+      )
       const [committed, interrupted] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
       delayReply("child", Effect.andThen(committed.open, interrupted.await))
       yield* Effect.all([proceed.open, committed.await, run(interrupt(id)), interrupted.open])

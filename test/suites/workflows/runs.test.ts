@@ -5,7 +5,17 @@ import { Admin, Jobs, Tenant } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { byTier } from "../../support/tier.ts"
 import { until, untilTrue } from "../../support/until.ts"
-import { countRows, define, Gate, openGate, startProcess, step, UNCACHED, untilResult, workflowSuite } from "./support.ts"
+import {
+  countRows,
+  define,
+  Gate,
+  openGate,
+  startProcess,
+  step,
+  UNCACHED,
+  untilResult,
+  workflowSuite
+} from "./support.ts"
 
 const Flow = define("Flow")
 const Child = define("Child")
@@ -147,11 +157,14 @@ workflowSuite("runs", (test) => {
     Effect.gen(function*() {
       const steps = byTier({ quick: 200, full: 1_000 })
       const transactions: Array<number> = []
-      const { store } = yield* startProcess(Flow.toLayer(Effect.fnUntraced(function*() {
-        for (let i = 0; i < steps; i++) yield* step([], `step ${i}`)
-        transactions.push(store.transactions)
-        return yield* DurableDeferred.await(Gate)
-      })), UNCACHED)
+      const { store } = yield* startProcess(
+        Flow.toLayer(Effect.fnUntraced(function*() {
+          for (let i = 0; i < steps; i++) yield* step([], `step ${i}`)
+          transactions.push(store.transactions)
+          return yield* DurableDeferred.await(Gate)
+        })),
+        UNCACHED
+      )
       yield* Flow.execute({ n: 1 }, { discard: true })
       yield* untilResult(Flow, 1, "Suspended")
       const before = store.transactions

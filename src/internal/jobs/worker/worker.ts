@@ -53,13 +53,7 @@ import { isPermanentFailure, MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/
 import { getFencingToken, type Job, wasCompletedLocally } from "../storage/job.ts"
 import { getJobMetrics, type JobMetrics, recordJobActivity } from "../storage/metrics.ts"
 import type { StoredJobRow } from "../storage/row.ts"
-import {
-  awaitClaimable,
-  claimJobs,
-  type ClaimRequest,
-  type ClaimResult,
-  transactClaim
-} from "./claim.ts"
+import { awaitClaimable, claimJobs, type ClaimRequest, type ClaimResult, transactClaim } from "./claim.ts"
 import { ClaimBackoff } from "./claimBackoff.ts"
 import {
   COMPLETED,

@@ -24,7 +24,15 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import * as Chunks from "../../transaction/chunks.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { jobScopeOf, jobTypeOf } from "../../workflows/executions.ts"
-import { type Address, decodeEntry, type Entry, isFinished, keyOf, SLEEP_PREFIX, type State } from "../../workflows/layout.ts"
+import {
+  type Address,
+  decodeEntry,
+  type Entry,
+  isFinished,
+  keyOf,
+  SLEEP_PREFIX,
+  type State
+} from "../../workflows/layout.ts"
 import type { StoredExit } from "../../workflows/values.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
 import { readRegistry } from "./liveness.ts"
@@ -305,7 +313,8 @@ const readParents = ({ address, tx }: Reader): Effect.Effect<ReadonlyArray<List.
 // --- problems ---
 
 export const STOP_REMEDIES = {
-  mismatch: "Deploy a version that fits its history, which continues it, or give it up with `workflows interrupt --unsafe`.",
+  mismatch:
+    "Deploy a version that fits its history, which continues it, or give it up with `workflows interrupt --unsafe`.",
   lostRuns: "Fix what crashes the process and run `workflows resume`, or compensate it with `workflows interrupt`.",
   blocked: "Move that work into an activity, or end the execution with `workflows interrupt`."
 }

@@ -48,7 +48,15 @@ export const WORKFLOW_RULES = [
     })
   ),
   // Signals and a history can precede the state row, as long as the execution has a job.
-  ...[Layout.Signals, Layout.Payloads, Layout.Steps, Layout.DeferredsAndClocks, Layout.Children, Layout.Turns, Layout.OperationValues].map((table: Layout.ExecutionTable | Layout.HistoryTable) =>
+  ...[
+    Layout.Signals,
+    Layout.Payloads,
+    Layout.Steps,
+    Layout.DeferredsAndClocks,
+    Layout.Children,
+    Layout.Turns,
+    Layout.OperationValues
+  ].map((table: Layout.ExecutionTable | Layout.HistoryTable) =>
     rule(table as Layout.HistoryTable, (tx, row) => {
       const address = { workflow: row.path[0], id: row.path[1] ?? row.key[0] }
       const exists = Effect.flatMap(hasState(tx, address), (has) => has ? Effect.succeed(true) : hasJob(tx, address))
