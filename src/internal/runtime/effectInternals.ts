@@ -4,6 +4,7 @@
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
+import type * as Fiber from "effect/Fiber"
 import * as Tracer from "effect/Tracer"
 
 /** Effect's default clock. An application may wrap it, so a comparison with it may only select an optimization. */
@@ -17,3 +18,6 @@ export const HTTP_MIDDLEWARE_TYPE_ID = "~effect/http-api/HttpApiMiddleware"
 
 /** Returns the context key under which an RPC server looks up the handler of an RPC. */
 export const rpcHandlerKey = (tag: string): string => `effect/rpc/Rpc/${tag}`
+
+/** Returns the number of operations that a fiber has run since it last waited or yielded. */
+export const opCountOf = (fiber: Fiber.Fiber<unknown, unknown>): number => fiber.currentOpCount

@@ -13,10 +13,10 @@ import { hasSecret } from "../encoding/redaction.ts"
 import { findPause } from "../server/dispatch/backpressure.ts"
 import { logWarning } from "../telemetry/logging.ts"
 import type { Transaction } from "../transaction/service.ts"
-import { type Frame, withFrame } from "./calls.ts"
 import { isSilent } from "./functionContext.ts"
 import { DURABLE_QUEUE_PREFIX, formatAddress, SLEEP_PREFIX, toEventKey } from "./layout.ts"
 import { backoffMillis } from "./lease.ts"
+import { type Frame, withFrame } from "./run.ts"
 import * as Values from "./values.ts"
 import { makeInstance, releaseInstance } from "./workflowFunction.ts"
 
@@ -87,7 +87,7 @@ export const executeActivity = Effect.fnUntraced(function*(
       )
     )
   })
-  const stored = yield* run.calls.perform(frame, path, isSilent(context) ? Effect.withSpan(body, name) : body)
+  const stored = yield* run.calls.perform(frame.call, path, isSilent(context) ? Effect.withSpan(body, name) : body)
   return new Workflow.Complete({ exit: yield* decodeStored(subject, activity, stored) })
 })
 
@@ -144,7 +144,7 @@ export const recordOffers = (context: Context.Context<never>, isResumed: boolean
     // A resume adds the element of a `DurableQueue` again, in case an operator has removed it.
     const isRepeated = isResumed && queue.startsWith(DURABLE_QUEUE_PREFIX) && history.get(path) !== undefined &&
       history.get(["deferred", `${queue}/${id}`]) === undefined
-    return calls.perform(frame, path, Values.orDefectExit(exit)).pipe(
+    return calls.perform(frame.call, path, Values.orDefectExit(exit)).pipe(
       Effect.tap(isRepeated ? services.outside(Effect.ignore(offer)) : Effect.void),
       Effect.flatMap((stored) => decodeStored(subject, OFFER_SCHEMAS, stored)),
       Effect.flatMap((exit) => exit as Exit.Exit<string, PersistedQueueError>)

@@ -9,7 +9,7 @@
  * 3. Only the driver runs the transaction of an `activityTx`, one at a time, and it delivers the result next. No event can
  *    therefore cancel a call whose transaction has committed.
  */
-import * as Context from "effect/Context"
+import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
@@ -17,12 +17,12 @@ import * as Workflow from "effect/workflow/Workflow"
 import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "../transaction/chunks.ts"
 import type { Transaction } from "../transaction/service.ts"
-import type { Wait } from "./eventLoop.ts"
+import type { EventLoop, Wait } from "./eventLoop.ts"
 import { FiberStates } from "./fiberStates.ts"
-import { type Entry, expectEmpty, type Path, readEntryAt, toEventKey, writeEntry } from "./layout.ts"
+import type { History } from "./history.ts"
+import { type Address, type Entry, expectEmpty, type Path, readEntryAt, toEventKey, writeEntry } from "./layout.ts"
 import type { Lease } from "./lease.ts"
 import { recordMetric } from "./metrics.ts"
-import type { Run } from "./run.ts"
 import { defectExit, encodeDefect, toStoredExit } from "./values.ts"
 
 /** A call that runs in a fiber of its own. */
@@ -34,24 +34,16 @@ export interface Call {
   suspended?: Workflow.Suspended
 }
 
-/** Where a fiber runs: in a workflow's function, or in one of its calls. */
-export interface Frame {
-  readonly run: Run
-  readonly call?: Call
+/** The part of a run that its calls use. */
+interface Run {
+  readonly address: Address
+  readonly history: History
+  readonly loop: EventLoop
+  readonly now: number
+  readonly onChange: () => void
+  contextOf(call: Call, caller: Context.Context<never>): Context.Context<never>
+  stageMarks(): void
 }
-
-export const CurrentFrame = Context.Reference<Frame | undefined>("effect-dgen/workflows/CurrentFrame", {
-  defaultValue: () => undefined
-})
-
-/** A fiber that has outlived its call is an ordinary client. */
-export const frameOf = (fiber: Fiber.Fiber<unknown, unknown>): Frame | undefined => {
-  const frame = fiber.getRef(CurrentFrame)
-  return frame?.call?.hasEnded === true ? undefined : frame
-}
-
-export const withFrame = <A, E, R>(use: (frame: Frame | undefined) => Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
-  Effect.withFiber((fiber) => use(frameOf(fiber)))
 
 export class Calls {
   /** The calls that have started, and are neither recorded nor cancelled. */
@@ -73,20 +65,25 @@ export class Calls {
   }
 
   /** Runs `body` with the real services, and records its value. An exit that is not a success is recorded as the value. */
-  perform({ call }: Frame, path: Path, body: Effect.Effect<unknown>): Effect.Effect<unknown> {
+  perform(caller: Call | undefined, path: Path, body: Effect.Effect<unknown>): Effect.Effect<unknown> {
     const { history, loop } = this.#run
     return Effect.withFiber(({ context }) => {
       const start = (wait: Wait) =>
         wait.generation === 0 && history.get(path) !== undefined
           ? loop.complete(wait, this.#run.now)
           : this.#fork(wait, path, context, body)
-      const wait = loop.wait(toEventKey(path), { kind: "call", isOrdered: call === undefined, start })
+      const wait = loop.wait(toEventKey(path), { kind: "call", isOrdered: caller === undefined, start })
       return Effect.map(wait, () => history.get(path)?.value)
     })
   }
 
   /** Runs an idempotent transaction as part of the run's next commit, and records its value unless it is `undefined`. */
-  stage<A>({ call }: Frame, path: Path, bytes: number, body: (tx: Attempt) => Effect.Effect<A>): Effect.Effect<A> {
+  stage<A>(
+    caller: Call | undefined,
+    path: Path,
+    bytes: number,
+    body: (tx: Attempt) => Effect.Effect<A>
+  ): Effect.Effect<A> {
     const { history, loop } = this.#run
     const write = (tx: Attempt) =>
       Effect.map(body(tx), (value) => {
@@ -97,7 +94,7 @@ export class Calls {
       })
     const wait = loop.wait(toEventKey(path), {
       kind: "call",
-      isOrdered: call === undefined,
+      isOrdered: caller === undefined,
       isStaged: true,
       start: (wait) => loop.complete(wait, this.#run.now),
       onRecord: () => history.stage(bytes, write)
@@ -165,7 +162,7 @@ export class Calls {
       run.history.put(path, { at, startedAt, value })
       if (path[0] === "step") run.history.stage(0, (tx, lease) => this.#countStep(tx, lease))
     }
-    const fiber = Effect.runForkWith(Context.add(run.services.leave(outer, fibers), CurrentFrame, { run, call }))(body)
+    const fiber = Effect.runForkWith(run.contextOf(call, outer))(body)
     wait.onCancel = () => {
       this.open.delete(call)
       if (call.hasEnded) return

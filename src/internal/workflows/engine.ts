@@ -31,12 +31,12 @@ import { subscribeToKey } from "../tenant/keyWatcher.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { decodeStored, executeActivity } from "./activities.ts"
-import { CurrentFrame, type Frame, withFrame } from "./calls.ts"
 import { startCleaner } from "./cleaner.ts"
 import * as Executions from "./executions.ts"
 import * as Layout from "./layout.ts"
 import { type Address, isFinished, keyOf, readEntry, readState, type State } from "./layout.ts"
 import { persist } from "./lease.ts"
+import { CurrentFrame, type Frame, withFrame } from "./run.ts"
 import { RunCache } from "./runCache.ts"
 import { type Settings, startRunner } from "./runner.ts"
 import type { FreshRun, FreshRuns, Status } from "./starts.ts"
@@ -115,7 +115,7 @@ const recorded = <A>(kind: string, address: Address, effect: Effect.Effect<A>): 
   withFrame((frame) =>
     frame === undefined || frame.call !== undefined ? effect : Effect.flatMap(
       frame.run.calls.perform(
-        frame,
+        frame.call,
         toOperation(frame, kind, address),
         Effect.map(effect, (value) => ({ _tag: "Success", value: value ?? null }))
       ),
@@ -133,7 +133,7 @@ const operate = <A>(
 ): Effect.Effect<A> =>
   withFrame((frame) => {
     if (frame?.run.owner.tenant === tenant && frame.call === undefined) {
-      return frame.run.calls.stage(frame, toOperation(frame, kind, address), bytes + OPERATION_BYTES, body)
+      return frame.run.calls.stage(frame.call, toOperation(frame, kind, address), bytes + OPERATION_BYTES, body)
     }
     const abandon = frame && Effect.andThen(Effect.sync(() => frame.run.drop()), Effect.interrupt)
     return recorded(kind, address, persist(tenant, address, body, abandon))
@@ -219,7 +219,7 @@ const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<v
         if (isFinished(state!)) history.put(path, { at: state!.updatedAt, value: result })
       })
     })
-  return calls.stage(frame, operation, packValue(start.payload).length + OPERATION_BYTES, link)
+  return calls.stage(frame.call, operation, packValue(start.payload).length + OPERATION_BYTES, link)
 }
 
 /** Starts an execution that is not a child, and waits for it unless `isDone` is `undefined`. */
@@ -307,7 +307,7 @@ const deferredDone = Effect.fnUntraced(function*(
   // An activity completes a deferred of its own execution under the lease too.
   yield* frame?.call === undefined
     ? operate(engine, kind, address, write, bytes)
-    : frame.run.calls.stage(frame, ["value", kind], bytes, write)
+    : frame.run.calls.stage(frame.call, ["value", kind], bytes, write)
   if (checked._tag === "Success") return
   // A run must not continue with a value that its replay would not get.
   yield* frame === undefined ? logWarning(checked.failure.message) : Effect.die(checked.failure)

@@ -16,6 +16,7 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Scheduler from "effect/Scheduler"
+import { opCountOf } from "../runtime/effectInternals.ts"
 import { EVENT, FiberStates } from "./fiberStates.ts"
 
 /** Number of operations after which the function yields to the process. */
@@ -174,7 +175,9 @@ export class EventLoop {
     }
     this.scheduler = {
       executionMode: "async",
-      shouldYield: (fiber) => (this.#ops++, fiber.currentOpCount >= SLICE_OPS),
+      // A fiber's own count restarts at each promise, so a loop of promises yields by the total.
+      shouldYield: (fiber) =>
+        ++this.#ops % (MAX_OPS / 20) === 0 || this.#ops >= MAX_OPS || opCountOf(fiber) >= SLICE_OPS,
       makeDispatcher: () => dispatcher
     }
   }

@@ -208,8 +208,10 @@ export const writeOnce = Effect.fnUntraced(function*(
 
 export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Address, mode: "safe" | "unsafe") {
   const [state, ordinal] = yield* allReads([readState(tx, address), readOrdinal(tx, address)])
-  if (!isUnfinished(state) || state.interrupt === "unsafe" || state.interrupt === mode) return
-  const change = { interrupt: mode, interruptedAt: state.interruptedAt ?? { at: tx.timeMillis, ordinal } }
+  const interrupt = state?.interrupt === "unsafe" ? "unsafe" : mode
+  // The engine can stop an execution before it has delivered an earlier request.
+  if (!isUnfinished(state) || (state.interrupt === interrupt && state.status !== "stopped")) return
+  const change = { interrupt, interruptedAt: state.interruptedAt ?? { at: tx.timeMillis, ordinal } }
   signal(tx, address, state)
   if (state.status !== "running") return yield* wake(tx, address, state, change)
   writeState(tx, address, state, change)

@@ -36,6 +36,7 @@ import { transact } from "../transaction/retryLoop.ts"
 import { allowLateNotification } from "../transaction/watch.ts"
 import { recordOffers } from "./activities.ts"
 import { expiryOptions } from "./cleaner.ts"
+import { advance } from "./driver.ts"
 import * as Executions from "./executions.ts"
 import { History } from "./history.ts"
 import { type Address, formatAddress, fromEventKey, isFinished, readState, START_CHILD, type State } from "./layout.ts"
@@ -215,7 +216,7 @@ const runJob = Effect.fnUntraced(function*<E>(runner: Runner<E>, job: Job<unknow
   runner.active.add(run)
   const drive = Effect.gen(function*() {
     for (;;) {
-      const outcome = yield* run.advance(lease)
+      const outcome = yield* advance(run, lease)
       if (outcome._tag === "Complete") yield* commitResult(run, lease, outcome.exit, fresh)
       if (outcome._tag !== "Idle" || (yield* commitSuspension(runner, run, lease, outcome))) return outcome
     }
@@ -277,7 +278,13 @@ export const startRunner = Effect.fnUntraced(function*<E>(
   let isStopping = false
   const freshRuns = new FreshRuns(model)
   const runner: Runner<E> = {
-    ...{ tenant, workflow, model, maxLostRuns, cache, execute, active: new Set() },
+    tenant,
+    workflow,
+    model,
+    maxLostRuns,
+    cache,
+    execute,
+    active: new Set(),
     isStopping: () => isStopping,
     hasSpareSlot: () => freshRuns.worker?.canStartEagerly === true
   }

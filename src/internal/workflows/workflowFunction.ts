@@ -43,7 +43,9 @@ export const makeInstance = ({ address, loop, owner }: Run): Instance => {
   return Object.defineProperty(instance, "abandoned", {
     enumerable: true,
     get: () => isAbandoned || loop.isDropped,
-    set: (value: boolean) => void (isAbandoned = value)
+    set: (value: boolean) => {
+      isAbandoned = value
+    }
   })
 }
 

@@ -161,9 +161,9 @@ workflowSuite("interrupts", (test) => {
     Effect.gen(function*() {
       const id = yield* start
       const proceed = Latch.makeUnsafe()
-      const child = Effect.andThen(step([], "first", proceed.await), Child.execute({ n: 1 }, { discard: true }))
+      const first = Effect.andThen(step([], "first", proceed.await), Child.execute({ n: 1 }, { discard: true }))
       const { delayReply, run } = yield* startProcess(
-        Flow.toLayer(() => Effect.andThen(child, DurableDeferred.await(Gate)))
+        Flow.toLayer(() => Effect.andThen(first, DurableDeferred.await(Gate)))
       )
       const [committed, interrupted] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
       delayReply("child", Effect.andThen(committed.open, interrupted.await))

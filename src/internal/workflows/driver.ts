@@ -1,0 +1,257 @@
+/**
+ * The driver, which connects a run's event loop to its history.
+ *
+ * Owner: the job handler (`runner.ts`), while the run has a lease.
+ *
+ * 1. The driver takes one turn at a time: it runs the function until it waits, and then delivers one event, commits or
+ *    sleeps. It records a new event, or starts a call, only when no recorded event can be delivered.
+ * 2. The end of a call commits before its delivery. The marks of other events commit before the next call has an effect.
+ * 3. A timer fires only after the inbox has been read at or after its deadline, so an earlier signal goes first.
+ * 4. Events are held back while the function is not where it was when they were recorded: while it does asynchronous work,
+ *    and for `HOLD_TIMEOUT_MILLIS` at a gap (`eventLoop.ts`) that a new call or a shared primitive may close.
+ * 5. An interrupt first reaches the children, which the run takes from the history, and is then recorded. Until its
+ *    delivery, the function starts no call, except at a gap: the steps behind it may need their compensations.
+ * 6. A run watches its signal key only while it sleeps with a wait, so a run of only activities costs no watch.
+ * 7. A run whose code does not fit the history stores no mark, so the code that fits finds the order unchanged.
+ */
+import * as Arr from "effect/Array"
+import * as Effect from "effect/Effect"
+import type * as Exit from "effect/Exit"
+import * as Tracer from "effect/Tracer"
+import * as Bytes from "../encoding/bytes.ts"
+import { sleepUntil } from "../runtime/clock.ts"
+import { allReads } from "../runtime/eager.ts"
+import { logWarning } from "../telemetry/logging.ts"
+import { compareArrivals, MAX_OPS, type Wait } from "./eventLoop.ts"
+import { interruptChild, PAGE_ROWS, writeState } from "./executions.ts"
+import * as Layout from "./layout.ts"
+import type { Lease } from "./lease.ts"
+import { type Idle, INTERRUPT, LINGER_MILLIS, type Run } from "./run.ts"
+
+/** Age after which a run reads the state row again before it starts an activity, in milliseconds. */
+const MAX_STATE_AGE_MILLIS = 100
+
+/** Time for which a run waits for something other than an event before it reports that or goes on (rule W11). */
+const HOLD_TIMEOUT_MILLIS = 10_000
+
+/** Number of turns after which the driver yields to the process. */
+const TURNS_PER_SLICE = 256
+
+type Outcome =
+  | { readonly _tag: "Complete"; readonly exit: Exit.Exit<unknown, unknown> }
+  | Idle
+  | { readonly _tag: "Mismatch"; readonly message: string }
+  | { readonly _tag: "Shutdown" }
+
+const SHUTDOWN: Outcome = { _tag: "Shutdown" }
+
+/** The next thing that the driver does: return an outcome, run an effect, or take another turn. */
+type Turn = Outcome | Effect.Effect<unknown> | undefined
+
+/** Drives a run until it has an outcome (invariant 1). Ends with interruption if the run is abandoned. */
+export const advance = Effect.fnUntraced(function*(run: Run, lease: Lease) {
+  const { tenant } = run.owner
+  const signalKey = Layout.keyOf(tenant, run.address, "signal")
+  const notify = () => (run.history.isNotified = true, run.onChange())
+  run.idle = undefined
+  run.services.span = yield* Effect.serviceOption(Tracer.ParentSpan)
+  const stopListening = tenant.backend.notifier.listen(Bytes.toLatin1(signalKey), notify)
+  let stopWatching: (() => void) | undefined
+  yield* Effect.addFinalizer(() => Effect.sync(() => (stopListening(), stopWatching?.())))
+  const driver = new Driver(run, lease, () => void (stopWatching ??= tenant.keyWatcher.listen(signalKey, notify)))
+  for (let turns = 1;; turns++) {
+    const turn = driver.takeTurn()
+    if (Effect.isEffect(turn)) yield* turn
+    else if (turn !== undefined) return turn
+    else if (turns % TURNS_PER_SLICE === 0) yield* Effect.yieldNow
+  }
+}, Effect.scoped)
+
+class Driver {
+  readonly #run: Run
+  readonly #lease: Lease
+  /** Starts the watch of invariant 6. */
+  readonly #watch: () => void
+  #deliveredAt: number
+  #isReportedBlocked = false
+
+  constructor(run: Run, lease: Lease, watch: () => void) {
+    this.#run = run
+    this.#lease = lease
+    this.#watch = watch
+    this.#deliveredAt = run.now
+  }
+
+  #commit(): Effect.Effect<void> {
+    this.#run.stageMarks()
+    return this.#run.history.commit(this.#lease, { write: () => Effect.void })
+  }
+
+  /** Returns the function's wait for an interrupt, if one has been requested. */
+  #findInterrupt(): Wait | undefined {
+    return this.#lease.state?.interrupt === "none" ? undefined : this.#run.loop.waits.get(INTERRUPT)
+  }
+
+  takeTurn(): Turn {
+    const { calls, history, loop } = this.#run
+    if (loop.isDropped) return Effect.interrupt
+    this.#run.isChanged = true
+    const progress = loop.run()
+    if (progress === "yielded") return this.#run.owner.isStopping() ? this.#leave(SHUTDOWN) : Effect.yieldNow
+    const { now } = this.#run
+    const isCancelling = calls.cancelled.size > 0 && (now < this.#deliveredAt + LINGER_MILLIS || calls.isInProgress)
+    if (this.#run.exit !== undefined && !isCancelling) return { _tag: "Complete", exit: this.#run.exit }
+    const interrupt = this.#findInterrupt()
+    const isUnsafe = this.#lease.state?.interrupt === "unsafe"
+    // An operator gives the execution up, or there is nothing to compensate.
+    const isForced = interrupt !== undefined && (isUnsafe || history.entries.size === 1)
+    if (this.#run.mismatch !== undefined && !isForced) {
+      return this.#leave({ _tag: "Mismatch", message: this.#run.mismatch })
+    }
+    if (progress === "spinning") {
+      const message =
+        `the function has run ${MAX_OPS} operations without waiting. A loop needs a new name in each round`
+      return interrupt ? this.#interrupt(interrupt) : this.#leave({ _tag: "Mismatch", message })
+    }
+    if (history.hasUnread) return this.#commit()
+    const { async, running, semaphore, shared } = loop.fibers.counts
+    const [isAsync, mayHold] = [async + running > 0, now < this.#deliveredAt + HOLD_TIMEOUT_MILLIS]
+    const hasCalls = () => !isUnsafe && (loop.unstarted.size > 0 || loop.nextEnded !== undefined || calls.isInProgress)
+    const isAtGap = !isAsync && mayHold && loop.hasGap && (semaphore + shared > 0 || hasCalls())
+    const isHeld = isAsync || isAtGap
+    if (this.#isReportedBlocked && mayHold) return this.#reportBlocked(false)
+    if (!isHeld && this.#deliver()) return undefined
+    const [next, ended] = [isHeld ? undefined : loop.nextArrival(Math.min(now, history.readAt)), loop.nextEnded]
+    if (ended !== undefined && (next === undefined || ended.at < next.at)) {
+      loop.record(loop.takeEnded(), now)
+      return history.hasStaged ? this.#commit() : undefined
+    }
+    if (interrupt !== undefined && !isAtGap && !calls.isInProgress && ended === undefined) {
+      const isFirst = next === undefined || compareArrivals(this.#lease.state!.interruptedAt!, next) <= 0
+      const isReady = isAsync ? !mayHold && (isUnsafe || !loop.hasGap) : isForced || loop.deadEnd === undefined
+      if (isFirst && isReady) return this.#interrupt(interrupt)
+    }
+    if (next !== undefined) return void loop.record([next], now)
+    const mayStart = !isAsync || !loop.hasEventsAhead
+    const started = mayStart ? this.#startCalls(isAtGap) : undefined
+    if (started !== undefined) return started
+    const [transaction] = isAsync ? [] : calls.transactions
+    if (transaction !== undefined) return (calls.transactions.delete(transaction), transaction(this.#lease))
+    if (history.isNotified || (!isHeld && loop.nextDeadline <= now)) return this.#commit()
+    return this.#wait({ isAsync, isCancelling, isHeld, mayHold })
+  }
+
+  /** Sleeps until there is work, or returns the outcome of a run that has none. */
+  #wait(
+    { isAsync, isCancelling, isHeld, mayHold }: Record<"isAsync" | "isCancelling" | "isHeld" | "mayHold", boolean>
+  ): Turn {
+    const { calls, loop, now } = this.#run
+    const { isInProgress } = calls
+    const { semaphore, shared } = loop.fibers.counts
+    const awaitsEvents = loop.counts.signal + loop.counts.timer + loop.counts.call > 0
+    // A primitive that no event can release belongs to others. So, usually, does a semaphore.
+    const isBlocked = isAsync || (semaphore + shared > 0 && !awaitsEvents) || (semaphore > 0 && mayHold)
+    const isBusy = isInProgress || isHeld || isBlocked || isCancelling
+    if (this.#run.owner.isStopping() && !isInProgress && !isCancelling && (isBusy || loop.unstarted.size > 0)) {
+      return (this.#run.stageMarks(), this.#leave(SHUTDOWN))
+    }
+    if (isBlocked && !mayHold && !this.#isReportedBlocked) return this.#reportBlocked(true)
+    const deadline = isHeld ? Infinity : loop.nextDeadline
+    if (isBusy || (deadline <= now + LINGER_MILLIS && this.#run.owner.hasSpareSlot())) {
+      if (loop.counts.signal > 0 || (!isInProgress && !(isAsync && mayHold))) this.#watch()
+      const timeout = isCancelling ? LINGER_MILLIS : isHeld || isBlocked ? HOLD_TIMEOUT_MILLIS : Infinity
+      const until = this.#deliveredAt + timeout
+      return this.#sleepUntil(Math.min(deadline, until > now ? until : Infinity))
+    }
+    const { deadEnd } = loop
+    if (deadEnd !== undefined) {
+      const [kind, name] = Layout.fromEventKey(deadEnd.key)
+      const what = kind === "step" ? "the activity" : kind === "deferred" ? "the timer" : "the operation"
+      return this.#leave({
+        _tag: "Mismatch",
+        message: `${what} "${name}" is awaited, but was cancelled earlier`
+      })
+    }
+    this.#run.isChanged = false
+    // If the primitive belongs to others and the run is dropped, nothing would wake the execution.
+    const retryAt = semaphore + shared > 0 ? now + Math.max(HOLD_TIMEOUT_MILLIS, now - loop.timeMillis) : Infinity
+    const suspended = this.#run.suspended ?? [...calls.open].find((call) => call.suspended)?.suspended
+    return this.#run.idle = { _tag: "Idle", wakeAt: Math.min(deadline, retryAt), suspended }
+  }
+
+  #sleepUntil(at: number): Effect.Effect<void> {
+    this.#run.isChanged = false
+    this.#run.changed.closeUnsafe()
+    return at === Infinity ? this.#run.changed.await : Effect.raceFirst(this.#run.changed.await, sleepUntil(at))
+  }
+
+  #deliver(): boolean {
+    const isDelivered = this.#run.loop.deliver()
+    if (isDelivered) this.#deliveredAt = this.#run.now
+    return isDelivered
+  }
+
+  /** Returns `undefined` if no call may start (invariants 2 and 5). */
+  #startCalls(isAtGap: boolean): Effect.Effect<void> | undefined {
+    const { history, loop } = this.#run
+    const find = () =>
+      this.#run.owner.isStopping() ?
+        [] :
+        [...loop.unstarted].filter(({ isOrdered }) => !isOrdered || isAtGap || this.#findInterrupt() === undefined)
+    const calls = find()
+    if (calls.length === 0) return undefined
+    const start = (waits: ReadonlyArray<Wait>) =>
+      Effect.sync(() => {
+        for (const wait of waits) if (loop.unstarted.delete(wait)) wait.start!(wait)
+      })
+    const isCurrent = !loop.hasNewEvents && !history.isNotified &&
+      this.#run.now - history.readAt <= MAX_STATE_AGE_MILLIS
+    if (isCurrent || calls.every(({ isStaged }) => isStaged)) return start(calls)
+    // A signal that the commit finds may cancel the calls.
+    return Effect.flatMap(this.#commit(), () => start(isAtGap || !loop.nextArrival(-Infinity) ? find() : []))
+  }
+
+  /** Invariant 5. */
+  #interrupt(wait: Wait): Effect.Effect<void> {
+    const children = [...wait.isRecorded ? [] : this.#run.history.entries].flatMap(([key, { value }]) => {
+      const path = Layout.fromEventKey(key)
+      return path[0] === "child" && value === undefined ? [{ workflow: path[1], id: path[2] }] : []
+    })
+    const interruptPage = (page: ReadonlyArray<Layout.Address>) =>
+      this.#lease.commit(() => Effect.void, (tx) => allReads(page.map((child) => interruptChild(tx, child))))
+    return Effect.map(Effect.forEach(Arr.chunksOf(children, PAGE_ROWS), interruptPage), () => {
+      this.#run.mismatch = undefined
+      this.#run.loop.record([{ wait, at: this.#run.now }], this.#run.now)
+      this.#deliver()
+    })
+  }
+
+  #reportBlocked(isBlocked: boolean): Effect.Effect<void> {
+    this.#isReportedBlocked = isBlocked
+    const message =
+      `the function has waited over ${HOLD_TIMEOUT_MILLIS / 1_000} seconds for something that is not an ` +
+      "event, such as a promise or a semaphore"
+    const problem = isBlocked ? { kind: "blocked" as const, message } : undefined
+    return Effect.andThen(
+      isBlocked ? logWarning(`${Layout.formatAddress(this.#run.address)}: ${message}`) : Effect.void,
+      this.#lease.commit(
+        (tx) => Layout.readState(tx, this.#run.address),
+        (tx, state) => Effect.sync(() => void writeState(tx, this.#run.address, state, { problem }))
+      )
+    )
+  }
+
+  /** Gives the activities in progress time to end, and stores their results without marks (invariant 7). */
+  #leave(outcome: Outcome): Turn {
+    const { calls, history, loop } = this.#run
+    const results = loop.takeEnded().filter(({ wait }) => !wait.isStaged)
+    for (const ended of results) ended.wait.onRecord?.(ended)
+    // Without results, code that does not fit stores nothing, not even the deadlines of its timers.
+    if (history.hasStaged && (results.length > 0 || outcome === SHUTDOWN)) {
+      return history.commit(this.#lease, { write: () => Effect.void })
+    }
+    const until = this.#deliveredAt + HOLD_TIMEOUT_MILLIS
+    const isAwaited = calls.isInProgress && calls.transactions.size < calls.open.size && this.#run.now < until
+    return isAwaited ? this.#sleepUntil(until) : outcome
+  }
+}
