@@ -170,9 +170,10 @@ export * as DgenServer from "./DgenServer.ts"
 /**
  * A durable engine for Effect's workflows (`effect/workflow`). Define workflows, activities, clocks and deferreds with
  * Effect's own API, and provide `DgenWorkflow.layer`. Executions are stored in the tenant and survive crashes and
- * deployments. One process runs an execution at a time, and a suspended execution costs only its storage.
+ * deployments. One process runs an execution at a time, and a suspended execution needs only its storage.
  *
- * A workflow's function is replayed from its start after each suspension or crash, so its side effects belong in
+ * A workflow's function sees its events in one recorded order, so `Effect.all`, `race`, `timeout`, `sleep` and forks are
+ * durable. It can be replayed from its start after any suspension or crash, so its side effects belong in
  * activities. An ordinary activity runs at least once and must be idempotent. An `activityTx` takes effect exactly once.
  * `startTx` and `completeTx` start or signal a workflow in the commit of a handler or of any other transaction.
  *
