@@ -34,6 +34,12 @@ describe("a hosted definition", () => {
     >()
   })
 
+  test("layerInline requires only a tenant, and does not provide Hosted", () => {
+    expect(Cart.layerInline(behaviour)).type.toBe<Layer.Layer<never, DgenServer.InvalidOption, Tenant.Tenant>>()
+    expect(Cart.layerInline).type.not.toBeCallableWith(failing)
+    expect(Started.layerInline).type.toBe<"define Started with hosted: true">()
+  })
+
   test("the init of a hosted server cannot fail or choose its tuid", () => {
     expect(Cart.layerHost).type.not.toBeCallableWith(failing)
     expect(Cart.behaviour).type.toBeCallableWith({ init: Effect.succeed({ items: [] }), handlers })

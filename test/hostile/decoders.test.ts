@@ -176,6 +176,7 @@ describe("decoder fuzzing", () => {
     history: 0,
     maxTimers: 1,
     hasDurableActions: false,
+    allowsGuests: false,
     indexes: [],
     hasTransactionalCalls: false,
     previousVersions: [],

@@ -1,5 +1,5 @@
-/** Child process of the linearizability test: `node child.ts <store> <root> host|client`. It executes requests. */
-import { Cause, Effect, FiberSet, Layer, Logger } from "effect"
+/** Child process of the linearizability test: `node child.ts <store> <root> <role> <version>`. It executes requests. */
+import { Cause, Effect, FiberSet, Layer, Logger, Option, Stream } from "effect"
 import { Tenant } from "effect-dgen"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { backendOf } from "../suites/host/shared.ts"
@@ -7,7 +7,8 @@ import { prefixOf } from "./checker.ts"
 import * as Lists from "./lists.ts"
 import { behaviour, HostedList, type Request, type Response, StartedList } from "./lists.ts"
 
-const [, , store, root, role] = process.argv
+const [, , store, root, role, version] = process.argv
+const { behaviour: versioned, VersionedList } = Lists.makeVersioned(Number(version) as Lists.Version)
 const servers = [...Array(Lists.SERVERS).keys()]
 const hosted = HostedList.behaviour(behaviour)
 
@@ -20,7 +21,7 @@ const callTx = Effect.fnUntraced(function*(server: number, value: number | undef
 }, Tenant.transact)
 
 const startHost = Effect.gen(function*() {
-  const host = yield* Layer.build(HostedList.layerHost(hosted))
+  const host = yield* Layer.build(Layer.merge(HostedList.layerHost(hosted), VersionedList.layerHost(versioned)))
   return [
     ...yield* Effect.forEach(
       servers.slice(0, Lists.STARTED_SERVERS),
@@ -28,16 +29,28 @@ const startHost = Effect.gen(function*() {
     ),
     ...yield* Effect.forEach(
       servers.slice(Lists.STARTED_SERVERS),
-      (server) => Effect.provide(HostedList.hosted({ tuid: [server] }), host)
+      (server) =>
+        Effect.provide(
+          (server < Lists.FIRST_VERSIONED ? HostedList : VersionedList as unknown as typeof HostedList).hosted({
+            tuid: [server]
+          }),
+          host
+        )
     )
   ]
 })
 
 const serve = Effect.gen(function*() {
   const handles = role === "host" ? yield* startHost : []
-  const clients = yield* Effect.forEach(servers, Lists.clientOf)
+  if (role === "guest") {
+    yield* Layer.build(Layer.merge(HostedList.layerInline(hosted), VersionedList.layerInline(versioned)))
+  }
+  const clients = yield* Effect.forEach(servers, (server) => Lists.clientOf(server, VersionedList))
   const execute = Effect.fnUntraced(function*({ idempotencyKey, route, server, timeoutMillis, value }: Request) {
-    if (route === "state") return { list: prefixOf((yield* clients[server]!.state) ?? []) }
+    if (route === "state") return { list: prefixOf(Lists.listOf(yield* clients[server]!.state)) }
+    if (route === "changes") {
+      return { list: prefixOf(Lists.listOf(Option.getOrThrow(yield* Stream.runHead(clients[server]!.changes)))) }
+    }
     if (route === "callTx") return yield* callTx(server, value)
     const options = { timeout: timeoutMillis, ...idempotencyKey === undefined ? {} : { idempotencyKey } }
     const { call } = (route === "client" ? clients : handles)[server]!

@@ -1,7 +1,7 @@
 // @module-tag slow
 /**
- * Records calls, priority calls, transactions and state reads from real processes while hosts are killed and suspended, and checks
- * that the history of every server is linearizable. `SEED` repeats the random choices of a run, but not its timing.
+ * Records calls, priority calls, transactions, state reads and subscriptions from real processes while hosts and guests are killed and suspended, and checks
+ * that the history of every server is linearizable. A killed host restarts in a new version. `SEED` repeats the random choices of a run, but not its timing.
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Random } from "effect"
@@ -12,9 +12,19 @@ import { onFoundationDb } from "../foundationdb/support.ts"
 import { server as postgres } from "../postgres/support.ts"
 import { backendOf } from "../suites/host/shared.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { untilTrue } from "../support/until.ts"
+import { until, untilTrue } from "../support/until.ts"
 import { findViolations } from "./checker.ts"
-import { clientOf, SERVERS, STARTED_SERVERS, TENANT } from "./lists.ts"
+import {
+  clientOf,
+  FIRST_VERSIONED,
+  listOf,
+  makeVersioned,
+  type Role,
+  SERVERS,
+  STARTED_SERVERS,
+  TENANT,
+  type Version
+} from "./lists.ts"
 import { type Child, type History, makeHistory, type Recorded, runCaller, startChild } from "./recorder.ts"
 
 const seed = Number(process.env.SEED ?? randomInt(2 ** 31))
@@ -24,10 +34,18 @@ const CALLERS = 16
 const REPLIES_BETWEEN_FAULTS = 250
 
 /** A number is a suspension in milliseconds. The long one exceeds a host's lease, so other hosts take over. */
-const FAULTS = ["kill", "kill", "kill", 3_000, 400, 400] as const
+const FAULTS = ["kill", "kill", "kill", "killGuest", "killGuest", 3_000, 400, 400] as const
 
-/** The only errors that these faults can cause. Both leave the operation indeterminate. */
-const EXPECTED_ERROR = /CallTimeout|BackendError/
+const { VersionedList } = makeVersioned(2)
+
+const errorOf = ({ response }: Recorded) => response && "error" in response ? response.error : ""
+
+/** The faults cause only errors that leave the operation indeterminate. An old process cannot read a new state. */
+const hasUnexpectedError = (operation: Recorded) => {
+  const [error, isVersioned] = [errorOf(operation), operation.server >= FIRST_VERSIONED]
+  return !/^$|CallTimeout|BackendError/.test(error) && !(isVersioned && /QueueFull/.test(error)) &&
+    !(isVersioned && operation.version === 1 && /it has version 2/.test(error))
+}
 
 const isHandledLocally = ({ response, sentBy }: Recorded) =>
   response !== undefined && "list" in response && response.handledBy === sentBy
@@ -37,7 +55,13 @@ const KINDS: Record<string, (operation: Recorded) => boolean> = {
   "appends without an idempotency key": ({ idempotencyKey, value }) => value !== undefined && !idempotencyKey,
   "appends with an idempotency key": ({ idempotencyKey }) => idempotencyKey !== undefined,
   "resends": ({ isResend }) => isResend,
-  "read-only calls": ({ route, value }) => route !== "state" && value === undefined,
+  "read-only calls": ({ route, value }) => route !== "state" && route !== "changes" && value === undefined,
+  "subscriptions": ({ route }) => route === "changes",
+  "calls handled by a guest": (operation) =>
+    operation.role === "guest" && operation.route === "client" && isHandledLocally(operation),
+  "calls that a guest left to a host": (operation) =>
+    operation.role === "guest" && operation.route === "client" && !isHandledLocally(operation),
+  "appends that set a timer": ({ server, value }) => server >= FIRST_VERSIONED && value !== undefined,
   "state reads": ({ route }) => route === "state",
   "priority calls": ({ route }) => route === "priority",
   "calls handled by the caller's process": (operation) => operation.route === "handle" && isHandledLocally(operation),
@@ -58,9 +82,13 @@ const suspend = Effect.fnUntraced(function*(host: Child, millis: number) {
 })
 
 const record = Effect.fnUntraced(function*(history: History, store: string, root: string) {
-  const start = (isHost: boolean) => startChild(history, store, root, isHost)
-  const client = yield* start(false)
-  const children = [...yield* Effect.replicateEffect(start(true), HOSTS, { concurrency: HOSTS }), client]
+  const start = (role: Role, version: Version) => startChild(history, store, root, role, version)
+  const client = yield* start("client", 1)
+  const hosts = Array.from({ length: HOSTS }, () => start("host", 1))
+  const children = [
+    ...yield* Effect.all([...hosts, start("guest", 1), start("guest", 2)], { concurrency: HOSTS }),
+    client
+  ]
   const callers = yield* Effect.forEach(
     Array(CALLERS).keys(),
     (caller) => Effect.forkChild(Random.withSeed(runCaller(history, children), `${seed} ${caller}`))
@@ -71,19 +99,26 @@ const record = Effect.fnUntraced(function*(history: History, store: string, root
   })
   for (const fault of yield* Random.shuffle(FAULTS)) {
     yield* awaitProgress
-    const index = Math.floor(HOSTS * (yield* Random.next))
-    const host = children[index]!
-    yield* untilTrue(host.hasPendingAppend)
-    if (fault === "kill") {
-      children.splice(index, 1)
-      assert.deepStrictEqual(yield* host.kill, [null, "SIGKILL"])
-      children.splice(index, 0, yield* start(true))
+    const index = fault === "killGuest"
+      ? HOSTS + Math.floor(2 * (yield* Random.next))
+      : Math.floor(HOSTS * (yield* Random.next))
+    const child = children[index]!
+    yield* untilTrue(child.hasPendingAppend)
+    if (typeof fault === "number") {
+      yield* suspend(child, fault)
     } else {
-      yield* suspend(host, fault)
+      children.splice(index, 1)
+      assert.deepStrictEqual(yield* child.kill, [null, "SIGKILL"])
+      children.splice(index, 0, yield* fault === "kill" ? start("host", 2) : start("guest", index === HOSTS ? 1 : 2))
     }
   }
   yield* awaitProgress
   yield* Fiber.interruptAll(callers)
+  for (let server = FIRST_VERSIONED; server < SERVERS; server++) {
+    const { state } = yield* VersionedList.client({ tuid: [server] })
+    const { list, ticked } = (yield* until(state, (it) => it!.ticked.length >= it!.list.length))!
+    assert.deepStrictEqual(ticked.toSorted(), list.toSorted(), `the timers of server ${server}`)
+  }
   assert.isFalse(children.some((child) => child.hasExited()), "a process crashed")
 }, Effect.scoped)
 
@@ -94,13 +129,16 @@ const testLinearizability = (store: string) => {
     yield* Random.withSeed(record(history, store, root), seed)
     const { operations } = history
     for (let server = 0; server < SERVERS; server++) {
-      const final = (yield* (yield* clientOf(server)).state) ?? []
+      const final = listOf(yield* (yield* clientOf(server, VersionedList)).state)
+      const rejected = operations.filter((it) => /QueueFull/.test(errorOf(it)) && it.idempotencyKey === undefined)
+      assert.isEmpty(rejected.filter(({ value }) => final.includes(value!)), "a rejected append was applied")
       const violations = findViolations(operations.filter((operation) => operation.server === server), final)
       assert.deepStrictEqual(violations.slice(0, 3), [], `${violations.length} violations on server ${server}`)
     }
-    const errors = operations.flatMap(({ response }) => response && "error" in response ? [response.error] : [])
-    assert.deepStrictEqual(errors.filter((error) => !EXPECTED_ERROR.test(error)).slice(0, 3), [])
-    assert.isNotEmpty(errors, "no call timed out")
+    assert.deepStrictEqual(operations.filter(hasUnexpectedError).slice(0, 3).map(errorOf), [])
+    for (const error of ["CallTimeout", "QueueFull"]) {
+      assert.isTrue(operations.some((operation) => errorOf(operation).includes(error)), `no call failed with ${error}`)
+    }
     assert.isTrue(
       operations.some(({ response, value }) => !response && value !== undefined),
       "every append got a response"

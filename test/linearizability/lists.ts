@@ -5,9 +5,17 @@ import { type Prefix, prefixOf } from "./checker.ts"
 
 export const TENANT = ["lists"]
 
-/** Number of servers. Those below `STARTED_SERVERS` are started in every host, and the others are hosted. */
-export const SERVERS = 8
+/**
+ * Number of servers. Those below `STARTED_SERVERS` are started in every host, and the others are hosted. Those from
+ * `FIRST_VERSIONED` on have two state versions, timers and short queues.
+ */
+export const SERVERS = 11
 export const STARTED_SERVERS = 2
+export const FIRST_VERSIONED = 8
+
+/** A `guest` has `layerInline`, and a `client` has no behaviour. */
+export type Role = "host" | "guest" | "client"
+export type Version = 1 | 2
 
 const state = Schema.Array(Schema.Int)
 const success = Schema.Struct({
@@ -33,11 +41,56 @@ export const behaviour = {
   }
 }
 
-export const clientOf = (server: number) =>
-  server < STARTED_SERVERS ? StartedList.client({ tuid: [server] }) : HostedList.client({ tuid: [server] })
+const V1 = Schema.Struct({ list: state, ticked: state })
 
-/** `client` and `state` use a plain client. `handle` and `priority` use a handle, so they need a host. `callTx` needs a hosted server. */
-export type Route = "client" | "handle" | "priority" | "state" | "callTx"
+const versionedOptions = {
+  hosted: true,
+  state: V1,
+  maxQueueLength: 4,
+  messages: {
+    Append: DgenServer.call({ payload: Schema.Int, success }),
+    Read: DgenServer.call({ success }),
+    Tick: DgenServer.cast({ payload: Schema.Int })
+  }
+} as const
+
+/** Each append to such a list sets a timer, which records the value in `ticked`. Both versions have these types. */
+export class FirstVersion extends DgenServer.Service<FirstVersion>()("VersionedList", versionedOptions) {}
+
+export const makeVersioned = (version: Version) => {
+  const state = (version === 1 ? V1 : DgenServer.versions(V1).to(V1, (same) => same)) as typeof V1
+  const VersionedList: typeof FirstVersion = class
+    extends DgenServer.Service<FirstVersion>()("VersionedList", { ...versionedOptions, state })
+  {}
+  const reply = (state: typeof V1.Type) =>
+    DgenServer.reply({ list: prefixOf(state.list), handledBy: process.pid }, state)
+  const behaviour = VersionedList.behaviour({
+    init: Effect.succeed({ list: [], ticked: [] }),
+    handlers: {
+      Append: (value, state) =>
+        Effect.as(
+          VersionedList.castLaterSelfTx("Tick", value, { delay: 50 }),
+          reply({ ...state, list: [...state.list, value] })
+        ),
+      Read: (_, state) => reply(state),
+      Tick: (value, state) => DgenServer.noReply({ ...state, ticked: [...state.ticked, value] })
+    }
+  })
+  return { VersionedList, behaviour }
+}
+
+type State = ReadonlyArray<number> | { readonly list: ReadonlyArray<number> } | undefined
+
+export const listOf = (state: State): ReadonlyArray<number> =>
+  state === undefined ? [] : "list" in state ? state.list : state
+
+/** The clients differ only in the type of the state, which `listOf` hides. */
+export const clientOf = (server: number, versioned: typeof FirstVersion) =>
+  ((server < STARTED_SERVERS ? StartedList : server < FIRST_VERSIONED ? HostedList : versioned) as typeof HostedList)
+    .client({ tuid: [server] })
+
+/** `client`, `state` and `changes` use a plain client. `handle` and `priority` use a handle, so they need a host. `callTx` needs a hosted server. */
+export type Route = "client" | "handle" | "priority" | "state" | "changes" | "callTx"
 
 export interface Request {
   readonly id: number

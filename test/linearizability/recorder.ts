@@ -9,7 +9,16 @@ import { fork } from "node:child_process"
 import { once } from "node:events"
 import * as path from "node:path"
 import type { Operation } from "./checker.ts"
-import { type Request, type Response, type Route, SERVERS, STARTED_SERVERS } from "./lists.ts"
+import {
+  FIRST_VERSIONED,
+  type Request,
+  type Response,
+  type Role,
+  type Route,
+  SERVERS,
+  STARTED_SERVERS,
+  type Version
+} from "./lists.ts"
 
 /** How long a caller waits before it goes on to its next operation. A later response is still recorded. */
 const CALLER_WAIT = "300 millis"
@@ -18,6 +27,8 @@ const MAX_SENDS = 4
 
 export interface Recorded extends Operation, Request {
   readonly sentBy: number
+  readonly role: Role
+  readonly version: Version
   readonly isResend: boolean
   reply: Operation["reply"]
   response?: Response
@@ -30,48 +41,50 @@ export type History = ReturnType<typeof makeHistory>
 export type Child = Effect.Success<ReturnType<typeof startChild>>
 
 /** Starts a child process and waits until it is ready. It is killed when the scope closes. */
-export const startChild = Effect.fnUntraced(function*(history: History, store: string, root: string, isHost: boolean) {
-  const child = fork(path.join(import.meta.dirname, "child.ts"), [store, root, isHost ? "host" : "client"])
-  const exited = once(child, "exit")
-  const signal = (name: NodeJS.Signals) => Effect.sync(() => child.kill(name))
-  const kill = Effect.andThen(signal("SIGKILL"), Effect.promise(() => exited))
-  yield* Effect.addFinalizer(() => kill)
-  const [message] = yield* Effect.promise(() => Promise.race([once(child, "message"), exited]))
-  if (message !== "ready") return yield* Effect.die(new Error(`A child process failed to start (${message})`))
-  const pending = new Map<number, readonly [Recorded, Deferred.Deferred<void>]>()
-  child.on("message", (response: Response) => {
-    const [operation, responded] = pending.get(response.id)!
-    pending.delete(response.id)
-    operation.response = response
-    if ("list" in response) {
-      operation.reply = { end: ++history.clock, list: response.list }
-      history.replies++
+export const startChild = Effect.fnUntraced(
+  function*(history: History, store: string, root: string, role: Role, version: Version) {
+    const child = fork(path.join(import.meta.dirname, "child.ts"), [store, root, role, `${version}`])
+    const exited = once(child, "exit")
+    const signal = (name: NodeJS.Signals) => Effect.sync(() => child.kill(name))
+    const kill = Effect.andThen(signal("SIGKILL"), Effect.promise(() => exited))
+    yield* Effect.addFinalizer(() => kill)
+    const [message] = yield* Effect.promise(() => Promise.race([once(child, "message"), exited]))
+    if (message !== "ready") return yield* Effect.die(new Error(`A child process failed to start (${message})`))
+    const pending = new Map<number, readonly [Recorded, Deferred.Deferred<void>]>()
+    child.on("message", (response: Response) => {
+      const [operation, responded] = pending.get(response.id)!
+      pending.delete(response.id)
+      operation.response = response
+      if ("list" in response) {
+        operation.reply = { end: ++history.clock, list: response.list }
+        history.replies++
+      }
+      Deferred.doneUnsafe(responded, Effect.void)
+    })
+    /** Sends a request, or resends `first`, and waits for its response for a short time. */
+    const send = Effect.fnUntraced(function*(request: Omit<Request, "id">, first?: Recorded) {
+      const id = ++history.clock
+      const origin = { begin: first?.begin ?? id, sentBy: child.pid!, role, version, isResend: first !== undefined }
+      const operation: Recorded = { ...request, ...origin, id, reply: undefined }
+      const responded = Deferred.makeUnsafe<void>()
+      history.operations.push(operation)
+      pending.set(id, [operation, responded])
+      // Sending to a killed process fails, which leaves the operation indeterminate.
+      child.send({ ...request, id }, () => {})
+      yield* Effect.timeoutOption(Deferred.await(responded), CALLER_WAIT)
+      return operation
+    })
+    const hasPendingAppend = () => [...pending.values()].some(([{ value }]) => value !== undefined)
+    return {
+      isHost: role === "host",
+      signal,
+      kill,
+      send,
+      hasPendingAppend,
+      hasExited: () => (child.exitCode ?? child.signalCode) !== null
     }
-    Deferred.doneUnsafe(responded, Effect.void)
-  })
-  /** Sends a request, or resends `first`, and waits for its response for a short time. */
-  const send = Effect.fnUntraced(function*(request: Omit<Request, "id">, first?: Recorded) {
-    const id = ++history.clock
-    const origin = { begin: first?.begin ?? id, sentBy: child.pid!, isResend: first !== undefined }
-    const operation: Recorded = { ...request, ...origin, id, reply: undefined }
-    const responded = Deferred.makeUnsafe<void>()
-    history.operations.push(operation)
-    pending.set(id, [operation, responded])
-    // Sending to a killed process fails, which leaves the operation indeterminate.
-    child.send({ ...request, id }, () => {})
-    yield* Effect.timeoutOption(Deferred.await(responded), CALLER_WAIT)
-    return operation
-  })
-  const hasPendingAppend = () => [...pending.values()].some(([{ value }]) => value !== undefined)
-  return {
-    isHost,
-    signal,
-    kill,
-    send,
-    hasPendingAppend,
-    hasExited: () => (child.exitCode ?? child.signalCode) !== null
   }
-})
+)
 
 const pick = <A>(values: ReadonlyArray<A>) =>
   Effect.map(Random.next, (random) => values[Math.floor(random * values.length)]!)
@@ -86,8 +99,12 @@ const queuedRoutes = (child: Child): Array<Route> => child.isHost ? ["client", "
 /** Sends one operation. An append with an idempotency key is resent through any process, sometimes even after a reply. */
 const sendRandomOperation = Effect.fnUntraced(function*(history: History, children: ReadonlyArray<Child>) {
   const child = yield* pick(children)
-  const route = yield* pick<Route>([...queuedRoutes(child), "state", ...child.isHost ? ["priority" as const] : []])
-  const value = route !== "state" && (yield* chance(0.7)) ? ++history.clock : undefined
+  const route = yield* pick<Route>([
+    ...queuedRoutes(child),
+    yield* pick(["state", "changes"] as const),
+    ...child.isHost ? ["priority" as const] : []
+  ])
+  const value = route !== "state" && route !== "changes" && (yield* chance(0.7)) ? ++history.clock : undefined
   const hasKey = value !== undefined && route !== "priority" && (yield* chance(0.5))
   const server = yield* pick([...Array(SERVERS).keys()])
   const request = { server, value, idempotencyKey: hasKey ? `${value}` : undefined }
@@ -101,12 +118,13 @@ const sendRandomOperation = Effect.fnUntraced(function*(history: History, childr
   }
 })
 
-/** Sends transactions that call the same server to one process at once, so that they can share a commit. */
-const sendTransactions = Effect.fnUntraced(function*(history: History, children: ReadonlyArray<Child>) {
+/** Sends operations on one server to one process at once: transactions that can share a commit, or calls that fill a queue. */
+const sendBurst = Effect.fnUntraced(function*(history: History, children: ReadonlyArray<Child>) {
   const [child, server] = [yield* pick(children), yield* Random.nextIntBetween(STARTED_SERVERS, SERVERS - 1)]
+  const route = server < FIRST_VERSIONED ? "callTx" : "client"
   const send = Effect.flatMap(chance(0.85), (isAppend) => {
     const value = isAppend ? ++history.clock : undefined
-    return child.send({ server, value, route: "callTx", idempotencyKey: undefined, timeoutMillis: 0 })
+    return child.send({ server, value, route, idempotencyKey: undefined, timeoutMillis: 5_000 })
   })
   yield* Effect.replicateEffect(send, 6, { concurrency: "unbounded" })
 })
@@ -114,6 +132,6 @@ const sendTransactions = Effect.fnUntraced(function*(history: History, children:
 /** Sends operations one after another, forever. `children` can change meanwhile. */
 export const runCaller = (history: History, children: ReadonlyArray<Child>) =>
   Effect.forever(Effect.andThen(
-    Effect.flatMap(chance(0.05), (isBurst) => (isBurst ? sendTransactions : sendRandomOperation)(history, children)),
+    Effect.flatMap(chance(0.08), (isBurst) => (isBurst ? sendBurst : sendRandomOperation)(history, children)),
     Effect.flatMap(Random.next, (random) => Effect.sleep(random * MAX_PAUSE_MILLIS))
   ))

@@ -57,11 +57,11 @@ const makeDeployment = Effect.gen(function*() {
   yield* query(recordWriters(schema))
   let [processes, notes] = [0, 0]
 
-  const start = (role: "host" | "caller") => {
+  const start = (role: "host" | "guest" | "caller") => {
     const process = processes++
     const backend = Layer.provide(withOwnNotifier, PostgresBackend.layer({ url: proxy.url, schema }))
     const tenant = Layer.provide(Tenant.layer(["wire"]), backend)
-    const host = Counter.layerHost(Counter.behaviour({
+    const behaviour = Counter.behaviour({
       init: Effect.succeed(0),
       handlers: {
         Add: (_, count) => DgenServer.reply(process, count + 1),
@@ -70,8 +70,13 @@ const makeDeployment = Effect.gen(function*() {
           return DgenServer.noReply(count + 1)
         }
       }
-    }))
-    return Layer.build(Layer.fresh(role === "host" ? Layer.provideMerge(host, tenant) : tenant))
+    })
+    const layer: Layer.Layer<never, unknown, Tenant.Tenant> = role === "host"
+      ? Counter.layerHost(behaviour)
+      : role === "guest"
+      ? Counter.layerInline(behaviour)
+      : Layer.empty
+    return Layer.build(Layer.fresh(Layer.provideMerge(layer, tenant)))
   }
 
   /** Waits until several polls in a row have seen no traffic, and returns the number of round trips so far. */
@@ -102,15 +107,50 @@ const makeDeployment = Effect.gen(function*() {
 const clients = (count: number) => Effect.forEach(Array(count).keys(), (id) => Counter.client({ tuid: [id] }))
 
 /** The first process is the caller. */
-const SHAPES = {
+const QUEUED_SHAPES = {
   "one caller process and one host": ["caller", "host"],
+  "one caller process and three hosts": ["caller", "host", "host", "host"]
+} as const
+
+const INLINE_SHAPES = {
+  "layerInline and one host": ["guest", "host"],
   "two replicas": ["host", "host"],
   "four replicas": ["host", "host", "host", "host"]
 } as const
 
 describe("round trips between processes on PostgreSQL", () => {
-  for (const [shape, roles] of Object.entries(SHAPES)) {
-    it.effect(`with ${shape}, a lone call takes two commits and at most six round trips`, () =>
+  for (const [shape, roles] of Object.entries(INLINE_SHAPES)) {
+    it.effect(`with ${shape}, a lone call takes one read and one commit`, () =>
+      Effect.gen(function*() {
+        const { count, settle, start } = yield* makeDeployment
+        const [caller, other] = yield* Effect.forEach(roles, start)
+        yield* settle
+        const [first, ...all] = yield* Effect.provide(clients(17), caller!)
+        yield* first!.call("Add")
+        const assertCosts = Effect.fnUntraced(function*(servers: string, limit = 2) {
+          const counts = yield* Effect.forEach(all, (client) =>
+            count(Effect.map(client.call("Add"), (process) => assert.strictEqual(process, 0, servers))))
+          assert.deepStrictEqual(
+            new Set(counts.map(({ commits }) =>
+              commits
+            )),
+            new Set([1]),
+            servers
+          )
+          // The upper quartile, because single calls occasionally have more.
+          const roundTrips = counts.map((call) => call.roundTrips).sort((a, b) => b - a)
+          assert.isAtMost(roundTrips[all.length / 4]!, limit, `${servers}: ${roundTrips}`)
+        })
+        yield* assertCosts("new servers")
+        yield* assertCosts("cached servers")
+        yield* Effect.forEach(yield* Effect.provide(clients(17), other!), (client) => client.call("Add"))
+        // A server's own host expects that its cached state is current, and reads it only after the header.
+        yield* assertCosts("servers that another process has changed", roles[0] === "guest" ? 2 : 3)
+      }))
+  }
+
+  for (const [shape, roles] of Object.entries(QUEUED_SHAPES)) {
+    it.effect(`with ${shape}, a lone queued call takes two commits and at most six round trips`, () =>
       Effect.gen(function*() {
         const { count, settle, start } = yield* makeDeployment
         const [caller] = yield* Effect.forEach(roles, start)
@@ -123,13 +163,13 @@ describe("round trips between processes on PostgreSQL", () => {
         yield* settle
         const idle = yield* callEach
         yield* settle
-        const keyed = yield* Effect.forEach(remote, (client) =>
-          count(client.call("Add", undefined, { idempotencyKey: "k" })))
+        const keyed = yield* Effect.forEach(
+          remote,
+          (client) => count(client.call("Add", undefined, { idempotencyKey: "k" }))
+        )
         for (const [servers, counts] of Object.entries({ busy, idle })) {
           const [commits, roundTrips] = [
-            counts.map((call) =>
-              call.commits
-            ),
+            counts.map((call) => call.commits),
             counts.map((call) => call.roundTrips)
           ]
           assert.deepStrictEqual(new Set(commits), new Set([2]), `commits to ${servers} servers`)

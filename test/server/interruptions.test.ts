@@ -4,7 +4,7 @@ import { Effect, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { afterEach, vi } from "vitest"
 import { LinkedList } from "../../src/internal/runtime/linkedList.ts"
-import { Host } from "../../src/internal/server/host/host.ts"
+import { ActivationTable } from "../../src/internal/server/host/activationTable.ts"
 import { PendingReplies } from "../../src/internal/tenant/pendingReplies.ts"
 import { interruptAtEveryStep } from "../support/interrupting.ts"
 
@@ -69,7 +69,7 @@ describe("interruption at every step", () => {
       it.live(`an interrupted ${kind} through ${sender} takes effect at most once and does not block later messages`, () =>
         Effect.gen(function*() {
           const calls = trackUnreleased(PendingReplies.prototype, "register", "unregister")
-          const pins = trackUnreleased(Host.prototype, "pin", "release")
+          const pins = trackUnreleased(ActivationTable.prototype, "pin", "release")
           const appendSpy = vi.spyOn(LinkedList.prototype, "append")
           const server = yield* make
           let sent = 0

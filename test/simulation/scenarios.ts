@@ -11,6 +11,7 @@ import * as Continuations from "./continuations.ts"
 import * as Deploys from "./deploys.ts"
 import * as Erasure from "./erasure.ts"
 import * as Events from "./events.ts"
+import * as Guests from "./guests.ts"
 import * as Hosting from "./hosting.ts"
 import * as Idempotency from "./idempotency.ts"
 import * as Indexes from "./indexes.ts"
@@ -497,6 +498,31 @@ const deploys = (name: string, faults: Faults): Scenario =>
     })
   })
 
+export const guests = (name: string, faults: Faults, makeObservations = Guests.makeObservations): Scenario =>
+  scenario({
+    name,
+    tenant: "guests",
+    faults: { ...faults, latencyMillis: 2 },
+    makeObservations,
+    check: (_, problems: ReadonlyArray<string>) => problems,
+    program: Effect.fnUntraced(function*(world, observed) {
+      for (const host of ["old one", "old two"]) yield* world.spawn(host, Guests.host(observed, host, 1), RESTART)
+      yield* world.spawn("subscriber", Guests.subscribe(observed), RESTART)
+      const runAndKill = Effect.fnUntraced(function*(name: string, program: Parameters<World["spawn"]>[1]) {
+        yield* Effect.delay((yield* world.spawn(name, program)).kill, 2_000 + (yield* Random.next) * 3_000)
+      })
+      const deploy = runAndKill("new, rolled back", Guests.host(observed, "rolled back", 2)).pipe(
+        Effect.andThen(Effect.delay(world.spawn("new", Guests.host(observed, "new", 2), RESTART), "4 seconds")),
+        Effect.delay("5 seconds")
+      )
+      const kills = Effect.forEach([1, 2, 2] as const, (version, index) =>
+        runAndKill(`doomed ${index}`, Guests.guest(observed, `doomed ${index}`, version, 100)))
+      const senders = { a: Guests.guest(observed, "a", 1, 8), b: Guests.guest(observed, "b", 2, 14) }
+      yield* Effect.all([deploy, kills, awaitAll(world, senders)], { concurrency: "unbounded" })
+      return yield* Guests.settle(world, observed)
+    })
+  })
+
 const live = (name: string, faults: Faults): Scenario =>
   scenario({
     name,
@@ -562,6 +588,8 @@ export const scenarios: ReadonlyArray<Scenario> = [
   workflows("workflows-rewind", { ...allFaults, rewind: 0.002 }),
   events("events", allFaults),
   deploys("deploys", allFaults),
+  guests("guests", allFaults),
+  guests("guests-rare-faults", rareFaults),
   indexes("indexes", allFaults),
   indexes("indexes-rewind", { ...allFaults, rewind: 0.002 }),
   jobs("jobs", allFaults, false),

@@ -36,7 +36,7 @@ import { makeEventClient } from "./events/client.ts"
 import { emitTx } from "./events/emit.ts"
 import { addressOfRead, readEvents } from "./events/read.ts"
 import type { Host } from "./host/host.ts"
-import { makeHostedClient, startHost } from "./host/start.ts"
+import { makeHostedClient, startGuest, startHost } from "./host/start.ts"
 import { find, findAll, streamPages } from "./indexes/find.ts"
 import { remove } from "./lifecycle/kill.ts"
 import { list } from "./lifecycle/list.ts"
@@ -59,6 +59,9 @@ import {
 } from "./validation.ts"
 
 type StartOptions = Options & { readonly tuid: Tuple.Tuple }
+
+/** A guest's cache saves no round trip for most calls, so it is smaller than a host's. */
+const GUEST_OPTIONS: HostOptions = { maxResident: 1_000 }
 
 /** Creates the service keys of a definition's side-effect handlers, and an effect that looks the handlers up. */
 const makeHandlerServices = (definition: Model.Definition) => {
@@ -211,6 +214,11 @@ const make = (definition: Model.Definition): object => {
           (validated) => Effect.flatMap(effects, (handlers) => startHost(behaviour, handlers, validated))
         )
       ),
+    layerInline: (behaviour: Model.Behaviour) =>
+      Layer.effectDiscard(Effect.flatMap(
+        Effect.andThen(checkBehaviour(definition, behaviour), checkHostOptions(name, GUEST_OPTIONS)),
+        (validated) => startGuest(behaviour, validated)
+      )),
     hosted: (address?: Address) =>
       Effect.flatMap(
         Effect.service(HostService),

@@ -1,11 +1,12 @@
 /**
- * The registry of hosts in this process. Senders use it to pass work to a local host directly instead of through the
+ * The registry of hosts and guests in this process. Senders use it to pass work to them directly instead of through the
  * store.
  *
  * Owner: the tenant layer. A host registers itself when it starts and deregisters before it stops.
  */
 import * as Context from "effect/Context"
 import type * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
 import type * as Tuple from "../../Tuple.ts"
 
 /** The interface that a host offers to senders in the same process. */
@@ -19,7 +20,7 @@ export interface LocalHost {
   readonly wake: (packedTuid: Uint8Array, readyMarker: Uint8Array) => void
   /** Reports that a local commit set an alarm and notified no other host. */
   readonly wakeAt: (alarmMillis: number) => void
-  /** Runs a call inline. Returns `undefined` if the server is placed on another host. */
+  /** Sends a call that may run inline. Returns `undefined` if the call can only be enqueued. */
   readonly call: (
     server: { readonly tuid: Tuple.Tuple; readonly packed: Uint8Array; readonly hash: number },
     tag: string,
@@ -31,6 +32,9 @@ export interface LocalHost {
 
 /** The hosts of one tenant layer, by definition name. There is at most one host per definition. */
 export type LocalHosts = Map<string, LocalHost>
+
+/** The `call` functions of the open `layerInline` layers, by the services of their tenant layer and definition name. */
+export const localGuests = memoize((_services: Context.Context<never>) => new Map<string, Array<LocalHost["call"]>>())
 
 /** The hosts of the current transaction's tenant layer. */
 export const CurrentLocalHosts = Context.Reference<LocalHosts | undefined>("effect-dgen/tenant/LocalHosts", {

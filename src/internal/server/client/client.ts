@@ -21,7 +21,7 @@ import type { ItemHeader } from "../../queue/itemHeader.ts"
 import * as Queue from "../../queue/queue.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../runtime/sharedTimers.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
-import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
+import { CurrentLocalHosts, localGuests } from "../../tenant/localHosts.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
@@ -287,8 +287,8 @@ export const make = (target: ClientTarget, call: Client["call"]): Client => {
 }
 
 /**
- * Creates a client that does not run the server. Calls go through the queue. If this process is the server's preferred
- * host, calls are passed to that host instead, which may run them inline.
+ * Creates a client that does not run the server. Calls go through the queue, unless this process has a host or a guest of
+ * the definition, which may run them inline.
  */
 export const makeQueuedClient = (target: ClientTarget): Client => {
   const { definition, keys, tenant } = target
@@ -298,6 +298,8 @@ export const makeQueuedClient = (target: ClientTarget): Client => {
     (tag, payload, timeoutMillis, terms) =>
       Effect.suspend(() =>
         hosts?.get(definition.name)?.call(keys.ref, tag, payload, timeoutMillis, terms) ??
+          (hosts &&
+            localGuests(tenant.services).get(definition.name)?.[0]?.(keys.ref, tag, payload, timeoutMillis, terms)) ??
           withCancellation(
             runCall(target, queuedCall, checkMessage(target, ["call"], "call", tag, payload, terms), timeoutMillis),
             timeoutSignal(target, tag, timeoutMillis)

@@ -44,6 +44,7 @@ import { prefetchHistory } from "../storage/history.ts"
 import { clearQueuedKey } from "../storage/queuedKeys.ts"
 import { acceptTimerMessage } from "../timers/fire.ts"
 import type { BatchResult, ConsumerState } from "./consumerState.ts"
+import { turnGuestsAway } from "./guest.ts"
 import { awaitOrBreakLock } from "./lockWait.ts"
 import { tryClearReadyMarker } from "./readyMarker.ts"
 import { checkTimers, millisUntilNextCheck, shouldCheckTimers } from "./timerCheck.ts"
@@ -78,6 +79,7 @@ const runBatch = Effect.fnUntracedEager(function*(
   recordQueueHead(server, head)
   server.hasBacklog = isLocked || !isEmpty
 
+  if (isEmpty) turnGuestsAway(tx, server)
   const hasFiredTimers = (isTimerCheckDue || !isBusy) && (yield* checkTimers(server, tx, consumer, header, isBusy))
   if (hasFiredTimers) return CONTINUE
   if (isLocked) return yield* awaitOrBreakLock(server, tx, consumer, header, header.lock)

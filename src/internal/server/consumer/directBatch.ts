@@ -5,8 +5,8 @@
  * Owner: one fiber per batch, which shutdown waits for. A sender only awaits its result, so its timeout or interruption
  * cannot lose an action or leak a lock.
  *
- * 1. A server has two wait lists, one for inline calls and one for out-of-band messages. Each is in arrival order, and
- *    has at most one batch that runs or waits for the server's permit. `client/occupancy.ts` bounds their length.
+ * 1. A server has a wait list for each `DirectKind`. Each is in arrival order, and has at most one batch that runs or
+ *    waits for the server's permit. `client/occupancy.ts` bounds their length.
  * 2. A message stays in its list until it has a result or its sender stops waiting. After that no new transaction
  *    includes it, so it is handled at most once, and a call is never both replied to and enqueued.
  * 3. Inline calls run only if the queue is empty and the server is not locked. Otherwise they are all enqueued, in
@@ -14,30 +14,38 @@
  * 4. After a conflict, a lone inline call is enqueued. Several calls run inline again, because the queue of a started
  *    server would handle them one by one. They and out-of-band messages are retried with the delays of
  *    `transaction/contention.ts`. So is a lone call of a definition with transactional calls, because a transaction may
- *    have asked it to back off (`transaction/reservation.ts`).
+ *    have asked it to back off (`transaction/reservation.ts`). A host enqueues its calls after `MAX_HOST_CONFLICTS` in a
+ *    row. Guests then find a queue, so they cannot starve it.
  * 5. For the same reason, many concurrent calls to a server without adaptive batches wait in their list while its queue
  *    is being drained. Otherwise each answered caller would enqueue its next call, and the queue would never be empty.
  * 6. A message whose locked handler or actions would exceed a limit of its host writes nothing. An inline call is then
  *    enqueued. An out-of-band message waits for a permit outside its list, so that it delays no other message.
  * 7. A host can delegate only queued messages (rule H9). If it cannot read the state and another version of the
  *    application has a host, it enqueues its direct messages. Otherwise they fail at once.
+ * 8. A guest makes one attempt (rule G1, `guest.ts`). If that attempt certainly did not commit, all waiting calls are
+ *    enqueued as if they were new: nothing is logged, and `maxQueueLength` applies. A guest makes no attempt while it
+ *    has `SEVERAL_CALLS` for the server or soon after a conflict, because the host can then batch the calls.
  */
 import * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { memoize } from "effect/Function"
 import type { BackendError } from "../../../BackendError.ts"
+import type { Stored } from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import { monotonicMillis } from "../../runtime/clock.ts"
 import { allReads, awaitEager } from "../../runtime/eager.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { isCausedByTransaction } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
+import { NOT_IN_TURN } from "../../transaction/sharedCommit.ts"
 import { ImpureTransaction } from "../../transaction/strictMode.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import { QueueFull, ServerKilled } from "../definition/errors.ts"
@@ -73,6 +81,7 @@ import {
   reportFailure,
   type Sender
 } from "./directResult.ts"
+import { admitGuest, MAX_HOST_CONFLICTS, prefetchAsGuest, recordStateSize, turnGuestsAway } from "./guest.ts"
 import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
 import { cancelOnEnd } from "./shutdown.ts"
 
@@ -83,45 +92,72 @@ const MANY_CALLS = 8
 const MAX_CHECKS = 512
 const MAX_CHECKS_PER_HEAD = 16
 
+/** Number of a guest's concurrent calls, and time after a conflict, for which a server counts as busy (invariant 8). */
+const SEVERAL_CALLS = 4
+const RECENT_CONFLICT_MILLIS = 250
+
+/** An inline call of the server's own process, an inline call of a guest, or a priority or info message. */
+export type DirectKind = "inline" | "guest" | "outOfBand"
+
 /** The direct messages of one kind that have no result yet (invariant 1). */
 interface WaitList {
   readonly server: ServerInstance
   readonly isInline: boolean
+  readonly isGuest: boolean
   readonly senders: Set<Sender>
   hasBatch: boolean
   batchLimit: number
   /** Number of this process's calls that were enqueued instead and have no reply yet. */
   queuedCalls: number
+  /** Number of conflicts of the waiting calls in a row, and the monotonic time of a guest's last conflict. */
+  conflicts: number
+  conflictMillis: number | undefined
   /** The checks since the queue was last empty or the calls were last enqueued (invariant 5). */
   drain: { readonly head: string; readonly checks: number; readonly headChecks: number } | undefined
 }
 
-const waitListsOf = (isInline: boolean) =>
+const waitListsOf = (kind: DirectKind) =>
   memoize((server: ServerInstance): WaitList => ({
     server,
-    isInline,
+    isInline: kind !== "outOfBand",
+    isGuest: kind === "guest",
     senders: new Set(),
     hasBatch: false,
     batchLimit: MAX_BATCH_MESSAGES,
     queuedCalls: 0,
+    conflicts: 0,
+    conflictMillis: undefined,
     drain: undefined
   }))
 
-const inlineList = waitListsOf(true)
-const outOfBandList = waitListsOf(false)
+const waitLists = { inline: waitListsOf("inline"), guest: waitListsOf("guest"), outOfBand: waitListsOf("outOfBand") }
 
 const waitsForDrain = ({ queuedCalls, senders, server }: WaitList): boolean =>
   !server.options.isAdaptive && senders.size + queuedCalls >= MANY_CALLS
 
-/** Returns whether a call is enqueued without an inline attempt. A host at `maxActions` starts no handler. */
-export const skipsInline = (server: ServerInstance, key: string | undefined): boolean =>
-  server.hasBacklog && !waitsForDrain(inlineList(server)) || server.host?.actionLimit.isReached === true ||
-  server.occupancy?.needsStoreCheck(key) === true
+const now = ({ context }: ServerInstance): number => monotonicMillis(Context.get(context, Clock.Clock))
 
-/** Runs a call that was enqueued instead of running inline (invariant 5). */
-export const countAsQueued = <A, E>(server: ServerInstance, call: Effect.Effect<A, E>): Effect.Effect<A, E> =>
-  server.options.isAdaptive ? call : withFinalizer((setFinalizer) => {
-    const list = inlineList(server)
+const isBusyForGuest = ({ conflictMillis, queuedCalls, senders, server }: WaitList): boolean =>
+  senders.size + queuedCalls >= SEVERAL_CALLS ||
+  conflictMillis !== undefined && now(server) - conflictMillis < RECENT_CONFLICT_MILLIS
+
+/**
+ * Returns whether a call is enqueued without an inline attempt. A host at `maxActions` starts no handler. A guest does
+ * not see the queue shrink, so it ignores what this process knows of the queue.
+ */
+export const skipsInline = (server: ServerInstance, kind: DirectKind, key: string | undefined): boolean => {
+  const { definition, hasBacklog, host, occupancy } = server
+  const list = waitLists[kind](server)
+  return list.isGuest
+    ? list.senders.size === 0 && isBusyForGuest(list) || (occupancy?.waiting ?? 0) >= definition.maxQueueLength
+    : list.isInline &&
+      (hasBacklog && !waitsForDrain(list) || host?.actionLimit.isReached || occupancy?.needsStoreCheck(key)) === true
+}
+
+/** Runs a call that was enqueued instead of running inline (invariants 5, 8). */
+export const countAsQueued = <A, E>(server: ServerInstance, kind: DirectKind, call: Effect.Effect<A, E>) =>
+  kind !== "guest" && server.options.isAdaptive ? call : withFinalizer((setFinalizer) => {
+    const list = waitLists[kind](server)
     list.queuedCalls++
     setFinalizer(() => void list.queuedCalls--)
     return call
@@ -131,10 +167,11 @@ export const countAsQueued = <A, E>(server: ServerInstance, call: Effect.Effect<
 export const sendDirect = (
   server: ServerInstance,
   { data, input }: DirectMessage,
-  isInline: boolean
+  kind: DirectKind
 ): Effect.Effect<MessageProgress, DirectFailure | QueueFull> =>
   withFinalizer((setFinalizer, { context }): Effect.Effect<MessageProgress, DirectFailure | QueueFull> => {
-    const list = isInline ? inlineList(server) : outOfBandList(server)
+    const list = waitLists[kind](server)
+    const { isInline } = list
     const { definition: { maxQueueLength: limit }, occupancy } = server
     const length = (isInline ? occupancy?.waiting : occupancy?.outOfBand) ?? 0
     if (length >= limit) return Effect.fail(new QueueFull({ ...serverIdentity(server), length, limit }))
@@ -234,8 +271,9 @@ const enqueue = (list: WaitList, senders: ReadonlyArray<Sender>): void =>
   )
 
 const runBatch = (list: WaitList): Effect.Effect<void> => {
-  const { isInline, server } = list
+  const { isGuest, isInline, server } = list
   const senders = [...list.senders]
+  if (isGuest && (isEnded(server) || isBusyForGuest(list))) return Effect.sync(() => enqueue(list, senders))
   if (isInline && isEnded(server)) {
     return Effect.sync(() => settle(list, senders, (sender) => rejectAfterStop(server, sender)))
   }
@@ -243,11 +281,11 @@ const runBatch = (list: WaitList): Effect.Effect<void> => {
   if (senders.length === 0) return Effect.void
   for (const sender of senders) sender.holders++
   const progress = makeProgress()
-  const onRetry = (error: BackendError) => recordAttempt(server, senders, error)
+  const onRetry = (error: BackendError) => recordAttempt(list, senders, error)
   const run = transact(
     server.tenant,
     withAttempt((tx, context) => batchBody(list, tx, context, senders, progress)),
-    isInline && list.senders.size === 1 && !server.definition.hasTransactionalCalls
+    isGuest || isInline && list.senders.size === 1 && !server.definition.hasTransactionalCalls
       ? { runsUserCode: true, maxAttempts: 1 }
       : { runsUserCode: true, onRetry, contention: server.contention }
   )
@@ -258,29 +296,32 @@ const runBatch = (list: WaitList): Effect.Effect<void> => {
   })
 }
 
-const recordAttempt = (server: ServerInstance, senders: ReadonlyArray<Sender>, error: BackendError): void => {
-  recordRetry(server, error)
+const recordAttempt = (list: WaitList, senders: ReadonlyArray<Sender>, error: BackendError): void => {
+  recordRetry(list.server, error)
+  if (error.reason._tag === "Conflict" && error !== NOT_IN_TURN) list.conflicts++
   for (const sender of senders) sender.wasAttempted = true
 }
 
 type BatchFailure = BackendError | HandlerCrash | UnreadableState | ServerKilled
 
-/** `head` identifies the first queued message. It is `undefined` if the server is locked. */
+/** `head` identifies the first queued message. It is `undefined` if the calls are enqueued for another reason. */
 interface Backlog {
   readonly head: string | undefined
 }
 
 /** The transaction body of a batch. Returns a `Backlog` if inline calls cannot run (invariant 3). */
 const batchBody = Effect.fnUntracedEager(function*(
-  { isInline, server }: WaitList,
+  { conflicts, isGuest, isInline, server }: WaitList,
   tx: Attempt,
   context: Context.Context<never>,
   senders: ReadonlyArray<Sender>,
   progress: BatchProgress
 ): Effect.fn.Return<FinishedBatch | Backlog, HandlerCrash | UnreadableState | ServerKilled, Transaction> {
+  if (!isInline) turnGuestsAway(tx, server)
+  else if (server.definition.allowsGuests && conflicts >= MAX_HOST_CONFLICTS) return { head: undefined }
   const [[headerBytes, queued]] = yield* allReads([
     isInline ? readHeaderAndQueueHead(server, tx) : allReads([tx.get(server.keys.header), Effect.succeed([])]),
-    prefetchState(server, tx),
+    isGuest ? prefetchAsGuest(server, tx) : prefetchState(server, tx),
     prefetchHistory(tx, server),
     tx.prefetch(() => idempotencyPrefetchKeys(server, senders.map(({ input }) => input)))
   ])
@@ -288,6 +329,7 @@ const batchBody = Effect.fnUntracedEager(function*(
   const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
   if (isInline && header?.lock !== undefined) return { head: undefined }
   if (queued.length > 0) return { head: Bytes.toLatin1(queued[0]!.keys[0]!) }
+  if (isGuest && !(yield* admitGuest(server, tx, header))) return { head: undefined }
   if (isInline) server.occupancy?.recordStored(0)
   const source: MessageSource = {
     kind: "direct",
@@ -315,8 +357,10 @@ const onCommitted = (
   finished: FinishedBatch | Backlog
 ): void => {
   const { server } = list
-  if ("head" in finished) return onBacklog(list, finished)
-  if (list.isInline) server.hasBacklog = finished.acquired !== undefined
+  list.conflicts = 0
+  if ("head" in finished) return list.isGuest ? enqueue(list, [...list.senders]) : onBacklog(list, finished)
+  if (list.isGuest) recordStateSize(server, (finished.saved.stored as Stored<unknown> | undefined)?.size)
+  else if (list.isInline) server.hasBacklog = finished.acquired !== undefined
   list.drain = undefined
   const { acquired, applied } = finished
   list.batchLimit = Math.min(MAX_BATCH_MESSAGES, 2 * list.batchLimit)
@@ -336,6 +380,11 @@ const onFailed = (
   const defect = Cause.squash(cause)
   const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error ??
     new HandlerCrash(senders[0]!.input.message.tag, Cause.die(defect))
+  if (list.isGuest && !(error._tag === "BackendError" && error.isMaybeCommitted)) {
+    if (error._tag === "BackendError") recordRetry(server, error)
+    if (error._tag === "BackendError" && error.reason._tag === "Conflict") list.conflictMillis = now(server)
+    return enqueue(list, [...list.senders])
+  }
   const size = shorterBatchSize(progress, error)
   if (size !== undefined) return void (list.batchLimit = size)
   if (error instanceof LimitCrash) {
@@ -356,7 +405,8 @@ const onFailed = (
   if (!isInline || error._tag !== "BackendError" || !error.isRetryable && !isCausedByTransaction(error)) {
     return settle(list, senders, (sender) => reportFailure(server, sender, error))
   }
-  recordAttempt(server, senders, error)
+  recordAttempt(list, senders, error)
   if (error.reason._tag === "Conflict" && list.senders.size > 1) return
+  list.conflicts = 0
   settle(list, senders, (sender) => enqueueUnlessKilled(server, sender))
 }

@@ -4,6 +4,7 @@
  * 1. Inline calls and out-of-band messages run in fibers that the server's scope waits for. The caller only awaits the
  *    result, which is reported once per message.
  * 2. When the handle stops, every waiting call fails. A reply that commits together with the stop takes precedence.
+ * 3. A guest's call is like that of a client: it needs only the tenant layer, and does not fail when the guest stops.
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
@@ -42,7 +43,7 @@ import { makeEventClient } from "../events/client.ts"
 import { kill } from "../lifecycle/kill.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { makeTimerClient } from "../timers/client.ts"
-import { countAsQueued, sendDirect, skipsInline } from "./directBatch.ts"
+import { countAsQueued, type DirectKind, sendDirect, skipsInline } from "./directBatch.ts"
 import type { DirectMessage, MessageProgress } from "./directResult.ts"
 import { cancelOnEnd, onServerEnd, shutDown } from "./shutdown.ts"
 
@@ -106,25 +107,26 @@ type CallRoute = (
 ) => Effect.Effect<Uint8Array, unknown>
 
 /** Sends a call as a direct message, and waits for its reply wherever that comes from. */
-const directRoute = (isInline: boolean): CallRoute => (server, checked, call) => {
-  const viaQueue = (reply: Effect.Effect<Uint8Array, unknown>) => countAsQueued(server, cancelOnEnd(server, reply))
-  if (isInline && skipsInline(server, checked.key)) return viaQueue(Clients.queuedCall(server, checked, call))
+const directRoute = (kind: DirectKind): CallRoute => (server, checked, call) => {
+  const wait = (reply: Effect.Effect<Uint8Array, unknown>) => kind === "guest" ? reply : cancelOnEnd(server, reply)
+  const viaQueue = (reply: Effect.Effect<Uint8Array, unknown>) => countAsQueued(server, kind, wait(reply))
+  if (skipsInline(server, kind, checked.key)) return viaQueue(Clients.queuedCall(server, checked, call))
   const toReply = (progress: MessageProgress): Effect.Effect<Uint8Array, unknown> => {
     if (progress._tag === "Enqueue") return viaQueue(Clients.enqueueCall(server, checked, call, progress))
-    if (progress._tag === "ReplyPending") return cancelOnEnd(server, Clients.awaitReply(server, call))
+    if (progress._tag === "ReplyPending") return wait(Clients.awaitReply(server, call))
     const reply = Clients.awaitIfInProgress(server, checked, progress.reply!)
-    return isResolved(reply) ? reply : cancelOnEnd(server, reply)
+    return isResolved(reply) ? reply : wait(reply)
   }
   const sent = Effect.flatMapEager(
     toDirectMessage(server, checked, call.caller),
-    (message) =>
-      raceWithEarlyReply(server, checked, call, Effect.flatMap(sendDirect(server, message, isInline), toReply))
+    (message) => raceWithEarlyReply(server, checked, call, Effect.flatMap(sendDirect(server, message, kind), toReply))
   )
   return server.occupancy?.whileInProgress(checked.key, sent) ?? sent
 }
 
-const inlineRoute = directRoute(true)
-const priorityRoute = directRoute(false)
+const inlineRoute = directRoute("inline")
+const guestRoute = directRoute("guest")
+const priorityRoute = directRoute("outOfBand")
 
 /**
  * Checks whether the server still exists when a call times out. A handle without a consumer has no other way to notice
@@ -164,13 +166,13 @@ const makeCallMethod =
       route === Clients.queuedCall ? eitherSignal(timeout, onServerEnd(server)) : timeout
     )
     const call = traced(cancellable, "DgenServer.call", () => ({ attributes: { ...serverIdentity(server), tag } }))
-    return failIfEnded(server, detectKillOnTimeout(server, call))
+    return route === guestRoute ? call : failIfEnded(server, detectKillOnTimeout(server, call))
   }
 
 /** Sends an out-of-band message that has no reply. It is enqueued only if another host must handle it. */
 const sendOneWay = (server: ServerInstance, checked: CheckedMessage) =>
   toDirectMessage(server, checked, undefined).pipe(
-    Effect.flatMap((message) => sendDirect(server, message, false)),
+    Effect.flatMap((message) => sendDirect(server, message, "outOfBand")),
     Effect.flatMap((progress) =>
       progress._tag !== "Enqueue" ? Effect.void : currentSendMetadata.pipe(
         Effect.flatMap((metadata) => Effect.fromResult(encodeMessage(server, checked, undefined, metadata))),
@@ -205,6 +207,9 @@ export const makeCall = (server: ServerInstance): Client["call"] =>
     "call",
     server.options.consume && server.options.consumeK === 1 ? inlineRoute : Clients.queuedCall
   )
+
+/** Builds the `call` method of a guest (invariant 3). */
+export const makeGuestCall = (server: ServerInstance): Client["call"] => makeCallMethod(server, "call", guestRoute)
 
 /** Creates the handle of a server. */
 export const make = (

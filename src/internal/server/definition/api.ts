@@ -558,8 +558,52 @@ export interface ServiceClass<
     ) => Layer.Layer<Hosted<Name>, StartError, Tenant | Requirements<M, A, Name>>
     : `define ${Name} with hosted: true`
   /**
+   * Lets this process run its own calls without hosting any server. A call then normally takes one read and one commit.
+   * The layer starts no background work, so it suits API frontends and short-lived functions.
+   *
+   * Some process must still run `layerHost`. The hosts handle casts, timers, durable actions and the calls that cannot run
+   * inline: for example, those to a busy server, and all calls of a definition with ordinary actions or locked handlers.
+   * A call creates a server only after a host with the same state version has started.
+   *
+   * Requires `hosted: true` and an `init` that has no errors of its own. Fails with `InvalidOption` if the tenant layer has
+   * another definition with this name.
+   *
+   * **Example** (A frontend that calls without a queue)
+   *
+   * ```ts import.meta.vitest
+   * import { Effect, Layer, Schema } from "effect"
+   * import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+   *
+   * class Visits extends DgenServer.Service<Visits>()("Visits", {
+   *   hosted: true,
+   *   state: Schema.Int,
+   *   messages: { Add: DgenServer.call({ success: Schema.Int }) }
+   * }) {}
+   *
+   * const visits = Visits.behaviour({
+   *   init: Effect.succeed(0),
+   *   handlers: { Add: (_, count) => DgenServer.reply(count + 1, count + 1) }
+   * })
+   *
+   * const visit = Effect.flatMap(Visits.client({ tuid: ["home"] }), (page) => page.call("Add"))
+   *
+   * const program = Effect.all([
+   *   Effect.provide(visit, Visits.layerHost(visits)),
+   *   // The host has stopped, and this call does not need it.
+   *   Effect.provide(visit, Visits.layerInline(visits))
+   * ])
+   *
+   * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
+   * await Effect.runPromise(Effect.provide(program, TestStore))
+   * // => [1, 2]
+   * ```
+   */
+  readonly layerInline: IsHosted extends true
+    ? (behaviour: Behaviour<Self, TransactionError>) => Layer.Layer<never, Errors.InvalidOption, Tenant>
+    : `define ${Name} with hosted: true`
+  /**
    * Returns a client that uses this process's host, and therefore also has `info`, `priorityCall` and `priorityCast`.
-   * Its `call` is queued if the server is placed on another host. Fails with `InvalidTuid` if the tuid is invalid.
+   * Fails with `InvalidTuid` if the tuid is invalid.
    *
    * **Example** (Bypassing the queue of a hosted server)
    *

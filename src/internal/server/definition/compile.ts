@@ -218,7 +218,10 @@ export const compileDefinition = (name: string, options: {
       Object.entries(options.actions ?? {}).map(([tag, action]) => [tag, compileAction(name, tag, action)])
     ),
     indexes: compileIndexes(name, limits.hosted, options.indexes),
-    hasDurableActions: Object.values(options.actions ?? {}).some((action) => getDurableOptions(action) !== undefined)
+    hasDurableActions: Object.values(options.actions ?? {}).some((action) => getDurableOptions(action) !== undefined),
+    allowsGuests: limits.hosted &&
+      Object.values(options.actions ?? {}).every((action) => getDurableOptions(action) !== undefined) &&
+      !Object.values(options.messages).some((message) => (message as Call<any, any, any, boolean>).locks)
   }
 }
 

@@ -77,6 +77,8 @@ export interface Definition {
   readonly actions: ReadonlyMap<string, Action>
   readonly hasTransactionalCalls: boolean
   readonly hasDurableActions: boolean
+  /** True if it is hosted and has no ordinary action or locked handler, whose order and limits belong to one host. */
+  readonly allowsGuests: boolean
   readonly indexes: ReadonlyArray<CompiledIndex>
 }
 

@@ -71,7 +71,7 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   readonly occupancy: Occupancy | undefined
   /** The context in which the server was started, used for metrics. */
   readonly context: Context.Context<never>
-  /** Whether a host runs this instance. */
+  /** Whether a host or a guest runs this instance. */
   readonly isHosted: boolean
   /** The services of the host that runs this instance, if any. */
   readonly host?: HostServices | undefined
@@ -125,10 +125,14 @@ export interface StopInfo {
   readonly killed: boolean
 }
 
+/** The side-effect handlers of an instance that neither locks nor runs an action. */
+export const NO_SIDE_EFFECTS: SideEffectHandlers = { actions: new Map(), locked: new Map(), deadLetter: undefined }
+
 /** Creates a server instance. The instance of a `callTx` exists only for that call, and takes no other messages. */
 export const make = (
   parts: Pick<ServerInstance, keyof ClientTarget | "behaviour" | "effects" | "options" | "context" | "host"> & {
     readonly isCallee?: boolean
+    readonly isHosted?: boolean
   }
 ): ServerInstance => ({
   definition: parts.definition,
@@ -139,7 +143,7 @@ export const make = (
   tuid: parts.keys.tuid,
   keys: parts.keys,
   context: parts.context,
-  isHosted: parts.host !== undefined,
+  isHosted: parts.isHosted === true,
   host: parts.host,
   name: `${parts.definition.name} ${parts.keys.tuidText}`,
   codec: StateCodec.make(parts.definition.state),
@@ -241,7 +245,8 @@ export const loadState = (
   if (cached !== undefined && !isLarge || !server.mayHaveLoadFailure) return load
   return withAttempt((tx) => {
     tx.onCommit.push(() => void (server.mayHaveLoadFailure = false))
-    return clearingLoadFailure(tx, server.keys, load)
+    const reads = prefetchState(server, tx, cached === undefined)
+    return Effect.flatMapEager(reads, () => clearingLoadFailure(tx, server.keys, load))
   })
 }
 
@@ -268,11 +273,15 @@ const MAX_PREFETCHED_ROWS = 100
  * Starts reading a small state together with the header, unless the cached state is probably current. A server that
  * is not cached may be new, and then needs the catalog of indexes. Otherwise it may have a load failure.
  */
-export const prefetchState = ({ cache, isCacheContended, keys }: ServerInstance, tx: Attempt): Effect.Effect<unknown> =>
-  cache === undefined || isCacheContended
+export const prefetchState = (
+  { cache, isCacheContended, keys, mayHaveLoadFailure }: ServerInstance,
+  tx: Attempt,
+  isContended = isCacheContended
+): Effect.Effect<unknown> =>
+  cache === undefined || isContended
     ? tx.prefetch(() => [
       { ...Tuple.range([], keys.state), limit: MAX_PREFETCHED_ROWS, reverse: false },
-      ...cache === undefined ? [Catalogs.prefixOf(keys.ref.indexes), loadFailureKey(keys)] : []
+      ...cache === undefined || mayHaveLoadFailure ? [Catalogs.prefixOf(keys.ref.indexes), loadFailureKey(keys)] : []
     ])
     : Effect.void
 

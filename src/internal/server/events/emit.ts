@@ -6,6 +6,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import { dieIfAborted } from "../../queue/queue.ts"
 import { MetricContext, recordMetricSync } from "../../telemetry/metrics.ts"
 import { traced } from "../../telemetry/tracing.ts"
+import { localGuests } from "../../tenant/localHosts.ts"
 import { CurrentTenantStarter } from "../../tenant/tasks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
@@ -57,7 +58,8 @@ const append = (
 ): void => {
   appendEvent(tx, getEventLogKeys(tx.prefix, definition.name, tuid), encoded)
   tx.onCommit.push(() => recordMetricSync(getEventMetrics(definition.name).emitted, 1, context))
-  if (definition.events!.retentionMillis === Infinity) return
+  const isLeftToHosts = localGuests(tx.keyspace.services).get(definition.name)?.[0] !== undefined
+  if (definition.events!.retentionMillis === Infinity || isLeftToHosts) return
   Context.get(tx.keyspace.services, CurrentTenantStarter)?.(
     definition.events!,
     (tenant) => startEventMaintenance(tenant, definition)

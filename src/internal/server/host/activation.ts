@@ -105,10 +105,10 @@ export const makeActivation = (packed: Uint8Array, tuid: Tuple.Tuple, status: Ac
   resident: undefined
 })
 
-export const makeResident = (config: HostConfig, host: HostServices, tuid: Tuple.Tuple): ResidentServer => {
+export const makeResident = (config: HostConfig, host: HostServices | undefined, tuid: Tuple.Tuple): ResidentServer => {
   const { definition } = config.behaviour
   const keys = new ServerKeys(config.tenant.prefix, tuid, definition)
-  const server = make({ ...config, definition, options: { ...config.options, tuid }, keys, host })
+  const server = make({ ...config, definition, options: { ...config.options, tuid }, keys, host, isHosted: true })
   const consumer = makeConsumerState(server, Context.get(config.context, Clock.Clock).currentTimeMillisUnsafe())
   const supervisor = new Supervisor(server, consumer)
   return { server, consumer, supervisor, forkTurn: undefined, lastUsedMillis: 0 }

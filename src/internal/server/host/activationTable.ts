@@ -1,7 +1,7 @@
 /**
- * The activations of a host, and their server instances.
+ * The activations of a host, and their server instances. It includes the servers that the process calls as a guest.
  *
- * Owner: the host.
+ * Owner: the host, or a `layerInline`, which has no host services and passivates only by number.
  *
  * 1. An idle activation only caches the server's state. It is passivated after `idleTimeToLive`, or when more than
  *    `maxResident` are idle. An activation with an action, a call or a lock in progress is never passivated (rule H4).
@@ -11,9 +11,12 @@ import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
-import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { monotonicMillis } from "../../runtime/clock.ts"
+import { withFinalizer } from "../../runtime/withFinalizer.ts"
+import type { LocalHost } from "../../tenant/localHosts.ts"
+import { makeGuestCall } from "../consumer/handle.ts"
+import { shutDown } from "../consumer/shutdown.ts"
 import { resetGauges } from "../dispatch/gauges.ts"
 import { type HostServices, isEnded, type ServerInstance, stop } from "../dispatch/instance.ts"
 import {
@@ -25,9 +28,11 @@ import {
   type ResidentServer
 } from "./activation.ts"
 
+export type ServerId = Parameters<LocalHost["call"]>[0]
+
 export class ActivationTable {
   readonly #config: HostConfig
-  readonly #hostServices: HostServices
+  readonly #hostServices: HostServices | undefined
   readonly #clock: Clock.Clock
   readonly #byId = new Map<string, Activation>()
   /** The idle activations, from least to most recently used. */
@@ -36,7 +41,7 @@ export class ActivationTable {
   /** Stopped instances that were replaced while they still had work in flight (invariant 2). */
   #replaced: Array<ServerInstance> = []
 
-  constructor(config: HostConfig, hostServices: HostServices) {
+  constructor(config: HostConfig, hostServices?: HostServices) {
     this.#config = config
     this.#hostServices = hostServices
     this.#clock = Context.get(config.context, Clock.Clock)
@@ -127,25 +132,37 @@ export class ActivationTable {
     if (activation.resident !== undefined) stop(activation.resident.server, "the idle server was passivated")
   }
 
-  /**
-   * Returns the server's instance for a direct message, activating it if necessary. The activation is not passivated
-   * until `release` is called.
-   */
-  pin(tuid: Tuple.Tuple, packed = Tuple.pack(tuid)): { readonly server: ServerInstance; readonly release: () => void } {
-    const id = Bytes.toLatin1(packed)
-    let activation = this.#byId.get(id)
-    if (activation === undefined) {
-      activation = makeActivation(packed, tuid, "idle")
-      this.#byId.set(id, activation)
+  /** Returns a server's instance, activating it if necessary. The activation is not passivated until `release` is called. */
+  pin({ packed, tuid }: ServerId): { readonly server: ServerInstance; readonly release: () => void } {
+    const activation = this.get(packed) ?? makeActivation(packed, tuid, "idle")
+    this.#byId.set(activation.id, activation)
+    activation.pinCount++
+    const release = () => {
+      activation.pinCount--
+      if (activation.status === "idle") this.markIdle(activation)
     }
-    const pinned = activation
-    pinned.pinCount++
-    return {
-      server: this.getResident(pinned).server,
-      release: () => {
-        pinned.pinCount--
-        if (pinned.status === "idle") this.markIdle(pinned)
-      }
-    }
+    return { server: this.getResident(activation).server, release }
+  }
+
+  withPinned<A, E>(id: ServerId, use: (server: ServerInstance) => Effect.Effect<A, E>): Effect.Effect<A, E> {
+    return withFinalizer((addFinalizer) => {
+      const { release, server } = this.pin(id)
+      addFinalizer(() => void release())
+      return use(server)
+    })
+  }
+
+  /** Sends a call as a guest, if the definition and the options allow inline calls (rule G1). */
+  readonly callAsGuest: LocalHost["call"] = (ref, ...call) =>
+    this.#config.behaviour.definition.allowsGuests && this.#config.options.consumeK === 1
+      ? this.withPinned(ref, (server) => makeGuestCall(server)(...call))
+      : undefined
+
+  /** Stops all instances at once. The returned effect waits for their in-flight work. */
+  close(reason: string): Effect.Effect<unknown> {
+    const { servers } = this
+    for (const server of servers) stop(server, reason)
+    const busy = servers.filter((server) => !server.inFlight.isIdle)
+    return Effect.forEach(busy, (server) => shutDown(server, reason), { concurrency: "unbounded" })
   }
 }

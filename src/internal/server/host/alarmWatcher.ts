@@ -84,7 +84,7 @@ export class AlarmWatcher {
       this.wakeAt(firstMillis)
       const batches = Array.chunksOf(dueKeys, ALARMS_PER_TRANSACTION)
       const fire = (keys: ReadonlyArray<Uint8Array>) =>
-        transact(this.#tenant, fireDueAlarms(this.#definition, this.#indexes, keys))
+        transact(this.#tenant, fireDueAlarms(this.#tenant, this.#definition, this.#indexes, keys))
       return Effect.forEach(batches, fire, { concurrency: ALARM_CONCURRENCY, discard: true })
     })
   }

@@ -6,7 +6,9 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
+import { turnGuestsAway } from "../consumer/guest.ts"
 import type { Behaviour } from "../definition/model.ts"
 import { alarmKey, Alarms, fireAlarm } from "../storage/alarmIndex.ts"
 import * as Header from "../storage/header.ts"
@@ -22,6 +24,7 @@ const MAX_FIRED_BYTES = 500_000
  * `alarmKeys` must be sorted and non-empty.
  */
 export const fireDueAlarms = Effect.fnUntraced(function*(
+  tenant: TenantRuntime,
   definition: Behaviour["definition"],
   indexes: IndexKeys,
   alarmKeys: ReadonlyArray<Uint8Array>
@@ -43,7 +46,9 @@ export const fireDueAlarms = Effect.fnUntraced(function*(
       tx.clear(entryKey)
       continue
     }
-    const headerBytes = yield* tx.get(keys.header)
+    turnGuestsAway(tx, { definition, keys, tenant })
+    // Every call writes the header. A snapshot read suffices, because deleting a server also deletes its timers.
+    const headerBytes = yield* tx.get(keys.header, true)
     const isReadable = headerBytes === undefined || Result.isSuccess(Header.decode(headerBytes))
     if (!isReadable || bytes > MAX_FIRED_BYTES) fireAlarm(tx, keys, entryKey)
     else {

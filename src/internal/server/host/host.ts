@@ -36,7 +36,6 @@ import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { capSleep, monotonicMillis, WALL_CLOCK_POLL_MILLIS } from "../../runtime/clock.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../runtime/sharedTimers.ts"
 import { trackStackDepth } from "../../runtime/stackDepth.ts"
-import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import { reportInternalError } from "../../telemetry/defects.ts"
 import { logError } from "../../telemetry/logging.ts"
 import { guardContext } from "../../telemetry/userContext.ts"
@@ -45,10 +44,9 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import type { BatchResult } from "../consumer/consumerState.ts"
 import * as ServerHandle from "../consumer/handle.ts"
-import { shutDown } from "../consumer/shutdown.ts"
 import type { TurnError } from "../consumer/supervisor.ts"
 import type { Behaviour } from "../definition/model.ts"
-import { type HostServices, reportUnreadable, signalShutdown, stop } from "../dispatch/instance.ts"
+import { type HostServices, reportUnreadable, type ServerInstance, signalShutdown } from "../dispatch/instance.ts"
 import { Limit } from "../dispatch/limit.ts"
 import { validateTuid } from "../storage/layout.ts"
 import { getIndexKeys } from "../storage/readyIndex.ts"
@@ -59,7 +57,7 @@ import {
   recordRemoteWork,
   type ResidentServer
 } from "./activation.ts"
-import { ActivationTable } from "./activationTable.ts"
+import { ActivationTable, type ServerId } from "./activationTable.ts"
 import { AlarmWatcher } from "./alarmWatcher.ts"
 import { Delegator, needsOtherVersion } from "./delegator.ts"
 import { makeLimitReporter } from "./limitReporter.ts"
@@ -126,13 +124,11 @@ export class Host implements LocalHost {
 
   // --- Notifications ---
 
-  readonly call: LocalHost["call"] = (ref, tag, payload, timeoutMillis, terms) => {
-    if (!this.isPreferred(ref.hash)) return undefined
-    return withFinalizer((addFinalizer) => {
-      const { release, server } = this.#activations.pin(ref.tuid, ref.packed)
-      addFinalizer(() => void release())
-      return ServerHandle.makeCall(server)(tag, payload, timeoutMillis, terms)
-    })
+  readonly call: LocalHost["call"] = (ref, ...call) => {
+    if (this.isPreferred(ref.hash)) {
+      return this.#activations.withPinned(ref, (server) => ServerHandle.makeCall(server)(...call))
+    }
+    return this.#isClosed ? undefined : this.#activations.callAsGuest(ref, ...call)
   }
 
   isPreferred(tuidHash: number): boolean {
@@ -369,8 +365,8 @@ export class Host implements LocalHost {
 
   // --- Direct messages ---
 
-  pin(tuid: Tuple.Tuple): ReturnType<ActivationTable["pin"]> {
-    return this.#activations.pin(tuid)
+  pin<A, E>(id: ServerId, use: (server: ServerInstance) => Effect.Effect<A, E>): Effect.Effect<A, E> {
+    return this.#activations.withPinned(id, use)
   }
 
   get definition(): Behaviour["definition"] {
@@ -421,10 +417,7 @@ export class Host implements LocalHost {
         cancelTimer?.()
         if (status !== "idle") this.#watcher.handOver()
       }
-      const { servers } = this.#activations
-      for (const server of servers) stop(server, CLOSED_REASON)
-      const busy = servers.filter((server) => !server.inFlight.isIdle)
-      const ended = Effect.forEach(busy, (server) => shutDown(server, CLOSED_REASON), { concurrency: "unbounded" })
+      const ended = this.#activations.close(CLOSED_REASON)
       // Leave the membership concurrently, so that other hosts take over this host's servers during the grace period.
       return Effect.all([ended, this.#membership.leave(this.#name)], { concurrency: "unbounded", discard: true })
     })

@@ -1,5 +1,5 @@
 /**
- * Starts the host of a definition in this process, and creates clients that can bypass the queues of its servers.
+ * Starts the host or a guest of a definition in this process, and creates clients that can bypass the queues of its servers.
  *
  * 1. There is one host per definition and tenant layer. Senders in this process can find it in `LocalHosts` for its
  *    whole lifetime.
@@ -11,10 +11,10 @@ import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { withFinalizer } from "../../runtime/withFinalizer.ts"
+import { guardContext } from "../../telemetry/userContext.ts"
 import { addIdleCheck } from "../../tenant/idleChecks.ts"
-import { forkTenantScope } from "../../tenant/lifetime.ts"
-import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
+import { forkTenantScope, withTenantScope } from "../../tenant/lifetime.ts"
+import { CurrentLocalHosts, localGuests } from "../../tenant/localHosts.ts"
 import { type Role, withRoles } from "../../tenant/registry.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -25,14 +25,16 @@ import { registerDefinition } from "../consumer/start.ts"
 import { ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Client, Handle, HostOptions, SideEffectHandlers } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
+import { NO_SIDE_EFFECTS } from "../dispatch/instance.ts"
 import { makeEventClient } from "../events/client.ts"
 import { startEventMaintenance } from "../events/maintenance.ts"
 import { registerHostIndexes, startBackfills } from "../indexes/backfill.ts"
 import { remove } from "../lifecycle/kill.ts"
 import { acquireOutboxWorker } from "../outbox/worker.ts"
 import { serverIdentity } from "../storage/layout.ts"
-import { writeManifest } from "../storage/manifest.ts"
+import { publishManifest } from "../storage/manifest.ts"
 import { makeTimerClient } from "../timers/client.ts"
+import { ActivationTable } from "./activationTable.ts"
 import { Host } from "./host.ts"
 import { checkHost } from "./idleCheck.ts"
 import { startReconciler } from "./reconciler.ts"
@@ -56,7 +58,7 @@ export const startHost = Effect.fnUntraced(
     const tenant = yield* CurrentTenant
     const hosts = Context.get(tenant.services, CurrentLocalHosts)!
     yield* registerDefinition(behaviour, tenant)
-    const storeManifest = Effect.flatMap(CurrentAttempt, (tx) => writeManifest(tx, definition))
+    const storeManifest = Effect.flatMap(CurrentAttempt, (tx) => publishManifest(tx, definition))
     const register = Effect.andThen(storeManifest, withAttempt((tx) => registerHostIndexes(tx, definition)))
     const context = yield* Effect.context<never>()
     const parent = yield* forkTenantScope(tenant)
@@ -93,6 +95,23 @@ export const startHost = Effect.fnUntraced(
   }
 )
 
+/** Makes this process a guest of a definition's servers until the scope closes. It starts no fiber (rule G2). */
+export const startGuest = Effect.fnUntraced(function*(behaviour: Behaviour, options: HostOptions) {
+  const { hosted, name } = behaviour.definition
+  if (!hosted) return yield* invalidOption(name, "hosted", "must be true in the definition to use layerInline")
+  const tenant = yield* CurrentTenant
+  yield* registerDefinition(behaviour, tenant)
+  const context = guardContext(yield* Effect.context<never>())
+  const activations = new ActivationTable({ tenant, behaviour, effects: NO_SIDE_EFFECTS, options, context })
+  const guests = localGuests(tenant.services)
+  const close = Effect.suspend(() => {
+    guests.set(name, guests.get(name)!.filter((call) => call !== activations.callAsGuest))
+    return activations.close("the guest's scope closed")
+  })
+  const open = Effect.sync(() => guests.set(name, [...guests.get(name) ?? [], activations.callAsGuest]))
+  yield* withTenantScope(tenant, Effect.acquireRelease(open, () => close))
+})
+
 /** The client of a hosted server in a process that runs its host. */
 type HostedClient = Client & Pick<Handle, "tuid" | "priorityCall" | "priorityCast" | "info"> & {
   readonly kill: Effect.Effect<void, BackendError>
@@ -109,19 +128,15 @@ export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: Tu
     use: (handle: Handle) => (...args: A) => Effect.Effect<B, any>
   ) =>
   (...args: A): Effect.Effect<B, any> =>
-    withFinalizer((addFinalizer) => {
-      if (host.isClosed) return Effect.fail(stopped())
-      const { release, server } = host.pin(tuid)
-      addFinalizer(() => void release())
-      return use(ServerHandle.make(server))(...args)
-    })
+    Effect.suspend(() =>
+      host.isClosed ? Effect.fail(stopped()) : host.pin(keys.ref, (server) => use(ServerHandle.make(server))(...args))
+    )
   return {
     ...client,
     ...makeTimerClient({ definition, tenant, keys }),
     ...makeEventClient({ definition, tenant, keys }),
     tuid,
     kill: remove({ definition, tenant, keys }),
-    // Like any client, this one calls inline only if the server is placed on this host. Two hosts would conflict.
     call: (...args: Parameters<Client["call"]>) =>
       Effect.suspend(() => host.isClosed ? Effect.fail(stopped()) : client.call(...args)),
     priorityCall: withPinnedServer((handle) => handle.priorityCall),

@@ -9,7 +9,8 @@
  * 3. A sender can run a newer application version than every host, or start before any host. If its payload schemas
  *    have redacted fields, the sender therefore adds all redactions of its definition to the manifest, and creates the
  *    manifest if none exists. So does a transaction that writes a state with `callTx`, and one that emits an event if
- *    any version of the events has redacted fields.
+ *    any version of the events has redacted fields. So does a guest.
+ * 4. Only a host publishes a state version. It withdraws the later ones, because their hosts may have been rolled back.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
@@ -23,10 +24,12 @@ import { describeSchema } from "../../encoding/schemaDescription.ts"
 import { decodeMask, encodeMask, marksSecret } from "../../encoding/storedMask.ts"
 import * as Table from "../../table/table.ts"
 import * as Value from "../../table/value.ts"
+import { isCount } from "../../tenant/limits.ts"
 import { ManifestCache } from "../../tenant/manifestCache.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CHUNK_BYTES } from "../../transaction/chunks.ts"
 import type { Definition, MessageKind, Versioned } from "../definition/model.ts"
+import { latestStateVersion } from "./header.ts"
 import { DefinitionSpace } from "./spaces.ts"
 
 const FORMAT = 1
@@ -52,18 +55,21 @@ export interface ServerManifest {
   readonly states: ReadonlyArray<Mask>
   /** The redaction mask of the events for each schema version, oldest first. */
   readonly events: ReadonlyArray<Mask>
+  /** The state versions that guests may create (invariant 4). */
+  readonly published: ReadonlyArray<number>
 }
 
 const KINDS: ReadonlyArray<unknown> = ["call", "cast", "info"] satisfies ReadonlyArray<MessageKind>
 
-const toStoredForm = ({ events, hosted, messages, states }: ServerManifest): ReadonlyArray<unknown> => [
+const toStoredForm = ({ events, hosted, messages, published, states }: ServerManifest): ReadonlyArray<unknown> => [
   FORMAT,
   hosted,
   messages.map((
     { description, hasPayload, kind, locks, mask, tag }
   ) => [tag, kind, locks, hasPayload, encodeMask(mask), description ?? null]),
   states.map(encodeMask),
-  events.map(encodeMask)
+  events.map(encodeMask),
+  published
 ]
 
 /** Maximum MessagePack overhead of a description, in bytes. */
@@ -76,9 +82,10 @@ const withoutDescription = (message: MessageManifest): MessageManifest => ({ ...
  * still too large, every mask is replaced by a mask that hides the whole value. As a last resort, the messages and
  * states are omitted.
  */
-const encode = ({ events, hosted, messages, states }: ServerManifest): Uint8Array => {
-  let freeBytes = CHUNK_BYTES -
-    packValue(toStoredForm({ hosted, messages: messages.map(withoutDescription), states, events })).length
+const encode = (manifest: ServerManifest): Uint8Array => {
+  const { events, messages, states } = manifest
+  const pack = (changes: Partial<ServerManifest>) => packValue(toStoredForm({ ...manifest, ...changes }))
+  let freeBytes = CHUNK_BYTES - pack({ messages: messages.map(withoutDescription) }).length
   if (freeBytes >= 0) {
     const trimmed = messages.map((message) => {
       const bytes = message.description === undefined ? 0 : message.description.length + DESCRIPTION_HEADER_BYTES
@@ -86,24 +93,21 @@ const encode = ({ events, hosted, messages, states }: ServerManifest): Uint8Arra
       freeBytes -= bytes
       return message
     })
-    return packValue(toStoredForm({ hosted, messages: trimmed, states, events }))
+    return pack({ messages: trimmed })
   }
-  const fullyRedacted = packValue(toStoredForm({
-    hosted,
+  const fullyRedacted = pack({
     messages: messages.map((message) => ({ ...withoutDescription(message), mask: SECRET })),
     states: states.map(() => SECRET),
     events: events.map(() => SECRET)
-  }))
-  return fullyRedacted.length <= CHUNK_BYTES
-    ? fullyRedacted
-    : packValue(toStoredForm({ hosted, messages: [], states: [], events: [] }))
+  })
+  return fullyRedacted.length <= CHUNK_BYTES ? fullyRedacted : pack({ messages: [], states: [], events: [] })
 }
 
 /** Decodes a manifest. A damaged manifest is treated as absent. */
 export const decode = (bytes: Uint8Array | undefined): ServerManifest | undefined => {
   const data = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT || typeof data[1] !== "boolean") return undefined
-  const [, hosted, messages, states, events] = data as [unknown, boolean, unknown, unknown, unknown]
+  const [, hosted, messages, states, events, published] = data as [unknown, boolean, ...Array<unknown>]
   if (!Array.isArray(messages) || !Array.isArray(states)) return undefined
   const decoded = messages.map(decodeMessage)
   if (decoded.includes(undefined)) return undefined
@@ -111,7 +115,8 @@ export const decode = (bytes: Uint8Array | undefined): ServerManifest | undefine
     hosted,
     messages: decoded as Array<MessageManifest>,
     states: states.map(decodeMask),
-    events: Array.isArray(events) ? events.map(decodeMask) : []
+    events: Array.isArray(events) ? events.map(decodeMask) : [],
+    published: Array.isArray(published) ? published.filter(isCount) : []
   }
 }
 
@@ -136,7 +141,7 @@ const decodeMessage = (data: unknown): MessageManifest | undefined => {
 export const Manifests = Table.make(DefinitionSpace, "manifest", {
   key: [],
   value: Value.custom(encode, decode),
-  about: "The manifest: a description of the definition, for tools."
+  about: "The manifest: a description of the definition for tools, and the state versions that hosts have published."
 })
 
 export const manifestKey = (tenantPrefix: Uint8Array, name: string): Uint8Array =>
@@ -163,7 +168,8 @@ const buildManifest = memoize(({ events, hosted, messages, previousVersions, sta
     description: kind === "cast" && payload !== undefined ? describeSchema(payload) : undefined
   })),
   states: versionMasks({ previousVersions, schema: state }),
-  events: events === undefined ? [] : versionMasks(events)
+  events: events === undefined ? [] : versionMasks(events),
+  published: []
 }))
 
 /**
@@ -192,12 +198,22 @@ const mergeManifests = (other: ServerManifest, manifest: ServerManifest): Server
 
 const writtenManifests = new ManifestCache()
 
-/**
- * Writes a definition's manifest if it has changed. Runs in the transaction that starts or hosts its servers (invariant
- * 1).
- */
+/** Writes a definition's manifest if it has changed. Runs in the transaction that starts a server (invariant 1). */
 export const writeManifest = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
   update(tx, definition, writtenManifests, mergeManifests)
+
+const publishedManifests = new ManifestCache()
+
+/** Like `writeManifest`, for a host (invariant 4). */
+export const publishManifest = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
+  update(tx, definition, publishedManifests, mergeManifests, latestStateVersion(definition))
+
+/** Returns whether a host has published the definition's latest state version. */
+export const isPublished = (tx: Attempt, definition: Definition): Effect.Effect<boolean> =>
+  Effect.mapEager(
+    tx.get(manifestKey(tx.prefix, definition.name), true),
+    (bytes) => decode(bytes)?.published.includes(latestStateVersion(definition)) === true
+  )
 
 const declaredSecrets = new ManifestCache()
 
@@ -231,14 +247,17 @@ const update = (
   tx: Attempt,
   definition: Definition,
   cache: ManifestCache,
-  merge: (stored: ServerManifest, local: ServerManifest) => ServerManifest
+  merge: (stored: ServerManifest, local: ServerManifest) => ServerManifest,
+  hostVersion?: number
 ): Effect.Effect<void> => {
   if (cache.isDone(tx, definition)) return Effect.void
   const key = manifestKey(tx.prefix, definition.name)
   return Effect.map(tx.get(key), (bytes) => {
     const stored = decode(bytes)
     const local = buildManifest(definition)
-    const encoded = encode(stored === undefined ? local : merge(stored, local))
+    const known = stored?.published ?? []
+    const published = hostVersion === undefined ? known : [...known.filter((other) => other < hostVersion), hostVersion]
+    const encoded = encode({ ...stored === undefined ? local : merge(stored, local), published })
     if (bytes === undefined || !Tuple.equalsBytes(bytes, encoded)) tx.set(key, encoded)
     cache.markDone(tx, definition)
   })

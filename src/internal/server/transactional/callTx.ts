@@ -31,11 +31,12 @@ import { type CheckedMessage, checkMessage, restoreCurrentServer, roundTripPaylo
 import * as Replies from "../client/replyCodec.ts"
 import type { Recipient } from "../client/target.ts"
 import { HandlerCrashed, Locked, UnknownMessage } from "../definition/errors.ts"
-import type { Behaviour, Options, SideEffectHandlers } from "../definition/model.ts"
+import type { Behaviour, Options } from "../definition/model.ts"
 import { calleeStateErrors, isRejectedState } from "../dispatch/backpressure.ts"
 import {
   decodeHeaderOrUnreadable,
   make,
+  NO_SIDE_EFFECTS,
   prefetchState,
   type ServerInstance,
   type UnreadableState
@@ -55,8 +56,6 @@ import { AttemptStates } from "./stateCache.ts"
 
 /** The pipeline reads only these options of a callee, which never locks, stops or runs an action. */
 const CALLEE_OPTIONS = { cache: true, isAdaptive: true } as Options
-
-const NO_SIDE_EFFECTS: SideEffectHandlers = { actions: new Map(), locked: new Map(), deadLetter: undefined }
 
 /** Implements `behaviour.callTx` for a valid tuid. */
 export const callTx = (

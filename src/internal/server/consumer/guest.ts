@@ -1,0 +1,66 @@
+/**
+ * What a guest reads before it runs a call, and which states it may run (rule G1). A guest is a process that has a
+ * server's behaviour but is not its host. `directBatch.ts` runs the call.
+ *
+ * 1. A guest never migrates a state, and creates one only in a version that a host has published in the manifest. It
+ *    therefore writes no version that the hosts do not know.
+ * 2. A guest neither decodes nor keeps a large state, because every guest would load it again after each change.
+ * 3. Other processes change the state all the time. A guest therefore reads it together with the header, unless the
+ *    header's read is speculative.
+ * 4. Guests cannot starve a host. A host's calls turn them away by being enqueued. Its other work, such as firing timers,
+ *    clears the server's backoff key in a separate commit. A guest then conflicts, and enqueues its calls for a while.
+ */
+import * as Effect from "effect/Effect"
+import { singleKeyRange } from "../../encoding/bytes.ts"
+import { allReads } from "../../runtime/eager.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import type { ClientTarget } from "../client/target.ts"
+import { prefetchState, type ServerInstance } from "../dispatch/instance.ts"
+import { LARGE_STATE_BYTES } from "../dispatch/largeStates.ts"
+import { latestStateVersion, type ServerHeader } from "../storage/header.ts"
+import { declareSecrets, isPublished, manifestKey } from "../storage/manifest.ts"
+
+/** Number of consecutive conflicts after which a host turns guests away (invariant 4). */
+export const MAX_HOST_CONFLICTS = 2
+
+/**
+ * Protects a host's transaction that cannot be enqueued (invariant 4). Most attempts clear no key, because the transaction
+ * can have a read conflict on that key itself.
+ */
+export const turnGuestsAway = (tx: Attempt, { definition, keys, tenant }: ClientTarget): void => {
+  if (definition.allowsGuests && tx.attemptNumber % (MAX_HOST_CONFLICTS + 1) === 0) {
+    tenant.cleanupQueue.add(keys.backoff)
+  }
+}
+
+/** The servers whose state was large when this process last saw it. */
+const largeServers = new WeakSet<ServerInstance>()
+
+/** Records the size of a state, and returns whether it is large (invariant 2). */
+export const recordStateSize = (server: ServerInstance, size = 0): boolean => {
+  largeServers.delete(server)
+  if (size < LARGE_STATE_BYTES) return false
+  largeServers.add(server)
+  server.cache = undefined
+  return true
+}
+
+/** Starts reading the state (invariant 3) and, for a server that may be new, the manifest. */
+export const prefetchAsGuest = (server: ServerInstance, tx: Attempt): Effect.Effect<unknown> =>
+  tx.hasSpeculated || largeServers.has(server) ? Effect.void : allReads([
+    prefetchState(server, tx, true),
+    tx.prefetch(() => server.cache === undefined ? [manifestKey(tx.prefix, server.definition.name)] : [])
+  ])
+
+/** Returns whether a guest may run a state (invariants 1, 2). If so, it declares the secrets of what it will store. */
+export const admitGuest = (server: ServerInstance, tx: Attempt, header: ServerHeader | undefined) => {
+  const { definition, keys } = server
+  tx.addReadConflict(singleKeyRange(keys.backoff))
+  const mayRun = header === undefined ? isPublished(tx, definition) : Effect.succeed(
+    !recordStateSize(server, header.stateSize) && header.stateVersion === latestStateVersion(definition)
+  )
+  return Effect.flatMapEager(
+    mayRun,
+    (may) => Effect.mapEager(may ? declareSecrets(tx, definition) : Effect.void, () => may)
+  )
+}
