@@ -6,13 +6,11 @@ import { Deferred, Effect, Layer, ManagedRuntime, Schema, Stream } from "effect"
 import { Backend, DgenServer, Tenant } from "effect-dgen"
 import { fork } from "node:child_process"
 import { once } from "node:events"
-import * as fs from "node:fs"
 import * as os from "node:os"
-import * as path from "node:path"
 import { parseArgs } from "node:util"
 import { backendOf } from "./fleet/library.ts"
 import { nowMillis } from "./fleet/load.ts"
-import { openStore, uniqueName } from "./fleet/stores.ts"
+import { forEachStore, type Store, uniqueName } from "./fleet/stores.ts"
 import { median } from "./median.ts"
 
 const SAMPLES = 250
@@ -156,8 +154,7 @@ const measureIdle = Effect.fnUntraced(function*(change: Change) {
   print(`${SUBSCRIPTIONS} idle subscriptions`, `${percent.toFixed(2)}% of a core, ${kilobytes.toFixed(1)} kB each`)
 }, Effect.scoped)
 
-const measureStore = async (name: string, folder: string) => {
-  const store = await openStore(name, { folder, slowSyncMillis: 0, delayMillis: 0 })
+const measureStore = async (store: Store) => {
   const [address, tenant] = [await store.create(), uniqueName()]
   const child = fork(import.meta.filename, ["--host", address, tenant])
   const reply = async (): Promise<Commits> => (await once(child, "message"))[0]
@@ -182,13 +179,10 @@ const measureStore = async (name: string, folder: string) => {
   )
   child.disconnect()
   await once(child, "exit")
-  await store.stop()
 }
 
 if (options.host === true) await runHost(positionals[0]!, positionals[1]!)
 else {
-  const folder = fs.mkdtempSync(path.join(os.tmpdir(), "bench-live-"))
-  fs.chmodSync(folder, 0o755)
-  process.once("exit", () => fs.rmSync(folder, { recursive: true, force: true, maxRetries: 10 }))
-  for (const name of positionals.length > 0 ? positionals : ["postgres", "sqlite"]) await measureStore(name, folder)
+  const store = positionals.length > 0 ? positionals : ["postgres", "sqlite"]
+  await forEachStore({ store, folder: os.tmpdir() }, measureStore)
 }

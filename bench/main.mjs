@@ -8,6 +8,7 @@ const source = (file, ...flags) => [...flags, "--conditions=effect-dgen-source",
 
 /** `node` holds the arguments of Node. A command with `hasCompetitors` needs the libraries in bench/package.json. */
 const COMMANDS = {
+  realistic: { node: source("realistic.ts"), about: "Handlers that use timers, jobs or callTx; TPC-B beside pgbench" },
   fleet: { node: source("fleet/main.ts"), about: "Several processes on one store" },
   servers: { node: source("servers.ts", "--expose-gc"), about: "Servers in one process, beside bare SQLite commits" },
   postgres: { node: source("postgres.ts"), about: "Calls, jobs and table sizes on PostgreSQL", hasCompetitors: true },

@@ -7,11 +7,14 @@ import { type Handled, isAsynchronous, type Load, type Role, type Sent, sum } fr
 const REQUEST_TIMEOUT_MILLIS = 180_000
 
 export interface Measurement {
+  readonly messages: number
   readonly perSecond: number
   readonly p50Millis: number
   readonly p99Millis: number
   /** CPU time of all Node processes of the deployment for one message. It excludes a database server. */
   readonly cpuMicros: number
+  /** Queries of the calling processes for one message, or `NaN` if they are not counted. */
+  readonly queries: number
   /** The reason why the correctness check failed, if it did. */
   readonly wrong: string | undefined
 }
@@ -81,11 +84,13 @@ const measure = async (
   const latencies = Float64Array.from(timed.flatMap((result) => result.latencies)).sort()
   const millis = Math.max(...timed.map(({ endedAt }) => endedAt)) - Math.min(...sent.map(({ startedAt }) => startedAt))
   return {
+    messages: sum(expected),
     perSecond: 1_000 * sum(expected) / millis,
     p50Millis: latencies[Math.floor(latencies.length * 0.5)] ?? NaN,
     p99Millis: latencies[Math.floor(latencies.length * 0.99)] ?? NaN,
     cpuMicros: 1_000 * (cpuAfter - cpuBefore) / sum(expected),
-    wrong: check(sent, expected, stored, !isDeferred && system !== "sql")
+    queries: sum(sent.map(({ queries = NaN }) => queries)) / sum(expected),
+    wrong: check(sent, expected, stored, !isDeferred && system !== "sql" && system !== "handlers")
   }
 }
 

@@ -4,9 +4,9 @@ import { DgenServer, FoundationDbBackend, Jobs, PostgresBackend, SqliteBackend, 
 import { randomBytes, randomUUID } from "node:crypto"
 import { type Load, makeRecorder, nowMillis, type Participant, type Role, type Workload } from "./load.ts"
 
-const TIMEOUT = { timeout: "30 seconds" } as const
+export const TIMEOUT = { timeout: "30 seconds" } as const
 const WORKER_CONCURRENCY = 16
-const READ_CONCURRENCY = 32
+export const READ_CONCURRENCY = 32
 /** Random, so that a store cannot compress it. */
 const LARGE_TEXT = randomBytes(7_500).toString("base64")
 

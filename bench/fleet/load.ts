@@ -44,6 +44,8 @@ export interface Sent {
   readonly replySum: number
   readonly failures: number
   readonly firstFailure: string | undefined
+  /** Number of queries that the process sent to PostgreSQL meanwhile, if it counts them. */
+  readonly queries?: number
 }
 
 /** The handler runs of casts or jobs in one process. */
@@ -64,7 +66,7 @@ export interface Participant {
 }
 
 export interface Role {
-  readonly system: "library" | "sql" | "restate" | "bank" | "workflows" | "clusterWorkflows" | "dbos"
+  readonly system: "library" | "sql" | "restate" | "handlers" | "bank" | "workflows" | "clusterWorkflows" | "dbos"
   /** `sqlite:FILE`, `fdb:CLUSTER_FILE` or a PostgreSQL URL. */
   readonly store: string
   readonly tenant: string

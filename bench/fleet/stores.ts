@@ -8,7 +8,7 @@ import { startCluster } from "../../test/foundationdb/throwawayCluster.ts"
 import { startServer } from "../../test/postgres/throwawayServer.ts"
 import { slowSyncEnvironment, startDelayProxy } from "../slowdowns.ts"
 
-export interface Conditions {
+interface Conditions {
   /** A temporary folder on the disk to measure, which every user can read. */
   readonly folder: string
   readonly slowSyncMillis: number
@@ -22,6 +22,8 @@ export interface Store {
   readonly variables: NodeJS.ProcessEnv
   /** Returns the address of a store for one deployment. */
   readonly create: () => Promise<string>
+  /** On PostgreSQL, returns the number of bytes that the server has written to its WAL. */
+  readonly walBytes?: () => Promise<number>
   readonly stop: () => Promise<void>
 }
 
@@ -49,6 +51,7 @@ const connectPostgres = async (url: string, stopServer = () => {}): Promise<Stor
       databases.push(name)
       return Object.assign(new URL(url), { pathname: name }).href
     },
+    walBytes: async () => Number((await admin.query("SELECT pg_current_wal_insert_lsn() - '0/0' AS n")).rows[0].n),
     stop: async () => {
       for (const name of databases) await admin.query(`DROP DATABASE ${name} WITH (FORCE)`)
       await admin.end()
@@ -91,13 +94,13 @@ const startFoundationDb = async (conditions: Conditions): Promise<Store> => {
 }
 
 /** The stores that can be started on this machine. SQLite has no network to delay. */
-export const defaultStores = ({ delayMillis }: Conditions): Array<string> => [
+export const defaultStores = (delayMillis: number): Array<string> => [
   "postgres",
   ...delayMillis === 0 ? ["sqlite"] : [],
   ...whySkipped() === undefined && findFoundationDb().fdbserver !== undefined ? ["foundationdb"] : []
 ]
 
-export const openStore = async (name: string, conditions: Conditions): Promise<Store> => {
+const openStore = async (name: string, conditions: Conditions): Promise<Store> => {
   if (name === "postgres") return startPostgres(conditions)
   if (name === "foundationdb") return startFoundationDb(conditions)
   if (name === "sqlite" && conditions.delayMillis > 0) throw new Error("--delay does not apply to SQLite")
@@ -112,15 +115,22 @@ export const openStore = async (name: string, conditions: Conditions): Promise<S
 
 /** Opens, measures and stops each store in turn. Its files are in a temporary folder within `folder`. */
 export const forEachStore = async (
-  options: { readonly store: ReadonlyArray<string>; readonly folder: string },
+  options: Partial<Conditions> & { readonly store: ReadonlyArray<string>; readonly folder: string },
   measure: (store: Store) => Promise<void>
 ): Promise<void> => {
+  const { delayMillis = 0, slowSyncMillis = 0 } = options
   fs.mkdirSync(options.folder, { recursive: true })
-  const folder = fs.mkdtempSync(path.resolve(options.folder, "stores-"))
+  const folder = fs.mkdtempSync(path.resolve(options.folder, "bench-stores-"))
   fs.chmodSync(folder, 0o755)
+  process.once("exit", () => fs.rmSync(folder, { recursive: true, force: true, maxRetries: 10 }))
+  // Without a listener, these signals would skip the exit listeners that stop the stores.
+  for (const signal of ["SIGINT", "SIGTERM"]) process.once(signal, () => process.exit(1))
+  const slowdowns = [
+    ...slowSyncMillis > 0 ? [`syncs + ${slowSyncMillis} ms`] : [],
+    ...delayMillis > 0 ? [`round trips + ${delayMillis} ms`] : []
+  ]
   for (const name of options.store) {
-    const store = await openStore(name, { folder, slowSyncMillis: 0, delayMillis: 0 })
-    await measure(store).finally(store.stop)
+    const store = await openStore(name, { folder, slowSyncMillis, delayMillis })
+    await measure({ ...store, title: [store.title, ...slowdowns].join(", ") }).finally(store.stop)
   }
-  fs.rmSync(folder, { recursive: true })
 }
