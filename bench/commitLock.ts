@@ -5,10 +5,11 @@
  *
  * ```sh
  * npm run bench -- commitLock
- * npm run bench -- commitLock --processes 8 --sync-delay 10 --seconds 3 --standby
+ * npm run bench -- commitLock --processes 8 --sync-delay 10 --seconds 1 --runs 5 --warm-up 1 --standby
  * ```
  *
- * `--sync-delay` is in milliseconds. `--standby` adds a synchronous standby, whose syncs are not delayed.
+ * `--sync-delay` is in milliseconds, and `--warm-up` in seconds for each process. `--standby` adds a synchronous standby,
+ * whose syncs are not delayed. Each figure is the median of the runs. If nearly all of the machine's cores are in use, they limit the latency and not the lock.
  */
 import { Effect, Layer, ManagedRuntime } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
@@ -19,6 +20,7 @@ import * as os from "node:os"
 import * as path from "node:path"
 import { parseArgs } from "node:util"
 import { startServer, startStandby } from "../test/postgres/throwawayServer.ts"
+import { formatNumber, table } from "./markdown.ts"
 import { median } from "./median.ts"
 import { slowSyncEnvironment } from "./slowdowns.ts"
 
@@ -26,13 +28,13 @@ const options = parseArgs({
   options: {
     "processes": { type: "string", default: "8" },
     "sync-delay": { type: "string", default: "10" },
-    "seconds": { type: "string", default: "3" },
+    "seconds": { type: "string", default: "1" },
+    "runs": { type: "string", default: "5" },
+    "warm-up": { type: "string", default: "1" },
     "standby": { type: "boolean", default: false },
     "child-of": { type: "string" }
   }
 }).values
-
-const WARM_MILLIS = 1_000
 
 /** For each message, commits for that many milliseconds and answers with the latencies. */
 const runChild = async (url: string) => {
@@ -58,11 +60,14 @@ const commitFor = async (children: ReadonlyArray<ChildProcess>, millis: number):
   return (await Promise.all(children.map((child) => once(child, "message")))).flatMap(([latencies]) => latencies)
 }
 
+const idleMillis = () => os.cpus().reduce((sum, { times }) => sum + times.idle, 0)
+
 const measure = async (children: ReadonlyArray<ChildProcess>) => {
-  await commitFor(children, WARM_MILLIS)
+  const [idleBefore, start] = [idleMillis(), performance.now()]
   const latencies = await commitFor(children, Number(options.seconds) * 1_000)
+  const busyShare = 1 - (idleMillis() - idleBefore) / (performance.now() - start) / os.cpus().length
   const mean = latencies.reduce((sum, latency) => sum + latency, 0) / latencies.length
-  return { processes: children.length, median: median(latencies), mean }
+  return { mean, busyShare }
 }
 
 const runParent = async () => {
@@ -75,13 +80,19 @@ const runParent = async () => {
     () => fork(import.meta.filename, ["--child-of", server.url])
   )
   await Promise.all(children.map((child) => once(child, "message")))
-  const results = [await measure(children.slice(0, 1)), await measure(children)]
-  console.log("| processes | median ms | mean ms | mean against one process |\n| --- | --- | --- | --- |")
-  for (const { mean, median, processes } of results) {
-    console.log(
-      `| ${processes} | ${median.toFixed(1)} | ${mean.toFixed(1)} | ${(mean / results[0]!.mean).toFixed(2)} |`
-    )
+  await commitFor(children, Number(options["warm-up"]) * 1_000 * children.length)
+  const runs: Array<Record<"one" | "all", Awaited<ReturnType<typeof measure>>>> = []
+  while (runs.length < Number(options.runs)) {
+    runs.push({ one: await measure(children.slice(0, 1)), all: await measure(children) })
   }
+  const lines = (["one", "all"] as const).map((who) => [
+    who === "one" ? "1" : options.processes,
+    formatNumber(median(runs.map((run) => run[who].mean)), 1),
+    formatNumber(median(runs.map((run) => run[who].mean / run.one.mean)), 2),
+    `${formatNumber(100 * median(runs.map((run) => run[who].busyShare)))}%`
+  ])
+  const header = [`Processes, syncs + ${options["sync-delay"]} ms`, "Mean latency, ms", "Relative to one", "CPU in use"]
+  console.log(...table(header, 1, lines))
   for (const child of children) child.disconnect()
   standby?.stop()
   server.stop()

@@ -38,8 +38,11 @@ import { hasPendingCommits, longKeysBetween, PLANNER_SETTINGS } from "./readFunc
 /** Minimum retention of a conflict log row, in seconds: twice the transaction time limit. */
 const LOG_RETENTION_SECONDS = 10
 
-/** A flush that takes longer than this many milliseconds is slow. Early release saves little on a faster one. */
-const SLOW_FLUSH_MILLIS = 2
+/**
+ * A flush that takes longer than this many milliseconds is slow. A faster one takes less time than the rest of the work
+ * under the lock, so an early release would gain little in return for its second transaction.
+ */
+const SLOW_FLUSH_MILLIS = 0.5
 
 /** The result of a request. A wrong speculative read counts as a conflict. */
 export const Status = { applied: 0, conflict: 1, tooOld: 2 } as const

@@ -45,8 +45,11 @@ import { summarize, type SummaryCodec, type WriteSummary } from "./writeSummary.
 /** Maximum number of requests in a group. */
 const MAX_GROUP_REQUESTS = 1_024
 
-/** Number of consecutive slow flushes after which commits may release their locks early (invariant 6). */
-const MIN_SLOW_FLUSHES = 3
+/**
+ * Number of consecutive slow flushes after which commits may release their locks early (invariant 6). The time of a flush
+ * includes waits for a CPU, so a busy server with a fast disk has many slow flushes, but rarely this many in a row.
+ */
+const MIN_SLOW_FLUSHES = 8
 
 interface CommitResult {
   readonly version: bigint
