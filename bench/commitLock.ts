@@ -9,7 +9,8 @@
  * ```
  *
  * `--sync-delay` is in milliseconds, and `--warm-up` in seconds for each process. `--standby` adds a synchronous standby,
- * whose syncs are not delayed. Each figure is the median of the runs. If nearly all of the machine's cores are in use, they limit the latency and not the lock.
+ * whose syncs are not delayed. Each figure is the median of the runs. If nearly all of the machine's cores are in use,
+ * they limit the latency and not the lock.
  */
 import { Effect, Layer, ManagedRuntime } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"

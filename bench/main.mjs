@@ -25,6 +25,7 @@ const COMMANDS = {
     about: "Workflows beside DBOS and Effect's cluster engine",
     hasCompetitors: true
   },
+  page: { node: source("page.ts"), about: "Renews the tables of the benchmarks page", hasCompetitors: true },
   check: {
     node: [join(folder, "../node_modules/typescript/bin/tsc"), "-p", folder],
     about: "No benchmark: type-checks all of bench/, including the files that use competing libraries",

@@ -114,10 +114,12 @@ const measureStore = async (store: Store): Promise<StoreResults> => {
   const pgbench = new Map<number, () => number>()
   if (store.kind === "postgres") { for (const n of branches) pgbench.set(n, preparePgbench(await store.create(), n)) }
   await sleep(JOIN_MILLIS)
-  const warmUp = { feature: "plain", callers: 64, servers: 64 } as const
-  await measureCell(store, deployment, warmUp, numberOption(options, "warm-up"))
-  // The first measurement of `find` creates the servers that it looks up, whose WAL bytes must not count.
-  if (features.includes("find")) await measureCell(store, deployment, { ...warmUp, feature: "find" }, 0)
+  // The warm-up of `find` also creates the servers that it looks up, whose WAL bytes must not count.
+  const warmUps = [...features, ...branches.length > 0 ? ["tpcb" as const] : []]
+  for (const feature of warmUps) {
+    const cell = { feature, callers: 64, servers: feature === "tpcb" ? 1 : 64 }
+    await measureCell(store, deployment, cell, numberOption(options, "warm-up") / warmUps.length)
+  }
   const cells: Array<Cell> = [
     ...rows.flatMap(({ callers, servers }) => features.map((feature) => ({ feature, callers, servers, runs: [] }))),
     ...branches.map((servers) => ({ feature: "tpcb" as const, callers: TPCB_CALLERS, servers, runs: [] }))

@@ -4,6 +4,10 @@ import { Admin, Backend, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { backendOf } from "./fleet/library.ts"
 import { uniqueName } from "./fleet/stores.ts"
+import { formatNumber } from "./markdown.ts"
+
+/** Lines of a table: what was measured, and the result. */
+type Lines = ReadonlyArray<ReadonlyArray<string>>
 
 const IDLE_MILLIS = 10_000
 
@@ -32,7 +36,7 @@ const poll = <A, E, R>(read: Effect.Effect<A, E, R>, until: (value: A) => boolea
 const heapBytes = Effect.map(Effect.sleep(SETTLE_MILLIS), () => (globalThis.gc!(), process.memoryUsage().heapUsed))
 
 /** Half of the executions wait for a deferred, and half sleep. */
-export const measureSuspended = (store: string, count: number): Promise<void> => {
+export const measureSuspended = (store: string, count: number): Promise<Lines> => {
   let runs = 0
   const worker = Waiting.toLayer(({ n }) => {
     runs++
@@ -55,14 +59,16 @@ export const measureSuspended = (store: string, count: number): Promise<void> =>
     const cpu = process.cpuUsage()
     yield* Effect.sleep(IDLE_MILLIS)
     const { system, user } = process.cpuUsage(cpu)
-    const memory = `${(growth / 1e6).toFixed(1)} MB more heap (${(growth / count).toFixed(0)} bytes each)`
-    const load = `${((system + user) / 10 / IDLE_MILLIS).toFixed(2)}% of a core (target: under 1%)`
-    console.log(`  ${count.toLocaleString("en")} suspended executions: ${memory}, ${load}`)
+    const executions = `${formatNumber(count)} more suspended executions`
+    return [
+      [`Growth of the worker's heap with ${executions}`, `${formatNumber(growth / 1e6, 1)} MB`],
+      ["Share of a core that the idle worker then uses", `${formatNumber((system + user) / 10 / IDLE_MILLIS, 2)}%`]
+    ]
   }).pipe(Effect.provide(Layer.provideMerge(worker, engineOn(store))), Effect.runPromise)
 }
 
 /** Measures from the completion of a deferred until the caller has the result. */
-export const measureResume = (store: string, steps: number): Promise<void> => {
+export const measureResume = (store: string, steps: number): Promise<Lines> => {
   let transactions = 0
   const worker = Waiting.toLayer(Effect.fnUntraced(function*() {
     for (let n = 0; n < steps; n++) yield* Activity.make({ name: `step ${n}`, execute: Effect.void })
@@ -75,7 +81,10 @@ export const measureResume = (store: string, steps: number): Promise<void> => {
     const [startedAt, before] = [performance.now(), transactions]
     yield* DurableDeferred.succeed(Gate, { token, value: undefined })
     yield* Waiting.execute({ n: 0 })
-    const cost = `${(performance.now() - startedAt).toFixed(0)} ms, ${transactions - before} transactions in all`
-    console.log(`  resuming after ${steps.toLocaleString("en")} steps: ${cost}`)
+    const resuming = `resume an execution after ${formatNumber(steps)} steps`
+    return [
+      [`Time to ${resuming}`, `${formatNumber(performance.now() - startedAt)} ms`],
+      [`Transactions to ${resuming}`, `${transactions - before}`]
+    ]
   }).pipe(Effect.provide(Layer.provideMerge(worker, engineOn(store, () => transactions++))), Effect.runPromise)
 }

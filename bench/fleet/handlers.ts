@@ -3,7 +3,8 @@ import { Effect, Exit, Layer, ManagedRuntime, Schema } from "effect"
 import { DgenServer, DgenWorkflow, Jobs, Tenant, type Transaction, type Tuple } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import { randomInt, randomUUID } from "node:crypto"
-import { Client } from "pg"
+import { createRequire } from "node:module"
+import type * as Pg from "pg"
 import { ACCOUNTS_PER_BRANCH, type Feature, FEATURES, type HandlerLoad, TELLERS_PER_BRANCH } from "./features.ts"
 import { backendOf, READ_CONCURRENCY, TIMEOUT } from "./library.ts"
 import { makeRecorder, type Participant, type Role } from "./load.ts"
@@ -105,8 +106,10 @@ const claimKnownNames = Effect.forEach(
 let queries = 0
 
 const countQueries = () => {
+  // The library's copy of the package. The competing libraries install another one in bench/.
+  const { Client }: typeof Pg = createRequire(new URL("../../package.json", import.meta.url))("pg")
   const { query } = Client.prototype
-  Client.prototype.query = function(this: Client, ...args: Array<unknown>) {
+  Client.prototype.query = function(this: Pg.Client, ...args: Array<unknown>) {
     queries++
     return Reflect.apply(query, this, args)
   } as typeof query

@@ -54,7 +54,8 @@ const find = (results: ReadonlyArray<Result>, deployment: string, row: string) =
 
 const callTable = ({ idleCpu, title }: StoreResults, calls: ReadonlyArray<Result>) => {
   const rows = unique(calls.map(({ row }) => row))
-  const lines = unique(calls.map(({ deployment }) => deployment)).map((deployment) => [
+  const deployments = unique(calls.map(({ deployment }) => deployment)).filter((name) => !name.startsWith(BASELINE))
+  const lines = deployments.map((deployment) => [
     label(deployment),
     ...rows.map((row) => formatResult(find(calls, deployment, row))),
     isReference(deployment) ? "" : `${formatNumber(idleCpu[deployment]!, 1)}%`
@@ -70,8 +71,11 @@ interface Target {
 }
 
 const targetsOf = (calls: ReadonlyArray<Result>): ReadonlyArray<Target> => {
-  const ratio = (row: string, figure: "p50Millis" | "perSecond", deployment: string, reference: string) =>
-    medianOf(find(calls, deployment, row), figure) / medianOf(find(calls, reference, row), figure)
+  /** The median of the ratios within each run. */
+  const ratio = (row: string, figure: "p50Millis" | "perSecond", deployment: string, reference: string) => {
+    const [own, other] = [find(calls, deployment, row), find(calls, reference, row)]
+    return own && other ? median(own.runs.map((run, index) => run[figure] / other.runs[index]![figure])) : NaN
+  }
   // A process without the behaviour cannot run a call itself, so its calls have no latency target.
   const latency = (reference: string, limit: number): Target => ({
     title: `${LONE}: median latency / ${reference}`,
