@@ -118,7 +118,7 @@ const measureStore = async (store: Store): Promise<StoreResults> => {
   const warmUps = [...features, ...branches.length > 0 ? ["tpcb" as const] : []]
   for (const feature of warmUps) {
     const cell = { feature, callers: 64, servers: feature === "tpcb" ? 1 : 64 }
-    await measureCell(store, deployment, cell, numberOption(options, "warm-up") / warmUps.length)
+    await measureCell(store, deployment, cell, deployment.processes * numberOption(options, "warm-up") / warmUps.length)
   }
   const cells: Array<Cell> = [
     ...rows.flatMap(({ callers, servers }) => features.map((feature) => ({ feature, callers, servers, runs: [] }))),

@@ -35,7 +35,7 @@ const measure = async (store: Store, shape: string, rows: ReadonlyArray<Row>): P
   const results: Array<Measurement> = []
   for (const { title, ...row } of rows) {
     // Without contention, every process runs enough transfers to compile its code. They share the cores meanwhile.
-    const warmUpMillis = millis * deployment.callingProcesses / 2
+    const warmUpMillis = millis * deployment.processes / 2
     await deployment.measure({ ...row, servers: 1_000, workload: "calls", id: nextId++, millis: warmUpMillis })
     const result = await deployment.measure({ ...row, workload: "calls", id: nextId++, millis })
     const latency = `median ${result.p50Millis.toFixed(1)} ms, p99 ${result.p99Millis.toFixed(0)} ms`

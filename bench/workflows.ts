@@ -103,7 +103,9 @@ await forEachStore(options, async (store) => {
   if (options.only.includes("rates")) await measureRates(store)
   const lines = [
     ...options.only.includes("resume") ? await measureResume(await store.create(), Number(options.steps)) : [],
-    ...options.only.includes("suspended") ? await measureSuspended(await store.create(), Number(options.executions)) : []
+    ...options.only.includes("suspended")
+      ? await measureSuspended(await store.create(), Number(options.executions))
+      : []
   ]
   for (const text of table([store.title, "Result"], 1, lines)) console.log(`${text}\n`)
 })

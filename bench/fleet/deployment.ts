@@ -20,8 +20,7 @@ export interface Measurement {
 }
 
 export interface Deployment {
-  /** Number of processes that call. */
-  readonly callingProcesses: number
+  readonly processes: number
   /** Whether the calling processes are hosts too. */
   readonly isReplicated: boolean
   readonly measure: (load: Load) => Promise<Measurement>
@@ -115,7 +114,7 @@ export const deploy = async (
   const all = [first, ...await Promise.all(Array.from({ length: hosts + fronts - 1 }, (_, n) => spawn(n + 1)))]
   const calling = fronts === 0 ? all : all.slice(hosts)
   return {
-    callingProcesses: calling.length,
+    processes: all.length,
     isReplicated: fronts === 0,
     measure: (load) => measure(all, calling, role.system, load),
     cpuMillis: () => requestAll<number>(all, "cpuMillis"),

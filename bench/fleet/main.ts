@@ -79,13 +79,13 @@ const applies = (workload: Workload, row: Row, name: string, deployment: Deploym
 
 let lastId = 0
 
-const warmUp = async (deployment: Deployment) => {
-  const load = {
-    callers: 16 * deployment.callingProcesses,
-    servers: 64,
-    millis: 1_000 * numberOption(options, "warm-up")
+/** The rows take different paths through the code, and every process must compile them with the same few cores. */
+const warmUp = async (name: string, deployment: Deployment) => {
+  const own = rows.filter((row) => applies("calls", row, name, deployment))
+  const millis = 1_000 * numberOption(options, "warm-up") * deployment.processes / own.length
+  for (const { callers, servers } of own) {
+    await deployment.measure({ workload: "calls", id: ++lastId, callers: Math.max(callers, 16), servers, millis })
   }
-  await deployment.measure({ ...load, workload: "calls", id: ++lastId })
 }
 
 const measureIdleCpu = async (deployments: Map<string, Deployment>): Promise<Record<string, number>> =>
@@ -101,7 +101,7 @@ const measureIdleCpu = async (deployments: Map<string, Deployment>): Promise<Rec
 /** Measures every deployment once before it measures any of them again, so that a slow period affects all alike. */
 const measureStore = async (store: Store): Promise<StoreResults> => {
   const deployments = await deployAll(store)
-  for (const deployment of deployments.values()) await warmUp(deployment)
+  for (const [name, deployment] of deployments) await warmUp(name, deployment)
   const cells = workloads.flatMap((workload) =>
     rows.flatMap((row) =>
       [...deployments].filter(([name, deployment]) => applies(workload, row, name, deployment)).map(([name]) => ({

@@ -9,7 +9,7 @@ export const SHARED_USAGE =
                      databases, or fdb:CLUSTER_FILE (the data stays in the cluster). Default: all that can be started
   --seconds N        Length of one measurement. Default: 3
   --runs N           Number of measurements of which the median is reported. Default: 5
-  --warm-up N        Seconds of calls to each deployment before the first measurement. Default: 4
+  --warm-up N        Seconds of calls before the first measurement, for each process. Default: 4
   --slow-sync MS     Makes every disk sync of the store slower (Linux, needs cc)
   --delay MS         Adds this time to every round trip to the store (Linux, needs cc)
   --json FILE        Also writes all measurements to a file`
