@@ -34,7 +34,7 @@ import * as BackendError from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { addBytes } from "../encoding/counters.ts"
 import type { CountingScheduler } from "../runtime/countingScheduler.ts"
-import { allReads, evaluateEager, isResolved } from "../runtime/eager.ts"
+import { allReads, isResolved } from "../runtime/eager.ts"
 import { AttemptCommitRequest } from "./commitRequest.ts"
 import { rejection } from "./failures.ts"
 import { Overlay } from "./overlay.ts"
@@ -93,6 +93,10 @@ export interface ContendedObject {
 export interface AttemptHistory {
   /** Expensive results that a retry can reuse. Each key must identify the data from which its result was computed. */
   retained: Map<string, unknown> | undefined
+  /** Number of attempts that have run out of time. */
+  timeouts: number
+  /** The part of the time limit for retries that has been used. */
+  spentMillis: number
 }
 
 /** The defect that unwinds a body whose attempt can no longer commit. It never escapes the retry loop. */
@@ -120,6 +124,10 @@ export class Attempt {
   /** Whether the attempt may use speculative reads, and whether it has used one (`speculation.ts`). */
   maySpeculate = false
   hasSpeculated = false
+  /** Whether the attempt only finds out what another will read, and may get guesses for an answer (`lookAhead.ts`). */
+  isLookAhead = false
+  /** Called before a read waits for the store. The read first waits for the result, which can fill the cache. */
+  onMiss: (() => Effect.Effect<unknown> | undefined) | undefined
   /** Whether another process is likely to be watching a written key (`signalKey` in `watch.ts`). */
   isAwaited = false
   /** Whether a written key can have subscriptions (`recordChange` in `tenant/keyWatcher.ts`). */
@@ -277,24 +285,37 @@ export class Attempt {
     if (entry === undefined && this.#overlay.isCleared(keyString)) return Effect.undefined
     if (!this.#checkKey(key)) return this.#die()
     if (!snapshot) this.#addReadKey(keyString, key)
-    const read = this.#trackRead(this.reads.get(key, keyString))
+    const read = this.#read(() => this.reads.get(key, keyString))
     return entry === undefined ? read : Effect.mapEager(read, (value) => addBytes(value, entry.operand))
   }
 
   /** Reads a key from the snapshot, without a read conflict and regardless of this attempt's writes. */
   getCommitted(key: Uint8Array): Effect.Effect<Uint8Array | undefined> {
-    return this.isAborted() || !this.#checkKey(key) ? this.#die() : this.#trackRead(this.reads.get(key))
+    return this.isAborted() || !this.#checkKey(key) ? this.#die() : this.#read(() => this.reads.get(key))
+  }
+
+  /** Whether it pays to read what may not be needed. If an attempt has run out of time, that may have been the cause. */
+  get mayPrefetch(): boolean {
+    return this.keyspace.backend.isRemote && (this.history?.timeouts ?? 0) === 0
+  }
+
+  /**
+   * Returns the number of rows to read at once, instead of `rows`, where rows can be large. Their size is not known in
+   * advance, so each attempt that runs out of time divides the number by ten, until a slow link can deliver them.
+   */
+  pageRows(rows: number): number {
+    return Math.ceil(rows / 10 ** Math.min(this.history?.timeouts ?? 0, 10))
   }
 
   /**
    * Reads keys and ranges concurrently, so that later reads find them in the cache and save round trips. Does nothing
-   * on an in-process store. The later reads add the read conflicts.
+   * unless `mayPrefetch`. The later reads add the read conflicts.
    */
   prefetch(reads: () => ReadonlyArray<Read>): Effect.Effect<void> {
-    if (!this.keyspace.backend.isRemote) return Effect.void
+    if (!this.mayPrefetch) return Effect.void
     if (this.isAborted()) return this.#die()
     return Effect.asVoid(allReads(
-      reads().map((read) => "limit" in read ? this.#trackRead(this.reads.getRange(read)) : this.getCommitted(read))
+      reads().map((read) => "limit" in read ? this.#read(() => this.reads.getRange(read)) : this.getCommitted(read))
     ))
   }
 
@@ -318,7 +339,7 @@ export class Attempt {
       !this.#overlay.touches(low, high) &&
       !this.#unreadableRanges.some((range) => range.begin < high && low < range.end)
     ) {
-      const read = this.#trackRead(this.reads.getRange({ begin, end, limit, reverse }, low, high))
+      const read = this.#read(() => this.reads.getRange({ begin, end, limit, reverse }, low, high))
       return Effect.mapEager(read, (rows) => {
         if (!snapshot) this.#addRangeConflict(begin, end, rows, limit, reverse)
         return rows
@@ -455,8 +476,17 @@ export class Attempt {
     return Effect.die(new Aborted(this.failure!))
   }
 
-  #trackRead<A>(driverRead: Effect.Effect<A, BackendError.BackendError>): Effect.Effect<A> {
-    const read = evaluateEager(driverRead)
+  #read<A>(lookUp: () => Effect.Effect<A, BackendError.BackendError>): Effect.Effect<A> {
+    const read = lookUp()
+    return this.#trackRead(
+      isResolved(read) || this.onMiss === undefined ? read : Effect.suspend(() => {
+        const wait = this.onMiss!()
+        return wait === undefined ? read : Effect.flatMap(wait, lookUp)
+      })
+    )
+  }
+
+  #trackRead<A>(read: Effect.Effect<A, BackendError.BackendError>): Effect.Effect<A> {
     if (isResolved(read)) return read
     return Effect.suspend(() => {
       this.pendingReads++
@@ -571,7 +601,7 @@ export class Attempt {
       const remaining = fetchLimit - rows.size
       const begin = Bytes.fromLatin1(part.begin)
       const end = Bytes.fromLatin1(part.end)
-      const storeRows = yield* this.#trackRead(this.reads.getRange({ begin, end, limit: remaining, reverse }))
+      const storeRows = yield* this.#read(() => this.reads.getRange({ begin, end, limit: remaining, reverse }))
       if (!snapshot) this.#addRangeConflict(begin, end, storeRows, remaining, reverse)
       for (const row of storeRows) rows.set(Bytes.toLatin1(row.key), row.value)
       if (storeRows.length >= remaining) {

@@ -69,6 +69,8 @@ export class ReadCache {
   log: Array<Read> = []
   /** The context outside the transaction's body, in which reads run (invariant 3). */
   context: Context.Context<never> | undefined
+  /** Whether the cache has been emptied (invariant 4). */
+  hasOverflowed = false
   readonly #driver: DriverTransaction
   readonly #startMillis: number
   readonly #values = new Map<string, Uint8Array | undefined>()
@@ -159,6 +161,7 @@ export class ReadCache {
   #admit(read: Read, bytes: number): void {
     this.#bytes += bytes
     if (this.#bytes > MAX_BYTES) {
+      this.hasOverflowed = true
       this.#values.clear()
       ;[this.#spans, this.log, this.#bytes] = [[], [], bytes]
     }

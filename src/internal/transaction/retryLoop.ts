@@ -168,6 +168,7 @@ export const transactIn = <A, E>(
       attempts: 0,
       startedMillis: 0,
       spentMillis: 0,
+      timeouts: 0,
       unknownCommitError: undefined,
       interruptedCommit: undefined,
       hasSpeculated: false,
@@ -206,7 +207,6 @@ interface RetryState<A, E> extends AttemptHistory {
   attempts: number
   /** Start time of the latest attempt. */
   startedMillis: number
-  spentMillis: number
   /** The error of the latest attempt whose commit had an unknown result. */
   unknownCommitError: BackendError | undefined
   /** The commit that was in flight when the calling fiber was interrupted (invariant 2). */
@@ -251,6 +251,8 @@ const retryOrFail = <A, E>(
   const attempts = state.attempts - state.deferrals
   const isSpeculationFailure = state.hasSpeculated && !error.isMaybeCommitted && !isDeferred
   state.maySpeculate = state.hasSpeculated = false
+  // A driver can also report a response that takes too long as a lost connection.
+  if (error.reason._tag === "TransactionTooOld" || attemptMillis(state) > TRANSACTION_LIMIT_MILLIS) state.timeouts++
   if (isSpeculationFailure) {
     state.attempts--
     return nextAttempt(state)

@@ -162,7 +162,7 @@ const checkCapacity = (tx: Attempt, server: Recipient, count: number): Effect.Ef
     const occupancy = Occupancy.find(tx.keyspace, server)
     const length = stored + (occupancy?.waiting ?? 0)
     const fits = length + count <= limit
-    occupancy?.recordStored(fits ? stored + count : stored)
+    if (!tx.isLookAhead) occupancy?.recordStored(fits ? stored + count : stored)
     return fits ? Effect.void : Effect.fail(new QueueFull({ ...serverIdentity(server), length, limit }))
   })
 }

@@ -13,6 +13,8 @@
  *    because it could never commit. It is interrupted, may run `MAX_FINALIZER_TASKS` more tasks for its finalizers, and
  *    is never resumed after that. If the handler has mostly waited for slow reads, the store is at fault, and the
  *    attempt fails with `TransactionTooOld` instead.
+ * 5. In a look-ahead, a guess can make a handler loop. After `MAX_LOOK_AHEAD_TASKS` tasks the handler is interrupted in
+ *    the same way, and the look-ahead is aborted. The handler's own metrics go to the look-ahead's registry.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -21,6 +23,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import * as Logger from "effect/Logger"
+import * as Metric from "effect/Metric"
 import * as Random from "effect/Random"
 import * as References from "effect/References"
 import * as Scheduler from "effect/Scheduler"
@@ -142,6 +145,9 @@ const HANDLER_TIMEOUT_MILLIS = TRANSACTION_LIMIT_MILLIS - 500
  * (invariant 4).
  */
 const MAX_FINALIZER_TASKS = 1_000
+
+/** A fiber that never waits needs one task for about 2,000 operations. */
+const MAX_LOOK_AHEAD_TASKS = 100
 
 /** The mean duration of a handler's waits for reads from which the store is considered slow. */
 const SLOW_READ_MILLIS = 100
@@ -282,6 +288,7 @@ export class PureRunner {
     ])
     const span = Context.getOrUndefined(spanContext, Tracer.ParentSpan)
     if (span !== undefined) services.set(Tracer.ParentSpan.key, span)
+    if (this.#tx.isLookAhead) services.set(Metric.MetricRegistry.key, Context.get(outer, Metric.MetricRegistry))
     return Context.makeUnsafe(services)
   }
 
@@ -315,12 +322,14 @@ export class PureRunner {
     this.#handlerStartMillis = this.#nowMillis()
     return Effect.callback<A, E>((resume) => {
       let waitingSinceMillis: number | undefined
+      let checks = 0
       const check = () => {
         if (fiber.pollUnsafe() !== undefined) return
         if (this.#tx.pendingReads > 0) return void (waitingSinceMillis ??= this.#nowMillis())
         const timeoutError = this.#checkTimeout()
-        if (timeoutError === undefined && this.scheduler.pending > 0) return
-        if (timeoutError !== undefined && this.#storeMillis > timeoutError.elapsedMillis / 2) {
+        const mayLoop = this.#tx.isLookAhead && ++checks > MAX_LOOK_AHEAD_TASKS
+        if (timeoutError === undefined && this.scheduler.pending > 0 && !mayLoop) return
+        if (mayLoop || timeoutError !== undefined && this.#storeMillis > timeoutError.elapsedMillis / 2) {
           this.#tx.fail(new TransactionTooOld({ message: "the store answered the reads of a handler too slowly" }))
         }
         this.scheduler.taskBudget = MAX_FINALIZER_TASKS

@@ -13,11 +13,14 @@
  * 4. Unless the application chose the batch size with `consumeK`, a batch behaves like a sequence of single messages:
  *    no handler receives a state that violates the schema, and a queued message with ordinary actions ends the batch.
  *    Such a batch starts no further handler after `MAX_BATCH_MILLIS` or `MAX_BATCH_BYTES`.
+ * 5. On a remote store, the messages of a batch share round trips (rule G3). When one is about to wait for the store, a
+ *    look-ahead applies them all and fetches what they read (`transaction/lookAhead.ts`). It begins with the first
+ *    message, so that it also finds keys that derive from the state, and continues after a message that fails.
  */
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import type { BackendError } from "../../../BackendError.ts"
+import { type BackendError, TransactionTooOld } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { isExpired } from "../../queue/envelope.ts"
 import { preciseMonotonicMillis } from "../../runtime/clock.ts"
@@ -25,6 +28,8 @@ import { isResolved } from "../../runtime/eager.ts"
 import { isTimeSliceUsedUp, nextTimeSlice } from "../../runtime/timeSlice.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { exceedsStoreLimits, isCausedByTransaction } from "../../transaction/failures.ts"
+import { lookAheadOnMiss, type Work } from "../../transaction/lookAhead.ts"
+import { withAttempt } from "../../transaction/service.ts"
 import { setCurrentServer } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
 import {
@@ -62,6 +67,12 @@ const MAX_BATCH_MILLIS = 20
 
 /** A tenth of the transaction limit, which leaves room for the next message and for the state (invariant 4). */
 const MAX_BATCH_BYTES = 1_000_000
+
+/** The time limit of the look-ahead of a batch that has none itself. */
+const MAX_LOOK_AHEAD_MILLIS = 200
+
+/** Number of messages after which a look-ahead ends if they all read what the waiting message reads. */
+const PROBED_MESSAGES = 2
 
 /** Aborts the transaction of an out-of-band message that would lock or terminate a locked server (rule R21). */
 export class LockedCrash extends HandlerCrash {
@@ -114,8 +125,10 @@ export const applyMessages = (
   const undoInit = mayUndoInit ? tx.savepoint() : undefined
   const run = (loaded: LoadedState) => {
     progress.isInStateTransfer = false
-    const normalize = makeStateNormalizer(server, loaded)
-    const batch = { server, tx, runner, progress, source, loaded, applied: [], normalize, indexWriter: undefined }
+    // Strict mode compares two runs of the body, so the clock must not decide where the batch ends.
+    const limitMillis = isAdaptive(server, source) && !runner.isStrict ? MAX_BATCH_MILLIS : Infinity
+    const batch = makeBatch({ server, tx, runner, progress, source, loaded, limitMillis })
+    if (source.kind !== "transaction" && tx.mayPrefetch) lookAheadOnMiss(tx, planLookAheads(batch))
     return applyAll(batch, first, undoInit)
   }
   return crashOnDefect(
@@ -124,6 +137,69 @@ export const applyMessages = (
       ? run(stored)
       : Effect.flatMapEager(loadOrInit(server, tx, runner, stored), run)
   )
+}
+
+const isAdaptive = ({ options }: ServerInstance, { kind }: MessageSource) => kind !== "queue" || options.isAdaptive
+
+const makeBatch = (
+  { limitMillis, loaded, progress, runner, server, source, tx }: Pick<
+    Batch,
+    "server" | "tx" | "runner" | "progress" | "source" | "loaded" | "limitMillis"
+  >
+): Batch => ({
+  server,
+  tx,
+  runner,
+  progress,
+  source,
+  loaded,
+  limitMillis,
+  applied: [],
+  normalize: makeStateNormalizer(server, loaded),
+  indexWriter: undefined,
+  maxCount: Infinity,
+  hasLookedAhead: false
+})
+
+/** Returns the function that plans a look-ahead for the message that is about to wait, unless it is the last (invariant 5). */
+const planLookAheads = (batch: Batch) => {
+  let firstWaiting: number | undefined
+  return (): Work | undefined => {
+    const { applied: { length: waiting }, limitMillis, loaded, progress, server, source } = batch
+    if (progress.isFinishing || waiting + 1 >= batch.maxCount || source.next(waiting + 1) === undefined) {
+      return undefined
+    }
+    // Until a second message waits, it is likely enough that all read the same keys.
+    const isProbe = (firstWaiting ??= waiting) === waiting
+    batch.hasLookedAhead = true
+    return (guesses) =>
+      withAttempt((tx, context) => {
+        let knownCount = 0
+        const next = (index: number) => {
+          if (index === waiting + 1) knownCount = guesses.length
+          const isDone = index >= batch.maxCount ||
+            isProbe && index > waiting + PROBED_MESSAGES && guesses.length === knownCount
+          const delivery = isDone ? undefined : source.next(index)
+          return delivery && { ...delivery, context }
+        }
+        const ahead = makeBatch({
+          server: { ...server, context },
+          tx,
+          runner: new PureRunner(server, tx, context),
+          progress: makeProgress(),
+          source: { kind: source.kind, next },
+          loaded: { ...loaded, hasInitWrites: false },
+          limitMillis: Math.min(limitMillis, MAX_LOOK_AHEAD_MILLIS)
+        })
+        setCurrentServer(tx, server.definition, server.tuid)
+        return Effect.map(applyAll(ahead, next(0)!, undefined), () => {
+          if (ahead.maxCount === Infinity) return
+          // Later messages have not been prepared, and another look-ahead would not reach them either.
+          if (limitMillis < Infinity) batch.maxCount = ahead.maxCount
+          else tx.fail(new TransactionTooOld({ message: "a look-ahead has reached its time limit" }))
+        })
+      })
+  }
 }
 
 /** Reports a defect as a crash of the message that the attempt started last. */
@@ -138,18 +214,19 @@ export const crashOnDefect = <A, E, R>(
 const applyAll = Effect.fnUntracedEager(
   function*(batch: Batch, first: Delivery, undoInit: (() => void) | undefined): Effect.fn.Return<Batch, HandlerCrash> {
     const { applied, loaded, normalize, progress, runner, server, source, tx } = batch
-    const isAdaptive = source.kind !== "queue" || server.options.isAdaptive
-    const { clock, isStrict } = runner
-    // Strict mode compares two runs of the body, so the clock must not decide where the batch ends.
-    let endMillis = isAdaptive && !isStrict ? preciseMonotonicMillis(clock) + MAX_BATCH_MILLIS : Infinity
+    const [adapts, { clock }] = [isAdaptive(server, source), runner]
+    let endMillis = preciseMonotonicMillis(clock) + batch.limitMillis
     for (let delivery: Delivery | undefined = first; delivery !== undefined; delivery = source.next(applied.length)) {
       const previous = applied.at(-1)
       if (previous !== undefined) {
-        if (preciseMonotonicMillis(clock) > endMillis || isAdaptive && tx.size > MAX_BATCH_BYTES) break
+        if (batch.hasLookedAhead) endMillis = preciseMonotonicMillis(clock) + batch.limitMillis
+        batch.hasLookedAhead = false
+        if (preciseMonotonicMillis(clock) > endMillis) batch.maxCount = applied.length
+        if (applied.length >= batch.maxCount || adapts && tx.size > MAX_BATCH_BYTES) break
         const normalized = normalize(previous.state)
         // `finishTransaction` rejects an invalid state, unless a later message of a `consumeK` batch repairs it.
         if (normalized !== undefined) previous.state = normalized.value
-        else if (isAdaptive) break
+        else if (adapts) break
         // Beyond the size limit, each message is judged by its own change.
         if (Math.max(normalized?.size ?? 0, loaded.header.stateSize ?? 0) > STATE_LIMIT_BYTES) break
       }
@@ -162,7 +239,8 @@ const applyAll = Effect.fnUntracedEager(
       progress.startedCount++
       progress.tag = delivery.input.message.tag
       const startMillis = server.definition.history === 0 ? undefined : preciseMonotonicMillis(clock)
-      const message = yield* applyInContext(batch, delivery, (previous ?? loaded).state)
+      const apply = tx.isLookAhead ? applyOrSkip : applyInContext
+      const message = yield* apply(batch, delivery, (previous ?? loaded).state)
       if (startMillis !== undefined) message.durationMillis = preciseMonotonicMillis(clock) - startMillis
       if (tx.failure !== undefined) return yield* Effect.die(tx.failure)
       if (previous === undefined && loaded.hasInitWrites === true && changesNothing(message)) {
@@ -174,7 +252,7 @@ const applyAll = Effect.fnUntracedEager(
         break
       }
       applied.push(message)
-      if (endsBatch(message) || isAdaptive && source.kind === "queue" && message.actions.ordinary.length > 0) break
+      if (endsBatch(message) || adapts && source.kind === "queue" && message.actions.ordinary.length > 0) break
     }
     progress.isFinishing = true
     return batch
@@ -197,6 +275,21 @@ const applyInContext = (batch: Batch, delivery: Delivery, state: unknown) => {
     ? applyMessage(batch, delivery, state)
     : Effect.setContext(Effect.suspend(() => applyMessage(batch, delivery, state)), context)
 }
+
+/** Applies a message in a look-ahead, where a failure can be the result of a guess (invariant 5). */
+const applyOrSkip = (batch: Batch, delivery: Delivery, state: unknown): Effect.Effect<AppliedMessage, HandlerCrash> =>
+  Effect.catchCause(
+    applyInContext(batch, delivery, state),
+    () =>
+      Effect.succeed<AppliedMessage>({
+        delivery,
+        handled: undefined,
+        outcome: "crash",
+        reply: undefined,
+        actions: NO_ACTIONS,
+        state
+      })
+  )
 
 const applyMessage = Effect.fnUntracedEager(function*(
   batch: Batch,

@@ -86,6 +86,12 @@ export interface Batch {
   readonly normalize: (state: unknown) => { readonly value: unknown; readonly size: number } | undefined
   /** Created for the first state that can affect an index. */
   indexWriter: IndexWriter | undefined
+  /** How long the batch may start further messages, in milliseconds. */
+  readonly limitMillis: number
+  /** The number of messages after which the batch ends. It is set when the batch or its look-ahead runs out of time. */
+  maxCount: number
+  /** Whether the current message has waited for a look-ahead, so that the time limit starts again after it. */
+  hasLookedAhead: boolean
 }
 
 /** A lock that this process has just acquired. */
