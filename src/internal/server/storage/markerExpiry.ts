@@ -32,9 +32,9 @@ const readOldest = (tx: Attempt, keys: ServerKeys, limit: number) =>
 export const nextMarkerExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
   Effect.map(readOldest(tx, keys, 1), ([oldest]) => oldest?.dueMillis ?? Infinity)
 
-/** Sets the alarm for the marker of a call that was sent at `sentMillis`. The calls of a batch share one read. */
+/** Sets the alarm for the marker of a call that was sent at `sentMillis`. */
 export const scheduleMarkerExpiry = (tx: Attempt, keys: ServerKeys, sentMillis: number): Effect.Effect<void> =>
-  Effect.flatMap(tx.prefetch(() => [keys.alarm]), () => ensureAlarmDueBy(tx, keys, sentMillis + LIFETIME_MILLIS))
+  ensureAlarmDueBy(tx, keys, sentMillis + LIFETIME_MILLIS)
 
 /** Deletes a bounded number of expired markers and idempotency records, and returns when the next of each expires. */
 export const sweepExpired = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {

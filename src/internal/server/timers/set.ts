@@ -49,11 +49,15 @@ export const setTimer = Effect.fnUntraced(function*(
   const generation = Bytes.concat(tx.attemptId, Uint8Array.of(index >>> 24, index >>> 16, index >>> 8, index))
   const id = spec.id ?? Bytes.toHex(generation)
   const [ids, count] = [TimerIds.of(keys), TimerCount.of(keys)]
-  const idRecord = spec.id === undefined ? undefined : yield* ids.get(tx, [id])
+  const [idRecord, stored = 0] = yield* allReads([
+    spec.id === undefined ? Effect.undefined : ids.get(tx, [id]),
+    count.get(tx, [], true),
+    tx.prefetch(() => definition.hosted ? [keys.alarm] : [])
+  ])
   if (idRecord !== undefined && spec.ifExists === "ignore") return id
   if (idRecord?.position !== undefined) TimerStorage.remove(tx, keys, idRecord.position, idRecord.generation)
   else {
-    if (((yield* count.get(tx, [], true)) ?? 0) >= definition.maxTimers) {
+    if (stored >= definition.maxTimers) {
       return yield* new TooManyTimers({ ...serverIdentity({ definition, keys }), limit: definition.maxTimers })
     }
     count.add(tx, [], 1)

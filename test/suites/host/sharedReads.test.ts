@@ -1,0 +1,123 @@
+/** The messages of a batch share their reads, and the look-ahead that finds them leaves no trace (rule G3). */
+import { assert, describe } from "@effect/vitest"
+import { Effect, Layer, Metric, Schema, Tracer } from "effect"
+import { DgenServer, Tenant, Transaction } from "effect-dgen"
+import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
+import { remoteTenant } from "../../support/remoteLink.ts"
+import { captureLogs, inTenant, makeTests, until } from "../server/support.ts"
+import { storeSuite } from "../store.ts"
+import { callAll, Entity, FEATURES, layerHosts } from "./features.ts"
+
+const MESSAGES = 40
+
+/** One for the header, one for each level of reads that depend on each other, and two for the end of a batch. */
+const MAX_ROUND_TRIPS = 7
+
+class Reader extends DgenServer.Service<Reader>()("Reader", {
+  state: Schema.Int,
+  messages: { Read: DgenServer.call({ payload: Schema.Int, success: Schema.Int, error: Schema.Literal("absent") }) }
+}) {}
+
+type IfAbsent = (n: number) => Effect.Effect<unknown, unknown, Transaction.Transaction>
+
+const reads = Metric.counter("test_reads")
+
+/** Calls a handler that reads an existing key, and runs `ifAbsent` if it is told that the key does not exist. */
+const readExistingKeys = Effect.fnUntraced(function*(ifAbsent: IfAbsent, isQueued: boolean) {
+  const numbers = [...Array(10).keys()]
+  yield* Tenant.transact(Effect.forEach(numbers, (n) => Transaction.set([n], Uint8Array.of(n))))
+  const runs = { real: 0, misled: 0 }
+  const behaviour = Reader.behaviour({
+    init: Effect.succeed(0),
+    handlers: {
+      Read: Effect.fn("read")(function*(n, count) {
+        yield* Effect.log("reading")
+        if (!(yield* CurrentAttempt).isLookAhead) runs.real++
+        const value = yield* Transaction.get([n])
+        if (value === undefined) {
+          runs.misled++
+          yield* Metric.update(reads, 1)
+          yield* ifAbsent(n) as Effect.Effect<unknown, "absent", Transaction.Transaction>
+        }
+        return DgenServer.reply(value?.[0] ?? -1, count + 1)
+      })
+    }
+  })
+  const { context } = yield* remoteTenant
+  const start = inTenant(context)(Reader.start(behaviour, { tuid: ["Reader"], consumeK: isQueued ? 10 : 1, deadLetterThreshold: 1 }))
+  const client = isQueued ? yield* Reader.client() : yield* start
+  const startLater = isQueued ? Effect.andThen(until(client.queueLength, (length) => length === 10), start) : Effect.void
+  const calls = Effect.forEach(numbers, (n) => client.call("Read", n, { timeout: "1 minute" }), { concurrency: 10 })
+  const [replies] = yield* Effect.all([calls, startLater], { concurrency: 2 })
+  assert.deepStrictEqual([replies, yield* client.state, runs.real], [numbers, 10, 10])
+  assert.isAbove(runs.misled, 0)
+})
+
+const MISBEHAVIOURS: Record<string, IfAbsent> = {
+  "fail": () => Effect.fail("absent"),
+  "crash": () => Effect.die("absent"),
+  "wait forever": () => Effect.never,
+  "yield forever": () => Effect.forever(Effect.yieldNow),
+  "read the key until it exists": Effect.fnUntraced(function*(n) {
+    while ((yield* Transaction.get([n])) === undefined);
+  }),
+  "search endlessly for another key": Effect.fnUntraced(function*() {
+    for (let n = 100; (yield* Transaction.get([n])) === undefined; n++);
+  }),
+  "catch its defects and try again": (n) => Effect.forever(Effect.exit(Transaction.get([n]))),
+  "write too much": () => Transaction.set(["large"], new Uint8Array(200_000))
+}
+
+storeSuite((name, backend) => {
+  const test = makeTests(backend, "shared reads")
+
+  describe(`${name}: the reads of a batch`, () => {
+    for (const { before, result, step, title } of FEATURES) {
+      test(
+        `direct and queued batches of a message that ${title} take a constant number of round trips`,
+        Effect.gen(function*() {
+          const { context, link } = yield* remoteTenant
+          const hosted = yield* inTenant(context)(Layer.build(Layer.fresh(layerHosts)))
+          const inHost = <A, E>(effect: Effect.Effect<A, E, Tenant.Tenant>) => inTenant(context)(Effect.provide(effect, hosted))
+          const client = yield* Entity.client({ tuid: [0] })
+          yield* inHost(callAll("claim", "warm-up", 1))
+          if (before !== undefined) for (const prefix of ["direct", "queued"]) yield* inHost(callAll(before, prefix, MESSAGES))
+          link.roundTrips.length = 0
+          assert.deepStrictEqual(yield* inHost(callAll(step, "direct", MESSAGES)), [JSON.stringify([result])])
+          const { count } = (yield* client.state)!
+          yield* Tenant.transact(Effect.forEach(Array(MESSAGES).keys(), (n) => {
+            const id = `queued ${n}`
+            return Entity.castTx("Cast", { step, id }, { tuid: [0], ...step === "key" ? { idempotencyKey: `cast ${id}` } : {} })
+          }))
+          yield* until(client.state, (state) => state!.count === count + MESSAGES)
+          assert.isAtMost(Math.max(...link.roundTrips), MAX_ROUND_TRIPS)
+          assert.deepStrictEqual(link.repeated, [])
+        })
+      )
+    }
+
+    for (const [title, ifAbsent] of Object.entries(MISBEHAVIOURS)) {
+      for (const isQueued of [false, true]) {
+        test(
+          `a wrong guess that makes a ${isQueued ? "queued" : "direct"} message ${title} leaves no trace`,
+          Effect.gen(function*() {
+            const logs = captureLogs()
+            const spans: Array<string> = []
+            const tracer = Tracer.make({ span: (options) => (spans.push(options.name), new Tracer.NativeSpan(options)) })
+            const metrics = yield* Effect.andThen(readExistingKeys(ifAbsent, isQueued), Metric.snapshot).pipe(
+              Effect.provide(logs.layer),
+              Effect.withTracer(tracer),
+              Effect.provideService(Metric.MetricRegistry, new Map())
+            )
+            assert.deepStrictEqual(logs.lines.map((line) => line.trim()), Array(10).fill("Info reading"))
+            for (const span of ["read", "DgenServer.handler"]) assert.lengthOf(spans.filter((name) => name === span), 10)
+            const countOf = (name: string) =>
+              metrics.flatMap(({ id, state }) => id === name && "count" in state ? [state.count] : [])
+            assert.deepStrictEqual([countOf("effect_dgen_handler_millis"), countOf("effect_dgen_messages")], [[10], [10]])
+            assert.strictEqual((yield* Metric.value(reads)).count, 0)
+          })
+        )
+      }
+    }
+  })
+})
