@@ -66,7 +66,7 @@ export const peek = (
   first?: Uint8Array
 ): Effect.Effect<ReadonlyArray<Item>> =>
   Effect.mapEager(
-    Chunks.peek(tx, first === undefined ? keys.allItems : { begin: first, end: keys.allItems.end }, limit),
+    Chunks.peek(tx, first === undefined ? keys.allItems : { begin: first, end: keys.allItems.end }, limit, true, true),
     (values) => values.map((value) => toItem(keys, value))
   )
 
@@ -81,7 +81,7 @@ export const find = (tx: Attempt, keys: QueueKeys, id: string): Effect.Effect<It
 /** Returns the intact items among the last `rows` rows of the queue. Uses a snapshot read. */
 export const peekLast = (tx: Attempt, keys: QueueKeys, rows: number): Effect.Effect<ReadonlyArray<Item>> =>
   Effect.map(
-    tx.getRange(keys.allItems.begin, keys.allItems.end, { limit: rows, reverse: true, snapshot: true }),
+    tx.getRange(keys.allItems.begin, keys.allItems.end, { limit: tx.pageSize(rows), reverse: true, snapshot: true }),
     (last) => Chunks.assemble(last.toReversed(), true).flatMap((value) => value.problem ? [] : [toItem(keys, value)])
   )
 
@@ -109,14 +109,15 @@ export const peekBatch = (tx: Attempt, keys: QueueKeys, limit: number): Effect.E
       const rows = earlier.length === 0 ? page : [...earlier, ...page]
       const isLastPage = page.length < rowLimit
       const values = Chunks.assemble(rows, isLastPage)
+      if (values.length === 0 && !isLastPage) return Effect.map(peek(tx, keys, 1), (items) => ({ items, isEnd: false }))
       const isEnough = isLastPage || values.length >= limit ||
-        values.length > 0 && rows.reduce((bytes, row) => bytes + row.value.length, 0) > MAX_PEEK_BYTES
-      if (!isEnough) return readPage(rows, PAGE_ROWS)
+        rows.reduce((bytes, row) => bytes + row.value.length, 0) > tx.pageSize(MAX_PEEK_BYTES)
+      if (!isEnough) return readPage(rows, tx.pageSize(Math.min(PAGE_ROWS, 2 * rowLimit)))
       const items = values.slice(0, limit).map((value) => toItem(keys, value))
       return Effect.succeed({ items, isEnd: isLastPage && values.length <= limit })
     })
   }
-  return readPage([], Math.min(PAGE_ROWS, limit + 1))
+  return readPage([], Math.min(tx.pageSize(PAGE_ROWS), limit + 1))
 }
 
 /**

@@ -85,7 +85,7 @@ const makeScans = Effect.fnUntraced(function*(tx: Attempt, name: string, prefix:
 const readGroup = Effect.fnUntraced(function*(tx: Attempt, { begin, end, parent }: Scan) {
   const tuids: Array<Tuple.Tuple> = []
   while (tuids.length < GROUP_SIZE) {
-    const limit = GROUP_SIZE - tuids.length
+    const limit = tx.pageSize(GROUP_SIZE - tuids.length)
     const rows = yield* tx.getRange(begin, end, { limit, snapshot: true })
     for (const { key } of rows) {
       if (Buffer.compare(key, begin) < 0) continue

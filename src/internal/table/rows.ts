@@ -207,7 +207,7 @@ export class Rows<K extends Tuple.Tuple, V> {
         const last = hasMore || rows.length > limit ? rows[Math.min(limit, rows.length) - 1] : undefined
         return Effect.succeed({ items: rows.slice(0, limit), cursor: last && this.cursorAfter(last, reverse) })
       })
-    return read(limit)
+    return read(tx.pageSize(limit))
   }
 
   /** Returns the cursor of the page that follows a row. */

@@ -24,11 +24,11 @@ import * as Exit from "effect/Exit"
 import * as Latch from "effect/Latch"
 import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
-import type { KeyValue } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { packValue, unpackValue } from "../encoding/codec.ts"
 import * as Counters from "../encoding/counters.ts"
+import * as Ranges from "../encoding/tuple/ranges.ts"
 import { backgroundLoop, whenRequested } from "../runtime/backgroundLoop.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "../transaction/chunks.ts"
@@ -41,7 +41,7 @@ import { signalKey } from "../transaction/watch.ts"
 import { type WatchLoop, withWatchLoop } from "../transaction/watchLoop.ts"
 import { Process, Replies, ReplyWatch } from "./processTables.ts"
 
-/** Maximum number of rows that one transaction reads. An entry has fewer chunks than this. */
+/** Maximum number of rows that one transaction reads. */
 const PAGE_ROWS = 1_000
 
 /** Time for which delivered entries are collected before one commit deletes them. */
@@ -202,24 +202,32 @@ export class PendingReplies {
   /** Delivers the new entries of the log and waits for the next notification (invariants 2, 4). */
   #read(loop: WatchLoop) {
     const { log, watchKey } = replyLogKeys(this.#target.prefix, this.#instance)
-    const read = withAttempt((tx) => {
-      loop.watch(tx, watchKey)
-      return readAfter(tx, log, this.#cursor, PAGE_ROWS)
-    })
-    const deliver = Effect.map(transact(this.#target, read), (rows) => {
-      if (rows === undefined || rows.length === PAGE_ROWS) loop.wake()
-      if (rows === undefined) this.resetCursor()
-      else this.#deliver(rows)
+    const read = withAttempt((tx) =>
+      Effect.gen({ self: this }, function*() {
+        loop.watch(tx, watchKey)
+        const after = { begin: Bytes.keyAfter(this.#cursor), end: Ranges.endOf(log) }
+        const entries = yield* Chunks.peek(tx, after, PAGE_ROWS, true, true)
+        const last = entries.at(-1)?.keys.at(-1)
+        // Unless the page was full, the attempt's cache answers this read.
+        const more = yield* last === undefined
+          ? readAfter(tx, log, this.#cursor, 1)
+          : tx.getRange(Bytes.keyAfter(last), after.end, { limit: 1, snapshot: true })
+        return { entries, more }
+      })
+    )
+    const deliver = Effect.map(transact(this.#target, read), ({ entries, more }) => {
+      if (more?.length !== 0) loop.wake()
+      if (more === undefined) this.resetCursor()
+      else this.#deliver(entries)
     })
     return Effect.andThen(this.#hasWaiters.await, loop.iterate(deliver))
   }
 
   /**
-   * Delivers the complete entries among `rows`, and moves the cursor to their last row. The replies are durable, because
+   * Delivers the entries, and moves the cursor to their last row. The replies are durable, because
    * the transaction that read them has committed.
    */
-  #deliver(rows: ReadonlyArray<KeyValue>): void {
-    const entries = Chunks.assemble(rows, rows.length < PAGE_ROWS)
+  #deliver(entries: ReadonlyArray<Chunks.ChunkedValue>): void {
     // A caller resumes synchronously, and may call `trim`.
     this.#cursor = entries.at(-1)?.keys.at(-1) ?? this.#cursor
     for (const entry of entries) {

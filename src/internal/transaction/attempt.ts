@@ -294,28 +294,27 @@ export class Attempt {
     return this.isAborted() || !this.#checkKey(key) ? this.#die() : this.#read(() => this.reads.get(key))
   }
 
-  /** Whether it pays to read what may not be needed. If an attempt has run out of time, that may have been the cause. */
-  get mayPrefetch(): boolean {
-    return this.keyspace.backend.isRemote && (this.history?.timeouts ?? 0) === 0
-  }
-
   /**
-   * Returns the number of rows to read at once, instead of `rows`, where rows can be large. Their size is not known in
-   * advance, so each attempt that runs out of time divides the number by ten, until a slow link can deliver them.
+   * Returns how many rows or bytes to read at once, instead of `size`. Each attempt that has run out of time divides it
+   * by ten, until a slow link can deliver it.
    */
-  pageRows(rows: number): number {
-    return Math.ceil(rows / 10 ** Math.min(this.history?.timeouts ?? 0, 10))
+  pageSize(size: number): number {
+    return Math.ceil(size / 10 ** Math.min(this.history?.timeouts ?? 0, 10))
   }
 
   /**
    * Reads keys and ranges concurrently, so that later reads find them in the cache and save round trips. Does nothing
-   * unless `mayPrefetch`. The later reads add the read conflicts.
+   * on an in-process store. The later reads add the read conflicts.
    */
   prefetch(reads: () => ReadonlyArray<Read>): Effect.Effect<void> {
-    if (!this.mayPrefetch) return Effect.void
+    if (!this.keyspace.backend.isRemote) return Effect.void
     if (this.isAborted()) return this.#die()
     return Effect.asVoid(allReads(
-      reads().map((read) => "limit" in read ? this.#read(() => this.reads.getRange(read)) : this.getCommitted(read))
+      reads().map((read) =>
+        "limit" in read
+          ? this.#read(() => this.reads.getRange({ ...read, limit: this.pageSize(read.limit) }))
+          : this.getCommitted(read)
+      )
     ))
   }
 

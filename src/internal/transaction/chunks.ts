@@ -20,6 +20,7 @@ import type { Page } from "../encoding/page.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
 import type { Attempt } from "./attempt.ts"
 import { nextEntryKey } from "./logCursor.ts"
+import { readResumably } from "./resumableRead.ts"
 
 /** Size in bytes of one chunk. It leaves room for a header within the store's value limit. */
 export const CHUNK_BYTES = 90_000
@@ -154,23 +155,30 @@ export const bytesIfIntact = (value: ChunkedValue | undefined): Uint8Array =>
 /**
  * Reads the first values of a range: at most `limit`, and at least one unless the range is empty. The result can be
  * shorter than `limit` although more values follow. Uses a snapshot read by default.
+ *
+ * `isAppended` says that `append` wrote the values, so that only their first chunks can change. A long value is then read
+ * over as many attempts as it takes, and always with a snapshot read.
  */
 export const peek = (
   tx: Attempt,
   { begin, end }: Tuple.KeyRange,
   limit: number,
-  snapshot = true
+  snapshot = true,
+  isAppended = false
 ): Effect.Effect<ReadonlyArray<ChunkedValue>> => {
   const scan = (rowLimit: number): Effect.Effect<ReadonlyArray<ChunkedValue>> =>
     Effect.flatMapEager(tx.getRange(begin, end, { limit: rowLimit, snapshot }), (rows) => {
       const isEnd = rows.length < rowLimit
       const values = assemble(rows, isEnd, limit)
-      // If the first value has more chunks than were requested, its keys say how many.
-      return values.length >= Math.min(limit, 1) || isEnd
-        ? Effect.succeed(values)
-        : scan(Math.max(countOf(rows[0]!.key), rowLimit + 1))
+      if (values.length >= Math.min(limit, 1) || isEnd) return Effect.succeed(values)
+      // The first value has more chunks than were requested, and its keys say how many.
+      const { key } = rows[0]!
+      if (!isAppended) return scan(Math.max(countOf(key), rowLimit + 1))
+      const rest = { begin: Bytes.keyAfter(key), end: Ranges.endOf(key.subarray(0, -SUFFIX_BYTES)) }
+      const read = readResumably(tx, rest, { identity: [], decode: Effect.succeed })
+      return Effect.map(read, (chunks) => assemble([rows[0]!, ...chunks], true, 1))
     })
-  return scan(limit)
+  return scan(tx.pageSize(limit))
 }
 
 /** The `cursor` must satisfy `Cursor.isCursor`. */

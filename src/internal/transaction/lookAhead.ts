@@ -60,8 +60,14 @@ const guessingDriver = (reads: ReadCache, guesses: Array<Effect.Effect<unknown>>
 /** Runs a look-ahead, and returns whether a further one can help (invariant 4). */
 const lookAhead = (tx: Attempt, work: Work): Effect.Effect<boolean> => {
   const guesses: Array<Effect.Effect<unknown>> = []
-  const { attemptId, attemptNumber, keyspace, timeMillis } = tx
-  const attempt = new Attempt(guessingDriver(tx.reads, guesses), { attemptId, attemptNumber, keyspace, timeMillis })
+  const { attemptId, attemptNumber, earlier, keyspace, timeMillis } = tx
+  const attempt = new Attempt(guessingDriver(tx.reads, guesses), {
+    attemptId,
+    attemptNumber,
+    earlier,
+    keyspace,
+    timeMillis
+  })
   attempt.isLookAhead = true
   return Effect.flatMap(Effect.exit(provideAttempt(work(guesses), attempt)), () => {
     attempt.close()
@@ -71,6 +77,8 @@ const lookAhead = (tx: Attempt, work: Work): Effect.Effect<boolean> => {
 
 /** From now on, a read of `tx` that misses the cache first waits for a look-ahead, if `plan` returns work for one. */
 export const lookAheadOnMiss = (tx: Attempt, plan: () => Work | undefined): void => {
+  // What a look-ahead fetched may be the reason why an earlier attempt has run out of time.
+  if (!tx.keyspace.backend.isRemote || (tx.history?.timeouts ?? 0) > 0) return
   let remaining = MAX_LOOK_AHEADS
   let fiber: Fiber.Fiber<unknown> | undefined
   tx.onMiss = () => {

@@ -223,8 +223,8 @@ export const readPage = (
   withJobScope(model, (jobScope) =>
     Effect.gen(function*() {
       const options = { ...yield* parseOptions(model, LIST_RULES, input), upTo: input?.upTo }
-      const { limit } = options
       const { keys, tx } = jobScope
+      const limit = tx.pageSize(options.limit)
       const entries = yield* readIndexEntries(jobScope, options, limit)
       const rows: Array<StoredJob> = []
       let bytes = 0

@@ -341,7 +341,7 @@ export const claimJobs = Effect.fnUntraced(function*(
     yield* recordClaims(scan)
     return { ...empty, jobs: scan.jobs, rows: scan.rows, hasMore: true, isIsolated: scan.isIsolated }
   }
-  const isFull = yield* scanQueue(scan, Math.min(capacity, allowance.jobs), cursor)
+  const isFull = yield* scanQueue(scan, tx.pageSize(Math.min(capacity, allowance.jobs)), cursor)
   const hasMore = isFull && scan.skipped < MAX_SKIPPED
   // A fixed `maxScheduledTime` does not advance with the clock, so later jobs never become due.
   const nextDueAt = hasFixedDueTime ? NEVER : Math.min(cursor.nextDueAt, scan.declined.nextMillis)

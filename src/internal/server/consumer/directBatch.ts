@@ -284,7 +284,7 @@ const runBatch = (list: WaitList): Effect.Effect<void> => {
   const onRetry = (error: BackendError) => recordAttempt(list, senders, error)
   const run = transact(
     server.tenant,
-    withAttempt((tx, context) => batchBody(list, tx, context, senders, progress)),
+    withAttempt((tx, context) => batchBody(list, tx, context, senders.slice(0, tx.pageSize(senders.length)), progress)),
     isGuest || isInline && list.senders.size === 1 && !server.definition.hasTransactionalCalls
       ? { runsUserCode: true, maxAttempts: 1 }
       : { runsUserCode: true, onRetry, contention: server.contention }

@@ -266,8 +266,8 @@ const readAndCache = (
     })
   )
 
-/** Maximum number of rows that are read before the header shows whether the state is needed. */
-const MAX_PREFETCHED_ROWS = 100
+/** Maximum number of rows that are read before the header shows whether the state is needed, and how large it is. */
+const MAX_PREFETCHED_ROWS = 40
 
 /**
  * Starts reading a small state together with the header, unless the cached state is probably current. A server that

@@ -128,7 +128,7 @@ export const applyMessages = (
     // Strict mode compares two runs of the body, so the clock must not decide where the batch ends.
     const limitMillis = isAdaptive(server, source) && !runner.isStrict ? MAX_BATCH_MILLIS : Infinity
     const batch = makeBatch({ server, tx, runner, progress, source, loaded, limitMillis })
-    if (source.kind !== "transaction" && tx.mayPrefetch) lookAheadOnMiss(tx, planLookAheads(batch))
+    if (source.kind !== "transaction") lookAheadOnMiss(tx, planLookAheads(batch))
     return applyAll(batch, first, undoInit)
   }
   return crashOnDefect(

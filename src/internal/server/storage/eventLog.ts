@@ -78,7 +78,7 @@ const loadBodies = (
   maxBytes: number
 ): Effect.Effect<ReadonlyArray<StoredEvent>> => {
   let bytes = 0
-  const fitting = events.filter(({ size }, index) => (bytes += size) <= maxBytes || index === 0)
+  const fitting = events.filter(({ size }, index) => (bytes += size) <= tx.pageSize(maxBytes) || index === 0)
   return allReads(fitting.map((event) =>
     event.size <= MAX_INLINE_BYTES ? Effect.succeed(event) : Effect.mapEager(
       Chunks.read(tx, positionKey(EventBodies.prefixOf(event.log), positionOfId(event.id)), true),
@@ -125,7 +125,8 @@ const minKey = (a: Uint8Array, b: Uint8Array): Uint8Array => Buffer.compare(a, b
 
 /** Reads one page of a log. Fails unless the event `after` is stored or was the last one trimmed (invariant 2). */
 export const readLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys, query: LogQuery) {
-  const { after, isSerializable = false, limit, maxBytes = MAX_READ_BYTES, reverse = false } = query
+  const { after, isSerializable = false, maxBytes = MAX_READ_BYTES, reverse = false } = query
+  const limit = tx.pageSize(query.limit)
   const prefix = log.events
   const afterKey = after === undefined ? undefined : positionKey(prefix, positionOfId(after))
   const logEnd = yield* committedEnd(tx, log)
@@ -187,7 +188,7 @@ export const readOrderedEvents = Effect.fnUntracedEager(function*(
   const entries: Array<StoredEvent> = []
   let rowBytes = 0
   for (const { key, value } of rows) {
-    if (rowBytes > maxBytes) break
+    if (rowBytes > tx.pageSize(maxBytes)) break
     const row = decode(value)
     if (row === undefined) {
       const message = `${keys.name}: the order index of the events has a damaged row. Run the consistency check`

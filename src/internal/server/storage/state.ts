@@ -9,13 +9,13 @@ import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import type { StateRows } from "../../state/packs.ts"
 import { recordChange } from "../../tenant/keyWatcher.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { type RangeReader, readResumably } from "../../transaction/resumableRead.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
 import { migrate } from "../definition/versions.ts"
 import * as Header from "./header.ts"
 import { type AddressedServer, serverIdentity, type ServerKeys } from "./layout.ts"
 import { ServerList } from "./readyIndex.ts"
-import { loadResumably, RESUMABLE_BYTES } from "./stateLoad.ts"
 
 /** Adds the server's name and tuid to any `StateError` that `effect` fails with. */
 export const withServerIdentity = <A, E, R>(
@@ -62,6 +62,26 @@ export interface StateReadResult {
 const decodeError = (reason: StateCodec.StateError["reason"], problem: string) =>
   new StateCodec.StateError({ operation: "decode", reason, field: "", problem })
 
+/** A smaller state is read at once. */
+const RESUMABLE_BYTES = 500_000
+
+/**
+ * Loads a state over as many attempts as it takes (rule R30). The header's version identifies the rows (rule R17), unless
+ * the attempt has written the header, because all states that one attempt writes have the same version.
+ */
+export const loadResumably = <A, E>(
+  tx: Attempt,
+  keys: ServerKeys,
+  { version }: Header.ServerHeader,
+  reader: RangeReader<A, E>
+): Effect.Effect<A, E> =>
+  readResumably(
+    tx,
+    Tuple.range([], keys.state),
+    { ...reader, identity: [version, ...reader.identity] },
+    !tx.hasSet(keys.header)
+  )
+
 /**
  * Reads the state of an existing server, and migrates it in memory if it has an earlier schema version. Fails without
  * reading the state if its version is newer than the definition's latest. The read conflict on the header covers the state.
@@ -92,7 +112,7 @@ export const readState = (
       }))
     })
   return Effect.flatMap(CurrentAttempt, (tx) => {
-    if (stateSize < RESUMABLE_BYTES) {
+    if (stateSize < tx.pageSize(RESUMABLE_BYTES)) {
       const { begin, end } = Tuple.range([], keys.state)
       return Effect.flatMap(tx.getRange(begin, end, { snapshot: true }), (rows) => decode(rows))
     }

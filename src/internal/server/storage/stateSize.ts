@@ -1,6 +1,6 @@
 /**
  * The limit on the size of a server's state (rule R30). A state within the limit can be rewritten completely in one
- * transaction (`state/packs.ts`). Loading it can take several attempts (`stateLoad.ts`).
+ * transaction (`state/packs.ts`). Loading it can take several attempts (`state.ts`).
  */
 import * as Effect from "effect/Effect"
 import * as StateCodec from "../../../StateCodec.ts"

@@ -136,11 +136,8 @@ export const fireDueTimers = Effect.fnUntraced(function*(
 const readDueTimers = (tx: Attempt, keys: ServerKeys, { isComplete, rows }: EarliestTimers) => {
   const now = tx.timeMillis
   if (isComplete) return Effect.succeed(rows.filter(({ due }) => due <= now))
-  const { begin, end: until } = Timers.of(keys).bounds({ before: [Math.floor(now) + 1] })
-  return Effect.map(
-    tx.getRange(begin, until, { limit: PAGE_ROWS }),
-    (chunks) => TimerStorage.assemble(keys, chunks, chunks.length < PAGE_ROWS)
-  )
+  const due = Timers.of(keys).range(tx, { before: [Math.floor(now) + 1], limit: PAGE_ROWS })
+  return Effect.map(due, (rows) => rows.map(TimerStorage.toTimerRow))
 }
 
 /** The result of `enqueueDueTimers`. `dueMillis` is `undefined` if the next due time is unknown and must be read. */
@@ -267,7 +264,7 @@ export const findSkewedTimers = (
 ): Effect.Effect<ReadonlyArray<RecurringTimer>> => {
   const { begin, end } = Timers.of(keys).bounds()
   return Effect.zipWith(
-    tx.getRange(begin, end, { limit: SKEW_SCAN_ROWS, reverse: true, snapshot: true }),
+    tx.getRange(begin, end, { limit: tx.pageSize(SKEW_SCAN_ROWS), reverse: true, snapshot: true }),
     Clock.currentTimeMillis,
     (chunks, nowMillis) =>
       TimerStorage.assemble(keys, chunks.toReversed(), true).flatMap(({ timer }) => {

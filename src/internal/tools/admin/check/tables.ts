@@ -84,8 +84,9 @@ const decodeLastRun = Effect.fnUntraced(function*(tx: Attempt, { rows, table }: 
 export const checkTables = Effect.fnUntraced(function*(
   tx: Attempt,
   from: Uint8Array | undefined,
-  limit: number
+  maxRows: number
 ): Effect.fn.Return<CheckPage> {
+  const limit = tx.pageSize(maxRows)
   const library = Table.Library.prefix(tx.prefix, [])
   const stored = yield* tx.getRange(from ?? library, Ranges.endOf(library), { limit, snapshot: true })
   let next = stored.length < limit ? undefined : Bytes.keyAfter(stored.at(-1)!.key)
