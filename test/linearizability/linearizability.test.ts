@@ -5,7 +5,7 @@
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Random } from "effect"
-import { Tenant } from "effect-dgen"
+import { Backend, Tenant } from "effect-dgen"
 import { randomInt } from "node:crypto"
 import * as path from "node:path"
 import { onFoundationDb } from "../foundationdb/support.ts"
@@ -146,6 +146,11 @@ const testLinearizability = (store: string) => {
     for (const [kind, matches] of Object.entries(KINDS)) {
       const replies = operations.filter((operation) => operation.reply !== undefined && matches(operation))
       assert.isAtLeast(replies.length, MIN_REPLIES_PER_KIND, kind)
+    }
+    if ((yield* Backend.Backend).isRemote) {
+      const lookedAhead = operations.filter(({ response }) => response && "list" in response && response.wasLookedAhead)
+      assert.isAtLeast(lookedAhead.length, MIN_REPLIES_PER_KIND, "appends that a look-ahead has run")
+      assert.isTrue(lookedAhead.some(({ idempotencyKey }) => idempotencyKey !== undefined))
     }
     console.log(`${history.replies} operations completed, and ${operations.length - history.replies} are indeterminate`)
   }).pipe(

@@ -1,6 +1,7 @@
 /** The servers of the linearizability test, and the messages between the test and its child processes. */
 import { Effect, Schema } from "effect"
-import { DgenServer } from "effect-dgen"
+import { DgenServer, Transaction, type Tuple } from "effect-dgen"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { type Prefix, prefixOf } from "./checker.ts"
 
 export const TENANT = ["lists"]
@@ -20,24 +21,50 @@ export type Version = 1 | 2
 const state = Schema.Array(Schema.Int)
 const success = Schema.Struct({
   list: Schema.Struct({ length: Schema.Int, last: Schema.NullOr(Schema.Int) }),
-  handledBy: Schema.Int
+  handledBy: Schema.Int,
+  wasLookedAhead: Schema.Boolean
 })
 const messages = {
   Append: DgenServer.call({ payload: Schema.Int, success, transactional: true }),
-  Read: DgenServer.call({ success, transactional: true })
+  Read: DgenServer.call({ success, transactional: true }),
+  Expire: DgenServer.cast()
 }
 
 export class HostedList extends DgenServer.Service<HostedList>()("HostedList", { hosted: true, state, messages }) {}
 export class StartedList extends DgenServer.Service<StartedList>()("StartedList", { state, messages }) {}
 
-const replyWith = (list: ReadonlyArray<number>) =>
-  DgenServer.reply({ list: prefixOf(list), handledBy: process.pid }, list)
+/** The values whose messages a look-ahead of this process has run. */
+const lookedAhead = new Set<number | undefined>()
+
+const replyWith = (list: ReadonlyArray<number>, value?: number) =>
+  DgenServer.reply({ list: prefixOf(list), handledBy: process.pid, wasLookedAhead: lookedAhead.has(value) }, list)
+
+/** Number of keys and of timers that the appends of a server use in turn. */
+const SLOTS = 8
+
+/** Reads and replaces a key and a timer of an earlier append. If that key is wrong, it appends a value that no call sent. */
+const append = Effect.fnUntraced(
+  function*(value: number, list: ReadonlyArray<number>, { tuid }: { tuid: Tuple.Tuple }) {
+    if ((yield* CurrentAttempt).isLookAhead) lookedAhead.add(value)
+    const slot = list.length % SLOTS
+    const stored = yield* Transaction.get([...tuid, slot])
+    yield* Transaction.set([...tuid, slot], Buffer.from(`${value}`))
+    const timer = { tuid, id: `${slot}`, delay: "1 second" } as const
+    yield* (tuid[0] as number) < STARTED_SERVERS
+      ? StartedList.castLaterTx("Expire", timer)
+      : HostedList.castLaterTx("Expire", timer)
+    const isRight = (stored && Number(Buffer.from(stored))) === list.at(-SLOTS)
+    return replyWith([...list, isRight ? value : -1], value)
+  },
+  Effect.orDie
+)
 
 export const behaviour = {
   init: Effect.succeed<ReadonlyArray<number>>([]),
   handlers: {
-    Append: (value: number, list: ReadonlyArray<number>) => replyWith([...list, value]),
-    Read: (_: unknown, list: ReadonlyArray<number>) => replyWith(list)
+    Append: append,
+    Read: (_: unknown, list: ReadonlyArray<number>) => replyWith(list),
+    Expire: (_: unknown, list: ReadonlyArray<number>) => DgenServer.noReply(list)
   }
 }
 
@@ -103,5 +130,11 @@ export interface Request {
 }
 
 export type Response =
-  | { readonly id: number; readonly list: Prefix; readonly handledBy?: number; readonly isShared?: boolean }
+  | {
+    readonly id: number
+    readonly list: Prefix
+    readonly handledBy?: number
+    readonly isShared?: boolean
+    readonly wasLookedAhead?: boolean
+  }
   | { readonly id: number; readonly error: string }

@@ -129,9 +129,23 @@ const sendBurst = Effect.fnUntraced(function*(history: History, children: Readon
   yield* Effect.replicateEffect(send, 6, { concurrency: "unbounded" })
 })
 
+/** Sends appends for the same server to one process at once, so that they form a batch. */
+const sendBatch = Effect.fnUntraced(function*(history: History, children: ReadonlyArray<Child>) {
+  const [child, server] = [yield* pick(children), yield* pick([...Array(SERVERS).keys()])]
+  const route = yield* pick(queuedRoutes(child))
+  const send = Effect.flatMap(chance(0.5), (hasKey) => {
+    const value = ++history.clock
+    return child.send({ server, value, route, idempotencyKey: hasKey ? `${value}` : undefined, timeoutMillis: 5_000 })
+  })
+  yield* Effect.replicateEffect(send, 5, { concurrency: "unbounded" })
+})
+
 /** Sends operations one after another, forever. `children` can change meanwhile. */
 export const runCaller = (history: History, children: ReadonlyArray<Child>) =>
   Effect.forever(Effect.andThen(
-    Effect.flatMap(chance(0.08), (isBurst) => (isBurst ? sendBurst : sendRandomOperation)(history, children)),
+    Effect.flatMap(
+      Random.next,
+      (random) => (random < 0.08 ? sendBurst : random < 0.13 ? sendBatch : sendRandomOperation)(history, children)
+    ),
     Effect.flatMap(Random.next, (random) => Effect.sleep(random * MAX_PAUSE_MILLIS))
   ))

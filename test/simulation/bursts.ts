@@ -1,10 +1,11 @@
 /**
- * Workload for the paths that only load reaches: speculative reads, batches of inline and queued messages, and time
- * slices. Several processes send bursts of calls, casts and priority calls to the same counters. A quiet period lets
+ * Workload for the paths that only load reaches: speculative reads, batches of inline and queued messages, their
+ * look-aheads, and time slices. Several processes send bursts of calls, casts and priority calls to the same counters. A quiet period lets
  * one process speculate, and the next burst of another process makes its speculation wrong.
  */
 import { Effect, Exit, Layer, Random, Schema } from "effect"
-import { DgenServer, Tenant, Transaction } from "effect-dgen"
+import { DgenServer, Tenant, Transaction, type Tuple } from "effect-dgen"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"
 
@@ -15,7 +16,8 @@ const parts = {
     Add: DgenServer.cast({ payload: Schema.String }),
     /** `Peek` and `Refuse` write nothing, so only the validation of a speculative read keeps them from being stale. */
     Peek: DgenServer.call({ success: Schema.Int }),
-    Refuse: DgenServer.call({ success: Schema.Int, error: Schema.Int })
+    Refuse: DgenServer.call({ success: Schema.Int, error: Schema.Int }),
+    Expire: DgenServer.cast()
   }
 }
 
@@ -43,24 +45,52 @@ export const makeObservations = () => ({
   priorityReplies: 0,
   /** The number of increments that each transaction attempt has handled, by process. */
   batchSizes: new WeakMap<object, number>(),
-  maxBatchSize: 0
+  maxBatchSize: 0,
+  /** The increments that a look-ahead has run. */
+  lookedAhead: new Set<string>()
 })
 
 export type Observations = ReturnType<typeof makeObservations>
 
-const makeHandlers = (observed: Observations) => {
-  const recordHandled = Effect.fnUntraced(function*(id: string) {
-    const attempt = yield* Transaction.Transaction
+/** Number of keys and of timers that the increments of a counter use in turn. */
+const SLOTS = 8
+
+/** Only the increments of a burst read, because a call that reads validates its speculative reads early. */
+const BURST = " in a burst"
+
+export const hasKey = (id: string) => id.endsWith(`0${BURST}`) || id.endsWith(`5${BURST}`)
+
+const idempotencyOf = (id: string) => hasKey(id) ? { idempotencyKey: id } : {}
+
+/** Returns whether the key that an earlier increment wrote is right, and replaces that increment's timer. */
+const checkSlot = Effect.fnUntraced(function*(count: number, tuid: Tuple.Tuple, isHosted: boolean) {
+  const slot = count % SLOTS
+  const stored = yield* Transaction.get([...tuid, slot])
+  const timer = { tuid, id: `${slot}`, delay: "1 second" } as const
+  yield* isHosted ? Hosted.castLaterTx("Expire", timer) : Started.castLaterTx("Expire", timer)
+  return (stored && Number(Buffer.from(stored))) === (count < SLOTS ? undefined : count - SLOTS)
+}, Effect.orDie)
+
+const makeHandlers = (observed: Observations, isHosted: boolean) => {
+  const increment = Effect.fnUntraced(function*(id: string, count: number, { tuid }: { tuid: Tuple.Tuple }) {
+    const attempt = yield* CurrentAttempt
     const size = (observed.batchSizes.get(attempt) ?? 0) + 1
     observed.batchSizes.set(attempt, size)
     observed.maxBatchSize = Math.max(observed.maxBatchSize, size)
-    yield* Transaction.add(["handled", id], 1)
+    if (attempt.isLookAhead) observed.lookedAhead.add(id)
+    const isRight = !id.endsWith(BURST) || (yield* checkSlot(count, tuid, isHosted))
+    yield* Transaction.set([...tuid, count % SLOTS], Buffer.from(`${count}`))
+    // An increment that commits after a wrong read is reported as handled 100 times.
+    yield* Transaction.add(["handled", id], isRight ? 1 : 100)
+    return count + 1
   })
+  type Arguments = Parameters<typeof increment>
   return {
     init: Effect.succeed(0),
     handlers: {
-      Next: (id: string, count: number) => Effect.as(recordHandled(id), DgenServer.reply(count + 1, count + 1)),
-      Add: (id: string, count: number) => Effect.as(recordHandled(id), DgenServer.noReply(count + 1)),
+      Next: (...args: Arguments) => Effect.map(increment(...args), (next) => DgenServer.reply(next, next)),
+      Add: (...args: Arguments) => Effect.map(increment(...args), (next) => DgenServer.noReply(next)),
+      Expire: (_: unknown, count: number) => DgenServer.noReply(count),
       Peek: (_: unknown, count: number) => DgenServer.reply(count, count),
       Refuse: (_: unknown, count: number) => Effect.fail(count)
     }
@@ -78,9 +108,9 @@ const timeout = { timeout: "1 minute" } as const
 const request = (client: PriorityClient, operation: Operation, id: string): Effect.Effect<unknown, unknown> => {
   switch (operation) {
     case "Next":
-      return client.call("Next", id, timeout)
+      return client.call("Next", id, { ...timeout, ...idempotencyOf(id) })
     case "Add":
-      return client.cast("Add", id)
+      return client.cast("Add", id, idempotencyOf(id))
     case "Peek":
       return client.call("Peek", undefined, timeout)
     case "Refuse":
@@ -93,11 +123,11 @@ const request = (client: PriorityClient, operation: Operation, id: string): Effe
 }
 
 /** Performs one operation, and checks its result against everything that ended before it began. */
-const perform = (observed: Observations, index: number, client: PriorityClient, operation: Operation) =>
+const perform = (observed: Observations, index: number, client: PriorityClient, operation: Operation, suffix: string) =>
   Effect.gen(function*() {
     const counter = observed.counters[index]!
     const isIncrement = operation === "Next" || operation === "Add" || operation === "priority"
-    const id = `${index}-${isIncrement ? ++counter.sent : "read"}`
+    const id = `${index}-${isIncrement ? ++counter.sent : "read"}${suffix}`
     // Priority calls and state reads may overtake queued casts. Other calls must see every acknowledged increment.
     const isOrdered = operation !== "priority" && operation !== "state"
     const minimum = Math.max(counter.highest, isOrdered ? counter.acknowledged.size : 0) + (isIncrement ? 1 : 0)
@@ -122,7 +152,14 @@ const sendBursts = Effect.fnUntraced(function*(observed: Observations, clients: 
     const send = (operations: ReadonlyArray<Operation>) =>
       Effect.flatMap(
         Random.next,
-        (part) => perform(observed, index, clients[index]!, operations[Math.floor(part * operations.length)]!)
+        (part) =>
+          perform(
+            observed,
+            index,
+            clients[index]!,
+            operations[Math.floor(part * operations.length)]!,
+            burst % 2 === 1 ? BURST : ""
+          )
       )
     if (burst % 2 === 1) yield* Effect.replicateEffect(send(OPERATIONS), 24, { concurrency: 12 })
     else {
@@ -139,7 +176,7 @@ const tuids = Array.from({ length: COUNTER_COUNT }, (_, index) => ({ tuid: ["cou
 /** Runs the servers with the default options, and sends bursts to them unless `isIdle`. */
 export const serve = (observed: Observations, isHosted: boolean, isIdle = false) =>
   Effect.gen(function*() {
-    const handlers = makeHandlers(observed)
+    const handlers = makeHandlers(observed, isHosted)
     const clients: ReadonlyArray<PriorityClient> = isHosted
       ? yield* Effect.provide(
         Effect.forEach(tuids, (address) => Hosted.hosted(address)),

@@ -72,11 +72,13 @@ for (const isHosted of [false, true]) {
 
     it.live("the simulator runs right and wrong speculative reads, prefetches, time slices and batches", () =>
       Effect.gen(function*() {
-        const counts = Object.assign(countPaths(), { batches: 0, priorityCalls: 0 })
+        const counts = Object.assign(countPaths(), { batches: 0, priorityCalls: 0, lookAheads: 0, keyedLookAheads: 0 })
         for (const seed of SEEDS) {
           const observed = Bursts.makeObservations()
           assert.deepStrictEqual((yield* runSeed(seed, observed)).problems, [], `seed ${seed}`)
           if (observed.maxBatchSize >= 4) counts.batches++
+          counts.lookAheads += observed.lookedAhead.size
+          counts.keyedLookAheads += [...observed.lookedAhead].filter(Bursts.hasKey).length
           counts.priorityCalls += observed.priorityReplies
           if (!Object.values(counts).includes(0)) return
         }

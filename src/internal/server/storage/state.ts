@@ -9,6 +9,7 @@ import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import type { StateRows } from "../../state/packs.ts"
 import { recordChange } from "../../tenant/keyWatcher.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { CHUNK_BYTES } from "../../transaction/chunks.ts"
 import { type RangeReader, readResumably } from "../../transaction/resumableRead.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
@@ -62,7 +63,7 @@ export interface StateReadResult {
 const decodeError = (reason: StateCodec.StateError["reason"], problem: string) =>
   new StateCodec.StateError({ operation: "decode", reason, field: "", problem })
 
-/** A smaller state is read at once. */
+/** A smaller state is read at once, unless that has taken too long and it is larger than one row can be. */
 const RESUMABLE_BYTES = 500_000
 
 /**
@@ -112,7 +113,7 @@ export const readState = (
       }))
     })
   return Effect.flatMap(CurrentAttempt, (tx) => {
-    if (stateSize < tx.pageSize(RESUMABLE_BYTES)) {
+    if (stateSize < Math.max(CHUNK_BYTES, tx.pageSize(RESUMABLE_BYTES))) {
       const { begin, end } = Tuple.range([], keys.state)
       return Effect.flatMap(tx.getRange(begin, end, { snapshot: true }), (rows) => decode(rows))
     }
