@@ -1,6 +1,6 @@
 /** The messages of a batch share their reads, and the look-ahead that finds them leaves no trace (rule G3). */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Layer, Metric, Schema, Tracer } from "effect"
+import { Effect, Layer, Metric, Option, Random, Schema, Tracer } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
 import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { remoteTenant } from "../../support/remoteLink.ts"
@@ -44,9 +44,13 @@ const readExistingKeys = Effect.fnUntraced(function*(ifAbsent: IfAbsent, isQueue
     }
   })
   const { context } = yield* remoteTenant
-  const start = inTenant(context)(Reader.start(behaviour, { tuid: ["Reader"], consumeK: isQueued ? 10 : 1, deadLetterThreshold: 1 }))
+  const start = inTenant(context)(
+    Reader.start(behaviour, { tuid: ["Reader"], consumeK: isQueued ? 10 : 1, deadLetterThreshold: 1 })
+  )
   const client = isQueued ? yield* Reader.client() : yield* start
-  const startLater = isQueued ? Effect.andThen(until(client.queueLength, (length) => length === 10), start) : Effect.void
+  const startLater = isQueued
+    ? Effect.andThen(until(client.queueLength, (length) => length === 10), start)
+    : Effect.void
   const calls = Effect.forEach(numbers, (n) => client.call("Read", n, { timeout: "1 minute" }), { concurrency: 10 })
   const [replies] = yield* Effect.all([calls, startLater], { concurrency: 2 })
   assert.deepStrictEqual([replies, yield* client.state, runs.real], [numbers, 10, 10])
@@ -68,6 +72,59 @@ const MISBEHAVIOURS: Record<string, IfAbsent> = {
   "write too much": () => Transaction.set(["large"], new Uint8Array(200_000))
 }
 
+class Tally extends Schema.Class<Tally>("Tally")({ seen: Schema.Array(Schema.Int) }) {}
+
+class Mutator extends DgenServer.Service<Mutator>()("Mutator", {
+  hosted: true,
+  state: Schema.Struct({
+    count: Schema.Int,
+    set: Schema.ReadonlySet(Schema.Int),
+    map: Schema.ReadonlyMap(Schema.Int, Schema.Int),
+    tally: Schema.Option(Tally)
+  }),
+  messages: {
+    Change: DgenServer.call({
+      payload: { numbers: Schema.Array(Schema.Int), forwards: Schema.Boolean },
+      success: Schema.Array(Schema.Int),
+      transactional: true
+    })
+  }
+}) {}
+
+/** Mutates its payload and the containers of its state, returns copies of them, and replies with their sizes. */
+const mutator = Mutator.behaviour({
+  init: Effect.succeed({
+    count: 0,
+    set: new Set<number>(),
+    map: new Map<number, number>(),
+    tally: Option.some(new Tally({ seen: [] }))
+  }),
+  handlers: {
+    Change: Effect.fnUntraced(
+      function*({ forwards, numbers }, state: any): Effect.fn.Return<any, never, Transaction.Transaction> {
+        const n = (numbers as Array<number>).pop()!
+        yield* Transaction.get([n])
+        if (forwards) {
+          const call: Effect.Effect<any, unknown, Transaction.Transaction> = mutator.callTx("Change", {
+            numbers: [n],
+            forwards: false
+          }, { tuid: ["callee"] })
+          return DgenServer.reply(yield* Effect.orDie(call), state)
+        }
+        const { map, set, tally: { value: { seen } } } = state
+        const sizes = [++state.count, set.add(n).size, map.set(n, n).size, seen.push(n)]
+        return DgenServer.reply([n, ...sizes], {
+          count: state.count,
+
+          set: new Set(set),
+          map: new Map(map),
+          tally: Option.some(new Tally({ seen: [...seen] }))
+        })
+      }
+    )
+  }
+})
+
 storeSuite((name, backend) => {
   const test = makeTests(backend, "shared reads")
 
@@ -78,16 +135,22 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const { context, link } = yield* remoteTenant
           const hosted = yield* inTenant(context)(Layer.build(Layer.fresh(layerHosts)))
-          const inHost = <A, E>(effect: Effect.Effect<A, E, Tenant.Tenant>) => inTenant(context)(Effect.provide(effect, hosted))
+          const inHost = <A, E>(effect: Effect.Effect<A, E, Tenant.Tenant>) =>
+            inTenant(context)(Effect.provide(effect, hosted))
           const client = yield* Entity.client({ tuid: [0] })
           yield* inHost(callAll("claim", "warm-up", 1))
-          if (before !== undefined) for (const prefix of ["direct", "queued"]) yield* inHost(callAll(before, prefix, MESSAGES))
+          if (before !== undefined) {
+            for (const prefix of ["direct", "queued"]) yield* inHost(callAll(before, prefix, MESSAGES))
+          }
           link.roundTrips.length = 0
           assert.deepStrictEqual(yield* inHost(callAll(step, "direct", MESSAGES)), [JSON.stringify([result])])
           const { count } = (yield* client.state)!
           yield* Tenant.transact(Effect.forEach(Array(MESSAGES).keys(), (n) => {
             const id = `queued ${n}`
-            return Entity.castTx("Cast", { step, id }, { tuid: [0], ...step === "key" ? { idempotencyKey: `cast ${id}` } : {} })
+            return Entity.castTx("Cast", { step, id }, {
+              tuid: [0],
+              ...step === "key" ? { idempotencyKey: `cast ${id}` } : {}
+            })
           }))
           yield* until(client.state, (state) => state!.count === count + MESSAGES)
           assert.isAtMost(Math.max(...link.roundTrips), MAX_ROUND_TRIPS)
@@ -96,6 +159,47 @@ storeSuite((name, backend) => {
       )
     }
 
+    for (const forwards of [false, true]) {
+      test(
+        `a ${forwards ? "callee" : "handler"} that mutates its payload and its state applies each change once`,
+        Effect.gen(function*() {
+          const remote = inTenant((yield* remoteTenant).context)
+          const hosted = yield* remote(Layer.build(Layer.fresh(Mutator.layerHost(mutator))))
+          const client = yield* remote(Effect.provide(Mutator.hosted({ tuid: ["caller"] }), hosted))
+          const numbers = Array.from({ length: MESSAGES }, (_, index) => index + 1)
+          const change = (n: number) => client.call("Change", { numbers: [-1, n], forwards })
+          const replies = [
+            yield* change(1),
+            ...yield* Effect.forEach(numbers.slice(1), change, { concurrency: MESSAGES })
+          ]
+          assert.deepStrictEqual(replies, numbers.map((n) => [n, n, n, n, n]))
+        })
+      )
+    }
+
+    test(
+      "a look-ahead finds the keys that derive from a message's id and random numbers, and changes neither",
+      Effect.gen(function*() {
+        const drawn = new Map<number, Array<string>>()
+        const behaviour = Reader.behaviour({
+          init: Effect.succeed(0),
+          handlers: {
+            Read: Effect.fnUntraced(function*(n, count, { id }) {
+              const key = `${id} ${yield* Random.next}`
+              drawn.set(n, [...drawn.get(n) ?? [], key])
+              return yield* Effect.as(Transaction.get([key]), DgenServer.reply(n, count + 1))
+            })
+          }
+        })
+        const { context, link } = yield* remoteTenant
+        const client = yield* inTenant(context)(Reader.start(behaviour, { tuid: ["Reader"] }))
+        yield* Effect.forEach(Array(MESSAGES).keys(), (n) => client.call("Read", n), { concurrency: MESSAGES })
+        assert.isAbove([...drawn.values()].flat().length, MESSAGES)
+        assert.strictEqual(new Set([...drawn.values()].flat()).size, MESSAGES)
+        assert.isAtMost(Math.max(...link.roundTrips), MAX_ROUND_TRIPS)
+      })
+    )
+
     for (const [title, ifAbsent] of Object.entries(MISBEHAVIOURS)) {
       for (const isQueued of [false, true]) {
         test(
@@ -103,17 +207,23 @@ storeSuite((name, backend) => {
           Effect.gen(function*() {
             const logs = captureLogs()
             const spans: Array<string> = []
-            const tracer = Tracer.make({ span: (options) => (spans.push(options.name), new Tracer.NativeSpan(options)) })
+            const tracer = Tracer.make({
+              span: (options) => (spans.push(options.name), new Tracer.NativeSpan(options))
+            })
             const metrics = yield* Effect.andThen(readExistingKeys(ifAbsent, isQueued), Metric.snapshot).pipe(
               Effect.provide(logs.layer),
               Effect.withTracer(tracer),
               Effect.provideService(Metric.MetricRegistry, new Map())
             )
             assert.deepStrictEqual(logs.lines.map((line) => line.trim()), Array(10).fill("Info reading"))
-            for (const span of ["read", "DgenServer.handler"]) assert.lengthOf(spans.filter((name) => name === span), 10)
+            for (const span of ["read", "DgenServer.handler"]) {
+              assert.lengthOf(spans.filter((name) => name === span), 10)
+            }
             const countOf = (name: string) =>
               metrics.flatMap(({ id, state }) => id === name && "count" in state ? [state.count] : [])
-            assert.deepStrictEqual([countOf("effect_dgen_handler_millis"), countOf("effect_dgen_messages")], [[10], [10]])
+            assert.deepStrictEqual([countOf("effect_dgen_handler_millis"), countOf("effect_dgen_messages")], [[10], [
+              10
+            ]])
             assert.strictEqual((yield* Metric.value(reads)).count, 0)
           })
         )

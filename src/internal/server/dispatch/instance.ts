@@ -311,7 +311,7 @@ export interface SavedState {
  * transactions of this process (invariant 1).
  *
  * A new server whose state is still the result of `init` is normally not stored. `mustCreate` stores it anyway, for a
- * transaction that writes other data for the server.
+ * transaction that writes other data for the server. A look-ahead only keeps the state, for a later `callTx`.
  */
 export const save = (
   server: ServerInstance,
@@ -321,7 +321,7 @@ export const save = (
   change?: HeaderChange,
   mustCreate = change !== undefined
 ): Effect.Effect<SavedState, StateCodec.StateError | UnreadableState, Transaction> => {
-  if (loaded.state === state && (loaded.stored !== undefined || !mustCreate)) {
+  if ((loaded.state === state || tx.isLookAhead) && (loaded.stored !== undefined || !mustCreate)) {
     if (change !== undefined) writeHeader(tx, server.keys, { ...loaded.header, ...change })
     return Effect.succeed(
       cacheOnPreCommit(server, tx, { version: loaded.header.version, state, stored: loaded.stored })

@@ -15,7 +15,8 @@
  *    Such a batch starts no further handler after `MAX_BATCH_MILLIS` or `MAX_BATCH_BYTES`.
  * 5. On a remote store, the messages of a batch share round trips (rule G3). When one is about to wait for the store, a
  *    look-ahead applies them all and fetches what they read (`transaction/lookAhead.ts`). It begins with the first
- *    message, so that it also finds keys that derive from the state, and continues after a message that fails.
+ *    message, so that it also finds keys that derive from the state, and continues after a message that fails. Its
+ *    handlers receive copies (`copyData.ts`). It neither encodes nor validates a state, which would show no read.
  */
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
@@ -55,6 +56,7 @@ import type { ServerHeader } from "../storage/header.ts"
 import { scheduleMarkerExpiry } from "../storage/markerExpiry.ts"
 import { STATE_LIMIT_BYTES } from "../storage/stateSize.ts"
 import { acceptTimerMessage } from "../timers/fire.ts"
+import { copyData } from "./copyData.ts"
 import { updateIndexes } from "./indexes.ts"
 import type { AppliedMessage, Batch, BatchProgress, Delivery, MessageSource } from "./model.ts"
 import { rejectIfSlow } from "./slowEncoding.ts"
@@ -125,9 +127,23 @@ export const applyMessages = (
   const undoInit = mayUndoInit ? tx.savepoint() : undefined
   const run = (loaded: LoadedState) => {
     progress.isInStateTransfer = false
+    const { isLookAhead } = tx
     // Strict mode compares two runs of the body, so the clock must not decide where the batch ends.
-    const limitMillis = isAdaptive(server, source) && !runner.isStrict ? MAX_BATCH_MILLIS : Infinity
-    const batch = makeBatch({ server, tx, runner, progress, source, loaded, limitMillis })
+    const isTimed = isAdaptive(server, source) && !runner.isStrict
+    const batch: Batch = {
+      server,
+      tx,
+      runner,
+      progress,
+      source,
+      loaded: isLookAhead ? { ...loaded, state: copyData(loaded.state), hasInitWrites: false } : loaded,
+      applied: [],
+      normalize: isLookAhead ? (value) => ({ value, size: 0 }) : makeStateNormalizer(server, loaded),
+      indexWriter: undefined,
+      limitMillis: isTimed ? MAX_BATCH_MILLIS : isLookAhead ? MAX_LOOK_AHEAD_MILLIS : Infinity,
+      maxCount: Infinity,
+      hasLookedAhead: false
+    }
     if (source.kind !== "transaction") lookAheadOnMiss(tx, planLookAheads(batch))
     return applyAll(batch, first, undoInit)
   }
@@ -140,26 +156,6 @@ export const applyMessages = (
 }
 
 const isAdaptive = ({ options }: ServerInstance, { kind }: MessageSource) => kind !== "queue" || options.isAdaptive
-
-const makeBatch = (
-  { limitMillis, loaded, progress, runner, server, source, tx }: Pick<
-    Batch,
-    "server" | "tx" | "runner" | "progress" | "source" | "loaded" | "limitMillis"
-  >
-): Batch => ({
-  server,
-  tx,
-  runner,
-  progress,
-  source,
-  loaded,
-  limitMillis,
-  applied: [],
-  normalize: makeStateNormalizer(server, loaded),
-  indexWriter: undefined,
-  maxCount: Infinity,
-  hasLookedAhead: false
-})
 
 /** Returns the function that plans a look-ahead for the message that is about to wait, unless it is the last (invariant 5). */
 const planLookAheads = (batch: Batch) => {
@@ -180,19 +176,18 @@ const planLookAheads = (batch: Batch) => {
           const isDone = index >= batch.maxCount ||
             isProbe && index > waiting + PROBED_MESSAGES && guesses.length === knownCount
           const delivery = isDone ? undefined : source.next(index)
-          return delivery && { ...delivery, context }
+          return delivery &&
+            { ...delivery, context, input: { ...delivery.input, payload: copyData(delivery.input.payload) } }
         }
-        const ahead = makeBatch({
-          server: { ...server, context },
+        const run = applyMessages(
+          { ...server, context },
           tx,
-          runner: new PureRunner(server, tx, context),
-          progress: makeProgress(),
-          source: { kind: source.kind, next },
-          loaded: { ...loaded, hasInitWrites: false },
-          limitMillis: Math.min(limitMillis, MAX_LOOK_AHEAD_MILLIS)
-        })
-        setCurrentServer(tx, server.definition, server.tuid)
-        return Effect.map(applyAll(ahead, next(0)!, undefined), () => {
+          context,
+          loaded,
+          { kind: source.kind, next },
+          makeProgress()
+        )
+        return Effect.map(run, (ahead) => {
           if (ahead.maxCount === Infinity) return
           // Later messages have not been prepared, and another look-ahead would not reach them either.
           if (limitMillis < Infinity) batch.maxCount = ahead.maxCount

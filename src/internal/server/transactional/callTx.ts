@@ -248,7 +248,7 @@ const toCallerFailure =
         })
       case "Crash":
         if (failure.pause !== undefined) return Effect.fail(failure.pause.error)
-        AttemptStates.of(tx).evict(server.keys)
+        if (!tx.isLookAhead) AttemptStates.of(tx).evict(server.keys)
         return withServerIdentity(server, Effect.fail(Cause.squash(failure.cause))).pipe(
           Effect.catchIf(isRejectedState, Effect.fail, Effect.die)
         )
