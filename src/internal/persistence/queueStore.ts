@@ -101,13 +101,14 @@ const removeEndedJobs = Effect.fnUntraced(function*(
   const removeBatch = (begin?: Uint8Array) =>
     Model.withJobScope(model, (jobScope) =>
       Effect.gen(function*() {
-        const entries = yield* readEnded(jobScope, state, { begin, before, limit: CLEANUP_BATCH_JOBS, snapshot: true })
+        const limit = jobScope.tx.pageSize(CLEANUP_BATCH_JOBS)
+        const entries = yield* readEnded(jobScope, state, { begin, before, limit, snapshot: true })
         yield* prefetchRows(jobScope, () => entries.map(({ id }) => id), false)
         for (const { id, key } of entries) {
           const row = yield* tryLoad(jobScope, id)
           if (row !== "unreadable") yield* removeEnded(jobScope, id, row, key, state)
         }
-        return entries.length < CLEANUP_BATCH_JOBS ? undefined : Bytes.keyAfter(entries.at(-1)!.key)
+        return entries.length < limit ? undefined : Bytes.keyAfter(entries.at(-1)!.key)
       }))
   let next = yield* transact(tenant, removeBatch())
   while (next !== undefined) next = yield* transact(tenant, removeBatch(next))

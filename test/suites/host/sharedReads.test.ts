@@ -201,16 +201,16 @@ storeSuite((name, backend) => {
     )
 
     for (const [title, ifAbsent] of Object.entries(MISBEHAVIOURS)) {
-      for (const isQueued of [false, true]) {
+      for (const kind of ["direct", "queued"]) {
         test(
-          `a wrong guess that makes a ${isQueued ? "queued" : "direct"} message ${title} leaves no trace`,
+          `a wrong guess that makes a ${kind} message ${title} leaves no trace`,
           Effect.gen(function*() {
             const logs = captureLogs()
             const spans: Array<string> = []
             const tracer = Tracer.make({
               span: (options) => (spans.push(options.name), new Tracer.NativeSpan(options))
             })
-            const metrics = yield* Effect.andThen(readExistingKeys(ifAbsent, isQueued), Metric.snapshot).pipe(
+            const metrics = yield* Effect.andThen(readExistingKeys(ifAbsent, kind === "queued"), Metric.snapshot).pipe(
               Effect.provide(logs.layer),
               Effect.withTracer(tracer),
               Effect.provideService(Metric.MetricRegistry, new Map())

@@ -165,5 +165,21 @@ storeSuite((name, backend) => {
         assert.strictEqual(finished, ITEMS)
       })
     )
+
+    test(
+      "the leases of many large jobs are renewed over a slow link",
+      Effect.gen(function*() {
+        const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "3 seconds" })
+        yield* Tenant.transact(Effect.forEach(numbers, (n) => Work.add(n, ITEM)))
+        const { context, link } = yield* remoteTenant
+        Object.assign(link, { bytesPerAttempt: 2_500_000, millis: 100 })
+        let runs = 0
+        const handler = () => Effect.suspend(() => (runs++, Effect.sleep("8 seconds")))
+        yield* inTenant(context)(Layer.build(Work.layerWorker(handler, { concurrency: ITEMS })))
+        const counts = Effect.delay(Tenant.transact(Work.counts), "1 second")
+        const { finished } = yield* Effect.repeat(counts, { until: ({ finished }) => finished === ITEMS, times: 30 })
+        assert.deepStrictEqual([finished, runs], [ITEMS, ITEMS])
+      })
+    )
   })
 })

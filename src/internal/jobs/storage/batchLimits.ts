@@ -69,7 +69,7 @@ export const runBatches = Effect.fnUntraced(function*<Cursor extends BatchCursor
       if (size.limit === 1 && isPermanentFailure(cause)) cursor = { ...cursor, skip: cursor.skip + 1 }
       size.shrink()
     })
-  const body = withAttempt((tx) => runBatch(tx, cursor, size.limit))
+  const body = withAttempt((tx) => runBatch(tx, cursor, tx.pageSize(size.limit)))
   const run = Effect.onError(transactReportingFailures(target, body, () => options.onStoreFailure?.()), onError)
   const batch = retryUntilSuccess({ ...options, retry: BATCH_RETRY }, run)
   for (let next = yield* batch; next !== undefined; next = yield* batch) {

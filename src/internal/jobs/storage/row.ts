@@ -24,7 +24,7 @@ const FORMAT = 1
  * Maximum size of inline data, in bytes. It leaves space below the value size limit for the other fields, mainly the
  * last error.
  */
-const MAX_INLINE_BYTES = 60_000
+export const MAX_INLINE_BYTES = 60_000
 
 /** Maximum length of a stored error, in characters. It is enough for a stack trace. */
 const MAX_ERROR_LENGTH = 4_000

@@ -32,7 +32,7 @@ import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/batchLimits.ts"
 import { loadLeased, prefetchRows } from "../storage/indexes.ts"
 import { type Job, wasCompletedLocally } from "../storage/job.ts"
-import type { StoredJobRow } from "../storage/row.ts"
+import { MAX_INLINE_BYTES, type StoredJobRow } from "../storage/row.ts"
 import * as Settings from "../storage/settings.ts"
 import { renew } from "../storage/stateMachine.ts"
 
@@ -105,6 +105,10 @@ export const estimateRewriteBytes = ({ body, onEnd }: StoredJobRow): number =>
   (onEnd === undefined ? 0 : body.dataBytes + ID_WRITES_PER_JOB * Tuple.pack(onEnd.tuid).length)
 
 export const estimateIdBytes = ({ job }: LeasedJob): number => ID_WRITES_PER_JOB * Tuple.pack([job.id]).length
+
+/** A check also reads the job's row, which contains the data unless that is large. */
+const estimateCheckBytes = (leased: LeasedJob): number =>
+  estimateIdBytes(leased) + Math.min(leased.rewriteBytes, MAX_INLINE_BYTES)
 
 /** The limits of the leases that one transaction checks or renews. */
 const BATCH_LIMITS = { maxItems: MAX_BATCH_JOBS, maxBytes: MAX_BATCH_BYTES }
@@ -262,7 +266,7 @@ export class LeaseManager {
 
   /** Checks the jobs' fencing tokens in batches, optionally renews the valid leases, and reports the lost leases. */
   *#verifyLeases(jobs: ReadonlyArray<LeasedJob>, shouldRenew: boolean): Effect.fn.Return<void, BackendError> {
-    for (const batch of splitIntoBatches(jobs, estimateIdBytes, BATCH_LIMITS)) {
+    for (const batch of splitIntoBatches(jobs, estimateCheckBytes, BATCH_LIMITS)) {
       let txStartMillis = 0
       const body = Effect.flatMap(Effect.zip(CurrentAttempt, monotonicTimeMillis), ([tx, now]) => {
         txStartMillis = now

@@ -93,10 +93,11 @@ export const forEachBatch = <E>(
       let begin = start !== undefined && Tuple.compareBytes(start, range.begin) > 0 ? start : range.begin
       while (Tuple.compareBytes(begin, end) < 0) {
         const from = begin
-        const requested = limit
+        // Each retry asks for fewer rows, because they may be too large for the link.
+        let requested = 10 * limit
         const fetched = yield* readDurably(
           backend,
-          (driver) => driver.getRange(from, end, { limit: requested, reverse: false })
+          (driver) => driver.getRange(from, end, { limit: requested = Math.ceil(requested / 10), reverse: false })
         )
         const rows = takeBatch(fetched)
         if (rows.length === 0) break
@@ -104,7 +105,7 @@ export const forEachBatch = <E>(
         if (rows.length === fetched.length && fetched.length < requested) break
         begin = Bytes.keyAfter(rows[rows.length - 1]!.key)
         const rowsPerBatch = Math.floor(BATCH_BYTES / (totalBytes(fetched) / fetched.length))
-        limit = Math.max(1, Math.min(MAX_BATCH_ROWS, limit * 4, rowsPerBatch))
+        limit = Math.max(1, Math.min(MAX_BATCH_ROWS, requested * 4, rowsPerBatch))
       }
     }
   })

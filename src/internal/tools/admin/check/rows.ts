@@ -21,17 +21,17 @@ export const readAllRows = Effect.fnUntraced(function*(
   prefix: Uint8Array,
   skippable: Tuple.KeyRange
 ): Effect.fn.Return<{ readonly rows: ReadonlyArray<KeyValue>; readonly hasSkipped: boolean } | undefined> {
-  const end = Ranges.endOf(prefix)
+  const [end, limit] = [Ranges.endOf(prefix), tx.pageSize(ROWS_PER_READ)]
   const rows: Array<KeyValue> = []
   let bytes = 0
   let hasSkipped = false
   for (let cursor = prefix;;) {
-    const page = yield* tx.getRange(cursor, end, { limit: ROWS_PER_READ, snapshot: true })
+    const page = yield* tx.getRange(cursor, end, { limit, snapshot: true })
     for (const row of page) {
       bytes += row.key.length + row.value.length
       rows.push(row)
     }
-    if (page.length < ROWS_PER_READ) return { rows, hasSkipped }
+    if (page.length < limit) return { rows, hasSkipped }
     if (rows.length > MAX_ROWS || bytes > MAX_BYTES) return undefined
     cursor = Bytes.keyAfter(page.at(-1)!.key)
     if (Tuple.compareBytes(skippable.begin, cursor) < 0 && Tuple.compareBytes(cursor, skippable.end) < 0) {
