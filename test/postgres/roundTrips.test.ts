@@ -70,7 +70,7 @@ describe("round trips to PostgreSQL", () => {
         yield* host()
         const call = (index: number) =>
           Effect.flatMap(Account.client(at(index % servers)), (it) => it.call("Run", "pay", { timeout: "60 seconds" }))
-        const run = Effect.forEach(Array(CALLS).keys(), call, { concurrency: 2 * CALLERS })
+        const run = Effect.forEach([...Array(CALLS).keys()], call, { concurrency: 2 * CALLERS })
         yield* run
         sent.all = 0
         yield* run
