@@ -90,7 +90,7 @@ export const makeVersioned = (version: Version) => {
     extends DgenServer.Service<FirstVersion>()("VersionedList", { ...versionedOptions, state })
   {}
   const reply = (state: typeof V1.Type) =>
-    DgenServer.reply({ list: prefixOf(state.list), handledBy: process.pid }, state)
+    DgenServer.reply({ list: prefixOf(state.list), handledBy: process.pid, wasLookedAhead: false }, state)
   const behaviour = VersionedList.behaviour({
     init: Effect.succeed({ list: [], ticked: [] }),
     handlers: {

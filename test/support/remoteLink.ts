@@ -33,7 +33,9 @@ export const remoteTenant = Effect.gen(function*() {
         if (pending++ === 0) roundTrips++
         return Effect.andThen(Effect.yieldNow, request).pipe(
           Effect.tap((result) =>
-            (bytes += bytesOf(result)) > link.bytesPerAttempt ? Effect.andThen(sleep, Effect.fail(TOO_OLD)) : Effect.void
+            (bytes += bytesOf(result)) > link.bytesPerAttempt
+              ? Effect.andThen(sleep, Effect.fail(TOO_OLD))
+              : Effect.void
           ),
           Effect.ensuring(Effect.sync(() => pending--))
         )

@@ -113,9 +113,13 @@ const purgeGroup = Effect.fnUntraced(function*(tenant: TenantRuntime, name: stri
     const limit = Math.floor(MAX_ACTIONS / group.length)
     const unfinished = withAttempt(Effect.fnUntraced(function*(tx: Attempt) {
       const jobScopes = yield* readJobScopes(tx, name)
-      const isDone = yield* Effect.forEach(group, ({ keys }) => purgeOutbox(tx, name, jobScopes, keys.tuid, tx.pageSize(limit)), {
-        concurrency: "unbounded"
-      })
+      const isDone = yield* Effect.forEach(
+        group,
+        ({ keys }) => purgeOutbox(tx, name, jobScopes, keys.tuid, tx.pageSize(limit)),
+        {
+          concurrency: "unbounded"
+        }
+      )
       return group.filter((_, index) => !isDone[index])
     }))
     const [withEvents, rest] = yield* removeAll(tenant, group, unfinished)

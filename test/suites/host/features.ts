@@ -109,7 +109,8 @@ export const entity = Entity.behaviour({
   handlers: {
     Call: (message, state) =>
       Effect.map(handle(message, state), (next) => DgenServer.reply(next.result, next.state, next.actions)),
-    Cast: (message, state) => Effect.map(handle(message, state), (next) => DgenServer.noReply(next.state, next.actions)),
+    Cast: (message, state) =>
+      Effect.map(handle(message, state), (next) => DgenServer.noReply(next.state, next.actions)),
     Expire: (_, state) => DgenServer.noReply(state)
   }
 })
@@ -124,5 +125,8 @@ export const callAll = (step: string, prefix: string, count: number, servers = 1
   Effect.forEach(Array(count).keys(), (n) => {
     const id = `${prefix} ${n}`
     const options = { timeout: "1 minute", ...step === "key" ? { idempotencyKey: id } : {} } as const
-    return Effect.flatMap(Entity.client({ tuid: [n % servers] }), (client) => client.call("Call", { step, id }, options))
+    return Effect.flatMap(
+      Entity.client({ tuid: [n % servers] }),
+      (client) => client.call("Call", { step, id }, options)
+    )
   }, { concurrency: 256 }).pipe(Effect.map((replies) => [...new Set(replies)]))

@@ -289,7 +289,9 @@ export const sweep = Effect.fnUntraced(function*(
   // A damaged first entry can sort anywhere, so it is deleted alone.
   const due = yield* RecordExpiries.of(keys).range(
     tx,
-    firstExpiry === -Infinity ? { limit: 1 } : { before: [Math.floor(tx.timeMillis) + 1], limit: tx.pageSize(MAX_RECORDS_PER_SWEEP) }
+    firstExpiry === -Infinity
+      ? { limit: 1 }
+      : { before: [Math.floor(tx.timeMillis) + 1], limit: tx.pageSize(MAX_RECORDS_PER_SWEEP) }
   )
   for (const { rawKey } of due) tx.clear(rawKey)
   const entries = due.filter(Table.isIntact).map(({ key }) => key)
