@@ -29,11 +29,14 @@ export interface Deployment {
   readonly stop: () => Promise<void>
 }
 
-/** Parses `F+H` (F processes that only call and H that only host) or `Nx` (N replicas that each host and call). */
+/**
+ * Parses `Nx` (N replicas that each host and call) or `F+H` (F processes that only call and H that host). In `Fi+H`, the
+ * calling processes have `Definition.layerInline`.
+ */
 export const parseShape = (shape: string) => {
-  const [, replicas, fronts, hosts] = /^(?:([1-9]\d*)x|([1-9]\d*)\+([1-9]\d*))$/.exec(shape) ?? []
-  if ((replicas ?? hosts) === undefined) throw new Error(`Invalid shape "${shape}". Use, for example, 2x or 1+1.`)
-  return { fronts: Number(fronts ?? 0), hosts: Number(replicas ?? hosts) }
+  const [, replicas, fronts, inline, hosts] = /^(?:([1-9]\d*)x|([1-9]\d*)(i?)\+([1-9]\d*))$/.exec(shape) ?? []
+  if ((replicas ?? hosts) === undefined) throw new Error(`Invalid shape "${shape}". Use, for example, 2x, 1+1 or 1i+1.`)
+  return { fronts: Number(fronts ?? 0), hosts: Number(replicas ?? hosts), isInline: inline === "i" }
 }
 
 const nextReply = async <A>(child: ChildProcess): Promise<A> =>
@@ -99,12 +102,12 @@ const failOnExit = (code: number | null, signal: string | null) => {
 
 export const deploy = async (
   shape: string,
-  role: Omit<Role, "hosts">,
+  role: Omit<Role, "hosts" | "isInline">,
   variables: NodeJS.ProcessEnv
 ): Promise<Deployment> => {
-  const { fronts, hosts } = parseShape(shape)
+  const { fronts, hosts, isInline } = parseShape(shape)
   const spawn = async (index: number) => {
-    const args = [JSON.stringify({ ...role, hosts: index < hosts })]
+    const args = [JSON.stringify({ ...role, hosts: index < hosts, isInline })]
     const child = fork(path.join(import.meta.dirname, "child.ts"), args, { env: { ...process.env, ...variables } })
     await nextReply(child.once("exit", failOnExit))
     return child

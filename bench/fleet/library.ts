@@ -127,10 +127,14 @@ const readCounts = (targets: ReadonlyArray<Target>, expected: ReadonlyArray<numb
     }), { concurrency: READ_CONCURRENCY })
 }
 
-export const start = async ({ hosts, store, tenant }: Role): Promise<Participant> => {
+export const start = async ({ hosts, isInline, store, tenant }: Role): Promise<Participant> => {
   const base = Tenant.layer([tenant]).pipe(Layer.provide(backendOf(store)))
   // Workloads that need a host in the caller's process are not run in shapes that lack one.
-  const layer = hosts ? Layer.provideMerge(Counter.layerHost(counterBehaviour), base) : base
+  const layer = hosts
+    ? Layer.provideMerge(Counter.layerHost(counterBehaviour), base)
+    : isInline
+    ? Layer.provideMerge(Counter.layerInline(counterBehaviour), base)
+    : base
   const runtime = ManagedRuntime.make(layer as Layer.Layer<Services, unknown>)
   await runtime.context()
   let scope: Scope.Closeable

@@ -71,6 +71,8 @@ export interface Role {
   readonly store: string
   readonly tenant: string
   readonly hosts: boolean
+  /** Whether a process that does not host has `Definition.layerInline`. */
+  readonly isInline: boolean
   /** Another checkout of this project, whose sources the process runs. */
   readonly checkout: string | undefined
 }

@@ -8,12 +8,22 @@ import { parseArgs } from "node:util"
 import { deploy, type Deployment, parseShape } from "./deployment.ts"
 import { type Role, type Row, type Workload, WORKLOADS } from "./load.ts"
 import { listOption, numberOption, reportStores, rowsOption, SHARED_OPTIONS, SHARED_USAGE } from "./options.ts"
-import { baselineOf, formatReport, formatResult, RESTATE, type Result, SQL, type StoreResults } from "./report.ts"
+import {
+  baselineOf,
+  baselineShapeOf,
+  formatReport,
+  formatResult,
+  RESTATE,
+  type Result,
+  SQL,
+  type StoreResults
+} from "./report.ts"
 import { type Store, uniqueName } from "./stores.ts"
 
 const USAGE = `npm run bench -- fleet [options]          Lists are separated by commas.
 
-  --shapes LIST      Nx: N replicas that host and call. F+H: F processes that call, H that host. Default: 1x,1+1,2x,4x
+  --shapes LIST      Nx: N replicas that host and call. F+H: F processes that call, H that host. Fi+H: the same, and
+                     the F processes have layerInline. Default: 1x,1+1,1i+1,2x,4x
   --workloads LIST   ${Object.keys(WORKLOADS).join(", ")}, or all. Default: calls
   --rows LIST        Rows, by their number of callers. Default: 1,64,256
   --references LIST  sql, restate or none. They run beside PostgreSQL. Default: sql,restate
@@ -28,7 +38,7 @@ const PAUSE_MILLIS = 100
 const options = parseArgs({
   options: {
     ...SHARED_OPTIONS,
-    "shapes": { type: "string", default: "1x,1+1,2x,4x" },
+    "shapes": { type: "string", default: "1x,1+1,1i+1,2x,4x" },
     "workloads": { type: "string", default: "calls" },
     "rows": { type: "string", default: "1,64,256" },
     "references": { type: "string", default: "sql,restate" },
@@ -59,7 +69,9 @@ const deployAll = async (store: Store): Promise<Map<string, Deployment>> => {
   for (const shape of shapes) await add(shape, shape, "library")
   if (!workloads.includes("calls")) return deployments
   if (options.baseline !== undefined) {
-    for (const shape of shapes) await add(baselineOf(shape), shape, "library", options.baseline)
+    for (const shape of new Set(shapes.map(baselineShapeOf))) {
+      await add(baselineOf(shape), shape, "library", options.baseline)
+    }
   }
   if (store.kind === "postgres" && references.includes("sql")) await add(SQL, "1+1", "sql")
   // The slowdowns do not reach Restate's disk and sockets.
@@ -80,10 +92,9 @@ const applies = (workload: Workload, row: Row, name: string, deployment: Deploym
 let lastId = 0
 
 /** The rows take different paths through the code, and every process must compile them with the same few cores. */
-const warmUp = async (name: string, deployment: Deployment) => {
-  const own = rows.filter((row) => applies("calls", row, name, deployment))
-  const millis = 1_000 * numberOption(options, "warm-up") * deployment.processes / own.length
-  for (const { callers, servers } of own) {
+const warmUp = async (deployment: Deployment) => {
+  const millis = 1_000 * numberOption(options, "warm-up") * deployment.processes / rows.length
+  for (const { callers, servers } of rows) {
     await deployment.measure({ workload: "calls", id: ++lastId, callers: Math.max(callers, 16), servers, millis })
   }
 }
@@ -101,7 +112,7 @@ const measureIdleCpu = async (deployments: Map<string, Deployment>): Promise<Rec
 /** Measures every deployment once before it measures any of them again, so that a slow period affects all alike. */
 const measureStore = async (store: Store): Promise<StoreResults> => {
   const deployments = await deployAll(store)
-  for (const [name, deployment] of deployments) await warmUp(name, deployment)
+  for (const deployment of deployments.values()) await warmUp(deployment)
   const cells = workloads.flatMap((workload) =>
     rows.flatMap((row) =>
       [...deployments].filter(([name, deployment]) => applies(workload, row, name, deployment)).map(([name]) => ({

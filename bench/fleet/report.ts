@@ -9,8 +9,11 @@ export const SQL = "hand-written SQL"
 export const RESTATE = "Restate"
 const BASELINE = "baseline"
 
-/** The name of a shape that runs another checkout. */
-export const baselineOf = (shape: string): string => `${BASELINE} ${shape}`
+/** The shape with which a shape is compared in another checkout, which may lack `Definition.layerInline`. */
+export const baselineShapeOf = (shape: string): string => shape.replace("i", "")
+
+/** The name of the deployment that runs another checkout. */
+export const baselineOf = (shape: string): string => `${BASELINE} ${baselineShapeOf(shape)}`
 
 export interface Result {
   readonly workload: Workload
@@ -35,7 +38,7 @@ const unique = <A>(values: ReadonlyArray<A>): Array<A> => [...new Set(values)]
 const isReference = (deployment: string) => deployment === SQL || deployment === RESTATE
 const isShape = (deployment: string) => !isReference(deployment) && !deployment.startsWith(BASELINE)
 
-const label = (deployment: string) => deployment.replace(/\d+x|\d+\+\d+/, "`$&`")
+const label = (deployment: string) => deployment.replace(/\d+x|\d+i?\+\d+/, "`$&`")
 
 const medianOf = (result: Result | undefined, figure: Exclude<keyof Measurement, "wrong">): number =>
   result === undefined ? NaN : median(result.runs.map((run) => run[figure]))
@@ -79,7 +82,10 @@ const targetsOf = (calls: ReadonlyArray<Result>): ReadonlyArray<Target> => {
   // A process without the behaviour cannot run a call itself, so its calls have no latency target.
   const latency = (reference: string, limit: number): Target => ({
     title: `${LONE}: median latency / ${reference}`,
-    ratio: (shape) => parseShape(shape).fronts === 0 ? ratio(LONE, "p50Millis", shape, reference) : NaN,
+    ratio: (shape) => {
+      const { fronts, isInline } = parseShape(shape)
+      return fronts === 0 || isInline ? ratio(LONE, "p50Millis", shape, reference) : NaN
+    },
     bound: ["at most", limit]
   })
   return [
