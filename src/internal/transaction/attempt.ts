@@ -84,7 +84,7 @@ export interface Keyspace {
 
 /** Something that many transactions may change at the same time, such as a server (`reservation.ts`). */
 export interface ContendedObject {
-  /** A key that never has a value. Clearing it makes the object's writers conflict. */
+  /** Holds the request that the object's writers pause. */
   readonly backoffKey: Uint8Array
   readonly isWritten: boolean
 }

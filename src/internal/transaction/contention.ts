@@ -10,7 +10,7 @@
  * 3. The delay is proportional to the duration of an attempt and to the number of recent conflicts, so an occasional
  *    conflict is retried at once.
  */
-export const ATTEMPTS_PER_DELAY = 3
+const ATTEMPTS_PER_DELAY = 3
 
 /** Maximum delay, as a multiple of the duration of an attempt and in milliseconds. */
 const MAX_DELAY_FACTOR = 64
@@ -22,19 +22,13 @@ const MEMORY_MILLIS = 1_000
 export class Contention {
   #recentConflicts = 0
   #lastMillis = 0
-  readonly #scale: number
-
-  /** `scale` multiplies all times. */
-  constructor(scale = 1) {
-    this.#scale = scale
-  }
 
   /** Records the conflict of attempt number `attempts` and returns the delay. `random` is from 0 to 1. */
   delayMillis(attempts: number, attemptMillis: number, nowMillis: number, random: number): number {
-    if (Math.abs(nowMillis - this.#lastMillis) > this.#scale * MEMORY_MILLIS) this.#recentConflicts = 0
+    if (Math.abs(nowMillis - this.#lastMillis) > MEMORY_MILLIS) this.#recentConflicts = 0
     this.#lastMillis = nowMillis
     const factor = Math.min(MAX_DELAY_FACTOR, this.#recentConflicts++)
     if (attempts % ATTEMPTS_PER_DELAY !== 1) return 0
-    return this.#scale * random * Math.min(MAX_DELAY_MILLIS, factor * attemptMillis)
+    return random * Math.min(MAX_DELAY_MILLIS, factor * attemptMillis)
   }
 }

@@ -9,15 +9,17 @@
  * 2. A transaction joins all of its lists at once, and waits only between two attempts. Waiting therefore cannot deadlock.
  * 3. A first attempt runs without waiting, and joins when it is about to commit. If it is not its turn, it has probably
  *    read a value that is about to change, so it is repeated without asking the store. So is one that began before the
- *    latest commit of one of its objects. An in-process store has no such values, because its commits are visible at
- *    once. There, an attempt needs its turn only after a conflict (invariant 5).
- * 4. A transaction keeps its position until its writes are visible. If the store rejects it, the cause is elsewhere, and it
- *    backs off with the delays of `contention.ts`. Later transactions wait behind it. Attempts that were in flight together
- *    count as one conflict, and overlapping delays use one random number, so the transactions of a process resume together.
+ *    latest commit of one of its objects, or soon after a shared one. An in-process store has no such values, because its
+ *    commits are visible at once. There, an attempt needs its turn only after a conflict (invariant 5).
+ * 4. A transaction keeps its position until its writes are visible. If the store rejects it, the cause is elsewhere, so
+ *    later transactions wait behind it. Its first retry has no delay, because the winner has just committed. Each further
+ *    conflict doubles the delay. Attempts that were in flight together count as one conflict, and overlapping delays use
+ *    one random number, so the transactions of a process resume together.
  * 5. After a conflict, the object's next transaction keeps its position until it is durable. Where commits are visible
  *    earlier, the store would otherwise reject all the transactions behind it again.
- * 6. A transaction that keeps conflicting clears the backoff keys of its objects in a separate commit, which cannot
- *    conflict. Every writer of an object has a read conflict on that key, so the others conflict and back off in turn.
+ * 6. A transaction that keeps conflicting requests a pause, by writing its length to the backoff keys of its objects in a
+ *    separate commit. Every writer of an object has a read conflict on that key. For some time after a conflict, each turn
+ *    begins by reading the key and pausing. A transaction that has written or read a request clears it in its commit.
  * 7. A turn that lasts longer than `MAX_TURN_MILLIS` ends, so a transaction that waits for something else blocks no other.
  * 8. A transaction that has waited shares its turn with those that wait for nothing else (`sharedCommit.ts`). They keep
  *    their positions, and take no turn of their own until that commit ends. Each consecutive conflict halves their
@@ -27,10 +29,11 @@ import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import * as Bytes from "../encoding/bytes.ts"
+import * as Counters from "../encoding/counters.ts"
 import { monotonicMillis } from "../runtime/clock.ts"
-import { isManualClock } from "../runtime/timeSlice.ts"
+import { allReads } from "../runtime/eager.ts"
+import { isManualClock, yieldIfTimeSliceOver } from "../runtime/timeSlice.ts"
 import type { Attempt, ContendedObject, Keyspace } from "./attempt.ts"
-import { ATTEMPTS_PER_DELAY, Contention } from "./contention.ts"
 import { type Candidate, type Member, runSharedCommit } from "./sharedCommit.ts"
 
 const MAX_TURN_MILLIS = 1_000
@@ -40,23 +43,35 @@ const MAX_MEMBERS = 256
 /** Number of lists that are kept without a user, because a busy object has none between two shared commits. */
 const MAX_IDLE_LISTS = 256
 
-/** Delays are longer than those of a batch, because each change of the committing process discards more work. */
-const DELAY_SCALE = 5
+/**
+ * Time after a shared commit in which first attempts wait. Its callers are about to return, and the first of them would
+ * otherwise commit alone, which costs the others a round trip and the other processes their attempts.
+ */
+const GATHER_MILLIS = 100
 
-/** Number of conflicts in the store after which a transaction makes the other writers back off (invariant 6). */
-const STARVATION_CONFLICTS = 3 * ATTEMPTS_PER_DELAY
+/** Maximum delay after a conflict, as a multiple of the duration of an attempt and in milliseconds (invariant 4). */
+const MAX_DELAY_FACTOR = 32
+const MAX_DELAY_MILLIS = 500
+
+/** Number of conflicts in the store after which a transaction requests a pause (invariant 6). */
+const STARVATION_CONFLICTS = 4
+
+/** Time after a conflict in which turns look for a request (invariant 6). */
+const CONTENDED_MILLIS = 5_000
+
+/** Runs one attempt of a separate transaction. Returns `undefined` if it fails. */
+export type RunSeparately = <A>(body: (tx: Attempt) => Effect.Effect<A>) => Effect.Effect<A | undefined>
 
 interface WaitList {
   /** The waiting and running transactions in arrival order, and whether each writes the object. */
   readonly entries: Map<Reservation, boolean>
-  readonly contention: Contention
   /** Number of conflicts since the latest commit. */
   conflicts: number
   /** The value of `admissions` at the latest conflict. */
   admissionsAtConflict: number
   resumeMillis: number
-  /** The wall-clock time at which the latest write became visible. */
-  writtenMillis: number
+  /** The wall-clock time before which first attempts are repeated (invariant 3). */
+  busyMillis: number
   /** Number of open reservations that have used the list. */
   users: number
 }
@@ -87,6 +102,9 @@ export class Reservation implements Candidate {
   /** The sequence number of the latest attempt, if it was sent to the store. */
   #admission: number | undefined
   #conflicts = 0
+  #attemptMillis = 0
+  /** The length of the latest pause that this transaction has requested or made (invariant 6). */
+  #pauseMillis = 0
   #wake: (() => void) | undefined
   #isCandidate = false
   /** The driver of the next attempt, if that is part of a shared commit. */
@@ -115,14 +133,16 @@ export class Reservation implements Candidate {
     const all = [...this.#objects.values()]
     const contended = all.filter(({ list }) => list.conflicts > 0)
     const isEarly = hasNewObjects &&
-      (this.#delayMillis() > 0 || all.some(({ list }) => tx.timeMillis < list.writtenMillis))
+      (this.#delayMillis() > 0 || all.some(({ list }) => tx.timeMillis < list.busyMillis))
     if (!isMember && (isEarly || !this.#tryTurn()) && (tx.keyspace.backend.isRemote || contended.length > 0)) {
       return false
     }
+    if (this.#pauseMillis > 0) { for (const { backoffKey } of all) tx.clear(backoffKey) }
     this.#admission = ++this.#shared.admissions
     if (contended.length > 0) tx.onCommit.push(() => contended.forEach(({ list }) => list.conflicts = 0))
     const onVisible = () => {
-      for (const { isWritten, list } of all) if (isWritten) list.writtenMillis = this.#clock.currentTimeMillisUnsafe()
+      const busyMillis = this.#clock.currentTimeMillisUnsafe() + (tx.earlier === undefined ? 0 : GATHER_MILLIS)
+      for (const { isWritten, list } of all) if (isWritten) list.busyMillis = busyMillis
       if (contended.length === 0) this.leave()
     }
     // This hook must be the last, so that the next transaction finds the caches up to date.
@@ -136,23 +156,20 @@ export class Reservation implements Candidate {
     if (admission === undefined) return 0
     this.#admission = undefined
     this.#conflicts++
+    this.#attemptMillis = attemptMillis
     if (nowMillis >= shared.resumeMillis) shared.random = random
     for (const { list } of this.#objects.values()) {
       if (admission <= list.admissionsAtConflict) continue
       list.admissionsAtConflict = shared.admissions
-      const delayMillis = list.contention.delayMillis(++list.conflicts, attemptMillis, nowMillis, shared.random)
-      // The other writers back off further only if the requests follow each other closely (invariant 6).
-      list.resumeMillis = nowMillis + delayMillis / (this.#conflicts > STARVATION_CONFLICTS ? DELAY_SCALE : 1)
+      const factor = Math.min(MAX_DELAY_FACTOR, 2 ** list.conflicts++ - 1)
+      list.resumeMillis = nowMillis + shared.random * Math.min(MAX_DELAY_MILLIS, factor * attemptMillis)
       shared.resumeMillis = Math.max(shared.resumeMillis, list.resumeMillis)
     }
     return this.#delayMillis()
   }
 
-  /**
-   * Waits until the next attempt may start, and returns its driver if it is part of a shared commit. `clearKeys` commits
-   * the request to back off (invariant 6).
-   */
-  awaitTurn(clearKeys: (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<void>): Effect.Effect<Member | undefined> {
+  /** Waits until the next attempt may start, and returns its driver if it is part of a shared commit. */
+  awaitTurn(runSeparately: RunSeparately): Effect.Effect<Member | undefined> {
     return Effect.gen({ self: this }, function*() {
       const context = yield* Effect.context<never>()
       for (this.#member = undefined;;) {
@@ -162,9 +179,12 @@ export class Reservation implements Candidate {
         this.#turnMillis = Infinity
         const delayMillis = this.#delayMillis()
         yield* delayMillis === 0 ? Effect.yieldNow : Effect.sleep(delayMillis)
-        if (this.#conflicts > STARVATION_CONFLICTS) {
-          yield* clearKeys(Array.from(this.#objects.values(), ({ backoffKey }) => backoffKey))
+        if (this.#resumeMillis() > monotonicMillis(this.#clock) - CONTENDED_MILLIS && !isManualClock(this.#clock)) {
+          const pauseMillis = yield* runSeparately((tx) => this.#findOrRequestPause(tx))
+          if (pauseMillis !== 0) yield* Effect.sleep(pauseMillis ?? this.#pauseMillis)
         }
+        // The first attempts that wait for a time slice can then join.
+        yield* yieldIfTimeSliceOver
         const candidates = this.#findCandidates()
         if (candidates.length === 1) return void this.#tryTurn()
         for (const candidate of candidates) candidate.#isCandidate = true
@@ -218,11 +238,10 @@ export class Reservation implements Candidate {
   #openList(id: string): WaitList {
     const list = this.#shared.lists.get(id) ?? {
       entries: new Map(),
-      contention: new Contention(DELAY_SCALE),
       conflicts: 0,
       admissionsAtConflict: 0,
-      resumeMillis: 0,
-      writtenMillis: 0,
+      resumeMillis: -Infinity,
+      busyMillis: 0,
       users: 0
     }
     if (list.users++ === 0 && !this.#shared.idle.delete(id)) this.#shared.lists.set(id, list)
@@ -235,9 +254,26 @@ export class Reservation implements Candidate {
     for (const { isWritten, list } of this.#objects.values()) list.entries.set(this, isWritten)
   }
 
+  #resumeMillis(): number {
+    return Math.max(...Array.from(this.#objects.values(), ({ list }) => list.resumeMillis))
+  }
+
   #delayMillis(): number {
-    const resumeMillis = Math.max(...Array.from(this.#objects.values(), ({ list }) => list.resumeMillis))
-    return isManualClock(this.#clock) ? 0 : Math.max(0, resumeMillis - monotonicMillis(this.#clock))
+    return isManualClock(this.#clock) ? 0 : Math.max(0, this.#resumeMillis() - monotonicMillis(this.#clock))
+  }
+
+  /** Returns the pause that another transaction has requested. If that is 0, a starving one requests its own (invariant 6). */
+  #findOrRequestPause(tx: Attempt): Effect.Effect<number> {
+    const keys = Array.from(this.#objects.values(), ({ backoffKey }) => backoffKey)
+    return Effect.map(allReads(keys.map((key) => tx.get(key))), (values) => {
+      const requested = Math.min(MAX_TURN_MILLIS, Math.max(...values.map(Counters.decode)))
+      // The same length is this transaction's own request, or one for which it has paused already.
+      if (requested > 0 && requested !== this.#pauseMillis) return this.#pauseMillis = requested
+      if (this.#conflicts < STARVATION_CONFLICTS) return 0
+      this.#pauseMillis = Math.min(MAX_TURN_MILLIS, 2 * Math.ceil(this.#attemptMillis))
+      for (const key of keys) tx.set(key, Counters.encode(this.#pauseMillis))
+      return 0
+    })
   }
 
   /** Returns the first transaction, other than `members`, that must end its turn before this one's begins (invariant 1). */

@@ -44,7 +44,7 @@ import { completesWithin } from "../runtime/clock.ts"
 import { evaluateEager, isResolved } from "../runtime/eager.ts"
 import { isStackDeep } from "../runtime/stackDepth.ts"
 import { getTestTime } from "../runtime/testTime.ts"
-import { isManualClock, isTimeSliceOver, nextTimeSlice } from "../runtime/timeSlice.ts"
+import { isManualClock, isTimeSliceOver, isTimeSliceUsedUp, nextTimeSlice } from "../runtime/timeSlice.ts"
 import { Attempt, type AttemptHistory, type Keyspace } from "./attempt.ts"
 import {
   type AttemptOutcome,
@@ -58,7 +58,7 @@ import type { CommitMarker, CommitMarkerPool } from "./commitMarkers.ts"
 import type { Contention } from "./contention.ts"
 import { isStoreFailure } from "./failures.ts"
 import { dieIfInHandler } from "./handlerGuard.ts"
-import { Reservation } from "./reservation.ts"
+import { Reservation, type RunSeparately } from "./reservation.ts"
 import { provideAttempt, type Transaction, withAttempt } from "./service.ts"
 import { type Member, NOT_IN_TURN } from "./sharedCommit.ts"
 import { completeWrite, type Restore } from "./storeWaits.ts"
@@ -227,7 +227,9 @@ interface RetryState<A, E> extends AttemptHistory {
 const nextAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<A, E | BackendError> => {
   const attempt = runAttempt(state)
   const run = getTestTime(state.clock)?.holdFor(attempt, state.target.backend.name !== "memory") ?? attempt
-  const pause = state.observer.isUrgent !== true && isTimeSliceOver(state.clock)
+  // A shared commit goes before the waiters, because its risk of a conflict grows with its duration.
+  const isOver = state.member === undefined ? isTimeSliceOver : isTimeSliceUsedUp
+  const pause = state.observer.isUrgent !== true && isOver(state.clock)
     ? nextTimeSlice
     : isStackDeep()
     ? Effect.yieldNow
@@ -310,14 +312,11 @@ const contentionMillis = <A, E>(state: RetryState<A, E>, contention: Contention)
 
 /** Waits for the transaction's next turn, and starts the next attempt (invariant 8). */
 const retryInTurn = <A, E>(state: RetryState<A, E>, reservation: Reservation): Effect.Effect<A, E | BackendError> => {
-  // Repeating this commit is harmless, so it needs no commit marker.
-  const clearKeys = (keys: ReadonlyArray<Uint8Array>) =>
-    Effect.ignore(transact(
-      { ...state.target, commitMarkers: undefined },
-      withAttempt((tx) => Effect.sync(() => keys.forEach((key) => tx.clear(key)))),
-      { maxAttempts: 1 }
-    ))
-  return Effect.flatMap(reservation.awaitTurn(clearKeys), (member) => {
+  // Repeating the request for a pause is harmless, so it needs no commit marker.
+  const target = { ...state.target, commitMarkers: undefined }
+  const runSeparately: RunSeparately = (body) =>
+    Effect.orElseSucceed(transact(target, withAttempt(body), { maxAttempts: 1 }), () => undefined)
+  return Effect.flatMap(reservation.awaitTurn(runSeparately), (member) => {
     state.member = member
     return nextAttempt(state)
   })

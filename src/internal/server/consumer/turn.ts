@@ -84,9 +84,9 @@ const transactBatch = (server: ServerInstance, consumer: ConsumerState) => {
   resetAttempt(consumer)
   return transact(server.tenant, batchBody(server, consumer), {
     runsUserCode: true,
-    // A hosted server has one consumer. Unless transactions call it, its conflicts are with enqueues, which the retry
-    // avoids.
-    contention: server.isHosted && !server.definition.hasTransactionalCalls ? undefined : server.contention,
+    // A hosted server has one consumer. It takes turns with the transactions that call it, and its retry avoids the
+    // conflicts with enqueues.
+    contention: server.isHosted ? undefined : server.contention,
     onRetry: (error, attempts) => prepareRetry(server, consumer, error, attempts)
   })
 }

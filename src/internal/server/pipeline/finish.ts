@@ -98,7 +98,7 @@ const toSaveFailure = (
 /** Makes a batch take turns with the transactions that call its server, or the servers that its handlers called. */
 const takeTurns = ({ server: { definition, keys }, tx }: Batch): void => {
   if (!definition.hasTransactionalCalls) return
-  if (tx.contendedObjects === undefined && !hasWaitList(tx, keys.prefixString)) {
+  if (tx.attemptNumber === 1 && tx.contendedObjects === undefined && !hasWaitList(tx, keys.prefixString)) {
     tx.addReadConflict(singleKeyRange(keys.backoff))
   } else tx.contendFor(keys.prefixString, keys.backoff, true)
 }

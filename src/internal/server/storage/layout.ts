@@ -21,7 +21,7 @@ import * as Header from "./header.ts"
 import { type DefinitionInfo, InboxKeys } from "./inbox.ts"
 import * as Manifest from "./manifest.ts"
 import { clearQueuedMessage } from "./queuedKeys.ts"
-import { DeadIndex, ServerSpace } from "./spaces.ts"
+import { DeadIndex, DefinitionSpace, ServerSpace } from "./spaces.ts"
 
 /** Identifies a server within its tenant. */
 export interface Address {
@@ -85,10 +85,13 @@ export const LockedMessages = Table.make(ServerSpace, "lock", {
   about: "The message whose locked handler is running."
 })
 
-export const Backoff = Table.make(ServerSpace, "backoff", {
-  key: [],
-  value: Value.empty,
-  about: "Never has a value. Clearing it makes the server's writers conflict and back off.",
+/** The servers of a definition share the backoff keys, so a row that a crash leaves behind contains no tuid. */
+const BACKOFF_SLOTS = 4_096
+
+export const Backoff = Table.make(DefinitionSpace, "backoff", {
+  key: [Key.number("slot")],
+  value: Value.counter,
+  about: "The milliseconds for which a starving transaction asks the other writers of a server to pause.",
   isHot: true
 })
 
@@ -100,6 +103,7 @@ const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
 /** The keys of one server. They are computed lazily, because a process can hold many servers that each use few keys. */
 export class ServerKeys extends InboxKeys implements QueueKeys {
   #allItems: Tuple.KeyRange | undefined
+  #backoff: Uint8Array | undefined
   #prefixString: string | undefined
   #tuidText: string | undefined
 
@@ -128,7 +132,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   }
 
   get backoff(): Uint8Array {
-    return Backoff.prefixOf(this)
+    return this.#backoff ??= Backoff.of(this.ref.indexes).pack([Bytes.hash(this.prefixString) % BACKOFF_SLOTS])
   }
 
   get deadIndexKey(): Uint8Array {
