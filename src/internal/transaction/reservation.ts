@@ -9,21 +9,22 @@
  * 2. A transaction joins all of its lists at once, and waits only between two attempts. Waiting therefore cannot deadlock.
  * 3. A first attempt runs without waiting, and joins when it is about to commit. If it is not its turn, it has probably
  *    read a value that is about to change, so it is repeated without asking the store. So is one that began before the
- *    latest commit of one of its objects, or soon after a shared one. An in-process store has no such values, because its
+ *    latest commit of one of its objects, or while one is busy. An in-process store has no such values, because its
  *    commits are visible at once. There, an attempt needs its turn only after a conflict (invariant 5).
  * 4. A transaction keeps its position until its writes are visible. If the store rejects it, the cause is elsewhere, so
  *    later transactions wait behind it. Its first retry has no delay, because the winner has just committed. Each further
- *    conflict doubles the delay. Attempts that were in flight together count as one conflict, and overlapping delays use
- *    one random number, so the transactions of a process resume together.
+ *    conflict doubles the delay. Attempts that were in flight together count as one conflict.
  * 5. After a conflict, the object's next transaction keeps its position until it is durable. Where commits are visible
  *    earlier, the store would otherwise reject all the transactions behind it again.
  * 6. A transaction that keeps conflicting requests a pause, by writing its length to the backoff keys of its objects in a
- *    separate commit. Every writer of an object has a read conflict on that key. For some time after a conflict, each turn
+ *    separate commit. Every writer of an object has a read conflict on that key. After a recent conflict, each turn
  *    begins by reading the key and pausing. A transaction that has written or read a request clears it in its commit.
  * 7. A turn that lasts longer than `MAX_TURN_MILLIS` ends, so a transaction that waits for something else blocks no other.
  * 8. A transaction that has waited shares its turn with those that wait for nothing else (`sharedCommit.ts`). They keep
  *    their positions, and take no turn of their own until that commit ends. Each consecutive conflict halves their
  *    maximum number, because the keys of one member may be the cause.
+ * 9. The transactions on busy objects that have recently had a conflict also join one common list. The process then takes
+ *    turns with the other processes as a whole, in one commit instead of many small ones that mostly conflict.
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -44,10 +45,13 @@ const MAX_MEMBERS = 256
 const MAX_IDLE_LISTS = 256
 
 /**
- * Time after a shared commit in which first attempts wait. Its callers are about to return, and the first of them would
- * otherwise commit alone, which costs the others a round trip and the other processes their attempts.
+ * Time for which an object is busy after several transactions have been in its list. Their callers are about to return, and
+ * the first of them would otherwise commit alone, which costs the others a round trip and other processes their attempts.
  */
-const GATHER_MILLIS = 100
+const BUSY_MILLIS = 250
+
+/** The id of the common list (invariant 9). */
+const COMMON = ""
 
 /** Maximum delay after a conflict, as a multiple of the duration of an attempt and in milliseconds (invariant 4). */
 const MAX_DELAY_FACTOR = 32
@@ -56,8 +60,8 @@ const MAX_DELAY_MILLIS = 500
 /** Number of conflicts in the store after which a transaction requests a pause (invariant 6). */
 const STARVATION_CONFLICTS = 4
 
-/** Time after a conflict in which turns look for a request (invariant 6). */
-const CONTENDED_MILLIS = 5_000
+/** Time for which a conflict is recent (invariants 6, 9). */
+const RECENT_MILLIS = 5_000
 
 /** Runs one attempt of a separate transaction. Returns `undefined` if it fails. */
 export type RunSeparately = <A>(body: (tx: Attempt) => Effect.Effect<A>) => Effect.Effect<A | undefined>
@@ -80,10 +84,7 @@ const getShared = memoize((_services: Keyspace["services"]) => ({
   lists: new Map<string, WaitList>(),
   idle: new Set<string>(),
   /** Number of attempts that were sent to the store. */
-  admissions: 0,
-  /** The random number of the current delays, and the time at which the last of them ends (invariant 4). */
-  random: 0,
-  resumeMillis: -Infinity
+  admissions: 0
 }))
 
 /** Returns whether transactions of this process have recently taken turns on an object. */
@@ -128,7 +129,13 @@ export class Reservation implements Candidate {
       hasNewObjects = true
       this.#objects.set(id, { ...object, list: known?.list ?? this.#openList(id) })
     }
-    if (hasNewObjects) this.leave()
+    if (hasNewObjects) {
+      this.leave()
+      const busy = [...this.#objects.values()].find(({ list }) => tx.timeMillis < list.busyMillis && this.#hadConflict(list))
+      if (busy !== undefined && !this.#objects.has(COMMON)) {
+        this.#objects.set(COMMON, { ...busy, isWritten: true, list: this.#openList(COMMON) })
+      }
+    }
     this.#join()
     const all = [...this.#objects.values()]
     const contended = all.filter(({ list }) => list.conflicts > 0)
@@ -140,9 +147,12 @@ export class Reservation implements Candidate {
     if (this.#pauseMillis > 0) { for (const { backoffKey } of all) tx.clear(backoffKey) }
     this.#admission = ++this.#shared.admissions
     if (contended.length > 0) tx.onCommit.push(() => contended.forEach(({ list }) => list.conflicts = 0))
+    const written = all.flatMap(({ isWritten, list }) => isWritten ? [{ list, isBusy: list.entries.size > 1 }] : [])
     const onVisible = () => {
-      const busyMillis = this.#clock.currentTimeMillisUnsafe() + (tx.earlier === undefined ? 0 : GATHER_MILLIS)
-      for (const { isWritten, list } of all) if (isWritten) list.busyMillis = busyMillis
+      const nowMillis = this.#clock.currentTimeMillisUnsafe()
+      for (const { isBusy, list } of written) {
+        list.busyMillis = Math.min(nowMillis + BUSY_MILLIS, isBusy ? Infinity : Math.max(list.busyMillis, nowMillis))
+      }
       if (contended.length === 0) this.leave()
     }
     // This hook must be the last, so that the next transaction finds the caches up to date.
@@ -157,13 +167,11 @@ export class Reservation implements Candidate {
     this.#admission = undefined
     this.#conflicts++
     this.#attemptMillis = attemptMillis
-    if (nowMillis >= shared.resumeMillis) shared.random = random
     for (const { list } of this.#objects.values()) {
       if (admission <= list.admissionsAtConflict) continue
       list.admissionsAtConflict = shared.admissions
       const factor = Math.min(MAX_DELAY_FACTOR, 2 ** list.conflicts++ - 1)
-      list.resumeMillis = nowMillis + shared.random * Math.min(MAX_DELAY_MILLIS, factor * attemptMillis)
-      shared.resumeMillis = Math.max(shared.resumeMillis, list.resumeMillis)
+      list.resumeMillis = nowMillis + random * Math.min(MAX_DELAY_MILLIS, factor * attemptMillis)
     }
     return this.#delayMillis()
   }
@@ -179,7 +187,7 @@ export class Reservation implements Candidate {
         this.#turnMillis = Infinity
         const delayMillis = this.#delayMillis()
         yield* delayMillis === 0 ? Effect.yieldNow : Effect.sleep(delayMillis)
-        if (this.#resumeMillis() > monotonicMillis(this.#clock) - CONTENDED_MILLIS && !isManualClock(this.#clock)) {
+        if ([...this.#objects.values()].some(({ list }) => this.#hadConflict(list))) {
           const pauseMillis = yield* runSeparately((tx) => this.#findOrRequestPause(tx))
           if (pauseMillis !== 0) yield* Effect.sleep(pauseMillis ?? this.#pauseMillis)
         }
@@ -254,12 +262,14 @@ export class Reservation implements Candidate {
     for (const { isWritten, list } of this.#objects.values()) list.entries.set(this, isWritten)
   }
 
-  #resumeMillis(): number {
-    return Math.max(...Array.from(this.#objects.values(), ({ list }) => list.resumeMillis))
+  /** A manual clock would never end a pause, or make a conflict old. */
+  #hadConflict({ resumeMillis }: WaitList): boolean {
+    return resumeMillis > monotonicMillis(this.#clock) - RECENT_MILLIS && !isManualClock(this.#clock)
   }
 
   #delayMillis(): number {
-    return isManualClock(this.#clock) ? 0 : Math.max(0, this.#resumeMillis() - monotonicMillis(this.#clock))
+    const resumeMillis = Math.max(...Array.from(this.#objects.values(), ({ list }) => list.resumeMillis))
+    return isManualClock(this.#clock) ? 0 : Math.max(0, resumeMillis - monotonicMillis(this.#clock))
   }
 
   /** Returns the pause that another transaction has requested. If that is 0, a starving one requests its own (invariant 6). */
