@@ -57,7 +57,7 @@ it.live("the simulator runs shared commits that succeed, conflict and have an un
         Effect.tapError(({ reason }) => record(reason._tag))
       )
     })
-    const bank = scenarios.find(({ name }) => name === "bank")!
+    const bank = scenarios.find(({ name }) => name === "bank-fast")!
     for (const seed of SEEDS) {
       assert.deepStrictEqual((yield* Effect.provide(bank.run(seed), Logger.layer([]))).problems, [], `seed ${seed}`)
       if (missing.size === 0) return

@@ -573,6 +573,8 @@ export const scenarios: ReadonlyArray<Scenario> = [
   hosting("hosting-clocks", allFaults, Hosting.hostWithClockJumps),
   hosting("hosting-no-crashes", noCrashes),
   bank("bank", allFaults),
+  // Few transactions share a commit on a slow store.
+  bank("bank-fast", { latencyMillis: 2, conflict: 0.05, commitUnknown: 0.15, death: 0.002 }),
   idempotency("idempotency", allFaults, false),
   idempotency("idempotency-no-crashes", noCrashes, false),
   idempotency("idempotency-hosted", allFaults, true),

@@ -72,6 +72,45 @@ it.live.each([1, 8])(
     }))
 )
 
+/** Starts processes whose 16 callers each run one transaction after the other. Returns their statistics. */
+const keepBusy = Effect.fnUntraced(function*(
+  world: World,
+  processes: number,
+  makeBody: Effect.Effect<Effect.Effect<unknown, unknown, Transaction.Transaction>>,
+  conflicts: Conflicts = new Map()
+) {
+  const seen = { runs: 0, slowestMillis: 0 }
+  const caller = Effect.forever(Effect.map(durationOf(Effect.flatMap(makeBody, Tenant.transact)), (millis) => {
+    seen.runs++
+    seen.slowestMillis = Math.max(seen.slowestMillis, millis)
+  }))
+  const program = Effect.provide(Effect.replicateEffect(caller, 16, { concurrency: "unbounded" }), tenant)
+  for (let index = 0; index < processes; index++) {
+    yield* world.spawn(`busy ${index}`, countConflicts(conflicts, "all", program))
+  }
+  return seen
+})
+
+it.live("a slow transaction completes while three processes share commits on its server, and delays them briefly", () =>
+  simulate(Effect.fnUntraced(function*(world) {
+    const seen = yield* keepBusy(world, 3, Effect.succeed(account.callTx("Add", 1, at(0))))
+    yield* Effect.repeat(Effect.sleep(10), { until: () => seen.runs > 100 })
+    const reads = Effect.forEach(Array(150).keys(), (key) => Transaction.get([key]))
+    const slow = Tenant.transact(Effect.andThen(transfer(0, 1), reads))
+    const { exit } = yield* world.spawn("caller", Effect.provide(slow, tenant))
+    assert.isBelow(yield* durationOf(Effect.flatten(exit)), 3_000)
+    assert.isBelow(seen.slowestMillis, 2_000)
+  })))
+
+it.live("two processes that change the same eight servers take turns as a whole, so few commits conflict", () =>
+  simulate(Effect.fnUntraced(function*(world) {
+    const conflicts: Conflicts = new Map()
+    const add = Effect.map(Random.nextIntBetween(0, 7), (index) => account.callTx("Add", 1, at(index)))
+    const seen = yield* keepBusy(world, 2, add, conflicts)
+    yield* Effect.repeat(Effect.sleep(10), { until: () => seen.runs > 1_000 })
+    assert.isBelow(conflicts.get("all")!, 120)
+  })))
+
 it.live("a transaction that waits for something else in its turn delays others for a limited time", () =>
   simulate(Effect.fnUntraced(function*(world) {
     const commit = Tenant.transact(transfer(0, 1))

@@ -131,7 +131,9 @@ export class Reservation implements Candidate {
     }
     if (hasNewObjects) {
       this.leave()
-      const busy = [...this.#objects.values()].find(({ list }) => tx.timeMillis < list.busyMillis && this.#hadConflict(list))
+      const busy = [...this.#objects.values()].find(({ list }) =>
+        tx.timeMillis < list.busyMillis && this.#hadConflict(list)
+      )
       if (busy !== undefined && !this.#objects.has(COMMON)) {
         this.#objects.set(COMMON, { ...busy, isWritten: true, list: this.#openList(COMMON) })
       }

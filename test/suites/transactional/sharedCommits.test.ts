@@ -112,6 +112,28 @@ storeSuite((name, backend) => {
       assert.strictEqual(yield* process.run(process.add("hot", 0)), 103)
     })
 
+    gen("a member whose callee changes its state in place and crashes damages no other member's state", function*() {
+      class Box extends DgenServer.Service<Box>()("Box", {
+        hosted: true,
+        state: Schema.Struct({ count: Schema.mutableKey(Schema.Int) }),
+        messages: { Add: DgenServer.call({ payload: Schema.Boolean, success: Schema.Int, transactional: true }) }
+      }) {}
+      const box = Box.behaviour({
+        init: Effect.sync(() => ({ count: 0 })),
+        handlers: {
+          Add: (crashes, state) =>
+            crashes ? Effect.die(state.count = 50) : DgenServer.reply(state.count + 1, { count: state.count + 1 })
+        }
+      })
+      const process = yield* makeProcess
+      const add = (name: string, crashes: boolean) => box.callTx("Add", crashes, at(name))
+      const member = (name: string, crashes: boolean) => (isFirst: boolean) =>
+        Effect.andThen(process.pay(0), add(name, crashes && !isFirst))
+      const members = [member("a", false), member("a", true), member("a", false), member("b", false), member("b", true)]
+      assert.deepStrictEqual(yield* process.results(members), [1, "Die", 2, 1, "Die"])
+      assert.strictEqual(yield* process.run(add("b", false)), 2)
+    })
+
     gen("each member has the whole size limit of a transaction", function*() {
       const process = yield* makeProcess
       const large = (key: number) => () =>

@@ -58,8 +58,7 @@ export class AttemptStates {
       if (tx.scheduler!.isPaused) {
         tx.fail(new InvalidArgument({ message: "the transaction ended during a callTx. Join the fiber that runs it" }))
       }
-      const states = [...this.#states.values()]
-      tx.onPreCommitted.push(() => states.forEach((state) => this.#share(state)))
+      tx.onPreCommitted.push(() => this.#states.forEach((state) => this.#share(state)))
     })
   }
 
@@ -81,7 +80,10 @@ export class AttemptStates {
   }
 
   /** Drops a state that a crashed handler may have changed in place. */
-  evict({ prefixString: id }: ServerKeys): void {
+  evict(keys: ServerKeys): void {
+    const id = keys.prefixString
+    this.#states.delete(id)
+    this.#earlier?.evict(keys)
     this.#shared.recent.delete(id)
     this.#shared.older.delete(id)
   }
