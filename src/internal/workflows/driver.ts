@@ -8,7 +8,8 @@
  * 2. The end of a call commits before its delivery. The marks of other events commit before the next call has an effect.
  * 3. A timer fires only after the inbox has been read at or after its deadline, so an earlier signal goes first.
  * 4. Events are held back while the function is not where it was when they were recorded: while it does asynchronous work,
- *    and for `HOLD_TIMEOUT_MILLIS` at a gap (`eventLoop.ts`) that a new call or a shared primitive may close.
+ *    at a gap (`eventLoop.ts`) while it waits for a semaphore, which others can hold for any time, and for
+ *    `HOLD_TIMEOUT_MILLIS` at a gap that a new call or another shared primitive may close.
  * 5. An interrupt first reaches the children, which the run takes from the history, and is then recorded. Until its
  *    delivery, the function starts no call, except at a gap: the steps behind it may need their compensations.
  * 6. A run watches its signal key only while it sleeps with a wait, so a run of only activities costs no watch.
@@ -117,7 +118,8 @@ class Driver {
     const { async, running, semaphore, shared } = loop.fibers.counts
     const [isAsync, mayHold] = [async + running > 0, now < this.#deliveredAt + HOLD_TIMEOUT_MILLIS]
     const hasCalls = () => !isUnsafe && (loop.unstarted.size > 0 || loop.nextEnded !== undefined || calls.isInProgress)
-    const isAtGap = !isAsync && mayHold && loop.hasGap && (semaphore + shared > 0 || hasCalls())
+    const isAtGap = !isAsync && loop.hasGap &&
+      (mayHold ? semaphore + shared > 0 || hasCalls() : semaphore > 0 && !isUnsafe)
     const isHeld = isAsync || isAtGap
     if (this.#isReportedBlocked && mayHold) return this.#reportBlocked(false)
     if (!isHeld && this.#deliver()) return undefined
@@ -150,7 +152,7 @@ class Driver {
     const { semaphore, shared } = loop.fibers.counts
     const awaitsEvents = loop.counts.signal + loop.counts.timer + loop.counts.call > 0
     // A primitive that no event can release belongs to others. So, usually, does a semaphore.
-    const isBlocked = isAsync || (semaphore + shared > 0 && !awaitsEvents) || (semaphore > 0 && mayHold)
+    const isBlocked = isAsync || (semaphore + shared > 0 && !awaitsEvents) || (semaphore > 0 && (mayHold || isHeld))
     const isBusy = isInProgress || isHeld || isBlocked || isCancelling
     if (this.#run.owner.isStopping() && !isInProgress && !isCancelling && (isBusy || loop.unstarted.size > 0)) {
       return (this.#run.stageMarks(), this.#leave(SHUTDOWN))
