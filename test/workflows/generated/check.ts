@@ -1,0 +1,90 @@
+/** Compares what the outside world saw of a run with the outcomes of the model. */
+import { type Outcome, outcomesOf } from "./model.ts"
+import { CHANGED, childOf, leavesOf, type Node, nodesOf, type Program } from "./program.ts"
+import type { Entry, Observation, Scenario } from "./run.ts"
+
+const cache = new WeakMap<Program, ReadonlyArray<Outcome>>()
+const slowOutcomesOf = (program: Program) =>
+  cache.get(program) ?? cache.set(program, outcomesOf(program, false)).get(program)!
+
+const namesOf = (journal: ReadonlyArray<Entry>, ...kinds: Array<Entry["is"]>) =>
+  journal.filter(({ is }) => kinds.includes(is)).map(({ name }) => name)
+
+/** Returns whether a journal shows this outcome. Entries for which `isExcused` holds need not belong to it. */
+const shows = (outcome: Outcome, journal: ReadonlyArray<Entry>, isExcused: (entry: Entry) => boolean) => {
+  const [required, counted] = [[...outcome.ended, ...outcome.undone], journal.filter((entry) => !isExcused(entry))]
+  const ended = namesOf(journal, "end", "commit")
+  const undone = [...new Set(namesOf(counted, "begin", "commit"))].filter((name) => name.startsWith("undo "))
+  return required.every((name) => ended.includes(name)) &&
+    namesOf(counted, "commit").every((name) => required.includes(name)) &&
+    namesOf(counted, "begin").every((name) => outcome.begun.includes(name) || outcome.undone.includes(name)) &&
+    String(undone) === String(outcome.undone.filter((name) => undone.includes(name)))
+}
+
+const findRepeated = ({ fault }: Scenario, journal: ReadonlyArray<Entry>) => {
+  const lostRuns = fault === undefined ? 0 : fault.kind === "outage before" ? 2 : 1
+  return journal.flatMap(({ is, name, process }) => {
+    const times = namesOf(journal, is).filter((other) => other === name).length
+    const limit = is === "commit" || process === 0 ? 1 : is === "run" ? Infinity : 1 + lostRuns
+    return times > limit ? [`${name} has ${times} entries of the kind "${is}"`] : []
+  })
+}
+
+/** An activity that has ended or was cancelled must not begin again once a step that follows it has begun. */
+const findLate = (root: Node, journal: ReadonlyArray<Entry>) =>
+  nodesOf(root).flatMap((node) => {
+    if (!("parts" in node) || node.kind === "all" || node.kind.startsWith("fork")) return []
+    const half = node.parts.length / 2
+    const isIn = (parts: ReadonlyArray<Node>) => {
+      const names = new Set(parts.flatMap(leavesOf).map(({ name }) => name))
+      return ({ name, process }: Entry) => process > 0 && names.has(name.replace(/#\d$/, ""))
+    }
+    const [isEarlier, isLater] = [isIn(node.parts.slice(0, half)), isIn(node.parts.slice(half))]
+    const index = journal.findIndex(isLater)
+    return index < 0 ? [] : namesOf(journal.slice(index).filter(isEarlier), "begin", "commit")
+      .map((name) => `${name} began after ${journal[index]!.name}`)
+  })
+
+const findInChildren = ({ root }: Program, { journal, results }: Observation) =>
+  leavesOf(root).flatMap((child) => {
+    if (!results.has(child.name)) return []
+    const interrupt = results.get("root") === "interrupted" ? { atMillis: 0, isUnsafe: true } : undefined
+    const own = journal.filter(({ name }) => name.includes(`${child.name}/`))
+    const fits = outcomesOf({ root: childOf(child), interrupt }, false)
+      .some((outcome) => outcome.result === results.get(child.name) && shows(outcome, own, () => false))
+    return fits ? [] : [`no run of the child ${child.name} ends like this`]
+  })
+
+/**
+ * Returns what is wrong with an observation. Without a fault, it must be an outcome of the timed model. After a deploy,
+ * it must be an outcome of the new version, apart from the changed step. With `shortensBranch`, the other steps of the old
+ * version may be left over too, and the execution may stop.
+ */
+export const findProblems = (scenario: Scenario, observation: Observation, shortensBranch = false): Array<string> => {
+  const { inconsistencies, journal, results } = observation
+  const isDeployed = scenario.deployed !== undefined && journal.some(({ process }) => process === 2)
+  const program = isDeployed && journal.some(({ is, process }) => is === "run" && process === 2)
+    ? scenario.deployed!
+    : scenario.program
+  const isLoose = shortensBranch && program !== scenario.program
+  const children = [...results].filter(([name]) => name !== "root").flatMap(([name, result]): Array<Entry> => {
+    const entry = { name, process: isLoose ? 1 : 0 }
+    return [{ ...entry, is: "begin" }, ...result === "interrupted" ? [] : [{ ...entry, is: "end" } as const]]
+  })
+  const own = [...journal.filter(({ name }) => !name.includes("/")), ...children]
+  const isExcused = ({ name, process }: Entry) =>
+    program !== scenario.program && process !== 2 && (isLoose || name === CHANGED)
+  const outcomes = scenario.fault === undefined ? outcomesOf(program, true) : slowOutcomesOf(program)
+  const result = results.get("root")
+  const fits = isLoose && result === "stopped" ||
+    outcomes.some((outcome) => outcome.result === result && shows(outcome, own, isExcused))
+  return [
+    ...new Set([
+      ...fits ? [] : ["no run without a crash ends like this"],
+      ...findRepeated(scenario, journal),
+      ...isLoose ? [] : findLate(program.root, journal.filter(({ name }) => name !== CHANGED)),
+      ...findInChildren(program, observation),
+      ...inconsistencies.map((finding) => JSON.stringify(finding))
+    ])
+  ]
+}

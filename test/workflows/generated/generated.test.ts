@@ -1,0 +1,74 @@
+/**
+ * Runs generated workflows with a fault at each commit, and compares them with a model (rules W9 to W13).
+ * `WORKFLOW_SEEDS=1-500` runs other seeds.
+ */
+import { assert, describe, it } from "@effect/vitest"
+import { Array, Effect } from "effect"
+import { byTier } from "../../support/tier.ts"
+import { findProblems } from "./check.ts"
+import { format, generate, generateDeploy, nodesOf, TICK_MILLIS } from "./program.ts"
+import { type Fault, observe, type Scenario } from "./run.ts"
+
+const FULL_TIER_SEEDS = 24
+const range = process.env.WORKFLOW_SEEDS ?? `1-${byTier({ quick: 2, full: FULL_TIER_SEEDS })}`
+const [from, to = from] = range.split("-").map(Number)
+const seeds = Array.range(from!, to!)
+
+/** Runs a scenario, asserts that it has no problems, and returns the number of its commits. */
+const verify = Effect.fnUntraced(function*(scenario: Scenario, shortensBranch = false) {
+  const observation = yield* observe(scenario)
+  const problems = findProblems(scenario, observation, shortensBranch)
+  const { deployed, program, ...rest } = scenario
+  if (problems.length === 0) return observation.commits
+  return assert.fail([
+    problems.join("; "),
+    `program: ${format(program.root)}`,
+    ...deployed ? [`deployed: ${format(deployed.root)}`] : [],
+    `scenario: ${JSON.stringify({ ...rest, interrupt: program.interrupt })}`,
+    `results: ${JSON.stringify([...observation.results])}`,
+    `journal: ${observation.journal.map(({ is, name, process }) => `${process} ${is} ${name}`).join(", ")}`
+  ].join("\n"))
+})
+
+/** Returns a fault for each commit. The kinds take turns, and so do a short downtime and one that outlasts all timers. */
+const faultsOf = (seed: number, commits: number, kinds: ReadonlyArray<Fault["kind"]>) =>
+  Array.makeBy(commits, (index): Fault => ({
+    kind: kinds[(seed + index) % kinds.length]!,
+    commit: index + 1,
+    downMillis: TICK_MILLIS * (Math.floor((seed + index) / kinds.length) % 2 === 0 ? 1 : 16)
+  }))
+
+describe("generated workflows", () => {
+  it("the seeds of the full tier use every construct, and both kinds of interrupt and of compensation", () => {
+    const programs = Array.range(1, FULL_TIER_SEEDS).map(generate)
+    const nodes = programs.flatMap(({ root }) => nodesOf(root))
+    const leaves = ["activity", "activityTx", "retry", "queue", "child", "sleep", "namedSleep", "signal", "fail"]
+    const composites = ["sequence", "all", "catch", "fork", "forkJoin", "race", "raceFirst", "namedRace", "timeout"]
+    assert.sameMembers(Array.dedupe(nodes.map(({ kind }) => kind)), [...leaves, ...composites])
+    assert.includeMembers(programs.map(({ interrupt }) => interrupt?.isUnsafe), [true, false])
+    assert.includeMembers(nodes.map((node) => "undo" in node && node.undo), ["activity", "activityTx"])
+  })
+
+  for (const seed of seeds) {
+    it.live(`a workflow that loses its run at any commit ends like some run without a crash (seed ${seed})`, () =>
+      Effect.gen(function*() {
+        const program = generate(seed)
+        const cached = yield* verify({ program, evicts: false })
+        const evicted = yield* verify({ program, evicts: true })
+        assert.isAtLeast(Math.min(cached, evicted), 2)
+        for (const fault of faultsOf(seed, evicted, ["crash before"])) yield* verify({ program, evicts: true, fault })
+        for (const fault of faultsOf(seed, cached, ["crash after", "shutdown after", "outage before"])) {
+          yield* verify({ program, evicts: false, fault })
+        }
+      }))
+
+    const { after, before, change, shortensBranch } = generateDeploy(seed)
+    it.live(`a deploy at any commit that ${change} a step ends like some run of the new version (seed ${seed})`, () =>
+      Effect.gen(function*() {
+        const scenario = { program: before, evicts: seed % 2 === 0 }
+        for (const fault of faultsOf(seed, yield* verify(scenario), ["crash before", "shutdown after"])) {
+          yield* verify({ ...scenario, deployed: after, fault }, shortensBranch)
+        }
+      }))
+  }
+})
