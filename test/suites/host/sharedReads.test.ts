@@ -1,12 +1,12 @@
 /** The messages of a batch share their reads, and the look-ahead that finds them leaves no trace (rule G3). */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Layer, Metric, Option, Random, Schema, Tracer } from "effect"
+import { Effect, Latch, Layer, Metric, Option, Random, Schema, Tracer } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
 import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { remoteTenant } from "../../support/remoteLink.ts"
 import { captureLogs, inTenant, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
-import { callAll, Entity, FEATURES, layerHosts } from "./features.ts"
+import { callAll, Entity, entity, FEATURES, layerHosts } from "./features.ts"
 
 const MESSAGES = 40
 
@@ -158,6 +158,23 @@ storeSuite((name, backend) => {
         })
       )
     }
+
+    test(
+      "the durable actions of many servers end, and start their successors, in a constant number of round trips",
+      Effect.gen(function*() {
+        const { context, link } = yield* remoteTenant
+        const [gate, sent] = [yield* Latch.make(), new Array<string>()]
+        const actions = Entity.layerActions({ Send: (id) => Effect.map(gate.await, () => void sent.push(id)) })
+        const hosted = yield* inTenant(context)(
+          Layer.build(Layer.fresh(Layer.provide(Entity.layerHost(entity), actions)))
+        )
+        yield* inTenant(context)(Effect.provide(callAll("action", "id", 3 * MESSAGES, MESSAGES), hosted))
+        yield* gate.open
+        yield* until(Effect.sync(() => sent.length), (count) => count === 3 * MESSAGES)
+        assert.strictEqual(new Set(sent).size, 3 * MESSAGES)
+        assert.isAtMost(Math.max(...link.roundTrips), MAX_ROUND_TRIPS)
+      })
+    )
 
     for (const forwards of [false, true]) {
       test(

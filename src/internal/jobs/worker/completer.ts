@@ -4,6 +4,8 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { formatCause, formatThrown } from "../../diagnostics/formatError.ts"
 import { isConflict, isStoreFailure } from "../../transaction/failures.ts"
+import { lookAheadOnMiss } from "../../transaction/lookAhead.ts"
+import { withAttempt } from "../../transaction/service.ts"
 import { JobTooLarge } from "../definition/errors.ts"
 import { encodeData, type JobScope, type JobTypeModel, retryDelay } from "../definition/model.ts"
 import { isLeasedWith, prefetchRows, tryLoad } from "../storage/indexes.ts"
@@ -82,11 +84,25 @@ const completeJob = (
   }
 }
 
-/** Writes the outcome of each completion. Jobs whose lease was lost are skipped. */
-export const completeJobs = Effect.fnUntraced(function*(jobScope: JobScope, completions: ReadonlyArray<Completion>) {
+/**
+ * Writes the outcome of each completion. Jobs whose lease was lost are skipped. If the end of a job reads further keys,
+ * such as the next action of an outbox, a look-ahead fetches those of all jobs (rule G3). It leaves out failed jobs,
+ * whose retry schedule is application code.
+ */
+export const completeJobs = Effect.fnUntraced(function*(
+  jobScope: JobScope,
+  completions: ReadonlyArray<Completion>
+): Effect.fn.Return<void> {
   yield* prefetchRows(jobScope, () => completions.map(({ leased }) => leased.job.id), true)
-  let finished = 0
+  let [finished, started] = [0, 0]
+  lookAheadOnMiss(jobScope.tx, () => {
+    const rest = completions.slice(started - 1).filter(({ outcome }) => outcome._tag === "Finish")
+    return started < completions.length && rest.length > 1
+      ? () => withAttempt((tx) => completeJobs({ ...jobScope, tx }, rest))
+      : undefined
+  })
   for (const completion of completions) {
+    started++
     const row = yield* tryLoad(jobScope, completion.leased.job.id)
     if (!isLeasedWith(row, completion.leased.token)) continue
     // The handler completed the job itself, yet the job is still leased. The store has therefore lost that commit, with
