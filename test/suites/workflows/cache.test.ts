@@ -273,7 +273,8 @@ workflowSuite("costs", (test) => {
         assert.sameMembers(handled, Array.range(1, count))
         // Effect makes this span around each offer.
         assert.lengthOf(spans.filter((name) => name === "DurableQueue/tasks/process"), count)
-        assert.isBelow(commits, 5 * count)
+        // An element takes up to five commits if neither its offer nor its wake-up shares any with another element.
+        assert.isBelow(commits, 6 * count)
       })
   )
 })
