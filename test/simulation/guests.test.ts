@@ -2,11 +2,15 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger, type Scope } from "effect"
 import { Backend } from "effect-dgen"
+import { afterEach, vi } from "vitest"
+import { ActivationTable } from "../../src/internal/server/host/activationTable.ts"
 import { allFaults, type Faults, run, type World } from "../../src/testing/Simulation.ts"
 import { makeNotebooks } from "../suites/host/notebooks.ts"
 import { SLOW } from "../support/tier.ts"
 import { makeObservations, tenant } from "./guests.ts"
 import { guests } from "./scenarios.ts"
+
+afterEach(() => void vi.restoreAllMocks())
 
 const quiet = Effect.provide(Logger.layer([]))
 
@@ -86,6 +90,15 @@ it.live("a process with layerInline does not use the store while it is idle", ()
       assert.strictEqual(counts.attempts, 0)
     })
     yield* runIn(world, "guest", counting(counts)(asGuest(program)))
+  })))
+
+it.live("layerInline keeps at most 1,000 servers in memory", () =>
+  simulate(Effect.fnUntraced(function*(world) {
+    yield* runIn(world, "host", publish)
+    const pin = vi.spyOn(ActivationTable.prototype, "pin")
+    const call = (id: number) => Effect.flatMap(Book.client({ tuid: [id] }), (book) => book.call("Add", ""))
+    yield* runIn(world, "guest", asGuest(Effect.forEach(Array(1_100).keys(), call, { concurrency: 50 })))
+    assert.strictEqual((pin.mock.contexts[0] as ActivationTable).servers.length, 1_000)
   })))
 
 it.live("a guest's call whose commit has an unknown result takes effect once, and is not enqueued", () =>

@@ -116,7 +116,10 @@ export const settle = (world: World, observed: Observations) =>
     yield* Effect.andThen(world.stopFaults, Effect.sleep("3 minutes"))
     const problems: Array<string> = []
     for (const [id, server] of observed.servers.entries()) {
-      const lines = (yield* (yield* Book.client({ tuid: [id] })).state)?.lines ?? []
+      const book = yield* Book.client({ tuid: [id] })
+      // The call also ends a load failure, which an old host records while every new host is paused.
+      yield* Effect.andThen(book.call("Add", "Add last"), Effect.sleep("1 second"))
+      const { lines } = (yield* book.state)!
       problems.push(...Check.exactlyOnce(server, lines), ...checkLaterWork(lines))
       const isPrefix = (seen: ReadonlyArray<string>) => seen.every((line, position) => line === lines[position])
       if (!server.emitted.every(isPrefix) || server.emitted.at(-1)?.length !== lines.length) {
@@ -124,5 +127,5 @@ export const settle = (world: World, observed: Observations) =>
       }
     }
     const { items } = yield* Tenant.transact(Admin.servers.list({ stuck: true }))
-    return [...problems, ...items.map(({ stuck, tuid }) => `${tuid} is stuck: ${stuck}`)]
+    return [...problems, ...items.map(({ stuck, tuid }) => `${tuid.text} is stuck: ${stuck}`)]
   }).pipe(Effect.provide(tenant))

@@ -92,6 +92,20 @@ storeSuite((name, backend) => {
     }
 
     test(
+      "a guest on a slow link leaves a large state to the host, and tries to read it only once",
+      Effect.gen(function*() {
+        yield* Tenant.transact(behaviour.callTx("Fill", numbers.map(() => ITEM), address))
+        yield* host
+        const { context, link } = yield* remoteTenant
+        Object.assign(link, { bytesPerAttempt: 500_000, millis: 4_000 })
+        yield* inTenant(context)(Layer.build(Store.layerInline(behaviour)))
+        const client = yield* inTenant(context)(Store.client(address))
+        assert.strictEqual(yield* client.call("Count", undefined, patiently), ITEMS)
+        assert.strictEqual(yield* client.call("Count", undefined, { timeout: "3 seconds" }), ITEMS)
+      })
+    )
+
+    test(
       "a load that makes progress continues beyond the time limit for retries",
       Effect.gen(function*() {
         yield* Tenant.transact(behaviour.callTx("Fill", numbers.map(() => ITEM), address))

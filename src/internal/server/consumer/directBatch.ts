@@ -302,6 +302,13 @@ const recordAttempt = (list: WaitList, senders: ReadonlyArray<Sender>, error: Ba
   for (const sender of senders) sender.wasAttempted = true
 }
 
+const recordGuestFailure = (list: WaitList, error: BackendError): void => {
+  recordRetry(list.server, error)
+  if (error.reason._tag === "Conflict") list.conflictMillis = now(list.server)
+  // On a slow link, the first rows of a large state can keep the header from arriving. The next attempt reads none.
+  if (error.reason._tag === "TransactionTooOld") recordStateSize(list.server, Infinity)
+}
+
 type BatchFailure = BackendError | HandlerCrash | UnreadableState | ServerKilled
 
 /** `head` identifies the first queued message. It is `undefined` if the calls are enqueued for another reason. */
@@ -381,8 +388,7 @@ const onFailed = (
   const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error ??
     new HandlerCrash(senders[0]!.input.message.tag, Cause.die(defect))
   if (list.isGuest && !(error._tag === "BackendError" && error.isMaybeCommitted)) {
-    if (error._tag === "BackendError") recordRetry(server, error)
-    if (error._tag === "BackendError" && error.reason._tag === "Conflict") list.conflictMillis = now(server)
+    if (error._tag === "BackendError") recordGuestFailure(list, error)
     return enqueue(list, [...list.senders])
   }
   const size = shorterBatchSize(progress, error)
