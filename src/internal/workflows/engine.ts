@@ -30,6 +30,8 @@ import { currentTraceContext } from "../telemetry/traceContext.ts"
 import { subscribeToKey } from "../tenant/keyWatcher.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
+import { type Watch, watchKey } from "../transaction/watch.ts"
+import { POLL_INTERVAL_MILLIS } from "../transaction/watchLoop.ts"
 import { decodeStored, executeActivity } from "./activities.ts"
 import { startCleaner } from "./cleaner.ts"
 import * as Executions from "./executions.ts"
@@ -162,16 +164,33 @@ const isSettled = (state: State): boolean => state.status !== "running"
 /** The status of an execution after a start, and its run if it was started eagerly (`starts.ts`). */
 interface Started extends Status {
   readonly fresh?: FreshRun
+  readonly watch?: Watch
 }
+
+/**
+ * Watches the state row from the starting transaction on, which saves the reads of a subscription. The first change is
+ * usually the result. A backend that limits its watches needs the shared watches of subscriptions.
+ */
+const watchStarted = (tx: Attempt, address: Address, started: Started): Started =>
+  started.fresh !== undefined || started.state?.status !== "running" || tx.keyspace.backend.maxWatches !== undefined
+    ? started
+    : { ...started, watch: watchKey(tx, keyOf(tx, address, "state")) }
 
 /** Like `awaitStatus`, after a start. The store is not read if this process runs the execution to its end. */
 const awaitStarted = (
   engine: Engine,
   address: Address,
-  { fresh, ...status }: Started,
+  { fresh, watch, ...status }: Started,
   isDone: (state: State) => boolean
 ): Effect.Effect<Status> => {
   if (status.state === undefined || isDone(status.state)) return Effect.succeed(status)
+  if (watch !== undefined) {
+    return Effect.timeoutOption(Effect.ignore(watch.changed), POLL_INTERVAL_MILLIS).pipe(
+      Effect.andThen(persist(engine.tenant, address, (tx) => readStatus(tx, address))),
+      untilClosed(engine),
+      Effect.flatMap((changed) => awaitStarted(engine, address, changed, isDone))
+    )
+  }
   const read = () =>
     fresh?.finished === undefined ? awaitStatus(engine, address, isDone) : Effect.succeed(fresh.finished)
   return fresh === undefined ? read() : Effect.flatMap(fresh.ended.await, read)
@@ -236,7 +255,7 @@ const executeRoot = Effect.fnUntraced(function*(
     engine,
     "start",
     address,
-    (tx) => call.epoch === tx.epoch ? readStatus(tx, address) : start.run(tx, false)
+    (tx) => call.epoch === tx.epoch ? readStatus(tx, address) : Effect.map(start.run(tx, false), (started) => isDone ? watchStarted(tx, address, started) : started)
   )
   call.epoch = epoch
   if (isDone === undefined) return undefined
