@@ -6,18 +6,21 @@
  * 1. A call's entry commits with its mark, before the call is delivered (rule W4). The caller reads the stored form, so a
  *    first run and a replay behave alike.
  * 2. A call that has an entry does not start, unless it follows a cancelled call of the same name.
- * 3. Only the driver runs the transaction of an `activityTx`, one at a time, and it delivers the result next. No event can
- *    therefore cancel a call whose transaction has committed.
+ * 3. The body of an `activityTx` can be cancelled like any call. Before it commits, it asks for the driver's turn. The driver
+ *    then waits for the commit, and delivers the result next, so no event cancels a call whose transaction has committed.
+ * 4. A run has one such transaction at a time. Otherwise the one that has the turn could wait for a key of another.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
+import * as Latch from "effect/Latch"
+import * as Semaphore from "effect/Semaphore"
 import * as Workflow from "effect/workflow/Workflow"
 import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "../transaction/chunks.ts"
 import type { Transaction } from "../transaction/service.ts"
-import type { EventLoop, Wait } from "./eventLoop.ts"
+import type { EventLoop, Mark, Wait } from "./eventLoop.ts"
 import { FiberStates } from "./fiberStates.ts"
 import type { History } from "./history.ts"
 import { type Address, type Entry, expectEmpty, type Path, readEntryAt, toEventKey, writeEntry } from "./layout.ts"
@@ -39,10 +42,10 @@ interface Run {
   readonly address: Address
   readonly history: History
   readonly loop: EventLoop
+  readonly lease: Lease
   readonly now: number
   readonly onChange: () => void
   contextOf(call: Call, caller: Context.Context<never>): Context.Context<never>
-  stageMarks(): void
 }
 
 export class Calls {
@@ -50,8 +53,11 @@ export class Calls {
   readonly open = new Set<Call>()
   /** The fibers of cancelled calls that are still running their finalizers. */
   readonly cancelled = new Set<Fiber.Fiber<unknown, unknown>>()
-  /** The transactions that wait for the driver (invariant 3). */
-  readonly transactions = new Set<(lease: Lease) => Effect.Effect<void>>()
+  /** Number of open calls that are transactions. */
+  transactionCount = 0
+  /** Set while a transaction asks for the turn. It completes when the transaction has ended (invariant 3). */
+  grantTurn: Effect.Effect<void> | undefined
+  #transactions: Semaphore.Semaphore | undefined
   readonly #run: Run
 
   constructor(run: Run) {
@@ -106,39 +112,46 @@ export class Calls {
   transact<E>(call: Call, path: Path, produce: Effect.Effect<unknown, E, Transaction>): Effect.Effect<Entry, E> {
     const run = this.#run
     const { history, loop } = run
-    const [key, startedAt] = [history.keyOf(path), run.now]
-    const commit = (lease: Lease) => {
-      run.stageMarks()
-      const isOwn = call.wait.key === toEventKey(path)
-      const [turn, mark] = [history.nextTurn(), loop.markOf(call.wait, run.now)]
-      const committed = history.commit(lease, {
+    const [key, startedAt, isOwn] = [history.keyOf(path), run.now, call.wait.key === toEventKey(path)]
+    const [granted, ended] = [Latch.makeUnsafe(false), Latch.makeUnsafe(false)]
+    let turn: { readonly path: Path; readonly mark: Mark } | undefined
+    const grant = Effect.suspend(() => {
+      turn = { path: history.nextTurn(), mark: loop.markOf(call.wait, run.now) }
+      return Effect.andThen(granted.open, ended.await)
+    })
+    let value: unknown
+    const commit = Effect.suspend(() =>
+      history.commit(run.lease, {
         read: (tx) => (expectEmpty(tx, key), readEntryAt(tx, run.address, key)),
+        prepare: (existing) =>
+          Effect.flatMap(existing ? Effect.void : produce, (produced) => {
+            value = produced
+            this.grantTurn = grant
+            return (run.onChange(), granted.await)
+          }),
         write: (tx, existing) => {
-          if (isOwn && call.wait.isOrdered) writeEntry(tx, history.keyOf(turn), { at: tx.timeMillis, value: [mark] })
-          return existing !== undefined ? Effect.succeed(existing) : Effect.map(
-            Effect.tap(produce, this.#countStep(tx, lease)),
-            (value) => writeEntry(tx, key, { at: tx.timeMillis, startedAt, value })
-          )
-        },
-        runsUserCode: true
+          const at = tx.timeMillis
+          if (isOwn && call.wait.isOrdered) writeEntry(tx, history.keyOf(turn!.path), { at, value: [turn!.mark] })
+          return existing
+            ? Effect.succeed(existing)
+            : Effect.as(this.#countStep(tx, run.lease), writeEntry(tx, key, { at, startedAt, value }))
+        }
       })
-      return Effect.map(committed, (entry) => {
+    ).pipe(
+      Effect.map((entry) => {
         history.remember(path, entry)
-        if (isOwn) loop.record([{ wait: call.wait, at: entry.at }], run.now, mark)
+        if (isOwn) loop.record([{ wait: call.wait, at: entry.at }], run.now, turn!.mark)
         return entry
-      })
-    }
-    return Effect.flatMap(Effect.context<never>(), (context) =>
-      Effect.callback<Entry, E>((resume) => {
-        const request = (lease: Lease) =>
-          Effect.flatMap(
-            Effect.exit(Effect.setContext(Effect.suspend(() => commit(lease)), context)),
-            (exit) => lease.isLost ? Effect.interrupt : Effect.sync(() => resume(exit))
-          )
-        this.transactions.add(request)
-        run.onChange()
-        return Effect.sync(() => void this.transactions.delete(request))
-      }))
+      }),
+      Effect.ensuring(Effect.suspend(() => (this.grantTurn = undefined, run.onChange(), ended.open))),
+      // The driver abandons the run.
+      Effect.catchCauseIf(() => run.lease.isLost, () => Effect.never)
+    )
+    return Effect.suspend(() => {
+      this.transactionCount++
+      const permitted = (this.#transactions ??= Semaphore.makeUnsafe(1)).withPermit(commit)
+      return Effect.ensuring(permitted, Effect.sync(() => this.transactionCount--))
+    })
   }
 
   // --- internal ---

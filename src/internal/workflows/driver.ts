@@ -55,6 +55,7 @@ export const advance = Effect.fnUntraced(function*(run: Run, lease: Lease) {
   const signalKey = Layout.keyOf(tenant, run.address, "signal")
   const notify = () => (run.history.isNotified = true, run.onChange())
   run.idle = undefined
+  run.lease = lease
   run.services.span = yield* Effect.serviceOption(Tracer.ParentSpan)
   const stopListening = tenant.backend.notifier.listen(Bytes.toLatin1(signalKey), notify)
   let stopWatching: (() => void) | undefined
@@ -95,7 +96,7 @@ class Driver {
 
   takeTurn(): Turn {
     const { calls, history, loop } = this.#run
-    if (loop.isDropped) return Effect.interrupt
+    if (loop.isDropped || this.#lease.isLost) return Effect.interrupt
     this.#run.isChanged = true
     const progress = loop.run()
     if (progress === "yielded") return this.#run.owner.isStopping() ? this.#leave(SHUTDOWN) : Effect.yieldNow
@@ -137,8 +138,10 @@ class Driver {
     const mayStart = !isAsync || !loop.hasEventsAhead
     const started = mayStart ? this.#startCalls(isAtGap) : undefined
     if (started !== undefined) return started
-    const [transaction] = isAsync ? [] : calls.transactions
-    if (transaction !== undefined) return (calls.transactions.delete(transaction), transaction(this.#lease))
+    if (calls.grantTurn !== undefined && !isAsync) {
+      this.#run.stageMarks()
+      return history.isFull ? this.#commit() : calls.grantTurn
+    }
     if (history.isNotified || (!isHeld && loop.nextDeadline <= now)) return this.#commit()
     return this.#wait({ isAsync, isCancelling, isHeld, mayHold })
   }
@@ -253,7 +256,7 @@ class Driver {
       return history.commit(this.#lease, { write: () => Effect.void })
     }
     const until = this.#deliveredAt + HOLD_TIMEOUT_MILLIS
-    const isAwaited = calls.isInProgress && calls.transactions.size < calls.open.size && this.#run.now < until
+    const isAwaited = calls.isInProgress && calls.transactionCount < calls.open.size && this.#run.now < until
     return isAwaited ? this.#sleepUntil(until) : outcome
   }
 }

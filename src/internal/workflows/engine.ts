@@ -255,7 +255,10 @@ const executeRoot = Effect.fnUntraced(function*(
     engine,
     "start",
     address,
-    (tx) => call.epoch === tx.epoch ? readStatus(tx, address) : Effect.map(start.run(tx, false), (started) => isDone ? watchStarted(tx, address, started) : started)
+    (tx) =>
+      call.epoch === tx.epoch
+        ? readStatus(tx, address)
+        : Effect.map(start.run(tx, false), (started) => isDone ? watchStarted(tx, address, started) : started)
   )
   call.epoch = epoch
   if (isDone === undefined) return undefined

@@ -1,7 +1,7 @@
 /**
  * A run's copy of its execution's history, and the writes that it has not committed yet.
  *
- * Owner: the run. Only its driver commits, so the commits of a history never overlap.
+ * Owner: the run. Only its driver writes, or a transaction for which the driver waits, so the writes of a history never overlap.
  *
  * 1. Only the lease owner writes steps and turns, so the history that was loaded stays complete. What other processes add
  *    is also in the inbox, which every commit reads.
@@ -62,10 +62,9 @@ export interface CommitOptions<B, A, E> {
   readonly write: (tx: Attempt, value: B, hasNews: boolean) => Effect.Effect<A, E, Transaction>
   /** With `conflict`, the transaction fails if a row is added to the inbox. Defaults to `snapshot`. */
   readonly inbox?: "conflict" | "snapshot"
-  readonly runsUserCode?: boolean
+  /** Runs user code before the staged writes are chosen. It must end by making the driver wait for the commit. */
+  readonly prepare?: (value: B) => Effect.Effect<unknown, E, Transaction>
 }
-
-const shrink = (rows: number, { attemptNumber }: Attempt): number => rows >> Math.min(8, 2 * (attemptNumber - 1))
 
 export class History {
   readonly entries = new Map<string, Layout.Entry>()
@@ -94,6 +93,11 @@ export class History {
 
   get hasStaged(): boolean {
     return this.#staged.length > 0
+  }
+
+  /** Whether the staged writes leave no room for others in one transaction. */
+  get isFull(): boolean {
+    return this.#countPage() < this.#staged.length
   }
 
   get(path: Layout.Path): Layout.Entry | undefined {
@@ -134,15 +138,19 @@ export class History {
   /** Commits the staged writes (invariant 2). The last transaction also runs `options.write`. */
   commit<B, A, E = never>(lease: Lease, options: CommitOptions<B, A, E>): Effect.Effect<A, E> {
     return Effect.suspend(() => {
-      let bytes = 0
-      const page = Arr.takeWhile(this.#staged, (staged) => (bytes += staged.bytes) - staged.bytes < MAX_COMMIT_BYTES)
-      const apply = (tx: Attempt) => Effect.forEach(page, ({ write }) => write(tx, lease), { discard: true })
-      const unstage = () => void this.#staged.splice(0, page.length)
-      if (page.length < this.#staged.length || (options.runsUserCode === true && bytes >= MAX_COMMIT_BYTES)) {
+      const { prepare } = options
+      let count = 0
+      const apply = (tx: Attempt) =>
+        Effect.forEach(this.#staged.slice(0, count = this.#countPage()), ({ write }) => write(tx, lease), {
+          discard: true
+        })
+      const unstage = () => void this.#staged.splice(0, count)
+      if (prepare === undefined && this.isFull) {
         return Effect.flatMap(lease.commit(() => Effect.void, apply), () => (unstage(), this.commit(lease, options)))
       }
       const isExpectedEmpty = !this.isNotified && this.#consumed.size === 0
-      this.isNotified = false
+      // The driver does not wait for user code, so it must read the signals itself.
+      if (prepare === undefined) this.isNotified = false
       const committed = lease.commit(
         (tx) => {
           if (isExpectedEmpty) Layout.expectEmpty(tx, this.#inboxPrefix)
@@ -151,10 +159,10 @@ export class History {
         },
         (tx, [inbox, value]) =>
           Effect.flatMap(
-            apply(tx),
+            prepare ? Effect.flatMap(prepare(value), () => apply(tx)) : apply(tx),
             () => Effect.map(options.write(tx, value, inbox.rows.length > 0), (result) => ({ inbox, result }))
           ),
-        options.runsUserCode
+        prepare !== undefined
       )
       return Effect.map(committed, ({ inbox, result }) => (unstage(), this.#receive(inbox), result))
     })
@@ -183,7 +191,7 @@ export class History {
       const prefix = Layout.keyOf(this.#tenant, this.#address, "history")
       for (let cursor = prefix, first: Layout.State | undefined;;) {
         const [{ isEnd, values }, inbox] = yield* lease.commit((tx) => {
-          const limit = Math.max(MIN_PAGE_ROWS, shrink(HISTORY_PAGE_ROWS, tx))
+          const limit = Math.max(MIN_PAGE_ROWS, tx.pageSize(HISTORY_PAGE_ROWS))
           const page = Effect.map(tx.getRange(cursor, Ranges.endOf(prefix), { limit, snapshot: true }), (rows) => {
             const isEnd = rows.length < limit
             return { isEnd, values: Chunks.assemble(rows, isEnd) }
@@ -206,6 +214,11 @@ export class History {
 
   // --- internal ---
 
+  #countPage(): number {
+    let bytes = 0
+    return Arr.takeWhile(this.#staged, (staged) => (bytes += staged.bytes) - staged.bytes < MAX_COMMIT_BYTES).length
+  }
+
   /** Removes from the state row what earlier runs have left there. */
   #begin(tx: Attempt, state: Layout.State | undefined): Effect.Effect<void> {
     if (state === undefined || Layout.isFinished(state)) return Effect.void
@@ -227,7 +240,7 @@ export class History {
 
   #readInbox(tx: Attempt, snapshot: boolean): Effect.Effect<Inbox> {
     const [prefix, readAt] = [this.#inboxPrefix, tx.timeMillis]
-    const limit = Math.max(1, shrink(INBOX_PAGE_ROWS, tx)) + this.#consumed.size
+    const limit = tx.pageSize(INBOX_PAGE_ROWS) + this.#consumed.size
     return Effect.flatMapEager(tx.getRange(prefix, Ranges.endOf(prefix), { limit, snapshot }), (found) => {
       const rows = found.filter(({ key }) => !this.#consumed.has(Bytes.toLatin1(key))).map(({ key }) => {
         const [ordinal, packed] = Tuple.unpack(key, prefix.length) as [number, Uint8Array]

@@ -20,6 +20,7 @@ import { EventLoop, type Mark } from "./eventLoop.ts"
 import { FunctionContext } from "./functionContext.ts"
 import type { History } from "./history.ts"
 import * as Layout from "./layout.ts"
+import type { Lease } from "./lease.ts"
 
 export const START = Layout.toEventKey(["payload"])
 export const INTERRUPT = Layout.toEventKey(["interrupt"])
@@ -67,6 +68,8 @@ export class Run {
   readonly loop: EventLoop
   readonly calls = new Calls(this)
   readonly services: FunctionContext
+  /** The latest lease, which the driver sets. */
+  lease!: Lease
   /** The exit of the function and its finalizers. */
   exit: Exit.Exit<unknown, unknown> | undefined
   /** Set if the function has suspended itself, or has failed under `SuspendOnFailure`. */

@@ -203,4 +203,19 @@ workflowSuite("transactions", (test) => {
       assert.isTrue(Option.isNone(yield* Echo.poll(yield* Echo.executionId({ text: HUGE }))))
     })
   )
+
+  test(
+    "a timeout or a signal cancels an activityTx whose body does not end, and it commits nothing",
+    Effect.gen(function*() {
+      let starts = 0
+      const execute = Effect.andThen(increment("stuck"), Effect.suspend(() => (starts++, Effect.never)))
+      const stuck = DgenWorkflow.activityTx({ name: "stuck", success: Schema.String, execute })
+      const limit = Effect.as(Effect.sleep(300), "timeout")
+      yield* startProcess(Flow.toLayer(({ n }) => Effect.race(stuck, n === 1 ? limit : DurableDeferred.await(Gate))))
+      assert.strictEqual(yield* Flow.execute({ n: 1 }), "timeout")
+      yield* Effect.all([Flow.execute({ n: 2 }, { discard: true }), untilTrue(() => starts > 1), openGate(Flow, 2)])
+      assert.strictEqual(yield* Flow.execute({ n: 2 }), "open")
+      assert.deepStrictEqual([starts, yield* Tenant.transact(readCounter("stuck"))], [2, 0])
+    })
+  )
 })
