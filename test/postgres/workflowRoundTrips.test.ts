@@ -45,13 +45,13 @@ describe("round trips of workflows on PostgreSQL", () => {
       assert.deepStrictEqual(counts.slice(-5), [5, 5, 5, 5, 5])
     }))
 
-  it.effect("an execution with three steps takes 16 round trips if its caller is in another process", () =>
+  it.effect("an execution with three steps takes 13 round trips if its caller is in another process", () =>
     Effect.gen(function*() {
       yield* withoutTimersFrom(5)
       const count = yield* startWorker(3, "remote")
       const counts = yield* Effect.forEach(Array(20).keys(), (n) => count(Flow.execute({ n: n + 1 })))
       // Seven commits, and the reads of the caller, the claim and the run. Background work adds to some of the counts.
-      assert.isAtMost(Math.min(...counts), 16)
+      assert.isAtMost(Math.min(...counts), 13)
     }))
 
   it.effect("resuming after a long history takes a few round trips", () =>

@@ -233,7 +233,7 @@ const runJob = Effect.fnUntraced(function*<E>(runner: Runner<E>, job: Job<unknow
   }
   const prefix = formatAddress(address)
   const message = outcome.message.startsWith(prefix) ? outcome.message : `${prefix}: ${outcome.message}`
-  if (job.attempt < 2) return yield* Effect.fail(new Error(message))
+  if (job.attempt < 2) return yield* Effect.die(new Error(message))
   return yield* Effect.as(commitStop(lease, address, { kind: "mismatch", message }), COMPLETED)
 })
 

@@ -49,9 +49,9 @@ import { readStopCause, STOP_REMEDIES } from "./workflowDetail.ts"
  * - `noWorker`, `pausedJobs`, `overdueJobs`: a job type or workflow has work that has been due for longer than `olderThan`.
  *   It has no live worker, it is paused, or neither. `noWorker` also covers work that was running when the last worker crashed.
  * - `deadJobs`: a job type has dead jobs. These can be durable actions.
- * - `stoppedExecution`: an execution was suspended by a failure, and waits to be resumed.
- * - `failingExecution`: the last run of an execution has failed, for example because its payload cannot be decoded. Only the
- *   oldest running executions of each workflow are examined, up to `limit`.
+ * - `stoppedExecution`: an execution was suspended by a failure, does not fit the code, or has lost too many runs.
+ * - `failingExecution`: the last run of an execution has failed, for example because its payload cannot be decoded, or its
+ *   run waits for something that is not an event. Only the oldest running executions of each workflow are examined, up to `limit`.
  *
  * @since 0.1.0
  * @category models
