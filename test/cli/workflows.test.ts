@@ -1,15 +1,15 @@
 /** The CLI lists, shows, repairs and copies the executions of workflows. */
 import { assert, it } from "@effect/vitest"
-import { Effect, Exit, Layer, Logger, Schema } from "effect"
+import { Effect, Exit, Layer, Logger, Option, Schema } from "effect"
 import { DgenPersistence, DgenWorkflow, SqliteBackend, Tenant } from "effect-dgen"
 import { KeyValueStore, PersistedQueue, Persistence } from "effect/persistence"
-import { DurableClock, DurableDeferred } from "effect/workflow"
+import { DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import * as path from "node:path"
 import { run as runCli } from "../../src/internal/tools/cli/command.ts"
 import { exitCodeFor } from "../../src/internal/tools/cli/errors.ts"
 import { type Body, define, Gate, openGate, step, untilResult } from "../suites/workflows/support.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { untilTrue } from "../support/until.ts"
+import { until, untilTrue } from "../support/until.ts"
 
 const Flow = define("Flow")
 
@@ -72,6 +72,21 @@ it.live("the CLI lists and shows executions, and interrupts or removes one only 
     yield* cli("workflows", "remove", "Flow", id, "--yes")
     assert.notInclude(yield* cli("workflows", "list", "--json"), id)
   }).pipe(application(filename, () => Effect.as(body, "")))
+})
+
+it.live("the CLI shows why an execution that does not fit the code is stopped, and what continues it", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const cli = cliFor(filename)
+  const Earlier = Workflow.make("Flow", { payload: { n: Schema.String }, idempotencyKey: ({ n }) => n })
+  return Effect.gen(function*() {
+    const id = yield* Earlier.execute({ n: "one" }, { discard: true })
+    yield* until(Earlier.poll(id), Option.isSome)
+    assert.match(yield* cli("workflows", "list", "--status", "stopped"), new RegExp(`Flow +${id} +stopped`))
+    assert.match(
+      yield* cli("workflows", "get", "Flow", id),
+      /problem .*the payload cannot be decoded.*Deploy a version/s
+    )
+  }).pipe(application(filename, () => Effect.succeed("")))
 })
 
 it.live("running, suspended and finished executions and Effect's persisted data continue in a copy of their tenant", () =>
