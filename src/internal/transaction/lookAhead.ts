@@ -34,7 +34,7 @@ const MAX_READS = 2_000
 const FIRST_ROWS = 128
 
 /** The work of a look-ahead. `guesses` grows with each read that the cache could not answer. */
-export type Work = (guesses: ReadonlyArray<unknown>) => Effect.Effect<unknown, unknown, Transaction>
+export type Work = (guesses: ReadonlyArray<unknown>) => Effect.Effect<unknown, never, Transaction>
 
 /** Returns a driver that answers from the cache, or else guesses and adds the read to `guesses`. */
 const guessingDriver = (reads: ReadCache, guesses: Array<Effect.Effect<unknown>>): DriverTransaction => {

@@ -85,8 +85,6 @@ export class FreshRuns {
       const rowKeys = [jobScope.keys.job(address.id), keyOf(tx, address, "state")] as const
       const keys = [...rowKeys, StoredSettings.prefixOf(jobScope.keys)]
       if (this.#hitStreak >= MIN_HIT_STREAK) keys.forEach((key) => speculate(tx, Bytes.singleKeyRange(key), undefined))
-      // The callers' later reads of these keys then need no round trip.
-      yield* tx.prefetch(() => keys)
       const [jobRow, stateRow, settings] = yield* allReads(keys.map((key) => tx.get(key)))
       this.#hitStreak = (jobRow ?? stateRow ?? settings) === undefined ? this.#hitStreak + 1 : 0
       if (jobRow !== undefined || stateRow !== undefined) return undefined

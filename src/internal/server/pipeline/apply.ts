@@ -187,7 +187,7 @@ const planLookAheads = (batch: Batch) => {
           { kind: source.kind, next },
           makeProgress()
         )
-        return Effect.map(run, (ahead) => {
+        return Effect.map(Effect.orDie(run), (ahead) => {
           if (ahead.maxCount === Infinity) return
           // Later messages have not been prepared, and another look-ahead would not reach them either.
           if (limitMillis < Infinity) batch.maxCount = ahead.maxCount
