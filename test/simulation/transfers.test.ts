@@ -63,7 +63,7 @@ it.live.each([1, 8])(
       })
       yield* world.spawn("host", Effect.provide(Effect.scoped(busy), tenant))
       yield* Effect.repeat(Effect.sleep(10), { until: () => touches > 20 })
-      const reads = Effect.forEach(Array(10).keys(), (key) => Transaction.get([key]))
+      const reads = Effect.forEach([...Array(10).keys()], (key) => Transaction.get([key]))
       const slow = Effect.replicateEffect(Tenant.transact(Effect.andThen(transfer(0, 1), reads)), 3)
       const before = touches
       const { exit } = yield* world.spawn("caller", Effect.provide(slow, tenant))
@@ -95,7 +95,7 @@ it.live("a slow transaction completes while three processes share commits on its
   simulate(Effect.fnUntraced(function*(world) {
     const seen = yield* keepBusy(world, 3, Effect.succeed(account.callTx("Add", 1, at(0))))
     yield* Effect.repeat(Effect.sleep(10), { until: () => seen.runs > 100 })
-    const reads = Effect.forEach(Array(150).keys(), (key) => Transaction.get([key]))
+    const reads = Effect.forEach([...Array(150).keys()], (key) => Transaction.get([key]))
     const slow = Tenant.transact(Effect.andThen(transfer(0, 1), reads))
     const { exit } = yield* world.spawn("caller", Effect.provide(slow, tenant))
     assert.isBelow(yield* durationOf(Effect.flatten(exit)), 3_000)
