@@ -6,7 +6,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Array, Effect } from "effect"
 import { byTier } from "../../support/tier.ts"
 import { findProblems } from "./check.ts"
-import { format, generate, generateDeploy, nodesOf, TICK_MILLIS } from "./program.ts"
+import { format, generate, generateDeploy, leaf, nodesOf, type Program, sequence, TICK_MILLIS } from "./program.ts"
 import { type Fault, observe, type Scenario } from "./run.ts"
 
 const FULL_TIER_SEEDS = 24
@@ -38,7 +38,43 @@ const faultsOf = (seed: number, commits: number, kinds: ReadonlyArray<Fault["kin
     downMillis: TICK_MILLIS * (Math.floor((seed + index) / kinds.length) % 2 === 0 ? 1 : 16)
   }))
 
+const verifyAllCommits = Effect.fnUntraced(function*(program: Program, seed: number) {
+  const cached = yield* verify({ program, evicts: false })
+  const evicted = yield* verify({ program, evicts: true })
+  assert.isAtLeast(Math.min(cached, evicted), 2)
+  for (const fault of faultsOf(seed, evicted, ["crash before"])) yield* verify({ program, evicts: true, fault })
+  for (const fault of faultsOf(seed, cached, ["crash after", "shutdown after", "outage before"])) {
+    yield* verify({ program, evicts: false, fault })
+  }
+})
+
+const book = (name: string, ticks: number) => leaf("activity", name, ticks * TICK_MILLIS, false, "activityTx")
+const refusal = leaf("signal", "refusal", 12 * TICK_MILLIS, true)
+
+/** Combinations that few seeds generate. */
+const RARE: Record<string, Program> = {
+  "a failure after a named race with compensations": {
+    root: sequence(
+      {
+        kind: "namedRace",
+        name: "race",
+        parts: [sequence(book("hotel", 1), book("flight", 3)), book("car", 2), book("first", 0), book("second", 0)]
+      },
+      refusal
+    )
+  },
+  "an interrupt during two activities": {
+    root: sequence({ kind: "all", parts: [book("hotel", 2), book("car", 3)] }, refusal),
+    interrupt: { atMillis: 1.5 * TICK_MILLIS, isUnsafe: false }
+  }
+}
+
 describe("generated workflows", () => {
+  for (const [name, program] of Object.entries(RARE)) {
+    it.live(`${name} ends like some run without a crash, whichever commit loses its run`, () =>
+      verifyAllCommits(program, 0))
+  }
+
   it("the seeds of the full tier use every construct, and both kinds of interrupt and of compensation", () => {
     const programs = Array.range(1, FULL_TIER_SEEDS).map(generate)
     const nodes = programs.flatMap(({ root }) => nodesOf(root))
@@ -51,16 +87,7 @@ describe("generated workflows", () => {
 
   for (const seed of seeds) {
     it.live(`a workflow that loses its run at any commit ends like some run without a crash (seed ${seed})`, () =>
-      Effect.gen(function*() {
-        const program = generate(seed)
-        const cached = yield* verify({ program, evicts: false })
-        const evicted = yield* verify({ program, evicts: true })
-        assert.isAtLeast(Math.min(cached, evicted), 2)
-        for (const fault of faultsOf(seed, evicted, ["crash before"])) yield* verify({ program, evicts: true, fault })
-        for (const fault of faultsOf(seed, cached, ["crash after", "shutdown after", "outage before"])) {
-          yield* verify({ program, evicts: false, fault })
-        }
-      }))
+      verifyAllCommits(generate(seed), seed))
 
     const { after, before, change, shortensBranch } = generateDeploy(seed)
     it.live(`a deploy at any commit that ${change} a step ends like some run of the new version (seed ${seed})`, () =>
