@@ -1,6 +1,6 @@
 /** Compares what the outside world saw of a run with the outcomes of the model. */
 import { type Outcome, outcomesOf } from "./model.ts"
-import { CHANGED, childOf, leavesOf, type Node, nodesOf, type Program } from "./program.ts"
+import { CHANGED, childOf, isInBranch, leavesOf, type Node, nodesOf, type Program } from "./program.ts"
 import type { Entry, Observation, Scenario } from "./run.ts"
 
 const cache = new WeakMap<Program, ReadonlyArray<Outcome>>()
@@ -71,7 +71,13 @@ export const findProblems = (scenario: Scenario, observation: Observation, short
     const entry = { name, process: isLoose ? 1 : 0 }
     return [{ ...entry, is: "begin" }, ...result === "interrupted" ? [] : [{ ...entry, is: "end" } as const]]
   })
-  const own = [...journal.filter(({ name }) => !name.includes("/")), ...children]
+  // A race or an interrupt can cancel an added step although the old version has already begun the steps that follow it.
+  const isCancellable = program !== scenario.program &&
+    leavesOf(program.root).some((step) =>
+      step.name === CHANGED && (program.interrupt !== undefined || isInBranch(program.root, step))
+    )
+  const skipped: Array<Entry> = isCancellable ? [{ is: "end", name: CHANGED, process: 1 }] : []
+  const own = [...journal.filter(({ name }) => !name.includes("/")), ...children, ...skipped]
   const isExcused = ({ name, process }: Entry) =>
     program !== scenario.program && process !== 2 && (isLoose || name === CHANGED)
   const outcomes = scenario.fault === undefined ? outcomesOf(program, true) : slowOutcomesOf(program)

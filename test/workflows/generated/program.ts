@@ -122,7 +122,7 @@ export interface Deploy {
 
 const isSequential = (node: Node, index: number) => node.kind === "sequence" || node.kind === "catch" || index > 1
 
-const isInBranch = (node: Node, target: Node): boolean =>
+export const isInBranch = (node: Node, target: Node): boolean =>
   "parts" in node && node !== target &&
   node.parts.some((part, index) =>
     nodesOf(part).includes(target) && (!isSequential(node, index) || isInBranch(part, target))

@@ -250,7 +250,8 @@ export const observe = (scenario: Scenario): Effect.Effect<Observation> =>
     const children = leavesOf(program.root).flatMap(({ kind, name }) => kind === "child" ? [name] : [])
     yield* Effect.timeoutOption(Effect.exit(Root.execute({ name: "root" })), MAX_MILLIS)
     // A child that has lost a race continues, and a process that was cut off may still act when it returns.
-    yield* Effect.andThen(first.awaitFault, Effect.sleep(TICK_MILLIS * (children.length + tasks > 0 ? 20 : 4)))
+    const settle = Effect.sleep(TICK_MILLIS * (children.length + tasks > 0 ? 20 : 4))
+    yield* Effect.all([settle, first.awaitFault, settle])
     const results = new Map((yield* Effect.forEach(["root", ...children], readResult)).flat())
     const written = yield* Tenant.transact(Effect.forEach(all, (_, index) => Transaction.get([index])))
     const journal = all.filter(({ is }, index) => is !== "commit" || written[index] !== undefined)
