@@ -3,7 +3,7 @@
 import "../../support/resetModules.ts"
 
 import { assert } from "@effect/vitest"
-import { Array, Effect, Exit, Layer, Metric, Schema, Tracer } from "effect"
+import { Array, Effect, Exit, Latch, Layer, Metric, Schema, Tracer } from "effect"
 import { Admin, Backend, DgenPersistence, DgenWorkflow, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { DurableQueue, Workflow } from "effect/workflow"
@@ -33,7 +33,7 @@ import {
   withAndWithoutCache,
   within
 } from "./observe.ts"
-import { type Body, increment, openGate, startProcess, step, workflowSuite } from "./support.ts"
+import { type Body, increment, openGate, readCounter, startProcess, step, workflowSuite } from "./support.ts"
 
 setFlagsFromString("--expose-gc")
 const collectGarbage: () => void = runInNewContext("gc")
@@ -108,6 +108,24 @@ workflowSuite("cached runs", (test) => {
       yield* Effect.all([start(), untilWaiting("gate"), second.stop])
       first.store.isDown = false
       assert.deepStrictEqual([yield* finish(), log, first.counts.runs], ["open", ["hotel", "hotel"], 2])
+    })
+  )
+
+  test(
+    "a run commits nothing once its execution has been taken from it, although no heartbeat has told it so",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const proceed = Latch.makeUnsafe()
+      const pay = DgenWorkflow.activityTx({ name: "pay", execute: Effect.asVoid(increment("payments")) })
+      const body = Effect.andThen(step(log, "slow", proceed.await), Effect.as(pay, "paid"))
+      const first = yield* startFlow(Effect.ensuring(body, note(log, "ended")), { leaseTimeout: "1 hour" })
+      const id = yield* Effect.tap(start(), untilTrue(() => log.length > 0))
+      first.store.isDown = true
+      yield* Tenant.transact(Admin.workflows.remove("Flow", id, { force: true }))
+      yield* Effect.all([startFlow(awaitGate), start(), untilWaiting("gate")])
+      first.store.isDown = false
+      yield* Effect.andThen(proceed.open, untilTrue(() => log.includes("ended")))
+      assert.strictEqual(yield* Tenant.transact(readCounter("payments")), 0)
     })
   )
 
