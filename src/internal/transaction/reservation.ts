@@ -13,7 +13,8 @@
  *    commits are visible at once. There, an attempt needs its turn only after a conflict (invariant 5).
  * 4. A transaction keeps its position until its writes are visible. If the store rejects it, the cause is elsewhere, so
  *    later transactions wait behind it. Its first retry has no delay, because the winner has just committed. Each further
- *    conflict doubles the delay. Attempts that were in flight together count as one conflict.
+ *    conflict doubles the delay. Attempts that were in flight together count as one conflict. One that still conflicts
+ *    alone after `MAX_CONFLICTS_IN_FRONT` goes to the back and stays alone, because its own keys are the likely cause.
  * 5. After a conflict, the object's next transaction keeps its position until it is durable. Where commits are visible
  *    earlier, the store would otherwise reject all the transactions behind it again.
  * 6. A transaction that keeps conflicting requests a pause, by writing its length to the backoff keys of its objects in a
@@ -59,6 +60,9 @@ const MAX_DELAY_MILLIS = 500
 
 /** Number of conflicts in the store after which a transaction requests a pause (invariant 6). */
 const STARVATION_CONFLICTS = 4
+
+/** Number of conflicts after which pauses have evidently not helped (invariant 4). */
+const MAX_CONFLICTS_IN_FRONT = 3 * STARVATION_CONFLICTS
 
 /** Time for which a conflict is recent (invariants 6, 9). */
 const RECENT_MILLIS = 5_000
@@ -174,6 +178,10 @@ export class Reservation implements Candidate {
       list.admissionsAtConflict = shared.admissions
       const factor = Math.min(MAX_DELAY_FACTOR, 2 ** list.conflicts++ - 1)
       list.resumeMillis = nowMillis + random * Math.min(MAX_DELAY_MILLIS, factor * attemptMillis)
+    }
+    if (this.#member === undefined && this.#conflicts >= MAX_CONFLICTS_IN_FRONT) {
+      this.mustRunAlone = true
+      this.leave()
     }
     return this.#delayMillis()
   }

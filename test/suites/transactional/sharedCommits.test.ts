@@ -278,6 +278,19 @@ storeSuite((name, backend) => {
       assert.strictEqual(yield* Fiber.join(fibers[1]!), 103)
     })
 
+    gen("a member whose own keys keep conflicting does not keep the later ones from committing", function*() {
+      const process = yield* makeProcess
+      process.before = inTenant(yield* Effect.context<Tenant.Tenant>())(transact(Transaction.add(["n"], 1)))
+      const [starving, ...later] = yield* process.line([
+        () => Effect.andThen(Transaction.get(["n"]), process.pay(0)),
+        () => process.pay(1),
+        () => process.pay(2)
+      ])
+      assert.deepStrictEqual([yield* Fiber.joinAll(later), starving!.pollUnsafe()], [[102, 103], undefined])
+      process.before = Effect.void
+      assert.strictEqual(yield* Fiber.join(starving!), 104)
+    })
+
     gen("members share a commit in strict mode, which still detects an impure one", function*() {
       const process = yield* makeProcess
       let runs = 0
