@@ -17,7 +17,13 @@ const TOO_OLD = new BackendError.BackendError({
  */
 export const remoteTenant = Effect.gen(function*() {
   const [{ path }, backend] = [yield* CurrentTenant, yield* Backend.Backend]
-  const link = { roundTrips: [] as Array<number>, repeated: [] as Array<string>, bytesPerAttempt: Infinity, millis: 0 }
+  const link = {
+    roundTrips: [] as Array<number>,
+    repeated: [] as Array<string>,
+    receivedBytes: 0,
+    bytesPerAttempt: Infinity,
+    millis: 0
+  }
   const sleep = yield* Effect.clockWith((clock) =>
     Effect.succeed(Effect.provideService(Effect.suspend(() => Effect.sleep(link.millis)), Clock.Clock, clock))
   )
@@ -32,6 +38,7 @@ export const remoteTenant = Effect.gen(function*() {
         if (sent.size === sent.add(id).size) link.repeated.push(id)
         if (pending++ === 0) roundTrips++
         return Effect.andThen(Effect.yieldNow, request).pipe(
+          Effect.tap((result) => Effect.sync(() => link.receivedBytes += bytesOf(result))),
           Effect.tap((result) =>
             (bytes += bytesOf(result)) > link.bytesPerAttempt
               ? Effect.andThen(sleep, Effect.fail(TOO_OLD))

@@ -71,6 +71,8 @@ export class ReadCache {
   context: Context.Context<never> | undefined
   /** Whether the cache has been emptied (invariant 4). */
   hasOverflowed = false
+  /** The size of all results so far. */
+  fetchedBytes = 0
   readonly #driver: DriverTransaction
   readonly #startMillis: number
   readonly #values = new Map<string, Uint8Array | undefined>()
@@ -143,7 +145,7 @@ export class ReadCache {
   /** Invariant 2. */
   #addSpan(read: RangeRead, low: string, high: string, rows: Rows): void {
     const bytes = rows.reduce((sum, { key, value }) => sum + OVERHEAD_BYTES + key.length + value.length, 0)
-    if (bytes > MAX_BYTES) return
+    if (bytes > MAX_BYTES) return void (this.fetchedBytes += bytes)
     this.#admit(read, OVERHEAD_BYTES + low.length + high.length + bytes)
     if (rows.length >= read.limit) {
       const last = toLatin1(rows.at(-1)!.key)
@@ -160,6 +162,7 @@ export class ReadCache {
   /** Makes room for the result of a read (invariant 4). */
   #admit(read: Read, bytes: number): void {
     this.#bytes += bytes
+    this.fetchedBytes += bytes
     if (this.#bytes > MAX_BYTES) {
       this.hasOverflowed = true
       this.#values.clear()

@@ -217,6 +217,56 @@ storeSuite((name, backend) => {
       })
     )
 
+    test(
+      "batches of messages that rewrite large values fetch little more than they use",
+      Effect.gen(function*() {
+        const [count, size] = [100, 80_000]
+        const behaviour = Reader.behaviour({
+          init: Effect.succeed(0),
+          handlers: {
+            Read: Effect.fnUntraced(function*(n, count) {
+              const value = yield* Transaction.get([n])
+              if (value !== undefined) yield* Transaction.set([n], value)
+              return DgenServer.reply(n, count + 1)
+            })
+          }
+        })
+        for (let n = 0; n < count; n++) yield* Tenant.transact(Transaction.set([n], new Uint8Array(size)))
+        const { context, link } = yield* remoteTenant
+        const client = yield* inTenant(context)(Reader.start(behaviour, { tuid: ["Reader"] }))
+        const call = (n: number) => client.call("Read", n, { timeout: "1 minute" })
+        yield* Effect.forEach(Array(count).keys(), call, { concurrency: count })
+        assert.isBelow(link.receivedBytes, 3 * count * size)
+      })
+    )
+
+    test(
+      "a look-ahead annotates no span of the application",
+      Effect.gen(function*() {
+        const behaviour = Reader.behaviour({
+          init: Effect.succeed(0),
+          handlers: {
+            Read: Effect.fnUntraced(function*(n, count) {
+              yield* Effect.annotateCurrentSpan("found", (yield* Transaction.get([n])) !== undefined)
+              return DgenServer.reply(n, count + 1)
+            })
+          }
+        })
+        const numbers = [...Array(10).keys()]
+        yield* Tenant.transact(Effect.forEach(numbers, (n) => Transaction.set([n], Uint8Array.of(n))))
+        const { context } = yield* remoteTenant
+        const client = yield* inTenant(context)(Reader.start(behaviour, { tuid: ["Reader"] }))
+        const spans: Array<Tracer.Span> = []
+        const tracer = Tracer.make({ span: (options) => spans[spans.push(new Tracer.NativeSpan(options)) - 1]! })
+        yield* Effect.withTracer(Effect.forEach(numbers, (n) => client.call("Read", n), { concurrency: 10 }), tracer)
+        const annotated = spans.filter(({ attributes }) => attributes.has("found"))
+        assert.deepStrictEqual(
+          annotated.map(({ attributes, name }) => [name, attributes.get("found")]),
+          numbers.map(() => ["DgenServer.handler", true])
+        )
+      })
+    )
+
     for (const [title, ifAbsent] of Object.entries(MISBEHAVIOURS)) {
       for (const kind of ["direct", "queued"]) {
         test(

@@ -95,7 +95,7 @@ export const completeJobs = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void> {
   yield* prefetchRows(jobScope, () => completions.map(({ leased }) => leased.job.id), true)
   let [finished, started] = [0, 0]
-  lookAheadOnMiss(jobScope.tx, () => {
+  lookAheadOnMiss(jobScope.tx, jobScope.model, () => {
     const rest = completions.slice(started - 1).filter(({ outcome }) => outcome._tag === "Finish")
     return started < completions.length && rest.length > 1
       ? () => withAttempt((tx) => completeJobs({ ...jobScope, tx }, rest))

@@ -144,7 +144,7 @@ export const applyMessages = (
       maxCount: Infinity,
       hasLookedAhead: false
     }
-    if (source.kind !== "transaction") lookAheadOnMiss(tx, planLookAheads(batch))
+    if (source.kind !== "transaction") lookAheadOnMiss(tx, server.definition, planLookAheads(batch))
     return applyAll(batch, first, undoInit)
   }
   return crashOnDefect(
