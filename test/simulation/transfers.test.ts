@@ -6,8 +6,8 @@ import { run, type World } from "../../src/testing/Simulation.ts"
 import { Account, account, at, hostLayer, tenant } from "./bank.ts"
 import { type Conflicts, countConflicts } from "./contention.ts"
 
-const simulate = <A>(program: (world: World) => Effect.Effect<A, unknown, Backend.Backend>) =>
-  run({ seed: 1, faults: { latencyMillis: 2 } }, program).pipe(
+const simulate = <A>(program: (world: World) => Effect.Effect<A, unknown, Backend.Backend>, seed = 1) =>
+  run({ seed, faults: { latencyMillis: 2 } }, program).pipe(
     Effect.map(({ value }) => value),
     Effect.provide(Logger.layer([]))
   )
@@ -72,19 +72,20 @@ it.live.each([1, 8])(
     }))
 )
 
-/** Starts processes whose 16 callers each run one transaction after the other. Returns their statistics. */
+/** Starts processes whose callers each run one transaction after the other. Returns their statistics. */
 const keepBusy = Effect.fnUntraced(function*(
   world: World,
   processes: number,
   makeBody: Effect.Effect<Effect.Effect<unknown, unknown, Transaction.Transaction>>,
-  conflicts: Conflicts = new Map()
+  conflicts: Conflicts = new Map(),
+  callers = 16
 ) {
   const seen = { runs: 0, slowestMillis: 0 }
   const caller = Effect.forever(Effect.map(durationOf(Effect.flatMap(makeBody, Tenant.transact)), (millis) => {
     seen.runs++
     seen.slowestMillis = Math.max(seen.slowestMillis, millis)
   }))
-  const program = Effect.provide(Effect.replicateEffect(caller, 16, { concurrency: "unbounded" }), tenant)
+  const program = Effect.provide(Effect.replicateEffect(caller, callers, { concurrency: "unbounded" }), tenant)
   for (let index = 0; index < processes; index++) {
     yield* world.spawn(`busy ${index}`, countConflicts(conflicts, "all", program))
   }
@@ -101,6 +102,22 @@ it.live("a slow transaction completes while three processes share commits on its
     assert.isBelow(yield* durationOf(Effect.flatten(exit)), 3_000)
     assert.isBelow(seen.slowestMillis, 2_000)
   })))
+
+it.live.each([2, 6])(
+  "a commit that has just missed a request for a pause does not spoil that pause (seed %d)",
+  (seed) =>
+    simulate(
+      Effect.fnUntraced(function*(world) {
+        const seen = yield* keepBusy(world, 3, Effect.succeed(account.callTx("Add", 1, at(0))), new Map(), 3)
+        yield* Effect.repeat(Effect.sleep(10), { until: () => seen.runs > 20 })
+        const reads = Effect.forEach([...Array(150).keys()], (key) => Transaction.get([key]))
+        const slow = Tenant.transact(Effect.andThen(transfer(0, 1), reads))
+        const { exit } = yield* world.spawn("caller", Effect.provide(slow, tenant))
+        assert.isBelow(yield* durationOf(Effect.flatten(exit)), 3_000)
+      }),
+      seed
+    )
+)
 
 it.live("two processes that change the same eight servers take turns as a whole, so few commits conflict", () =>
   simulate(Effect.fnUntraced(function*(world) {

@@ -282,7 +282,10 @@ export class Reservation implements Candidate {
     return isManualClock(this.#clock) ? 0 : Math.max(0, resumeMillis - monotonicMillis(this.#clock))
   }
 
-  /** Returns the pause that another transaction has requested. If that is 0, a starving one requests its own (invariant 6). */
+  /**
+   * Returns how long to wait: the pause that another transaction has requested. If there is none, a starving one
+   * requests its own (invariant 6).
+   */
   #findOrRequestPause(tx: Attempt): Effect.Effect<number> {
     const keys = Array.from(this.#objects.values(), ({ backoffKey }) => backoffKey)
     return Effect.map(allReads(keys.map((key) => tx.get(key))), (values) => {
@@ -292,7 +295,8 @@ export class Reservation implements Candidate {
       if (this.#conflicts < STARVATION_CONFLICTS) return 0
       this.#pauseMillis = Math.min(MAX_TURN_MILLIS, 2 * Math.ceil(this.#attemptMillis))
       for (const key of keys) tx.set(key, Counters.encode(this.#pauseMillis))
-      return 0
+      // A process that read the key just before this commit makes one more attempt, which must end before this one begins.
+      return this.#pauseMillis / 8
     })
   }
 
