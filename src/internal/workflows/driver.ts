@@ -4,7 +4,8 @@
  * Owner: the job handler (`runner.ts`), while the run has a lease.
  *
  * 1. The driver takes one turn at a time: it runs the function until it waits, and then delivers one event, commits or
- *    sleeps. It records a new event, or starts a call, only when no recorded event can be delivered.
+ *    sleeps. It records a new event, or starts a call, only when no recorded event can be delivered. It never yields between
+ *    a delivery and the tasks that follow, because a promise of the function would then overtake them in only some runs.
  * 2. The end of a call commits before its delivery. The marks of other events commit before the next call has an effect.
  * 3. A timer fires only after the inbox has been read at or after its deadline, so an earlier signal goes first.
  * 4. Events are held back while the function is not where it was when they were recorded: while it does asynchronous work,
@@ -61,11 +62,10 @@ export const advance = Effect.fnUntraced(function*(run: Run, lease: Lease) {
   let stopWatching: (() => void) | undefined
   yield* Effect.addFinalizer(() => Effect.sync(() => (stopListening(), stopWatching?.())))
   const driver = new Driver(run, lease, () => void (stopWatching ??= tenant.keyWatcher.listen(signalKey, notify)))
-  for (let turns = 1;; turns++) {
+  for (;;) {
     const turn = driver.takeTurn()
     if (Effect.isEffect(turn)) yield* turn
     else if (turn !== undefined) return turn
-    else if (turns % TURNS_PER_SLICE === 0) yield* Effect.yieldNow
   }
 }, Effect.scoped)
 
@@ -76,6 +76,9 @@ class Driver {
   readonly #watch: () => void
   #deliveredAt: number
   #isReportedBlocked = false
+  /** Whether the next turn begins with the delivery of the interrupt. */
+  #isInterruptDue = false
+  #turns = 0
 
   constructor(run: Run, lease: Lease, watch: () => void) {
     this.#run = run
@@ -94,12 +97,19 @@ class Driver {
     return this.#lease.state?.interrupt === "none" ? undefined : this.#run.loop.waits.get(INTERRUPT)
   }
 
+  /** Whether an activity is in progress. One that waits for a call of its own is, even before that call starts. */
+  #hasActivities(): boolean {
+    return this.#run.calls.isInProgress || [...this.#run.loop.unstarted].some(({ isOrdered }) => !isOrdered)
+  }
+
   takeTurn(): Turn {
     const { calls, history, loop } = this.#run
     if (loop.isDropped || this.#lease.isLost) return Effect.interrupt
     this.#run.isChanged = true
+    if (this.#isInterruptDue) this.#isInterruptDue = (this.#deliver(), false)
     const progress = loop.run()
     if (progress === "yielded") return this.#run.owner.isStopping() ? this.#leave(SHUTDOWN) : Effect.yieldNow
+    if (++this.#turns % TURNS_PER_SLICE === 0) return Effect.yieldNow
     const { now } = this.#run
     const isCancelling = calls.cancelled.size > 0 && (now < this.#deliveredAt + LINGER_MILLIS || calls.isInProgress)
     if (this.#run.exit !== undefined && !isCancelling) return { _tag: "Complete", exit: this.#run.exit }
@@ -126,10 +136,12 @@ class Driver {
     if (!isHeld && this.#deliver()) return undefined
     const [next, ended] = [isHeld ? undefined : loop.nextArrival(Math.min(now, history.readAt)), loop.nextEnded]
     if (ended !== undefined && (next === undefined || ended.at < next.at)) {
+      // The staged writes may take several transactions, and an operation must not commit before its causes.
+      if (loop.hasNewEvents) this.#run.stageMarks()
       loop.record(loop.takeEnded(), now)
       return history.hasStaged ? this.#commit() : undefined
     }
-    if (interrupt !== undefined && !isAtGap && !calls.isInProgress && ended === undefined) {
+    if (interrupt !== undefined && !isAtGap && ended === undefined && (isUnsafe || !this.#hasActivities())) {
       const isFirst = next === undefined || compareArrivals(this.#lease.state!.interruptedAt!, next) <= 0
       const isReady = isAsync ? !mayHold && (isUnsafe || !loop.hasGap) : isForced || loop.deadEnd === undefined
       if (isFirst && isReady) return this.#interrupt(interrupt)
@@ -227,7 +239,7 @@ class Driver {
     return Effect.map(Effect.forEach(Arr.chunksOf(children, PAGE_ROWS), interruptPage), () => {
       this.#run.mismatch = undefined
       this.#run.loop.record([{ wait, at: this.#run.now }], this.#run.now)
-      this.#deliver()
+      this.#isInterruptDue = true
     })
   }
 

@@ -5,7 +5,8 @@
  * Owner: the layer's scope. When it closes, callers that still wait for an execution are interrupted.
  *
  * 1. An operation of a workflow's function is recorded like a step, so a replay does not repeat it (rule W9).
- * 2. A child is started and linked to its parent under the parent's lease. The parent's inbox receives its end.
+ * 2. A child is started and linked to its parent under the parent's lease. The parent's inbox receives its end, together
+ *    with the link if the child has already finished.
  */
 import type * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -231,12 +232,10 @@ const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<v
     ? toOperation(frame, Layout.START_CHILD, child)
     : ["value", Layout.toEventKey(path)] as const
   const link = (tx: Attempt) =>
-    history.get(path) !== undefined ? Effect.void : Effect.map(start.run(tx, true), ({ result, state }) => {
+    history.get(path) !== undefined ? Effect.void : Effect.flatMap(start.run(tx, true), ({ state }) => {
       const entry = Executions.linkChild(tx, parent, child, {})
-      tx.onCommit.push(() => {
-        history.remember(path, entry)
-        if (isFinished(state!)) history.put(path, { at: state!.updatedAt, value: result })
-      })
+      tx.onCommit.push(() => history.remember(path, entry))
+      return isFinished(state!) ? Effect.asVoid(Executions.wakeParents(tx, child, [parent])) : Effect.void
     })
   return calls.stage(frame.call, operation, packValue(start.payload).length + OPERATION_BYTES, link)
 }
