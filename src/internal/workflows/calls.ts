@@ -18,7 +18,6 @@ import * as Latch from "effect/Latch"
 import * as Semaphore from "effect/Semaphore"
 import * as Workflow from "effect/workflow/Workflow"
 import type { Attempt } from "../transaction/attempt.ts"
-import * as Chunks from "../transaction/chunks.ts"
 import type { Transaction } from "../transaction/service.ts"
 import type { EventLoop, Mark, Wait } from "./eventLoop.ts"
 import { FiberStates } from "./fiberStates.ts"
@@ -83,29 +82,21 @@ export class Calls {
     })
   }
 
-  /** Runs an idempotent transaction as part of the run's next commit, and records its value unless it is `undefined`. */
-  stage<A>(
+  /** Runs an idempotent transaction as part of the run's next commit. Only its mark is recorded. */
+  stage(
     caller: Call | undefined,
     path: Path,
     bytes: number,
-    body: (tx: Attempt) => Effect.Effect<A>
-  ): Effect.Effect<A> {
+    body: (tx: Attempt) => Effect.Effect<void>
+  ): Effect.Effect<void> {
     const { history, loop } = this.#run
-    const write = (tx: Attempt) =>
-      Effect.map(body(tx), (value) => {
-        if (value === undefined) return
-        Chunks.clear(tx, history.keyOf(path))
-        const entry = writeEntry(tx, history.keyOf(path), { at: tx.timeMillis, value })
-        tx.onCommit.push(() => history.remember(path, entry))
-      })
-    const wait = loop.wait(toEventKey(path), {
+    return loop.wait(toEventKey(path), {
       kind: "call",
       isOrdered: caller === undefined,
       isStaged: true,
       start: (wait) => loop.complete(wait, this.#run.now),
-      onRecord: () => history.stage(bytes, write)
+      onRecord: () => history.stage(bytes, body)
     })
-    return Effect.map(wait, () => history.get(path)?.value as A)
   }
 
   /** Commits the value that `produce` returns together with its writes, unless the step exists. Returns the step. */

@@ -10,7 +10,8 @@
  * 3. A timer fires only after the inbox has been read at or after its deadline, so an earlier signal goes first.
  * 4. Events are held back while the function is not where it was when they were recorded: while it does asynchronous work,
  *    at a gap (`eventLoop.ts`) while it waits for a semaphore, which others can hold for any time, and for
- *    `HOLD_TIMEOUT_MILLIS` at a gap that a new call or another shared primitive may close.
+ *    `HOLD_TIMEOUT_MILLIS` at a gap that a new call or another shared primitive may close. Each call extends that time
+ *    only if the history was sealed. Otherwise the calls may be all the remaining work, which follows a removed step.
  * 5. An interrupt first reaches the children, which the run takes from the history, and is then recorded. Until its
  *    delivery, the function starts no call, except at a gap: the steps behind it may need their compensations.
  * 6. A run watches its signal key only while it sleeps with a wait, so a run of only activities costs no watch.
@@ -75,6 +76,8 @@ class Driver {
   /** Starts the watch of invariant 6. */
   readonly #watch: () => void
   #deliveredAt: number
+  /** The time from which the hold at a gap is measured (invariant 4). */
+  #gapAt: number
   #isReportedBlocked = false
   /** Whether the next turn begins with the delivery of the interrupt. */
   #isInterruptDue = false
@@ -84,7 +87,7 @@ class Driver {
     this.#run = run
     this.#lease = lease
     this.#watch = watch
-    this.#deliveredAt = run.now
+    this.#deliveredAt = this.#gapAt = run.now
   }
 
   #commit(): Effect.Effect<void> {
@@ -130,7 +133,7 @@ class Driver {
     const [isAsync, mayHold] = [async + running > 0, now < this.#deliveredAt + HOLD_TIMEOUT_MILLIS]
     const hasCalls = () => !isUnsafe && (loop.unstarted.size > 0 || loop.nextEnded !== undefined || calls.isInProgress)
     const isAtGap = !isAsync && loop.hasGap &&
-      (mayHold ? semaphore + shared > 0 || hasCalls() : semaphore > 0 && !isUnsafe)
+      (now < this.#gapAt + HOLD_TIMEOUT_MILLIS ? semaphore + shared > 0 || hasCalls() : semaphore > 0 && !isUnsafe)
     const isHeld = isAsync || isAtGap
     if (this.#isReportedBlocked && mayHold) return this.#reportBlocked(false)
     if (!isHeld && this.#deliver()) return undefined
@@ -147,7 +150,7 @@ class Driver {
       if (isFirst && isReady) return this.#interrupt(interrupt)
     }
     if (next !== undefined) return void loop.record([next], now)
-    const mayStart = !isAsync || !loop.hasEventsAhead
+    const mayStart = !isAsync || loop.nextAhead === undefined
     const started = mayStart ? this.#startCalls(isAtGap) : undefined
     if (started !== undefined) return started
     if (calls.grantTurn !== undefined && !isAsync) {
@@ -177,8 +180,8 @@ class Driver {
     if (isBusy || (deadline <= now + LINGER_MILLIS && this.#run.owner.hasSpareSlot())) {
       if (loop.counts.signal > 0 || (!isInProgress && !(isAsync && mayHold))) this.#watch()
       const timeout = isCancelling ? LINGER_MILLIS : isHeld || isBlocked ? HOLD_TIMEOUT_MILLIS : Infinity
-      const until = this.#deliveredAt + timeout
-      return this.#sleepUntil(Math.min(deadline, until > now ? until : Infinity))
+      const ends = [this.#deliveredAt + timeout, isHeld ? this.#gapAt + HOLD_TIMEOUT_MILLIS : Infinity]
+      return this.#sleepUntil(Math.min(deadline, ...ends.filter((at) => at > now)))
     }
     const { deadEnd } = loop
     if (deadEnd !== undefined) {
@@ -203,9 +206,12 @@ class Driver {
   }
 
   #deliver(): boolean {
-    const isDelivered = this.#run.loop.deliver()
-    if (isDelivered) this.#deliveredAt = this.#run.now
-    return isDelivered
+    const { loop, now } = this.#run
+    const { nextAhead } = loop
+    if (!loop.deliver()) return false
+    this.#deliveredAt = now
+    if (loop.wasSealed || loop.nextAhead !== nextAhead) this.#gapAt = now
+    return true
   }
 
   /** Returns `undefined` if no call may start (invariants 2 and 5). */

@@ -126,21 +126,31 @@ const recorded = <A>(kind: string, address: Address, effect: Effect.Effect<A>): 
     )
   )
 
-/** Runs an idempotent transaction that writes about `bytes`. A workflow's function makes it part of its next commit. */
-const operate = <A>(
+/** Runs an idempotent transaction of its own. A workflow's function records its value, whose size no commit can foresee. */
+const query = <A>(
   { tenant }: Engine,
   kind: string,
   address: Address,
-  body: (tx: Attempt) => Effect.Effect<A>,
-  bytes = 0
+  body: (tx: Attempt) => Effect.Effect<A>
 ): Effect.Effect<A> =>
   withFrame((frame) => {
-    if (frame?.run.owner.tenant === tenant && frame.call === undefined) {
-      return frame.run.calls.stage(frame.call, toOperation(frame, kind, address), bytes + OPERATION_BYTES, body)
-    }
     const abandon = frame && Effect.andThen(Effect.sync(() => frame.run.drop()), Effect.interrupt)
     return recorded(kind, address, persist(tenant, address, body, abandon))
   })
+
+/** Runs an idempotent transaction that writes about `bytes`. A workflow's function makes it part of its next commit. */
+const operate = (
+  engine: Engine,
+  kind: string,
+  address: Address,
+  body: (tx: Attempt) => Effect.Effect<void>,
+  bytes = 0
+): Effect.Effect<void> =>
+  withFrame((frame) =>
+    frame?.run.owner.tenant === engine.tenant && frame.call === undefined
+      ? frame.run.calls.stage(frame.call, toOperation(frame, kind, address), bytes + OPERATION_BYTES, body)
+      : query(engine, kind, address, body)
+  )
 
 const untilClosed = ({ closed }: Engine) => Effect.raceFirst(Effect.andThen(closed.await, Effect.interrupt))
 
@@ -218,7 +228,7 @@ const prepareStart = Effect.fnUntraced(function*(
     const fresh = local && (yield* local.start(tx, address, encoded, trace, isChild))
     if (fresh !== undefined) return { state: fresh.rows.state, fresh }
     const state = yield* Executions.start(tx, address, encoded, trace)
-    return isSettled(state) ? yield* readStatus(tx, address) : { state }
+    return isSettled(state) && !isChild ? yield* readStatus(tx, address) : { state }
   })
   return { run, payload: encoded }
 })
@@ -250,7 +260,7 @@ const executeRoot = Effect.fnUntraced(function*(
   const { timeline } = engine.tenant.backend
   const { epoch } = timeline
   const call = (yield* CurrentCall) ?? {}
-  const status: Started = yield* operate(
+  const status: Started = yield* query(
     engine,
     "start",
     address,
@@ -307,7 +317,7 @@ const deferredResult = Effect.fnUntraced(function*(engine: Engine, deferred: Dur
     Effect.map(readEntry(tx, address, "history", ["deferred", name]), (entry) => entry?.value)
   const stored = yield* awaits > 0
     ? frame!.run.awaitDeferred(frame!, name)
-    : operate(engine, `read/${name}`, address, read)
+    : query(engine, `read/${name}`, address, read)
   if (stored === undefined || stored === null) return Option.none()
   return Option.some(yield* decodeStored({ address, name: `the exit of the deferred "${name}"` }, deferred, stored))
 })
@@ -374,7 +384,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
   yield* startCleaner(tenant, settings.retentionMillis, (workflow) => engine.runners.has(workflow))
   const [cache, claims] = [new RunCache(settings.maxCachedRuns), new Set<readonly [Workflow.Any, unknown]>()]
   const transactOn =
-    <A>(kind: string, body: (tx: Attempt, address: Address) => Effect.Effect<A>) =>
+    (kind: string, body: (tx: Attempt, address: Address) => Effect.Effect<void>) =>
     ({ _tag: workflow }: Workflow.Any, id: string) =>
       operate(engine, kind, { workflow, id }, (tx) => body(tx, { workflow, id }))
   const interrupt = (mode: "safe" | "unsafe") =>
@@ -398,7 +408,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
       ) as Effect.Effect<never>,
     poll: (workflow, id) =>
       Effect.flatMap(
-        transactOn("poll", readStatus)(workflow, id),
+        query(engine, "poll", { workflow: workflow._tag, id }, (tx) => readStatus(tx, { workflow: workflow._tag, id })),
         (status) =>
           status.state && isSettled(status.state)
             ? Effect.asSome(toOutcome(workflow, { workflow: workflow._tag, id }, status))

@@ -121,6 +121,8 @@ export class EventLoop {
   isDropped = false
   /** Whether an event has been recorded since `takeMarks`. Cancellations follow from events, so they can wait. */
   hasNewEvents = false
+  /** Whether the previous run had run up to its waits. */
+  readonly wasSealed: boolean
   readonly fibers: FiberStates
   readonly scheduler: Scheduler.Scheduler
   /** The open waits, and the calls among them that have not started. */
@@ -165,7 +167,7 @@ export class EventLoop {
     for (const mark of marks) this.#apply(mark)
     for (const [id, event] of this.#pending) this.#ahead.add({ ...event, id })
     this.#loadedCount = marks.length
-    this.#isSealed = marks.at(-1)?.[0] === SEAL[0]
+    this.wasSealed = this.#isSealed = marks.at(-1)?.[0] === SEAL[0]
     const dispatcher: Scheduler.SchedulerDispatcher = {
       scheduleTask: (task) => {
         if (!this.isDropped) return void (this.#tasks.push(task), onChange())
@@ -245,9 +247,9 @@ export class EventLoop {
     return "idle"
   }
 
-  /** Whether recorded events follow those that were delivered. */
-  get hasEventsAhead(): boolean {
-    return this.#ahead.first !== undefined
+  /** The first recorded event that follows those that were delivered. */
+  get nextAhead(): object | undefined {
+    return this.#ahead.first
   }
 
   /** Invariant 4. */

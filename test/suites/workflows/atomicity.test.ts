@@ -1,9 +1,21 @@
-/** Tests a crash between two commits that belong together, and replays whose driver takes other turns (rule W9). */
+/** Tests what happens between the commits and the turns of a run: crashes, yields and interrupts (rules W9 and W11). */
 import { assert } from "@effect/vitest"
 import { Array, Clock, Effect, Fiber, Latch } from "effect"
 import { Activity } from "effect/workflow"
-import { untilTrue } from "../../support/until.ts"
-import { awaitGate, Child, finish, Flow, inOrder, replayAtGate, start, startFlow, untilStatus } from "./observe.ts"
+import { until, untilTrue } from "../../support/until.ts"
+import {
+  awaitGate,
+  Child,
+  concurrently,
+  detailOf,
+  finish,
+  Flow,
+  inOrder,
+  replayAtGate,
+  start,
+  startFlow,
+  untilStatus
+} from "./observe.ts"
 import { type Body, openGate, startProcess, step, workflowSuite } from "./support.ts"
 
 /** Runs `body` in a process that crashes after it has linked a child, and then in another one. */
@@ -14,7 +26,7 @@ const crashAfterLink = Effect.fnUntraced(function*(body: Body) {
   yield* startFlow(body)
 })
 
-workflowSuite("crashes between commits", (test) => {
+workflowSuite("between commits", (test) => {
   test(
     "a parent that crashes after it has executed a finished child gets that child's result",
     Effect.gen(function*() {
@@ -71,6 +83,33 @@ workflowSuite("crashes between commits", (test) => {
       const id = yield* start()
       yield* Effect.all([untilTrue(() => log.length > 0), Flow.interrupt(id), proceed.open, untilStatus("interrupted")])
       assert.deepStrictEqual(log, ["debit", "credit", "undo"])
+    })
+  )
+
+  test(
+    "the removal of the latest step does not hold an interrupt back for as long as activities follow",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const rest = inOrder(...Array.makeBy(30, (n) => step(log, `${n}`, Effect.sleep(1_000))))
+      const old = yield* startFlow(inOrder(step(log, "removed", Effect.sleep(500)), rest))
+      const id = yield* start()
+      yield* Effect.all([untilTrue(() => log.length > 0), old.stop, startFlow(rest), Flow.interrupt(id)])
+      yield* Effect.exit(Flow.execute({ n: 1 }))
+      assert.strictEqual((yield* detailOf()).status, "interrupted")
+    })
+  )
+
+  test(
+    "concurrent polls of large results do not exceed the size of a transaction",
+    Effect.gen(function*() {
+      yield* startProcess(Child.toLayer(() => Effect.succeed("x".repeat(3_500_000))))
+      const id = yield* Effect.andThen(Child.execute({ n: 1 }), Child.executionId({ n: 1 }))
+      const { counts } = yield* startFlow(
+        concurrently(...Array.replicate(Effect.map(Child.poll(id), (_) => _._tag), 3))
+      )
+      yield* Effect.andThen(start(), until(detailOf(), ({ status }) => status === "succeeded" || counts.runs > 1))
+      assert.strictEqual(counts.runs, 1)
+      assert.strictEqual(yield* Flow.execute({ n: 1 }), "Some,Some,Some")
     })
   )
 })
