@@ -283,7 +283,7 @@ const retryOrFail = <A, E>(
   reservation?.leave()
   const waitMillis = observer.contention !== undefined && error.reason._tag === "Conflict" && !isManualClock(clock)
     ? contentionMillis(state, observer.contention)
-    : backoffMillis(error, attempts)
+    : backoffMillis(error, attempts, attemptRandom(state))
   state.spentMillis += waitMillis
   if (waitMillis === 0) return Effect.flatMap(Effect.yieldNow, () => nextAttempt(state))
   // A test does not expect to advance its clock for a conflict, so that backoff also ends in real time.
@@ -334,9 +334,11 @@ const commitInTurn = <A, E>(tx: Attempt, value: A, state: RetryState<A, E>): Eff
   return Effect.succeed(failed(NOT_IN_TURN, false))
 }
 
-const backoffMillis = (error: BackendError, attempts: number): number => {
-  const exponent = error.reason._tag === "Unavailable" ? attempts : attempts - IMMEDIATE_RETRIES
-  return exponent <= 0 ? 0 : Math.min(MAX_BACKOFF_MILLIS, BASE_BACKOFF_MILLIS * 2 ** Math.min(exponent, 16))
+/** The delay after a conflict is random. The losers would otherwise retry together, and only one would commit per delay. */
+const backoffMillis = ({ reason }: BackendError, attempts: number, random: number): number => {
+  const exponent = reason._tag === "Unavailable" ? attempts : attempts - IMMEDIATE_RETRIES
+  const millis = exponent <= 0 ? 0 : Math.min(MAX_BACKOFF_MILLIS, BASE_BACKOFF_MILLIS * 2 ** Math.min(exponent, 16))
+  return reason._tag === "Conflict" ? Math.ceil(millis * (0.5 + random)) : millis
 }
 
 const runAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<AttemptOutcome<A, E>> =>
