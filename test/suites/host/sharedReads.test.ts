@@ -176,6 +176,20 @@ storeSuite((name, backend) => {
       })
     )
 
+    test(
+      "the timers of many servers fire in a constant number of round trips",
+      Effect.gen(function*() {
+        const { context, link } = yield* remoteTenant
+        const tuids = Array.from({ length: MESSAGES }, (_, n) => [n])
+        yield* Tenant.transact(Effect.forEach(tuids, (tuid) => {
+          return Entity.castLaterTx("Cast", { step: "plain", id: "" }, { at: 0, tuid })
+        }))
+        yield* inTenant(context)(Layer.build(Layer.fresh(layerHosts)))
+        for (const tuid of tuids) yield* until((yield* Entity.client({ tuid })).state, (state) => state?.count === 1)
+        assert.isAtMost(Math.max(...link.roundTrips), MAX_ROUND_TRIPS)
+      })
+    )
+
     for (const forwards of [false, true]) {
       test(
         `a ${forwards ? "callee" : "handler"} that mutates its payload and its state applies each change once`,

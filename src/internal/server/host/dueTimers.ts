@@ -7,6 +7,7 @@ import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
+import { lookAheadOnMiss } from "../../transaction/lookAhead.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { turnGuestsAway } from "../consumer/guest.ts"
 import type { Behaviour } from "../definition/model.ts"
@@ -40,13 +41,23 @@ export const fireDueAlarms = Effect.fnUntraced(function*(
     return { entryKey, keys: tuid && new ServerKeys(tx.prefix, tuid, definition) }
   })
   yield* tx.prefetch(() => alarms.flatMap(({ keys }) => keys ? [keys.header, keys.alarm] : []))
+  for (const { keys } of alarms) if (keys !== undefined) turnGuestsAway(tx, { definition, keys, tenant })
+  // The servers would otherwise wait for each other's reads (rule G3).
+  if (alarms.length > 1) lookAheadOnMiss(tx, indexes, () => () => fireEach(definition, alarms))
+  yield* fireEach(definition, alarms)
+})
+
+const fireEach = Effect.fnUntraced(function*(
+  definition: Behaviour["definition"],
+  alarms: ReadonlyArray<{ readonly entryKey: Uint8Array; readonly keys: ServerKeys | undefined }>
+) {
+  const tx = yield* CurrentAttempt
   let bytes = 0
   for (const { keys, entryKey } of alarms) {
     if (keys === undefined) {
       tx.clear(entryKey)
       continue
     }
-    turnGuestsAway(tx, { definition, keys, tenant })
     // Every call writes the header. A snapshot read suffices, because deleting a server also deletes its timers.
     const headerBytes = yield* tx.get(keys.header, true)
     const isReadable = headerBytes === undefined || Result.isSuccess(Header.decode(headerBytes))
