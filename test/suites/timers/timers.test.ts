@@ -3,7 +3,7 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Clock, DateTime, Effect, Layer, Schema } from "effect"
-import { DgenServer } from "effect-dgen"
+import { DgenServer, Tenant } from "effect-dgen"
 import { Alarms } from "../../../src/internal/server/storage/alarmIndex.ts"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { TimerIds, Timers } from "../../../src/internal/server/timers/storage.ts"
@@ -97,6 +97,30 @@ storeSuite((name, backend) => {
           assert.deepStrictEqual(yield* reminder.call("GetLog"), ["first by a", "second by b", "third by c"])
           yield* until(timerRows(hosted), (rows) => rows.every((group) => group.length === 0))
           assert.deepStrictEqual(yield* reminder.timers, [])
+        })
+      )
+
+      test(
+        "a server handles its queue although further timers become due during each of its commits",
+        Effect.gen(function*() {
+          const Busy = DgenServer.Service<unknown>()("Busy", {
+            hosted: hosted as true,
+            state: Schema.Int,
+            messages: { Tick: DgenServer.cast(), Ticks: DgenServer.call({ success: Schema.Int }) }
+          })
+          const busy = Busy.behaviour({
+            init: Effect.succeed(0),
+            handlers: { Tick: (_, n) => DgenServer.noReply(n + 1), Ticks: (_, n) => DgenServer.reply(n, n) }
+          })
+          const startMillis = (yield* Clock.currentTimeMillis) - 1_000
+          yield* Tenant.transact(Effect.forEach(Array(50).keys(), (n) => {
+            return Busy.castLaterTx("Tick", { every: "1 second", first: startMillis + 20 * n, tuid })
+          }))
+          const slow = inTenant(yield* interceptedTenant({ before: () => Effect.sleep(25) }))
+          yield* slow(hosted ? Effect.asVoid(Layer.build(Busy.layerHost(busy))) : Busy.start(busy, { tuid }))
+          const client = yield* Busy.client({ tuid })
+          yield* until(client.queueLength, (length) => length > 0)
+          assert.isAbove(yield* client.call("Ticks", undefined, { timeout: "20 seconds" }), 0)
         })
       )
 

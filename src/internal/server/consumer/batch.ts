@@ -10,6 +10,8 @@
  * 4. The pipeline can end a batch early (`pipeline/apply.ts`). The remaining messages stay in the queue.
  * 5. A batch also ends before an undecodable message (`undecodable.ts`). While that message waits for a compatible
  *    version of the application, it blocks the queue.
+ * 6. A batch that fires timers takes no message. Further timers can become due during every commit, so waiting messages
+ *    go first in the next batch, and in every retry (rule T4).
  */
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
@@ -65,7 +67,8 @@ const runBatch = Effect.fnUntracedEager(function*(
   context: Context.Context<never>,
   consumer: ConsumerState
 ): Effect.fn.Return<BatchResult, HandlerCrash | UnreadableState, Transaction> {
-  const isTimerCheckDue = shouldCheckTimers(consumer, tx.timeMillis)
+  const isTimerCheckDue = !consumer.hasFiredTimers && tx.attemptNumber === 1 &&
+    shouldCheckTimers(consumer, tx.timeMillis)
   const [headerBytes, head, length] = yield* readHeaderAndQueue(server, tx, consumer, isTimerCheckDue)
   if (headerBytes === undefined && !server.isHosted) return { _tag: "Killed" }
   if (isEnded(server)) return leaveToNextConsumer(tx)
@@ -81,6 +84,7 @@ const runBatch = Effect.fnUntracedEager(function*(
 
   if (isEmpty) turnGuestsAway(tx, server)
   const hasFiredTimers = (isTimerCheckDue || !isBusy) && (yield* checkTimers(server, tx, consumer, header, isBusy))
+  if (hasFiredTimers !== consumer.hasFiredTimers) tx.onCommit.push(() => consumer.hasFiredTimers = hasFiredTimers)
   if (hasFiredTimers) return CONTINUE
   if (isLocked) return yield* awaitOrBreakLock(server, tx, consumer, header, header.lock)
   if (isEmpty) return yield* becomeIdle(server, tx, consumer, header)

@@ -57,6 +57,8 @@ export interface ConsumerState extends BatchProgress {
   rescheduledMillis: number
   /** The time at which the next timer is due, and the time of the last timer check. */
   timers: { readonly dueMillis: number; readonly checkedMillis: number }
+  /** Whether the latest committed batch fired timers (invariant 6). */
+  hasFiredTimers: boolean
   /**
    * The messages of the current transaction attempt. The array is empty until handling starts, so that a failure before
    * that point is not attributed to a message.

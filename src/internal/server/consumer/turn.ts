@@ -57,6 +57,7 @@ export const makeConsumerState = (server: ServerInstance, nowMillis = 0, watchLo
   lockPermit: undefined,
   rescheduledMillis: -Infinity,
   timers: { dueMillis: server.isHosted ? Infinity : 0, checkedMillis: nowMillis },
+  hasFiredTimers: false,
   items: [],
   queueMeasuredMillis: nowMillis,
   undecodableWait: undefined,
