@@ -1,6 +1,6 @@
 /** Tests that executions and early deferreds expire, whichever processes run (rule W5). */
 import { assert } from "@effect/vitest"
-import { Clock, Effect, Layer, Option } from "effect"
+import { Clock, Effect, Latch, Layer, Option } from "effect"
 import { Admin, Tenant } from "effect-dgen"
 import { DurableDeferred, Workflow } from "effect/workflow"
 import { readRetention } from "../../../src/internal/jobs/storage/manifest.ts"
@@ -108,15 +108,20 @@ workflowSuite("retention", (test) => {
     "a child that one unfinished parent keeps does not keep the links of all its finished parents",
     Effect.gen(function*() {
       const Waiting = define("A waiting parent")
+      const hasResult = yield* Latch.make()
       yield* startProcess(
         Layer.mergeAll(
-          Waiting.toLayer(() => Effect.andThen(Child.execute({ n: 0 }), DurableDeferred.await(Gate))),
+          Waiting.toLayer(() =>
+            Effect.all([Child.execute({ n: 0 }), hasResult.open, DurableDeferred.await(Gate)]).pipe(Effect.as("done"))
+          ),
           Flow.toLayer(() => Child.execute({ n: 0 })),
           Child.toLayer(() => Effect.succeed("shared"))
         ),
         { retention: "1 second", leaseTimeout: "4 seconds" }
       )
       yield* Waiting.execute({ n: 0 }, { discard: true })
+      // The parent may also be suspended while it waits for the child, when the child's result is not stored yet.
+      yield* hasResult.await
       yield* untilResult(Waiting, 0, "Suspended")
       const before = yield* countRows
       yield* Effect.forEach([1, 2, 3], (n) => Flow.execute({ n }, { discard: true }))
