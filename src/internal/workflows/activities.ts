@@ -14,7 +14,7 @@ import { findPause } from "../server/dispatch/backpressure.ts"
 import { logWarning } from "../telemetry/logging.ts"
 import type { Transaction } from "../transaction/service.ts"
 import { isSilent } from "./functionContext.ts"
-import { DURABLE_QUEUE_PREFIX, formatAddress, SLEEP_PREFIX, toEventKey } from "./layout.ts"
+import { DURABLE_QUEUE_PREFIX, formatAddress, type Path, SLEEP_PREFIX, toEventKey } from "./layout.ts"
 import { backoffMillis } from "./lease.ts"
 import { type Frame, withFrame } from "./run.ts"
 import * as Values from "./values.ts"
@@ -51,6 +51,13 @@ const redactCause = (subject: Values.Subject, { errorSchema }: Values.ExitSchema
     }
   )
 
+/** Logs `problem`, once for each name, if the function has received the event at `path` or awaits it. */
+export const warnOfReuse = ({ call, run }: Frame, path: Path, problem: string): Effect.Effect<void> => {
+  const key = toEventKey(path)
+  const isReused = call === undefined && run.loop.isKnown(key) && run.loop.nextOrdinal(key) === 1
+  return isReused ? logWarning(`${formatAddress(run.address)}: ${problem}. Give each call its own name`) : Effect.void
+}
+
 export const executeActivity = Effect.fnUntraced(function*(
   activity: Activity.Any & Values.ExitSchemas & { readonly execute: Effect.Effect<unknown, unknown, any> },
   attempt: number
@@ -64,11 +71,11 @@ export const executeActivity = Effect.fnUntraced(function*(
     return new Workflow.Complete({ exit: Exit.succeed(yield* activity.execute as Effect.Effect<void>) })
   }
   const path = ["step", name, attempt] as const
-  const key = toEventKey(path)
-  if (frame.call === undefined && run.loop.isKnown(key) && run.loop.nextOrdinal(key) === 1) {
-    const advice = "so it returns the first result without running. Give each call its own name"
-    yield* logWarning(`${formatAddress(run.address)}: the activity "${name}" is called again, ${advice}`)
-  }
+  yield* warnOfReuse(
+    frame,
+    path,
+    `the activity "${name}" is called again, so it returns the first result without running`
+  )
   const [{ interrupted }, context] = [yield* WorkflowInstance, yield* Effect.context<never>()]
   const body = Effect.suspend(() => {
     const own = Object.assign(makeInstance(run), { interrupted })

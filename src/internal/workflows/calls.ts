@@ -52,6 +52,8 @@ export class Calls {
   readonly open = new Set<Call>()
   /** The fibers of cancelled calls that are still running their finalizers. */
   readonly cancelled = new Set<Fiber.Fiber<unknown, unknown>>()
+  /** The time at which the latest of them was cancelled. */
+  cancelledAt = 0
   /** Number of open calls that are transactions. */
   transactionCount = 0
   /** Set while a transaction asks for the turn. It completes when the transaction has ended (invariant 3). */
@@ -171,6 +173,7 @@ export class Calls {
       this.open.delete(call)
       if (call.hasEnded) return
       this.cancelled.add(fiber)
+      this.cancelledAt = run.now
       fiber.interruptUnsafe()
     }
     fiber.addObserver((exit) => {

@@ -16,6 +16,8 @@
  *    delivery, the function starts no call, except at a gap: the steps behind it may need their compensations.
  * 6. A run watches its signal key only while it sleeps with a wait, so a run of only activities costs no watch.
  * 7. A run whose code does not fit the history stores no mark, so the code that fits finds the order unchanged.
+ * 8. In Effect, what follows a race or a timeout starts after the loser's finalizers. The function therefore starts no call
+ *    while a cancelled one is ending, for at most `LINGER_MILLIS`.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
@@ -114,7 +116,8 @@ class Driver {
     if (progress === "yielded") return this.#run.owner.isStopping() ? this.#leave(SHUTDOWN) : Effect.yieldNow
     if (++this.#turns % TURNS_PER_SLICE === 0) return Effect.yieldNow
     const { now } = this.#run
-    const isCancelling = calls.cancelled.size > 0 && (now < this.#deliveredAt + LINGER_MILLIS || calls.isInProgress)
+    const holdsCalls = calls.cancelled.size > 0 && now < calls.cancelledAt + LINGER_MILLIS
+    const isCancelling = holdsCalls || (calls.cancelled.size > 0 && calls.isInProgress)
     if (this.#run.exit !== undefined && !isCancelling) return { _tag: "Complete", exit: this.#run.exit }
     const interrupt = this.#findInterrupt()
     const isUnsafe = this.#lease.state?.interrupt === "unsafe"
@@ -151,37 +154,38 @@ class Driver {
     }
     if (next !== undefined) return void loop.record([next], now)
     const mayStart = !isAsync || loop.nextAhead === undefined
-    const started = mayStart ? this.#startCalls(isAtGap) : undefined
+    const started = mayStart ? this.#startCalls(isAtGap, holdsCalls) : undefined
     if (started !== undefined) return started
     if (calls.grantTurn !== undefined && !isAsync) {
       this.#run.stageMarks()
       return history.isFull ? this.#commit() : calls.grantTurn
     }
     if (history.isNotified || (!isHeld && loop.nextDeadline <= now)) return this.#commit()
-    return this.#wait({ isAsync, isCancelling, isHeld, mayHold })
+    return this.#wait(now, { holdsCalls, isAsync, isHeld, mayHold })
   }
 
-  /** Sleeps until there is work, or returns the outcome of a run that has none. */
+  /** Sleeps until there is work, or returns the outcome of a run that has none. `now` is the time at which the flags held. */
   #wait(
-    { isAsync, isCancelling, isHeld, mayHold }: Record<"isAsync" | "isCancelling" | "isHeld" | "mayHold", boolean>
+    now: number,
+    { holdsCalls, isAsync, isHeld, mayHold }: Record<"holdsCalls" | "isAsync" | "isHeld" | "mayHold", boolean>
   ): Turn {
-    const { calls, loop, now } = this.#run
+    const { calls, loop } = this.#run
     const { isInProgress } = calls
     const { semaphore, shared } = loop.fibers.counts
     const awaitsEvents = loop.counts.signal + loop.counts.timer + loop.counts.call > 0
     // A primitive that no event can release belongs to others. So, usually, does a semaphore.
     const isBlocked = isAsync || (semaphore + shared > 0 && !awaitsEvents) || (semaphore > 0 && (mayHold || isHeld))
-    const isBusy = isInProgress || isHeld || isBlocked || isCancelling
-    if (this.#run.owner.isStopping() && !isInProgress && !isCancelling && (isBusy || loop.unstarted.size > 0)) {
+    const isBusy = isInProgress || isHeld || isBlocked || holdsCalls
+    if (this.#run.owner.isStopping() && !isInProgress && !holdsCalls && (isBusy || loop.unstarted.size > 0)) {
       return (this.#run.stageMarks(), this.#leave(SHUTDOWN))
     }
     if (isBlocked && !mayHold && !this.#isReportedBlocked) return this.#reportBlocked(true)
     const deadline = isHeld ? Infinity : loop.nextDeadline
     if (isBusy || (deadline <= now + LINGER_MILLIS && this.#run.owner.hasSpareSlot())) {
       if (loop.counts.signal > 0 || (!isInProgress && !(isAsync && mayHold))) this.#watch()
-      const timeout = isCancelling ? LINGER_MILLIS : isHeld || isBlocked ? HOLD_TIMEOUT_MILLIS : Infinity
-      const ends = [this.#deliveredAt + timeout, isHeld ? this.#gapAt + HOLD_TIMEOUT_MILLIS : Infinity]
-      return this.#sleepUntil(Math.min(deadline, ...ends.filter((at) => at > now)))
+      const holds = isHeld ? [this.#deliveredAt, this.#gapAt] : isBlocked ? [this.#deliveredAt] : []
+      const ends = holds.map((at) => at + HOLD_TIMEOUT_MILLIS).filter((at) => at > now)
+      return this.#sleepUntil(Math.min(deadline, ...ends, holdsCalls ? calls.cancelledAt + LINGER_MILLIS : Infinity))
     }
     const { deadEnd } = loop
     if (deadEnd !== undefined) {
@@ -214,13 +218,15 @@ class Driver {
     return true
   }
 
-  /** Returns `undefined` if no call may start (invariants 2 and 5). */
-  #startCalls(isAtGap: boolean): Effect.Effect<void> | undefined {
+  /** Returns `undefined` if no call may start (invariants 2, 5 and 8). */
+  #startCalls(isAtGap: boolean, holdsCalls: boolean): Effect.Effect<void> | undefined {
     const { history, loop } = this.#run
     const find = () =>
       this.#run.owner.isStopping() ?
         [] :
-        [...loop.unstarted].filter(({ isOrdered }) => !isOrdered || isAtGap || this.#findInterrupt() === undefined)
+        [...loop.unstarted].filter(({ isOrdered }) =>
+          !isOrdered || (!holdsCalls && (isAtGap || !this.#findInterrupt()))
+        )
     const calls = find()
     if (calls.length === 0) return undefined
     const start = (waits: ReadonlyArray<Wait>) =>

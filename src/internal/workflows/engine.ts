@@ -33,7 +33,7 @@ import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { type Watch, watchKey } from "../transaction/watch.ts"
 import { POLL_INTERVAL_MILLIS } from "../transaction/watchLoop.ts"
-import { decodeStored, executeActivity } from "./activities.ts"
+import { decodeStored, executeActivity, warnOfReuse } from "./activities.ts"
 import { startCleaner } from "./cleaner.ts"
 import * as Executions from "./executions.ts"
 import * as Layout from "./layout.ts"
@@ -347,7 +347,10 @@ const deferredDone = Effect.fnUntraced(function*(
 const scheduleClock = (engine: Engine, address: Address, { deferred: { name }, duration }: DurableClock) =>
   withFrame((current) => {
     const [frame, millis] = [ownFrame(engine, current, address), Duration.toMillis(duration)]
-    if (frame !== undefined) return Effect.sync(() => frame.run.scheduleClock(frame, name, millis))
+    if (frame !== undefined) {
+      frame.run.scheduleClock(frame, name, millis)
+      return warnOfReuse(frame, ["deferred", name], `the clock "${name}" is used again, so it keeps its first deadline`)
+    }
     return Effect.flatMap(Clock.currentTimeMillis, (now) => {
       const deadline = Math.min(MAX_TIME_MILLIS, Math.ceil(now + millis))
       const write = (tx: Attempt) => Effect.asVoid(Executions.writeOnce(tx, address, ["clock", name], deadline))

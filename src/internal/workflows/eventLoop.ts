@@ -12,7 +12,8 @@
  * 4. Unchanged code awaits the recorded events in their order. A recorded event that is next, and is not awaited, is a
  *    gap. A call that is recorded at a gap is new code, so it is ordered before the gap.
  * 5. The waits of activities are unordered. They have no marks, and change nothing that the function can see.
- * 6. After `drop`, every wait ends with interruption, and no mark is added.
+ * 6. After `drop`, every wait ends with interruption, and no mark is added. A loop that catches the interruption would
+ *    spin, so waits block for good once there have been far more of them than the finalizers of the run can need.
  */
 import * as Effect from "effect/Effect"
 import type * as Scheduler from "effect/Scheduler"
@@ -27,6 +28,9 @@ export const MAX_OPS = 5_000_000
 
 /** What it costs to read a delivered event again. A loop that does so is unlikely ever to end. */
 const REPEAT_OPS = 100
+
+/** Number of waits that a dropped run may begin, for each event that it has received or awaited (invariant 6). */
+const DROPPED_WAITS_PER_EVENT = 20
 
 /**
  * A fact about an event, in the order of recording: its delivery time and its position, if that is not the mark's own
@@ -133,6 +137,7 @@ export class EventLoop {
   readonly #onChange: () => void
   readonly #tasks: Array<() => void> = []
   #ops = 0
+  #droppedWaitsLeft = 0
   #newMarks: Array<Mark> = []
   #markCount = 0
   readonly #loadedCount: number
@@ -206,7 +211,7 @@ export class EventLoop {
   /** Blocks the current fiber until an event is delivered. Fibers that await the same key share the first one's source. */
   wait(key: string, source: Source): Effect.Effect<void> {
     return Effect.callback((resume) => {
-      if (this.isDropped) return resume(Effect.interrupt)
+      if (this.isDropped) return this.#droppedWaitsLeft-- > 0 ? resume(Effect.interrupt) : undefined
       if (source.isOrdered && this.#delivered.has(key)) return (this.#ops += REPEAT_OPS, resume(Effect.void))
       const wait = this.waits.get(toSlot(key, source.isOrdered)) ?? this.#open(key, source)
       wait.waiters.add(resume)
@@ -343,6 +348,7 @@ export class EventLoop {
   drop(interrupt: () => void): void {
     if (this.isDropped) return
     this.isDropped = true
+    this.#droppedWaitsLeft = DROPPED_WAITS_PER_EVENT * (1 + this.#delivered.size + this.waits.size)
     this.#ops = 0
     for (const task of this.#tasks.splice(0)) this.scheduler.makeDispatcher().scheduleTask(task, 0)
     interrupt()

@@ -191,7 +191,7 @@ export class Run {
     return withFrame((frame) => {
       // An activity can have a value that has captured the function's clock.
       if (frame?.run !== this || frame.call !== undefined) return this.#clock.sleep(duration)
-      if (millis <= 0) return this.loop.isDropped ? Effect.interrupt : Effect.yieldNow
+      if (millis <= 0 && !this.loop.isDropped) return Effect.yieldNow
       const name = `${Layout.SLEEP_PREFIX}${millis} ms #${this.loop.nextOrdinal(String(millis))}`
       if (millis < Infinity) this.scheduleClock(frame, name, millis)
       return Effect.asVoid(this.awaitDeferred(frame, name))

@@ -129,6 +129,22 @@ workflowSuite("cached runs", (test) => {
     })
   )
 
+  test(
+    "a loop that retries after any cause does not spin when its run is dropped",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const listener = Effect.forever(Effect.catchCause(awaitSignal("never"), () => note(log, "caught")))
+      const guarded = Effect.ensuring(
+        awaitGate,
+        Effect.exit(step(log, "step")).pipe(Effect.andThen(note(log, "ended")))
+      )
+      const { stop } = yield* startFlow(Effect.andThen(Effect.forkDetach(listener), guarded))
+      yield* Effect.all([start(), untilWaiting("gate"), stop, Effect.sleep(100)])
+      assert.includeMembers(log, ["caught", "ended"])
+      assert.isBelow(log.length, 200)
+    })
+  )
+
   for (const cause of ["an eviction", "a shutdown"]) {
     test(
       `${cause} runs the finalizers of a cached run, but starts no step and compensates nothing`,

@@ -25,7 +25,8 @@ import {
   undoable,
   untilStatus,
   untilWaiting,
-  withAndWithoutCache
+  withAndWithoutCache,
+  within
 } from "./observe.ts"
 import {
   type Body,
@@ -306,6 +307,47 @@ workflowSuite("order of events", (test) => {
       yield* Effect.provide(startFlow(concurrently(step(log, "charge"), step(log, "charge"))), logs.layer)
       assert.deepStrictEqual([yield* Flow.execute({ n: 1 }), log], ["charge,charge", ["charge"]])
       assert.match(logs.lines.join("\n"), /^Warn .*charge/m)
+    })
+  )
+
+  test(
+    "a clock whose name is used again ends at once, and a warning names it",
+    Effect.gen(function*() {
+      const logs = captureLogs()
+      const body = inOrder(storedSleep("once", 1), storedSleep("pause", 1), storedSleep("pause", "1 day"))
+      yield* Effect.provide(startFlow(body), logs.layer)
+      assert.strictEqual(yield* Flow.execute({ n: 1 }), "pause")
+      assert.match(logs.lines.join("\n"), /^Warn .*pause/m)
+      assert.notMatch(logs.lines.join("\n"), /once/)
+    })
+  )
+
+  test(
+    "a fallback and a compensation start after the finalizers of a cancelled activity",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const cancelled = (name: string) => {
+        const rollBack = Effect.andThen(Effect.sleep(20), step(log, `roll back ${name}`))
+        const work = Effect.onInterrupt(Effect.andThen(openGate(Flow, 1), Effect.never), () => Effect.ignore(rollBack))
+        return step(log, name, work)
+      }
+      const [first, second] = [Effect.race(cancelled("first"), awaitGate), Effect.forkChild(cancelled("second"))]
+      yield* startFlow(
+        inOrder(undoable(log, "hold"), first, Effect.as(second, ""), awaitSignal("no"), Effect.fail("no"))
+      )
+      yield* Effect.all([start(), untilTrue(() => log.includes("second")), signal("no")])
+      yield* Effect.flip(Flow.execute({ n: 1 }))
+      assert.deepStrictEqual(log, ["hold", "first", "roll back first", "second", "roll back second", "undo hold"])
+    })
+  )
+
+  test(
+    "a cancelled activity that never ends delays the following steps only once",
+    Effect.gen(function*() {
+      const [log, released] = [[] as Array<string>, Latch.makeUnsafe(false)]
+      const stuck = step(log, "stuck", Effect.uninterruptible(Effect.andThen(openGate(Flow, 1), released.await)))
+      yield* startFlow(inOrder(Effect.race(stuck, awaitGate), step(log, "a"), step(log, "b"), step(log, "c")))
+      assert.strictEqual(yield* Effect.ensuring(within(1_900, Flow.execute({ n: 1 })), released.open), "c")
     })
   )
 

@@ -60,7 +60,11 @@ export const openGate = (workflow: Flow, n: number, value = "open") =>
   Effect.flatMap(tokenOf(workflow, n), (token) => DurableDeferred.succeed(Gate, { token, value }))
 
 /** An activity that appends its name to `log` and returns it. */
-export const step = (log: Array<string>, name: string, before: Effect.Effect<unknown, string> = Effect.void) =>
+export const step = (
+  log: Array<string>,
+  name: string,
+  before: Effect.Effect<unknown, string, Engine | WorkflowEngine.WorkflowInstance> = Effect.void
+) =>
   Activity.make({
     name,
     success: Schema.String,
