@@ -10,7 +10,8 @@
  * 3. A timer or a call that loses its last waiter is marked as cancelled, and never fires or starts afterwards. A later
  *    wait for its key belongs to the next generation, which has its own marks.
  * 4. Unchanged code awaits the recorded events in their order. A recorded event that is next, and is not awaited, is a
- *    gap. A call that is recorded at a gap is new code, so it is ordered before the gap.
+ *    gap. A call that is recorded at a gap is new code, so it is ordered before the gap. It does not advance the time,
+ *    because the code that follows has already read that time in an earlier run.
  * 5. The waits of activities are unordered. They have no marks, and change nothing that the function can see.
  * 6. After `drop`, every wait ends with interruption, and no mark is added. A loop that catches the interruption would
  *    spin, so waits block for good once there have been far more of them than the finalizers of the run can need.
@@ -286,8 +287,9 @@ export class EventLoop {
 
   /** Returns the mark that `record` would add, for an event that is stored before it is recorded. */
   markOf(wait: Wait, nowMillis: number): Mark {
-    const at = Math.max(nowMillis, this.timeMillis)
-    return wait.kind === "call" && this.hasGap ? [wait.id, at, this.#ahead.first!.position - 0.5] : [wait.id, at]
+    return wait.kind === "call" && this.hasGap
+      ? [wait.id, this.timeMillis, this.#ahead.first!.position - 0.5]
+      : [wait.id, Math.max(nowMillis, this.timeMillis)]
   }
 
   /** Gives events the next positions in the order. `stored` is the mark of a single event, if it is already durable. */

@@ -128,7 +128,9 @@ export class Run {
   /** Stores the deadline of a clock unless it has one. */
   scheduleClock({ call }: Frame, name: string, millis: number): void {
     if (this.history.get(["clock", name]) !== undefined) return
-    const at = call === undefined && !this.loop.isReplaying ? this.loop.timeMillis : this.now
+    // Before a recorded event, the function's time is in the past.
+    const { isReplaying, nextAhead, timeMillis } = this.loop
+    const at = call === undefined && !isReplaying && nextAhead === undefined ? timeMillis : this.now
     this.history.put(["clock", name], { at, value: Math.min(MAX_TIME_MILLIS, Math.ceil(at + millis)) })
   }
 

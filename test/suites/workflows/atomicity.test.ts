@@ -100,6 +100,20 @@ workflowSuite("between commits", (test) => {
   )
 
   test(
+    "an added activity does not change the times that the function reads after it",
+    Effect.gen(function*() {
+      const times = new Set<number>()
+      const read = (name: string) =>
+        Effect.tap(step([], name), Effect.map(Clock.currentTimeMillis, (t) => times.add(t)))
+      const rest = inOrder(step([], "second"), awaitGate)
+      const added = inOrder(step([], "first"), read("added"), rest)
+      yield* replayAtGate(inOrder(read("first"), rest), Effect.sleep(300), added)
+      yield* finish()
+      assert.strictEqual(times.size, 1)
+    })
+  )
+
+  test(
     "concurrent polls of large results do not exceed the size of a transaction",
     Effect.gen(function*() {
       yield* startProcess(Child.toLayer(() => Effect.succeed("x".repeat(3_500_000))))
