@@ -1,4 +1,4 @@
-// Draws the README's chart from the first table of calls on PostgreSQL in docs/reference/benchmarks.md.
+// Draws the README's chart from the tables for PostgreSQL in docs/reference/benchmarks.md.
 //
 //   node scripts/benchmarkChart.mjs           writes docs/images/benchmark.svg
 //   node scripts/benchmarkChart.mjs --check   fails if that file is out of date
@@ -7,54 +7,95 @@ import { readFileSync, writeFileSync } from "node:fs"
 const SOURCE = new URL("../docs/reference/benchmarks.md", import.meta.url)
 const TARGET = new URL("../docs/images/benchmark.svg", import.meta.url)
 
-/** The name of each row in the table, its label in the chart, and the class of its bar. */
-const ROWS = [
-  ["`1x`", "effect-dgen, 1 process", "own"],
-  ["`1+1`", "effect-dgen, caller + host", "own"],
-  ["`2x`", "effect-dgen, 2 replicas", "own"],
-  ["`4x`", "effect-dgen, 4 replicas", "own"],
-  ["hand-written SQL", "Hand-written SQL", "other"],
-  ["Restate", "Restate (own storage)", "other"]
-]
-const COLUMNS = [1, 2, 3]
+const LABEL_WIDTH = 250
+const BAR_WIDTH = 120
+const PANEL_WIDTH = LABEL_WIDTH + BAR_WIDTH + 64
+const ROW_HEIGHT = 24
+const MARGIN = 16
 
-const LEFT = 196
-const TOP = 84
-const PANEL_WIDTH = 216
-const BAR_WIDTH = 146
-const ROW_HEIGHT = 28
-const WIDTH = LEFT + COLUMNS.length * PANEL_WIDTH
-const HEIGHT = TOP + ROWS.length * ROW_HEIGHT + 12
+const tables = readFileSync(SOURCE, "utf8").match(/^(?:\|.*\n)+/gm)
+  .map((table) => table.trim().split("\n").map((line) => line.split("|").slice(1).map((cell) => cell.trim())))
 
-const table = /^\| PostgreSQL \d+ \|.*\n(?:\|.*\n)+/m.exec(readFileSync(SOURCE, "utf8"))[0]
-const [header, ...cells] = table.trim().split("\n").map((line) => line.split("|").slice(1).map((cell) => cell.trim()))
-
-const rateOf = (name, column) => {
-  const rate = Number.parseInt(cells.find((row) => row[0] === name)?.[column].replaceAll(",", ""))
-  if (Number.isNaN(rate)) throw new Error(`docs/reference/benchmarks.md has no figure for ${name}, ${header[column]}`)
-  return rate
+/** Returns a function that reads a cell of the first table whose header begins with a match of `title`. */
+const cellsOf = (title) => (name, column) => {
+  const rows = tables.find(([header]) => title.test(header[0]))
+  const cell = rows?.find((row) => row[0] === name)?.[rows[0].indexOf(column)]
+  if (!cell) throw new Error(`docs/reference/benchmarks.md has no figure for ${title}, ${name}, ${column}`)
+  return cell
 }
+
+/** `figure` is a number as the page prints it. `style` is the class of the bar. */
+const bar = (label, figure, style = "own") => ({ label, figure, style, value: Number(figure.replaceAll(",", "")) })
+
+const FEATURES = [
+  "plain",
+  "claims a unique key",
+  "sets a timer",
+  "adds a job",
+  "starts a workflow",
+  "uses four features",
+  "calls one common server with `callTx`"
+]
+
+const featurePanel = (load) => {
+  const cell = cellsOf(new RegExp(`^PostgreSQL \\d+: ${load}$`))
+  const bars = FEATURES.map((name) => bar(name.replaceAll("`", ""), cell(name, "Calls per second")))
+  return { heading: `${load}: calls per second`, bars }
+}
+
+const tpcb = cellsOf(/^PostgreSQL \d+: TPC-B$/)
+const calls = cellsOf(/^PostgreSQL \d+$/)
+const latency = (name) => /\(([\d.,]+) \//.exec(calls(name, "1 caller"))[1]
+
+const PANEL_ROWS = [
+  [featurePanel("64 callers, 1 server"), featurePanel("256 callers, 1,000 servers")],
+  [
+    {
+      heading: "TPC-B: transactions per second",
+      bars: ["1 branch", "10 branches"].flatMap((size) => [
+        bar(`effect-dgen, ${size}`, tpcb(size, "Calls per second")),
+        bar(`pgbench, ${size}`, tpcb(size, "`pgbench`"), "other")
+      ])
+    },
+    {
+      heading: "One plain call: median in ms (shorter is better)",
+      bars: [
+        bar("effect-dgen, 2 replicas", latency("`2x`")),
+        bar("effect-dgen, 4 replicas", latency("`4x`")),
+        bar("Hand-written SQL", latency("hand-written SQL"), "other"),
+        bar("Restate (own storage)", latency("Restate"), "other")
+      ]
+    }
+  ]
+]
 
 const text = (x, y, content, style = "label") => `<text x="${x}" y="${y}" class="${style}">${content}</text>`
 
-const panel = (column, index) => {
-  const x = LEFT + index * PANEL_WIDTH
-  const rates = ROWS.map(([name]) => rateOf(name, column))
-  const bars = rates.flatMap((rate, row) => {
-    const y = TOP + row * ROW_HEIGHT
-    const width = Math.max(1, Math.round(BAR_WIDTH * rate / Math.max(...rates)))
+const drawPanel = ({ bars, heading }, x, top) => [
+  text(x, top + 14, heading, "heading"),
+  ...bars.flatMap(({ figure, label, style, value }, row) => {
+    const y = top + (row + 1) * ROW_HEIGHT
+    const width = Math.max(1, Math.round(BAR_WIDTH * value / Math.max(...bars.map((other) => other.value))))
     return [
-      `<rect x="${x}" y="${y}" width="${width}" height="18" class="${ROWS[row][2]}"/>`,
-      text(x + width + 6, y + 14, rate.toLocaleString("en-US"))
+      text(x, y + 13, label),
+      `<rect x="${x + LABEL_WIDTH}" y="${y}" width="${width}" height="16" class="${style}"/>`,
+      text(x + LABEL_WIDTH + width + 6, y + 13, figure)
     ]
   })
-  return [text(x, TOP - 12, header[column], "heading"), ...bars]
+]
+
+const WIDTH = MARGIN + 2 * PANEL_WIDTH
+const panels = []
+let height = 62
+for (const row of PANEL_ROWS) {
+  panels.push(...row.flatMap((panel, column) => drawPanel(panel, MARGIN + column * PANEL_WIDTH, height)))
+  height += (row[0].bars.length + 1) * ROW_HEIGHT + MARGIN
 }
 
 // The chart has its own background, so it stays readable if a page's theme differs from the system's.
-const title = `Durable calls per second on ${header[0]}`
+const title = "Durable calls on PostgreSQL, by what the handler does"
 const svg =
-  `<svg xmlns="http://www.w3.org/2000/svg" width="${WIDTH}" height="${HEIGHT}" viewBox="0 0 ${WIDTH} ${HEIGHT}" role="img">
+  `<svg xmlns="http://www.w3.org/2000/svg" width="${WIDTH}" height="${height}" viewBox="0 0 ${WIDTH} ${height}" role="img">
 <title>${title}</title>
 <style>
 text { font: 13px system-ui, sans-serif; fill: #1f2328 }
@@ -66,11 +107,10 @@ text { fill: #e6edf3 } .note { fill: #9198a1 } .page { fill: #0d1117; stroke: #3
 </style>
 ${
     [
-      `<rect x="0.5" y="0.5" width="${WIDTH - 1}" height="${HEIGHT - 1}" rx="6" class="page"/>`,
-      text(16, 26, title, "title"),
-      text(16, 45, "Longer is better. Each panel has its own scale.", "note"),
-      ...ROWS.map(([, label], row) => text(16, TOP + row * ROW_HEIGHT + 14, label)),
-      ...COLUMNS.flatMap(panel)
+      `<rect x="0.5" y="0.5" width="${WIDTH - 1}" height="${height - 1}" rx="6" class="page"/>`,
+      text(MARGIN, 26, title, "title"),
+      text(MARGIN, 45, "Two replicas and the database share two cores. Each panel has its own scale.", "note"),
+      ...panels
     ].join("\n")
   }
 </svg>
