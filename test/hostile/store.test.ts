@@ -222,6 +222,22 @@ describe(`corrupt rows (seed ${seed})`, () => {
   )
 
   testInFreshStores(
+    "a message whose first chunk ends inside its header becomes a dead letter",
+    1_500,
+    1,
+    () =>
+      Effect.gen(function*() {
+        const { items } = yield* serverKeys(["Log"])
+        const chunk = (number: number) => Tuple.pack([new Tuple.Versionstamp(new Uint8Array(10), 1), number, 2], items)
+        yield* put([[chunk(1), Uint8Array.of(0, 0)], [chunk(2), Uint8Array.of(0, 7, 0xc1)]])
+        yield* Effect.flatMap(Log.client(), (client) => client.cast("Note", { item: "next" }))
+        const log = yield* Log.start(behaviour, options)
+        assert.deepStrictEqual(yield* log.call("Read", undefined, { timeout: "100 millis" }), ["next"])
+        assert.lengthOf(yield* peek(10), 1)
+      })
+  )
+
+  testInFreshStores(
     "corrupt reply and heartbeat rows do not block a call",
     2_000,
     ROUNDS / 2,

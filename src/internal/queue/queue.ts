@@ -171,7 +171,8 @@ export const updateHeader = (
     if (value === undefined) return false
     const stored = decodeHeader(value)
     const isSameMessage = item.keys.length > 1 || value.length - stored.length === item.message.length
-    if (!isSameMessage || stored.attempts !== item.attempts) return false
+    // If a damaged first chunk has no header, the item's attempts were decoded from the next chunk's bytes.
+    if (!isSameMessage || stored.length > 0 && stored.attempts !== item.attempts) return false
     tx.set(key, withHeader(value.subarray(stored.length), { ...stored, ...change(stored) }))
     return true
   })
