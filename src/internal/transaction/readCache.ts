@@ -18,6 +18,7 @@ import * as Fiber from "effect/Fiber"
 import { type DriverTransaction, type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import { fromLatin1, toLatin1 } from "../encoding/bytes.ts"
+import { countBefore } from "../runtime/binarySearch.ts"
 import { evaluateEager, isResolved } from "../runtime/eager.ts"
 
 const MAX_BYTES = 16_000_000
@@ -49,17 +50,6 @@ interface Span {
 interface Flight {
   readonly result: Effect.Effect<any, BackendError>
   fiber?: Fiber.Fiber<unknown, BackendError>
-}
-
-/** Returns the number of leading items that satisfy `isBefore`, which no later item does. */
-const countBefore = <A>(items: ReadonlyArray<A>, isBefore: (item: A) => boolean): number => {
-  let [low, high] = [0, items.length]
-  while (low < high) {
-    const middle = (low + high) >> 1
-    if (isBefore(items[middle]!)) low = middle + 1
-    else high = middle
-  }
-  return low
 }
 
 const rowsBefore = ({ rows }: Span, key: string): number => countBefore(rows, (row) => toLatin1(row.key) < key)

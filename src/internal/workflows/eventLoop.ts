@@ -2,7 +2,7 @@
  * The deterministic event loop of a workflow's function (rules W9 to W11). It knows events only by their keys, and knows
  * nothing of storage: it takes the marks of earlier runs, and returns new ones.
  *
- * Owner: one run, whose driver (`run.ts`) calls `run`, `deliver` and `record`.
+ * Owner: one run, whose driver (`driver.ts`) calls `run`, `deliver` and `record`.
  *
  * 1. The function's fibers run in one queue of tasks. An event is delivered only when that queue is empty, so the same
  *    events in the same order have the same effect.
@@ -18,6 +18,7 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Scheduler from "effect/Scheduler"
+import { countBefore } from "../runtime/binarySearch.ts"
 import { opCountOf } from "../runtime/effectInternals.ts"
 import { EVENT, FiberStates } from "./fiberStates.ts"
 
@@ -97,13 +98,7 @@ class SortedQueue<A> {
   }
 
   add(item: A): void {
-    let low = 0
-    for (let high = this.#items.length; low < high;) {
-      const middle = (low + high) >>> 1
-      if (this.#compare(this.#items[middle]!, item) <= 0) low = middle + 1
-      else high = middle
-    }
-    this.#items.splice(low, 0, item)
+    this.#items.splice(countBefore(this.#items, (other) => this.#compare(other, item) <= 0), 0, item)
   }
 
   takeAll(): ReadonlyArray<A> {

@@ -1,0 +1,12 @@
+/** Binary search in sorted arrays. */
+
+/** Returns the number of leading items that satisfy `isBefore`, which no later item does. */
+export const countBefore = <A>(items: ReadonlyArray<A>, isBefore: (item: A) => boolean): number => {
+  let [low, high] = [0, items.length]
+  while (low < high) {
+    const middle = (low + high) >> 1
+    if (isBefore(items[middle]!)) low = middle + 1
+    else high = middle
+  }
+  return low
+}
