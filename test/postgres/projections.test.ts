@@ -1,7 +1,7 @@
 // @module-tag slow
 /** `layerProjectionSql` applies each event to the application's tables exactly once. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Layer, Logger, Schedule } from "effect"
+import { Effect, Layer, Logger, Schedule, Stream } from "effect"
 import { Admin, MemoryBackend, PostgresBackend, Tenant } from "effect-dgen"
 import { SqlClient } from "effect/sql"
 import { spawn } from "node:child_process"
@@ -40,15 +40,77 @@ const startChild = (schema: string, signal: NodeJS.Signals) =>
   )
 
 describe("layerProjectionSql", () => {
-  test("a SQL projection rolls back the statements of a batch that fails, even if it catches the error", (schema) =>
+  test("a SQL projection rolls back the statements of a batch that fails", (schema) =>
     Effect.gen(function*() {
       let runs = 0
       const invalid = Effect.flatMap(SqlClient.SqlClient, (sql) => sql`SELECT 1 / 0`)
-      const endings = [Effect.void, invalid, Effect.void, Effect.ignore(invalid), Effect.void, Effect.die("a defect")]
+      const endings = [Effect.void, invalid, Effect.void, Effect.die("a defect")]
       yield* emit(range(0, 20))
       const handler: Handler = (batch) => Effect.andThen(insertEvents(schema)(batch), endings[runs++] ?? Effect.void)
       yield* start(handler, { batchSize: 4 })
       yield* assertProjected(schema, range(0, 20))
+    }))
+
+  const catching: Record<string, (insert: (event: number) => Effect.Effect<unknown, unknown>) => Handler> = {
+    "one after the other": (insert) => (batch) => Effect.forEach(batch, ({ event }) => Effect.ignore(insert(event))),
+    "concurrently": (insert) => (batch) =>
+      Effect.forEach(batch, ({ event }) => Effect.ignoreCause(insert(event)), { concurrency: "unbounded" }),
+    "inside and outside a nested transaction": (insert) => (batch) =>
+      SqlClient.SqlClient.use((sql) =>
+        Effect.forEach(batch, ({ event }) =>
+          event % 2 === 0
+            ? sql.withTransaction(Effect.ignore(insert(event)))
+            : Effect.ignore(sql.withTransaction(insert(event))))
+      )
+  }
+  for (const [how, makeHandler] of Object.entries(catching)) {
+    test(`a SQL projection skips the events whose errors it catches, ${how}`, (schema) =>
+      Effect.gen(function*() {
+        const sql = yield* SqlClient.SqlClient
+        yield* query(`ALTER TABLE ${schema}_events ADD CHECK (event NOT IN (2, 5, 9))`)
+        yield* emit(range(0, 10))
+        const handler = makeHandler((event) => sql`INSERT INTO ${sql(`${schema}_events`)} (event) VALUES (${event})`)
+        const layer = Feed.layerProjectionSql("p", handler, { batchSize: 5, retry: Schedule.recurs(0) })
+        yield* run(Layer.provide(layer, Layer.succeed(SqlClient.SqlClient, sql)))
+        yield* caughtUp()
+        assert.sameMembers(yield* projected(schema), [0, 1, 3, 4, 6, 7, 8])
+      }).pipe(Effect.provide(sqlLayer(server.url))))
+  }
+
+  const mistakes: Record<string, readonly [(sql: SqlClient.SqlClient) => Effect.Effect<unknown, unknown>, RegExp]> = {
+    "commits by itself": [(sql) => sql`COMMIT`, /must not end/],
+    "makes its transaction read-only": [(sql) => sql`SET TRANSACTION READ ONLY`, /READ ONLY/],
+    "changes to a role without privileges": [(sql) => sql`SET LOCAL ROLE pg_monitor`, /permission denied/],
+    "fails with the code of a lost connection": [
+      (sql) => sql`DO 'BEGIN RAISE SQLSTATE ''08001'' USING MESSAGE = ''no foreign server''; END'`,
+      /no foreign server/
+    ],
+    "catches the error of a stream": [(sql) => Effect.ignore(Stream.runDrain(sql`SELECT 1 / 0`.stream)), /savepoint/]
+  }
+  for (const [mistake, [make, message]] of Object.entries(mistakes)) {
+    test(`a SQL projection whose handler ${mistake} uses its retry schedule and commits nothing`, (schema) =>
+      Effect.gen(function*() {
+        let steps = 0
+        const retry = Schedule.tap(Schedule.spaced("1 hour"), () => Effect.sync(() => steps++))
+        yield* emit([1])
+        yield* start((batch) => Effect.andThen(insertEvents(schema)(batch), SqlClient.SqlClient.use(make)), { retry })
+        assert.match((yield* untilAttempts(1)).message, message)
+        assert.deepStrictEqual([steps, yield* projected(schema)], [1, []])
+      }))
+  }
+
+  test("a SQL projection does not use its retry schedule when its session is terminated or deadlocked", (schema) =>
+    Effect.gen(function*() {
+      const faults = [
+        "SELECT pg_terminate_backend(pg_backend_pid())",
+        "DO 'BEGIN RAISE SQLSTATE ''40P01''; END'",
+        "DO 'BEGIN RAISE SQLSTATE ''40001''; END'"
+      ]
+      const fault = SqlClient.SqlClient.use((sql) => Effect.orDie(sql.unsafe(faults.shift() ?? "SELECT")))
+      yield* emit([1, 2])
+      yield* start((batch) => Effect.andThen(insertEvents(schema)(batch), fault), { retry: Schedule.recurs(0) })
+      yield* assertProjected(schema, [1, 2])
+      assert.isEmpty(faults)
     }))
 
   test("a SQL projection reports a deferred constraint that fails its COMMIT", (schema) =>

@@ -22,7 +22,7 @@ interface ServerError {
   readonly severity: string | undefined
 }
 
-const toServerError = (cause: unknown): ServerError | undefined => {
+export const toServerError = (cause: unknown): ServerError | undefined => {
   const { code, severity } = Object(cause) as { readonly code?: unknown; readonly severity?: unknown }
   return typeof code === "string" && /^[0-9A-Z]{5}$/.test(code) && typeof severity === "string"
     ? { code, severity }
@@ -73,7 +73,6 @@ const HINTS: Readonly<Record<string, string>> = {
   "42P01": "a table of the store is missing. Build the layer with migrate, or run the schema creation script",
   "42883": "a function of the store is missing. Build the layer with migrate, or run the schema creation script",
   "42P07": "the schema already has a table with a name that the store needs. Choose another schema",
-  "25P02": "the transaction has already failed. Roll it back",
   "25001": "the connection did not use the requested isolation level"
 }
 
@@ -87,8 +86,7 @@ const INVALID_ARGUMENT_CODES = new Set([
   "42883",
   "3F000",
   "42601",
-  "22023",
-  "25P02"
+  "22023"
 ])
 
 const CHECK_CERTIFICATE =

@@ -4,9 +4,10 @@
  */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
-import type { BackendError } from "../../../../BackendError.ts"
+import { type BackendError, InvalidArgument } from "../../../../BackendError.ts"
 import { formatValue } from "../../../diagnostics/formatValue.ts"
-import { invalidArgumentError, isMissingObject, toBackendError } from "../errors.ts"
+import { rejection } from "../../../transaction/failures.ts"
+import { invalidArgumentError, isMissingObject, toBackendError, toServerError } from "../errors.ts"
 
 /**
  * Connects `transactWith` to the transaction of any database library. The docs have adapters for Drizzle, Kysely, Knex
@@ -61,14 +62,32 @@ const unwrapServerError = (error: unknown): unknown => {
   return error
 }
 
-export const invalidArgument = (message: string): BackendError =>
+/** Returns the SQLSTATE of the PostgreSQL error that a client error wraps, or an empty string. */
+export const sqlStateOf = (error: unknown): string => toServerError(unwrapServerError(error))?.code ?? ""
+
+/** The SQLSTATE of a statement that follows a failed one in the same transaction. */
+export const ABORTED = "25P02"
+
+/** Creates the error for a mistake in the calling code. It is no failure of the store, so it counts against that code. */
+export const invalidArgument = (message: string, cause?: unknown): BackendError =>
+  rejection(new InvalidArgument({ message: `PostgresBackend.transactWith: ${message}`, cause }))
+
+/** Creates the error for a process or a database that is set up wrongly. */
+export const misconfiguration = (message: string): BackendError =>
   invalidArgumentError(`PostgresBackend.transactWith: ${message}`)
 
 export const differentStoreError = (): BackendError =>
-  invalidArgument("the client is connected to a different store than the tenant. Check its database and schema")
+  misconfiguration("the client is connected to a different store than the tenant. Check its database and schema")
 
 const toQueryError = (error: unknown): BackendError => {
   const cause = unwrapServerError(error)
+  if (sqlStateOf(cause) === ABORTED) {
+    return invalidArgument(
+      "the transaction has already failed (25P02), because an earlier statement did. Roll it back. To go on after an " +
+        "error, run that statement in a savepoint, such as a nested withTransaction",
+      cause
+    )
+  }
   return isMissingObject(cause) ? differentStoreError() : toBackendError(cause, "read")
 }
 

@@ -29,7 +29,7 @@ import { MAX_INDEXED_KEY_BYTES, type Partition, partitionOf } from "../partition
 import { MAX_BACKLOG } from "../pendingCommits.ts"
 import { type ReadWriteSet, toReadWriteSet, VERSIONSTAMP_BYTES } from "../writeSet.ts"
 import { CallReader } from "./callReader.ts"
-import { differentStoreError, invalidArgument, type UserClient } from "./clientAdapter.ts"
+import { differentStoreError, invalidArgument, misconfiguration, type UserClient } from "./clientAdapter.ts"
 import { partitionToHex, UserCall, type UserTransactionInfo } from "./userCall.ts"
 
 /** Maximum wait in milliseconds for work that needs a connection of the backend layer (invariant 1). */
@@ -137,7 +137,7 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
 ): Effect.fn.Return<A, E | BackendError> {
   const internals = getInternals(tenant.backend)
   if (internals === undefined) {
-    return yield* invalidArgument(`the tenant's store is ${tenant.backend.name}, not PostgreSQL`)
+    return yield* misconfiguration(`the tenant's store is ${tenant.backend.name}, not PostgreSQL`)
   }
   const { pendingCommits } = internals.context
   const partition = partitionOf(tenant.prefix)

@@ -11,7 +11,7 @@ import { enableTriggerSql } from "../stagedCommit.ts"
 import { callSql, type Refusal } from "../stagedWrites.ts"
 import type { ReadWriteSet } from "../writeSet.ts"
 import { summarize } from "../writeSummary.ts"
-import { invalidArgument, queryJson, type UserClient } from "./clientAdapter.ts"
+import { invalidArgument, misconfiguration, queryJson, type UserClient } from "./clientAdapter.ts"
 
 /** Describes the transaction that is open on the application's client. */
 export interface UserTransactionInfo {
@@ -68,6 +68,10 @@ const refusalError = (refusal: Refusal, schema: string): BackendError => {
     const message = "PostgresBackend.transactWith: the client is connected to a standby. Connect it to the primary"
     return new BackendError({ reason: new ReadOnly({ message }) })
   }
+  if (refusal === "triggerDisabled") {
+    const problem = "the trigger that commits the writes is disabled, so they would be lost"
+    return misconfiguration(`${problem}. Enable it with ${enableTriggerSql(schema)}`)
+  }
   return invalidArgument(
     {
       readOnly: "the client's transaction is READ ONLY",
@@ -75,9 +79,7 @@ const refusalError = (refusal: Refusal, schema: string): BackendError => {
         "SET CONSTRAINTS has already applied the earlier calls. No further call is allowed in this transaction",
       noTransaction: "no transaction is open on this client, or it ended during the call: begin a transaction on the " +
         "client first, and pass the client itself, not a pool",
-      concurrent: "another call ran in the same transaction: wait for each call to finish before starting the next",
-      triggerDisabled: "the trigger that commits the writes is disabled, so they would be lost. Enable it with " +
-        enableTriggerSql(schema)
+      concurrent: "another call ran in the same transaction: wait for each call to finish before starting the next"
     }[refusal]
   )
 }

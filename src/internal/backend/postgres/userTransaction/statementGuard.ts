@@ -1,0 +1,81 @@
+/**
+ * Watches the statements that application code runs in a SQL transaction of the library (`sqlTransaction.ts`).
+ *
+ * Owner: the fiber of that transaction. The code's fibers may run statements concurrently.
+ *
+ * 1. The code never sees an error that calls for a new transaction, because it could catch it or report it as its own.
+ *    The statement is interrupted instead, and the error replaces whatever the code returns.
+ * 2. With savepoints, one statement runs at a time, and a statement that fails or is interrupted undoes only itself.
+ * 3. The code cannot end the transaction, which would commit its statements without the library's record of them.
+ */
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Option from "effect/Option"
+import * as Semaphore from "effect/Semaphore"
+import type { SqlClient } from "effect/sql/SqlClient"
+import type { Connection } from "effect/sql/SqlConnection"
+import type { SqlError } from "effect/sql/SqlError"
+import { ABORTED, sqlStateOf } from "./clientAdapter.ts"
+
+/** A serialization failure and a deadlock. */
+export const CONFLICTS = ["40001", "40P01"]
+
+/** Invariant 1. 53100 is a full disk. */
+const NEEDS_NEW_TRANSACTION = new Set([ABORTED, ...CONFLICTS, "53100"])
+
+const ENDS_TRANSACTION = /^\s*(?:COMMIT|END|ABORT|PREPARE\s+TRANSACTION|ROLLBACK(?!\s+(?:\w+\s+)?TO))\b/i
+
+/** A savepoint around one of these statements would release the code's own savepoint, or be released by it. */
+const USES_SAVEPOINT = /^\s*(?:SAVEPOINT|RELEASE|ROLLBACK)\b/i
+
+const METHODS = [
+  "execute",
+  "executeRaw",
+  "executeValues",
+  "executeValuesUnprepared",
+  "executeUnprepared",
+  "executeBatch"
+]
+
+type Statement = Effect.Effect<unknown, SqlError>
+type Method = (query: string | ReadonlyArray<readonly [text: string]>, ...args: Array<unknown>) => Statement
+
+/** Invariant 2. */
+const makeSavepoints = (connection: Connection) => {
+  const permit = Semaphore.makeUnsafe(1)
+  const control = (verb: string) => connection.executeUnprepared(`${verb} effect_dgen_statement`, [], undefined)
+  const release = (_: unknown, exit: Exit.Exit<unknown, SqlError>) =>
+    Effect.andThen(Exit.isSuccess(exit) ? Effect.void : control("ROLLBACK TO"), control("RELEASE"))
+  return (statement: Statement, isBare: boolean): Statement =>
+    permit.withPermit(isBare ? statement : Effect.acquireUseRelease(control("SAVEPOINT"), () => statement, release))
+}
+
+/** Runs `code` in the transaction that is open on `sql`, and returns its exit. Fails with an error of invariant 1. */
+export const guardStatements = Effect.fnUntraced(function*<A, E>(
+  sql: SqlClient,
+  hasSavepoints: boolean,
+  code: Effect.Effect<A, E>
+): Effect.fn.Return<Exit.Exit<A, E>, SqlError> {
+  // The client finds its `afterCommit` callbacks by the identity of this tuple, so a copy cannot replace it.
+  const transaction = Option.getOrThrow(yield* Effect.serviceOption(sql.transactionService)) as [Connection, number]
+  const [connection] = transaction
+  const isolate = hasSavepoints ? makeSavepoints(connection) : (statement: Statement) => statement
+  let problem: SqlError | undefined
+  const guard = (method: Method): Method => (query, ...args) => {
+    const texts = typeof query === "string" ? [query] : query.map(([text]) => text)
+    if (texts.some((text) => ENDS_TRANSACTION.test(text))) {
+      return Effect.die(new Error("a statement must not end the library's transaction. Fail the effect to roll back"))
+    }
+    return Effect.catchIf(
+      isolate(method.call(connection, query, ...args), texts.some((text) => USES_SAVEPOINT.test(text))),
+      (error) => NEEDS_NEW_TRANSACTION.has(sqlStateOf(error)),
+      (error) => (problem ??= error, Effect.interrupt)
+    )
+  }
+  const methods = connection as unknown as Record<string, Method | undefined>
+  transaction[0] = Object.create(connection)
+  for (const name of METHODS) Object.assign(transaction[0], { [name]: methods[name] && guard(methods[name]) })
+  const exit = yield* Effect.exit(code)
+  transaction[0] = connection
+  return problem === undefined ? exit : yield* problem
+})
