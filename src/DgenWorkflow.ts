@@ -176,11 +176,14 @@ export const startTx = <
 ): Effect.Effect<string, never, Transaction | Payload["EncodingServices"]> =>
   withAttempt((tx, context) => {
     const value = workflow.payloadSchema.make(payload)
-    const address = { workflow: workflow._tag, id: Values.computeExecutionId(workflow, value) }
+    const key = `${workflow.idempotencyKey(value)}`
+    const address = { workflow: workflow._tag, id: Values.computeExecutionId(workflow._tag, key) }
     const trace = traceToStore(tx, currentTraceContext(context))
     return Effect.flatMap(
-      Effect.tap(Values.encodePayload(workflow, address, value), () => Executions.declareWorkflowSecrets(tx, workflow)),
-      (encoded) => Effect.as(Executions.start(tx, address, encoded, trace), address.id)
+      Effect.tap(Values.encodePayload(tx, workflow, address, value, key), () =>
+        Executions.declareWorkflowSecrets(tx, workflow)),
+      (encoded) =>
+        Effect.as(Executions.start(tx, address, encoded, trace), address.id)
     )
   })
 

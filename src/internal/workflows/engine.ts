@@ -214,12 +214,12 @@ interface Start {
 }
 
 const prepareStart = Effect.fnUntraced(function*(
-  { runners }: Engine,
+  { runners, tenant }: Engine,
   workflow: Workflow.Any,
   address: Address,
   payload: unknown
 ) {
-  const encoded = yield* Values.encodePayload(workflow, address, payload)
+  const encoded = yield* Values.encodePayload(tenant, workflow, address, payload)
   const trace = currentTraceContext(yield* Effect.context<never>())
   const run: Start["run"] = Effect.fnUntraced(function*(tx, isChild) {
     // A process with a worker has written the manifest when that worker started.

@@ -14,6 +14,7 @@
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
+import * as Struct from "effect/Struct"
 import type * as Workflow from "effect/workflow/Workflow"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
@@ -41,6 +42,8 @@ import {
   isFinished,
   isUnfinished,
   keyOf,
+  type Origin,
+  originRows,
   type Path,
   readEntry,
   readState,
@@ -147,7 +150,9 @@ export const create = (
   trace: TraceContext | undefined
 ): Effect.Effect<State> => {
   writeEntry(tx, keyOf(tx, address, "history", ["payload"]), { at: tx.timeMillis, ...payload })
-  const state = writeState(tx, address, undefined, trace === undefined ? {} : { trace: encodeTraceContext(trace) })
+  const origin: Origin = Struct.pick(payload, ["key", "starter"])
+  const state = writeState(tx, address, undefined, { ...origin, trace: trace && encodeTraceContext(trace) })
+  for (const key of originRows(tx, address, state)) tx.set(key, EMPTY)
   return Effect.as(recordMetric(tx, address.workflow, "started"), state)
 }
 
@@ -349,7 +354,7 @@ export const clearRows = (tx: Attempt, address: Address, state: State | undefine
     Chunks.clear(tx, keyOf(tx, address, kind))
   }
   tx.clear(keyOf(tx, address, "state"))
-  if (state !== undefined) tx.clear(statusKey(tx, address, state))
+  for (const key of state ? [statusKey(tx, address, state), ...originRows(tx, address, state)] : []) tx.clear(key)
   notifySubscribers(tx, keyOf(tx, address, "state"))
 }
 

@@ -65,6 +65,21 @@ export const statusKey = (
 export const statusPrefix = ({ prefix }: Attempt, workflow: string, status: State["status"]): Uint8Array =>
   Tuple.pack([workflow, "status", status], workflowsPrefix(prefix))
 
+/** The rows by which tools find an execution, except its status entry. They never change (rule W16). */
+export const originRows = (
+  { prefix }: Attempt,
+  { id, workflow }: Address,
+  { key, startedAt, starter }: Origin & Pick<State, "startedAt">
+): ReadonlyArray<Uint8Array> => [
+  ...key === undefined ? [] : [Keys.in(prefix, [workflow]).pack([key, id])],
+  ...starter === undefined
+    ? []
+    : [StartedBy.in(prefix, []).pack([digestOfServer(starter), Math.floor(startedAt), workflow, id])]
+]
+
+/** A packed server address can fill a key by itself. */
+export const digestOfServer = (packed: Uint8Array): Uint8Array => hash("sha256", packed, "buffer").subarray(0, 16)
+
 /** The position of an entry in the history. */
 export type Path =
   | readonly ["payload"]
@@ -101,10 +116,17 @@ const State = Schema.Struct({
   /** Whether the execution has failed with a defect that its workflow does not capture. `resume` then runs it again. */
   canRunAgain: Schema.optionalKey(Schema.Boolean),
   /** The encoded context of the span that started the execution. The job holds it too, but does not always exist. */
-  trace: Schema.optionalKey(Schema.Unknown)
+  trace: Schema.optionalKey(Schema.Unknown),
+  /** The idempotency key, as `toStoredKey` returns it. It is absent if the payload has redacted fields. */
+  key: Schema.optionalKey(Schema.String),
+  /** The packed definition and tuid of the server that started the execution. */
+  starter: Schema.optionalKey(Schema.Uint8Array)
 })
 
 export type State = typeof State.Type
+
+/** The payload's entry has a copy, with which an execution whose state row is damaged can be removed. */
+export type Origin = Pick<State, "key" | "starter">
 
 export const isFinished = ({ status }: State): boolean =>
   status === "succeeded" || status === "failed" || status === "interrupted"
@@ -132,7 +154,7 @@ export interface Masked {
 }
 
 /** A stored value with its times. The value is JSON, and is absent only for an unfinished child. */
-export interface Entry extends Masked {
+export interface Entry extends Masked, Origin {
   readonly at: number
   /** The time at which a step began. */
   readonly startedAt?: number
@@ -166,6 +188,18 @@ export const Statuses = Table.make(Workflow, "status", {
   about: "The executions by status."
 })
 
+export const Keys = Table.make(Workflow, "key", {
+  key: [Key.string("idempotency key"), ID],
+  value: Value.empty,
+  about: "The executions by idempotency key."
+})
+
+export const StartedBy = Table.make(Table.Library, "started", {
+  key: [Key.bytes("digest of a server"), Key.number("start time"), Key.string("workflow"), ID],
+  value: Value.empty,
+  about: "The workflow executions that each server has started."
+})
+
 export const Signals = Table.make(Workflow, "signal", {
   key: [ID],
   value: Value.bytes,
@@ -193,7 +227,7 @@ export const Results = Table.make(Workflow, "result", {
 export const Waits = Table.make(Workflow, "waits", {
   key: [ID],
   value: ENTRY,
-  about: "What a suspended execution waits for."
+  about: "What a suspended execution waits for, or the slow activities of a running one."
 })
 
 const History = Table.space(Workflow, "history", [ID], "The history of an execution")

@@ -9,6 +9,7 @@ import type * as Workflow from "effect/workflow/Workflow"
 import { hash } from "node:crypto"
 import { formatThrownMessage } from "../diagnostics/formatError.ts"
 import { tryOr } from "../diagnostics/formatValue.ts"
+import { prefixOf } from "../diagnostics/sanitize.ts"
 import {
   formatSchemaDefect,
   isStackOverflow,
@@ -21,7 +22,8 @@ import { getMask, hasSecret } from "../encoding/redaction.ts"
 import { type Mask, tuple } from "../encoding/redactionMask.ts"
 import { encodeMask } from "../encoding/storedMask.ts"
 import { DATA_LIMIT_BYTES } from "../jobs/definition/model.ts"
-import { type Address, formatAddress, type Masked } from "./layout.ts"
+import { type Address, formatAddress, type Masked, type Origin } from "./layout.ts"
+import { currentStarter } from "./starter.ts"
 
 export type AnyExit = Exit.Exit<unknown, unknown>
 
@@ -35,13 +37,23 @@ export type StoredExit =
   | Masked & { readonly _tag: "Success"; readonly value: unknown }
   | Masked & { readonly _tag: "Failure"; readonly cause: ReadonlyArray<StoredReason> }
 
-export interface StoredPayload extends Masked {
+export interface StoredPayload extends Masked, Origin {
   readonly value: unknown
 }
 
-/** Returns the id that `workflow.executionId` computes, without waiting for a promise (rule W7). */
-export const computeExecutionId = (workflow: Workflow.Any, payload: unknown): string =>
-  hash("sha256", `${workflow._tag.length}:${workflow._tag}:${workflow.idempotencyKey(payload)}`, "hex").slice(0, 32)
+/** Returns the id that `workflow.executionId` computes from an idempotency key, without waiting for a promise (rule W7). */
+export const computeExecutionId = (workflow: string, key: string): string =>
+  hash("sha256", `${workflow.length}:${workflow}:${key}`, "hex").slice(0, 32)
+
+/** Maximum length of an idempotency key that is stored whole, in UTF-16 code units. */
+const MAX_KEY_LENGTH = 1_000
+
+/** Returns the part of an idempotency key that is stored. */
+export const startOfKey = (key: string): string => prefixOf(key, MAX_KEY_LENGTH).toWellFormed()
+
+/** A longer key is stored as its start and the execution's id, so a search for the whole key has one exact match. */
+export const toStoredKey = (workflow: string, key: string): string =>
+  key.length <= MAX_KEY_LENGTH ? startOfKey(key) : `${startOfKey(key)}…${computeExecutionId(workflow, key)}`
 
 /** The value that is being converted, for error messages. */
 export interface Subject {
@@ -93,10 +105,15 @@ const convert =
 export const encodeValue = convert("encoded")
 export const decodeValue = convert("decoded")
 
-const encodeDefectOrThrow = Schema.encodeUnknownSync(Schema.Defect())
+const defectEncoder = (includeStack: boolean) => {
+  const encodeOrThrow = Schema.encodeUnknownSync(Schema.Defect({ includeStack }))
+  return (defect: unknown): unknown => tryOr(() => encodeOrThrow(defect), undefined) ?? formatThrownMessage(defect)
+}
 
-export const encodeDefect = (defect: unknown): unknown =>
-  tryOr(() => encodeDefectOrThrow(defect), undefined) ?? formatThrownMessage(defect)
+/** Keeps the stacks of a defect and of its causes (rule W16). */
+export const encodeDefect = defectEncoder(true)
+
+const encodeWithoutStack = defectEncoder(false)
 
 export const decodeDefect: (json: unknown) => unknown = Schema.decodeUnknownSync(Schema.Defect())
 
@@ -127,7 +144,8 @@ export const fromStoredExit = (json: unknown, mapDefect: (defect: unknown) => un
   ))
 }
 
-export const defectExit = (defect: unknown): StoredExit => toStoredExit(Exit.die(defect), encodeDefect)
+/** Returns the exit for an error of the engine, whose stack would say nothing about the application. */
+export const defectExit = (defect: unknown): StoredExit => toStoredExit(Exit.die(defect), encodeWithoutStack)
 
 /** The schemas of a workflow or an activity. */
 export interface ExitSchemas {
@@ -184,21 +202,26 @@ export const maskOfWorkflow = memoize(({ errorSchema, payloadSchema, successSche
   tuple(getMask(payloadSchema), getMask(successSchema), getMask(errorSchema))
 )
 
-/** Encodes a payload. One that cannot be stored is a defect. */
-export const encodePayload = (
+/** Encodes the payload of a start, and adds its origin. A payload that cannot be stored is a defect. */
+export const encodePayload = Effect.fnUntraced(function*(
+  tenant: { readonly prefix: Uint8Array },
   workflow: Workflow.Any,
   address: Address,
-  payload: unknown
-): Effect.Effect<StoredPayload> => {
+  payload: unknown,
+  key = `${workflow.idempotencyKey(payload)}`
+): Effect.fn.Return<StoredPayload, Error> {
   const mask = storedMaskOf(workflow.payloadSchema)
   const subject = { address, name: "the payload" }
-  return Effect.orDie(
-    Effect.flatMap(
-      encodeValue(subject, workflow.payloadSchema, payload),
-      (value) => checkStorable(subject, { value, mask })
-    )
-  )
-}
+  const value = yield* encodeValue(subject, workflow.payloadSchema, payload)
+  const starter = currentStarter(tenant, yield* Effect.context<never>())
+  // A function that returns a new key on each call has not returned the one from which the id was derived.
+  const hasKey = mask === false && computeExecutionId(address.workflow, key) === address.id
+  return {
+    ...yield* checkStorable(subject, { value, mask }),
+    ...hasKey && { key: toStoredKey(address.workflow, key) },
+    ...starter && { starter }
+  }
+}, Effect.orDie)
 
 /** Replaces an exit that cannot be stored with a defect that says why. */
 export const orDefectExit = (exit: Effect.Effect<StoredExit, Error>): Effect.Effect<StoredExit> =>

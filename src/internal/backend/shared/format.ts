@@ -8,7 +8,7 @@
  */
 import { BackendError, FormatMismatch } from "../../../BackendError.ts"
 
-export const FORMAT_VERSION = 12
+export const FORMAT_VERSION = 13
 
 /**
  * Creates the error for a store whose version is not `FORMAT_VERSION`. `found` is `undefined` if the store has no

@@ -8,6 +8,7 @@
  * 2. A shared worker runs until its last user releases it. It then stops claiming jobs, gives running handlers the
  *    shutdown grace period, and releases unfinished jobs without counting an attempt (rule J6).
  */
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Layer from "effect/Layer"
@@ -17,9 +18,10 @@ import { formatValue } from "../../diagnostics/formatValue.ts"
 import type { Job } from "../../jobs/storage/job.ts"
 import { layerWorker, type WorkerOptions } from "../../jobs/worker/layer.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
-import { CurrentTenant } from "../../tenant/service.ts"
+import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import { acquireShared } from "../../tenant/sharedResources.ts"
 import type { Definition, DurableHandler, SideEffectHandlers } from "../definition/model.ts"
+import type { AddressedServer } from "../storage/layout.ts"
 import { runJanitor } from "./janitor.ts"
 import { type DurableActionData, getActionJobModels } from "./jobs.ts"
 
@@ -28,14 +30,24 @@ const CONCURRENCY = 64
 
 type Handlers = SideEffectHandlers["actions"]
 
-const makeJobHandler = (definition: Definition, tag: string, handlers: Handlers) => {
+/** The server that has requested the durable action which the current fiber runs. */
+export const CurrentRequester = Context.Reference<AddressedServer & { readonly tenant: TenantRuntime } | undefined>(
+  "effect-dgen/server/CurrentRequester",
+  { defaultValue: () => undefined }
+)
+
+const makeJobHandler = (tenant: TenantRuntime, definition: Definition, tag: string, handlers: Handlers) => {
   const handler = handlers.get(tag) as unknown as DurableHandler
   const hasResult = definition.actions.get(tag)!.durable!.success !== undefined
   return ({ attempt, data: { payload, tuid }, id }: Job<DurableActionData>) =>
     Effect.suspend((): Effect.Effect<unknown, unknown> => {
       const effect: unknown = handler(payload, { id: String(id), tuid, attempt })
       return Effect.isEffect(effect)
-        ? effect as Effect.Effect<unknown, unknown>
+        ? Effect.provideService(effect as Effect.Effect<unknown, unknown>, CurrentRequester, {
+          tenant,
+          definition,
+          keys: { tuid }
+        })
         : Effect.die(new TypeError(`the durable action "${tag}" must return an Effect, not ${formatValue(effect)}`))
     }).pipe(Effect.map((value) => hasResult ? [value] : undefined))
 }
@@ -47,10 +59,10 @@ export const startOutboxWorker = (
   options: WorkerOptions
 ): Effect.Effect<void, never, Tenant | Scope.Scope> =>
   Effect.gen(function*() {
-    const layers = [...getActionJobModels(definition)].map(([tag, model]) =>
-      layerWorker<any, unknown, never>(model, makeJobHandler(definition, tag, handlers), options)
-    )
     const tenant = yield* CurrentTenant
+    const layers = [...getActionJobModels(definition)].map(([tag, model]) =>
+      layerWorker<any, unknown, never>(model, makeJobHandler(tenant, definition, tag, handlers), options)
+    )
     // The workers shut down in parallel, so that all tags share one grace period.
     const scope = yield* Scope.fork(yield* Scope.Scope, "parallel")
     // The definition's options have already been validated.

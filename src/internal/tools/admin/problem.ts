@@ -89,7 +89,13 @@ export type Subject =
   | { readonly _tag: "Job"; readonly type: ElementRow; readonly id: ElementRow }
   | { readonly _tag: "Schedule"; readonly type: ElementRow; readonly name: string }
   | { readonly _tag: "Workflow"; readonly workflow: string }
-  | { readonly _tag: "Execution"; readonly workflow: string; readonly id: string }
+  | {
+    readonly _tag: "Execution"
+    readonly workflow: string
+    readonly id: string
+    /** Present if a search has found the execution by its idempotency key. */
+    readonly idempotencyKey?: string
+  }
 
 export const serverSubject = (definition: string, tuid: Tuid): Subject => ({ _tag: "Server", definition, tuid })
 

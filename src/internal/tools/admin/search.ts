@@ -1,6 +1,6 @@
 /**
- * Finds servers, jobs and workflow executions by id. The ids of each definition, job type and workflow are ordered, so
- * the search reads a few short ranges of each, however many objects they have.
+ * Finds servers, jobs and workflow executions by id, and executions also by idempotency key. Both are ordered in each
+ * definition, job type and workflow, so the search reads a few short ranges of each, however many objects they have.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -15,13 +15,15 @@ import { Heads } from "../../server/outbox/layout.ts"
 import { serversPrefix } from "../../server/storage/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
-import { workflowsPrefix } from "../../workflows/layout.ts"
+import { Keys, States } from "../../workflows/layout.ts"
+import { startOfKey, toStoredKey } from "../../workflows/values.ts"
 import { jobSubjects, toJobServers } from "./jobs.ts"
 import { workflowOf } from "./jobTypes.ts"
 import { disclose, type MayRead } from "./operation.ts"
 import { formatSubject, type Subject, toElementRow } from "./problem.ts"
 import { readDefinitionNames } from "./serverScan.ts"
 import { parseElement, parseElementArgument, toTuidRow } from "./tupleSyntax.ts"
+import { mayShowKeys } from "./workflowList.ts"
 
 /**
  * The result of `Admin.search`. Exact matches are first.
@@ -47,7 +49,8 @@ interface Source {
   readonly parent: Uint8Array
   /** The ids to look for, each as a whole and as a prefix. */
   readonly ids: ReadonlyArray<Tuple.Element>
-  readonly toMatch: (id: Tuple.Element) => Match | undefined
+  /** `next` is the element of the key that follows the id. */
+  readonly toMatch: (id: Tuple.Element, next: Tuple.Element | undefined) => Match | undefined
   /** The objects that a match reveals, given its stored value. Default: only the match itself. */
   readonly reveals?: (id: Tuple.Element, value: Uint8Array) => ReadonlyArray<Subject>
 }
@@ -83,8 +86,8 @@ const readMatches = Effect.fnUntraced(
     for (let step = 0; step < limit; step++) {
       const [row] = yield* tx.getRange(position, end, { limit: 1, snapshot: true })
       if (row === undefined) return { found, next: undefined }
-      const [element] = unpackOrEmpty(row.key, parent)
-      const match = element === undefined ? undefined : toMatch(element)
+      const [element, next] = unpackOrEmpty(row.key, parent)
+      const match = element === undefined ? undefined : toMatch(element, next)
       if (match !== undefined) {
         found.push({
           match,
@@ -121,22 +124,35 @@ const jobSource = (tx: Attempt, type: Tuple.Element, ids: ReadonlyArray<Tuple.El
       }
     }
     : {
-      parent: Tuple.pack([workflow, "state"], workflowsPrefix(tx.prefix)),
+      parent: States.in(tx.prefix, [workflow]).prefix,
       ids,
       toMatch: (id) => ({ _tag: "Execution", workflow, id: String(id) })
     }
 }
 
+const keySource = (tx: Attempt, workflow: string, text: string): Source => {
+  const keys = [text, text.trim(), parseElementArgument(text.trim())].filter((key) => typeof key === "string")
+  return {
+    parent: Keys.in(tx.prefix, [workflow]).prefix,
+    ids: [...new Set(keys.flatMap((key) => [toStoredKey(workflow, key), startOfKey(key)]))],
+    toMatch: (key, id) => ({ _tag: "Execution", workflow, id: String(id), idempotencyKey: String(key) })
+  }
+}
+
 /** Returns the ranges that have a match. An exact match is the first id of its range. */
-const findRanges = Effect.fnUntraced(function*(text: string) {
-  const tx = yield* CurrentAttempt
+const findRanges = Effect.fnUntraced(function*(untrimmed: string) {
+  const [tx, text] = [yield* CurrentAttempt, untrimmed.trim()]
   const [definitions, { cursor: next, items: types }] = yield* Effect.all([
     readDefinitionNames(tx, MAX_NAMES),
     readTypes(tx, { limit: MAX_NAMES })
   ], { concurrency: 2 })
   const ids = parseIds(text)
+  const workflows = types.flatMap((type) => workflowOf(type) ?? [])
+  const withKeys = yield* Effect.filter(workflows, (workflow) => mayShowKeys(tx, workflow), { concurrency: 32 })
   const sources = [
     ...definitions.names.flatMap((name) => serverSources(tx, name, text)),
+    // The id of an execution is a digest, which a short text can match by chance.
+    ...withKeys.map((workflow) => keySource(tx, workflow, untrimmed)),
     ...types.map((type) => jobSource(tx, type, ids))
   ]
   const queries = sources.flatMap((source) => source.ids.map((id) => ({ source, id })))
@@ -157,7 +173,7 @@ export const findMatches = Effect.fnUntraced(function*<E, R>(
   mayRead: MayRead,
   transact: <A>(read: Effect.Effect<A, never, Transaction>) => Effect.Effect<A, E, R>
 ): Effect.fn.Return<SearchResult, E, R> {
-  const { exact, isTruncated, ranges } = yield* transact(findRanges(text.trim()))
+  const { exact, isTruncated, ranges } = yield* transact(findRanges(text))
   const matches = new Map<string, Match>()
   let denied = 0
   /** Adds the visible matches, and returns whether any was denied. */

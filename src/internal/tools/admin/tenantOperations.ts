@@ -34,7 +34,7 @@ const searchSignature = {
           ? undefined
           : `must be an id or its start, not ${formatValue(text)}`,
       "text",
-      "An id or its start, such as ada, 7 or [\"cart\",7]"
+      "An id, an idempotency key or the start of one, such as ada, 7 or [\"cart\",7]"
     )
   },
   options: { limit: Input.limit(20, 100, "Maximum number of matches") }
@@ -52,7 +52,7 @@ export const tenantOperations = {
   }),
   search: Operation.query("tenants.search", {
     ...searchSignature,
-    description: "Find a server, a job or a workflow execution by its id",
+    description: "Find a server, a job or a workflow execution by its id, or an execution by its idempotency key",
     target: () => ({}),
     ownsTransactions: true,
     run: (input, mayRead) => findMatches(input, mayRead, (read) => transact(read)),

@@ -37,7 +37,8 @@ import type { StoredExit } from "../../workflows/values.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
 import { readRegistry } from "./liveness.ts"
 import * as Pagination from "./pagination.ts"
-import { formatElement } from "./tupleSyntax.ts"
+import type { Subject } from "./problem.ts"
+import { formatElement, toTuidRow } from "./tupleSyntax.ts"
 import { toDisplayValue, toOptionalDateTime, type Value } from "./values.ts"
 import * as List from "./workflowList.ts"
 
@@ -130,6 +131,8 @@ export interface ExecutionDetail extends List.ExecutionRow {
   readonly canResume: boolean
   /** What a suspended execution waits for, up to 100 items. */
   readonly waits: ReadonlyArray<StepRow>
+  /** The server whose handler or action has started the execution. */
+  readonly startedBy: Extract<Subject, { readonly _tag: "Server" }> | undefined
   /** The executions that have started or awaited this one, up to 1,000. */
   readonly parents: ReadonlyArray<List.ExecutionRow>
   /** A page of the history, which includes the children. Each page is in order of time, but the pages are not. */
@@ -208,8 +211,8 @@ const makeStep = (kind: StepRow["kind"], name: string, at: number, rest?: Partia
 
 const readChild = Effect.fnUntraced(function*(reader: Reader, address: Address, at: number, copy?: Stored) {
   const { tx } = reader
-  const [row, manifest] = yield* allReads([
-    List.readExecutionRow(tx, address),
+  const [[row], manifest] = yield* allReads([
+    List.readExecutionRows(tx, [address]),
     readJobManifest(tx, jobTypeOf(address.workflow))
   ])
   const { status } = row ?? {}
@@ -419,15 +422,20 @@ export const getExecution = Effect.fnUntraced(function*(
   const [tx, address] = [yield* CurrentAttempt, { workflow, id }]
   const state = yield* Effect.flatMap(List.requireExecution(tx, address, true), List.requireIntact)
   const reader: Reader = { tx, address, values }
-  const [manifest, payload, result, waits, parents] = yield* allReads([
+  const [showsKey, manifest, payload, result, waits, parents] = yield* allReads([
+    List.mayShowKeys(tx, workflow),
     readJobManifest(tx, jobTypeOf(workflow)),
     readStored(reader, "history", ["payload"]),
     readStored(reader, "result"),
     readWaits(reader),
     readParents(reader)
   ])
+  const [definition, tuid] = state.starter === undefined ? [] : unpackOrEmpty(state.starter)
   return {
-    ...List.toExecutionRow(address, state),
+    ...List.toExecutionRow(address, state, showsKey),
+    startedBy: Array.isArray(tuid)
+      ? { _tag: "Server", definition: String(definition), tuid: toTuidRow(tuid) }
+      : undefined,
     payload: payload?.entry === undefined
       ? unreadable(payload?.bytes ?? 0)
       : display(reader, payload.entry.value, payload.entry.mask, payload.bytes, child(manifest ?? UNKNOWN, "0")),

@@ -6,17 +6,22 @@ import * as Tuple from "../../../Tuple.ts"
 import { suggest } from "../../diagnostics/closestNames.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import * as Options from "../../encoding/options.ts"
 import type { Page } from "../../encoding/page.ts"
+import { child } from "../../encoding/redactionMask.ts"
+import { marksSecret } from "../../encoding/storedMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { JobType } from "../../jobs/definition/layout.ts"
 import { ID_LIMIT_BYTES, toDateTime } from "../../jobs/definition/model.ts"
+import { readJobManifest } from "../../jobs/storage/manifest.ts"
 import { readTypeNames } from "../../jobs/storage/typeFamilies.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { JOB_TYPE_PREFIX, jobTypeOf } from "../../workflows/executions.ts"
 import * as Layout from "../../workflows/layout.ts"
+import { packStarter } from "../../workflows/starter.ts"
 import { type InvalidOption, NameNotFound } from "./errors.ts"
 import * as Input from "./input.ts"
 import { suggestNames } from "./lookup.ts"
@@ -63,6 +68,11 @@ export interface WorkflowRow {
 export interface ExecutionRow {
   readonly workflow: string
   readonly id: string
+  /**
+   * `undefined` if the payload has redacted fields in any version of the workflow. A key of more than 1,000 characters is
+   * cut there, and continues with `…` and the id.
+   */
+  readonly idempotencyKey: string | undefined
   readonly status: ExecutionStatus
   readonly startedAt: DateTime.Utc
   /** The time of the last change of status or request. For a finished execution, it is the time at which it finished. */
@@ -81,32 +91,50 @@ export interface ExecutionListOptions extends Pagination.ListOptions {
   /** Lists only the executions of this workflow. It is required in a tenant with more than 500 workflows. */
   readonly workflow?: string | undefined
   readonly status?: ExecutionStatus | undefined
+  /** Lists only the executions that started at or after this time. */
+  readonly startedAfter?: DateTime.DateTime.Input | undefined
+  /** Lists only the executions that started before this time. */
+  readonly startedBefore?: DateTime.DateTime.Input | undefined
 }
 
-export const toExecutionRow = (address: Layout.Address, state: Layout.State): ExecutionRow => ({
+const timeField = (relation: string) =>
+  Input.optional(
+    Input.fromRule(
+      Options.time,
+      "text",
+      `Only executions that started ${relation} a time, such as 2030-01-31T10:00:00Z`
+    )
+  )
+
+/** The options that select a range of start times, decoded to epoch milliseconds. */
+export const START_TIMES = { startedAfter: timeField("at or after"), startedBefore: timeField("before") }
+
+/** Another version of a workflow may redact the payload from which this one has derived and stored a key. */
+export const mayShowKeys = (tx: Attempt, workflow: string): Effect.Effect<boolean> =>
+  Effect.map(readJobManifest(tx, jobTypeOf(workflow)), (mask) => mask === undefined || !marksSecret(child(mask, "0")))
+
+export const toExecutionRow = (address: Layout.Address, state: Layout.State, showsKey: boolean): ExecutionRow => ({
   workflow: address.workflow,
   id: address.id,
+  idempotencyKey: showsKey ? state.key : undefined,
   status: state.status,
   startedAt: toDateTime(state.startedAt),
   updatedAt: toDateTime(state.updatedAt),
   isInterrupting: state.interrupt !== "none" && !Layout.isFinished(state)
 })
 
-/** Returns `undefined` if the execution does not exist or its state row is damaged. */
-export const readExecutionRow = (tx: Attempt, address: Layout.Address): Effect.Effect<ExecutionRow | undefined> =>
-  Effect.map(tx.get(Layout.keyOf(tx, address, "state"), true), (bytes) => {
-    const state = bytes && Layout.decodeState(bytes)
-    return state && toExecutionRow(address, state)
+/** Leaves out an execution that does not exist or whose state row is damaged. */
+export const readExecutionRows = Effect.fnUntraced(function*(tx: Attempt, addresses: ReadonlyArray<Layout.Address>) {
+  const names = [...new Set(addresses.map(({ workflow }) => workflow))]
+  const [states, showsKeys] = yield* allReads([
+    allReads(addresses.map((address) => tx.get(Layout.keyOf(tx, address, "state"), true))),
+    allReads(names.map((name) => mayShowKeys(tx, name)))
+  ])
+  return addresses.flatMap((address, index) => {
+    const state = states[index] && Layout.decodeState(states[index])
+    return state ? [toExecutionRow(address, state, showsKeys[names.indexOf(address.workflow)]!)] : []
   })
-
-export const readExecutionRows = (
-  tx: Attempt,
-  addresses: ReadonlyArray<Layout.Address>
-): Effect.Effect<ReadonlyArray<ExecutionRow>> =>
-  Effect.map(
-    allReads(addresses.map((address) => readExecutionRow(tx, address))),
-    (rows) => rows.filter((row) => row !== undefined)
-  )
+})
 
 // --- names ---
 
@@ -180,30 +208,53 @@ export const findExecutions = Effect.fnUntraced(function*(id: string) {
   return yield* readExecutionRows(tx, names.map((workflow) => ({ workflow, id })))
 })
 
+export const listStartedBy = Effect.fnUntraced(function*(
+  { cursor, definition, limit, tuid }: Input.Server & Pagination.ListOptions & { readonly limit: number }
+): Effect.fn.Return<Page<ExecutionRow>, never, Transaction> {
+  const tx = yield* CurrentAttempt
+  const within = [Layout.digestOfServer(packStarter(definition, tuid))] as const
+  const page = yield* Layout.StartedBy.in(tx.prefix, []).page(tx, { within, limit, cursor, reverse: true })
+  const addresses = page.items.flatMap(({ key }) => key ? [{ workflow: key[2], id: key[3] }] : [])
+  return { items: yield* readExecutionRows(tx, addresses), cursor: page.cursor }
+})
+
+type StartTimes = Input.Decoded<typeof START_TIMES>
+
 /** The entries of one workflow and status, newest first. A position is the packed `<start time> <id> <workflow>`. */
 class StatusScan {
   readonly entries: Array<{ readonly position: Uint8Array; readonly address: Layout.Address }> = []
   readonly #tx: Attempt
   readonly #workflow: string
   readonly #prefix: Uint8Array
+  readonly #begin: Uint8Array
   /** The end of the unread keys, or `undefined` if there are none. */
   #end: Uint8Array | undefined
 
   /** The scan starts after `cursor`, which is an unpacked position. */
-  constructor(tx: Attempt, workflow: string, status: ExecutionStatus, cursor: Tuple.Tuple | undefined) {
+  constructor(
+    tx: Attempt,
+    workflow: string,
+    status: ExecutionStatus,
+    cursor: Tuple.Tuple | undefined,
+    times: StartTimes
+  ) {
     this.#tx = tx
     this.#workflow = workflow
     this.#prefix = Layout.statusPrefix(tx, workflow, status)
     const key = Tuple.pack(cursor?.slice(0, 2) ?? [], this.#prefix)
     const isIncluded = cursor === undefined || Tuple.compareBytes(Tuple.pack([workflow]), Tuple.pack([cursor[2]!])) < 0
-    this.#end = isIncluded ? Ranges.endOf(key) : key
+    const [end, { startedAfter, startedBefore }] = [isIncluded ? Ranges.endOf(key) : key, times]
+    const before = startedBefore === undefined ? end : Tuple.pack([Math.ceil(startedBefore)], this.#prefix)
+    this.#begin = Tuple.pack(startedAfter === undefined ? [] : [Math.ceil(startedAfter)], this.#prefix)
+    this.#end = Tuple.compareBytes(before, end) < 0 ? before : end
+    if (Tuple.compareBytes(this.#begin, this.#end) >= 0) this.#end = undefined
   }
 
   /** Reads more entries if there are none. */
   fill(limit: number): Effect.Effect<void> {
     if (this.entries.length > 0 || this.#end === undefined) return Effect.void
     const workflow = this.#workflow
-    const read = this.#tx.getRange(this.#prefix, this.#end, { limit, reverse: true, snapshot: true })
+    const read = this.#tx.getRange(this.#begin, this.#end, { limit, reverse: true, snapshot: true })
     return Effect.flatMap(read, (rows) => {
       this.#end = rows.length < limit ? undefined : rows.at(-1)!.key
       for (const { key } of rows) {
@@ -227,8 +278,11 @@ const decodePosition = Effect.fnUntraced(function*(cursor: string | undefined) {
 
 /** Merges the ranges of the selected workflows and statuses. An execution keeps its position when its status changes. */
 export const listExecutions = Effect.fnUntraced(function*(
-  { limit, status, workflow, ...options }: ExecutionListOptions & { readonly limit: number }
+  { limit, status, workflow, ...options }: ExecutionListOptions & StartTimes & { readonly limit: number }
 ): Effect.fn.Return<Page<ExecutionRow>, InvalidOption | NameNotFound, Transaction> {
+  if ((options.startedAfter ?? -Infinity) > (options.startedBefore ?? Infinity)) {
+    return yield* Pagination.invalidOption("startedAfter", "must not be later than the end of the range")
+  }
   const cursor = yield* decodePosition(options.cursor)
   const tx = yield* CurrentAttempt
   const { cursor: next, items: names } = workflow === undefined
@@ -238,7 +292,7 @@ export const listExecutions = Effect.fnUntraced(function*(
     return yield* Pagination.invalidOption("workflow", `is required in a tenant with over ${MAX_WORKFLOWS} workflows`)
   }
   const statuses = status === undefined ? Layout.STATUSES : [status]
-  const scans = names.flatMap((name) => statuses.map((each) => new StatusScan(tx, name, each, cursor)))
+  const scans = names.flatMap((name) => statuses.map((each) => new StatusScan(tx, name, each, cursor, options)))
   // Each range starts with a share of the rows, so that many workflows do not multiply the rows that are read.
   let batchSize = Math.min(limit + 1, Math.ceil(2 * MAX_EXECUTIONS_PER_PAGE / scans.length) + 1)
   yield* Effect.forEach(scans, (scan) => scan.fill(batchSize), { concurrency: 32, discard: true })

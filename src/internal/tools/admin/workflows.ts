@@ -6,6 +6,7 @@ import type * as Stream from "effect/Stream"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
+import type * as Tuple from "../../../Tuple.ts"
 import type { Page } from "../../encoding/page.ts"
 import { eraseJob } from "../../jobs/storage/removal.ts"
 import { allReads } from "../../runtime/eager.ts"
@@ -56,7 +57,7 @@ export interface WorkflowAdmin {
    */
   readonly types: (options?: ListOptions) => Effect.Effect<Page<List.WorkflowRow>, InvalidOption, Transaction>
 
-  /** Returns a page of executions, latest start first, optionally of one workflow or with one status. */
+  /** Returns a page of executions, latest start first, optionally of one workflow, one status and a range of start times. */
   readonly list: (
     options?: List.ExecutionListOptions
   ) => Effect.Effect<Page<List.ExecutionRow>, LookupError, Transaction>
@@ -65,6 +66,16 @@ export interface WorkflowAdmin {
   readonly listAll: (
     options?: List.ExecutionListOptions
   ) => Stream.Stream<List.ExecutionRow, LookupError | BackendError, Tenant>
+
+  /**
+   * Returns a page of the executions that the handlers and actions of a server have started, latest start first. They stay
+   * in the list if the server is killed. `limit` is from 1 to 1,000 and defaults to 100.
+   */
+  readonly startedBy: (
+    definition: string,
+    tuid: Tuple.Tuple,
+    options?: ListOptions
+  ) => Effect.Effect<Page<List.ExecutionRow>, InvalidOption, Transaction>
 
   /** Returns the executions that have this id, in the first 500 workflows. There is normally at most one. */
   readonly find: (id: string) => Effect.Effect<ReadonlyArray<List.ExecutionRow>, InvalidOption, Transaction>
@@ -131,10 +142,11 @@ const readWaitingParents = Effect.fnUntraced(function*(tx: Attempt, address: Lay
   return parents.filter((_, index) => links[index] !== undefined && links[index].value === undefined)
 })
 
-/** Clears the status entry of an execution whose state row is damaged. The payload's entry has the start time too. */
+/** Clears the index entries of an execution whose state row is damaged. The payload's entry has their keys too. */
 const clearUnknownStatus = (tx: Attempt, address: Layout.Address): Effect.Effect<void> =>
   Effect.map(Chunks.read(tx, Layout.keyOf(tx, address, "history", ["payload"])), (payload) => {
-    const startedAt = (payload && Layout.decodeEntry(payload))?.at ?? 0
+    const { at: startedAt = 0, ...origin } = (payload && Layout.decodeEntry(payload)) ?? {}
+    for (const key of Layout.originRows(tx, address, { ...origin, startedAt })) tx.clear(key)
     for (const status of Layout.STATUSES) tx.clear(Layout.statusKey(tx, address, { status, startedAt }))
   })
 
@@ -180,6 +192,7 @@ const redactExecution = Effect.fnUntraced(function*(
   const parents = yield* Effect.filter(detail.parents, (parent) => mayRead(executionSubject(parent)))
   return {
     ...detail,
+    startedBy: detail.startedBy && (yield* mayRead(detail.startedBy)) ? detail.startedBy : undefined,
     parents: parents.slice(0, MAX_SHOWN_PARENTS),
     waits: yield* Operation.disclose({ reveals: childOf }, undefined, mayRead)(detail.waits),
     steps: { items: [], cursor: undefined }
@@ -204,6 +217,18 @@ const report = (address: Layout.Address, outcome: string): string => `${Layout.f
 
 const FINISHED = "it had already finished, so nothing was changed"
 
+const EXECUTION_ROWS = {
+  reveals: (row: List.ExecutionRow) => [executionSubject(row)],
+  columns: (row: List.ExecutionRow) => ({
+    WORKFLOW: row.workflow,
+    ID: row.id,
+    STATUS: formatStatus(row),
+    STARTED: row.startedAt,
+    UPDATED: row.updatedAt,
+    KEY: row.idempotencyKey
+  })
+}
+
 export const workflowOperations = {
   types: Operation.list("workflows.types", {
     description: "List workflows with their numbers of executions by status",
@@ -217,19 +242,21 @@ export const workflowOperations = {
     description: "List executions, newest first",
     options: {
       workflow: Input.optional(EXECUTION.workflow),
-      status: Input.optional(Input.oneOf(Layout.STATUSES, "Only executions with this status"))
+      status: Input.optional(Input.oneOf(Layout.STATUSES, "Only executions with this status")),
+      ...List.START_TIMES
     },
     limit: { default: 100, max: List.MAX_EXECUTIONS_PER_PAGE },
     target: ({ workflow }) => workflow === undefined ? {} : { workflow: { name: workflow, id: undefined } },
     run: List.listExecutions,
-    reveals: (row) => [executionSubject(row)],
-    columns: (row) => ({
-      WORKFLOW: row.workflow,
-      ID: row.id,
-      STATUS: formatStatus(row),
-      STARTED: row.startedAt,
-      UPDATED: row.updatedAt
-    })
+    ...EXECUTION_ROWS
+  }),
+  startedBy: Operation.list("workflows.startedBy", {
+    description: "List the executions that a server has started, newest first",
+    arguments: Input.server,
+    limit: { default: 100, max: List.MAX_EXECUTIONS_PER_PAGE },
+    target: ({ definition, tuid }) => ({ definition, tuid }),
+    run: List.listStartedBy,
+    ...EXECUTION_ROWS
   }),
   get: Operation.query("workflows.get", {
     ...onOne,

@@ -6,6 +6,7 @@ import { execute, pages } from "../admin/operation.ts"
 import { collect } from "../admin/pages.ts"
 import { processOperations } from "../admin/processes.ts"
 import { tenantOperations } from "../admin/tenantOperations.ts"
+import { formatElement } from "../admin/tupleSyntax.ts"
 import { NotFound } from "./errors.ts"
 import { view } from "./operations.ts"
 import { write, writeJson, writeLine, writeNote, writeRows } from "./output.ts"
@@ -58,9 +59,16 @@ const search = view(
   Effect.fnUntraced(function*({ limit, text }, { json }) {
     const { isTruncated, items } = yield* execute(tenantOperations.search, { limit, text })
     if (items.length === 0 && !isTruncated) {
-      return yield* new NotFound({ message: `no id of a server, job or execution starts with ${JSON.stringify(text)}` })
+      return yield* new NotFound({
+        message: `no id of a server, job or execution, and no stored idempotency key, starts with ${
+          JSON.stringify(text)
+        }`
+      })
     }
-    for (const item of items) yield* json ? writeJson(item) : writeLine(Admin.formatSubject(item))
+    for (const item of items) {
+      const key = "idempotencyKey" in item ? `, key ${formatElement(item.idempotencyKey)}` : ""
+      yield* json ? writeJson(item) : writeLine(Admin.formatSubject(item) + key)
+    }
     if (isTruncated) yield* writeNote("There may be more: raise --limit, or give more of the id.")
   })
 )

@@ -3,6 +3,7 @@ import * as Effect from "effect/Effect"
 import { formatTime } from "../admin/format.ts"
 import { execute, pages } from "../admin/operation.ts"
 import { collect } from "../admin/pages.ts"
+import { formatSubject } from "../admin/problem.ts"
 import { compareSteps } from "../admin/workflowDetail.ts"
 import { executionSteps, formatDeadline, formatStatus, formatStepName, workflowOperations } from "../admin/workflows.ts"
 import { view } from "./operations.ts"
@@ -20,6 +21,7 @@ export const executionView = view(
     const lines: ReadonlyArray<readonly [string, string]> = [
       ["workflow", detail.workflow],
       ["id", detail.id],
+      ["key", detail.idempotencyKey ?? ""],
       ["status", formatStatus(detail)],
       ["problem", detail.problem?.message ?? ""],
       ["started", formatTime(detail.startedAt)],
@@ -29,6 +31,7 @@ export const executionView = view(
       ...detail.waits.map((wait) =>
         ["waits for", `${wait.kind} ${formatStepName(wait)} ${formatDeadline(wait)}`] as const
       ),
+      ["started by", detail.startedBy ? formatSubject(detail.startedBy) : ""],
       ...detail.parents.map((parent) => ["parent", `${parent.workflow} ${parent.id} (${parent.status})`] as const)
     ]
     for (const [title, text] of lines.filter(([, text]) => text !== "")) {

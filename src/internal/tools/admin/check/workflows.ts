@@ -18,6 +18,24 @@ const expectOwner = (
   exists: Effect.Effect<boolean>
 ) => expect(exists, "orphan", `${Layout.formatAddress(address)}: a row belongs to no execution`)
 
+const expectIndexed = (
+  tx: Attempt,
+  { expect, rawKey }: Pick<CheckedRow<unknown, unknown, unknown>, "expect" | "rawKey">,
+  address: Layout.Address,
+  index: string
+) => {
+  const hasEntry = (state: Layout.State) =>
+    [Layout.statusKey(tx, address, state), ...Layout.originRows(tx, address, state)]
+      .some((key) => Tuple.equalsBytes(rawKey, key))
+  // A damaged state row has a finding of its own.
+  const matches = Effect.map(
+    Layout.States.in(tx.prefix, [address.workflow]).read(tx, [address.id], true),
+    (row) => row !== undefined && (!row.value || hasEntry(row.value))
+  )
+  const problem = `an entry of the ${index} does not match the state row`
+  return expect(matches, "orphan", `${Layout.formatAddress(address)}: ${problem}`)
+}
+
 export const WORKFLOW_RULES = [
   rule(
     Layout.States,
@@ -26,21 +44,21 @@ export const WORKFLOW_RULES = [
       const subject = Layout.formatAddress(address)
       const isIndexed = Effect.map(tx.get(Layout.statusKey(tx, address, state), true), (row) => row !== undefined)
       yield* expect(isIndexed, "missing", `${subject}: the status index has no entry`)
+      for (const key of Layout.originRows(tx, address, state)) {
+        const exists = Effect.map(tx.get(key, true), (row) => row !== undefined)
+        yield* expect(exists, "missing", `${subject}: the index of keys or of starting servers has no entry`)
+      }
       if (state.status === "running" || Layout.isFinished(state)) {
         yield* expect(hasJob(tx, address), "missing", `${subject}: the execution has no job`)
       }
     })
   ),
-  rule(Layout.Statuses, (tx, { expect, key: [, , id], path: [workflow], rawKey }) => {
-    const address = { workflow, id }
-    // A damaged state row has a finding of its own.
-    const matches = Effect.map(
-      Layout.States.in(tx.prefix, [workflow]).read(tx, [id], true),
-      (row) => row !== undefined && (!row.value || Tuple.equalsBytes(rawKey, Layout.statusKey(tx, address, row.value)))
-    )
-    const problem = "an entry of the status index does not match the state row"
-    return expect(matches, "orphan", `${Layout.formatAddress(address)}: ${problem}`)
-  }),
+  rule(Layout.Statuses, (tx, row) => expectIndexed(tx, row, { workflow: row.path[0], id: row.key[2] }, "status index")),
+  rule(Layout.Keys, (tx, row) => expectIndexed(tx, row, { workflow: row.path[0], id: row.key[1] }, "index of keys")),
+  rule(
+    Layout.StartedBy,
+    (tx, row) => expectIndexed(tx, row, { workflow: row.key[2], id: row.key[3] }, "index of starting servers")
+  ),
   ...[Layout.Inbox, Layout.Parents, Layout.Results, Layout.Waits].map((table: Layout.ExecutionTable) =>
     rule(table, (tx, row) => {
       const address = { workflow: row.path[0], id: row.key[0] }
