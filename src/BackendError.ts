@@ -9,6 +9,7 @@
  *
  * @since 0.1.0
  */
+import type { YieldableError } from "effect/Cause"
 import * as Schema from "effect/Schema"
 import { tryOr } from "./internal/diagnostics/formatValue.ts"
 
@@ -21,6 +22,24 @@ const fields = {
   cause: Schema.optionalKey(Schema.Defect())
 }
 
+/** What a reason says about the transaction that failed. */
+interface Consequences {
+  /** Whether running the transaction again can succeed. */
+  readonly isRetryable: boolean
+  /** Whether the transaction may have been applied despite the error. */
+  readonly isMaybeCommitted: boolean
+}
+
+/** Creates the base class of a reason. Its `Consequences` are on the prototype, so they are never encoded. */
+const reason = <Self>() => <Tag extends string>(tag: Tag, kind?: "retryable" | "maybeCommitted") => {
+  const Base = Schema.TaggedError<Self, Consequences>(`effect-dgen/BackendError/${tag}`)(tag, fields)
+  Object.defineProperties((Base as { readonly prototype: object }).prototype, {
+    isRetryable: { value: kind === "retryable" },
+    isMaybeCommitted: { value: kind === "maybeCommitted" }
+  })
+  return Base as Schema.Class<Self, Schema.TaggedStruct<Tag, typeof fields>, YieldableError & Consequences>
+}
+
 /**
  * Another transaction wrote a key that this transaction read. `transact` retries automatically, so applications see
  * this error only after the retry time limit has passed.
@@ -28,16 +47,7 @@ const fields = {
  * @since 0.1.0
  * @category errors
  */
-export class Conflict extends Schema.TaggedError<Conflict>("effect-dgen/BackendError/Conflict")("Conflict", fields) {
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return true
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return false
-  }
-}
+export class Conflict extends reason<Conflict>()("Conflict", "retryable") {}
 
 /**
  * The transaction ran for more than 5 seconds, or its snapshot is no longer readable. `transact` retries automatically.
@@ -45,21 +55,7 @@ export class Conflict extends Schema.TaggedError<Conflict>("effect-dgen/BackendE
  * @since 0.1.0
  * @category errors
  */
-export class TransactionTooOld
-  extends Schema.TaggedError<TransactionTooOld>("effect-dgen/BackendError/TransactionTooOld")(
-    "TransactionTooOld",
-    fields
-  )
-{
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return true
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return false
-  }
-}
+export class TransactionTooOld extends reason<TransactionTooOld>()("TransactionTooOld", "retryable") {}
 
 /**
  * The store did not report whether the commit was applied, and the outcome can no longer be determined.
@@ -67,18 +63,7 @@ export class TransactionTooOld
  * @since 0.1.0
  * @category errors
  */
-export class CommitUnknown
-  extends Schema.TaggedError<CommitUnknown>("effect-dgen/BackendError/CommitUnknown")("CommitUnknown", fields)
-{
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return false
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return true
-  }
-}
+export class CommitUnknown extends reason<CommitUnknown>()("CommitUnknown", "maybeCommitted") {}
 
 /**
  * The store is not responding. For example, the cluster is unreachable, the connection was lost, or another process has
@@ -87,18 +72,7 @@ export class CommitUnknown
  * @since 0.1.0
  * @category errors
  */
-export class Unavailable
-  extends Schema.TaggedError<Unavailable>("effect-dgen/BackendError/Unavailable")("Unavailable", fields)
-{
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return true
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return false
-  }
-}
+export class Unavailable extends reason<Unavailable>()("Unavailable", "retryable") {}
 
 /**
  * A key exceeds the limit of 10,000 bytes, of which 64 are reserved for the tenant's prefix.
@@ -106,18 +80,7 @@ export class Unavailable
  * @since 0.1.0
  * @category errors
  */
-export class KeyTooLarge
-  extends Schema.TaggedError<KeyTooLarge>("effect-dgen/BackendError/KeyTooLarge")("KeyTooLarge", fields)
-{
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return false
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return false
-  }
-}
+export class KeyTooLarge extends reason<KeyTooLarge>()("KeyTooLarge") {}
 
 /**
  * A value exceeds the limit of 100,000 bytes.
@@ -125,18 +88,7 @@ export class KeyTooLarge
  * @since 0.1.0
  * @category errors
  */
-export class ValueTooLarge
-  extends Schema.TaggedError<ValueTooLarge>("effect-dgen/BackendError/ValueTooLarge")("ValueTooLarge", fields)
-{
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return false
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return false
-  }
-}
+export class ValueTooLarge extends reason<ValueTooLarge>()("ValueTooLarge") {}
 
 /**
  * The mutations and conflict ranges of a transaction exceed the limit of 10,000,000 bytes.
@@ -144,21 +96,7 @@ export class ValueTooLarge
  * @since 0.1.0
  * @category errors
  */
-export class TransactionTooLarge
-  extends Schema.TaggedError<TransactionTooLarge>("effect-dgen/BackendError/TransactionTooLarge")(
-    "TransactionTooLarge",
-    fields
-  )
-{
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return false
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return false
-  }
-}
+export class TransactionTooLarge extends reason<TransactionTooLarge>()("TransactionTooLarge") {}
 
 /**
  * A transaction read a versionstamped key or value that it had written itself. The versionstamp is not known until the
@@ -167,21 +105,7 @@ export class TransactionTooLarge
  * @since 0.1.0
  * @category errors
  */
-export class AccessedUnreadable
-  extends Schema.TaggedError<AccessedUnreadable>("effect-dgen/BackendError/AccessedUnreadable")(
-    "AccessedUnreadable",
-    fields
-  )
-{
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return false
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return false
-  }
-}
+export class AccessedUnreadable extends reason<AccessedUnreadable>()("AccessedUnreadable") {}
 
 /**
  * An argument is invalid, such as an empty tenant path, a key element that the tuple encoding does not support, or a
@@ -190,18 +114,7 @@ export class AccessedUnreadable
  * @since 0.1.0
  * @category errors
  */
-export class InvalidArgument
-  extends Schema.TaggedError<InvalidArgument>("effect-dgen/BackendError/InvalidArgument")("InvalidArgument", fields)
-{
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return false
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return false
-  }
-}
+export class InvalidArgument extends reason<InvalidArgument>()("InvalidArgument") {}
 
 /**
  * The file or database was not created by this library, or no longer contains the store that the backend layer opened.
@@ -210,18 +123,7 @@ export class InvalidArgument
  * @since 0.1.0
  * @category errors
  */
-export class ForeignDatabase
-  extends Schema.TaggedError<ForeignDatabase>("effect-dgen/BackendError/ForeignDatabase")("ForeignDatabase", fields)
-{
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return false
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return false
-  }
-}
+export class ForeignDatabase extends reason<ForeignDatabase>()("ForeignDatabase") {}
 
 /**
  * The store has an older or newer format version than this library uses. It was not modified. SQLite and PostgreSQL
@@ -231,18 +133,7 @@ export class ForeignDatabase
  * @since 0.1.0
  * @category errors
  */
-export class FormatMismatch
-  extends Schema.TaggedError<FormatMismatch>("effect-dgen/BackendError/FormatMismatch")("FormatMismatch", fields)
-{
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return false
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return false
-  }
-}
+export class FormatMismatch extends reason<FormatMismatch>()("FormatMismatch") {}
 
 /**
  * The store is not writable, for example because its file, directory or file system is read-only.
@@ -250,16 +141,7 @@ export class FormatMismatch
  * @since 0.1.0
  * @category errors
  */
-export class ReadOnly extends Schema.TaggedError<ReadOnly>("effect-dgen/BackendError/ReadOnly")("ReadOnly", fields) {
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return false
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return false
-  }
-}
+export class ReadOnly extends reason<ReadOnly>()("ReadOnly") {}
 
 /**
  * The disk is full or the quota is exhausted. No part of the commit was written.
@@ -267,16 +149,7 @@ export class ReadOnly extends Schema.TaggedError<ReadOnly>("effect-dgen/BackendE
  * @since 0.1.0
  * @category errors
  */
-export class DiskFull extends Schema.TaggedError<DiskFull>("effect-dgen/BackendError/DiskFull")("DiskFull", fields) {
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return false
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return false
-  }
-}
+export class DiskFull extends reason<DiskFull>()("DiskFull") {}
 
 /**
  * The store's file is damaged, has lost its latest commits, or was removed while it was open.
@@ -284,16 +157,7 @@ export class DiskFull extends Schema.TaggedError<DiskFull>("effect-dgen/BackendE
  * @since 0.1.0
  * @category errors
  */
-export class Corrupt extends Schema.TaggedError<Corrupt>("effect-dgen/BackendError/Corrupt")("Corrupt", fields) {
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return false
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return false
-  }
-}
+export class Corrupt extends reason<Corrupt>()("Corrupt") {}
 
 /**
  * A client library or package that the backend requires is missing or too old.
@@ -301,18 +165,7 @@ export class Corrupt extends Schema.TaggedError<Corrupt>("effect-dgen/BackendErr
  * @since 0.1.0
  * @category errors
  */
-export class ClientMissing
-  extends Schema.TaggedError<ClientMissing>("effect-dgen/BackendError/ClientMissing")("ClientMissing", fields)
-{
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return false
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return false
-  }
-}
+export class ClientMissing extends reason<ClientMissing>()("ClientMissing") {}
 
 /**
  * The backend was used after its scope was closed, or a tenant layer has stopped because a restored store no longer
@@ -321,16 +174,7 @@ export class ClientMissing
  * @since 0.1.0
  * @category errors
  */
-export class Closed extends Schema.TaggedError<Closed>("effect-dgen/BackendError/Closed")("Closed", fields) {
-  /** Whether running the transaction again can succeed. */
-  get isRetryable(): boolean {
-    return false
-  }
-  /** Whether the transaction may have been applied despite the error. */
-  get isMaybeCommitted(): boolean {
-    return false
-  }
-}
+export class Closed extends reason<Closed>()("Closed") {}
 
 /**
  * The union of all reasons for a `BackendError`.

@@ -22,7 +22,6 @@
  */
 import * as Result from "effect/Result"
 import { type Element, TupleError } from "./internal/encoding/tuple/element.ts"
-import { compareByteArrays, compareTuples } from "./internal/encoding/tuple/order.ts"
 import { unpackTuple } from "./internal/encoding/tuple/reader.ts"
 import { packStampedTuple, packTuple } from "./internal/encoding/tuple/writer.ts"
 
@@ -213,11 +212,11 @@ export const range = (tuple: Tuple, prefix?: Uint8Array): KeyRange => Ranges.des
 export const strinc = (prefix: Uint8Array): Uint8Array => Ranges.endOfRawPrefix(prefix)
 
 /**
- * Compares two tuples in the order of their packed bytes, without packing them.
+ * Compares two tuples in the order of their packed bytes.
  *
  * **Details**
  *
- * Throws a `TupleError` if the comparison reaches an unsupported element.
+ * Throws a `TupleError` in the same cases as `pack`.
  *
  * **Example** (Integers sort before doubles)
  *
@@ -233,7 +232,7 @@ export const strinc = (prefix: Uint8Array): Uint8Array => Ranges.endOfRawPrefix(
  * @since 0.1.0
  * @category ordering
  */
-export const compare = (a: Tuple, b: Tuple): -1 | 0 | 1 => compareTuples(a, b, 0)
+export const compare = (a: Tuple, b: Tuple): -1 | 0 | 1 => compareBytes(pack(a), pack(b))
 
 /**
  * Compares two keys lexicographically. A key sorts before every longer key that starts with it.
@@ -241,7 +240,11 @@ export const compare = (a: Tuple, b: Tuple): -1 | 0 | 1 => compareTuples(a, b, 0
  * @since 0.1.0
  * @category ordering
  */
-export const compareBytes = (a: Uint8Array, b: Uint8Array): -1 | 0 | 1 => compareByteArrays(a, b)
+export const compareBytes = (a: Uint8Array, b: Uint8Array): -1 | 0 | 1 => {
+  const shared = Math.min(a.length, b.length)
+  for (let i = 0; i < shared; i++) if (a[i] !== b[i]) return a[i]! < b[i]! ? -1 : 1
+  return a.length === b.length ? 0 : a.length < b.length ? -1 : 1
+}
 
 /**
  * Returns whether two keys contain the same bytes.
@@ -250,4 +253,4 @@ export const compareBytes = (a: Uint8Array, b: Uint8Array): -1 | 0 | 1 => compar
  * @category ordering
  */
 export const equalsBytes = (a: Uint8Array, b: Uint8Array): boolean =>
-  a.length === b.length && compareByteArrays(a, b) === 0
+  a.length === b.length && compareBytes(a, b) === 0

@@ -5,6 +5,7 @@ import * as Tuple from "../../src/Tuple.ts"
 import { byte, plainTuple, tuple, tuplePair } from "./arbitrary.ts"
 import { catchTupleError, concat, fromHex, hex, loneSurrogate, normalize, runs } from "./support.ts"
 import { stampBytes, uuid, vectors } from "./vectors.ts"
+import { compareTuples } from "./order.ts"
 
 /** Converts an element to its representation in `fdb-tuple`. */
 const toFdbTuple = (element: Tuple.Element): fdbTuple.TupleItem => {
@@ -65,7 +66,7 @@ describe("tuple encoding", () => {
     { pair: tuplePair },
     ({ pair: [a, b] }) =>
       Effect.sync(() => {
-        assert.strictEqual(Tuple.compareBytes(Tuple.pack(a), Tuple.pack(b)), Tuple.compare(a, b))
+        assert.strictEqual(Tuple.compare(a, b), compareTuples(a, b))
         assert.strictEqual(Tuple.compare(b, a), 0 - Tuple.compare(a, b))
       }),
     runs(4000)

@@ -63,51 +63,16 @@ const nextTimeOfDay = ({ hours, minutes, seconds }: CronFields, from: number): n
   return undefined
 }
 
-interface CivilDate {
-  readonly year: number
-  /** January is 1. */
-  readonly month: number
-  readonly day: number
-}
-
-/** Number of days in a 400-year Gregorian era. */
-const ERA_DAYS = 146_097
-const ERA_OFFSET_DAYS = 719_468
-
-/**
- * Converts days since the Unix epoch to a calendar date. The calculation starts each year in March, so that the leap
- * day comes last.
- */
-const toCivilDate = (dayNumber: number): CivilDate => {
-  const daysSinceYearZero = dayNumber + ERA_OFFSET_DAYS
-  const era = Math.floor(daysSinceYearZero / ERA_DAYS)
-  const dayOfEra = daysSinceYearZero - era * ERA_DAYS
-  const yearOfEra = Math.floor(
-    (dayOfEra - Math.floor(dayOfEra / 1_460) + Math.floor(dayOfEra / 36_524) - Math.floor(dayOfEra / 146_096)) / 365
-  )
-  const dayOfYear = dayOfEra - (365 * yearOfEra + Math.floor(yearOfEra / 4) - Math.floor(yearOfEra / 100))
-  const monthsSinceMarch = Math.floor((5 * dayOfYear + 2) / 153)
-  const month = monthsSinceMarch < 10 ? monthsSinceMarch + 3 : monthsSinceMarch - 9
-  return {
-    year: yearOfEra + era * 400 + (month <= 2 ? 1 : 0),
-    month,
-    day: dayOfYear - Math.floor((153 * monthsSinceMarch + 2) / 5) + 1
-  }
-}
-
-/** Returns the weekday, with Sunday as 0. 1 January 1970 was a Thursday. */
-const toWeekday = (dayNumber: number): number => (((dayNumber + 4) % 7) + 7) % 7
-
 /** Returns the first matching wall-clock time at or after `wallMillis`, or `undefined` if no date ever matches. */
 export const nextWallTime = (fields: CronFields, wallMillis: number): number | undefined => {
   let day = Math.floor(wallMillis / DAY_MILLIS)
   let from = Math.ceil((wallMillis - day * DAY_MILLIS) / 1_000)
   const last = day + MAX_SEARCH_DAYS
   while (day <= last) {
-    const date = toCivilDate(day)
-    if (!fields.months.has(date.month)) day = Date.UTC(date.year, date.month, 1) / DAY_MILLIS
+    const date = new Date(day * DAY_MILLIS)
+    if (!fields.months.has(date.getUTCMonth() + 1)) day = date.setUTCMonth(date.getUTCMonth() + 1, 1) / DAY_MILLIS
     else {
-      const time = fields.matchesDay(date.day, toWeekday(day)) ? nextTimeOfDay(fields, from) : undefined
+      const time = fields.matchesDay(date.getUTCDate(), date.getUTCDay()) ? nextTimeOfDay(fields, from) : undefined
       if (time !== undefined) return day * DAY_MILLIS + time * 1_000
       day++
     }

@@ -20,6 +20,7 @@ import type * as Scheduler from "effect/Scheduler"
 import { makeClock } from "../runtime/clock.ts"
 import { setTimeSlicer, TimeSlicer } from "../runtime/timeSlice.ts"
 import type { SeededRandom } from "./random.ts"
+import { countBefore } from "../runtime/binarySearch.ts"
 
 /** The start time of every simulation. The value is arbitrary. */
 const EPOCH_MILLIS = 1_700_000_000_000
@@ -153,13 +154,6 @@ export class VirtualTime {
 
   /** Inserts a timer in order of due time. Timers with the same due time keep their creation order. */
   #insert(timer: Timer): void {
-    let low = 0
-    let high = this.#timers.length
-    while (low < high) {
-      const middle = (low + high) >> 1
-      if (this.#timers[middle]!.atMillis <= timer.atMillis) low = middle + 1
-      else high = middle
-    }
-    this.#timers.splice(low, 0, timer)
+    this.#timers.splice(countBefore(this.#timers, ({ atMillis }) => atMillis <= timer.atMillis), 0, timer)
   }
 }

@@ -8,6 +8,7 @@
  *    window that makes all keys in it short again.
  */
 import { generateKeyBetween, generateNKeysBetween } from "fractional-indexing"
+import { countBefore } from "../runtime/binarySearch.ts"
 
 /** Maximum length of an order key. */
 export const MAX_ORDER_KEY_BYTES = 64
@@ -107,13 +108,7 @@ export const longestIncreasing = <K extends string | number>(keys: ReadonlyArray
   const ends: Array<number> = []
   const predecessors = new Int32Array(keys.length)
   for (let i = 0; i < keys.length; i++) {
-    let low = 0
-    let high = ends.length
-    while (low < high) {
-      const middle = (low + high) >> 1
-      if (keys[ends[middle]!]! < keys[i]!) low = middle + 1
-      else high = middle
-    }
+    const low = countBefore(ends, (end) => keys[end]! < keys[i]!)
     predecessors[i] = low === 0 ? -1 : ends[low - 1]!
     ends[low] = i
   }

@@ -290,8 +290,14 @@ const putEntry = (out: Record<string, unknown>, name: string, shape: StoredShape
   if (shape !== undefined && shape.value !== OMITTED) setOwnProperty(out, name, shape.value)
 }
 
+/** Below these code units, the order of JavaScript's strings is the order of their UTF-8 bytes. */
+const HIGH_UNITS = /[\ud800-\uffff]/
+
+const compareNames = (a: string, b: string): number =>
+  HIGH_UNITS.test(a + b) ? Tuple.compare([Layout.toElement(a)], [Layout.toElement(b)]) : a < b ? -1 : 1
+
 const inStoreOrder = (entries: ReadonlyMap<string, StoredShape>): ReadonlyMap<string, StoredShape> =>
-  new Map([...entries].sort(([a], [b]) => Tuple.compare([Layout.toElement(a)], [Layout.toElement(b)])))
+  new Map([...entries].sort(([a], [b]) => compareNames(a, b)))
 
 // --- components ---
 

@@ -13,6 +13,7 @@
 import type { Mutation } from "../../Backend.ts"
 import { fromLatin1, lowerBound } from "../encoding/bytes.ts"
 import { addBytes } from "../encoding/counters.ts"
+import { countBefore } from "../runtime/binarySearch.ts"
 
 /** The latest mutation of a key, in the form in which it is committed. */
 export type OverlayEntry = Extract<Mutation, { readonly op: "set" | "clear" | "add" | "versionstampedValue" }> & {
@@ -160,14 +161,7 @@ export class Overlay {
    * clears one range per removed item.
    */
   #firstClearedIndex(key: string): number {
-    let low = 0
-    let high = this.#cleared.length
-    while (low < high) {
-      const middle = (low + high) >> 1
-      if (this.#cleared[middle]!.end < key) low = middle + 1
-      else high = middle
-    }
-    return low
+    return countBefore(this.#cleared, ({ end }) => end < key)
   }
 
   #mergeUnsorted(): void {

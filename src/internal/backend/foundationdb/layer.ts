@@ -9,28 +9,11 @@ import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import { Backend } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import { LocalNotifier } from "../shared/localNotifier.ts"
+import { acquireLocalNotifier } from "../shared/localNotifier.ts"
 import * as Directory from "./directory.ts"
 import { type FdbModule, load } from "./fdbModule.ts"
 import { connect, type FoundationDbSettings } from "./session.ts"
 import { begin } from "./transaction.ts"
-
-/** The local notifiers of this process by cluster name, with their reference counts (invariant 2). */
-const localNotifiers = new Map<string, { readonly notifier: LocalNotifier; layers: number }>()
-
-const acquireLocalNotifier = (cluster: string): Effect.Effect<LocalNotifier, never, Scope.Scope> =>
-  Effect.map(
-    Effect.acquireRelease(
-      Effect.sync(() => {
-        const entry = localNotifiers.get(cluster) ?? { notifier: new LocalNotifier(), layers: 0 }
-        entry.layers++
-        localNotifiers.set(cluster, entry)
-        return entry
-      }),
-      (entry) => Effect.sync(() => --entry.layers === 0 && localNotifiers.delete(cluster))
-    ),
-    (entry) => entry.notifier
-  )
 
 /** Loads the package, connects, and returns a backend that is valid until the scope closes. */
 export const make = (
@@ -52,7 +35,7 @@ export const make = (
       maxWatches: settings.maxWatches,
       begin: begin(session),
       directory: Directory.make(session),
-      notifier: yield* acquireLocalNotifier(cluster),
+      notifier: yield* acquireLocalNotifier(`foundationdb ${cluster}`),
       timeline: session.restoreDetector.timeline
     })
   })

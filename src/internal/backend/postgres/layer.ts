@@ -8,14 +8,13 @@
  *    limited time, and then closes its connections.
  */
 import * as Effect from "effect/Effect"
-import * as RcMap from "effect/RcMap"
-import * as Scope from "effect/Scope"
+import type * as Scope from "effect/Scope"
 import { Backend } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import { CLOSE_TIMEOUT_MILLIS } from "../shared/closing.ts"
 import * as Directory from "../shared/directory.ts"
 import { type DriverLog, makeDriverLog } from "../shared/driverLog.ts"
-import { LocalNotifier } from "../shared/localNotifier.ts"
+import { acquireLocalNotifier } from "../shared/localNotifier.ts"
 import type { Connection } from "./connection.ts"
 import { Connector } from "./connector.ts"
 import { DurabilityWaits } from "./durability.ts"
@@ -36,19 +35,6 @@ import { SnapshotManager } from "./snapshots.ts"
 import { begin, type PostgresContext } from "./transaction.ts"
 import { WatchRegistry, type WatchRegistryOptions } from "./watches.ts"
 import { SummaryCodec } from "./writeSummary.ts"
-
-/** The local notifiers of this process by store id (invariant 2). The map is created for the first backend layer. */
-let localNotifiers: RcMap.RcMap<string, LocalNotifier> | undefined
-
-const acquireLocalNotifier = (storeId: string): Effect.Effect<LocalNotifier, never, Scope.Scope> => {
-  localNotifiers ??= Effect.runSync(
-    Scope.provide(
-      RcMap.make<string, LocalNotifier, never, never>({ lookup: () => Effect.sync(() => new LocalNotifier()) }),
-      Scope.makeUnsafe()
-    )
-  )
-  return RcMap.get(localNotifiers, storeId)
-}
 
 /** The internals of a PostgreSQL backend that `transactWith` needs. */
 export interface PostgresInternals {

@@ -7,6 +7,9 @@
  * 1. A registered listener is called by every later `notify` of its key until it is removed.
  * 2. A key without listeners uses no memory.
  */
+import * as Effect from "effect/Effect"
+import type * as Scope from "effect/Scope"
+
 export class LocalNotifier {
   readonly #listeners = new Map<string, Set<() => void>>()
 
@@ -38,3 +41,21 @@ export class LocalNotifier {
     return this.#listeners.get(key)?.size ?? 0
   }
 }
+
+/** The local notifiers of this process by store, with their reference counts. */
+const localNotifiers = new Map<string, { readonly notifier: LocalNotifier; layers: number }>()
+
+/** Returns the notifier that all open backend layers of a store share. */
+export const acquireLocalNotifier = (store: string): Effect.Effect<LocalNotifier, never, Scope.Scope> =>
+  Effect.map(
+    Effect.acquireRelease(
+      Effect.sync(() => {
+        const entry = localNotifiers.get(store) ?? { notifier: new LocalNotifier(), layers: 0 }
+        entry.layers++
+        localNotifiers.set(store, entry)
+        return entry
+      }),
+      (entry) => Effect.sync(() => --entry.layers === 0 && localNotifiers.delete(store))
+    ),
+    (entry) => entry.notifier
+  )

@@ -3,6 +3,7 @@
  * `Tuple.ts` re-exports the public parts.
  */
 import * as Schema from "effect/Schema"
+import * as Hex from "effect/encoding/Hex"
 
 /**
  * Maximum nesting depth of a tuple.
@@ -192,12 +193,6 @@ export class Double {
 
 const uuidPattern = /^[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}$/i
 
-const toHex = (bytes: Uint8Array): string => {
-  let hex = ""
-  for (const byte of bytes) hex += (byte < 16 ? "0" : "") + byte.toString(16)
-  return hex
-}
-
 /**
  * A UUID element: 16 bytes, ordered byte by byte.
  *
@@ -228,7 +223,7 @@ export class Uuid {
   }
 
   toString(): string {
-    const hex = toHex(this.bytes)
+    const hex = Hex.encode(this.bytes)
     return `${hex.slice(0, 8)}-${hex.slice(8, 12)}-${hex.slice(12, 16)}-${hex.slice(16, 20)}-${hex.slice(20)}`
   }
 }
@@ -275,7 +270,7 @@ export class Versionstamp {
 
   toString(): string {
     return this.isComplete
-      ? `Versionstamp(${toHex(this.bytes)}, ${this.userVersion})`
+      ? `Versionstamp(${Hex.encode(this.bytes)}, ${this.userVersion})`
       : `Versionstamp(incomplete, ${this.userVersion})`
   }
 }

@@ -96,7 +96,7 @@ const readElement = (reader: Reader, depth: number): Element => {
     case Code.string:
       return readString(reader, start)
     case Code.bytes:
-      return readBytes(reader, start)
+      return readBytes(reader, start, "byte string")
     case Code.nested:
       return readNested(reader, start, depth)
     case Code.false:
@@ -161,7 +161,7 @@ const unescape = (bytes: Uint8Array, from: number, to: number, escapes: number):
   return result
 }
 
-const readBytes = (reader: Reader, start: number): Uint8Array => {
+const readBytes = (reader: Reader, start: number, kind: "string" | "byte string"): Uint8Array => {
   const { bytes, end } = reader
   const from = reader.offset
   let escapes = 0
@@ -175,52 +175,28 @@ const readBytes = (reader: Reader, start: number): Uint8Array => {
       return unescape(bytes, from, i, escapes)
     }
   }
-  throw fail(start, "unterminated byte string")
+  throw fail(start, `unterminated ${kind}`)
 }
 
+const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
+
+// A string of ASCII characters other than NUL is read in a loop, which is faster than calling the native decoder.
 const readString = (reader: Reader, start: number): string => {
   const { bytes, end } = reader
   let text = ""
   let position = reader.offset
-  while (position < end) {
-    const byte = bytes[position++]!
-    if (byte >= 0x80) {
-      reader.offset = position
-      text += String.fromCodePoint(readCodePoint(reader, start, byte))
-      position = reader.offset
-    } else if (byte !== 0x00) {
-      text += String.fromCharCode(byte)
-    } else if (position < end && bytes[position] === escapeByte) {
-      text += "\0"
-      position++
-    } else {
-      reader.offset = position
-      return text
-    }
+  while (position < end && bytes[position]! > 0 && bytes[position]! < 0x80) text += String.fromCharCode(bytes[position++]!)
+  if (bytes[position] === 0x00 && bytes[position + 1] !== escapeByte) {
+    reader.offset = position + 1
+    return text
   }
-  throw fail(start, "unterminated string")
+  const encoded = readBytes(reader, start, "string")
+  try {
+    return utf8.decode(encoded)
+  } catch {
+    throw fail(start, "invalid UTF-8 string")
+  }
 }
-
-// The smallest code points that need 2, 3 and 4 bytes in UTF-8.
-const minCodePoints = [0x80, 0x800, 0x10000]
-
-const readCodePoint = (reader: Reader, start: number, lead: number): number => {
-  const { bytes, end } = reader
-  const rest = lead < 0xe0 ? 1 : lead < 0xf0 ? 2 : 3
-  let codePoint = lead & (0x3f >> rest)
-  for (let i = 0; i < rest; i++) {
-    const byte = reader.offset < end ? bytes[reader.offset++]! : 0
-    if ((byte & 0xc0) !== 0x80) throw notUtf8(start)
-    codePoint = (codePoint << 6) | (byte & 0x3f)
-  }
-  const isSurrogate = codePoint >= 0xd800 && codePoint <= 0xdfff
-  if (lead < 0xc2 || lead > 0xf4 || codePoint < minCodePoints[rest - 1]! || codePoint > 0x10ffff || isSurrogate) {
-    throw notUtf8(start)
-  }
-  return codePoint
-}
-
-const notUtf8 = (start: number): TupleError => fail(start, "invalid UTF-8 string")
 
 // `size` is negative for negative integers.
 const readInteger = (reader: Reader, start: number, size: number): number | bigint => {

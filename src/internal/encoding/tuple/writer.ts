@@ -28,7 +28,7 @@ import {
   Versionstamp
 } from "./element.ts"
 
-// Large enough for any key: a key has at most 10,000 bytes, and a string reserves 3 bytes per character.
+// Large enough for any key: a key has at most 10,000 bytes, and a byte string reserves twice its size.
 const MAX_POOLED_BUFFER_BYTES = 65_536
 const INITIAL_BUFFER_BYTES = 1_024
 
@@ -156,7 +156,7 @@ const writeElement = (writer: Writer, element: unknown, depth: number): void => 
 
 const writeObject = (writer: Writer, element: object | null, depth: number): void => {
   if (element === null) return writeNull(writer, depth)
-  if (element instanceof Uint8Array) return writeBytes(writer, element)
+  if (element instanceof Uint8Array) return writeBytes(writer, Code.bytes, element)
   if (Array.isArray(element)) return writeNested(writer, element, depth)
   if (element instanceof Versionstamp) return writeVersionstamp(writer, element, depth)
   if (element instanceof Uuid) return writeFixed(writer, Code.uuid, element.bytes)
@@ -204,13 +204,13 @@ const writeNested = (writer: Writer, tuple: ReadonlyArray<unknown>, depth: numbe
   writeCode(writer, 0x00)
 }
 
-const writeBytes = (writer: Writer, element: Uint8Array): void => {
+const writeBytes = (writer: Writer, code: number, element: Uint8Array): void => {
   const size = element.length
   if (size > maximumPackedBytes) throw tooLarge()
   ensureCapacity(writer, size * 2 + 2)
   const out = writer.bytes
   let offset = writer.length
-  out[offset++] = Code.bytes
+  out[offset++] = code
   for (let i = 0; i < size; i++) {
     const byte = element[i]!
     out[offset++] = byte
@@ -220,38 +220,28 @@ const writeBytes = (writer: Writer, element: Uint8Array): void => {
   writer.length = offset
 }
 
+// A string of ASCII characters other than NUL is written in a loop, which is faster than calling the native encoder.
 const writeString = (writer: Writer, element: string, depth: number): void => {
   const size = element.length
   if (size > maximumPackedBytes) throw tooLarge()
-  ensureCapacity(writer, size * 3 + 2)
+  ensureCapacity(writer, size + 2)
   const out = writer.bytes
   let offset = writer.length
   out[offset++] = Code.string
   for (let i = 0; i < size; i++) {
     const unit = element.charCodeAt(i)
-    if (unit < 0x80) {
-      out[offset++] = unit
-      if (unit === 0) out[offset++] = escapeByte
-    } else if (unit < 0x800) {
-      out[offset++] = 0xc0 | (unit >> 6)
-      out[offset++] = 0x80 | (unit & 0x3f)
-    } else if (unit < 0xd800 || unit > 0xdfff) {
-      out[offset++] = 0xe0 | (unit >> 12)
-      out[offset++] = 0x80 | ((unit >> 6) & 0x3f)
-      out[offset++] = 0x80 | (unit & 0x3f)
-    } else {
-      const low = unit < 0xdc00 && i + 1 < size ? element.charCodeAt(i + 1) : 0
-      if (low < 0xdc00 || low > 0xdfff) throw loneSurrogate(writer, depth, i)
-      i++
-      const codePoint = 0x10000 + ((unit - 0xd800) << 10) + (low - 0xdc00)
-      out[offset++] = 0xf0 | (codePoint >> 18)
-      out[offset++] = 0x80 | ((codePoint >> 12) & 0x3f)
-      out[offset++] = 0x80 | ((codePoint >> 6) & 0x3f)
-      out[offset++] = 0x80 | (codePoint & 0x3f)
-    }
+    if (unit === 0 || unit >= 0x80) return writeEncodedString(writer, element, depth)
+    out[offset++] = unit
   }
   out[offset++] = 0x00
   writer.length = offset
+}
+
+const utf8 = new TextEncoder()
+
+const writeEncodedString = (writer: Writer, element: string, depth: number): void => {
+  if (!element.isWellFormed()) throw loneSurrogate(writer, depth, element.search(/\p{Surrogate}/u))
+  writeBytes(writer, Code.string, utf8.encode(element))
 }
 
 const loneSurrogate = (writer: Writer, depth: number, index: number): TupleError =>

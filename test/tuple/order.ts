@@ -1,21 +1,18 @@
-/** Compares tuples element by element, without packing them. The order equals the order of their packed bytes. */
+/** Compares tuples element by element, without packing them. Tests compare this order with that of the packed bytes. */
 import {
   canonicalNanBits32,
   canonicalNanBits64,
   Code,
-  describeType,
   Double,
   Float,
-  invalidArgument,
-  maximumDepth,
-  TupleError,
   Uuid,
   Versionstamp
-} from "./element.ts"
+} from "../../src/internal/encoding/tuple/element.ts"
+import type { Tuple } from "../../src/Tuple.ts"
 
-export type Ordering = -1 | 0 | 1
+type Ordering = -1 | 0 | 1
 
-export const compareByteArrays = (a: Uint8Array, b: Uint8Array): Ordering => {
+const compareByteArrays = (a: Uint8Array, b: Uint8Array): Ordering => {
   const shared = Math.min(a.length, b.length)
   for (let i = 0; i < shared; i++) {
     const x = a[i]!
@@ -27,26 +24,16 @@ export const compareByteArrays = (a: Uint8Array, b: Uint8Array): Ordering => {
 
 const compareValues = <A extends number | bigint>(a: A, b: A): Ordering => a < b ? -1 : a > b ? 1 : 0
 
-export const compareTuples = (a: unknown, b: unknown, depth: number): Ordering => {
-  if (!Array.isArray(a) || !Array.isArray(b)) {
-    throw invalidArgument(`a tuple must be an array of elements, got ${describeType(Array.isArray(a) ? b : a)}`)
-  }
-  if (depth > maximumDepth) {
-    throw new TupleError({
-      reason: "NestedTooDeep",
-      message: `a tuple is nested more than ${maximumDepth} levels deep. Check that it does not contain itself`,
-      path: []
-    })
-  }
+export const compareTuples = (a: Tuple, b: Tuple): Ordering => {
   const shared = Math.min(a.length, b.length)
   for (let i = 0; i < shared; i++) {
-    const order = compareElements(a[i], b[i], depth)
+    const order = compareElements(a[i], b[i])
     if (order !== 0) return order
   }
   return compareValues(a.length, b.length)
 }
 
-const compareElements = (a: unknown, b: unknown, depth: number): Ordering => {
+const compareElements = (a: unknown, b: unknown): Ordering => {
   const code = typeCode(a)
   const order = compareValues(code, typeCode(b))
   if (order !== 0) return order
@@ -58,7 +45,7 @@ const compareElements = (a: unknown, b: unknown, depth: number): Ordering => {
     case Code.bytes:
       return compareByteArrays(a as Uint8Array, b as Uint8Array)
     case Code.nested:
-      return compareTuples(a, b, depth + 1)
+      return compareTuples(a as Tuple, b as Tuple)
     case Code.double:
       return compareDoubles(a as number | Double, b as number | Double)
     case Code.float:
@@ -90,12 +77,7 @@ const typeCode = (element: unknown): number => {
   if (element instanceof Versionstamp) return Code.versionstamp
   if (element instanceof Uuid) return Code.uuid
   if (element instanceof Double) return Code.double
-  if (element instanceof Float) return Code.float
-  throw new TupleError({
-    reason: "UnsupportedElement",
-    message: `a tuple cannot contain ${describeType(element)}`,
-    path: []
-  })
+  return Code.float
 }
 
 // UTF-8 sorts by code point, and JavaScript by UTF-16 code unit. The two orders differ only when a surrogate is
