@@ -22,10 +22,11 @@ import * as Option from "effect/Option"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { Backend } from "./Backend.ts"
-import { BackendError, InvalidArgument } from "./BackendError.ts"
+import type { BackendError } from "./BackendError.ts"
 import { importFoundationDb } from "./internal/backend/foundationdb/fdbModule.ts"
 import { make } from "./internal/backend/foundationdb/layer.ts"
 import type { FoundationDbSettings } from "./internal/backend/foundationdb/session.ts"
+import { backendError } from "./internal/backend/shared/errors.ts"
 import { findUnknownOption } from "./internal/backend/shared/options.ts"
 import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 
@@ -70,7 +71,7 @@ export interface Options {
 }
 
 const failInvalidOption = (message: string) =>
-  Effect.fail(new BackendError({ reason: new InvalidArgument({ message: `FoundationDbBackend.layer: ${message}` }) }))
+  Effect.fail(backendError("InvalidArgument", `FoundationDbBackend.layer: ${message}`))
 
 const parseTimeout = (name: string, input: Duration.Input | undefined, fallback: number) => {
   if (input === undefined) return Effect.succeed(fallback)

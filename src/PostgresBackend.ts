@@ -18,7 +18,7 @@ import * as Layer from "effect/Layer"
 import type * as Redacted from "effect/Redacted"
 import type * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
-import { BackendError, InvalidArgument, isBackendError } from "./BackendError.ts"
+import { type BackendError, isBackendError } from "./BackendError.ts"
 import { make } from "./internal/backend/postgres/layer.ts"
 import { importPg } from "./internal/backend/postgres/pgModule.ts"
 import { creationScript } from "./internal/backend/postgres/schema.ts"
@@ -31,6 +31,7 @@ import {
 import type { UserClient } from "./internal/backend/postgres/userTransaction/clientAdapter.ts"
 import { runInUserTransaction } from "./internal/backend/postgres/userTransaction/transactWith.ts"
 import * as Vacuum from "./internal/backend/postgres/vacuum.ts"
+import { backendError } from "./internal/backend/shared/errors.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
 import { CurrentTenant } from "./internal/tenant/service.ts"
 import { forbidInHandler } from "./internal/transaction/handlerGuard.ts"
@@ -107,7 +108,7 @@ const parseOptions = <R>(options: Options<R>): Effect.Effect<PostgresSettings<R>
 export const sql = (schema: string = DEFAULT_SCHEMA): string => {
   const problem = validateSchemaName(schema)
   if (problem === undefined) return `${creationScript(schema)};\n`
-  throw new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.sql: ${problem}` }) })
+  throw backendError("InvalidArgument", `PostgresBackend.sql: ${problem}`)
 }
 
 /**
@@ -268,9 +269,8 @@ export const transactWith = <A, E>(
     Effect.isEffect(effect)
       ? forbidInHandler("PostgresBackend.transactWith", runInUserTransaction(tenant, client, effect))
       : Effect.fail(
-        new BackendError({
-          reason: new InvalidArgument({
-            message: `PostgresBackend.transactWith: a transaction must be an Effect, not ${formatValue(effect)}`
-          })
-        })
+        backendError(
+          "InvalidArgument",
+          `PostgresBackend.transactWith: a transaction must be an Effect, not ${formatValue(effect)}`
+        )
       ))

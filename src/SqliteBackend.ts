@@ -28,8 +28,9 @@ import type * as Scope from "effect/Scope"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { Backend } from "./Backend.ts"
-import { BackendError, InvalidArgument, isBackendError } from "./BackendError.ts"
+import { type BackendError, isBackendError } from "./BackendError.ts"
 import * as Directory from "./internal/backend/shared/directory.ts"
+import { backendError } from "./internal/backend/shared/errors.ts"
 import { findUnknownOption } from "./internal/backend/shared/options.ts"
 import { SqliteFile } from "./internal/backend/sqlite/database.ts"
 import { isBusy, toBackendError } from "./internal/backend/sqlite/errors.ts"
@@ -158,22 +159,20 @@ export const layer = (options: Options): Layer.Layer<Backend, BackendError> =>
     Effect.gen(function*() {
       const filename: unknown = (options as { readonly filename: unknown } | null | undefined)?.filename
       if (typeof filename !== "string" || filename === "" || filename === ":memory:" || filename.includes("\0")) {
-        return yield* new BackendError({
-          reason: new InvalidArgument({
-            message:
-              `SqliteBackend.layer: the filename must be the path of a file, not ${Formatter.format(filename)}. ` +
-              "For an in-memory store, use MemoryBackend.layer"
-          })
-        })
+        return yield* backendError(
+          "InvalidArgument",
+          `SqliteBackend.layer: the filename must be the path of a file, not ${Formatter.format(filename)}. ` +
+            "For an in-memory store, use MemoryBackend.layer"
+        )
       }
       const problem = findUnknownOption(options, ["filename"])
       if (problem !== undefined) {
-        return yield* new BackendError({ reason: new InvalidArgument({ message: `SqliteBackend.layer: ${problem}` }) })
+        return yield* backendError("InvalidArgument", `SqliteBackend.layer: ${problem}`)
       }
       if (mayContainCredentials(filename) && !fs.existsSync(path.dirname(filename))) {
         const message = "SqliteBackend.layer: the filename looks like a connection string: pass the path of a file. " +
           "The value is not shown, because it may contain a password"
-        return yield* new BackendError({ reason: new InvalidArgument({ message }) })
+        return yield* backendError("InvalidArgument", message)
       }
       const { store } = yield* acquire(filename)
       const session = yield* Effect.acquireRelease(

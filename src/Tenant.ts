@@ -16,7 +16,8 @@ import { memoize } from "effect/Function"
 import * as Layer from "effect/Layer"
 import * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
-import { BackendError, InvalidArgument } from "./BackendError.ts"
+import type { BackendError } from "./BackendError.ts"
+import { backendError } from "./internal/backend/shared/errors.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
 import { captureContext } from "./internal/telemetry/userContext.ts"
 import { ActivityRecorder, CurrentActivityRecorder } from "./internal/tenant/activityRecorder.ts"
@@ -58,7 +59,7 @@ const makeInstanceId = (backend: Backend["Service"]): Uint8Array => {
 }
 
 const failInvalidArgument = (message: string): Effect.Effect<never, BackendError> =>
-  Effect.fail(new BackendError({ reason: new InvalidArgument({ message }) }))
+  Effect.fail(backendError("InvalidArgument", message))
 
 const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
   yield* checkPath("Tenant.layer", path)

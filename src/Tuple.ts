@@ -252,5 +252,4 @@ export const compareBytes = (a: Uint8Array, b: Uint8Array): -1 | 0 | 1 => {
  * @since 0.1.0
  * @category ordering
  */
-export const equalsBytes = (a: Uint8Array, b: Uint8Array): boolean =>
-  a.length === b.length && compareBytes(a, b) === 0
+export const equalsBytes = (a: Uint8Array, b: Uint8Array): boolean => a.length === b.length && compareBytes(a, b) === 0

@@ -3,9 +3,9 @@ import { Arbitrary, Effect, Equal, Schema } from "effect"
 import * as fdbTuple from "fdb-tuple"
 import * as Tuple from "../../src/Tuple.ts"
 import { byte, plainTuple, tuple, tuplePair } from "./arbitrary.ts"
+import { compareTuples } from "./order.ts"
 import { catchTupleError, concat, fromHex, hex, loneSurrogate, normalize, runs } from "./support.ts"
 import { stampBytes, uuid, vectors } from "./vectors.ts"
-import { compareTuples } from "./order.ts"
 
 /** Converts an element to its representation in `fdb-tuple`. */
 const toFdbTuple = (element: Tuple.Element): fdbTuple.TupleItem => {

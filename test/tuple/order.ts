@@ -4,7 +4,7 @@ import {
   canonicalNanBits64,
   Code,
   Double,
-  Float,
+  type Float,
   Uuid,
   Versionstamp
 } from "../../src/internal/encoding/tuple/element.ts"

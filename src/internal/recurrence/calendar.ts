@@ -69,6 +69,8 @@ export const nextWallTime = (fields: CronFields, wallMillis: number): number | u
   let from = Math.ceil((wallMillis - day * DAY_MILLIS) / 1_000)
   const last = day + MAX_SEARCH_DAYS
   while (day <= last) {
+    // A day beyond the range of `Date` makes `day` NaN below, which ends the search.
+    // @effect-diagnostics-next-line globalDate:off
     const date = new Date(day * DAY_MILLIS)
     if (!fields.months.has(date.getUTCMonth() + 1)) day = date.setUTCMonth(date.getUTCMonth() + 1, 1) / DAY_MILLIS
     else {

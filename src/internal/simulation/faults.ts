@@ -17,7 +17,8 @@ import type * as Clock from "effect/Clock"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import type { Backend, CommitRequest, DriverTransaction, WatchRequest } from "../../Backend.ts"
-import { BackendError, CommitUnknown, Conflict, TransactionTooOld, Unavailable } from "../../BackendError.ts"
+import type { BackendError } from "../../BackendError.ts"
+import { backendError } from "../backend/shared/errors.ts"
 import { StoreTimeline } from "../backend/shared/timeline.ts"
 import type { SeededRandom } from "./random.ts"
 import { SimulatedSpeculation } from "./speculativeReads.ts"
@@ -79,17 +80,10 @@ export interface FaultEnvironment {
 
 const failure = {
   conflict: () =>
-    new BackendError({
-      reason: new Conflict({ message: "simulated fault: another transaction changed a key that this transaction read" })
-    }),
-  tooOld: () =>
-    new BackendError({ reason: new TransactionTooOld({ message: "simulated fault: the snapshot is too old" }) }),
-  commitUnknown: () =>
-    new BackendError({
-      reason: new CommitUnknown({ message: "simulated fault: the response to the commit was lost" })
-    }),
-  unavailable: () =>
-    new BackendError({ reason: new Unavailable({ message: "simulated fault: the store is unavailable" }) })
+    backendError("Conflict", "simulated fault: another transaction changed a key that this transaction read"),
+  tooOld: () => backendError("TransactionTooOld", "simulated fault: the snapshot is too old"),
+  commitUnknown: () => backendError("CommitUnknown", "simulated fault: the response to the commit was lost"),
+  unavailable: () => backendError("Unavailable", "simulated fault: the store is unavailable")
 }
 
 /** Wraps `backend` with fault injection. */

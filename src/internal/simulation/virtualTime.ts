@@ -17,10 +17,10 @@ import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import type * as Scheduler from "effect/Scheduler"
+import { countBefore } from "../runtime/binarySearch.ts"
 import { makeClock } from "../runtime/clock.ts"
 import { setTimeSlicer, TimeSlicer } from "../runtime/timeSlice.ts"
 import type { SeededRandom } from "./random.ts"
-import { countBefore } from "../runtime/binarySearch.ts"
 
 /** The start time of every simulation. The value is arbitrary. */
 const EPOCH_MILLIS = 1_700_000_000_000

@@ -1,6 +1,7 @@
 /** Helpers for defining and updating metrics. */
 import * as Context from "effect/Context"
 import * as Metric from "effect/Metric"
+import * as Record from "effect/Record"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import { prefixOf } from "../diagnostics/sanitize.ts"
 
@@ -28,6 +29,23 @@ export const series = <Input, State>(
 /** Returns a factory of a monotonic counter, for use with `series`. */
 export const counter = (name: string, description: string) => () =>
   Metric.counter(name, { description, incremental: true })
+
+/** Returns a factory of a histogram, for use with `series`. */
+export const histogram = (name: string, description: string, boundaries: ReadonlyArray<number>) => () =>
+  Metric.histogram(name, { description, boundaries: Metric.boundariesFromIterable(boundaries) })
+
+/** Returns a factory of a gauge, for use with `series`. */
+export const gauge = (name: string, description: string) => () => Metric.gauge(name, { description })
+
+export type AllSeries<Factories extends Record<string, () => unknown>> = {
+  readonly [K in keyof Factories]: ReturnType<Factories[K]>
+}
+
+/** Creates the series with the same attributes of each metric in a record. */
+export const allSeries = <Factories extends Record<string, () => Metric.Metric<any, any>>>(
+  factories: Factories,
+  attributes: Metric.Metric.Attributes
+) => Record.map(factories, (make) => series(make, attributes)) as AllSeries<Factories>
 
 /** Maximum number of distinct values of one label per process, and their maximum length in characters. */
 const MAX_LABELS = 100

@@ -22,7 +22,8 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Scope from "effect/Scope"
-import { BackendError, Closed } from "../../BackendError.ts"
+import type { BackendError } from "../../BackendError.ts"
+import { backendError } from "../backend/shared/errors.ts"
 import { monotonicMillis } from "../runtime/clock.ts"
 import { WaitGroup } from "../runtime/waitGroup.ts"
 import { withFinalizer } from "../runtime/withFinalizer.ts"
@@ -242,8 +243,7 @@ const resultFor = (rejections: Rejections, request: EnqueueRequest): Exit.Exit<v
   return rejection === undefined ? Exit.void : Exit.fail(rejection)
 }
 
-const closedError = (): BackendError =>
-  new BackendError({ reason: new Closed({ message: "the tenant layer's scope is closed" }) })
+const closedError = (): BackendError => backendError("Closed", "the tenant layer's scope is closed")
 
 /** Returns whether a failure comes from the store and not from an individual request (invariant 3). */
 const failsWholeBatch = (exit: Exit.Failure<unknown, BackendError>): boolean =>

@@ -19,7 +19,8 @@ import { memoize } from "effect/Function"
 import * as Latch from "effect/Latch"
 import * as Scope from "effect/Scope"
 import type { WatchRequest } from "../../Backend.ts"
-import { BackendError, Closed } from "../../BackendError.ts"
+import type { BackendError } from "../../BackendError.ts"
+import { backendError } from "../backend/shared/errors.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Counters from "../encoding/counters.ts"
 import { Coalescer, type CoalescerOptions } from "../runtime/coalescer.ts"
@@ -180,7 +181,7 @@ export class KeyWatcher {
 
   #close(): void {
     const message = "the tenant layer has closed, which ends its subscriptions"
-    this.closedError = new BackendError({ reason: new Closed({ message }) })
+    this.closedError = backendError("Closed", message)
     for (const entry of this.#entries.values()) {
       const listeners = Array.from(entry.listeners)
       entry.listeners.clear()

@@ -1,8 +1,9 @@
 /** Validation of tenant paths. */
 import * as Effect from "effect/Effect"
 import { KEY_LIMIT_BYTES, KEY_PREFIX_ALLOWANCE_BYTES } from "../../Backend.ts"
-import { BackendError, InvalidArgument } from "../../BackendError.ts"
+import type { BackendError } from "../../BackendError.ts"
 import * as Tuple from "../../Tuple.ts"
+import { backendError } from "../backend/shared/errors.ts"
 import { isPathName } from "./layout.ts"
 
 /**
@@ -12,7 +13,7 @@ import { isPathName } from "./layout.ts"
 const MAX_PATH_BYTES = KEY_LIMIT_BYTES - 2 * KEY_PREFIX_ALLOWANCE_BYTES
 
 const failInvalid = (message: string): Effect.Effect<never, BackendError> =>
-  Effect.fail(new BackendError({ reason: new InvalidArgument({ message }) }))
+  Effect.fail(backendError("InvalidArgument", message))
 
 /** Fails with `InvalidArgument` unless `path` is a valid tenant path. */
 export const checkPath = (operation: string, path: ReadonlyArray<string>): Effect.Effect<void, BackendError> => {

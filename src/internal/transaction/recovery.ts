@@ -22,8 +22,9 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
 import type * as Scope from "effect/Scope"
-import { BackendError, Closed, isBackendError } from "../../BackendError.ts"
+import { type BackendError, isBackendError } from "../../BackendError.ts"
 import { equalsBytes } from "../../Tuple.ts"
+import { backendError } from "../backend/shared/errors.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { logError } from "../telemetry/logging.ts"
 import { TRANSACTION_ID_BYTES } from "./attempt.ts"
@@ -49,7 +50,7 @@ export interface RecoveryOptions {
   readonly stop: Effect.Effect<void>
 }
 
-const closedError = (message: string) => new BackendError({ reason: new Closed({ message }) })
+const closedError = (message: string) => backendError("Closed", message)
 
 export class Recovery implements RecoveryGate {
   /** Returns whether a transaction id is one of this process from before the latest change of the store. */

@@ -20,7 +20,8 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { type CommitRequest, type DriverTransaction, type Mutation, TRANSACTION_LIMIT_BYTES } from "../../Backend.ts"
-import { BackendError, Conflict } from "../../BackendError.ts"
+import type { BackendError } from "../../BackendError.ts"
+import { backendError } from "../backend/shared/errors.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { completesWithin, monotonicMillis } from "../runtime/clock.ts"
 import { isResolved } from "../runtime/eager.ts"
@@ -35,9 +36,7 @@ const MAX_START_MILLIS = 100
 const SLOW_MILLIS = 300
 
 /** Ends an attempt that must be repeated in its transaction's turn. The store has not seen its writes. */
-export const NOT_IN_TURN = new BackendError({
-  reason: new Conflict({ message: "another transaction of this process is changing the same server" })
-})
+export const NOT_IN_TURN = backendError("Conflict", "another transaction of this process is changing the same server")
 
 const REFUSED = Effect.fail(NOT_IN_TURN)
 

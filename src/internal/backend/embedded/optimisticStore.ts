@@ -22,10 +22,11 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { CommitRequest, DriverTransaction, KeyValue } from "../../../Backend.ts"
-import { BackendError, Closed, Conflict, type Reason } from "../../../BackendError.ts"
+import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { trackStackDepth } from "../../runtime/stackDepth.ts"
+import { backendError, closedError } from "../shared/errors.ts"
 import { StoreTimeline } from "../shared/timeline.ts"
 import { ActiveTransaction } from "./activeTransaction.ts"
 import { ALL_KEYS, type ChangeSet, toChangeSet } from "./changeSet.ts"
@@ -56,17 +57,11 @@ export interface StoreSession {
   readonly close: () => void
 }
 
-const error = (reason: Reason) => new BackendError({ reason })
-
-/** Returns the error for operations on a closed store. */
-const closedError = (): BackendError =>
-  error(new Closed({ message: "the store is closed because its scope has ended" }))
-
 const conflictError = (writer: "transaction" | "process"): BackendError =>
-  error(new Conflict({ message: `another ${writer} changed a key that this transaction read. Retry the transaction` }))
+  backendError("Conflict", `another ${writer} changed a key that this transaction read. Retry the transaction`)
 
 const restoredError = (): BackendError =>
-  error(new Conflict({ message: "the database was restored during the transaction. Retry the transaction" }))
+  backendError("Conflict", "the database was restored during the transaction. Retry the transaction")
 
 export class OptimisticStore {
   /** The version of the latest pre-committed transaction. */

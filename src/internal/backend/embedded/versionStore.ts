@@ -12,7 +12,8 @@
  *    that range at an older version fails with `TransactionTooOld`.
  * 3. Old values are retained only while an active transaction may need them.
  */
-import { BackendError, TransactionTooOld } from "../../../BackendError.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import { backendError } from "../shared/errors.ts"
 import type { LoggedCommit } from "./conflictLog.ts"
 import {
   containsKey,
@@ -52,7 +53,7 @@ interface RangeClear extends StringRange {
 
 /** Returns the error for a transaction whose snapshot is no longer readable. */
 export const tooOldError = (reason: string): BackendError =>
-  new BackendError({ reason: new TransactionTooOld({ message: `the transaction ${reason}. Retry the transaction` }) })
+  backendError("TransactionTooOld", `the transaction ${reason}. Retry the transaction`)
 
 const CLEARED_RANGE_REASON = "read a range that was cleared after it began"
 

@@ -13,8 +13,9 @@
 import * as Effect from "effect/Effect"
 import * as Schedule from "effect/Schedule"
 import type { Directory } from "../../../Backend.ts"
-import { BackendError, InvalidArgument } from "../../../BackendError.ts"
+import type { BackendError } from "../../../BackendError.ts"
 import { MAX_RETRIES, RETRY_BUDGET_MILLIS, toPrefix } from "../shared/directory.ts"
+import { backendError } from "../shared/errors.ts"
 import { checkOrWriteFormatMarker } from "../shared/formatMarker.ts"
 import { toBackendError } from "./errors.ts"
 import type { FdbModule, FdbTransaction } from "./fdbModule.ts"
@@ -35,11 +36,8 @@ const isDirectoryError = (cause: unknown): cause is Error =>
  */
 const toDirectoryError = (path: ReadonlyArray<string>, cause: unknown): unknown =>
   isDirectoryError(cause)
-    ? new BackendError({
-      reason: new InvalidArgument({
-        message: `the directory ${JSON.stringify(path)} cannot be used: ${cause.message}`,
-        cause
-      })
+    ? backendError("InvalidArgument", `the directory ${JSON.stringify(path)} cannot be used: ${cause.message}`, {
+      cause
     })
     : cause
 

@@ -8,6 +8,7 @@
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import * as BackendError from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { backendError, type ReasonTag } from "../shared/errors.ts"
 import type { FdbError } from "./fdbModule.ts"
 
 /** The kind of operation that failed. */
@@ -31,80 +32,33 @@ const CANCELLED_CODES = new Set([1025, 1101])
 /** Returns whether the code reports a caller's mistake, such as an invalid key, range or option. */
 const isClientError = (code: number): boolean => code >= 2000 && code < 2100
 
-const formatMessage = (cause: FdbError, hint: string): string => `${cause.message} (${cause.code}): ${hint}`
-
 const isFdbError = (cause: unknown): cause is FdbError =>
   cause instanceof Error && typeof (cause as { readonly code?: unknown }).code === "number"
 
-const commitUnknownReason = (fields: { readonly code: number; readonly cause: unknown }, text: string) =>
-  new BackendError.CommitUnknown({
-    ...fields,
-    message: `${text}: the commit may have been applied. Check before you retry it`
-  })
+type Diagnosis = readonly [tag: ReasonTag, hint: string]
 
-const toReason = (cause: FdbError, kind: FdbOperationKind, elapsedMillis: number): BackendError.Reason => {
-  const { code } = cause
-  const fields = { code, cause }
+const DIAGNOSES: Readonly<Record<number, Diagnosis>> = {
+  [CONFLICT]: ["Conflict", "retry the transaction"],
+  [TOO_OLD]: [
+    "TransactionTooOld",
+    `the transaction exceeded its limit of ${TRANSACTION_LIMIT_MILLIS} ms. Retry it or make it shorter`
+  ],
+  [TOO_MANY_WATCHES]: ["Unavailable", "raise the layer's maxWatches option"],
+  [DATABASE_LOCKED]: ["Unavailable", "an operator has locked the database. Use fdbcli for details"],
+  1036: ["AccessedUnreadable", "a versionstamped key or value cannot be read before the commit"],
+  2101: ["TransactionTooLarge", "split the work into several transactions"],
+  2102: ["KeyTooLarge", "shorten the key's elements"],
+  2103: ["ValueTooLarge", "split the value across several keys"]
+}
+
+const diagnose = (code: number, kind: FdbOperationKind, elapsedMillis: number): Diagnosis => {
   if (kind === "commit" && (COMMIT_UNKNOWN_CODES.has(code) || CANCELLED_CODES.has(code))) {
-    return commitUnknownReason(fields, `${cause.message} (${code})`)
+    return ["CommitUnknown", "the commit may have been applied. Check before you retry it"]
   }
-  if (code === CONFLICT) {
-    return new BackendError.Conflict({ ...fields, message: formatMessage(cause, "retry the transaction") })
-  }
-  if (code === TOO_OLD || (code === TIMED_OUT && elapsedMillis > TRANSACTION_LIMIT_MILLIS)) {
-    return new BackendError.TransactionTooOld({
-      ...fields,
-      message: formatMessage(
-        cause,
-        `the transaction exceeded its limit of ${TRANSACTION_LIMIT_MILLIS} ms. Retry it or make it shorter`
-      )
-    })
-  }
-  if (CANCELLED_CODES.has(code)) {
-    return new BackendError.Closed({
-      ...fields,
-      message: formatMessage(cause, "the transaction or the layer is closed")
-    })
-  }
-  switch (code) {
-    case 1036:
-      return new BackendError.AccessedUnreadable({
-        ...fields,
-        message: formatMessage(cause, "a versionstamped key or value cannot be read before the commit")
-      })
-    case 2101:
-      return new BackendError.TransactionTooLarge({
-        ...fields,
-        message: formatMessage(cause, "split the work into several transactions")
-      })
-    case 2102:
-      return new BackendError.KeyTooLarge({ ...fields, message: formatMessage(cause, "shorten the key's elements") })
-    case 2103:
-      return new BackendError.ValueTooLarge({
-        ...fields,
-        message: formatMessage(cause, "split the value across several keys")
-      })
-    case TOO_MANY_WATCHES:
-      return new BackendError.Unavailable({
-        ...fields,
-        message: formatMessage(cause, "raise the layer's maxWatches option")
-      })
-    case DATABASE_LOCKED:
-      return new BackendError.Unavailable({
-        ...fields,
-        message: formatMessage(cause, "an operator has locked the database. Use fdbcli for details")
-      })
-  }
-  if (isClientError(code)) {
-    return new BackendError.InvalidArgument({
-      ...fields,
-      message: formatMessage(cause, "the cluster rejected the request as invalid")
-    })
-  }
-  return new BackendError.Unavailable({
-    ...fields,
-    message: formatMessage(cause, "check the cluster with fdbcli --exec status")
-  })
+  if (code === TIMED_OUT && elapsedMillis > TRANSACTION_LIMIT_MILLIS) return DIAGNOSES[TOO_OLD]!
+  if (CANCELLED_CODES.has(code)) return ["Closed", "the transaction or the layer is closed"]
+  if (isClientError(code)) return ["InvalidArgument", "the cluster rejected the request as invalid"]
+  return DIAGNOSES[code] ?? ["Unavailable", "check the cluster with fdbcli --exec status"]
 }
 
 /**
@@ -117,13 +71,11 @@ export const toBackendError = (
   elapsedMillis = 0
 ): BackendError.BackendError => {
   if (BackendError.isBackendError(cause)) return cause
-  if (isFdbError(cause)) return new BackendError.BackendError({ reason: toReason(cause, kind, elapsedMillis) })
-  return new BackendError.BackendError({
-    reason: new BackendError.Unavailable({
-      message: `the FoundationDB client failed: ${formatThrownMessage(cause)}`,
-      cause
-    })
-  })
+  if (isFdbError(cause)) {
+    const [tag, hint] = diagnose(cause.code, kind, elapsedMillis)
+    return backendError(tag, `${cause.message} (${cause.code}): ${hint}`, { code: cause.code, cause })
+  }
+  return backendError("Unavailable", `the FoundationDB client failed: ${formatThrownMessage(cause)}`, { cause })
 }
 
 /** Converts a failure to connect to a `BackendError`. */
@@ -137,23 +89,20 @@ export const toConnectError = (
   const text = formatThrownMessage(cause)
   const fields = { cause, ...(code === undefined ? {} : { code }) }
   if (code === TIMED_OUT) {
-    return new BackendError.BackendError({
-      reason: new BackendError.Unavailable({
-        ...fields,
-        message:
-          `FoundationDbBackend.layer: no cluster responded within ${timeoutMillis} ms using ${clusterFile}. Check ` +
-          "that the cluster is running (fdbcli --exec status) and that the file lists its coordinators"
-      })
-    })
+    return backendError(
+      "Unavailable",
+      `FoundationDbBackend.layer: no cluster responded within ${timeoutMillis} ms using ${clusterFile}. Check ` +
+        "that the cluster is running (fdbcli --exec status) and that the file lists its coordinators",
+      fields
+    )
   }
   if (code !== undefined && [1511, 1513, 1515, 1516, 2104].includes(code)) {
-    return new BackendError.BackendError({
-      reason: new BackendError.InvalidArgument({
-        ...fields,
-        message: `FoundationDbBackend.layer: ${text} (${code}): check ${clusterFile}. It must contain a line such as ` +
-          "description:id@127.0.0.1:4500, copied from one of the cluster's servers"
-      })
-    })
+    return backendError(
+      "InvalidArgument",
+      `FoundationDbBackend.layer: ${text} (${code}): check ${clusterFile}. It must contain a line such as ` +
+        "description:id@127.0.0.1:4500, copied from one of the cluster's servers",
+      fields
+    )
   }
   return toBackendError(cause, "read")
 }

@@ -7,8 +7,9 @@
  * operation or watch does (see `session.ts`).
  */
 import * as Effect from "effect/Effect"
-import { BackendError, ClientMissing } from "../../../BackendError.ts"
+import type { BackendError } from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { backendError } from "../shared/errors.ts"
 
 /**
  * The API version requested from the client library. It is the API of FoundationDB 7.1, which later clients also
@@ -119,7 +120,7 @@ const INSTALL_LIBRARY_HINT =
   "libfdb_c to LD_LIBRARY_PATH before the process starts"
 
 const clientMissingError = (message: string, cause: unknown): BackendError =>
-  new BackendError({ reason: new ClientMissing({ message: `FoundationDbBackend.layer: ${message}`, cause }) })
+  backendError("ClientMissing", `FoundationDbBackend.layer: ${message}`, { cause })
 
 /** Converts an import failure to a `ClientMissing` error with installation advice. */
 const loadError = (cause: unknown): BackendError => {

@@ -13,9 +13,10 @@
  *    After an outage or a pause of the process, it therefore waits for a check.
  */
 import * as Effect from "effect/Effect"
-import { BackendError, ForeignDatabase, Unavailable } from "../../../BackendError.ts"
+import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
+import { backendError } from "../shared/errors.ts"
 import { StoreTimeline } from "../shared/timeline.ts"
 import { DATABASE_LOCKED } from "./errors.ts"
 
@@ -40,17 +41,14 @@ interface Marker {
 }
 
 const changedError = (): BackendError =>
-  new BackendError({
-    reason: new Unavailable({ message: "the cluster was restored or replaced during the transaction. Retry it" })
-  })
+  backendError("Unavailable", "the cluster was restored or replaced during the transaction. Retry it")
 
 const lowerVersionError = (highest: bigint): BackendError =>
-  new BackendError({
-    reason: new ForeignDatabase({
-      message: `the cluster's version is below ${highest}, which this process has seen, so the cluster was replaced. ` +
-        `Correct the cluster file. If the cluster holds the restored store, run fdbcli --exec "advanceversion ${highest}"`
-    })
-  })
+  backendError(
+    "ForeignDatabase",
+    `the cluster's version is below ${highest}, which this process has seen, so the cluster was replaced. ` +
+      `Correct the cluster file. If the cluster holds the restored store, run fdbcli --exec "advanceversion ${highest}"`
+  )
 
 export class RestoreDetector {
   readonly timeline = new StoreTimeline()

@@ -12,8 +12,9 @@
  * 3. Resuming a fiber is the last step of every callback, because the fiber runs synchronously.
  */
 import * as Effect from "effect/Effect"
-import { BackendError, Closed } from "../../../BackendError.ts"
+import type { BackendError } from "../../../BackendError.ts"
 import { CLOSE_TIMEOUT_MILLIS } from "../shared/closing.ts"
+import { closedError } from "../shared/errors.ts"
 import { type FdbOperationKind, toBackendError, toConnectError } from "./errors.ts"
 import type { FdbDatabase, FdbModule, FdbTransaction, FdbWatch } from "./fdbModule.ts"
 import { ReadVersionCache } from "./readVersionCache.ts"
@@ -50,9 +51,6 @@ const MAX_OPERATIONS_FOR_SAFE_STOP = 7
 
 /** Number of unsettled operations in this process, including armed watches and connection attempts. */
 let processInFlight = 0
-
-const closedError = (): BackendError =>
-  new BackendError({ reason: new Closed({ message: "the store's scope is closed" }) })
 
 /** Decodes a read version, or the version at the start of a versionstamp. */
 export const toVersion = (bytes: Uint8Array): bigint => new DataView(bytes.buffer, bytes.byteOffset).getBigUint64(0)

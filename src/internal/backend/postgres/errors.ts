@@ -8,6 +8,7 @@
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import * as BackendError from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { backendError } from "../shared/errors.ts"
 
 /** The kind of operation that failed. */
 export type PostgresOperation = "connect" | "read" | "commit"
@@ -127,12 +128,13 @@ export const isTooManyConnections = (error: unknown): boolean =>
 export const isWrongPassword = (error: unknown): boolean =>
   /^28P01 |^(?:28000|08P01) .*authentication failed/.test(codeAndMessage(causeOf(error)))
 
-const toReason = (cause: unknown, operation: PostgresOperation): BackendError.Reason => {
+/** Converts any thrown value to a `BackendError`. */
+export const toBackendError = (cause: unknown, operation: PostgresOperation): BackendError.BackendError => {
+  if (BackendError.isBackendError(cause)) return cause
   const serverError = toServerError(cause)
   const text = formatThrownMessage(cause)
   if (operation === "commit" && mayHaveCommitted(cause)) {
-    return new BackendError.CommitUnknown({
-      message: `${text}: the commit may have been applied. Check before you retry it`,
+    return backendError("CommitUnknown", `${text}: the commit may have been applied. Check before you retry it`, {
       cause
     })
   }
@@ -142,19 +144,15 @@ const toReason = (cause: unknown, operation: PostgresOperation): BackendError.Re
     : undefined
   const hint = misconfiguration?.[1] ?? HINTS[code]
   const message = `PostgreSQL: ${text}${code === "" ? "" : ` (${code})`}${hint === undefined ? "" : `: ${hint}`}`
-  if (code === "25006") return new BackendError.ReadOnly({ message, cause })
-  if (code === "53100") return new BackendError.DiskFull({ message, cause })
+  if (code === "25006") return backendError("ReadOnly", message, { cause })
+  if (code === "53100") return backendError("DiskFull", message, { cause })
   if (misconfiguration !== undefined || INVALID_ARGUMENT_CODES.has(code)) {
-    return new BackendError.InvalidArgument({ message, cause })
+    return backendError("InvalidArgument", message, { cause })
   }
-  if (code === "XX001" || code === "XX002") return new BackendError.Corrupt({ message, cause })
+  if (code === "XX001" || code === "XX002") return backendError("Corrupt", message, { cause })
   const advice = serverError === undefined ? "the address, the network and the server" : "the PostgreSQL server log"
-  return new BackendError.Unavailable({ message: hint === undefined ? `${message}: check ${advice}` : message, cause })
+  return backendError("Unavailable", hint === undefined ? `${message}: check ${advice}` : message, { cause })
 }
-
-/** Converts any thrown value to a `BackendError`. */
-export const toBackendError = (cause: unknown, operation: PostgresOperation): BackendError.BackendError =>
-  BackendError.isBackendError(cause) ? cause : new BackendError.BackendError({ reason: toReason(cause, operation) })
 
 /**
  * Converts the error of a query that named an incarnation. After a refusal, the retry runs on a new connection, whose
@@ -165,34 +163,25 @@ export const toAttemptError = (cause: unknown, operation: PostgresOperation): Ba
 
 /** Creates a retryable error for an operation that had no effect. */
 export const unavailable = (message: string, cause?: unknown): BackendError.BackendError =>
-  new BackendError.BackendError({ reason: new BackendError.Unavailable({ message, cause }) })
+  backendError("Unavailable", message, { cause })
 
 /** Creates the error for a transaction attempt that began in an earlier incarnation. */
 export const incarnationEndedError = (): BackendError.BackendError =>
   unavailable("the PostgreSQL server or the store changed during the transaction, which was not applied. Retry it")
 
-/** Creates the error for an operation on a closed backend layer. */
-export const closedError = (): BackendError.BackendError =>
-  new BackendError.BackendError({ reason: new BackendError.Closed({ message: "the store's scope is closed" }) })
-
 /** Creates the error for a transaction attempt that exceeded the time limit. */
 export const transactionTimeoutError = (): BackendError.BackendError =>
-  new BackendError.BackendError({
-    reason: new BackendError.TransactionTooOld({
-      message: `the transaction exceeded its limit of ${TRANSACTION_LIMIT_MILLIS} ms. Retry it or make it shorter`
-    })
-  })
+  backendError(
+    "TransactionTooOld",
+    `the transaction exceeded its limit of ${TRANSACTION_LIMIT_MILLIS} ms. Retry it or make it shorter`
+  )
 
 /** Creates the error for a transaction attempt whose reads, including speculative reads, are out of date. */
 export const conflictError = (): BackendError.BackendError =>
-  new BackendError.BackendError({
-    reason: new BackendError.Conflict({
-      message: "another transaction changed a key that this transaction read. Retry it"
-    })
-  })
+  backendError("Conflict", "another transaction changed a key that this transaction read. Retry it")
 
 export const invalidArgumentError = (message: string): BackendError.BackendError =>
-  new BackendError.BackendError({ reason: new BackendError.InvalidArgument({ message }) })
+  backendError("InvalidArgument", message)
 
 /** Throws the error for an invalid option. */
 export const rejectOption = (problem: string): never => {

@@ -17,7 +17,8 @@
  *    the lost ones, so its result is unknown.
  * 6. A commit may release its lock early unless a recent flush was fast. Either choice is safe.
  */
-import { BackendError, TransactionTooOld } from "../../../BackendError.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import { backendError } from "../shared/errors.ts"
 import { lateCommitError } from "../shared/timeline.ts"
 import { Status } from "./commitFunctions.ts"
 import {
@@ -92,11 +93,7 @@ export interface GroupCommitterOptions {
 }
 
 const snapshotTooOldError = (): BackendError =>
-  new BackendError({
-    reason: new TransactionTooOld({
-      message: "the transaction's snapshot is older than the conflict log. Retry the transaction"
-    })
-  })
+  backendError("TransactionTooOld", "the transaction's snapshot is older than the conflict log. Retry the transaction")
 
 export class GroupCommitter {
   readonly #options: GroupCommitterOptions

@@ -14,7 +14,8 @@
  *    version goes back, `current` becomes an id that PostgreSQL refuses, and the next `verify` starts a new incarnation.
  */
 import { randomUUID } from "node:crypto"
-import { BackendError, ForeignDatabase } from "../../../BackendError.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import { backendError } from "../shared/errors.ts"
 import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 import { StoreTimeline } from "../shared/timeline.ts"
 import type { Connection, Row } from "./connection.ts"
@@ -24,12 +25,11 @@ import * as Literals from "./literals.ts"
 import { VersionCache } from "./versionCache.ts"
 
 const foreignDatabase = (problem: string): BackendError =>
-  new BackendError({
-    reason: new ForeignDatabase({
-      message: `${problem}. Nothing was written. Restore the store or correct the server's address. To use another ` +
-        "store, restart the process"
-    })
-  })
+  backendError(
+    "ForeignDatabase",
+    `${problem}. Nothing was written. Restore the store or correct the server's address. To use another ` +
+      "store, restart the process"
+  )
 
 export class IncarnationTracker {
   /** The id of the current incarnation. It is empty until the first `verify`. */

@@ -2,8 +2,8 @@
  * Checks that run before a store is used: the PostgreSQL version, that the PostgreSQL server is a primary, and the
  * store's format version. A missing store is created. An existing store is never altered.
  */
-import { BackendError, ReadOnly } from "../../../BackendError.ts"
 import { closestNames, formatSuggestion, MAX_CANDIDATES } from "../../diagnostics/closestNames.ts"
+import { backendError } from "../shared/errors.ts"
 import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 import type { Connection } from "./connection.ts"
 import { rejectOption } from "./errors.ts"
@@ -19,9 +19,7 @@ export const requirePrimary = async (connection: Connection): Promise<void> => {
   const [row] = await connection.query(`SELECT pg_is_in_recovery(), ${IS_FENCED_SQL}`)
   if (!row!.includes("t")) return
   const problem = row![0] === "t" ? "the server is a read-only standby" : "default_transaction_read_only is on"
-  throw new BackendError({
-    reason: new ReadOnly({ message: `PostgresBackend.layer: ${problem}. Connect to a writable primary` })
-  })
+  throw backendError("ReadOnly", `PostgresBackend.layer: ${problem}. Connect to a writable primary`)
 }
 
 /** Rejects an outdated PostgreSQL server, a standby or a read-only server. Returns whether the schema contains a store. */

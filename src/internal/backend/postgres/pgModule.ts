@@ -4,8 +4,9 @@
  */
 import * as Effect from "effect/Effect"
 import type { EventEmitter } from "node:events"
-import { BackendError, ClientMissing } from "../../../BackendError.ts"
+import type { BackendError } from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { backendError } from "../shared/errors.ts"
 import { invalidArgumentError } from "./errors.ts"
 import type { Address, Target } from "./target.ts"
 
@@ -128,7 +129,7 @@ const loadError = (cause: unknown): BackendError => {
   const message = (code === "ERR_MODULE_NOT_FOUND" || code === "MODULE_NOT_FOUND") && text.includes(`'${PACKAGE}'`)
     ? "the package \"pg\" is not installed. Run npm install pg@8"
     : `the package "pg" cannot be loaded: ${text.split("\n")[0]}. Run npm install pg@8`
-  return new BackendError({ reason: new ClientMissing({ message: `PostgresBackend.layer: ${message}`, cause }) })
+  return backendError("ClientMissing", `PostgresBackend.layer: ${message}`, { cause })
 }
 
 /** Loads the package, or fails with `ClientMissing`. */

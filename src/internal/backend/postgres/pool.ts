@@ -18,8 +18,9 @@
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import type { DriverLog } from "../shared/driverLog.ts"
+import { closedError } from "../shared/errors.ts"
 import { type Connection, QUERY_TIMEOUT_SECONDS, type Row, type Statement } from "./connection.ts"
-import { closedError, ConnectionLost, isTooManyConnections } from "./errors.ts"
+import { ConnectionLost, isTooManyConnections } from "./errors.ts"
 import { IdleConnections } from "./idleConnections.ts"
 import { LostSessions } from "./sessions.ts"
 

@@ -22,14 +22,9 @@
 import { type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import { fromHex } from "../../encoding/bytes.ts"
+import { closedError } from "../shared/errors.ts"
 import type { Connection, Row, Statement } from "./connection.ts"
-import {
-  closedError,
-  incarnationEndedError,
-  isConnectionLost,
-  toAttemptError,
-  transactionTimeoutError
-} from "./errors.ts"
+import { incarnationEndedError, isConnectionLost, toAttemptError, transactionTimeoutError } from "./errors.ts"
 import type { IncarnationTracker } from "./incarnation.ts"
 import { bytea, emptyArguments, placeholders, toParameters } from "./parameters.ts"
 import type { Partition } from "./partitions.ts"

@@ -24,11 +24,11 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { suspendEager } from "../../runtime/eager.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
 import type { DriverLog } from "../shared/driverLog.ts"
+import { closedError } from "../shared/errors.ts"
 import { findSpeculativeRead, isAssumedEmpty, type SpeculativeRead } from "../shared/speculation.ts"
 import type { CommitInput } from "./commitGroup.ts"
 import type { DurabilityWaits } from "./durability.ts"
 import {
-  closedError,
   conflictError,
   incarnationEndedError,
   multipleDirectoriesError,

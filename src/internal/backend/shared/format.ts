@@ -6,7 +6,8 @@
  * lower or higher, before it writes anything. The code above the drivers therefore reads only one format and treats any
  * other row as corrupt.
  */
-import { BackendError, FormatMismatch } from "../../../BackendError.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import { backendError } from "./errors.ts"
 
 export const FORMAT_VERSION = 13
 
@@ -19,5 +20,5 @@ export const formatMismatch = (store: string, found: number | undefined): Backen
   const message =
     `${store} has ${description}, but effect-dgen requires format version ${FORMAT_VERSION}. It was not changed. ` +
     "Open it with the software that wrote it, or use a new store"
-  return new BackendError({ reason: new FormatMismatch({ message }) })
+  return backendError("FormatMismatch", message)
 }

@@ -4,9 +4,10 @@
  * Owner: the transaction.
  */
 import type { KeyRange } from "../../../Backend.ts"
-import { BackendError, Conflict } from "../../../BackendError.ts"
+import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import { backendError } from "./errors.ts"
 
 /** An assumption that a range is empty (`value` is `undefined`), or that a single-key range contains `value`. */
 export interface SpeculativeRead {
@@ -31,8 +32,4 @@ export const isAssumedEmpty = (reads: SpeculativeReadsByKey | undefined, { begin
 
 /** Creates the conflict error for an attempt whose speculative read was wrong or was not validated. */
 export const speculationConflictError = (): BackendError =>
-  new BackendError({
-    reason: new Conflict({
-      message: "a speculative read of this transaction attempt may be wrong. Retry the transaction"
-    })
-  })
+  backendError("Conflict", "a speculative read of this transaction attempt may be wrong. Retry the transaction")

@@ -6,16 +6,15 @@
  * 1. The epoch only grows. Listeners run synchronously in `advance`, after the epoch has changed.
  */
 import type { Timeline } from "../../../Backend.ts"
-import { BackendError, CommitUnknown } from "../../../BackendError.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import { backendError } from "./errors.ts"
 
 /** Creates the error for a commit that was acknowledged after its epoch had ended. */
 export const lateCommitError = (): BackendError =>
-  new BackendError({
-    reason: new CommitUnknown({
-      message:
-        "the store was restored or replaced during the commit, which may have been lost. Check before you retry it"
-    })
-  })
+  backendError(
+    "CommitUnknown",
+    "the store was restored or replaced during the commit, which may have been lost. Check before you retry it"
+  )
 
 export class StoreTimeline implements Timeline {
   #epoch = 0

@@ -6,6 +6,7 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import * as BackendError from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { backendError, type ReasonTag } from "../shared/errors.ts"
 import { versionFilePath } from "./versionFile.ts"
 
 const SQLITE_ERROR = 1
@@ -24,72 +25,55 @@ const SQLITE_NOTADB = 26
 export const isBusy = (error: BackendError.BackendError): boolean =>
   error.reason._tag === "Unavailable" && (error.reason.code === SQLITE_BUSY || error.reason.code === SQLITE_LOCKED)
 
-const wrap = (reason: BackendError.Reason) => new BackendError.BackendError({ reason })
+type Diagnosis = readonly [tag: ReasonTag, description: string]
+
+const NOT_WRITABLE: Diagnosis = ["ReadOnly", "the file is not writable. Give the process write access"]
+
+const diagnose = (filename: string, code: string | number | undefined): Diagnosis => {
+  switch (code) {
+    case SQLITE_BUSY:
+    case SQLITE_LOCKED:
+      return ["Unavailable", "another process holds the database lock. Wait for it to finish, or stop it"]
+    case SQLITE_READONLY:
+    case SQLITE_PERM:
+      return NOT_WRITABLE
+    case SQLITE_FULL:
+      return ["DiskFull", "the disk is full and the commit was not written. Free some disk space"]
+    case SQLITE_ERROR:
+      // The statements are fixed, so a SQL error means that the schema was altered.
+      return ["Corrupt", "the tables do not have the expected schema. Restore the file from a backup"]
+    case SQLITE_CORRUPT:
+      return ["Corrupt", "the file is corrupt. Restore it from a backup"]
+    case SQLITE_NOTADB:
+      return ["ForeignDatabase", "the file is not a SQLite database. Choose another filename"]
+    case SQLITE_IOERR:
+      return ["Unavailable", "reading or writing the file failed. Check the disk"]
+    case SQLITE_CANTOPEN:
+      return isReadOnly(filename)
+        ? ["ReadOnly", "the directory is not writable. Give the process write access"]
+        : ["InvalidArgument", "the file cannot be opened. Its directory must exist and be writable"]
+    case "EISDIR":
+    case "ENOTDIR":
+      return ["InvalidArgument", "the path is a directory or has a file as a parent. Choose another filename"]
+    case "ENAMETOOLONG":
+    case "ELOOP":
+      return ["InvalidArgument", "the file cannot be opened. Choose another filename"]
+  }
+  return READ_ONLY_CODES.has(code) ? NOT_WRITABLE : ["Unavailable", "a store operation failed"]
+}
 
 /** Converts a SQLite or file system error to a `BackendError`. */
 export const toBackendError = (filename: string, cause: unknown): BackendError.BackendError => {
   if (BackendError.isBackendError(cause)) return cause
-  const { code, errcode } = Object(cause) as { readonly code?: string; readonly errcode?: number }
-  const primary = errcode === undefined ? undefined : errcode & 0xff
-  const fields = (description: string) => ({
-    message: `${filename}: ${description} (${formatThrownMessage(cause)})`,
-    cause,
-    ...(primary === undefined ? code === undefined ? {} : { code } : { code: primary })
-  })
-  switch (primary) {
-    case SQLITE_BUSY:
-    case SQLITE_LOCKED:
-      return wrap(
-        new BackendError.Unavailable(
-          fields("another process holds the database lock. Wait for it to finish, or stop it")
-        )
-      )
-    case SQLITE_READONLY:
-    case SQLITE_PERM:
-      return wrap(new BackendError.ReadOnly(fields("the file is not writable. Give the process write access")))
-    case SQLITE_FULL:
-      return wrap(
-        new BackendError.DiskFull(fields("the disk is full and the commit was not written. Free some disk space"))
-      )
-    case SQLITE_ERROR:
-      // The statements are fixed, so a SQL error means that the schema was altered.
-      return wrap(
-        new BackendError.Corrupt(fields("the tables do not have the expected schema. Restore the file from a backup"))
-      )
-    case SQLITE_CORRUPT:
-      return wrap(new BackendError.Corrupt(fields("the file is corrupt. Restore it from a backup")))
-    case SQLITE_NOTADB:
-      return wrap(
-        new BackendError.ForeignDatabase(fields("the file is not a SQLite database. Choose another filename"))
-      )
-    case SQLITE_IOERR:
-      return wrap(new BackendError.Unavailable(fields("reading or writing the file failed. Check the disk")))
-    case SQLITE_CANTOPEN:
-      if (isReadOnly(filename)) {
-        return wrap(new BackendError.ReadOnly(fields("the directory is not writable. Give the process write access")))
-      }
-      return wrap(
-        new BackendError.InvalidArgument(fields("the file cannot be opened. Its directory must exist and be writable"))
-      )
-  }
-  if (READ_ONLY_CODES.has(code)) {
-    return wrap(new BackendError.ReadOnly(fields("the file is not writable. Give the process write access")))
-  }
-  if (code === "EISDIR" || code === "ENOTDIR") {
-    return wrap(
-      new BackendError.InvalidArgument(
-        fields("the path is a directory or has a file as a parent. Choose another filename")
-      )
-    )
-  }
-  if (code === "ENAMETOOLONG" || code === "ELOOP") {
-    return wrap(new BackendError.InvalidArgument(fields("the file cannot be opened. Choose another filename")))
-  }
+  const thrown = Object(cause) as { readonly code?: string; readonly errcode?: number }
+  const code = thrown.errcode === undefined ? thrown.code : thrown.errcode & 0xff
   if (code === "ERR_OUT_OF_RANGE") return corruptFileError(filename, "contains an out-of-range number")
-  return wrap(new BackendError.Unavailable(fields("a store operation failed")))
+  const [tag, description] = diagnose(filename, code)
+  const message = `${filename}: ${description} (${formatThrownMessage(cause)})`
+  return backendError(tag, message, code === undefined ? { cause } : { cause, code })
 }
 
-const READ_ONLY_CODES: ReadonlySet<string | undefined> = new Set(["EROFS", "EACCES", "EPERM"])
+const READ_ONLY_CODES: ReadonlySet<unknown> = new Set(["EROFS", "EACCES", "EPERM"])
 
 export const errorCode = (cause: unknown): string | undefined => (cause as { readonly code?: string }).code
 
@@ -108,51 +92,40 @@ const isReadOnly = (filename: string): boolean => {
 }
 
 export const foreignDatabaseError = (filename: string, problem: string) =>
-  wrap(
-    new BackendError.ForeignDatabase({
-      message: `${filename} ${problem}. Choose another filename. The file was not changed`
-    })
-  )
+  backendError("ForeignDatabase", `${filename} ${problem}. Choose another filename. The file was not changed`)
 
 export const differentStoreError = (filename: string) =>
-  wrap(
-    new BackendError.ForeignDatabase({
-      message: `${filename} now contains a different store than when this process opened it. Nothing was written. ` +
-        "Restore the original store, or restart the process to use this one"
-    })
+  backendError(
+    "ForeignDatabase",
+    `${filename} now contains a different store than when this process opened it. Nothing was written. ` +
+      "Restore the original store, or restart the process to use this one"
   )
 
 export const corruptFileError = (filename: string, problem: string) =>
-  wrap(new BackendError.Corrupt({ message: `${filename} ${problem}. The file is corrupt. Restore it from a backup` }))
+  backendError("Corrupt", `${filename} ${problem}. The file is corrupt. Restore it from a backup`)
 
 export const truncatedFileError = (filename: string) =>
-  wrap(
-    new BackendError.Corrupt({
-      message: `${filename} is truncated. Restore it from a backup. The file was not changed`
-    })
-  )
+  backendError("Corrupt", `${filename} is truncated. Restore it from a backup. The file was not changed`)
 
 export const creationInProgressError = (filename: string) =>
-  wrap(
-    new BackendError.Unavailable({
-      message: `${filename} is being created by another process. If no such process is running, it crashed and ` +
-        `the file contains no data. In that case, delete the file and ${filename}-journal`,
-      code: SQLITE_BUSY
-    })
+  backendError(
+    "Unavailable",
+    `${filename} is being created by another process. If no such process is running, it crashed and ` +
+      `the file contains no data. In that case, delete the file and ${filename}-journal`,
+    { code: SQLITE_BUSY }
   )
 
 export const invalidPathError = (filename: string, problem: string) =>
-  wrap(new BackendError.InvalidArgument({ message: `${filename} ${problem}` }))
+  backendError("InvalidArgument", `${filename} ${problem}`)
 
 export const missingFileError = (filename: string, minVersion: number) =>
-  wrap(
-    new BackendError.Corrupt({
-      message: `${filename} is missing or empty, but it contained commits up to version ${minVersion}. ` +
-        `Put the file back, with its -wal file if it had one, or restore a backup and delete ${
-          versionFilePath(filename)
-        }. ` +
-        `To start a new database, delete ${versionFilePath(filename)}. Nothing was changed`
-    })
+  backendError(
+    "Corrupt",
+    `${filename} is missing or empty, but it contained commits up to version ${minVersion}. ` +
+      `Put the file back, with its -wal file if it had one, or restore a backup and delete ${
+        versionFilePath(filename)
+      }. ` +
+      `To start a new database, delete ${versionFilePath(filename)}. Nothing was changed`
   )
 
 /** A larger difference of versions is not a number of commits, because versions are skipped after a restore. */
@@ -161,39 +134,36 @@ const MAX_COUNTED_COMMITS = 1_000_000_000
 const formatLost = (count: number): string => count > MAX_COUNTED_COMMITS ? "some" : `about ${count}`
 
 export const lostCommitsError = (filename: string, version: number, minVersion: number) =>
-  wrap(
-    new BackendError.Corrupt({
-      message: `${filename} has lost ${formatLost(minVersion - version)} of its latest commits: it is at version ` +
-        `${version} but had reached version ${minVersion}. Either ${filename}-wal was deleted or corrupted, or the database was ` +
-        `replaced by an older copy. Put the original files back, or restore a backup and delete ${
-          versionFilePath(filename)
-        }. ` +
-        `If the older copy is intended, delete ${versionFilePath(filename)}. The file was not changed`
-    })
+  backendError(
+    "Corrupt",
+    `${filename} has lost ${formatLost(minVersion - version)} of its latest commits: it is at version ` +
+      `${version} but had reached version ${minVersion}. Either ${filename}-wal was deleted or corrupted, or the database was ` +
+      `replaced by an older copy. Put the original files back, or restore a backup and delete ${
+        versionFilePath(filename)
+      }. ` +
+      `If the older copy is intended, delete ${versionFilePath(filename)}. The file was not changed`
   )
 
 /** Returns the error for all operations once the paths no longer refer to the open files. */
 export const filesChangedError = (filename: string, problem: string) =>
-  wrap(
-    new BackendError.Corrupt({
-      message: `${problem} while this process had ${filename} open. All further reads and commits fail. Stop all ` +
-        "processes that use the database, check that it and its -wal file are the intended ones, and restart"
-    })
+  backendError(
+    "Corrupt",
+    `${problem} while this process had ${filename} open. All further reads and commits fail. Stop all ` +
+      "processes that use the database, check that it and its -wal file are the intended ones, and restart"
   )
 
 /** Returns the error for all operations after a failed sync. Earlier writes may or may not be on disk. */
 export const syncFailedError = (filename: string, cause: unknown) =>
-  wrap(
-    new BackendError.Corrupt({
-      message: `${filename}: sync failed (${formatThrownMessage(cause)}), so the latest commits may not be on disk. ` +
-        "All further reads and commits fail. Check the disk and restart the process",
-      cause
-    })
+  backendError(
+    "Corrupt",
+    `${filename}: sync failed (${formatThrownMessage(cause)}), so the latest commits may not be on disk. ` +
+      "All further reads and commits fail. Check the disk and restart the process",
+    { cause }
   )
 
 /** Converts a sync failure to `CommitUnknown`, for a commit that was waiting for that sync. */
 export const toCommitUnknown = ({ reason }: BackendError.BackendError) =>
-  wrap(new BackendError.CommitUnknown({ message: reason.message, cause: reason }))
+  backendError("CommitUnknown", reason.message, { cause: reason })
 
 const sqliteErrorCode = (cause: unknown): number => (cause as { readonly errcode?: number }).errcode ?? 0
 

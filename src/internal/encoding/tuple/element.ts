@@ -2,8 +2,8 @@
  * The tuple element types that JavaScript lacks, the limits and type codes of the encoding, and `TupleError`.
  * `Tuple.ts` re-exports the public parts.
  */
-import * as Schema from "effect/Schema"
 import * as Hex from "effect/encoding/Hex"
+import * as Schema from "effect/Schema"
 
 /**
  * Maximum nesting depth of a tuple.

@@ -185,7 +185,9 @@ const readString = (reader: Reader, start: number): string => {
   const { bytes, end } = reader
   let text = ""
   let position = reader.offset
-  while (position < end && bytes[position]! > 0 && bytes[position]! < 0x80) text += String.fromCharCode(bytes[position++]!)
+  while (position < end && bytes[position]! > 0 && bytes[position]! < 0x80) {
+    text += String.fromCharCode(bytes[position++]!)
+  }
   if (bytes[position] === 0x00 && bytes[position + 1] !== escapeByte) {
     reader.offset = position + 1
     return text

@@ -1,69 +1,50 @@
 /** Job metrics, labelled by job type. docs/guides/jobs.md lists them. */
 import * as Effect from "effect/Effect"
-import * as Metric from "effect/Metric"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
-import { byLabel, counter, recordMetricSync, series } from "../../telemetry/metrics.ts"
+import { allSeries, byLabel, counter, gauge, histogram, recordMetricSync } from "../../telemetry/metrics.ts"
 import { recordActivity } from "../../tenant/activityRecorder.ts"
 import type { Field } from "../../tenant/activityRows.ts"
 import type { Attempt, Keyspace } from "../../transaction/attempt.ts"
 import { elementToMapKey } from "../definition/model.ts"
 
-const DURATION_BUCKETS = Metric.boundariesFromIterable([1, 5, 10, 50, 100, 500, 1_000, 5_000, 10_000, 60_000, 600_000])
+const DURATION_BUCKETS = [1, 5, 10, 50, 100, 500, 1_000, 5_000, 10_000, 60_000, 600_000]
 
-const claimed = counter("effect_dgen_jobs_claimed", "Job attempts that were claimed")
-const finished = counter("effect_dgen_jobs_finished", "Job attempts that succeeded")
-const failed = counter("effect_dgen_jobs_failed", "Job attempts that failed or whose lease expired")
-const dead = counter("effect_dgen_jobs_dead", "Jobs that were marked dead")
-const continuations = counter("effect_dgen_jobs_continuations", "Continuations that were sent")
-const waitingMillis = () =>
-  Metric.histogram("effect_dgen_jobs_waiting_millis", {
-    description: "Time from when a job became due until its handler started, in milliseconds",
-    boundaries: DURATION_BUCKETS
-  })
-const runMillis = () =>
-  Metric.histogram("effect_dgen_jobs_run_millis", {
-    description: "Duration of one run of a job handler, in milliseconds",
-    boundaries: DURATION_BUCKETS
-  })
-const pending = () =>
-  Metric.gauge("effect_dgen_jobs_pending", {
-    description: "Pending jobs, including those scheduled for later, as last sampled by a worker"
-  })
-const oldestAgeMillis = () =>
-  Metric.gauge("effect_dgen_jobs_oldest_age_millis", {
-    description: "Time since the oldest pending job became due, in milliseconds, as last sampled by a worker"
-  })
-
-/** The metrics of one job type. */
-export interface JobMetrics {
-  readonly claimed: Metric.Counter<number>
-  readonly finished: Metric.Counter<number>
-  readonly failed: Metric.Counter<number>
-  readonly dead: Metric.Counter<number>
-  readonly continuations: Metric.Counter<number>
-  readonly waitingMillis: Metric.Histogram<number>
-  readonly runMillis: Metric.Histogram<number>
-  readonly pending: Metric.Gauge<number>
-  readonly oldestAgeMillis: Metric.Gauge<number>
+const METRICS = {
+  claimed: counter("effect_dgen_jobs_claimed", "Job attempts that were claimed"),
+  finished: counter("effect_dgen_jobs_finished", "Job attempts that succeeded"),
+  failed: counter("effect_dgen_jobs_failed", "Job attempts that failed or whose lease expired"),
+  dead: counter("effect_dgen_jobs_dead", "Jobs that were marked dead"),
+  continuations: counter("effect_dgen_jobs_continuations", "Continuations that were sent"),
+  waitingMillis: histogram(
+    "effect_dgen_jobs_waiting_millis",
+    "Time from when a job became due until its handler started, in milliseconds",
+    DURATION_BUCKETS
+  ),
+  runMillis: histogram(
+    "effect_dgen_jobs_run_millis",
+    "Duration of one run of a job handler, in milliseconds",
+    DURATION_BUCKETS
+  ),
+  pending: gauge(
+    "effect_dgen_jobs_pending",
+    "Pending jobs, including those scheduled for later, as last sampled by a worker"
+  ),
+  oldestAgeMillis: gauge(
+    "effect_dgen_jobs_oldest_age_millis",
+    "Time since the oldest pending job became due, in milliseconds, as last sampled by a worker"
+  )
 }
 
-const make = (type: string): JobMetrics => {
-  const forType = <Input, State>(metric: () => Metric.Metric<Input, State>) => series(metric, { type })
-  return {
-    claimed: forType(claimed),
-    finished: forType(finished),
-    failed: forType(failed),
-    dead: forType(dead),
-    continuations: forType(continuations),
-    waitingMillis: forType(waitingMillis),
-    runMillis: forType(runMillis),
-    pending: forType(pending),
-    oldestAgeMillis: forType(oldestAgeMillis)
-  }
-}
+/** Returns the metrics of one job type. */
+export const getJobMetrics = byLabel(
+  (type) => allSeries(METRICS, { type }),
+  "other types",
+  elementToMapKey,
+  formatElement
+)
 
-export const getJobMetrics = byLabel(make, "other types", elementToMapKey, formatElement)
+export type JobMetrics = ReturnType<typeof getJobMetrics>
 
 /** Records a value in the tenant's activity, for a job type. */
 export const recordJobActivity = (keyspace: Keyspace, type: Tuple.Element, field: Field, value: number): void =>

@@ -1,6 +1,6 @@
 /** Server metrics, labelled by definition name. docs/reference/telemetry.md lists them with their units. */
 import type * as Context from "effect/Context"
-import * as Metric from "effect/Metric"
+import type * as Metric from "effect/Metric"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Metrics from "../../telemetry/metrics.ts"
 import { recordActivity } from "../../tenant/activityRecorder.ts"
@@ -48,60 +48,63 @@ const messages = Metrics.counter(
   "Messages processed, by outcome: reply, noReply, error, stop, lock, crash, rejected, or dropped as staleTimer, duplicate or expired"
 )
 
-const retries = Metrics.counter("effect_dgen_retries", "Transaction retries, for any reason")
-
-const conflicts = Metrics.counter("effect_dgen_conflicts", "Transaction retries caused by a conflict")
-
-const deadLetters = Metrics.counter("effect_dgen_dead_letters", "Messages that were dead-lettered")
-
-const purged = Metrics.counter("effect_dgen_purged", "Servers that were purged")
-
-const consumersEnded = Metrics.counter(
-  "effect_dgen_consumers_ended",
-  "Consumers that stopped because their restart schedule was exhausted"
-)
-
 const limitsReached = Metrics.counter(
   "effect_dgen_host_limits_reached",
   "Times that a host reached a limit, by limit: maxActions or maxLocked"
 )
 
-const delegations = Metrics.counter(
-  "effect_dgen_host_delegations",
-  "Times that a host could not decode a server's state or message and asked another host to run the server"
-)
-
-const batchSize = () =>
-  Metric.histogram("effect_dgen_batch_size", {
-    description: "Queued messages per committed batch",
-    boundaries: Metric.boundariesFromIterable([1, 2, 5, 10, 20, 50, 100, 200, 500, 1000])
-  })
-
-const handlerMillis = () =>
-  Metric.histogram("effect_dgen_handler_millis", {
-    description: "Duration of one handler run, in milliseconds",
-    boundaries: Metric.boundariesFromIterable([0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 1000])
-  })
-
-const stateBytes = () =>
-  Metric.histogram("effect_dgen_state_bytes", {
-    description: "Size of each committed state of at least 100,000 bytes, in bytes. The limit is 8,000,000",
-    boundaries: Metric.boundariesFromIterable([250_000, 500_000, 1e6, 2e6, 4e6, 6e6, 7e6, 8e6])
-  })
+/** The metrics whose only label is the definition. */
+const METRICS = {
+  retries: Metrics.counter("effect_dgen_retries", "Transaction retries, for any reason"),
+  conflicts: Metrics.counter("effect_dgen_conflicts", "Transaction retries caused by a conflict"),
+  deadLetters: Metrics.counter("effect_dgen_dead_letters", "Messages that were dead-lettered"),
+  purged: Metrics.counter("effect_dgen_purged", "Servers that were purged"),
+  consumersEnded: Metrics.counter(
+    "effect_dgen_consumers_ended",
+    "Consumers that stopped because their restart schedule was exhausted"
+  ),
+  delegations: Metrics.counter(
+    "effect_dgen_host_delegations",
+    "Times that a host could not decode a server's state or message and asked another host to run the server"
+  ),
+  batchSize: Metrics.histogram("effect_dgen_batch_size", "Queued messages per committed batch", [
+    1,
+    2,
+    5,
+    10,
+    20,
+    50,
+    100,
+    200,
+    500,
+    1000
+  ]),
+  handlerMillis: Metrics.histogram("effect_dgen_handler_millis", "Duration of one handler run, in milliseconds", [
+    0.05,
+    0.1,
+    0.25,
+    0.5,
+    1,
+    2.5,
+    5,
+    10,
+    25,
+    50,
+    100,
+    250,
+    1000
+  ]),
+  stateBytes: Metrics.histogram(
+    "effect_dgen_state_bytes",
+    "Size of each committed state of at least 100,000 bytes, in bytes. The limit is 8,000,000",
+    [250_000, 500_000, 1e6, 2e6, 4e6, 6e6, 7e6, 8e6]
+  )
+}
 
 /** The metric series of one definition. */
-export interface ServerMetrics {
+export interface ServerMetrics extends Metrics.AllSeries<typeof METRICS> {
   readonly outcome: (outcome: string) => Metric.Counter<number>
-  readonly retries: Metric.Counter<number>
-  readonly conflicts: Metric.Counter<number>
-  readonly deadLetters: Metric.Counter<number>
-  readonly purged: Metric.Counter<number>
-  readonly consumersEnded: Metric.Counter<number>
   readonly limitReached: (limit: string) => Metric.Counter<number>
-  readonly delegations: Metric.Counter<number>
-  readonly batchSize: Metric.Histogram<number>
-  readonly stateBytes: Metric.Histogram<number>
-  readonly handlerMillis: Metric.Histogram<number>
 }
 
 const metricsByName = new Map<string, ServerMetrics>()
@@ -110,7 +113,6 @@ const metricsByName = new Map<string, ServerMetrics>()
 export const getServerMetrics = (server: string): ServerMetrics => {
   let metrics = metricsByName.get(server)
   if (metrics === undefined) {
-    const attributes = { server }
     const outcomes = new Map<string, Metric.Counter<number>>()
     metrics = {
       outcome: (outcome) => {
@@ -122,16 +124,8 @@ export const getServerMetrics = (server: string): ServerMetrics => {
         }
         return counter
       },
-      retries: Metrics.series(retries, attributes),
-      conflicts: Metrics.series(conflicts, attributes),
-      deadLetters: Metrics.series(deadLetters, attributes),
-      purged: Metrics.series(purged, attributes),
-      consumersEnded: Metrics.series(consumersEnded, attributes),
       limitReached: (limit) => Metrics.series(limitsReached, { server, limit }),
-      delegations: Metrics.series(delegations, attributes),
-      batchSize: Metrics.series(batchSize, attributes),
-      stateBytes: Metrics.series(stateBytes, attributes),
-      handlerMillis: Metrics.series(handlerMillis, attributes)
+      ...Metrics.allSeries(METRICS, { server })
     }
     activityFields.set(metrics.deadLetters, "deadLetters")
     metricsByName.set(server, metrics)
