@@ -7,9 +7,10 @@ import * as Effect from "effect/Effect"
 import { DatabaseSync } from "node:sqlite"
 import type { BackendError } from "../../../BackendError.ts"
 import * as PostgresBackend from "../../../PostgresBackend.ts"
+import { pragma } from "../../backend/sqlite/openChecks.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import { VacuumFailed } from "./errors.ts"
-import { buildBackend, type StoreSpec } from "./stores.ts"
+import type { StoreSpec } from "./stores.ts"
 
 /** Number of bytes freed per step. A smaller step holds the write lock for less time. */
 const STEP_BYTES = 4_194_304
@@ -27,68 +28,44 @@ export interface VacuumResult {
   readonly note: string
 }
 
-const toVacuumFailed = (store: StoreSpec, thrown: unknown) =>
-  new VacuumFailed({ message: `${store.name}: ${formatThrownMessage(thrown)}` })
-
-const readPragma = (database: DatabaseSync, pragma: string): number =>
-  Number(Object.values(database.prepare(`PRAGMA ${pragma}`).get() ?? { none: 0 })[0])
-
 const vacuumSqlite = (store: StoreSpec, show: (text: string) => void): Effect.Effect<VacuumResult, VacuumFailed> => {
-  const open = Effect.try({
-    try: () => {
-      const database = new DatabaseSync(store.filename!, { timeout: BUSY_TIMEOUT_MILLIS })
-      return database
-    },
-    catch: (thrown) => toVacuumFailed(store, thrown)
-  })
-  const step = (database: DatabaseSync, pages: number, totalFree: number) =>
+  const attempt = <A>(use: () => A) =>
     Effect.try({
-      try: () => {
-        database.exec(`PRAGMA incremental_vacuum(${pages})`)
-        const remaining = readPragma(database, "freelist_count")
-        show(`${totalFree - remaining} of ${totalFree} free pages reclaimed`)
-        return remaining
-      },
-      catch: (thrown) => toVacuumFailed(store, thrown)
+      try: use,
+      catch: (thrown) => new VacuumFailed({ message: `${store.name}: ${formatThrownMessage(thrown)}` })
     })
   return Effect.acquireUseRelease(
-    open,
-    (database) =>
-      Effect.gen(function*() {
-        const pageSize = readPragma(database, "page_size")
-        const totalFree = readPragma(database, "freelist_count")
-        let remaining = totalFree
-        for (let before = Infinity; remaining > 0 && remaining < before;) {
-          before = remaining
-          remaining = yield* step(database, STEP_BYTES / pageSize, totalFree)
-          yield* Effect.sleep(PAUSE_MILLIS)
-        }
-        yield* Effect.try({
-          try: () => database.exec("PRAGMA wal_checkpoint(PASSIVE)"),
-          catch: (thrown) => toVacuumFailed(store, thrown)
-        })
-        const note = "the file shrinks at the next checkpoint"
-        return { store: store.name, freedBytes: (totalFree - remaining) * pageSize, note }
-      }),
+    attempt(() => new DatabaseSync(store.filename!, { timeout: BUSY_TIMEOUT_MILLIS })),
+    Effect.fnUntraced(function*(database) {
+      const countFree = attempt(() => pragma(database, "freelist_count"))
+      const pageSize = yield* attempt(() => pragma(database, "page_size"))
+      const totalFree = yield* countFree
+      let remaining = totalFree
+      for (let before = Infinity; remaining > 0 && remaining < before;) {
+        before = remaining
+        yield* attempt(() => database.exec(`PRAGMA incremental_vacuum(${STEP_BYTES / pageSize})`))
+        remaining = yield* countFree
+        show(`${totalFree - remaining} of ${totalFree} free pages reclaimed`)
+        yield* Effect.sleep(PAUSE_MILLIS)
+      }
+      yield* attempt(() => database.exec("PRAGMA wal_checkpoint(PASSIVE)"))
+      const note = "the file shrinks at the next checkpoint"
+      return { store: store.name, freedBytes: (totalFree - remaining) * pageSize, note }
+    }),
     (database) => Effect.sync(() => database.close())
   )
 }
 
-/**
- * Opens the store to check that it is an effect-dgen store in the current format. Vacuuming itself bypasses the driver.
- */
-const checkStore = (store: StoreSpec): Effect.Effect<unknown, BackendError> => Effect.scoped(buildBackend(store))
-
-/** Reclaims a store's unused disk space. */
+/** Reclaims a store's unused disk space. It bypasses the driver, so the caller must first open the store to check it. */
 export const vacuum = (
   store: StoreSpec,
   show: (text: string) => void
 ): Effect.Effect<VacuumResult, VacuumFailed | BackendError> => {
   switch (store.kind) {
     case "sqlite":
-      return Effect.andThen(checkStore(store), vacuumSqlite(store, show))
+      return vacuumSqlite(store, show)
     case "postgres":
-      return Effect.as(Effect.andThen(checkStore(store), PostgresBackend.vacuum(store.postgres!)), {
+      return Effect.as(PostgresBackend.vacuum(store.postgres!), {
         store: store.name,
         freedBytes: undefined,
         note: "the store's tables were vacuumed"

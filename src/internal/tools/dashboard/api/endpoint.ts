@@ -7,7 +7,6 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import * as Schema from "effect/Schema"
 import type * as Admin from "../../../../Admin.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import * as Tuple from "../../../../Tuple.ts"
@@ -17,7 +16,7 @@ import { parseElement } from "../../admin/tupleSyntax.ts"
 import { RequestError, type Subject } from "./authorization.ts"
 import type { CursorCipher } from "./cursors.ts"
 import type { DashboardFailure } from "./errors.ts"
-import type { MutationOperation, Overview, QueryOperation } from "./types.ts"
+import type { Overview, QueryOperation } from "./types.ts"
 
 /** The objects that an operation reads or changes. An omitted field does not narrow the operation. */
 export type Target = Partial<Omit<Subject, "operation" | "isWrite">>
@@ -104,28 +103,6 @@ export const query = (
   path,
   parse: (params) => Effect.map(parse(params), ({ run, target }) => ({ subject: readSubject(operation, target), run }))
 })
-
-/** Declares a body of `POST api/mutate`: `operation` and exactly these fields. */
-export const mutation = <Fields extends Readonly<Record<string, Schema.Decoder<unknown>>>>(
-  operation: MutationOperation,
-  fields: Fields,
-  parse: (body: Schema.Struct<Fields>["Type"]) => Effect.Effect<Parsed<string>, RequestError>
-): Mutation => {
-  const schema: Schema.Top = Schema.Struct({ ...fields, operation: Schema.Literal(operation) })
-  // Unknown properties are rejected, because an ignored property might have been meant to narrow a deletion.
-  const decode = Schema.decodeUnknownResult(schema as Schema.Decoder<Schema.Struct<Fields>["Type"]>, {
-    onExcessProperty: "error"
-  })
-  return {
-    _tag: "Mutation",
-    parse: (body) =>
-      Result.getOrUndefined(Result.map(decode(body), (decoded) =>
-        Effect.map(parse(decoded), ({ run, target }) => ({
-          subject: { ...NO_TARGET, ...target, operation, isWrite: true },
-          run
-        }))))
-  }
-}
 
 export const badRequest = (message: string): RequestError => new RequestError({ status: 400, message })
 
