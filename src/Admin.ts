@@ -135,7 +135,9 @@ export type {
   ExecutionStatus,
   WorkflowRow
 } from "./internal/tools/admin/workflowList.ts"
+export { type RetryOptions, type RetryPlan, RetryRefused } from "./internal/tools/admin/workflowRetry.ts"
 export { ExecutionInUse } from "./internal/tools/admin/workflows.ts"
+export type { RepeatedStep } from "./internal/workflows/retry.ts"
 
 /**
  * Parses a tuid in the format of `formatTuid`: a JSON array, with extra literals for elements that JSON cannot
@@ -641,8 +643,8 @@ export const indexes: IndexAdmin = indexAdmin
 export const projections: ProjectionAdmin = toFunctions(projectionOperations)
 
 /**
- * Operations on the executions of workflows: `types`, `list`, `listAll`, `find`, `get`, `interrupt`, `resume` and `remove`.
- * An execution is addressed by the name of its workflow and its id. The operations fail with `NameNotFound` if either
+ * Operations on the executions of workflows: `types`, `list`, `listAll`, `find`, `get`, `interrupt`, `resume`,
+ * `retry` and `remove`. An execution is addressed by the name of its workflow and its id. The operations fail with `NameNotFound` if either
  * does not exist.
  *
  * **Example** (Listing executions)

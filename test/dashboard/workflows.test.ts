@@ -86,7 +86,7 @@ test(
     assert.match(child, /^200/)
     assert.notInclude(child, id)
     assert.match(yield* read("workflows.get?workflow=Shipment&id=x"), new RegExp(`^404.*${childId}`))
-    const operations = ["workflows.interrupt", "workflows.resume", "workflows.remove"]
+    const operations = ["workflows.interrupt", "workflows.resume", "workflows.retry", "workflows.remove"]
     for (const operation of operations) {
       const body = { operation, workflow: "Shipment", id: childId }
       assert.strictEqual(

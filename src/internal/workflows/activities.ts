@@ -18,7 +18,7 @@ import { DURABLE_QUEUE_PREFIX, formatAddress, type Path, SLEEP_PREFIX, toEventKe
 import { backoffMillis } from "./lease.ts"
 import { type Frame, withFrame } from "./run.ts"
 import * as Values from "./values.ts"
-import { makeInstance, releaseInstance } from "./workflowFunction.ts"
+import { makeInstance, noteCompensation, releaseInstance } from "./workflowFunction.ts"
 
 /** Decodes a stored exit. One that no longer decodes stops a run (rule W13), and is a defect of any other caller. */
 export const decodeStored = (
@@ -79,8 +79,9 @@ export const executeActivity = Effect.fnUntraced(function*(
   const [{ interrupted }, context] = [yield* WorkflowInstance, yield* Effect.context<never>()]
   const body = Effect.suspend(() => {
     const own = Object.assign(makeInstance(run), { interrupted })
+    const note = () => noteCompensation(run, own, toEventKey(["compensation", name]))
     // @effect-diagnostics-next-line anyUnknownInErrorContext:off
-    const result = Workflow.intoResult(activity.executeEncoded as Effect.Effect<unknown, unknown>)
+    const result = Workflow.intoResult(Effect.onError(activity.executeEncoded as Effect.Effect<unknown, unknown>, note))
     return Effect.uninterruptibleMask((restore) =>
       Effect.flatMap(
         restore(Effect.provideService(result, WorkflowInstance, own)),

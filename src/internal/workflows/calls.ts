@@ -36,6 +36,9 @@ export interface Call {
   suspended?: Workflow.Suspended
 }
 
+/** Returns the fields of a wait that say whether the function or one of its calls waits. */
+export const placeOf = (caller: Call | undefined) => ({ isOrdered: caller === undefined, within: caller?.wait.key })
+
 /** The part of a run that its calls use. */
 interface Run {
   readonly address: Address
@@ -79,7 +82,7 @@ export class Calls {
         wait.generation === 0 && history.get(path) !== undefined
           ? loop.complete(wait, this.#run.now)
           : this.#fork(wait, path, context, body)
-      const wait = loop.wait(toEventKey(path), { kind: "call", isOrdered: caller === undefined, start })
+      const wait = loop.wait(toEventKey(path), { kind: "call", ...placeOf(caller), start })
       return Effect.map(wait, () => history.get(path)?.value)
     })
   }
@@ -124,10 +127,13 @@ export class Calls {
           }),
         write: (tx, existing) => {
           const at = tx.timeMillis
-          if (isOwn && call.wait.isOrdered) writeEntry(tx, history.keyOf(turn!.path), { at, value: [turn!.mark] })
+          if (isOwn) writeEntry(tx, history.keyOf(turn!.path), { at, value: [turn!.mark] })
           return existing
             ? Effect.succeed(existing)
-            : Effect.as(this.#countStep(tx, run.lease), writeEntry(tx, key, { at, startedAt, value }))
+            : Effect.as(
+              this.#countStep(tx, run.lease),
+              writeEntry(tx, key, { at, startedAt, isTransaction: true, value })
+            )
         }
       })
     ).pipe(
@@ -183,6 +189,7 @@ export class Calls {
       value = Exit.isSuccess(exit) ? exit.value ?? null : toFailure(exit)
       if (value instanceof Workflow.Suspended) call.suspended = value
       else run.loop.complete(wait, run.now)
+      if (call.suspended?.failed) run.loop.note(wait.key, wait.within)
       run.onChange()
     })
   }

@@ -34,6 +34,7 @@ import type { Attempt } from "../transaction/attempt.ts"
 import { type Watch, watchKey } from "../transaction/watch.ts"
 import { POLL_INTERVAL_MILLIS } from "../transaction/watchLoop.ts"
 import { decodeStored, executeActivity, warnOfReuse } from "./activities.ts"
+import { placeOf } from "./calls.ts"
 import { startCleaner } from "./cleaner.ts"
 import * as Executions from "./executions.ts"
 import * as Layout from "./layout.ts"
@@ -296,7 +297,7 @@ const execute = Effect.fnUntraced(function*(
   yield* startChild(frame!, address, start)
   if (discard) return
   const path = ["child", address.workflow, id] as const
-  yield* loop.wait(Layout.toEventKey(path), { kind: "signal", isOrdered: call === undefined })
+  yield* loop.wait(Layout.toEventKey(path), { kind: "signal", ...placeOf(call) })
   return yield* decodeResult(workflow, address, history.get(path)!.value)
 })
 
@@ -335,6 +336,7 @@ const deferredDone = Effect.fnUntraced(function*(
       if (frame !== undefined) tx.onCommit.push(() => frame.run.history.remember(path, entry!))
     })
   const [kind, bytes] = [`signal/${deferredName}`, packValue(stored).length]
+  frame?.run.loop.note(Layout.toEventKey(path), frame.call?.wait.key)
   // An activity completes a deferred of its own execution under the lease too.
   yield* frame?.call === undefined
     ? operate(engine, kind, address, write, bytes)

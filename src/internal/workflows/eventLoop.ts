@@ -12,7 +12,7 @@
  * 4. Unchanged code awaits the recorded events in their order. A recorded event that is next, and is not awaited, is a
  *    gap. A call that is recorded at a gap is new code, so it is ordered before the gap. It does not advance the time,
  *    because the code that follows has already read that time in an earlier run.
- * 5. The waits of activities are unordered. They have no marks, and change nothing that the function can see.
+ * 5. The waits of activities are unordered. They are only noted, and change nothing that the function can see.
  * 6. After `drop`, every wait ends with interruption, and no mark is added. A loop that catches the interruption would
  *    spin, so waits block for good once there have been far more of them than the finalizers of the run can need.
  */
@@ -36,12 +36,15 @@ const DROPPED_WAITS_PER_EVENT = 20
 
 /**
  * A fact about an event, in the order of recording: its delivery time and its position, if that is not the mark's own
- * (invariant 4), or that it was cancelled, or that its earlier marks no longer count.
+ * (invariant 4), or that it was cancelled, or that its earlier marks no longer count. A _note_ only gives something its
+ * place in the order, for a retry (`retry.ts`). `within` is the key of the activity in which it has happened.
  */
-export type Mark = readonly [id: string, fact: number | "cancelled" | "discarded", position?: number]
+export type Mark =
+  | readonly [id: string, fact: number | "cancelled" | "discarded", position?: number]
+  | readonly [key: string, fact: "noted", within?: string]
 
 /** Follows the events of a run that has waited after them. No fiber awaits it. */
-const SEAL: Mark = ["", "discarded"]
+export const SEAL: Mark = ["", "discarded"]
 
 /** Orders unrecorded events. `ordinal` orders those of one millisecond. */
 export interface Arrival {
@@ -56,6 +59,8 @@ export interface Source {
   /** A `signal` arrives, a `timer` also has a deadline, and a `call` is started. Only the driver records a `manual` one. */
   readonly kind: "signal" | "timer" | "call" | "manual"
   readonly isOrdered: boolean
+  /** The key of the activity that waits. */
+  readonly within?: string | undefined
   /** Whether starting the call has no effect before the next commit. */
   readonly isStaged?: boolean
   /** The deadline of a timer that is not stored. */
@@ -148,6 +153,7 @@ export class EventLoop {
     (event) => this.#pending.has(event.id) && compareRecorded(event, this.#furthest) > 0
   )
   readonly #cancelled = new Set<string>()
+  readonly #noted = new Set<string>()
   readonly #delivered = new Set<string>()
   readonly #generations = new Map<string, number>()
   readonly #ordinals = new Map<string, number>()
@@ -202,6 +208,11 @@ export class EventLoop {
   /** Whether the function has received an event, or awaits it. */
   isKnown(key: string): boolean {
     return this.#delivered.has(key) || this.waits.has(key)
+  }
+
+  /** Adds a note, unless this run or an earlier one has. */
+  note(key: string, within?: string): void {
+    if (!this.#noted.has(key) && !this.isDropped) this.#add(within ? [key, "noted", within] : [key, "noted"])
   }
 
   /** Blocks the current fiber until an event is delivered. Fibers that await the same key share the first one's source. */
@@ -282,6 +293,7 @@ export class EventLoop {
 
   /** Returns the mark that `record` would add, for an event that is stored before it is recorded. */
   markOf(wait: Wait, nowMillis: number): Mark {
+    if (wait.within !== undefined) return [wait.key, "noted", wait.within]
     return wait.kind === "call" && this.hasGap
       ? [wait.id, this.timeMillis, this.#ahead.first!.position - 0.5]
       : [wait.id, Math.max(nowMillis, this.timeMillis)]
@@ -295,8 +307,9 @@ export class EventLoop {
       if (wait.isRecorded) continue
       wait.isRecorded = true
       wait.onRecord?.(candidate)
-      if (wait.isOrdered && stored === undefined) this.#add(marks[index]!)
-      else if (wait.isOrdered) this.#apply(marks[index]!)
+      if (stored !== undefined) this.#apply(stored)
+      else if (wait.isOrdered) this.#add(marks[index]!)
+      else if (wait.within !== undefined) this.note(wait.key, wait.within)
       this.hasNewEvents ||= wait.isOrdered && stored === undefined
       this.#deliverable.add({ ...this.#pending.get(wait.id) ?? { position: -1, index: -1, at: 0 }, wait })
     }
@@ -360,6 +373,7 @@ export class EventLoop {
   #apply([id, fact, position]: Mark): void {
     const index = this.#markCount++
     this.#isSealed = id === SEAL[0]
+    if (fact === "noted") return void this.#noted.add(id)
     if (typeof fact === "number") return void this.#pending.set(id, { position: position ?? index, index, at: fact })
     this.#pending.delete(id)
     if (fact === "cancelled") this.#cancelled.add(id)

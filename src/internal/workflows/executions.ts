@@ -181,16 +181,21 @@ export const linkChild = (tx: Attempt, parent: Address, child: Address, link: Om
   })
 }
 
+/** Adds a row to the inbox, without a wake-up. */
+export const announce = (tx: Attempt, address: Address, path: Path, ordinal: number): void =>
+  tx.set(keyOf(tx, address, "inbox", [ordinal, Tuple.pack(path.map(fitToKey))]), EMPTY)
+
 /** Invariant 2. */
 const addToInbox = (tx: Attempt, address: Address, state: State, path: Path, ordinal: number): Effect.Effect<void> => {
-  tx.set(keyOf(tx, address, "inbox", [ordinal, Tuple.pack(path.map(fitToKey))]), EMPTY)
+  announce(tx, address, path, ordinal)
   signal(tx, address, state)
   return state.status === "suspended" ? wake(tx, address, state) : Effect.void
 }
 
 /**
  * Writes a deferred or a clock unless it exists, wakes the execution, and returns the entry that stays (invariant 4).
- * Returns `undefined` if the execution has finished. With `isOwn`, the writer is the execution's run, which needs no signal.
+ * Returns `undefined` if the execution has finished for good. A failed one keeps the entry, because it may be retried. With
+ * `isOwn`, the writer is the execution's run, which needs no signal.
  */
 export const writeOnce = Effect.fnUntraced(function*(
   tx: Attempt,
@@ -204,11 +209,16 @@ export const writeOnce = Effect.fnUntraced(function*(
     readEntry(tx, address, "history", path),
     readOrdinal(tx, address)
   ])
-  if (existing !== undefined || (state !== undefined && isFinished(state))) return existing
+  if (existing !== undefined || state?.status === "succeeded" || state?.status === "interrupted") return existing
   // The first run reads the whole history.
   if (state === undefined) yield* (signal(tx, address, state), setJob(tx, address, "finished"))
   else if (!isOwn) yield* addToInbox(tx, address, state, path, ordinal)
-  return writeEntry(tx, keyOf(tx, address, "history", path), { at: tx.timeMillis, ordinal, value })
+  return writeEntry(tx, keyOf(tx, address, "history", path), {
+    at: tx.timeMillis,
+    ordinal,
+    value,
+    ...isOwn && { isOwn }
+  })
 })
 
 export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Address, mode: "safe" | "unsafe") {

@@ -93,6 +93,9 @@ export const toEventKey = (path: Tuple.Tuple): string => JSON.stringify(path.map
 
 export const fromEventKey = (key: string): Path => JSON.parse(key) as Path
 
+/** The key of the note that the function has failed, and that its compensations begin. */
+export const COMPENSATION = toEventKey(["compensation"])
+
 /** A `"running"` execution has a job that is due or leased. A `"stopped"` one has none, and no signal wakes it. */
 export const STATUSES = ["running", "suspended", "stopped", "succeeded", "failed", "interrupted"] as const
 
@@ -115,6 +118,8 @@ const State = Schema.Struct({
   ),
   /** Whether the execution has failed with a defect that its workflow does not capture. `resume` then runs it again. */
   canRunAgain: Schema.optionalKey(Schema.Boolean),
+  /** The cut of a retry whose writes are not complete (`retry.ts`, invariant 3). */
+  cut: Schema.optional(Schema.Int),
   /** The encoded context of the span that started the execution. The job holds it too, but does not always exist. */
   trace: Schema.optionalKey(Schema.Unknown),
   /** The idempotency key, as `toStoredKey` returns it. It is absent if the payload has redacted fields. */
@@ -162,6 +167,10 @@ export interface Entry extends Masked, Origin {
   readonly ordinal?: number
   /** How a clock has ended, and when. */
   readonly end?: { readonly at: number; readonly hasFired: boolean }
+  /** Whether the execution itself has completed a deferred, which is then no input. */
+  readonly isOwn?: boolean
+  /** Whether a step has committed together with the writes of its activity. */
+  readonly isTransaction?: boolean
   readonly value?: unknown
 }
 

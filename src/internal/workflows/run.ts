@@ -15,7 +15,7 @@ import type * as Workflow from "effect/workflow/Workflow"
 import { MAX_TIME_MILLIS } from "../jobs/definition/model.ts"
 import { completesWithin } from "../runtime/clock.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
-import { type Call, Calls } from "./calls.ts"
+import { type Call, Calls, placeOf } from "./calls.ts"
 import { EventLoop, type Mark } from "./eventLoop.ts"
 import { FunctionContext } from "./functionContext.ts"
 import type { History } from "./history.ts"
@@ -143,7 +143,7 @@ export class Run {
     }
     const wait = this.loop.wait(Layout.toEventKey(path), {
       kind: name.startsWith(Layout.SLEEP_PREFIX) ? "timer" : "signal",
-      isOrdered: call === undefined,
+      ...placeOf(call),
       onRecord: ({ ordinal }) => ordinal === undefined && end(true),
       onCancel: () => end(false)
     })

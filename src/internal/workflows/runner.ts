@@ -42,6 +42,7 @@ import { History } from "./history.ts"
 import { type Address, formatAddress, fromEventKey, isFinished, readState, START_CHILD, type State } from "./layout.ts"
 import { Lease, persist } from "./lease.ts"
 import { recordMetric } from "./metrics.ts"
+import { finishRetry } from "./retry.ts"
 import { type Idle, Run, type RunOwner } from "./run.ts"
 import type { RunCache } from "./runCache.ts"
 import { type FreshRun, FreshRuns, predictEnd } from "./starts.ts"
@@ -192,10 +193,14 @@ const acquireRun = Effect.fnUntraced(function*<E>(runner: Runner<E>, lease: Leas
     if (isCurrent && lease.lostRuns === 0) return cached.run
     yield* cached.run.close
   }
-  const history = new History(runner.tenant, address)
+  let history = new History(runner.tenant, address)
   if (fresh !== undefined) history.remember(["payload"], fresh.payload)
   if (fresh !== undefined) history.readAt = fresh.payload.at
-  const state = fresh === undefined ? yield* history.load(lease) : fresh.rows.state
+  let state = fresh === undefined ? yield* history.load(lease) : fresh.rows.state
+  if (state?.cut !== undefined) {
+    yield* finishRetry(lease, address, state)
+    state = yield* (history = new History(runner.tenant, address)).load(lease)
+  }
   if (state === undefined) return yield* Effect.as(wakeAllParents(lease, address), undefined)
   if (lease.lostRuns >= runner.maxLostRuns) {
     const message = `${formatAddress(address)}: ${lease.lostRuns} runs in a row were lost without completing an ` +

@@ -17,7 +17,7 @@ import * as Workflow from "effect/workflow/Workflow"
 import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { suspendUserEffect } from "../telemetry/defects.ts"
 import { logWarning } from "../telemetry/logging.ts"
-import { formatAddress } from "./layout.ts"
+import { COMPENSATION, formatAddress } from "./layout.ts"
 import { INTERRUPT, type Run, START } from "./run.ts"
 import * as Values from "./values.ts"
 
@@ -62,6 +62,13 @@ export const releaseInstance = ({ address }: Run, instance: Instance): Effect.Ef
         : logWarning(`${formatAddress(address)}: a finalizer failed during a suspension`, cause))
   })
 
+/** Notes that the compensations of a failed function or activity begin. The note is durable before their first activity. */
+export const noteCompensation = ({ loop }: Run, instance: Instance, key: string): Effect.Effect<void> =>
+  instance.scope.state._tag === "Empty" ? Effect.void : Scope.addFinalizer(
+    instance.scope,
+    Effect.sync(() => instance.abandoned || (loop.note(key), loop.hasNewEvents = true))
+  )
+
 const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance, execute: Execute<E>) {
   const { address, history, loop, owner: { workflow } } = run
   yield* loop.wait(START, { kind: "signal", isOrdered: true })
@@ -100,8 +107,9 @@ export const startFunction = <E>(run: Run, execute: Execute<E>, context: Context
   // This finalizer is added last, so it runs before the compensations.
   const guard = Scope.addFinalizer(instance.scope, Effect.suspend(() => run.loop.isDropped ? release : Effect.void))
   const fork = Effect.runForkWith(Context.add(context, WorkflowInstance, instance))
+  const body = Effect.onError(runFunction(run, instance, execute), () => noteCompensation(run, instance, COMPENSATION))
   const fiber = fork(Effect.onExit(
-    Workflow.intoResult(Effect.ensuring(runFunction(run, instance, execute), guard)),
+    Workflow.intoResult(Effect.ensuring(body, guard)),
     (exit) => Exit.isSuccess(exit) && exit.value._tag === "Suspended" ? release : Effect.void
   ))
   const beforeDrop = () => {

@@ -13,11 +13,12 @@ const NOT_FOUND_HINTS = {
   "projection": "no process has built its layer in this tenant, or it was removed",
   "workflow": "no process has registered it or started one of its executions in this tenant",
   "execution": "it has not started, its retention has ended, it was removed, or it belongs to another workflow",
+  "step": "the history of the execution has no step with this name",
   "timer": "it has fired, was cancelled, or belongs to another server"
 } as const
 
 /**
- * No tenant, definition, job type, projection, workflow, execution or timer has the name `missing`. Nothing was
+ * No tenant, definition, job type, projection, workflow, execution, step or timer has the name `missing`. Nothing was
  * created or changed. `suggestions` has up to five existing names, closest first. All names are in the syntax of
  * `parseElement`.
  *
@@ -25,7 +26,17 @@ const NOT_FOUND_HINTS = {
  * @category errors
  */
 export class NameNotFound extends Schema.TaggedError<NameNotFound>("effect-dgen/Admin/NameNotFound")("NameNotFound", {
-  kind: Schema.Literals(["tenant", "definition", "job type", "index", "projection", "workflow", "execution", "timer"]),
+  kind: Schema.Literals([
+    "tenant",
+    "definition",
+    "job type",
+    "index",
+    "projection",
+    "workflow",
+    "execution",
+    "step",
+    "timer"
+  ]),
   missing: Schema.String,
   suggestions: Suggestions
 }) {

@@ -25,6 +25,7 @@ import type { Subject } from "./problem.ts"
 import type { PageOptions } from "./serverDetail.ts"
 import { type ExecutionDetail, getExecution, listSteps, MAX_STEPS_PER_PAGE, type StepRow } from "./workflowDetail.ts"
 import * as List from "./workflowList.ts"
+import * as Retry from "./workflowRetry.ts"
 
 /**
  * An execution was not removed, because it has not finished or a parent still needs its result. Nothing was changed.
@@ -106,6 +107,20 @@ export interface WorkflowAdmin {
    * `Workflow.CaptureDefects` was `false`. Returns `false` for any other execution that had already finished.
    */
   readonly resume: (workflow: string, id: string) => Effect.Effect<boolean, LookupError, Transaction>
+
+  /**
+   * Runs a failed or stopped execution again from the step `from`, which defaults to the one that has failed. It discards
+   * all attempts of that step and all later events, so later steps run again, even those of other branches and
+   * transactions that have committed. Timers that had not ended before the step start again. Earlier steps, received
+   * signals and the results of children are kept. With `dryRun: true`, it only returns what would be repeated.
+   *
+   * Fails with `NameNotFound` for an unknown step, and with `RetryRefused` for any other status or after a compensation.
+   */
+  readonly retry: (
+    workflow: string,
+    id: string,
+    options?: Retry.RetryOptions
+  ) => Effect.Effect<Retry.RetryPlan, LookupError | Retry.RetryRefused, Transaction>
 
   /**
    * Permanently deletes an execution with its history and its job. Its id can then start a new execution. Its children
@@ -284,6 +299,18 @@ export const workflowOperations = {
     description: "Run a stopped, suspended or retrying execution now",
     run: ({ id, workflow }) => changeExisting({ workflow, id }, Executions.resume),
     report: (isChanged, address) => report(address, isChanged ? "resumed" : FINISHED)
+  }),
+  retry: Operation.mutation("workflows.retry", {
+    ...onOne,
+    description: "Run a failed or stopped execution again from one of its steps",
+    options: Retry.RETRY_OPTIONS,
+    confirm: (input) =>
+      input.dryRun ? undefined : Effect.map(
+        Retry.retryExecution({ ...input, dryRun: true }),
+        (plan) => `${Retry.formatPlan(plan)}\nRetry ${Layout.formatAddress(input)}?`
+      ),
+    run: Retry.retryExecution,
+    report: (plan, input) => input.dryRun ? Retry.formatPlan(plan) : report(input, "queued to run again")
   }),
   remove: Operation.mutation("workflows.remove", {
     ...onOne,

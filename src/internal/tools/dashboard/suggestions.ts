@@ -56,6 +56,8 @@ const toReadAccess = (access: Access, kind: Kind, name: Tuple.Element): Access =
         operation: "workflows.get",
         workflow: access.workflow && { ...access.workflow, id: name as string }
       }
+    case "step":
+      return { ...read, operation: "workflows.steps" }
     case "tenant":
       return { ...read, operation: "page", tenant: name as ReadonlyArray<string> }
   }

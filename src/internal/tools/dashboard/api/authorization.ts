@@ -57,6 +57,7 @@ export class RequestError
         "projection",
         "workflow",
         "execution",
+        "step",
         "job type",
         "job",
         "schedule"

@@ -1,0 +1,293 @@
+/**
+ * Runs a failed or stopped execution again from one of its steps (rule W17).
+ *
+ * 1. The _cut_ is a place in the order of the marks. What precedes it is a prefix of the history, and so a history that a
+ *    crash could have left. Received signals and the results of children are inputs, so they stay whatever their place.
+ * 2. The execution has no run, so its history changes only by signals, which the cut does not depend on.
+ * 3. If the writes do not fit one transaction, the state row stores the cut, and the next run makes them before it replays.
+ *    They can be repeated after a crash, because the marks, from which they follow, are changed last.
+ */
+import * as Arr from "effect/Array"
+import * as Effect from "effect/Effect"
+import * as Equal from "effect/Equal"
+import * as Tuple from "../../Tuple.ts"
+import * as Ranges from "../encoding/tuple/ranges.ts"
+import { allReads } from "../runtime/eager.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import * as Chunks from "../transaction/chunks.ts"
+import { readResumably } from "../transaction/resumableRead.ts"
+import { type Mark, SEAL } from "./eventLoop.ts"
+import * as Executions from "./executions.ts"
+import * as Layout from "./layout.ts"
+import type { Lease } from "./lease.ts"
+import type { StoredExit } from "./values.ts"
+
+/** Effect's `Activity.retry` records the time of each failure as a step, and sleeps, under names with this prefix. */
+const BACKOFF_PREFIX = "Activity.retry/"
+
+/** The operations of a function that have an effect outside the execution when they are repeated. */
+const OUTWARD_OPERATION = /^(signal(?!\/raceAll\/)|offer|interrupt|resume|clock)\//
+
+/** A mark, with the number of the turn that stores it. */
+interface Event {
+  readonly mark: Mark
+  readonly key: string
+  readonly index: number
+  readonly turn: number
+}
+
+export interface Recorded {
+  readonly entries: ReadonlyMap<string, Layout.Entry>
+  /** The marks in the order of delivery, except those that a later mark has discarded. A cut is an index into them. */
+  readonly events: ReadonlyArray<Event>
+  /** All marks, in the order of storage. */
+  readonly stored: ReadonlyArray<Event>
+}
+
+const positionOf = ({ index, mark }: Event): number => typeof mark[2] === "number" ? mark[2] : index
+
+const decodeHistory = Effect.fnUntraced(
+  function*(address: Layout.Address, values: Array<Chunks.ChunkedValue>, at: number) {
+    const [entries, stored] = [new Map<string, Layout.Entry>(), [] as Array<Event>]
+    for (const value of values) {
+      const path = Tuple.unpack(Chunks.keyOf(value), at) as unknown as Layout.Path
+      const entry = yield* Layout.requireEntry(address, value)
+      if (path[0] !== "turn") entries.set(Layout.toEventKey(path), entry)
+      // The start of an eager run has the first position, but no stored mark.
+      const offset = entries.get(Layout.toEventKey(["payload"]))?.startedAt === undefined ? 0 : 1
+      for (const mark of path[0] === "turn" ? entry.value as ReadonlyArray<Mark> : []) {
+        stored.push({ mark, key: mark[0].replace(/\d+$/, ""), index: stored.length + offset, turn: path[1] as number })
+      }
+    }
+    const discardedAt = new Map(stored.flatMap(({ index, mark }) => mark[1] === "discarded" ? [[mark[0], index]] : []))
+    const events = stored.filter(({ index, mark }) => index > (discardedAt.get(mark[0]) ?? -1))
+    return { entries, events: events.sort((a, b) => positionOf(a) - positionOf(b)), stored }
+  }
+)
+
+/** Reads the whole history, over as many attempts as that takes (invariant 2). */
+export const readHistory = (tx: Attempt, address: Layout.Address, state: Layout.State): Effect.Effect<Recorded> => {
+  const prefix = Layout.keyOf(tx, address, "history")
+  return readResumably(tx, { begin: prefix, end: Ranges.endOf(prefix) }, {
+    identity: [state.startedAt, state.revision],
+    decode: (rows) => decodeHistory(address, Chunks.assemble(rows, true), prefix.length)
+  })
+}
+
+// --- choosing the cut ---
+
+const kindOf = (key: string): string => Layout.fromEventKey(key)[0]
+
+/** Returns the name under which tools show the step of an event, or `undefined` if it is not a step. */
+const nameOf = (key: string): string | undefined => {
+  const [kind, name] = Layout.fromEventKey(key)
+  const isStep = kind === "step" || kind === "deferred" || kind === "clock" || kind === "child"
+  return isStep ? name.replace(new RegExp(`^${Layout.SLEEP_PREFIX}`), "") : undefined
+}
+
+const isTimer = (key: string): boolean => key.startsWith(`["deferred","${Layout.SLEEP_PREFIX}`)
+
+const isQueueResult = (key: string): boolean => key.startsWith(`["deferred","${Layout.DURABLE_QUEUE_PREFIX}`)
+
+const causeOf = (entry: Layout.Entry | undefined) =>
+  (entry?.value as Extract<StoredExit, { readonly _tag: "Failure" }> | undefined)?.cause
+
+/** Returns whether an exit has a declared error. */
+export const hasError = (entry: Layout.Entry | undefined): boolean =>
+  causeOf(entry)?.some(({ _tag }) => _tag === "Fail") === true
+
+export const listNames = ({ entries, stored }: Recorded): ReadonlyArray<string> => {
+  const keys = [...entries.keys(), ...stored.map(({ key }) => key).filter((key) => key !== SEAL[0])]
+  return [...new Set(keys.flatMap((key) => nameOf(key) ?? []))]
+}
+
+const withinOf = ({ mark }: Event): string | undefined => mark[1] === "noted" ? mark[2] : undefined
+
+/** Returns the index of an event, or that of its cause if it is a cancellation. */
+const toDelivery = ({ events }: Recorded, index: number): number => {
+  while (events[index]?.mark[1] === "cancelled" && index > 0) index--
+  return index
+}
+
+export const isCompensated = ({ events }: Recorded): boolean => events.some(({ key }) => kindOf(key) === "compensation")
+
+/** Returns the number of events that precede the end of the function. */
+const countUntilEnd = ({ events }: Recorded): number =>
+  (events.findIndex(({ key }) => key === Layout.COMPENSATION) + 1 || events.length + 1) - 1
+
+/** Returns the cut before the first attempt of a step and its inner steps, or `undefined` if no step has this name. */
+export const cutBefore = (history: Recorded, name: string): number | undefined => {
+  const [{ events }, fitted] = [history, Layout.fitToKey(name) as string]
+  const outer = new Map(events.map((event) => [event.key, withinOf(event)]))
+  const isPart = (key: string | undefined, depth = 0): boolean =>
+    key !== undefined && depth <= outer.size && (nameOf(key) === fitted || isPart(outer.get(key), depth + 1))
+  const index = events.findIndex(({ key }) => isPart(key))
+  if (index >= 0) return toDelivery(history, index)
+  return listNames(history).includes(fitted) ? cutAtEnd(history) : undefined
+}
+
+/** Returns the cut that discards only what the end of the function has cancelled or compensated. */
+export const cutAtEnd = (history: Recorded): number => toDelivery(history, countUntilEnd(history) - 1) + 1
+
+/**
+ * Returns the latest step that has failed or timed out, or its inner step that has. It is certainly the cause of `result`
+ * if no other step has succeeded since, or if the two have the same error. Otherwise the function may have handled it.
+ */
+export const findFailedStep = (
+  history: Recorded,
+  result: Layout.Entry | undefined,
+  within?: string
+): { readonly name: string; readonly isCause: boolean } | undefined => {
+  const { entries, events } = history
+  const [succeeded, cancelled] = [new Set<string>(), new Set<string>()]
+  for (let index = countUntilEnd(history) - 1; index >= 0; index--) {
+    const { key, mark: [id, fact] } = events[index]!
+    const [name, entry] = [nameOf(key), entries.get(key)]
+    const isSkipped = name === undefined || name.startsWith(BACKOFF_PREFIX) || entry?.isOwn || cancelled.has(id)
+    if (isSkipped || withinOf(events[index]!) !== within || succeeded.has(name)) continue
+    // An activity that has failed under `SuspendOnFailure` has no entry.
+    const hasFailed = fact === "cancelled"
+      ? kindOf(key) === "step" && isTimer(events[toDelivery(history, index)]!.key)
+      : kindOf(key) === "deferred"
+      ? isQueueResult(key) && causeOf(entry) !== undefined
+      : entry === undefined || causeOf(entry) !== undefined
+    if (hasFailed) {
+      const inner = within === key ? undefined : findFailedStep(history, entry, key)
+      const isSame = causeOf(entry) !== undefined && Equal.equals(causeOf(entry), causeOf(result))
+      return { name: inner?.isCause ? inner.name : name, isCause: succeeded.size === 0 || isSame }
+    }
+    if (fact === "cancelled") cancelled.add(id)
+    // Children of one workflow share its name.
+    else succeeded.add(kindOf(key) === "child" ? key : name)
+  }
+  return undefined
+}
+
+// --- applying the cut ---
+
+/**
+ * Work that a retry discards, and that runs again if the function reaches it again.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface RepeatedStep {
+  /** An `operation` is a signal, an interrupt or an offer to a queue that the workflow's function has made. */
+  readonly kind: "activity" | "sleep" | "operation"
+  readonly name: string
+  /** Whether it has succeeded before, so that its effect will happen a second time. */
+  readonly hasSucceeded: boolean
+  /** Whether it is an `activityTx` or an `activitySql` whose writes have committed. They are not undone. */
+  readonly isTransaction: boolean
+}
+
+type Write = (tx: Attempt) => Effect.Effect<unknown>
+
+/** Returns whether the entry or the operation with a key is discarded by a cut (invariant 1). */
+const isDiscardedBy = ({ entries, events }: Recorded, cut: number) => {
+  const kept = new Set(events.slice(0, cut).map(({ key }) => key))
+  // A later call replaces the entry of a cancelled one. A deferred keeps its first value.
+  for (const { key, mark } of events.slice(cut)) {
+    if (mark[1] !== "cancelled" && !entries.get(key)?.isOwn) kept.delete(key)
+  }
+  return (key: string): boolean => {
+    const [[kind, name], entry] = [Layout.fromEventKey(key), entries.get(key)]
+    // A clock with an ordinal was set from outside.
+    if (kind === "clock") return entry?.ordinal === undefined && !kept.has(Layout.toEventKey(["deferred", name]))
+    const isInput = kind === "deferred" ? !entry?.isOwn && !isQueueResult(key) : kind === "payload"
+    const isResult = (kind === "child" || isQueueResult(key)) && causeOf(entry) === undefined
+    return !kept.has(key) && !isInput && !isResult
+  }
+}
+
+export const listRepeated = (history: Recorded, cut: number): ReadonlyArray<RepeatedStep> => {
+  const { entries, events } = history
+  const [isDiscarded, repeated] = [isDiscardedBy(history, cut), new Map<string, RepeatedStep>()]
+  const later = events.slice(cut).map(({ key }) => isTimer(key) ? key.replace("deferred", "clock") : key)
+  for (const key of new Set([...later, ...entries.keys()].filter(isDiscarded))) {
+    const [[type, raw], entry] = [Layout.fromEventKey(key), entries.get(key)]
+    // The rest of an operation's name can identify another execution.
+    const name = type === "value" ? OUTWARD_OPERATION.exec(raw)?.[1] : nameOf(key)
+    if (name === undefined || name.startsWith(BACKOFF_PREFIX) || type === "child" || entry?.isOwn) continue
+    const kind = type === "value" ? "operation" : type === "clock" ? "sleep" : "activity"
+    const hasSucceeded = type === "clock" ? entry?.end?.hasFired : type === "value" || (entry && !causeOf(entry))
+    const earlier = repeated.get(`${kind} ${name}`)
+    repeated.set(`${kind} ${name}`, {
+      kind,
+      name,
+      hasSucceeded: earlier?.hasSucceeded || hasSucceeded === true,
+      isTransaction: earlier?.isTransaction || entry?.isTransaction === true
+    })
+  }
+  return [...repeated.values()]
+}
+
+/**
+ * Makes a parent read a child's current result, which it has missed while it was finished, or which a retry of the child
+ * has changed. If the child no longer exists, the parent keeps its copy, or gets a defect. The child never starts again.
+ */
+const awaitChildAgain = Effect.fnUntraced(function*(tx: Attempt, parent: Layout.Address, path: Layout.Path) {
+  const child = { workflow: path[1] as string, id: path[2] as string }
+  Executions.announce(tx, parent, path, 0)
+  if ((yield* Layout.readState(tx, child)) === undefined) return
+  Chunks.clear(tx, Layout.keyOf(tx, parent, "history", path))
+  Executions.linkChild(tx, parent, child, {})
+})
+
+/** Keeps the marks before the cut, and seals them, so that a timer that starts again is measured from the real time. */
+const truncateMarks = (tx: Attempt, address: Layout.Address, { events, stored }: Recorded, cut: number): void => {
+  const dropped = new Set(events.slice(cut))
+  const { index, turn } = stored.find((event) => dropped.has(event)) ??
+    { index: Infinity, turn: stored.at(-1)?.turn ?? 0 }
+  // A position refers to an index before the cut, so only later seals can be removed.
+  const value = stored.filter((event) =>
+    event.turn >= turn && !dropped.has(event) && (event.index < index || event.key !== SEAL[0])
+  )
+  const key = Layout.keyOf(tx, address, "history", ["turn", turn])
+  tx.clearRange(key, Ranges.endOf(Layout.keyOf(tx, address, "history", ["turn"])))
+  Layout.writeEntry(tx, key, { at: tx.timeMillis, value: [...value.map(({ mark }) => mark), SEAL] })
+}
+
+/** Returns the writes of a cut, in pages of one transaction each. There is at least one page. */
+const toPages = (address: Layout.Address, history: Recorded, cut: number): ReadonlyArray<Write> => {
+  const isDiscarded = isDiscardedBy(history, cut)
+  const writes = [...history.entries].flatMap(([key, { value }]): ReadonlyArray<Write> => {
+    const path = Layout.fromEventKey(key)
+    if (!isDiscarded(key) && value !== undefined) return []
+    return path[0] === "child"
+      ? [(tx) => awaitChildAgain(tx, address, path)]
+      : isDiscarded(key)
+      ? [(tx) => Effect.sync(() => Chunks.clear(tx, Layout.keyOf(tx, address, "history", path)))]
+      : []
+  })
+  const truncate: Write = (tx) => Effect.sync(() => truncateMarks(tx, address, history, cut))
+  return Arr.chunksOf([...writes, truncate], Executions.PAGE_ROWS).map(
+    (page) => (tx) => allReads(page.map((write) => write(tx)))
+  )
+}
+
+/** Discards what follows the cut, if there is one, and queues the execution (invariant 3). */
+export const retry = Effect.fnUntraced(function*(
+  tx: Attempt,
+  address: Layout.Address,
+  state: Layout.State,
+  history: Recorded,
+  cut: number | undefined
+) {
+  const pages = cut === undefined ? [] : toPages(address, history, cut)
+  if (pages.length === 1) yield* pages[0]!(tx)
+  const change = { cut: pages.length > 1 ? cut : undefined, cachedRun: undefined, canRunAgain: false, isResumed: true }
+  yield* Executions.wake(tx, address, state, change)
+})
+
+/** Makes the writes of a cut that the state row stores (invariant 3). */
+export const finishRetry = Effect.fnUntraced(function*(lease: Lease, address: Layout.Address, state: Layout.State) {
+  const history = yield* lease.commit((tx) => readHistory(tx, address, state), (_, history) => Effect.succeed(history))
+  const pages = toPages(address, history, state.cut!)
+  for (const page of pages) {
+    yield* lease.commit((tx) => Layout.readState(tx, address), (tx, current) => {
+      if (page === pages.at(-1)) Executions.writeState(tx, address, current, { cut: undefined, isResumed: true })
+      return page(tx)
+    })
+  }
+})
