@@ -105,6 +105,7 @@ export { MessageNotFound } from "./internal/tools/admin/messages.ts"
 export type { ListOptions } from "./internal/tools/admin/pagination.ts"
 export type { ElementRow, Problem, StuckReason, Subject } from "./internal/tools/admin/problem.ts"
 export type { ProcessRow } from "./internal/tools/admin/processes.ts"
+export { EventNotFailing, EventsExpired } from "./internal/tools/admin/projections.ts"
 export type { ProjectionListOptions, ProjectionRow } from "./internal/tools/admin/projections.ts"
 export type { ScanPage } from "./internal/tools/admin/scan.ts"
 export type { ScheduleRow } from "./internal/tools/admin/schedules.ts"
@@ -633,7 +634,7 @@ export const schedules: {
 export const indexes: IndexAdmin = indexAdmin
 
 /**
- * Operations on projections: `list`, `get`, `reset` and `remove`. A projection is addressed by the name of its
+ * Operations on projections: `list`, `get`, `retry`, `skip`, `reset` and `remove`. A projection is addressed by the name of its
  * definition and its own name, as in `Admin.projections.get("Chat", "search")`. The operations fail with `NameNotFound`
  * if either does not exist.
  *

@@ -118,6 +118,7 @@ export type {
   Update
 } from "./internal/server/definition/outcome.ts"
 export type {
+  ProjectedDeletion,
   ProjectedEvent,
   ProjectionOptions,
   SqlProjectionOptions

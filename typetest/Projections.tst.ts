@@ -30,6 +30,12 @@ describe("projections", () => {
     expect(Chat.layerProjectionSql("search", () => SqlClient.SqlClient)).type.toBe<Projection<SqlClient.SqlClient>>()
   })
 
+  it("a projection's layer also requires the services of onDelete", () => {
+    const onDelete = () => Search.use(({ index }) => index)
+    expect(Chat.layerProjection("search", () => Effect.void, { onDelete })).type.toBe<Projection<Search>>()
+    expect(Chat.layerProjectionTx).type.not.toBeCallableWith("count", () => Effect.void, { onDelete })
+  })
+
   it("a transactional projection may require only Transaction", () => {
     expect(Chat.layerProjectionTx("count", () => Transaction.clear(["count"]))).type.toBe<Projection>()
     // @ts-expect-error a transaction body may require only Transaction

@@ -60,7 +60,15 @@ const Name = (
         <ErrorLine label={`Last error of ${name}`} text={error.message} />
         <span class="muted note">
           {plural(error.attempts, "failed attempt")}, the last one <RelativeTime at={error.at} now={now} />
+          {error.hasStopped && ". Its retries have ended"}
         </span>
+        {error.event && (
+          <span class="muted note">
+            Fails at the {error.event.isDeletion ? "deletion" : "event"} <span class="mono">{error.event.cursor}</span>
+            {" "}
+            of <span class="mono">{error.event.tuid.text}</span>
+          </span>
+        )}
       </>
     )}
   </>
@@ -73,10 +81,41 @@ const Status = ({ row }: { readonly row: ProjectionRow }) =>
     ? <Badge tone="good">running</Badge>
     : <Badge tone="warn">not running</Badge>
 
-const Buttons = ({ row: { definition, name } }: { readonly row: ProjectionRow }) => (
+/** The dialog cannot be confirmed until the box is checked. */
+const acceptLoss = (set: (fields: object | undefined) => void) => (
+  <label class="check">
+    <input type="checkbox" onChange={({ currentTarget }) => set(currentTarget.checked ? { force: true } : undefined)} />
+    <span>Rebuild it without the events that retention has deleted</span>
+  </label>
+)
+
+const Buttons = ({ row: { definition, hasExpiredEvents, lastError, name } }: { readonly row: ProjectionRow }) => (
   <span class="actions end">
+    {lastError && (
+      <MutationButton
+        verb="Retry"
+        object={name}
+        question="Retry this projection now?"
+        body={{ operation: "projections.retry", definition, name }}
+      >
+        <code>{name}</code> will try again at once, and its retry schedule will start again.
+      </MutationButton>
+    )}
+    {lastError?.event && (
+      <MutationButton
+        tone="danger"
+        verb="Skip"
+        object={`the failing event of ${name}`}
+        question="Skip the failing event?"
+        body={{ operation: "projections.skip", definition, name, cursor: lastError.event.cursor }}
+      >
+        <code>{name}</code> will continue without this {lastError.event.isDeletion ? "deletion" : "event"} of{" "}
+        <code>{lastError.event.tuid.text}</code>.
+      </MutationButton>
+    )}
     <MutationButton
       verb="Reset"
+      form={hasExpiredEvents ? acceptLoss : undefined}
       object={name}
       question="Reset this projection?"
       body={{ operation: "projections.reset", definition, name }}
@@ -92,8 +131,8 @@ const Buttons = ({ row: { definition, name } }: { readonly row: ProjectionRow })
       body={{ operation: "projections.remove", definition, name }}
     >
       <code>{name}</code>{" "}
-      will lose its cursor and receive no more events, and retention will no longer wait for it. A process that starts
-      it again begins at the oldest retained event.
+      will lose its cursor and its pending deletions, and receive no more events, and retention will no longer wait for
+      it. A process that starts it again begins at the oldest retained event.
     </MutationButton>
   </span>
 )

@@ -1,6 +1,6 @@
 /** The CLI lists, resets, removes and copies projections. */
 import { assert, it } from "@effect/vitest"
-import { Effect, Layer, Logger } from "effect"
+import { Effect, Layer, Logger, Schedule } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
 import { run as runCli } from "../../src/internal/tools/cli/command.ts"
@@ -24,6 +24,22 @@ it.live("the CLI shows the lag and error of a projection, and resets or removes 
     assert.notInclude(yield* cli("projections", "list", "--definition", "Feed", "--json"), "the index is down")
     yield* cli("projections", "remove", "Feed", "p", "--yes")
     assert.notInclude(yield* cli("projections", "list"), "Feed")
+  }).pipe(
+    Effect.scoped,
+    Effect.provide([Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })), Logger.layer([])])
+  ))
+
+it.live("the CLI names the event at which a projection fails, retries it, and skips only that event", () =>
+  Effect.gen(function*() {
+    yield* Effect.all([Feed.purge({ prefix: [0] }), Feed.purge({ prefix: [1] }), emit([7], "ada")])
+    yield* run(Feed.layerProjection("p", () => Effect.fail("bad"), { retry: Schedule.recurs(0) }))
+    const { cursor } = (yield* untilAttempts(1)).event!
+    assert.match(yield* cli("projections", "list"), new RegExp(`\\["ada"\\] +${cursor} +.*bad`))
+    yield* Effect.andThen(cli("projections", "retry", "Feed", "p"), untilAttempts(2))
+    const skip = (...flags: ReadonlyArray<string>) => cli("projections", "skip", "Feed", "p", cursor, ...flags)
+    assert.deepInclude(yield* Effect.flip(skip()), { _tag: "NotConfirmed" })
+    assert.include(yield* skip("--yes"), "skipped one event")
+    assert.deepInclude(yield* Effect.flip(skip("--yes")), { _tag: "EventNotFailing" })
   }).pipe(
     Effect.scoped,
     Effect.provide([Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })), Logger.layer([])])

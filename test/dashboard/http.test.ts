@@ -50,6 +50,8 @@ const MUTATIONS = [
   { operation: "messages.deadLetter", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
   { operation: "messages.remove", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
   { operation: "projections.reset", definition: "Cart", name: "search" },
+  { operation: "projections.retry", definition: "Cart", name: "search" },
+  { operation: "projections.skip", definition: "Cart", name: "search", cursor: "00" },
   { operation: "projections.remove", definition: "Cart", name: "search" },
   { operation: "indexes.drop", definition: "Cart", index: "notes", version: 1 },
   { operation: "servers.unlock", definition: "Cart", tuid: "[\"cart\",2]" },

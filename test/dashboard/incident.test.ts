@@ -93,6 +93,8 @@ describe("the dashboard's API during an incident", () => {
           [{ operation: "messages.deadLetter", ...POISONED, id: "00" }, message],
           [{ operation: "messages.remove", ...POISONED, id: "00" }, message],
           [{ operation: "projections.reset", ...named }, { definition: "Order", projection: "x" }],
+          [{ operation: "projections.retry", ...named }, { definition: "Order", projection: "x" }],
+          [{ operation: "projections.skip", ...named, cursor: "00" }, { definition: "Order", projection: "x" }],
           [{ operation: "projections.remove", ...named }, { definition: "Order", projection: "x" }],
           [{ operation: "indexes.drop", definition: "Order", index: "x", version: 2 }, {
             definition: "Order",

@@ -63,7 +63,7 @@ const hostedServers = Effect.gen(function*() {
   yield* Layer.build(Layer.mergeAll(
     orderHost((subject) => subject === "sent" ? Effect.void : Effect.fail("the mail server is down")),
     Order.layerProjectionTx("lines", (batch) => Transaction.add(["lines"], batch.length)),
-    Order.layerProjection("failing", () => Effect.fail("the warehouse is down"))
+    Order.layerProjection("failing", () => Effect.fail("the warehouse is down"), { onDelete: () => Effect.void })
   ))
   yield* settle
   const ada = yield* order("ada")
@@ -79,6 +79,8 @@ const hostedServers = Effect.gen(function*() {
   yield* (yield* order("blocked")).cast("Confirm", ["sent", "receipt", "survey", LARGE])
   const closed = yield* order("closed")
   yield* Effect.andThen(closed.emit("closing"), closed.cast("Close"))
+  const killed = yield* order("killed")
+  yield* Effect.andThen(killed.emit("erased"), killed.kill)
   const locked = yield* order("locked")
   yield* locked.cast("Audit")
   yield* settle

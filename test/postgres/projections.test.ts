@@ -2,7 +2,7 @@
 /** `layerProjectionSql` applies each event to the application's tables exactly once. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Logger, Schedule, Stream } from "effect"
-import { Admin, MemoryBackend, PostgresBackend, Tenant } from "effect-dgen"
+import { Admin, type DgenServer, MemoryBackend, PostgresBackend, Tenant } from "effect-dgen"
 import { SqlClient } from "effect/sql"
 import { spawn } from "node:child_process"
 import * as path from "node:path"
@@ -15,8 +15,11 @@ import { live, tenantLayer } from "./userClient.ts"
 
 type Handler = (batch: Batch) => Effect.Effect<unknown, unknown, SqlClient.SqlClient>
 
-const start = (handler: Handler, options: Parameters<typeof Feed.layerProjectionSql>[2] = {}, url = server.url) =>
-  run(Layer.provide(Feed.layerProjectionSql("p", handler, options), [sqlLayer(url), Logger.layer([])]))
+const start = (
+  handler: Handler,
+  options: DgenServer.SqlProjectionOptions<SqlClient.SqlClient> = {},
+  url = server.url
+) => run(Layer.provide(Feed.layerProjectionSql("p", handler, options), [sqlLayer(url), Logger.layer([])]))
 
 const projected = (schema: string) =>
   Effect.map(query(`SELECT event FROM ${schema}_events ORDER BY id`), (rows) => rows.map(({ event }) => event))
@@ -184,6 +187,22 @@ describe("layerProjectionSql", () => {
       yield* emit([1], "kept")
       yield* start((batch) => Effect.andThen(insertEvents(schema)(batch), killOnce), { retry: Schedule.recurs(0) })
       yield* assertProjected(schema, [1])
+    }))
+
+  test("a SQL projection erases the rows of a purged server exactly once, before the next server's", (schema) =>
+    Effect.gen(function*() {
+      let runs = 0
+      const onDelete = Effect.fnUntraced(function*() {
+        const sql = yield* SqlClient.SqlClient
+        yield* sql`DELETE FROM ${sql(`${schema}_events`)} WHERE event < 10`
+        yield* sql`INSERT INTO ${sql(`${schema}_events`)} (event) VALUES (100)`
+        if (++runs === 1) return yield* Effect.fail("after its statements")
+      })
+      const stop = yield* start(insertEvents(schema), { onDelete })
+      yield* Effect.all([emit([0], "erased"), emit([10], "kept"), caughtUp(), stop])
+      yield* Effect.all([emit([1], "erased"), Feed.purge({ prefix: ["erased"] }), emit([2], "erased")])
+      yield* start(insertEvents(schema), { onDelete })
+      yield* assertProjected(schema, [10, 100, 2])
     }))
 
   test("a reset in the SQL transaction that empties the tables rebuilds them while two processes run", (schema) =>

@@ -20,6 +20,7 @@ import * as Ranges from "../encoding/tuple/ranges.ts"
 import { BatchSize } from "../runtime/batchSize.ts"
 import * as Table from "../table/table.ts"
 import { recordMetric } from "../telemetry/defects.ts"
+import { logWarning } from "../telemetry/logging.ts"
 import { traced } from "../telemetry/tracing.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
@@ -45,7 +46,7 @@ import { getEventKeys, getEventLogKeys } from "./storage/eventLayout.ts"
 import { cleanKilledLog } from "./storage/eventRemoval.ts"
 import { ServerKeys, serversPrefix, validateTuid } from "./storage/layout.ts"
 import { limitLog } from "./storage/notificationLog.ts"
-import { eraseProjectionErrors } from "./storage/projectionRows.ts"
+import { eraseProjectionErrors, Projections, readReceivers } from "./storage/projectionRows.ts"
 import { decodeIndexTuid, getIndexKeys, ServerList, shardPrefixes } from "./storage/readyIndex.ts"
 
 /** Invariant 3. */
@@ -188,6 +189,23 @@ const runPass = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string,
   return count
 })
 
+/** Names the projections that are not told of a purge, because they keep its data and lose its unconsumed events. */
+const warnOfProjections = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string) {
+  const keys = getEventKeys(tenant.prefix, name)
+  const [rows, receivers] = yield* transact(
+    tenant,
+    withAttempt((tx) => Effect.zip(Projections.of(keys).range(tx), readReceivers(tx, keys)))
+  )
+  const others = rows.flatMap(({ key }) => key ?? []).filter((projection) => !receivers.includes(projection))
+  if (others.length === 0) return
+  yield* logWarning(
+    `${name}: the projections ${
+      JSON.stringify(others)
+    } have no onDelete, so they keep what they have derived from the ` +
+      "purged servers, and do not receive the events that they had not consumed. Give each the option onDelete"
+  )
+})
+
 /** Validates the options of a purge. A missing or misspelled prefix must not select all servers. */
 export const checkPurgeOptions = (name: string, options: unknown): Effect.Effect<Tuple.Tuple, InvalidOption> => {
   const invalid = validateFilterOptions(options, ["prefix"])
@@ -209,6 +227,7 @@ export const purge = (name: string, options: unknown): Effect.Effect<number, Inv
     }
     yield* cleanIndexes(tenant, name, prefix)
     yield* transact(tenant, withAttempt((tx) => eraseProjectionErrors(tx, name)))
+    if (count > 0) yield* warnOfProjections(tenant, name)
     yield* tenant.pendingReplies.trim
     // The notification log contains tuids.
     yield* transact(tenant, withAttempt((tx) => limitLog(tx, getIndexKeys(tx.prefix, name).log, 0)))

@@ -249,5 +249,54 @@ storeSuite((store, backend) => {
         assert.deepStrictEqual(stored.items.map(({ version }) => version), [1, 2, 1])
       })
     )
+
+    test(
+      "a page ends before an undecodable event, so continuing from the error's cursor skips only that event",
+      Effect.gen(function*() {
+        class Strict extends DgenServer.Service<Strict>()("Chat", {
+          hosted: true,
+          state: Schema.Int,
+          messages: {},
+          events: Schema.NonEmptyString
+        }) {}
+        yield* append(["", "1", "2", "", "4", "", "", "5", ""])
+        const expected = ["?", "1", "2", "?", "4", "?", "?", "5", "?"]
+        type Read = (
+          cursor: string | undefined,
+          add: (entry: { event: string }) => void
+        ) => Effect.Effect<string | undefined, unknown, Tenant.Tenant>
+        const readAll = Effect.fnUntraced(function*(read: Read) {
+          const seen: Array<string> = []
+          let cursor: string | undefined
+          do {
+            cursor = yield* Effect.catchIf(
+              read(cursor, ({ event }) => seen.push(event)),
+              Schema.is(DgenServer.UndecodableEvent),
+              (error) => Effect.sync(() => (seen.push("?"), error.cursor))
+            )
+          } while (cursor !== undefined)
+          return seen
+        })
+        for (const reverse of [false, true]) {
+          for (const limit of [1, 2, 3, 100]) {
+            const seen = yield* readAll((cursor, add) =>
+              Effect.map(
+                Tenant.transact(Strict.readEvents({ tuid, cursor, limit, reverse })),
+                (page) => (page.items.forEach(add), page.cursor)
+              )
+            )
+            assert.deepStrictEqual(seen, reverse ? expected.toReversed() : expected)
+          }
+        }
+        const { events } = yield* Strict.client({ tuid })
+        const streamed = yield* readAll((cursor, add) =>
+          Effect.as(
+            Stream.runForEach(events({ cursor, follow: false }), (entry) => Effect.sync(() => add(entry))),
+            undefined
+          )
+        )
+        assert.deepStrictEqual(streamed, expected)
+      })
+    )
   })
 })

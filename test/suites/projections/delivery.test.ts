@@ -281,6 +281,8 @@ storeSuite((store, backend) => {
           name: Feed.layerProjection("\ud800", handler),
           handler: Feed.layerProjectionTx("p", undefined as never),
           batchSize: Feed.layerProjection("p", handler, { batchSize: 0 }),
+          from: Feed.layerProjection("p", handler, { from: "now" as never }),
+          onDelete: Feed.layerProjection("p", handler, { onDelete: 1 as never }),
           retry: Feed.layerProjection("p", handler, { retry: 1 as never }),
           leaseTimeout: Feed.layerProjection("p", handler, { leaseTimeout: 0 })
         }

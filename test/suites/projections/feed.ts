@@ -7,6 +7,10 @@ export const feedOptions = { hosted: true, state: Schema.Int, messages: { Note: 
 
 export class Feed extends DgenServer.Service<Feed>()("Feed", { ...feedOptions, events: Schema.Int }) {}
 
+export class Brief
+  extends DgenServer.Service<Brief>()("Feed", { ...feedOptions, events: Schema.Int, eventRetention: "1 second" })
+{}
+
 export type Batch = ReadonlyArray<DgenServer.ProjectedEvent<number>>
 
 export const range = (from: number, to: number): Array<number> => Array.from({ length: to - from }, (_, i) => from + i)

@@ -22,6 +22,7 @@ import { storeSuite } from "../store.ts"
 import {
   appendToList,
   type Batch,
+  Brief,
   caughtUp,
   emit,
   eventsOf,
@@ -32,10 +33,6 @@ import {
   status,
   storedList
 } from "./feed.ts"
-
-class Brief
-  extends DgenServer.Service<Brief>()("Feed", { ...feedOptions, events: Schema.Int, eventRetention: "1 second" })
-{}
 
 const stored = Effect.map(Tenant.transact(Feed.readEvents({ tuid: ["a"] })), ({ items }) => items.length)
 

@@ -27,21 +27,50 @@ export interface ProjectedEvent<Event> {
 }
 
 /**
- * The options of a projection.
+ * The deletion of a server by `kill` or `purge`, which a projection's `onDelete` receives. `cursor` identifies it in
+ * every delivery, but is not a cursor of a log.
  *
  * @since 0.1.0
  * @category models
  */
-export interface ProjectionOptions {
+export interface ProjectedDeletion {
+  readonly tuid: Tuple.Tuple
+  readonly cursor: string
+  readonly time: DateTime.Utc
+}
+
+/**
+ * The options of a projection. `R` is what `onDelete` requires.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface ProjectionOptions<R = never> {
+  /**
+   * Deletes what the projection has derived from a killed or purged server. It runs like the handler, with the same
+   * guarantee, after the server's earlier events and before those of the next server at its address. It replaces the
+   * server's events that were not consumed yet. `terminate` and retention are not deletions.
+   *
+   * Deletions are recorded from the first time that a layer has this option until the projection is removed. A process
+   * that lacks the option then fails when it reaches one.
+   */
+  readonly onDelete?: ((deletion: ProjectedDeletion) => Effect.Effect<unknown, unknown, R>) | undefined
+  /**
+   * Where a projection begins that is not registered yet: at the oldest retained event (`"start"`), or after the newest
+   * one (`"end"`). Default: the oldest retained event, but if retention has deleted any, the layer logs a warning, or
+   * fails if a projection of this name was removed.
+   */
+  readonly from?: "start" | "end" | undefined
   /**
    * Maximum number of events in a batch, from 1 to 10,000. Default: 256. A batch has the events that are already
    * waiting, and is smaller if they are large or after a failure.
    */
   readonly batchSize?: number | undefined
   /**
-   * The delays between consecutive failures in this process. The schedule's input is the error, and progress restarts
-   * it. When it ends, this process logs an error and stops running the projection, until the projection is reset or
-   * another process gets past the event. Default: exponential from 100 ms, capped at 30 seconds, without an end.
+   * The delays between consecutive failures of one event in this process. The schedule's input is the error, and
+   * progress restarts it. When it ends, this process logs an error and stops running the projection, until an operator
+   * retries, skips or resets, or another process gets past the event. Default: exponential from 100 ms, capped at 30
+   * seconds, without an end.
    */
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
   /**
@@ -59,7 +88,7 @@ export interface ProjectionOptions {
  * @since 0.1.0
  * @category models
  */
-export interface SqlProjectionOptions extends ProjectionOptions {
+export interface SqlProjectionOptions<R = never> extends ProjectionOptions<R> {
   /** Time limit for the SQL transaction of one batch, after which the batch fails. Default: 1 minute. */
   readonly timeout?: Duration.Input | undefined
 }
@@ -71,9 +100,9 @@ export interface ProjectionOperations<Event> {
    * non-empty batches. Delivery is at least once, because the cursor is stored after the handler has succeeded, so the
    * handler must be idempotent. Each batch has its own `Scope`.
    *
-   * Building the layer registers the projection under `name`, at the oldest retained event, or continues at its stored
-   * cursor. Any number of processes may build the layer, and one of them is active. A batch that fails is retried, and
-   * no event is skipped. Retention keeps the events that the projection has not consumed, until it is removed with
+   * Building the layer registers the projection under `name` (see the option `from`), or continues at its stored
+   * cursor. Any number of processes may build the layer, and one of them is active. An event that fails is retried, and
+   * only an operator skips it. Retention keeps the events that the projection has not consumed, until it is removed with
    * `Admin.projections.remove`.
    *
    * The layer fails with `InvalidOption` if an argument is invalid or the definition has no `events`.
@@ -105,11 +134,11 @@ export interface ProjectionOperations<Event> {
    * // => ["ada: hello", "bob: goodbye"]
    * ```
    */
-  readonly layerProjection: <E = never, R = never>(
+  readonly layerProjection: <E = never, R = never, R2 = never>(
     name: string,
     handler: (batch: ReadonlyArray<ProjectedEvent<Event>>) => Effect.Effect<unknown, E, R>,
-    options?: ProjectionOptions
-  ) => Layer.Layer<never, InvalidOption | BackendError, Tenant | Exclude<R, Scope.Scope>>
+    options?: ProjectionOptions<R2>
+  ) => Layer.Layer<never, InvalidOption | BackendError, Tenant | Exclude<R | R2, Scope.Scope>>
   /**
    * Like `layerProjection`, for a transaction effect. Its writes commit together with the cursor, so each event
    * takes effect exactly once. The handler must be pure, as a message handler must. A batch that exceeds the limits of
@@ -118,16 +147,16 @@ export interface ProjectionOperations<Event> {
   readonly layerProjectionTx: <E = never>(
     name: string,
     handler: (batch: ReadonlyArray<ProjectedEvent<Event>>) => Effect.Effect<unknown, E, Transaction>,
-    options?: ProjectionOptions
+    options?: ProjectionOptions<Transaction>
   ) => Layer.Layer<never, InvalidOption | BackendError, Tenant>
   /**
    * Like `layerProjection`, in a transaction of Effect's `SqlClient`. The handler's statements commit together with
    * the cursor, so each event takes effect exactly once. The layer fails with a `BackendError` whose reason is
    * `InvalidArgument` unless the tenant's store is PostgreSQL and the client is connected to the same database.
    */
-  readonly layerProjectionSql: <E = never, R = never>(
+  readonly layerProjectionSql: <E = never, R = never, R2 = never>(
     name: string,
     handler: (batch: ReadonlyArray<ProjectedEvent<Event>>) => Effect.Effect<unknown, E, R>,
-    options?: SqlProjectionOptions
-  ) => Layer.Layer<never, InvalidOption | BackendError, Tenant | SqlClient | Exclude<R, Scope.Scope>>
+    options?: SqlProjectionOptions<R2>
+  ) => Layer.Layer<never, InvalidOption | BackendError, Tenant | SqlClient | Exclude<R | R2, Scope.Scope>>
 }

@@ -4,7 +4,6 @@ import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
-import * as Result from "effect/Result"
 import * as Stream from "effect/Stream"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
@@ -20,7 +19,7 @@ import type { EventEntry } from "../definition/events.ts"
 import type { Definition, EventLogDefinition } from "../definition/model.ts"
 import type { Address } from "../definition/options.ts"
 import { invalidOption, parseOptions } from "../definition/parse.ts"
-import { decodeCursor, decodeEvent, type EventId, type StoredEvent } from "../storage/eventEntry.ts"
+import { decodeCursor, decodeEvent, decodePage, type EventId, type StoredEvent } from "../storage/eventEntry.ts"
 import { type EventLogKeys, getEventLogKeys } from "../storage/eventLayout.ts"
 import { cursorExpired, readLog } from "../storage/eventLog.ts"
 import { formatTuid } from "../storage/layout.ts"
@@ -61,8 +60,9 @@ export const readEvents = Effect.fnUntraced(function*(definition: Definition, tu
   const log = getEventLogKeys(tx.prefix, definition.name, tuid)
   const after = yield* checkCursor(log, options)
   const page = yield* readLog(tx, log, { after, limit, reverse, isSerializable: !snapshot })
-  const items = yield* Effect.fromResult(Result.all(page.events.map((stored) => decodeEvent(events, stored))))
-  return { items, cursor: page.hasMore ? items.at(-1)!.cursor : undefined } satisfies Page<EventEntry<unknown>>
+  const items = yield* Effect.fromResult(decodePage(page.events, (stored) => decodeEvent(events, stored)))
+  const hasMore = page.hasMore || items.length < page.events.length
+  return { items, cursor: hasMore ? items.at(-1)!.cursor : undefined } satisfies Page<EventEntry<unknown>>
 })
 
 /** Followers that share a stored event also share its decoded form. */
@@ -87,16 +87,8 @@ const makePull = (events: EventLogDefinition, log: EventLogKeys, start: EventId 
         after = trimmed
       }
       hasRead = true
-      const entries: Array<EventEntry<unknown>> = []
-      for (const stored of page) {
-        const entry = decode(stored)
-        if (Result.isFailure(entry)) {
-          if (entries.length === 0) return yield* entry.failure
-          break
-        }
-        entries.push(entry.success)
-        after = stored.id
-      }
+      const entries = yield* Effect.fromResult(decodePage(page, decode))
+      after = page[entries.length - 1]?.id ?? after
       isAtEnd = changed === undefined && !hasMore && entries.length === page.length
       if (entries.length > 0) return entries as unknown as Entries
       if (changed !== undefined) yield* changed

@@ -1,6 +1,7 @@
 /**
  * Kills a server (rule R26). One commit deletes its state, queue, dead letters, lock and waiting markers. The cost does
- * not depend on the number of messages. The commit also hides the server's events, which are deleted in the background.
+ * not depend on the number of messages. The commit also hides the server's events, which are deleted in the background,
+ * and records the deletion for the projections that receive deletions (rule E7).
  *
  * 1. That commit clears the server's whole prefix and replies to all waiting calls. The kill is therefore atomic, and a
  *    process crash cannot leave it half done.
@@ -36,6 +37,7 @@ import { getEventLogKeys } from "../storage/eventLayout.ts"
 import { killLog } from "../storage/eventRemoval.ts"
 import { type ServerKeys, WaitingMarkers } from "../storage/layout.ts"
 import { loadFailureKey } from "../storage/loadFailure.ts"
+import { appendDeletion, readReceivers } from "../storage/projectionRows.ts"
 import { ServerList } from "../storage/readyIndex.ts"
 
 interface KillTarget {
@@ -112,7 +114,15 @@ const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.
   const { definition, keys } = server
   const tx = yield* CurrentAttempt
   const log = getEventLogKeys(tx.prefix, definition.name, keys.tuid)
-  const [hasEvents] = yield* allReads([killLog(tx, log), keys.clearAlarm(tx), deleteIndexRows(tx, keys)])
+  const [hasEvents, receivers] = yield* allReads([
+    killLog(tx, log),
+    readReceivers(tx, log.shared),
+    keys.clearAlarm(tx),
+    deleteIndexRows(tx, keys)
+  ])
+  if (receivers.length > 0 && (hasEvents || (yield* ServerList.of(keys.ref.indexes).has(tx, [keys.tuid], true)))) {
+    appendDeletion(tx, log, receivers)
+  }
   const callers = yield* readWaitingCallers(tx, keys)
   tx.clearRange(keys.prefix, Ranges.endOf(keys.prefix))
   callers.send(tx, Replies.killed)

@@ -6,21 +6,32 @@
  *    commits twice and that no event is skipped. The lease only keeps other runners from doing the same work.
  * 2. The log is read with snapshot reads, so no append conflicts with a projection.
  * 3. Each delivery attempt reads its batch again, so it has no event of a server that was killed in the meantime.
+ * 4. Once an event has failed alone, every runner delivers it alone, so the stored failure keeps naming it.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
+import { allReads } from "../../runtime/eager.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { EventLogDefinition } from "../definition/model.ts"
-import { ERASED_MESSAGE, type ProjectionKeys, type ProjectionRow } from "../storage/projectionRows.ts"
-import { hasKilledServer, type LogPage, readLogPage } from "./log.ts"
+import { positionOfId } from "../storage/eventEntry.ts"
+import { EventOrder, positionOf } from "../storage/eventLayout.ts"
+import {
+  DeletionReceivers,
+  ERASED_MESSAGE,
+  NO_POSITION,
+  type ProjectionKeys,
+  type ProjectionRow,
+  readTrimmedPosition
+} from "../storage/projectionRows.ts"
+import { hasKilledServer, type LogPage, readDeletions, readLogPage } from "./log.ts"
 
 /** A page of the log that begins after the stored position `start`. */
 export interface Batch extends LogPage {
   readonly start: Uint8Array
   readonly epoch: number
-  /** Whether any runner has stored an error at this position. */
-  readonly hasFailed: boolean
+  /** The failure that any runner has stored at this position. */
+  readonly failure: ProjectionRow["failure"]
 }
 
 /** Why there is no batch: every event is consumed, or the runner no longer has the lease. */
@@ -29,6 +40,29 @@ export type NoBatch = "idle" | "lost"
 /** Identifies a projection in log lines and errors. */
 export const formatProjection = (definition: string, name: string): string =>
   `${definition}: the projection ${JSON.stringify(name)}`
+
+/** The options that a registration depends on. */
+export interface Registration {
+  readonly from: "start" | "end" | undefined
+  readonly onDelete: unknown
+}
+
+/**
+ * Registers a projection unless it is registered. Returns whether it begins after events that retention has deleted. The
+ * end of the log is a snapshot read, because an event that commits after the snapshot has a later position.
+ */
+export const register = Effect.fnUntraced(
+  function*(tx: Attempt, keys: ProjectionKeys, { from, onDelete }: Registration) {
+    if (onDelete !== undefined) DeletionReceivers.of(keys.events).set(tx, [keys.name], null)
+    if ((yield* tx.get(keys.row)) !== undefined) return false
+    const trimmed = yield* readTrimmedPosition(tx, keys.events)
+    const [last] = from === "end"
+      ? yield* EventOrder.of(keys.events).range(tx, { limit: 1, reverse: true, snapshot: true })
+      : []
+    keys.initialize(tx, last === undefined ? trimmed : positionOf(last.rawKey))
+    return trimmed.length > 0
+  }
+)
 
 export class ProjectionCursor {
   readonly tenant: TenantRuntime
@@ -61,23 +95,22 @@ export class ProjectionCursor {
 
   /** Reads the next batch. It has no events if they are all erased, or if only the last error remains to be cleared. */
   read(tx: Attempt, limit: number): Effect.Effect<Batch | NoBatch> {
-    return Effect.flatMap(
-      this.readOwnRow(tx, true),
-      (row): Effect.Effect<Batch | NoBatch> =>
-        row === undefined ? Effect.succeed("lost") : Effect.map(
-          readLogPage(tx, this.keys.events, this.#schemas, row.position, limit),
-          (page) =>
-            page.error === undefined && row.failure === null && Tuple.equalsBytes(page.end, row.position)
-              ? "idle"
-              : { ...page, start: row.position, epoch: tx.epoch, hasFailed: row.failure !== null }
-        )
-    )
+    return Effect.gen({ self: this }, function*() {
+      const [row, deletions] = yield* allReads([this.readOwnRow(tx, true), readDeletions(tx, this.keys)])
+      if (row === undefined) return "lost"
+      const { failure, position } = row
+      const size = failure?.isolated.length ? 1 : limit
+      const page = yield* readLogPage(tx, this.keys.events, this.#schemas, position, deletions, size)
+      return failure === null && Tuple.equalsBytes(page.end, position)
+        ? "idle"
+        : { ...page, start: position, epoch: tx.epoch, failure }
+    })
   }
 
   /** Moves the position to the end of a batch. Returns `false`, and writes nothing, if invariant 1 forbids that. */
   advance(tx: Attempt, batch: Batch): Effect.Effect<boolean> {
     return Effect.map(this.#readRowOf(tx, batch), (row) => {
-      if (row !== undefined) this.keys.advance(tx, batch.end, this.lease)
+      if (row !== undefined) this.keys.advance(tx, { ...row, lease: this.lease }, batch.end, batch.isDeletion)
       return row !== undefined
     })
   }
@@ -86,13 +119,18 @@ export class ProjectionCursor {
    * Stores the error of a batch and releases the lease, so that a process with other code or a working connection can
    * try. Returns `false`, and writes nothing, if invariant 1 forbids that.
    */
-  fail(tx: Attempt, batch: Batch, error: string): Effect.Effect<boolean> {
+  fail(tx: Attempt, batch: Batch, error: string, hasStopped: boolean): Effect.Effect<boolean> {
     return Effect.zipWith(this.#readRowOf(tx, batch), hasKilledServer(tx, this.keys.events, batch), (row, isKilled) => {
       if (row === undefined) return false
-      const attempts = (row.failure?.attempts ?? 0) + 1
+      const isolated = batch.entries.length === 1 ? positionOfId(batch.entries[0]!.id) : NO_POSITION
+      const attempts = row.failure && Tuple.equalsBytes(row.failure.isolated, isolated) ? row.failure.attempts + 1 : 1
       // A purge may have erased the stored errors since the batch was read.
       const message = isKilled ? ERASED_MESSAGE : error
-      this.#release(tx, { ...row, failure: { message, timeMillis: tx.timeMillis, attempts } })
+      const retries = row.failure?.retries ?? 0
+      this.#release(tx, {
+        ...row,
+        failure: { message, timeMillis: tx.timeMillis, attempts, isolated, hasStopped, retries }
+      })
       return true
     })
   }

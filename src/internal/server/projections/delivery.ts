@@ -12,12 +12,12 @@ import { isConflict } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { HandlerTimeout } from "../definition/errors.ts"
-import type { ProjectedEvent } from "../definition/projections.ts"
 import { PureRunner } from "../dispatch/purity.ts"
 import type { Batch, NoBatch, ProjectionCursor } from "./cursor.ts"
 import { conflictWithKills } from "./log.ts"
 
-export type Handler<R> = (batch: ReadonlyArray<ProjectedEvent<unknown>>) => Effect.Effect<unknown, unknown, R>
+/** Passes a batch to the application's handler, or to its `onDelete`. */
+export type Handler<R> = (batch: Batch) => Effect.Effect<unknown, unknown, R>
 
 /** The result of one delivery attempt. `Stale` means that the batch must be read again, and is not a failure. */
 export type Outcome =
@@ -40,14 +40,14 @@ const toOutcome = (batch: Batch, isCommitted: boolean): Outcome => ({
   batch
 })
 
-const inSpan = <A, E>({ keys }: ProjectionCursor, { events }: Batch, effect: Effect.Effect<A, E>) =>
+const inSpan = <A, E>({ keys }: ProjectionCursor, { items }: Batch, effect: Effect.Effect<A, E>) =>
   traced(effect, "DgenServer.projection", () => ({
-    attributes: { server: keys.events.name, projection: keys.name, events: events.length }
+    attributes: { server: keys.events.name, projection: keys.name, events: items.length }
   }))
 
 /** Calls a handler that is not a transaction effect, in its own fiber and scope. */
 export const callHandler = (handler: Handler<Scope.Scope>, batch: Batch): Effect.Effect<unknown, unknown> =>
-  runInChildFiber(Effect.scoped(suspendUserEffect(() => handler(batch.events))))
+  runInChildFiber(Effect.scoped(suspendUserEffect(() => handler(batch))))
 
 /** Advances the cursor in its own transaction. Waiting for the store is better than delivering the batch again. */
 const advance = (cursor: ProjectionCursor, batch: Batch): Effect.Effect<boolean> =>
@@ -65,7 +65,7 @@ export const deliverAfterRead =
       onRead(batch)
       const run = batch.error !== undefined
         ? Effect.fail(batch.error)
-        : batch.events.length === 0
+        : batch.items.length === 0
         ? advance(cursor, batch)
         : inSpan(cursor, batch, commit(cursor, batch))
       return Effect.matchCause(run, {
@@ -97,16 +97,16 @@ export const deliverInTransaction = (handler: Handler<Transaction>): Delivery =>
       if (batch.error !== undefined) return yield* Effect.fail(batch.error)
       // The batch comes from this transaction's snapshot, so the cursor can always be advanced.
       yield* cursor.advance(tx, batch)
-      if (batch.events.length > 0) {
+      if (batch.items.length > 0) {
         conflictWithKills(tx, batch)
-        yield* inSpan(cursor, batch, runner.run(keys.name, suspendUserEffect(() => handler(batch.events))))
+        yield* inSpan(cursor, batch, runner.run(keys.name, suspendUserEffect(() => handler(batch))))
         tx.onCommit.push(() => runner.logs.flush())
       }
       return toOutcome(batch, true)
     }))
     const onRetry = (error: BackendError, attempts: number) => {
       const isContended = error.reason._tag === "Conflict" && attempts >= MAX_UNSPLIT_ATTEMPTS
-      if (latest !== undefined && (isContended || exceedsLimits(error))) size.shrink(latest.batch.events.length)
+      if (latest !== undefined && (isContended || exceedsLimits(error))) size.shrink(latest.batch.items.length)
     }
     return Effect.catchCause(
       transact(tenant, body, { onRetry, runsUserCode: true }),
@@ -115,8 +115,8 @@ export const deliverInTransaction = (handler: Handler<Transaction>): Delivery =>
         if (latest === undefined) return Effect.failCause(cause as Cause.Cause<BackendError>)
         const { batch, runner } = latest
         const error = Cause.squash(cause)
-        if (isConflict(error) || batch.events.length > 1 && exceedsLimits(error)) {
-          size.shrink(batch.events.length)
+        if (isConflict(error) || batch.items.length > 1 && exceedsLimits(error)) {
+          size.shrink(batch.items.length)
           return Effect.succeed(toOutcome(batch, false))
         }
         runner.logs.flush()

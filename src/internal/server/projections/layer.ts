@@ -3,12 +3,15 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import * as Predicate from "effect/Predicate"
+import * as Schema from "effect/Schema"
 import * as Scope from "effect/Scope"
 import { SqlClient } from "effect/sql/SqlClient"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Options from "../../encoding/options.ts"
 import { cappedBackoff } from "../../runtime/backgroundLoop.ts"
+import { suspendUserEffect } from "../../telemetry/defects.ts"
+import { logWarning } from "../../telemetry/logging.ts"
 import { captureContext } from "../../telemetry/userContext.ts"
 import { subscribeToKey } from "../../tenant/keyWatcher.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
@@ -19,14 +22,19 @@ import { withAttempt } from "../../transaction/service.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import type { Definition } from "../definition/model.ts"
 import { invalidOption, parseOptions } from "../definition/parse.ts"
+import type { ProjectedDeletion } from "../definition/projections.ts"
 import { startEventMaintenance } from "../events/maintenance.ts"
-import { isProjectionName, PROJECTION_NAME_RULE, ProjectionKeys } from "../storage/projectionRows.ts"
-import { formatProjection, ProjectionCursor } from "./cursor.ts"
+import { decodeSignal, isProjectionName, PROJECTION_NAME_RULE, ProjectionKeys } from "../storage/projectionRows.ts"
+import { formatProjection, ProjectionCursor, register, type Registration } from "./cursor.ts"
 import { deliverAtLeastOnce, deliverInTransaction, type Delivery, type Handler } from "./delivery.ts"
 import { Runner } from "./runner.ts"
 import { makeSqlDelivery } from "./sqlDelivery.ts"
 
+type OnDelete = (deletion: ProjectedDeletion) => Effect.Effect<unknown, unknown>
+
 const RULES = {
+  from: Options.optional(Options.oneOf("start", "end")),
+  onDelete: Options.optional(Options.rule(Schema.declare((f): f is OnDelete => Predicate.isFunction(f)), "a function")),
   batchSize: Options.optional(Options.integer(1, 10_000), 256),
   retry: Options.optional(Options.schedule, cappedBackoff(100, 30_000)),
   leaseTimeoutMillis: Options.optional(Options.finiteDuration(100), 3_000),
@@ -35,24 +43,40 @@ const RULES = {
 
 const SQL_RULES = { timeoutMillis: Options.optional(Options.positiveDuration, 60_000) }
 
-/** Registers a projection unless it is registered, and returns a unique id for its runner. */
-const register = (tenant: TenantRuntime, keys: ProjectionKeys) =>
-  withRole(tenant, ["projection", keys.events.name, keys.name], (storeRole) =>
-    transact(
-      tenant,
-      withAttempt((tx) =>
-        Effect.map(Effect.andThen(storeRole, tx.get(keys.row)), (row) => {
-          if (row === undefined) keys.initialize(tx)
-          return Bytes.toHex(tx.attemptId)
-        })
-      )
-    ))
+/**
+ * Registers a projection unless it is registered, and returns a unique id for its runner. Removing a projection and
+ * registering it again is a reset, so it must not lose events silently either (rule E8).
+ */
+const registerRunner = Effect.fnUntraced(function*(tenant: TenantRuntime, keys: ProjectionKeys, options: Registration) {
+  const problem = `misses the events that retention has deleted. To accept that, set from: "start"`
+  const body = withAttempt(Effect.fnUntraced(function*(tx) {
+    const wasRemoved = decodeSignal(yield* tx.get(keys.signal, true)) === "removal"
+    const isPartial = (yield* register(tx, keys, options)) && options.from === undefined
+    if (!isPartial || !wasRemoved) return { id: Bytes.toHex(tx.attemptId), isPartial }
+    return yield* invalidOption(
+      keys.events.name,
+      "from",
+      `is required: the removed projection "${keys.name}" ${problem}`
+    )
+  }))
+  const { id, isPartial } = yield* withRole(
+    tenant,
+    ["projection", keys.events.name, keys.name],
+    (storeRole) => transact(tenant, Effect.andThen(storeRole, body))
+  )
+  if (isPartial) yield* logWarning(`${formatProjection(keys.events.name, keys.name)} is new, and ${problem}`)
+  return id
+})
+
+/** Another process has registered `onDelete`, so passing a deletion silently would leave erased data behind. */
+const lacksOnDelete: OnDelete = () =>
+  Effect.fail(new Error("the projection receives deletions, but has no onDelete in this process. Add the option"))
 
 /** The layer is built only when the projection is registered, so retention keeps every event that is emitted later. */
 const makeLayer = <E, R>(
   definition: Definition,
   [name, handler, input]: readonly [name: string, handler: unknown, options: unknown],
-  makeDelivery: (tenant: TenantRuntime) => Effect.Effect<Delivery, E, R>
+  makeDelivery: (handler: Handler<never>, tenant: TenantRuntime) => Effect.Effect<Delivery, E, R>
 ) =>
   Layer.effectDiscard(Effect.gen(function*() {
     const { events, name: server } = definition
@@ -65,9 +89,14 @@ const makeLayer = <E, R>(
     }
     const options = yield* parseOptions(server, RULES, input)
     const tenant = yield* CurrentTenant
-    const delivery = yield* makeDelivery(tenant)
+    const { onDelete = lacksOnDelete } = options
+    const delivery = yield* makeDelivery(
+      ({ isDeletion, items }) =>
+        isDeletion ? Effect.forEach(items, (item) => suspendUserEffect(() => onDelete(item))) : handler(items),
+      tenant
+    )
     const keys = new ProjectionKeys(tenant.prefix, server, name)
-    const lease = { owner: yield* register(tenant, keys), timeoutMillis: options.leaseTimeoutMillis }
+    const lease = { owner: yield* registerRunner(tenant, keys, options), timeoutMillis: options.leaseTimeoutMillis }
     const cursor = new ProjectionCursor(tenant, events, keys, lease)
     // The handler belongs neither to the span nor to the server in which its layer was built.
     const context = captureContext(Context.omit(CurrentExecution)(yield* Effect.context<never>()))
@@ -86,18 +115,18 @@ const makeLayer = <E, R>(
 
 /** Returns the methods `layerProjection`, `layerProjectionTx` and `layerProjectionSql` of a definition. */
 export const makeProjectionMethods = (definition: Definition) => ({
-  layerProjection: (name: string, handler: Handler<Scope.Scope>, options?: unknown) =>
-    makeLayer(definition, [name, handler, options], () => Effect.succeed(deliverAtLeastOnce(handler))),
-  layerProjectionTx: (name: string, handler: Parameters<typeof deliverInTransaction>[0], options?: unknown) =>
-    makeLayer(definition, [name, handler, options], () => Effect.succeed(deliverInTransaction(handler))),
-  layerProjectionSql: (name: string, handler: Handler<Scope.Scope>, options?: unknown) =>
+  layerProjection: (name: string, handler: unknown, options?: unknown) =>
+    makeLayer(definition, [name, handler, options], (handle) => Effect.succeed(deliverAtLeastOnce(handle))),
+  layerProjectionTx: (name: string, handler: unknown, options?: unknown) =>
+    makeLayer(definition, [name, handler, options], (handle) => Effect.succeed(deliverInTransaction(handle))),
+  layerProjectionSql: (name: string, handler: unknown, options?: unknown) =>
     makeLayer(
       definition,
       [name, handler, options],
-      Effect.fnUntraced(function*(tenant) {
+      Effect.fnUntraced(function*(handle, tenant) {
         const { timeoutMillis } = yield* parseOptions(definition.name, SQL_RULES, options)
         const label = formatProjection(definition.name, name)
-        return yield* makeSqlDelivery(tenant, label, yield* SqlClient, handler, timeoutMillis)
+        return yield* makeSqlDelivery(tenant, label, yield* SqlClient, handle, timeoutMillis)
       })
     )
 })

@@ -24,7 +24,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { decodeSignal, type ProjectionRow, Projections } from "../storage/projectionRows.ts"
-import type { ProjectionCursor } from "./cursor.ts"
+import { type ProjectionCursor, register, type Registration } from "./cursor.ts"
 import { readBacklog } from "./log.ts"
 
 const CHECKS_PER_TIMEOUT = 6
@@ -38,6 +38,8 @@ export interface Changes {
 /** The time until which a runner whose batch has failed at `position` does not take the lease. */
 export interface Backoff {
   readonly position: Uint8Array
+  /** The `retries` of the stored failure when the batch was read. */
+  readonly retries: number
   readonly untilMillis: number
 }
 
@@ -52,20 +54,24 @@ const REMOVED: Step = { _tag: "Stopped", reason: "was removed. It starts again w
 
 const DAMAGED: Step = { _tag: "Stopped", reason: "has a damaged cursor. Reset or remove it with Admin.projections" }
 
+/** Returns whether a backoff still applies. Progress, a reset, a skip and a requested retry end it. */
+export const isBackingOff = (backoff: Backoff | undefined, position: Uint8Array, failure: ProjectionRow["failure"]) =>
+  backoff !== undefined && failure?.retries === backoff.retries && Tuple.equalsBytes(backoff.position, position)
+
 /** Returns the time for which a runner must still wait after its own failure. */
 const remainingMillis = ({ failure, position }: ProjectionRow, backoff: Backoff | undefined, nowMillis: number) =>
-  failure !== null && backoff !== undefined && Tuple.equalsBytes(backoff.position, position)
-    ? backoff.untilMillis - nowMillis
-    : 0
+  isBackingOff(backoff, position, failure) ? backoff!.untilMillis - nowMillis : 0
 
 export class Lease {
   readonly #cursor: ProjectionCursor
   readonly #changes: Changes
+  readonly #registration: Registration
   readonly #onLag: (millis: number) => void
 
-  constructor(cursor: ProjectionCursor, changes: Changes, onLag: (millis: number) => void) {
+  constructor(cursor: ProjectionCursor, changes: Changes, registration: Registration, onLag: (millis: number) => void) {
     this.#cursor = cursor
     this.#changes = changes
+    this.#registration = registration
     this.#onLag = onLag
   }
 
@@ -116,7 +122,7 @@ export class Lease {
       const row = (yield* keys.read(tx, true))?.value
       if (row === undefined || row.lease !== null && row.lease.owner !== lease.owner) return false
       if (remainingMillis(row, backoff, yield* monotonicTimeMillis) > 0) return false
-      return (yield* readBacklog(tx, keys.events, row.position, 1)).count > 0
+      return (yield* readBacklog(tx, keys, row.position, 1)).count > 0
     })
     return transact(tenant, withAttempt(read))
   }
@@ -134,7 +140,7 @@ export class Lease {
       const [bytes, signal] = yield* allReads([tx.get(keys.row, true), tx.get(keys.signal)])
       if (bytes === undefined) {
         if (decodeSignal(signal) === "removal") return REMOVED
-        keys.initialize(tx)
+        yield* register(tx, keys, this.#registration)
         return { _tag: "Waiting", millis: 0, lagMillis: 0 }
       }
       const row = Projections.value.decode(bytes)
@@ -144,7 +150,7 @@ export class Lease {
       const delayMillis = remainingMillis(row, backoff, nowMillis)
       if (isFree && delayMillis <= 0) return this.#take(tx, row)
 
-      const { count, oldestMillis } = yield* readBacklog(tx, keys.events, position, 1)
+      const { count, oldestMillis } = yield* readBacklog(tx, keys, position, 1)
       const lagMillis = Math.max(0, tx.timeMillis - (oldestMillis ?? Infinity))
       if (isFree) return { _tag: "Waiting", millis: delayMillis, lagMillis }
       const intervalMillis = lease.timeoutMillis / CHECKS_PER_TIMEOUT

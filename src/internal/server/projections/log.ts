@@ -1,4 +1,5 @@
 /** The reads of a definition's log that projections make. */
+import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
@@ -6,25 +7,37 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { EventLogDefinition } from "../definition/model.ts"
-import type { ProjectedEvent } from "../definition/projections.ts"
-import { decodeEvent, makeOrderRowDecoder, positionOfId, type StoredEvent } from "../storage/eventEntry.ts"
-import { type DefinitionEventKeys, isBelowFloor, positionKey } from "../storage/eventLayout.ts"
+import type { ProjectedDeletion, ProjectedEvent } from "../definition/projections.ts"
+import {
+  decodeEvent,
+  decodePage,
+  encodeCursor,
+  isDamagedOrderRow,
+  makeOrderRowDecoder,
+  positionOfId,
+  type StoredEvent
+} from "../storage/eventEntry.ts"
+import { type DefinitionEventKeys, isBelowFloor, type Position, positionKey } from "../storage/eventLayout.ts"
 import { orderRangeAfter, readOrderedEvents } from "../storage/eventLog.ts"
+import { Deletions, type ProjectionKeys, type ProjectionRow } from "../storage/projectionRows.ts"
 
 /** Maximum size of the events in a batch, unless it has only one. A transaction can write ten times as much. */
 const MAX_BATCH_BYTES = 1_000_000
 
+/** Maximum number of deletions in a batch. */
+const MAX_DELETIONS = 64
+
+/** Consecutive events, or consecutive deletions. */
 export interface LogPage {
-  /** The decoded events. The page ends before the first event that cannot be decoded. */
-  readonly events: ReadonlyArray<ProjectedEvent<unknown>>
-  /** The first event of each server, or the event that `error` refers to. */
-  readonly firstEvents: ReadonlyArray<StoredEvent>
+  /** The decoded events or deletions. The page ends before the first one that cannot be decoded. */
+  readonly items: ReadonlyArray<ProjectedEvent<unknown> | ProjectedDeletion>
+  /** The stored form of the items, or of the one that `error` refers to. */
+  readonly entries: ReadonlyArray<StoredEvent>
+  readonly isDeletion: boolean
   /** The position from which the next page is read. */
-  readonly end: Uint8Array
+  readonly end: Position
   readonly hasMore: boolean
-  /** The time of the first event, whether or not it can be decoded. */
-  readonly oldestMillis: number | undefined
-  /** Why the first event cannot be read, if it cannot. */
+  /** Why the first entry cannot be decoded, if it cannot. */
   readonly error: Error | undefined
   /** A value that each kill of one of the definition's servers changes. */
   readonly killVersion: Uint8Array
@@ -32,49 +45,66 @@ export interface LogPage {
 
 const NO_BYTES = new Uint8Array()
 
-const toAfter = (position: Uint8Array): Uint8Array | undefined => position.length === 0 ? undefined : position
+/** Reads the first deletions that a projection has not consumed, with a snapshot read. */
+export const readDeletions = (tx: Attempt, { events, name }: ProjectionKeys, limit = MAX_DELETIONS) =>
+  Effect.mapEager(
+    Deletions.of(events).range(tx, { within: [name], limit, snapshot: true }),
+    (rows) => rows.flatMap(({ rawKey: key, value }) => value ? [{ key, value }] : []).map(makeOrderRowDecoder(events))
+  )
 
-/** Reads up to `limit` events after a position, with snapshot reads. */
+const decodeDeletion = (stored: StoredEvent): Result.Result<ProjectedDeletion, Error> =>
+  isDamagedOrderRow(stored)
+    ? Result.fail(new Error("the stored deletion is damaged"))
+    : Result.succeed({
+      tuid: stored.log.tuid,
+      cursor: encodeCursor(stored),
+      time: DateTime.makeUnsafe(stored.timeMillis)
+    })
+
+const readOrderRows = (tx: Attempt, keys: DefinitionEventKeys, after: Position | undefined, limit: number) => {
+  const { begin, end } = orderRangeAfter(keys, after)
+  return tx.getRange(begin, end, { limit, snapshot: true })
+}
+
+/**
+ * Reads up to `limit` events between a position and the first of the `deletions`, with snapshot reads. If there are none,
+ * it returns the deletions before the next event.
+ */
 export const readLogPage = Effect.fnUntraced(function*(
   tx: Attempt,
   keys: DefinitionEventKeys,
   schemas: EventLogDefinition,
-  position: Uint8Array,
+  position: Position,
+  deletions: ReadonlyArray<StoredEvent>,
   limit: number
 ): Effect.fn.Return<LogPage> {
   const [killVersion = NO_BYTES, read] = yield* allReads([
     tx.get(keys.killWatch, true),
-    Effect.result(readOrderedEvents(tx, keys, toAfter(position), limit, MAX_BATCH_BYTES))
+    readOrderedEvents(tx, keys, position, limit, MAX_BATCH_BYTES, deletions[0] && positionOfId(deletions[0].id))
   ])
-  const events: Array<ProjectedEvent<unknown>> = []
-  const firstEvents = new Map<object, StoredEvent>()
-  const oldestMillis = Result.getOrUndefined(read)?.events[0]?.timeMillis
-  const toPage = (end: Uint8Array, hasMore: boolean, error?: Error): LogPage => ({
-    events,
-    firstEvents: [...firstEvents.values()],
-    end,
-    hasMore,
-    oldestMillis,
-    error,
-    killVersion
-  })
-  // Unlike a failure of the store, damage persists, so it is retried under the projection's schedule.
-  if (Result.isFailure(read)) return toPage(position, true, new Error(read.failure.message))
-  let end = position
-  for (const stored of read.success.events) {
-    const entry = decodeEvent(schemas, stored)
-    if (Result.isFailure(entry) && events.length > 0) return toPage(end, true)
-    if (!firstEvents.has(stored.log)) firstEvents.set(stored.log, stored)
-    if (Result.isFailure(entry)) return toPage(end, true, entry.failure)
-    events.push({ tuid: stored.log.tuid, ...entry.success })
-    end = positionOfId(stored.id)
-  }
-  return toPage(read.success.position ?? position, read.success.hasMore)
+  const isDeletion = deletions.length > 0 && read.events.length === 0 && !read.hasMore
+  const [next] = isDeletion ? (yield* readOrderRows(tx, keys, read.position, 1)).map(makeOrderRowDecoder(keys)) : []
+  const stored = isDeletion
+    ? deletions.slice(0, limit).filter(({ id }) => next === undefined || Buffer.compare(id, next.id) < 0)
+    : read.events
+  const decode = (event: StoredEvent) =>
+    Result.map(decodeEvent(schemas, event), (entry) => ({ tuid: event.log.tuid, ...entry }))
+  const decoded = decodePage(stored, isDeletion ? decodeDeletion : decode)
+  const items = Result.getOrElse(decoded, () => [])
+  const entries = stored.slice(0, Math.max(1, items.length))
+  const isCut = isDeletion || entries.length < stored.length
+  const end = isCut ? positionOfId(entries.at(-1)!.id) : read.position!
+  const error = Result.isFailure(decoded) ? decoded.failure : undefined
+  return { items, entries, isDeletion, end, hasMore: isCut || read.hasMore || deletions.length > 0, error, killVersion }
 })
 
+/** Returns the first event of each server in a page. A later kill does not undo a deletion. */
+const firstEvents = ({ entries, isDeletion }: LogPage): ReadonlyArray<StoredEvent> =>
+  isDeletion ? [] : Array.from(Map.groupBy(entries, ({ log }) => log).values(), (events) => events[0]!)
+
 /** Makes the transaction that has read a page conflict with a kill of one of its servers. */
-export const conflictWithKills = (tx: Attempt, { firstEvents }: LogPage): void => {
-  for (const { log } of firstEvents) tx.addReadConflict(Bytes.singleKeyRange(log.floor))
+export const conflictWithKills = (tx: Attempt, page: LogPage): void => {
+  for (const { log } of firstEvents(page)) tx.addReadConflict(Bytes.singleKeyRange(log.floor))
 }
 
 /**
@@ -84,7 +114,7 @@ export const conflictWithKills = (tx: Attempt, { firstEvents }: LogPage): void =
 export const hasKilledServer = (tx: Attempt, keys: DefinitionEventKeys, page: LogPage): Effect.Effect<boolean> =>
   Effect.flatMap(tx.get(keys.killWatch), (killVersion = NO_BYTES) => {
     if (Tuple.equalsBytes(killVersion, page.killVersion)) return Effect.succeed(false)
-    const reads = page.firstEvents.map(({ id, log }) =>
+    const reads = firstEvents(page).map(({ id, log }) =>
       Effect.map(
         allReads([tx.get(log.floor, true), tx.get(positionKey(log.events, positionOfId(id)), true)]),
         ([floor, row]) => row === undefined || isBelowFloor(positionOfId(id), floor)
@@ -93,16 +123,30 @@ export const hasKilledServer = (tx: Attempt, keys: DefinitionEventKeys, page: Lo
     return Effect.map(allReads(reads), (results) => results.includes(true))
   })
 
-/** Counts up to `limit` events after a position, and returns the time of the first. The reads are snapshot reads. */
-export const readBacklog = (
-  tx: Attempt,
-  keys: DefinitionEventKeys,
-  position: Uint8Array,
-  limit: number
-): Effect.Effect<{ readonly count: number; readonly oldestMillis: number | undefined }> => {
-  const { begin, end } = orderRangeAfter(keys, toAfter(position))
-  return Effect.map(tx.getRange(begin, end, { limit, snapshot: true }), (rows) => ({
-    count: rows.length,
-    oldestMillis: rows[0] && makeOrderRowDecoder(keys)(rows[0].value)?.timeMillis
-  }))
-}
+/** Counts up to `limit` unconsumed events and as many deletions, and returns the time of the oldest, with snapshot reads. */
+export const readBacklog = (tx: Attempt, keys: ProjectionKeys, position: Position, limit: number) =>
+  Effect.map(
+    allReads([readOrderRows(tx, keys.events, position, limit), readDeletions(tx, keys, limit)]),
+    ([rows, deletions]) => {
+      const first = [...rows.slice(0, 1).map(makeOrderRowDecoder(keys.events)), ...deletions.slice(0, 1)]
+      // The time of a damaged row is 0.
+      const oldestMillis = first.sort((a, b) => Buffer.compare(a.id, b.id))[0]?.timeMillis || undefined
+      return { count: rows.length + deletions.length, oldestMillis }
+    }
+  )
+
+/** Returns the event or deletion that has failed alone, unless a kill has hidden it since. */
+export const readIsolated = Effect.fnUntraced(
+  function*(tx: Attempt, keys: ProjectionKeys, row: ProjectionRow | undefined) {
+    const position = row?.failure?.isolated
+    if (!position?.length) return undefined
+    for (const prefix of [keys.events.order, keys.deletions]) {
+      const key = positionKey(prefix, position)
+      const value = yield* tx.get(key, true)
+      if (value === undefined) continue
+      const entry = { ...makeOrderRowDecoder(keys.events)({ key, value }), isDeletion: prefix === keys.deletions }
+      if (entry.isDeletion || !isBelowFloor(position, yield* tx.get(entry.log.floor, true))) return entry
+    }
+    return undefined
+  }
+)

@@ -5,7 +5,8 @@
  *
  * 1. A runner delivers one batch at a time. It interrupts that batch when it learns that it has lost the lease.
  * 2. A failure releases the lease, and the runner waits for the next delay of its `retry` schedule before it competes
- *    again. A failure of the store uses no step of that schedule.
+ *    again. A failure of the store uses no step of that schedule. Nor does a batch of several events, which is
+ *    halved. So however short the schedule is, the events before a failing one are delivered, and the failure names it.
  * 3. A runner that loses its lease during a batch doubles its lease timeout, until a batch is quick again. Two runners
  *    whose handler blocks the event loop therefore do not take the lease from each other forever.
  * 4. A closing runner begins no batch, gives the current one `shutdownGrace`, and releases the lease.
@@ -21,8 +22,8 @@ import * as Metric from "effect/Metric"
 import * as Schedule from "effect/Schedule"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Tuple from "../../../Tuple.ts"
 import { formatThrownMessage, sanitizeCause } from "../../diagnostics/formatError.ts"
+import { formatTuid } from "../../diagnostics/formatTuid.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { BatchSize } from "../../runtime/batchSize.ts"
@@ -34,11 +35,12 @@ import { isConflict, isStoreFailure } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
-import type { Batch, ProjectionCursor } from "./cursor.ts"
+import { encodeCursor } from "../storage/eventEntry.ts"
+import type { Batch, ProjectionCursor, Registration } from "./cursor.ts"
 import type { Delivery, Outcome } from "./delivery.ts"
-import { type Backoff, type Changes, Lease } from "./lease.ts"
+import { type Backoff, type Changes, isBackingOff, Lease } from "./lease.ts"
 
-export interface RunnerOptions {
+export interface RunnerOptions extends Registration {
   readonly batchSize: number
   readonly retry: Schedule.Schedule<unknown, unknown>
   readonly leaseTimeoutMillis: number
@@ -50,13 +52,19 @@ const MAX_TIMEOUT_FACTOR = 16
 
 const STORE_FAILURE_DELAY_MILLIS = 500
 
+/** The delay before half of a failed batch is tried, so that a system that is overloaded gets no burst of attempts. */
+const SPLIT_DELAY_MILLIS = 100
+
 /** Maximum wait for the finalizers of an interrupted handler during a shutdown. */
 const INTERRUPTION_WAIT_MILLIS = 2_000
 
 const MAX_ERROR_CHARS = 2_000
 
 const METRICS = {
-  events: counter("effect_dgen_projection_events", "Events in the batches that a projection has committed"),
+  events: counter(
+    "effect_dgen_projection_events",
+    "Events and deletions in the batches that a projection has committed"
+  ),
   failures: counter("effect_dgen_projection_failures", "Batches of a projection that have failed"),
   lag: () =>
     Metric.gauge("effect_dgen_projection_lag_millis", {
@@ -75,11 +83,13 @@ const formatError = (cause: Cause.Cause<unknown>): string => {
   return sanitizeText([...messages].join(": "), MAX_ERROR_CHARS)
 }
 
-/** The consecutive failures of this runner at one position. */
-interface Retry {
-  readonly step: (nowMillis: number, error: unknown) => Effect.Effect<readonly [unknown, Duration.Duration], unknown>
-  failures: number
-}
+/** The schedule of the consecutive failures of this runner at one position. */
+type Retry = (nowMillis: number, error: unknown) => Effect.Effect<readonly [unknown, Duration.Duration], unknown>
+
+const describeBatch = ({ entries, isDeletion }: Batch): string =>
+  entries.length === 1
+    ? `the ${isDeletion ? "deletion" : "event"} ${encodeCursor(entries[0]!)} of ${formatTuid(entries[0]!.log.tuid)}`
+    : "a batch"
 
 export class Runner {
   readonly #cursor: ProjectionCursor
@@ -114,7 +124,7 @@ export class Runner {
       lag: series(METRICS.lag, attributes)
     }
     this.#record = (metric, value) => recordMetricSync<number>(metrics[metric], value, context)
-    this.#lease = new Lease(cursor, changes, (millis) => this.#record("lag", millis))
+    this.#lease = new Lease(cursor, changes, options, (millis) => this.#record("lag", millis))
   }
 
   /** Runs the projection until the scope closes. */
@@ -159,10 +169,9 @@ export class Runner {
       const { leaseTimeoutMillis } = this.#options
       const clock = yield* Clock.Clock
       const startMillis = yield* monotonicTimeMillis
-      const onRead = ({ hasFailed, oldestMillis, start }: Batch) => {
-        const isRetry = hasFailed && this.#backoff !== undefined && Tuple.equalsBytes(this.#backoff.position, start)
-        if (!isRetry) this.#retry = this.#backoff = undefined
-        this.#record("lag", Math.max(0, clock.currentTimeMillisUnsafe() - (oldestMillis ?? Infinity)))
+      const onRead = ({ entries, failure, start }: Batch) => {
+        if (!isBackingOff(this.#backoff, start, failure)) this.#retry = this.#backoff = undefined
+        this.#record("lag", Math.max(0, clock.currentTimeMillisUnsafe() - (entries[0]?.timeMillis || Infinity)))
       }
       const outcome = yield* Effect.onExit(
         this.#deliver(this.#cursor, this.#size, onRead),
@@ -180,7 +189,7 @@ export class Runner {
       if (outcome._tag === "Failed") yield* this.#onFailure(outcome.batch, outcome.cause)
       else if (outcome._tag === "Committed") {
         this.#size.grow()
-        this.#record("events", outcome.batch.events.length)
+        this.#record("events", outcome.batch.items.length)
       }
       return outcome
     })
@@ -193,27 +202,31 @@ export class Runner {
       const error = Cause.squash(cause)
       const message = formatError(cause)
       this.#record("failures", 1)
-      yield* logWarning(`${cursor.label} failed to handle a batch`, cause)
+      yield* logWarning(`${cursor.label} failed to handle ${describeBatch(batch)}`, cause)
       const delayMillis = isStoreFailure(error) || isConflict(error)
         ? STORE_FAILURE_DELAY_MILLIS
         : yield* this.#nextDelay(batch, error)
       // The backoff is set first, because releasing the lease interrupts this fiber.
-      this.#backoff = { position: batch.start, untilMillis: (yield* monotonicTimeMillis) + delayMillis }
+      const untilMillis = (yield* monotonicTimeMillis) + delayMillis
+      this.#backoff = { position: batch.start, retries: batch.failure?.retries ?? 0, untilMillis }
       if (delayMillis === Infinity) {
-        const advice = "It has stopped in this process. Fix the cause, and restart the process"
-        yield* logError(`${cursor.label} has exhausted its retry schedule. ${advice}`, cause)
+        const advice =
+          "It has stopped in this process. Fix the cause and run `projections retry`, or run `projections skip`"
+        yield* logError(`${cursor.label} has exhausted its retry schedule at ${describeBatch(batch)}. ${advice}`, cause)
       }
-      yield* transact(cursor.tenant, withAttempt((tx) => cursor.fail(tx, batch, message)))
+      yield* transact(cursor.tenant, withAttempt((tx) => cursor.fail(tx, batch, message, delayMillis === Infinity)))
     })
   }
 
-  /** Counts a failure, and returns the next delay of the schedule, or `Infinity` if the schedule has ended or thrown. */
+  /** Returns the delay after a failure, or `Infinity` if the schedule has ended or thrown. */
   #nextDelay(batch: Batch, error: unknown): Effect.Effect<number> {
     return Effect.gen({ self: this }, function*() {
-      const retry = this.#retry ??= { step: yield* Schedule.toStep(this.#options.retry), failures: 0 }
-      // The batches shrink faster with each failure, until the event that fails is alone and those before it are delivered.
-      this.#size.shrink(batch.events.length / 2 ** retry.failures++)
-      const [, delay] = yield* retry.step(yield* Clock.currentTimeMillis, error)
+      if (batch.entries.length > 1) {
+        this.#size.shrink(batch.entries.length)
+        return SPLIT_DELAY_MILLIS
+      }
+      const step = this.#retry ??= yield* Schedule.toStep(this.#options.retry)
+      const [, delay] = yield* step(yield* Clock.currentTimeMillis, error)
       return Duration.toMillis(delay)
     }).pipe(Effect.catchCause(() => Effect.succeed(Infinity)))
   }

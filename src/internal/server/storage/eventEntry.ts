@@ -15,6 +15,7 @@
  */
 import * as DateTime from "effect/DateTime"
 import * as Result from "effect/Result"
+import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { type CodecProblem, getCodec, tryPackValue, unpackValue } from "../../encoding/codec.ts"
@@ -24,7 +25,14 @@ import { UndecodableEvent } from "../definition/eventErrors.ts"
 import type { EventEntry } from "../definition/events.ts"
 import type { EventLogDefinition } from "../definition/model.ts"
 import { migrate } from "../definition/versions.ts"
-import { type DefinitionEventKeys, EventLogKeys, ID_BYTES, type Position, POSITION_BYTES } from "./eventLayout.ts"
+import {
+  type DefinitionEventKeys,
+  EventLogKeys,
+  ID_BYTES,
+  type Position,
+  POSITION_BYTES,
+  positionOf
+} from "./eventLayout.ts"
 import { formatTuid } from "./layout.ts"
 import { hash } from "./readyIndex.ts"
 
@@ -104,22 +112,25 @@ export const decodeEventRow = (log: EventLogKeys, position: Position, value: Uin
   return { log, id, timeMillis, version: Bytes.readUint32(value, VERSION_OFFSET), size, contents }
 }
 
-/** Returns a decoder of order rows, for which `undefined` means damage. Rows of one server share their `EventLogKeys`. */
+/**
+ * Returns a decoder of order rows to events without contents. Rows of one server share their `EventLogKeys`. A damaged
+ * row gets the empty tuid, which no server has. It thus has a cursor, and can be skipped like any undecodable event.
+ */
 export const makeOrderRowDecoder = (shared: DefinitionEventKeys) => {
   const logs = new Map<string, EventLogKeys>()
-  return (value: Uint8Array): Pick<StoredEvent, "log" | "timeMillis" | "size"> | undefined => {
+  return ({ key, value }: KeyValue): StoredEvent => {
     const timeMillis = decodeTime(value)
-    const name = Bytes.toLatin1(value.subarray(HEADER_BYTES))
+    const name = timeMillis === undefined ? "" : Bytes.toLatin1(value.subarray(HEADER_BYTES))
     if (!logs.has(name)) {
-      const tuid = Key.unpackAll([Key.tuid], value, HEADER_BYTES)?.[0]
-      if (tuid !== undefined) logs.set(name, new EventLogKeys(shared, tuid))
+      const tuid = name === "" ? undefined : Key.unpackAll([Key.tuid], value, HEADER_BYTES)?.[0]
+      logs.set(name, new EventLogKeys(shared, tuid ?? []))
     }
-    const log = logs.get(name)
-    return log === undefined || timeMillis === undefined
-      ? undefined
-      : { log, timeMillis, size: Bytes.readUint32(value, SIZE_OFFSET) }
+    const [id, size] = [eventId(positionOf(key), value), name === "" ? 0 : Bytes.readUint32(value, SIZE_OFFSET)]
+    return { log: logs.get(name)!, id, timeMillis: timeMillis ?? 0, version: 1, size, contents: undefined }
   }
 }
+
+export const isDamagedOrderRow = ({ log }: StoredEvent): boolean => log.tuid.length === 0
 
 // --- cursors ---
 
@@ -154,6 +165,23 @@ export const encodeEvent = (events: EventLogDefinition, event: unknown): Result.
 /** Returns the JSON form of an event, or a description of its damage. */
 const unpackEvent = ({ contents }: StoredEvent): Result.Result<unknown, string> =>
   contents === undefined ? Result.fail("its stored rows are damaged or missing") : unpackValue(contents)
+
+/**
+ * Decodes the events before the first undecodable one, and fails only if there are none. A reader that continues from the
+ * error's cursor therefore skips only the undecodable event (rule E2).
+ */
+export const decodePage = <A, E>(
+  events: ReadonlyArray<StoredEvent>,
+  decode: (stored: StoredEvent) => Result.Result<A, E>
+): Result.Result<ReadonlyArray<A>, E> => {
+  const entries: Array<A> = []
+  for (const stored of events) {
+    const entry = decode(stored)
+    if (Result.isFailure(entry)) return entries.length === 0 ? Result.fail(entry.failure) : Result.succeed(entries)
+    entries.push(entry.success)
+  }
+  return Result.succeed(entries)
+}
 
 /** Decodes an event, and migrates it to the latest version of its schema. */
 export const decodeEvent = (

@@ -86,9 +86,10 @@ export const Floors = Table.make(EventSpace, "killed", {
 })
 
 export const EventWatchKeys = Table.make(EventSpace, "watch", {
-  key: [Key.oneOf("subject", ["append", "kill", "progress"])],
+  key: [Key.oneOf("subject", ["append", "kill", "progress", "trim"])],
   value: Value.bytes,
-  about: "Watch keys for projections, retention and the deletion of killed events.",
+  about:
+    "Watch keys for projections, retention and the deletion of killed events. `\"trim\"` holds the last trimmed position.",
   isHot: true
 })
 
@@ -97,12 +98,14 @@ export class DefinitionEventKeys extends Table.Instance<typeof EventSpace> {
   readonly name: string
   readonly logs: Uint8Array
   readonly order = EventOrder.prefixOf(this)
-  /** Changes when an event is appended to any log. */
+  /** Changes when an event is appended to any log, or a deletion is recorded for a projection. */
   readonly appendWatch = EventWatchKeys.of(this).pack(["append"])
   /** Changes when a server that has events is killed. */
   readonly killWatch = EventWatchKeys.of(this).pack(["kill"])
   /** Changes when a projection advances or is removed, so that retention may delete more. */
   readonly progressWatch = EventWatchKeys.of(this).pack(["progress"])
+  /** Changes when retention deletes events. Its value is the position of the last one. */
+  readonly trimWatch = EventWatchKeys.of(this).pack(["trim"])
 
   constructor(tenantPrefix: Uint8Array, name: string) {
     super(EventSpace.prefix(tenantPrefix, [name]))

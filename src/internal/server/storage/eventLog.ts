@@ -9,7 +9,6 @@
  * 4. Every read is limited in rows and in bytes.
  */
 import * as Effect from "effect/Effect"
-import { BackendError, Corrupt } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
@@ -24,7 +23,6 @@ import {
   type EncodedEvent,
   encodeRows,
   type EventId,
-  eventId,
   isSameEvent,
   makeOrderRowDecoder,
   MAX_INLINE_BYTES,
@@ -165,37 +163,36 @@ export interface OrderedEvents {
   readonly hasMore: boolean
 }
 
-/** Returns the range of the order index after a position. */
-export const orderRangeAfter = ({ order }: DefinitionEventKeys, after: Position | undefined): Tuple.KeyRange => ({
-  begin: after === undefined ? order : Bytes.keyAfter(positionKey(order, after)),
-  end: Ranges.endOf(order)
+/** Returns the range of the order index between two positions, which it excludes. An empty position precedes all others. */
+export const orderRangeAfter = (
+  { order }: DefinitionEventKeys,
+  after?: Position,
+  before?: Position
+): Tuple.KeyRange => ({
+  begin: after?.length ? Bytes.keyAfter(positionKey(order, after)) : order,
+  end: before === undefined ? Ranges.endOf(order) : positionKey(order, before)
 })
 
 /**
  * Reads the events of all servers of a definition in commit order, with snapshot reads, before the transaction has
- * emitted any. An event whose rows are missing is returned as damaged. Fails if a row of the order index is damaged.
+ * emitted any. An event whose rows are missing is returned as damaged.
  */
 export const readOrderedEvents = Effect.fnUntracedEager(function*(
   tx: Attempt,
   keys: DefinitionEventKeys,
   after: Position | undefined,
   limit: number,
-  maxBytes = MAX_READ_BYTES
+  maxBytes = MAX_READ_BYTES,
+  before?: Position
 ) {
-  const { begin, end } = orderRangeAfter(keys, after)
+  const { begin, end } = orderRangeAfter(keys, after, before)
   const rows = yield* tx.getRange(begin, end, { limit, snapshot: true })
-  const decode = makeOrderRowDecoder(keys)
   const entries: Array<StoredEvent> = []
   let rowBytes = 0
-  for (const { key, value } of rows) {
+  for (const entry of rows.map(makeOrderRowDecoder(keys))) {
     if (rowBytes > tx.pageSize(maxBytes)) break
-    const row = decode(value)
-    if (row === undefined) {
-      const message = `${keys.name}: the order index of the events has a damaged row. Run the consistency check`
-      return yield* new BackendError({ reason: new Corrupt({ message }) })
-    }
-    rowBytes += Math.min(row.size, MAX_INLINE_BYTES)
-    entries.push({ ...row, id: eventId(positionOf(key), value), version: 1, size: 0, contents: undefined })
+    rowBytes += Math.min(entry.size, MAX_INLINE_BYTES)
+    entries.push({ ...entry, size: 0 })
   }
   const groups = Map.groupBy(entries, ({ log }) => log)
   const visible = (yield* allReads(Array.from(groups, ([log, group]) => readEventRows(tx, log, group))))

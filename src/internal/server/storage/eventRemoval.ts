@@ -5,7 +5,8 @@
  *    then the floor.
  * 2. Retention follows the order index, so it deletes the events of each log oldest first. It records the last one.
  * 3. That record outlives the log's events, so that a reader at the end of the log can continue. The exception is a
- *    server that has terminated: its log leaves no row once it has no events (rule H8).
+ *    server that has terminated: its log leaves no row once it has no events (rule H8), unless a projection receives
+ *    deletions. That projection still has the server's data, so a purge must be able to find the server (rule E7).
  * 4. The cleaner and retention have read conflicts on the rows that they delete, so any number of processes can run
  *    them. Appends write only after those rows. A transaction that deletes a whole log conflicts with an append to it.
  */
@@ -17,7 +18,14 @@ import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { notifySubscribers } from "../../tenant/keyWatcher.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { decodeEventRow, decodeTime, type EventId, eventId, makeOrderRowDecoder, positionOfId } from "./eventEntry.ts"
+import {
+  decodeEventRow,
+  decodeTime,
+  type EventId,
+  isDamagedOrderRow,
+  makeOrderRowDecoder,
+  positionOfId
+} from "./eventEntry.ts"
 import {
   type DefinitionEventKeys,
   EventBodies,
@@ -33,7 +41,7 @@ import {
 } from "./eventLayout.ts"
 import { changeWatchKey, orderRangeAfter } from "./eventLog.ts"
 import { ServerKeys } from "./layout.ts"
-import { lowestProjectionPosition } from "./projectionRows.ts"
+import { DeletionReceivers, lowestProjectionPosition } from "./projectionRows.ts"
 
 /** Maximum number of events that one transaction deletes. */
 export const MAX_EVENTS = 1_000
@@ -69,6 +77,13 @@ const exists = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
     return head !== undefined
   })
 
+/** Returns whether the log of a terminated server must remain (invariant 3). */
+const isNeeded = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
+  Effect.mapEager(
+    allReads([Events.of(log).has(tx, []), DeletionReceivers.of(log.shared).has(tx, [])]),
+    (reasons) => reasons.includes(true)
+  )
+
 // --- kill and terminate ---
 
 /** Hides all events of a log (invariant 1). Returns `false`, and writes nothing, if the server has no log. */
@@ -87,7 +102,7 @@ export const killLog = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> 
 export const terminateLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys) {
   const hasEmitted = tx.hasSet(log.head)
   if (!(yield* exists(tx, log))) return
-  if (hasEmitted || (yield* Events.of(log).has(tx, []))) Terminated.of(log).set(tx, [], null)
+  if (hasEmitted || (yield* isNeeded(tx, log))) Terminated.of(log).set(tx, [], null)
   else clearLog(tx, log)
 })
 
@@ -161,7 +176,7 @@ export const findTrimmable = Effect.fnUntracedEager(function*(
   retentionMillis: number,
   limit = 1
 ): Effect.fn.Return<{ readonly rows: ReadonlyArray<KeyValue>; readonly next: TrimResult["next"] }> {
-  const { begin, end } = orderRangeAfter(keys, undefined)
+  const { begin, end } = orderRangeAfter(keys)
   const dueMillis = ({ value }: KeyValue) => (decodeTime(value) ?? -Infinity) + retentionMillis
   const [oldest] = yield* tx.getRange(begin, end, { limit: 1, snapshot: true })
   if (oldest === undefined) return { rows: [], next: "append" }
@@ -184,21 +199,20 @@ export const trimExpired = Effect.fnUntracedEager(function*(
 ): Effect.fn.Return<TrimResult> {
   const { next, rows } = yield* findTrimmable(tx, keys, retentionMillis, limit)
   if (rows.length === 0) return { removed: 0, next }
-  const decode = makeOrderRowDecoder(keys)
   const lastByLog = new Map<EventLogKeys, EventId>()
   let [removed, bytes, prefixBytes] = [0, 0, 0]
-  for (const { key, value } of rows) {
+  for (const row of rows.map(makeOrderRowDecoder(keys))) {
     if (bytes > MAX_BYTES || prefixBytes > MAX_PREFIX_BYTES) break
     removed++
-    const row = decode(value)
-    if (row === undefined) continue
+    if (isDamagedOrderRow(row)) continue
     bytes += row.size
     if (!lastByLog.has(row.log)) prefixBytes += row.log.prefix.length
-    lastByLog.set(row.log, eventId(positionOf(key), value))
+    lastByLog.set(row.log, row.id)
   }
   const trimmed = { begin: keys.order, end: Bytes.keyAfter(rows[removed - 1]!.key) }
   tx.addReadConflict(trimmed)
   tx.clearRange(trimmed.begin, trimmed.end)
+  tx.set(keys.trimWatch, positionOf(rows[removed - 1]!.key))
   yield* allReads(Array.from(lastByLog, ([log, last]) => trimLog(tx, log, last)))
   return { removed, next: removed < rows.length ? -Infinity : next }
 })
@@ -210,5 +224,5 @@ const trimLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys,
   if (!(yield* Terminated.of(log).has(tx, []))) return
   const { header } = new ServerKeys(tx.prefix, log.tuid, { name: log.shared.name, hosted: false })
   if ((yield* tx.get(header)) !== undefined) Terminated.of(log).clear(tx, [])
-  else if (!(yield* Events.of(log).has(tx, []))) clearLog(tx, log)
+  else if (!(yield* isNeeded(tx, log))) clearLog(tx, log)
 })

@@ -1,6 +1,7 @@
 /** Admin operations on projections. They use only the stored rows, so they work in any process. */
 import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
+import * as Schema from "effect/Schema"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
@@ -8,15 +9,20 @@ import * as Bytes from "../../encoding/bytes.ts"
 import * as Cursor from "../../encoding/cursor.ts"
 import type { Page } from "../../encoding/page.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { readBacklog } from "../../server/projections/log.ts"
-import { EventSpace, eventsPrefix, getEventKeys } from "../../server/storage/eventLayout.ts"
+import { allReads } from "../../runtime/eager.ts"
+import { formatProjection } from "../../server/projections/cursor.ts"
+import { readBacklog, readIsolated } from "../../server/projections/log.ts"
+import { encodeCursor, positionOfId } from "../../server/storage/eventEntry.ts"
+import { EventSpace, eventsPrefix } from "../../server/storage/eventLayout.ts"
 import { serversPrefix } from "../../server/storage/layout.ts"
 import {
+  INITIAL_ROW,
   isProjectionName,
   PROJECTION_NAME_RULE,
   ProjectionKeys,
   type ProjectionRow as StoredRow,
-  Projections
+  Projections,
+  readTrimmedPosition
 } from "../../server/storage/projectionRows.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -26,12 +32,55 @@ import * as Input from "./input.ts"
 import { definitionsPrefix, requireName, suggestNames } from "./lookup.ts"
 import * as Operation from "./operation.ts"
 import type * as Pagination from "./pagination.ts"
+import { DENIED_ERROR, serverSubject } from "./problem.ts"
 import { type Count, MAX_COUNT, toCount } from "./stats.ts"
-import { formatElement } from "./tupleSyntax.ts"
+import { formatElement, toTuidRow, type Tuid } from "./tupleSyntax.ts"
 import { toOptionalDateTime } from "./values.ts"
 
 /** Maximum number of definitions that one page searches for projections. */
 const MAX_DEFINITIONS = 100
+
+/**
+ * Retention has deleted events that a projection has consumed, so a reset could not deliver them again. Nothing was
+ * changed.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class EventsExpired
+  extends Schema.TaggedError<EventsExpired>("effect-dgen/Admin/EventsExpired")("EventsExpired", {
+    definition: Schema.String,
+    projection: Schema.String
+  })
+{
+  override get message(): string {
+    return `${
+      formatProjection(this.definition, this.projection)
+    } was not reset, because retention has deleted events ` +
+      "that it has consumed. To rebuild it from the remaining events, pass --force or { force: true }"
+  }
+}
+
+/**
+ * A projection is not failing at the event with this cursor. It may have handled or skipped the event since. Nothing was
+ * changed.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class EventNotFailing
+  extends Schema.TaggedError<EventNotFailing>("effect-dgen/Admin/EventNotFailing")("EventNotFailing", {
+    definition: Schema.String,
+    projection: Schema.String
+  })
+{
+  override get message(): string {
+    return `${
+      formatProjection(this.definition, this.projection)
+    } is not failing at this event, so nothing was skipped. ` +
+      "Run `projections get` to see its failing event"
+  }
+}
 
 /**
  * The status of a projection.
@@ -44,14 +93,26 @@ export interface ProjectionRow {
   readonly name: string
   /** Whether a process has the lease. The lease of a crashed process remains until another process takes over. */
   readonly isActive: boolean
-  /** The events that the projection has not consumed, including those of killed servers that await deletion. */
+  /** The events and deletions that the projection has not consumed, including the events of killed servers that await deletion. */
   readonly pending: Count
   /** The time of the oldest pending event. */
   readonly oldestPendingAt: DateTime.Utc | undefined
   /** The age of the oldest pending event in milliseconds, or 0 if there is none. */
   readonly lagMillis: number
+  /** Whether it began after the definition's first event, because of retention or of `from: "end"`. */
+  readonly isPartial: boolean
+  /** Whether retention has deleted events that it has consumed. `reset` then requires `force`. */
+  readonly hasExpiredEvents: boolean
   /** The error of the latest of `attempts` consecutive failures. Progress clears it. */
-  readonly lastError: { readonly message: string; readonly at: DateTime.Utc; readonly attempts: number } | undefined
+  readonly lastError: {
+    readonly message: string
+    readonly at: DateTime.Utc
+    readonly attempts: number
+    /** Whether the retry schedule has ended in the process that failed last. */
+    readonly hasStopped: boolean
+    /** The event or deletion that fails, once it has failed alone. Everything before it has been delivered. */
+    readonly event: { readonly tuid: Tuid; readonly cursor: string; readonly isDeletion: boolean } | undefined
+  } | undefined
 }
 
 /**
@@ -65,10 +126,11 @@ export interface ProjectionListOptions extends Pagination.ListOptions {
   readonly definition?: string | undefined
 }
 
-type ProjectionOperation<A> = (
+type ProjectionOperation<A, E = never, Rest extends ReadonlyArray<unknown> = []> = (
   definition: string,
-  name: string
-) => Effect.Effect<A, InvalidOption | NameNotFound, Transaction>
+  name: string,
+  ...rest: Rest
+) => Effect.Effect<A, E | InvalidOption | NameNotFound, Transaction>
 
 /** The type of `Admin.projections`. */
 export interface ProjectionAdmin {
@@ -83,44 +145,64 @@ export interface ProjectionAdmin {
   readonly get: ProjectionOperation<ProjectionRow>
   /**
    * Restarts a projection at the oldest retained event. A batch in progress is interrupted and cannot store its cursor.
-   * Delete what the projection has derived in the same transaction.
+   * Delete what the projection has derived in the same transaction. Fails with `EventsExpired` if retention has deleted
+   * events that the projection has consumed, unless `force` is set.
    */
-  readonly reset: ProjectionOperation<void>
+  readonly reset: ProjectionOperation<void, EventsExpired, [options?: { readonly force?: boolean | undefined }]>
   /**
-   * Deletes a projection's cursor, so that retention no longer waits for it. Running processes stop delivering its
-   * events. It is registered again, at the oldest retained event, when any process builds its layer.
+   * Ends the delay of a failing projection in every process, and restarts its retry schedule even if that has ended.
+   * Returns `false` if the projection is not failing.
+   */
+  readonly retry: ProjectionOperation<boolean>
+  /**
+   * Moves a projection past the event or deletion that fails, whose cursor is `lastError.event.cursor`. The event stays in
+   * its log. Fails with `EventNotFailing` for any other cursor, so repeating the call skips nothing else.
+   */
+  readonly skip: ProjectionOperation<void, EventNotFailing, [cursor: string]>
+  /**
+   * Deletes a projection's cursor and its unconsumed deletions, so that retention no longer waits for it. Running processes stop delivering its
+   * events. It is registered again, as a new projection, when any process builds its layer.
    */
   readonly remove: ProjectionOperation<void>
 }
 
-const toRow = (
-  tx: Attempt,
-  definition: string,
-  name: string,
-  stored: StoredRow | undefined
-): Effect.Effect<ProjectionRow> => {
-  const { failure, lease, position } = stored ?? {
-    position: new Uint8Array(),
-    lease: null,
-    failure: {
-      message: "the cursor is damaged. Reset or remove the projection",
-      timeMillis: tx.timeMillis,
-      attempts: 0
+const DAMAGE = { message: "the cursor is damaged. Reset or remove the projection", attempts: 0, hasStopped: true }
+
+const toRow = Effect.fnUntraced(
+  function*(tx: Attempt, keys: ProjectionKeys, stored: StoredRow | undefined): Effect.fn.Return<ProjectionRow> {
+    const { failure, lease, origin, position } = stored ??
+      { ...INITIAL_ROW, failure: { ...DAMAGE, timeMillis: tx.timeMillis } }
+    const [{ count, oldestMillis }, trimmed, event] = yield* allReads([
+      readBacklog(tx, keys, position, MAX_COUNT + 1),
+      readTrimmedPosition(tx, keys.events, true),
+      readIsolated(tx, keys, stored)
+    ])
+    return {
+      definition: keys.events.name,
+      name: keys.name,
+      isActive: lease !== null,
+      pending: toCount(count),
+      oldestPendingAt: toOptionalDateTime(oldestMillis),
+      lagMillis: Math.max(0, tx.timeMillis - (oldestMillis ?? Infinity)),
+      isPartial: origin.length > 0,
+      hasExpiredEvents: Tuple.compareBytes(trimmed, origin) > 0,
+      lastError: failure === null ? undefined : {
+        message: failure.message,
+        at: DateTime.makeUnsafe(failure.timeMillis),
+        attempts: failure.attempts,
+        hasStopped: failure.hasStopped,
+        event: event && { tuid: toTuidRow(event.log.tuid), cursor: encodeCursor(event), isDeletion: event.isDeletion }
+      }
     }
   }
-  const backlog = readBacklog(tx, getEventKeys(tx.prefix, definition), position, MAX_COUNT + 1)
-  return Effect.map(backlog, ({ count, oldestMillis }) => ({
-    definition,
-    name,
-    isActive: lease !== null,
-    pending: toCount(count),
-    oldestPendingAt: toOptionalDateTime(oldestMillis),
-    lagMillis: Math.max(0, tx.timeMillis - (oldestMillis ?? Infinity)),
-    lastError: failure === null
-      ? undefined
-      : { message: failure.message, at: DateTime.makeUnsafe(failure.timeMillis), attempts: failure.attempts }
-  }))
-}
+)
+
+/** Hides the failing event, and the error that may quote it, from a viewer who may not read its server. */
+const redact = Effect.fnUntraced(function*(row: ProjectionRow, mayRead: Operation.MayRead) {
+  const { definition, lastError } = row
+  if (lastError?.event === undefined || (yield* mayRead(serverSubject(definition, lastError.event.tuid)))) return row
+  return { ...row, lastError: { ...lastError, message: DENIED_ERROR, event: undefined } }
+})
 
 /** A process that only runs a projection writes nothing under the prefixes of definitions and servers. */
 const requireDefinition = (tx: Attempt, name: string): Effect.Effect<void, NameNotFound> =>
@@ -147,7 +229,7 @@ const readPage = Effect.fnUntraced(function*(
     const rows = yield* projections.range(tx, { begin, limit: limit - items.length + 1, snapshot: true })
     for (const [index, { key, rawKey, value }] of rows.entries()) {
       if (items.length === limit || index === limit) return { items, cursor: Cursor.encode(rawKey, prefix) }
-      if (key !== undefined) items.push(yield* toRow(tx, found.key[0], key[0], value))
+      if (key !== undefined) items.push(yield* toRow(tx, new ProjectionKeys(tx.prefix, found.key[0], key[0]), value))
     }
     from = Ranges.endOf(EventSpace.prefix(tx.prefix, found.key))
   }
@@ -166,16 +248,58 @@ const projection = {
 type Projection = Input.Decoded<typeof projection>
 
 /** Runs `use` on a registered projection. Its read is a snapshot read, so progress does not conflict with it. */
-const onProjection = <A>(use: (tx: Attempt, keys: ProjectionKeys, row: StoredRow | undefined) => Effect.Effect<A>) =>
-  Effect.fnUntraced(function*({ definition, name }: Projection) {
+const onProjection = <A, E, I extends Projection = Projection>(
+  use: (tx: Attempt, keys: ProjectionKeys, row: StoredRow | undefined, input: I) => Effect.Effect<A, E>
+) =>
+  Effect.fnUntraced(function*(input: I) {
+    const { definition, name } = input
     const tx = yield* CurrentAttempt
     const keys = new ProjectionKeys(tx.prefix, definition, name)
     const row = yield* keys.read(tx, true)
-    if (row !== undefined) return yield* use(tx, keys, row.value)
+    if (row !== undefined) return yield* use(tx, keys, row.value, input)
     yield* requireDefinition(tx, definition)
     const suggestions = yield* suggestNames(tx, name, Projections.prefixOf(keys.events))
     return yield* new NameNotFound({ kind: "projection", missing: formatElement(name), suggestions })
   })
+
+/** Rule E8. */
+const reset = onProjection(
+  Effect.fnUntraced(
+    function*(
+      tx: Attempt,
+      keys: ProjectionKeys,
+      row: StoredRow | undefined,
+      { definition, force, name }: Projection & { readonly force: boolean }
+    ) {
+      const trimmed = yield* readTrimmedPosition(tx, keys.events)
+      const isLossy = Tuple.compareBytes(trimmed, (row ?? INITIAL_ROW).origin) > 0
+      if (isLossy && !force) return yield* new EventsExpired({ definition, projection: name })
+      keys.initialize(tx, trimmed)
+    }
+  )
+)
+
+const retry = onProjection((tx, keys) => Effect.map(keys.read(tx), (row) => keys.retry(tx, row?.value)))
+
+/** The row is read again, with a read conflict, so of a skip and a successful retry only one commits. */
+const skip = onProjection(
+  Effect.fnUntraced(
+    function*(
+      tx: Attempt,
+      keys: ProjectionKeys,
+      _: unknown,
+      { cursor, definition, name }: Projection & { readonly cursor: string }
+    ) {
+      const row = (yield* keys.read(tx))?.value
+      const event = yield* readIsolated(tx, keys, row)
+      if (event === undefined || encodeCursor(event) !== cursor) {
+        return yield* new EventNotFailing({ definition, projection: name })
+      }
+      keys.advance(tx, { ...row!, lease: null }, positionOfId(event.id), event.isDeletion)
+      keys.notify(tx, "change")
+    }
+  )
+)
 
 const onOne = {
   arguments: projection,
@@ -190,6 +314,7 @@ export const projectionOperations = {
     target: ({ definition }) => ({ definition }),
     run: readPage,
     reveals: ({ definition, name }) => [{ _tag: "Projection", definition, name }],
+    redact,
     columns: (row) => ({
       DEFINITION: row.definition,
       NAME: row.name,
@@ -197,22 +322,42 @@ export const projectionOperations = {
       PENDING: row.pending,
       LAG: row.pending.count === 0 ? "" : formatDuration(row.lagMillis),
       ATTEMPTS: row.lastError?.attempts,
+      SERVER: row.lastError?.event?.tuid,
+      EVENT: row.lastError?.event?.cursor,
       ERROR: firstLine(row.lastError?.message)
     })
   }),
   get: Operation.query("projections.get", {
     ...onOne,
     description: "Show the lag and the last error of a projection",
-    run: onProjection((tx, keys, row) => toRow(tx, keys.events.name, keys.name, row)),
-    reveals: Operation.onlyTarget
+    run: onProjection(toRow),
+    reveals: Operation.onlyTarget,
+    redact
   }),
   reset: Operation.mutation("projections.reset", {
     ...onOne,
     description: "Restart a projection at the oldest retained event",
+    options: { force: Input.flag("Reset it even if retention has deleted events that it has consumed") },
     confirm: ({ definition, name }) =>
       `Reset the projection ${name} of ${definition}, and deliver every retained event again?`,
-    run: onProjection((tx, keys) => Effect.sync(() => keys.initialize(tx))),
+    run: reset,
     report: (_, { name }) => `Reset the projection ${name}.`
+  }),
+  retry: Operation.mutation("projections.retry", {
+    ...onOne,
+    description: "Retry a failing projection now",
+    run: retry,
+    report: (wasFailing, { name }) =>
+      wasFailing ? `Requested a retry of the projection ${name}.` : `The projection ${name} is not failing.`
+  }),
+  skip: Operation.mutation("projections.skip", {
+    ...onOne,
+    arguments: { ...projection, cursor: Input.text("Cursor of the failing event, as shown by `projections list`") },
+    description: "Skip the event that a projection fails to handle",
+    confirm: ({ cursor, definition, name }) =>
+      `Skip the event ${cursor}? The projection ${name} of ${definition} will not receive it.`,
+    run: skip,
+    report: (_, { name }) => `The projection ${name} has skipped one event.`
   }),
   remove: Operation.mutation("projections.remove", {
     ...onOne,

@@ -165,18 +165,29 @@ const definitionProblems = Effect.fnUntraced(function*(tx: Attempt, definition: 
 const projectionProblems = (row: ProjectionRow, context: Context): ReadonlyArray<TenantProblem> => {
   const { definition, lastError, name, oldestPendingAt: startedAt } = row
   const subject = { _tag: "Projection", definition, name } as const
+  const hasNoRunner = context.registry.lacks(["projection", definition, name])
   if (lastError !== undefined) {
+    const { attempts, event, hasStopped, message } = lastError
+    const kind = event?.isDeletion ? "deletion" : "event"
+    const resume = hasNoRunner ? "start a process that provides its layer" : "run `projections retry`"
+    const source = event && `${definition} ${event.tuid.text}: the ${kind} ${event.cursor} failed: `
     return [{
       _tag: "failingProjection",
       subject,
-      description: `The projection has ${plural(lastError.attempts, "failed attempt")} and does not advance.`,
+      description: `The projection has ${plural(attempts, "failed attempt")} and ${
+        hasStopped ? "has stopped" : "does not advance"
+      }.`,
       startedAt: startedAt ?? lastError.at,
-      remedy: "Fix its handler or the system that it writes to. It is retried automatically.",
-      error: sanitizeText(lastError.message)
+      // A damaged cursor is the only failure without attempts.
+      remedy: attempts === 0 ?
+        "Run `projections reset` or `projections remove`." :
+        `Fix the cause of the error, and ${resume}.` +
+        (event ? ` To continue without the ${kind}, run \`projections skip\` with the cursor ${event.cursor}.` : ""),
+      error: sanitizeText((source ?? "") + message),
+      errorSubjects: event && [{ _tag: "Server", definition, tuid: event.tuid }]
     }]
   }
   if (!isOld(startedAt, context)) return []
-  const hasNoRunner = context.registry.lacks(["projection", definition, name])
   return [{
     _tag: "laggingProjection",
     subject,

@@ -10,6 +10,7 @@ import {
   decodeEventRow,
   encodeCursor,
   eventId,
+  isDamagedOrderRow,
   isSameEvent,
   makeOrderRowDecoder,
   MAX_INLINE_BYTES
@@ -72,10 +73,10 @@ export const EVENT_RULES = [
         "the event log has a chunk of an event that does not exist"
       )
   ),
-  rule(EventOrder, (tx, { expect, key, path: [name], report, value }) => {
-    const log = makeOrderRowDecoder(getEventKeys(tx.prefix, name))(value)?.log
-    if (log === undefined) return void report("unreadable", "a row of the events' order index cannot be decoded")
-    const problem = `the order index refers to an event of ${formatElement(log.tuid)} that does not exist`
-    return expect(Events.of(log).has(tx, key, true), "orphan", problem)
+  rule(EventOrder, (tx, { expect, key, path: [name], rawKey, report, value }) => {
+    const row = makeOrderRowDecoder(getEventKeys(tx.prefix, name))({ key: rawKey, value })
+    if (isDamagedOrderRow(row)) return void report("unreadable", "a row of the events' order index cannot be decoded")
+    const problem = `the order index refers to an event of ${formatElement(row.log.tuid)} that does not exist`
+    return expect(Events.of(row.log).has(tx, key, true), "orphan", problem)
   })
 ]

@@ -8,7 +8,7 @@ import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import { validateTuid } from "../../../server/storage/layout.ts"
 import type { MayRead } from "../../admin/operation.ts"
-import { serverSubject, type Subject } from "../../admin/problem.ts"
+import { DENIED_ERROR, serverSubject, type Subject } from "../../admin/problem.ts"
 import { parseElement } from "../../admin/tupleSyntax.ts"
 
 /** The properties of rows and pages that hold the text of an error. */
@@ -36,7 +36,7 @@ const redactText = Effect.fnUntraced(function*(text: string, mayRead: MayRead) {
   for (const match of text.matchAll(ADDRESS)) {
     const subject = toSubject(match)
     if (subject !== undefined && !(yield* mayRead(subject))) {
-      return `${text.slice(0, match.index)}the error is about an object that you may not read`
+      return `${text.slice(0, match.index)}${DENIED_ERROR}`
     }
   }
   return text
