@@ -10,10 +10,12 @@
  *
  * @since 0.1.0
  */
+import type * as Context from "effect/Context"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import * as Layer from "effect/Layer"
+import type * as Redacted from "effect/Redacted"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as Activity from "effect/workflow/Activity"
@@ -33,9 +35,12 @@ import { traceToStore } from "./internal/transaction/strictMode.ts"
 import { transactionalBody } from "./internal/workflows/activities.ts"
 import { makeEngine } from "./internal/workflows/engine.ts"
 import * as Executions from "./internal/workflows/executions.ts"
+import * as FlowControl from "./internal/workflows/limits.ts"
 import * as Values from "./internal/workflows/values.ts"
+import type { RateLimit } from "./Jobs.ts"
 import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
+import type * as Tuple from "./Tuple.ts"
 
 /**
  * The options of `layer`. They apply to the workflows that are registered with that layer.
@@ -127,9 +132,102 @@ export const layer = (options?: LayerOptions): Layer.Layer<WorkflowEngine, Backe
   ).pipe(Layer.provideMerge(Layer.effectContext(testClockCrypto)))
 
 /**
+ * The value of the annotation `Limits`. The limits apply across all processes, and have the names and ranges of the options of
+ * `Jobs.make`. An annotation does not know its workflow, so give the parameter of each function its type, or use
+ * `satisfies DgenWorkflow.Limits<Payload>`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Limits<in Payload = any> {
+  /** Maximum number of running executions. One that waits holds no slot, and needs one to continue. Defaults to `Infinity`. */
+  readonly maxRunning?: number | undefined
+  /**
+   * Returns the key that groups executions for the two limits per key, or `undefined` for none. It must be pure. If the payload
+   * has redacted fields, or the key packs to over 1,000 bytes, only a digest of the key is stored.
+   */
+  readonly concurrencyKey?:
+    | ((payload: Payload) => Tuple.Element | Redacted.Redacted<Tuple.Element> | undefined)
+    | undefined
+  /** Like `maxRunning`, for each concurrency key. Executions that wait do not count, so a limit of 1 is not a mutex. */
+  readonly maxRunningPerConcurrencyKey?: number | undefined
+  /** Limits how many executions start per time window. One that continues neither counts nor waits. There is no default. */
+  readonly rateLimit?: RateLimit | undefined
+  /** Like `rateLimit`, for each concurrency key. */
+  readonly rateLimitPerConcurrencyKey?: RateLimit | undefined
+  /**
+   * An integer from -100 to 100, or a pure function that returns one. A higher priority gets a slot first, but an execution that
+   * is woken or interrupted goes before all that have not started. Defaults to 0.
+   */
+  readonly priority?: number | ((payload: Payload) => number) | undefined
+  /** The wait for a slot after which an execution gains one priority level. By default, executions do not age. */
+  readonly aging?: Duration.Input | undefined
+}
+
+/**
+ * The annotation that gives the executions of a workflow the flow control of jobs. The process that starts an execution derives
+ * its key and its priority, and the processes that run the workflow apply the limits.
+ *
+ * An invalid or unknown option is an `InvalidOption` defect of the workflow's layer and of each start. A function that throws
+ * or returns an invalid value is such a defect of that start. Nothing is written in either case.
+ *
+ * **Example** (One running export per customer)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Layer, Schema } from "effect"
+ * import { DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
+ * import { Activity, Workflow } from "effect/workflow"
+ *
+ * const Export = Workflow.make("Export", {
+ *   payload: { id: Schema.String, customer: Schema.String },
+ *   idempotencyKey: ({ id }) => id
+ * }).annotate(DgenWorkflow.Limits, {
+ *   maxRunning: 20,
+ *   concurrencyKey: (payload: { customer: string }) => payload.customer,
+ *   maxRunningPerConcurrencyKey: 1
+ * })
+ *
+ * let [running, peak] = [0, 0]
+ * const write = Effect.gen(function*() {
+ *   peak = Math.max(peak, ++running)
+ *   yield* Effect.sleep("5 millis")
+ *   running--
+ * })
+ *
+ * const App = Export.toLayer(() => Activity.make({ name: "write", execute: write })).pipe(
+ *   Layer.provideMerge(DgenWorkflow.layer()),
+ *   Layer.provide(Tenant.layer(["docs"])),
+ *   Layer.provide(MemoryBackend.layer)
+ * )
+ *
+ * const program = Effect.forEach(["a", "b", "c"], (id) => Export.execute({ id, customer: "ada" }), { concurrency: 3 })
+ *
+ * await Effect.runPromise(Effect.provide(Effect.map(program, () => peak), App))
+ * // => 1
+ * ```
+ *
+ * @since 0.1.0
+ * @category annotations
+ */
+export const Limits: Context.Reference<Limits> = FlowControl.Limits
+
+/**
+ * The options of `startTx`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface StartOptions {
+  /** The time from now until the execution may begin. An interrupt or a `resume` ends the delay, and a signal does not. */
+  readonly delay?: Duration.Input | undefined
+  /** An integer from -100 to 100, which replaces the priority of the workflow's `Limits`. */
+  readonly priority?: number | undefined
+}
+
+/**
  * Starts an execution in the current transaction, and succeeds with its id. It does nothing if the execution exists. The
  * id is the one that `workflow.executionId` returns, so tokens can be derived from it. A payload that is invalid or
- * larger than 4 MB is a defect.
+ * larger than 4 MB is a defect, and so is an invalid or unknown option (`InvalidOption`).
  *
  * **Example** (Starting and signalling a workflow in one commit)
  *
@@ -172,18 +270,20 @@ export const startTx = <
   Error extends Schema.Top
 >(
   workflow: Workflow.Workflow<Name, Payload, Success, Error>,
-  payload: Payload["~type.make.in"]
+  payload: Payload["~type.make.in"],
+  options?: StartOptions
 ): Effect.Effect<string, never, Transaction | Payload["EncodingServices"]> =>
   withAttempt((tx, context) => {
     const value = workflow.payloadSchema.make(payload)
     const key = `${workflow.idempotencyKey(value)}`
     const address = { workflow: workflow._tag, id: Values.computeExecutionId(workflow._tag, key) }
+    const queueing = FlowControl.queueingOf(workflow, value, options)
     const trace = traceToStore(tx, currentTraceContext(context))
     return Effect.flatMap(
       Effect.tap(Values.encodePayload(tx, workflow, address, value, key), () =>
         Executions.declareWorkflowSecrets(tx, workflow)),
       (encoded) =>
-        Effect.as(Executions.start(tx, address, encoded, trace), address.id)
+        Effect.as(Executions.start(tx, address, encoded, trace, queueing), address.id)
     )
   })
 

@@ -23,6 +23,14 @@ describe("DgenWorkflow", () => {
     expect(DgenWorkflow.completeTx).type.not.toBeCallableWith(Approval, { token, exit: Exit.succeed("yes") })
   })
 
+  it("Limits and the options of startTx reject unknown options and functions of another payload", () => {
+    expect(Order.annotate).type.toBeCallableWith(DgenWorkflow.Limits, { concurrencyKey: (p: { id: string }) => p.id })
+    expect(Order.annotate).type.not.toBeCallableWith(DgenWorkflow.Limits, { concurrency: 1 })
+    expect<DgenWorkflow.Limits<{ id: string }>>().type.not.toBeAssignableFrom({ priority: (p: { n: number }) => p.n })
+    expect(DgenWorkflow.startTx).type.toBeCallableWith(Order, { id: "a" }, { delay: "1 hour", priority: 1 })
+    expect(DgenWorkflow.startTx).type.not.toBeCallableWith(Order, { id: "a" }, { maxRunning: 1 })
+  })
+
   it("activityTx is an activity whose body may require only a transaction", () => {
     const execute = Effect.as(Transaction.get(["key"]), 1)
     expect(DgenWorkflow.activityTx({ name: "a", success: Schema.Int, execute })).type.toBe<

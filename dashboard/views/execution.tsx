@@ -120,7 +120,8 @@ const Summary = ({ data }: { readonly data: ExecutionPage }) => {
     [isFinished(data) ? "Finished" : "Updated", <RelativeTime key="updated" at={data.updatedAt} now={data.now} />],
     isFinished(data)
       ? ["Duration", duration(data.updatedAt - data.startedAt)] as const
-      : ["Leased by a process", data.isLeased ? "yes" : "no"] as const
+      : ["Leased by a process", data.isLeased ? "yes" : "no"] as const,
+    ...data.queued === undefined ? [] : [["Queued", data.queued.message] as const]
   ] as const
   return (
     <Card title="Summary">

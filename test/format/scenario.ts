@@ -174,6 +174,7 @@ const jobs = Effect.gen(function*() {
 const workflow = { payload: { n: Schema.Int }, idempotencyKey: ({ n }: { readonly n: number }) => String(n) }
 
 export const Checkout = Workflow.make("Checkout", { ...workflow, success: Schema.Int })
+  .annotate(DgenWorkflow.Limits, { concurrencyKey: () => "shop", priority: 5 })
 const Shipment = Workflow.make("Shipment", workflow)
 
 const pickup = DurableDeferred.raceAll({

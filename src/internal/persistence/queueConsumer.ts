@@ -117,7 +117,7 @@ export class QueueConsumer {
   /** The claims and settlements in progress (invariant 4). */
   readonly #writes = new WaitGroup()
   /** The latest claim, if it found no further jobs. */
-  #lastScan: Pick<ClaimResult, "nextDueAt" | "observed"> | undefined
+  #lastScan: Pick<ClaimResult, "nextDueAt" | "observed" | "watch"> | undefined
   #isClosed = false
 
   private constructor(runtime: JobTypeRuntime, model: JobTypeModel) {
@@ -226,8 +226,8 @@ export class QueueConsumer {
     }
     yield* Effect.all(settlements, { concurrency: "unbounded", discard: true })
     if (result.hasMore || result.suspect !== undefined) return Effect.void
-    this.#lastScan = { nextDueAt: result.nextDueAt, observed: result.observed }
-    return awaitClaimable(runtime, result)
+    this.#lastScan = { nextDueAt: result.nextDueAt, observed: result.observed, watch: result.watch }
+    return awaitClaimable(result)
   }
 
   /** Commits a settlement and ends the renewal of the lease. The fencing token makes a repeated commit harmless. */

@@ -40,6 +40,7 @@ import * as Executions from "./executions.ts"
 import * as Layout from "./layout.ts"
 import { type Address, isFinished, keyOf, readEntry, readState, type State } from "./layout.ts"
 import { persist } from "./lease.ts"
+import { queueingOf } from "./limits.ts"
 import { CurrentFrame, type Frame, withFrame } from "./run.ts"
 import { RunCache } from "./runCache.ts"
 import { type Settings, startRunner } from "./runner.ts"
@@ -221,14 +222,15 @@ const prepareStart = Effect.fnUntraced(function*(
   payload: unknown
 ) {
   const encoded = yield* Values.encodePayload(tenant, workflow, address, payload)
+  const queueing = queueingOf(workflow, payload)
   const trace = currentTraceContext(yield* Effect.context<never>())
   const run: Start["run"] = Effect.fnUntraced(function*(tx, isChild) {
     // A process with a worker has written the manifest when that worker started.
     if (!runners.has(address.workflow)) yield* Executions.declareWorkflowSecrets(tx, workflow)
     const local = runners.get(address.workflow)
-    const fresh = local && (yield* local.start(tx, address, encoded, trace, isChild))
+    const fresh = local && (yield* local.start(tx, address, encoded, trace, queueing, isChild))
     if (fresh !== undefined) return { state: fresh.rows.state, fresh }
-    const state = yield* Executions.start(tx, address, encoded, trace)
+    const state = yield* Executions.start(tx, address, encoded, trace, queueing)
     return isSettled(state) && !isChild ? yield* readStatus(tx, address) : { state }
   })
   return { run, payload: encoded }

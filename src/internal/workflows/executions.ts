@@ -6,10 +6,11 @@
  *    do the deferreds of an execution that does not exist.
  * 2. Whatever ends a wait is added to the execution's inbox, by a transaction that reads the state row. The transaction
  *    that suspends a run reads the inbox and writes the state row. One of the two therefore sees the other (rule W2).
- * 3. Only `suspend` sets a due time in the future, and only for a leased job. A wake-up is therefore never postponed.
+ * 3. Only `start` and `suspend` set a due time in the future, for a new or a leased job. A wake-up is therefore never postponed.
  * 4. A step, a deferred and a clock are written once. The first value stays.
  * 5. A transaction handles at most `PAGE_ROWS` parents. If an execution finishes with more, its job stays due,
  *    and the next run wakes them.
+ * 6. The job is promoted once the execution has been claimed or interrupted (rule W15).
  */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
@@ -22,12 +23,12 @@ import { packValue } from "../encoding/codec.ts"
 import * as Counters from "../encoding/counters.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../encoding/unpackOrEmpty.ts"
-import { genericJobScope, type JobScope, MAX_TIME_MILLIS } from "../jobs/definition/model.ts"
+import { genericJobScope, isPromoted, type JobScope, MAX_TIME_MILLIS, promote } from "../jobs/definition/model.ts"
 import { deferredWrites } from "../jobs/storage/deferredWrites.ts"
 import * as Indexes from "../jobs/storage/indexes.ts"
 import { declareSecrets } from "../jobs/storage/manifest.ts"
 import { recordJobActivity } from "../jobs/storage/metrics.ts"
-import type { StoredJobRow } from "../jobs/storage/row.ts"
+import { decodeRow, type StoredJobRow } from "../jobs/storage/row.ts"
 import { newRow } from "../jobs/storage/stateMachine.ts"
 import { allReads } from "../runtime/eager.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../telemetry/traceContext.ts"
@@ -52,6 +53,7 @@ import {
   statusPrefix,
   writeEntry
 } from "./layout.ts"
+import type { Queueing } from "./limits.ts"
 import { recordMetric } from "./metrics.ts"
 import { maskOfWorkflow, type StoredExit, type StoredPayload } from "./values.ts"
 
@@ -76,31 +78,43 @@ export const declareWorkflowSecrets = (tx: Attempt, workflow: Workflow.Any): Eff
 /** What the job of an execution becomes: due now, due at a time, finished, or removed (invariant 1). */
 type JobTarget = "due" | number | "finished" | "none"
 
-/** Returns the row of a job that is due now. */
-export const newJobRow = (tx: Attempt, trace: TraceContext | undefined): StoredJobRow =>
+/** Returns the row of a job that is due now. With `isStart`, it is not promoted. */
+export const newJobRow = (
+  tx: Attempt,
+  trace: TraceContext | undefined,
+  { concurrencyKey, priority = 0 }: Pick<State, "concurrencyKey" | "priority">,
+  isStart = false
+): StoredJobRow =>
   newRow({
     data: NO_DATA,
-    priority: 0,
-    concurrencyKey: undefined,
+    priority: isStart ? priority : promote(priority),
+    concurrencyKey: concurrencyKey && Tuple.unpack(concurrencyKey)[0],
     scheduledAt: tx.timeMillis,
     addedAt: tx.timeMillis,
     order: undefined,
     trace
   })
 
-/** Replaces the job of an execution. This ends its lease, if it has one. */
-const setJob = Effect.fnUntraced(function*(tx: Attempt, address: Address, target: JobTarget, trace?: TraceContext) {
+/** Replaces the job of an execution. This ends its lease, if it has one, and frees its slot. */
+const setJob = Effect.fnUntraced(function*(
+  tx: Attempt,
+  address: Address,
+  target: JobTarget,
+  state: State | undefined,
+  isStart = false
+) {
   const jobScope = jobScopeOf(tx, address)
   const before = yield* Indexes.load(jobScope, address.id)
   const row: StoredJobRow = {
-    ...newJobRow(tx, trace ?? before?.trace),
+    ...newJobRow(tx, before?.trace ?? decodeTraceContext(state?.trace), state ?? {}, isStart),
     scheduledAt: typeof target === "number" ? target : tx.timeMillis,
     addedAt: before?.addedAt ?? tx.timeMillis,
     order: target === "due" ? yield* Indexes.currentOrder(jobScope) : undefined,
     revision: before === undefined ? 0 : before.revision + 1
   }
-  const after = target === "finished" ? { ...row, state: target, endedAt: tx.timeMillis } : row
-  Indexes.writeJob(jobScope, address.id, before, target === "none" ? undefined : after)
+  const finished = { state: "finished", endedAt: tx.timeMillis, concurrencyKey: undefined } as const
+  const after = target === "none" ? undefined : target === "finished" ? { ...row, ...finished } : row
+  yield* Indexes.writeJobAndUnpark(jobScope, address.id, before, after)
   // The cleaner may be idle, and a new job does not notify it.
   if (target === "finished") deferredWrites(tx).notify(jobScope.keys.changedWatchKey)
 })
@@ -140,18 +154,24 @@ export const markRunning = (tx: Attempt, address: Address, state: State, change?
 }
 
 export const wake = (tx: Attempt, address: Address, state: State, change?: Partial<State>): Effect.Effect<void> =>
-  Effect.map(setJob(tx, address, "due", decodeTraceContext(state.trace)), () => markRunning(tx, address, state, change))
+  Effect.map(setJob(tx, address, "due", state), () => markRunning(tx, address, state, change))
 
 /** Writes the rows of a new execution, whose job the caller adds. */
 export const create = (
   tx: Attempt,
   address: Address,
   payload: StoredPayload,
-  trace: TraceContext | undefined
+  trace: TraceContext | undefined,
+  { concurrencyKey, priority }: Queueing
 ): Effect.Effect<State> => {
   writeEntry(tx, keyOf(tx, address, "history", ["payload"]), { at: tx.timeMillis, ...payload })
   const origin: Origin = Struct.pick(payload, ["key", "starter"])
-  const state = writeState(tx, address, undefined, { ...origin, trace: trace && encodeTraceContext(trace) })
+  const state = writeState(tx, address, undefined, {
+    ...origin,
+    priority,
+    concurrencyKey,
+    trace: trace && encodeTraceContext(trace)
+  })
   for (const key of originRows(tx, address, state)) tx.set(key, EMPTY)
   return Effect.as(recordMetric(tx, address.workflow, "started"), state)
 }
@@ -161,16 +181,23 @@ export const start = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Address,
   payload: StoredPayload,
-  trace: TraceContext | undefined
+  trace: TraceContext | undefined,
+  queueing: Queueing
 ) {
-  const [state] = yield* allReads([
+  const [existing] = yield* allReads([
     readState(tx, address),
     Indexes.prefetchRows(jobScopeOf(tx, address), () => [address.id], false)
   ])
-  if (state !== undefined) return state
-  yield* setJob(tx, address, "due", trace)
-  return yield* create(tx, address, payload, trace)
+  if (existing !== undefined) return existing
+  const state = yield* create(tx, address, payload, trace, queueing)
+  const { delayMillis } = queueing
+  yield* setJob(tx, address, delayMillis > 0 ? Math.ceil(tx.timeMillis + delayMillis) : "due", state, true)
+  return state
 })
+
+/** Gives a leased execution a concurrency key, and returns it to the queue. */
+export const requeueWithKey = (tx: Attempt, address: Address, state: State, change: Partial<State>, isStart: boolean) =>
+  setJob(tx, address, "due", writeState(tx, address, state, change), isStart && state.interrupt === "none")
 
 /** Records a child of `parent`. The entry must fit one chunk, because it can replace one that does. */
 export const linkChild = (tx: Attempt, parent: Address, child: Address, link: Omit<Entry, "at">): Entry => {
@@ -211,7 +238,7 @@ export const writeOnce = Effect.fnUntraced(function*(
   ])
   if (existing !== undefined || state?.status === "succeeded" || state?.status === "interrupted") return existing
   // The first run reads the whole history.
-  if (state === undefined) yield* (signal(tx, address, state), setJob(tx, address, "finished"))
+  if (state === undefined) yield* (signal(tx, address, state), setJob(tx, address, "finished", state))
   else if (!isOwn) yield* addToInbox(tx, address, state, path, ordinal)
   return writeEntry(tx, keyOf(tx, address, "history", path), {
     at: tx.timeMillis,
@@ -222,7 +249,12 @@ export const writeOnce = Effect.fnUntraced(function*(
 })
 
 export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Address, mode: "safe" | "unsafe") {
-  const [state, ordinal] = yield* allReads([readState(tx, address), readOrdinal(tx, address)])
+  const { keys } = jobScopeOf(tx, address)
+  const [state, ordinal, jobRow] = yield* allReads([
+    readState(tx, address),
+    readOrdinal(tx, address),
+    tx.get(keys.job(fitToKey(address.id)))
+  ])
   const interrupt = state?.interrupt === "unsafe" ? "unsafe" : mode
   // The engine can stop an execution before it has delivered an earlier request.
   if (!isUnfinished(state) || (state.interrupt === interrupt && state.status !== "stopped")) return
@@ -230,10 +262,10 @@ export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Addre
   signal(tx, address, state)
   if (state.status !== "running") return yield* wake(tx, address, state, change)
   writeState(tx, address, state, change)
-  if (mode === "safe") return
+  const job = jobRow && decodeRow(jobRow)
+  if (mode === "unsafe" || (job?.state === "pending" && !isPromoted(job))) yield* setJob(tx, address, "due", state)
   // A run that only runs activities watches no signal, so its lease is revoked. The replay delivers the interrupt.
-  yield* setJob(tx, address, "due")
-  deferredWrites(tx).notify(jobScopeOf(tx, address).keys.revokedWatchKey)
+  if (mode === "unsafe") deferredWrites(tx).notify(keys.revokedWatchKey)
 })
 
 /** Interrupts the child of an interrupted parent, unless it has another parent that is neither finished nor interrupted. */
@@ -259,8 +291,10 @@ export const resume = Effect.fnUntraced(function*(tx: Attempt, address: Address)
   if (state.status !== "running") return yield* Effect.as(wake(tx, address, state, change), true)
   const job = yield* Indexes.load(jobScopeOf(tx, address), address.id)
   if (job?.state === "running") writeState(tx, address, state, { isResumed: true })
-  // The job may be waiting for a retry, or an operator may have removed it.
-  else if (job?.state !== "pending" || job.order === undefined) yield* setJob(tx, address, "due")
+  // An operator may have removed the job.
+  else if (job?.state !== "pending") yield* setJob(tx, address, "due", state)
+  // The job waits for a retry or a delay. One that waits for the rate limit of its key keeps its time.
+  else if (job.order === undefined && !job.hasSlot) yield* setJob(tx, address, "due", state, !isPromoted(job))
   return true
 })
 
@@ -282,9 +316,9 @@ export interface Suspension extends Pick<State, "cachedRun" | "problem"> {
 
 /** Ends a run that must wait. The caller has found the inbox empty (invariant 2). */
 export const suspend = Effect.fnUntraced(function*(tx: Attempt, address: Address, state: State, run: Suspension) {
-  if (state.isResumed) return yield* setJob(tx, address, "due")
+  if (state.isResumed) return yield* setJob(tx, address, "due", state)
   const { cachedRun, cause, problem, status, wakeAt } = run
-  yield* setJob(tx, address, wakeAt <= tx.timeMillis ? "due" : wakeAt < MAX_TIME_MILLIS ? wakeAt : "none")
+  yield* setJob(tx, address, wakeAt <= tx.timeMillis ? "due" : wakeAt < MAX_TIME_MILLIS ? wakeAt : "none", state)
   writeState(tx, address, state, { status, cachedRun, problem })
   writeEntry(tx, keyOf(tx, address, "waits"), { at: tx.timeMillis, value: run.waits })
   if (cause !== undefined) writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: cause })
@@ -345,7 +379,7 @@ export const finish = Effect.fnUntraced(function*(
   exit: StoredExit,
   canRunAgain: boolean
 ) {
-  yield* setJob(tx, address, page.next === undefined ? "finished" : "due")
+  yield* setJob(tx, address, page.next === undefined ? "finished" : "due", state)
   if (page.next === undefined) yield* wakeParents(tx, address, page.parents)
   const isInterrupted = exit._tag === "Failure" && exit.cause.every(({ _tag }) => _tag === "Interrupt")
   const status = exit._tag === "Success" ? "succeeded" : isInterrupted ? "interrupted" : "failed"

@@ -120,6 +120,9 @@ const State = Schema.Struct({
   canRunAgain: Schema.optionalKey(Schema.Boolean),
   /** The cut of a retry whose writes are not complete (`retry.ts`, invariant 3). */
   cut: Schema.optional(Schema.Int),
+  /** The priority and the packed concurrency key of the execution's jobs (rule W15). */
+  priority: Schema.optional(Schema.Int),
+  concurrencyKey: Schema.optional(Schema.Uint8Array),
   /** The encoded context of the span that started the execution. The job holds it too, but does not always exist. */
   trace: Schema.optionalKey(Schema.Unknown),
   /** The idempotency key, as `toStoredKey` returns it. It is absent if the payload has redacted fields. */

@@ -9,6 +9,8 @@
  * 3. A shutdown abandons a run as soon as none of its activities is in progress, and at the latest after the grace period.
  * 4. An execution whose history does not fit the code is released once, and retried once, so that other versions can claim
  *    it. Then it is stopped, until a registration of the workflow or a `resume` (rule W13).
+ * 5. An execution that was started without a concurrency key, for example by an earlier version, gets its key before it runs.
+ *    A key is never replaced, so two versions cannot keep returning an execution to the queue.
  */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
@@ -28,7 +30,7 @@ import { declineJob } from "../jobs/worker/declinedJobs.ts"
 import { startWorker } from "../jobs/worker/layer.ts"
 import { cappedBackoff } from "../runtime/backgroundLoop.ts"
 import { allReads } from "../runtime/eager.ts"
-import { logError } from "../telemetry/logging.ts"
+import { logError, logWarning } from "../telemetry/logging.ts"
 import { CurrentTenant, type TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "../transaction/chunks.ts"
@@ -41,6 +43,7 @@ import * as Executions from "./executions.ts"
 import { History } from "./history.ts"
 import { type Address, formatAddress, fromEventKey, isFinished, readState, START_CHILD, type State } from "./layout.ts"
 import { Lease, persist } from "./lease.ts"
+import { concurrencyKeyOf, limitsOf } from "./limits.ts"
 import { recordMetric } from "./metrics.ts"
 import { finishRetry } from "./retry.ts"
 import { type Idle, Run, type RunOwner } from "./run.ts"
@@ -183,7 +186,34 @@ const wakeAllParents = (lease: Lease, address: Address, from?: Uint8Array): Effe
     (next) => next === undefined ? Effect.void : wakeAllParents(lease, address, next)
   )
 
-/** Continues the cached run or starts another. Returns `undefined` if the execution has finished or has been stopped. */
+/** Returns whether the execution has received a concurrency key, and must therefore be claimed again (invariant 5). */
+const assignKey = Effect.fnUntraced(
+  function*(workflow: Workflow.Any, lease: Lease, address: Address, history: History, state: State) {
+    if (state.concurrencyKey !== undefined || limitsOf(workflow).concurrencyKey === undefined) return false
+    const { startedAt, value } = history.get(["payload"]) ?? {}
+    const concurrencyKey = yield* Values.decodeValue({ address, name: "the payload" }, workflow.payloadSchema, value)
+      .pipe(
+        // The run reports a payload that does not decode.
+        Effect.match({ onFailure: () => undefined, onSuccess: (payload) => concurrencyKeyOf(workflow, payload) }),
+        Effect.catchDefect((defect) =>
+          Effect.as(
+            logWarning(`${formatAddress(address)}: the execution runs without a concurrency key`, defect),
+            undefined
+          )
+        )
+      )
+    if (concurrencyKey === undefined) return false
+    const isStart = startedAt === undefined && history.marks.length === 0
+    yield* lease.commit((tx) => Executions.readToEndRun(tx, address), (tx, current) => {
+      trackLocalCompletion(tx, lease.token)
+      const change = { concurrencyKey, isResumed: state.isResumed || current.isResumed }
+      return Executions.requeueWithKey(tx, address, current, change, isStart)
+    })
+    return true
+  }
+)
+
+/** Continues the cached run or starts another. Returns `undefined` if the execution has finished, or its job has ended. */
 const acquireRun = Effect.fnUntraced(function*<E>(runner: Runner<E>, lease: Lease, address: Address, fresh?: FreshRun) {
   const cached = runner.cache.take(address)
   if (cached !== undefined) {
@@ -207,6 +237,7 @@ const acquireRun = Effect.fnUntraced(function*<E>(runner: Runner<E>, lease: Leas
       "activity. The next activity may crash its process"
     return yield* Effect.as(commitStop(lease, address, { kind: "lostRuns", message }), undefined)
   }
+  if (fresh === undefined && (yield* assignKey(runner.workflow, lease, address, history, state))) return undefined
   if (history.entries.size > 1 || history.marks.length > 0) yield* recordMetric(undefined, address.workflow, "replays")
   const run = new Run(runner, address, history, yield* Effect.context<never>())
   startFunction(run, runner.execute, recordOffers(run.services.context, state.isResumed))
@@ -278,6 +309,8 @@ export const startRunner = Effect.fnUntraced(function*<E>(
       retry: cappedBackoff("1 second", "30 seconds")
     }),
     ...expiryOptions(workflow._tag, retentionMillis),
+    ...limitsOf(workflow).flow,
+    promotesOnClaim: true,
     mask: Values.maskOfWorkflow(workflow)
   }
   let isStopping = false
@@ -299,7 +332,7 @@ export const startRunner = Effect.fnUntraced(function*<E>(
     yield* Effect.provideService(acquireTypeRuntime(model), CurrentTenant, tenant),
     model,
     { model, concurrency, graceMillis: shutdownGraceMillis },
-    { jobs: () => concurrency, isBatched: false, startsEagerly: true },
+    { jobs: () => concurrency, isBatched: false, startsEagerly: !Jobs.hasSharedLimit(model) },
     () => (job) => handleJob(runner, job, freshRuns.get(job))
   )
   const stop = Effect.sync(() => (isStopping = true, runner.active.forEach((run) => run.onChange())))

@@ -1,6 +1,6 @@
 /**
  * Spares the first run of an execution the queue and all reads. If the starting process runs the workflow, and its worker
- * has a free slot and no backlog, the starting transaction also leases the job (`jobs/worker/eagerStart.ts`).
+ * has a free slot, no backlog and no shared limit, the starting transaction also leases the job (`jobs/worker/eagerStart.ts`).
  *
  * Owner: the runner owns its `FreshRuns`. A `FreshRun` lives as long as its job value and its caller.
  *
@@ -25,6 +25,7 @@ import { allowLateNotification } from "../transaction/watch.ts"
 import * as Executions from "./executions.ts"
 import { type Address, type Entry, expectEmpty, keyOf, type State } from "./layout.ts"
 import type { LeasedRows } from "./lease.ts"
+import type { Queueing } from "./limits.ts"
 import type { StoredPayload } from "./values.ts"
 
 /** The state of an execution, and its stored exit or the cause of its suspension. */
@@ -77,6 +78,7 @@ export class FreshRuns {
     address: Address,
     payload: StoredPayload,
     trace: TraceContext | undefined,
+    queueing: Queueing,
     isChild: boolean
   ): Effect.Effect<FreshRun | undefined> {
     const { worker } = this
@@ -89,12 +91,12 @@ export class FreshRuns {
       this.#hitStreak = (jobRow ?? stateRow ?? settings) === undefined ? this.#hitStreak + 1 : 0
       if (jobRow !== undefined || stateRow !== undefined) return undefined
       const ended = Latch.makeUnsafe(false)
-      const row = Executions.newJobRow(tx, trace)
+      const row = Executions.newJobRow(tx, trace, queueing)
       const job = yield* startEagerly(worker, jobScope, address.id, row, () => ended.openUnsafe())
       if (job === undefined) return undefined
       // The start is delivered at once, so its time needs no mark.
       const entry = { at: tx.timeMillis, startedAt: tx.timeMillis, ...payload }
-      const state = yield* Executions.create(tx, address, entry, trace)
+      const state = yield* Executions.create(tx, address, entry, trace, queueing)
       const rows = { jobRow: yield* tx.get(rowKeys[0]), stateRow: yield* tx.get(rowKeys[1]), state }
       allowLateNotification(tx)
       const run: FreshRun = { epoch: tx.epoch, rows, payload: entry, ended }

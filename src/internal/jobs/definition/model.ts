@@ -8,6 +8,7 @@ import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
 import * as Schedule from "effect/Schedule"
 import * as Schema from "effect/Schema"
+import * as SchemaGetter from "effect/SchemaGetter"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
@@ -44,6 +45,14 @@ export const MIN_LEASE_TIMEOUT_MILLIS = 100
 
 /** Maximum absolute value of a priority. A claim may have to scan every priority that is in use. */
 const MAX_PRIORITY = 100
+
+/** What a promotion adds to a priority. The lowest promoted priority is above the highest ordinary one. */
+const PROMOTION = 1_000
+
+/** A promoted job continues work that has started. It goes before all other jobs, and rate limits do not apply to it. */
+export const isPromoted = ({ priority }: { readonly priority: number }): boolean => priority > MAX_PRIORITY
+
+export const promote = (priority: number): number => isPromoted({ priority }) ? priority : priority + PROMOTION
 
 /** Maximum number of retry `Schedule` steps to replay. Later job attempts reuse the delay of the last replayed step. */
 const MAX_REPLAY_STEPS = 1_000
@@ -96,6 +105,8 @@ export interface JobTypeModel {
   readonly agingMillis: number
   readonly rateLimit: Rate | undefined
   readonly rateLimitPerConcurrencyKey: Rate | undefined
+  /** Whether a claim promotes its job, which is then promoted when it returns to the queue. Set for workflows. */
+  readonly promotesOnClaim?: boolean | undefined
   /**
    * A hook that runs in the transaction in which a job is finished, marked dead, or removed before it ended. `data` is
    * the job's encoded data.
@@ -152,7 +163,7 @@ interface Prioritized {
  * priority level. All jobs age at the same rate, so their relative order does not change over time.
  */
 export const compareClaimOrder = ({ agingMillis }: JobTypeModel) => (a: Prioritized, b: Prioritized): number =>
-  agingMillis === Infinity || a.priority === b.priority
+  agingMillis === Infinity || a.priority === b.priority || isPromoted(a) !== isPromoted(b)
     ? b.priority - a.priority || a.scheduledAt - b.scheduledAt
     : (a.scheduledAt - a.priority * agingMillis) - (b.scheduledAt - b.priority * agingMillis) || b.priority - a.priority
 
@@ -161,13 +172,26 @@ export const LEASE_TIMEOUT = Options.finiteDuration(MIN_LEASE_TIMEOUT_MILLIS)
 const RATE = Options.optional(Options.rule(
   Schema.Struct({
     limit: Options.IntegerBetween(1, MAX_RUNS_PER_WINDOW),
-    window: Options.MillisBetween(Number.MIN_VALUE, MAX_RATE_WINDOW_MILLIS)
-  }),
+    windowMillis: Options.MillisBetween(Number.MIN_VALUE, MAX_RATE_WINDOW_MILLIS).pipe(
+      Schema.decode({ decode: SchemaGetter.transform(Math.ceil), encode: SchemaGetter.passthrough() })
+    )
+  }).pipe(Schema.encodeKeys({ windowMillis: "window" })),
   `{ limit, window }, with an integer limit from 1 to ${MAX_RUNS_PER_WINDOW} and a window from 1 ms to one year`
 ))
 
-const toRate = (rate: { readonly limit: number; readonly window: number } | undefined): Rate | undefined =>
-  rate && { limit: rate.limit, windowMillis: Math.ceil(rate.window) }
+/** The options of a job type that a workflow has too. */
+export const FLOW_RULES = {
+  agingMillis: Options.optional(Options.rule(Options.MillisBetween(1), "a duration of at least 1 ms"), Infinity),
+  rateLimit: RATE,
+  rateLimitPerConcurrencyKey: RATE,
+  maxRunning: Options.optional(Options.limit, Infinity),
+  maxRunningPerConcurrencyKey: Options.optional(Options.limit, Infinity)
+}
+
+/** Returns whether a type has a limit that all processes share. Only a claim checks those. */
+export const hasSharedLimit = (model: JobTypeModel): boolean =>
+  Math.min(model.maxRunning, model.maxRunningPerConcurrencyKey) < Infinity ||
+  (model.rateLimit ?? model.rateLimitPerConcurrencyKey) !== undefined
 
 /** The options of a job type that a durable action has too. */
 export const ATTEMPT_RULES = {
@@ -191,11 +215,7 @@ const RULES = {
   )),
   // Longer than a deploy takes to reach every process. Undecodable server messages have the same default.
   undecodableGraceMillis: Options.optional(Options.duration, Duration.toMillis("10 minutes")),
-  agingMillis: Options.optional(Options.rule(Options.MillisBetween(1), "a duration of at least 1 ms"), Infinity),
-  rateLimit: RATE,
-  rateLimitPerConcurrencyKey: RATE,
-  maxRunning: Options.optional(Options.limit, Infinity),
-  maxRunningPerConcurrencyKey: Options.optional(Options.limit, Infinity)
+  ...FLOW_RULES
 }
 
 const validateType = (type: Tuple.Element): string | undefined => {
@@ -239,8 +259,6 @@ export const make = (type: Tuple.Element, input: JobTypeOptions): JobTypeModel =
     // Dead jobs need an operator's decision, which can take weeks.
     deadRetentionMillis: dead ?? Duration.toMillis("90 days"),
     hasExplicitRetention: retention !== undefined,
-    rateLimit: toRate(options.rateLimit),
-    rateLimitPerConcurrencyKey: toRate(options.rateLimitPerConcurrencyKey),
     onEnded: undefined
   }
 }

@@ -8,12 +8,12 @@
  * 2. Every write by a lease owner first reads the row and compares the fencing token (rule J2). An owner that has lost
  *    the lease writes nothing.
  * 3. When a job with a concurrency key stops running, or leaves the pending queue other than by a claim, one parked job
- *    of that key returns to the queue. A claim parks it again if the key is still at its limit. The transaction that
- *    ends a key's last running job clears the key's running count.
+ *    of that key returns to the queue. A claim parks it again if the key is still at its limit, and returns one more if it
+ *    leaves the key below its limit. The transaction that ends a key's last running job clears the key's running count.
  * 4. An index entry is an orphan if its job row is missing or implies a different entry. The transaction that finds an
  *    orphan clears it and updates the counters as if a job had left the entry's state. Orphans result only from damaged
  *    rows and their removal.
- * 5. The "pending" watch key is notified when a job enters the queue or capacity becomes free. "changed" is notified
+ * 5. The "pending" watch key is notified when a job enters the queue. "changed" is notified
  *    when a job's state or data changes. "revoked" is notified when a lease is revoked.
  */
 import * as Effect from "effect/Effect"
@@ -208,7 +208,7 @@ export const notifyChange = (tx: Attempt, keys: JobKeys, id: Tuple.Element): voi
 
 /** Replaces a job's row and updates the indexes, counters and watch keys (invariants 1 and 5). */
 export const writeJob = (
-  { keys, model, tx }: JobScope,
+  { keys, tx }: JobScope,
   id: Tuple.Element,
   before: StoredJobRow | undefined,
   after: StoredJobRow | undefined
@@ -226,21 +226,18 @@ export const writeJob = (
   if (after === undefined && before?.requester !== undefined) Requesters.of(keys).clear(tx, [before.requester, id])
   // A new job cannot have subscribers yet.
   if (before !== undefined && before.revision !== after?.revision) notifyChange(tx, keys, id)
-  if (from === "running" && to !== "running" && model.maxRunning !== Infinity) {
-    deferredWrites(tx).notify(keys.pendingWatchKey)
-  }
 }
 
 /** Calls `writeJob`, and then unparks one job of the previous row's concurrency key (invariant 3). */
 export const writeJobAndUnpark = (
   jobScope: JobScope,
   id: Tuple.Element,
-  before: StoredJobRow,
+  before: StoredJobRow | undefined,
   after: StoredJobRow | undefined
 ): Effect.Effect<void> => {
   writeJob(jobScope, id, before, after)
+  if (before?.concurrencyKey === undefined) return Effect.void
   const { concurrencyKey } = before
-  if (concurrencyKey === undefined) return Effect.void
   return before.state === "running"
     ? Effect.andThen(clearZeroRunningCount(jobScope, concurrencyKey), unpark(jobScope, concurrencyKey))
     : unpark(jobScope, concurrencyKey)

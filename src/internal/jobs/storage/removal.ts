@@ -80,7 +80,7 @@ export const removeEnded = (
  * invariant 4).
  */
 export const removeDamaged = Effect.fnUntraced(function*(jobScope: JobScope, id: Tuple.Element, bytes: Uint8Array) {
-  const { keys, model, tx } = jobScope
+  const { keys, tx } = jobScope
   const concurrencyKey = salvageConcurrencyKey(bytes)
   const writes = deferredWrites(tx)
   yield* writes.loadLease(keys, id)
@@ -94,7 +94,6 @@ export const removeDamaged = Effect.fnUntraced(function*(jobScope: JobScope, id:
   if (wasRunning) {
     tx.add(keys.transition("running", "none"), Counters.PLUS_ONE)
     writes.notify(keys.revokedWatchKey)
-    if (model.maxRunning !== Infinity) writes.notify(keys.pendingWatchKey)
     if (concurrencyKey !== undefined) {
       RunningCounts.of(keys).add(tx, [concurrencyKey], -1)
       yield* clearZeroRunningCount(jobScope, concurrencyKey)

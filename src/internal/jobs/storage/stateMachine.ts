@@ -9,7 +9,7 @@ import { isSameDecoded } from "../../encoding/canonical.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
 import type { ContinuationTarget } from "../definition/continuation.ts"
 import type { State } from "../definition/layout.ts"
-import { decodeData, type JobScope } from "../definition/model.ts"
+import { decodeData, type JobScope, promote } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { clearParentLinks, propagateOutcome, relinkParents } from "./dependents.ts"
 import { reportFailure } from "./failureEvents.ts"
@@ -70,6 +70,7 @@ export const start = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, 
     revision: row.revision + 1,
     state: "running",
     token,
+    priority: jobScope.model.promotesOnClaim ? promote(row.priority) : row.priority,
     attempts,
     undecodableSince: undefined,
     hasSlot: false

@@ -14,10 +14,12 @@
  *    damaged row is skipped. An orphaned queue entry is cleared (`storage/indexes.ts`, invariant 4).
  * 5. A caller that finds no job does not poll. It waits until the "pending" watch key differs from the value read in
  *    the same transaction as the queue, or until the wall clock reaches the next due time, even if the clock is
- *    adjusted.
+ *    adjusted. At `maxRunning`, it waits for the "changed" watch key instead. The end of every run changes that key, even in
+ *    a process that does not know the limit.
  * 6. A job that is suspected of crashing its process is either claimed alone, or skipped and reported to the caller
  *    (`poisonIsolation.ts`).
  * 7. A due job that needs another version of the application is left to other workers for a while (`declinedJobs.ts`).
+ * 8. Promoted jobs precede all others. A scan that reaches a job which the rate limit holds back can therefore stop.
  */
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
@@ -37,12 +39,14 @@ import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import type { ObservedValue } from "../../transaction/sharedWatch.ts"
+import type { ObservedValue, SharedWatch } from "../../transaction/sharedWatch.ts"
 import { awaitInterruptedWrite, withinWait } from "../../transaction/storeWaits.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import { RunningCounts, Transitions } from "../definition/layout.ts"
 import {
   decodeData,
+  elementToMapKey,
+  isPromoted,
   type JobScope,
   type JobTypeModel,
   parseOptions,
@@ -53,7 +57,7 @@ import { startMaintenance } from "../maintenance/rescuer.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { sumTransitions } from "../operations/list.ts"
 import { parseTimeOption, release } from "../operations/operations.ts"
-import { clearOrphan, isCurrentIndexKey, prefetchRows, tryLoad, writeJob } from "../storage/indexes.ts"
+import { clearOrphan, isCurrentIndexKey, prefetchRows, tryLoad, unpark, writeJob } from "../storage/indexes.ts"
 import { type Job, makeJob } from "../storage/job.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import * as Rates from "../storage/rateLimits.ts"
@@ -108,7 +112,8 @@ export interface ClaimResult {
   readonly jobs: ReadonlyArray<Job<any>>
   /** The row of each claimed job. */
   readonly rows: ReadonlyArray<StoredJobRow>
-  /** The value of the "pending" watch key at the time of the scan. */
+  /** The watch that announces more work (invariant 5), and its value at the time of the scan. */
+  readonly watch: SharedWatch
   readonly observed: ObservedValue
   /** The time at which the next job becomes due, or `Infinity` if none is known. */
   readonly nextDueAt: number
@@ -138,6 +143,8 @@ class ClaimScan {
   dequeuedUnclaimed = 0
   /** Number of updates to the rate logs of concurrency keys. */
   rateLogWrites = 0
+  /** Number of claimed jobs that count towards the type's rate limit. */
+  starts = 0
   dataBytes = 0
   readonly jobScope: JobScope
   readonly runtime: JobTypeRuntime
@@ -181,8 +188,10 @@ export const makeFencingToken = (tx: Attempt, index: number): Uint8Array => {
   return token
 }
 
+/** Only a concurrent claim conflicts with this read. A concurrent end makes the count too high, which is safe. */
 const countRunning = ({ keys, tx }: JobScope): Effect.Effect<number> =>
-  Effect.map(Transitions.of(keys).range(tx, { within: ["run"] }), (rows) => {
+  Effect.map(Transitions.of(keys).range(tx, { within: ["run"], snapshot: true }), (rows) => {
+    tx.addReadConflict(Bytes.singleKeyRange(keys.transition("pending", "running")))
     const { entered, left } = sumTransitions(rows, "running")
     return entered - left
   })
@@ -213,7 +222,7 @@ const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: U
     scan.isIsolated = true
   }
   const rate = jobScope.model.rateLimitPerConcurrencyKey
-  if (rate !== undefined && row.concurrencyKey !== undefined) {
+  if (rate !== undefined && row.concurrencyKey !== undefined && !isPromoted(row)) {
     const slot = yield* Rates.startOrReserveSlot(jobScope, rate, row.concurrencyKey, row)
     scan.rateLogWrites++
     if (slot !== undefined) {
@@ -246,6 +255,7 @@ const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: U
   const started: StoredJobRow = start(jobScope, id, row, token)
   scan.jobs.push(makeJob(jobScope.model.type, id, token, started, decoded.success))
   scan.rows.push(started)
+  if (!isPromoted(row)) scan.starts++
 })
 
 /** Returns the number of queue entries to read in order to find `count` candidates. */
@@ -256,10 +266,11 @@ const pageRows = ({ reservations }: JobTypeRuntime, count: number): number =>
 const spreadRows = ({ claimSpread }: JobTypeRuntime, limit: number): number =>
   Math.max(limit, Math.min(MAX_SPREAD_ROWS, claimSpread * limit))
 
-/** Scans the queue in claim order, starting with the cursor's first page. Returns `true` if it stopped at a limit. */
+/** Scans the queue in claim order, starting with the cursor's first page. Returns `true` if the next scan may find more. */
 const scanQueue = Effect.fnUntraced(function*(
   scan: ClaimScan,
   limit: number,
+  maxStarts: number,
   cursor: PendingCursor
 ) {
   const { jobScope, runtime } = scan
@@ -282,9 +293,15 @@ const scanQueue = Effect.fnUntraced(function*(
       const ids = () => cursor.upcoming(remaining, isUnreserved).map(({ position }) => position.id)
       yield* prefetchRows(jobScope, ids, false)
     }
-    // When the queue is exhausted, go back to the bypassed candidates.
-    const entry = cursor.shift() ?? bypassed.shift()
+    // When their priority is exhausted, go back to the bypassed candidates.
+    const next = cursor.shift()
+    if (next !== undefined) {
+      if (next.position.priority < (bypassed[0]?.position.priority ?? -Infinity)) bypassed.push(next)
+      else bypassed.unshift(next)
+    }
+    const entry = bypassed.shift()
     if (entry === undefined) return false
+    if (scan.starts >= maxStarts && !isPromoted(entry.position)) return scan.starts > 0
     if (isUnreserved(entry)) yield* reserveAndClaim(scan, entry.key, entry.position.id)
     if (scan.isFull(limit)) return true
   }
@@ -308,15 +325,20 @@ export const claimJobs = Effect.fnUntraced(function*(
   const jobScope: JobScope = { model, tx, keys: runtime.keys }
   const hasFixedDueTime = request.maxScheduledTime !== undefined
   const cursor = new PendingCursor(jobScope, request.maxScheduledTime ?? tx.timeMillis, hasFixedDueTime)
-  const [{ isPaused, leaseTimeoutMillis }, observed] = yield* allReads([
+  const { maxRunning, rateLimit } = model
+  const [{ isPaused, leaseTimeoutMillis }, observed, running, changed, allowance] = yield* allReads([
     Settings.read(jobScope),
     runtime.pendingWatch.beginRead()(tx),
+    maxRunning === Infinity ? Effect.succeed(0) : countRunning(jobScope),
+    maxRunning === Infinity ? Effect.undefined : runtime.changedWatch.beginRead()(tx),
+    rateLimit === undefined ? Effect.succeed(UNLIMITED) : Rates.readAllowance(jobScope, rateLimit),
     // Reading the first page now saves a round trip.
     request.limit === 0 ? Effect.void : cursor.fill(pageRows(runtime, spreadRows(runtime, request.limit)))
   ])
   const empty: ClaimResult = {
     jobs: [],
     rows: [],
+    watch: runtime.pendingWatch,
     observed,
     nextDueAt: NEVER,
     hasMore: false,
@@ -325,15 +347,13 @@ export const claimJobs = Effect.fnUntraced(function*(
     suspect: undefined,
     isIsolated: false
   }
-  if (isPaused) return empty
-  const { maxRunning } = model
-  const capacity = maxRunning === Infinity
-    ? request.limit
-    : Math.min(request.limit, maxRunning - (yield* countRunning(jobScope)))
-  if (capacity <= 0) return empty
-  const { rateLimit } = model
-  const allowance = rateLimit === undefined ? UNLIMITED : yield* Rates.readAllowance(jobScope, rateLimit)
-  if (allowance.jobs === 0) return { ...empty, nextDueAt: allowance.nextAt }
+  if (isPaused || request.limit === 0) return empty
+  if (running >= maxRunning) return { ...empty, watch: runtime.changedWatch, observed: changed! }
+  const promoted = rateLimit && cursor.upcoming(request.limit, ({ position }) => isPromoted(position))
+  const limit = Math.min(request.limit, maxRunning - running, allowance.jobs + (promoted?.length ?? 0))
+  if (limit === 0) {
+    return { ...empty, nextDueAt: Math.min(allowance.nextAt, model.promotesOnClaim ? cursor.nextDueAt : NEVER) }
+  }
   const scan = new ClaimScan(jobScope, runtime, request.isBusy === true, reservedKeys)
   if (request.suspect !== undefined) {
     const { id, pendingKey } = request.suspect
@@ -341,20 +361,28 @@ export const claimJobs = Effect.fnUntraced(function*(
     yield* recordClaims(scan)
     return { ...empty, jobs: scan.jobs, rows: scan.rows, hasMore: true, isIsolated: scan.isIsolated }
   }
-  const isFull = yield* scanQueue(scan, tx.pageSize(Math.min(capacity, allowance.jobs)), cursor)
+  const isFull = yield* scanQueue(scan, tx.pageSize(limit), allowance.jobs, cursor)
   const hasMore = isFull && scan.skipped < MAX_SKIPPED
   // A fixed `maxScheduledTime` does not advance with the clock, so later jobs never become due.
-  const nextDueAt = hasFixedDueTime ? NEVER : Math.min(cursor.nextDueAt, scan.declined.nextMillis)
+  const nextDueAt = hasFixedDueTime ? NEVER : Math.min(cursor.nextDueAt, scan.declined.nextMillis, allowance.nextAt)
   const { isIsolated, jobs, rows, suspect } = scan
   yield* recordClaims(scan)
   return { ...empty, jobs, rows, nextDueAt, hasMore, suspect, isIsolated }
 })
 
-/** Records the claimed jobs in the metrics and the type's rate log, and clears expired rate logs. */
-const recordClaims = Effect.fnUntraced(function*({ jobs, jobScope, rateLogWrites }: ClaimScan) {
+/**
+ * Records the claimed jobs in the metrics and the type's rate log, and clears expired rate logs. It also unparks a job of each
+ * key that is still below its limit, because the end of a run unparks only one, even if a deployment has raised the limit.
+ */
+const recordClaims = Effect.fnUntraced(function*(scan: ClaimScan) {
+  const { jobs, jobScope, rateLogWrites, rows, starts } = scan
+  const keys = new Map(
+    rows.flatMap(({ concurrencyKey: key }) => key === undefined ? [] : [[elementToMapKey(key), key]])
+  )
+  yield* allReads([...keys.values()].map((key) => Effect.when(unpark(jobScope, key), scan.hasCapacity(key))))
   const { rateLimit, rateLimitPerConcurrencyKey } = jobScope.model
   yield* countOnCommit(jobScope.tx, jobScope.model.type, "claimed", jobs.length)
-  if (rateLimit !== undefined && jobs.length > 0) yield* Rates.recordStarts(jobScope, rateLimit, jobs.length)
+  if (rateLimit !== undefined && starts > 0) yield* Rates.recordStarts(jobScope, rateLimit, starts)
   if (rateLimitPerConcurrencyKey !== undefined) {
     yield* Rates.clearExpiredLogs(jobScope, rateLimitPerConcurrencyKey, rateLogWrites)
   }
@@ -406,10 +434,10 @@ export const transactClaim = <A>(
   })
 
 /** Waits until another scan could find a job that the last scan did not (invariant 5). */
-export const awaitClaimable = (runtime: JobTypeRuntime, { nextDueAt, observed }: ClaimResult): Effect.Effect<void> =>
+export const awaitClaimable = ({ nextDueAt, observed, watch }: ClaimResult): Effect.Effect<void> =>
   nextDueAt === NEVER
-    ? runtime.pendingWatch.awaitChange(observed)
-    : Effect.raceFirst(runtime.pendingWatch.awaitChange(observed), sleepUntil(nextDueAt))
+    ? watch.awaitChange(observed)
+    : Effect.raceFirst(watch.awaitChange(observed), sleepUntil(nextDueAt))
 
 /**
  * Tries once to claim one job. If the caller is interrupted, a job that the commit claims is released in the
@@ -460,7 +488,7 @@ const acceptOne = Effect.fnUntraced(function*(
     const remaining = deadline - (yield* monotonicTimeMillis)
     if (remaining <= 0) return Option.none()
     if (hasMore) continue
-    const claimable = awaitClaimable(runtime, result.value)
+    const claimable = awaitClaimable(result.value)
     yield* remaining === Infinity ? claimable : Effect.timeoutOption(claimable, remaining)
   }
 })

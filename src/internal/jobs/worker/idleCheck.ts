@@ -12,7 +12,7 @@ import type { LeasedJob } from "./leases.ts"
 
 interface WorkerStatus {
   readonly leased: Iterable<LeasedJob>
-  readonly lastScan: Pick<ClaimResult, "nextDueAt" | "observed"> | undefined
+  readonly lastScan: Pick<ClaimResult, "nextDueAt" | "observed" | "watch"> | undefined
 }
 
 /**
@@ -20,7 +20,7 @@ interface WorkerStatus {
  * holds back therefore do not count.
  */
 export const checkWorker = (
-  { keys, pendingWatch, tenant, type }: JobTypeRuntime,
+  { keys, tenant, type }: JobTypeRuntime,
   status: () => WorkerStatus
 ): IdleCheck => {
   const describe = Effect.fnUntraced(function*(tx: Attempt) {
@@ -28,7 +28,7 @@ export const checkWorker = (
     const running = Array.from(leased, ({ job }) => `the job ${formatElement(job.id)} is running`)
     if (running.length > 0) return running
     const isWaiting = lastScan !== undefined && lastScan.nextDueAt > tx.timeMillis &&
-      (yield* pendingWatch.isUnchanged(tx, lastScan.observed))
+      (yield* lastScan.watch.isUnchanged(tx, lastScan.observed))
     if (!isWaiting) return ["the worker has not yet claimed the due jobs"]
     return (yield* hasUnresolvedOutcomes({ keys, tx })) ? ["the dependents of an ended job are being updated"] : []
   })

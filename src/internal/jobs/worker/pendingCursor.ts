@@ -54,7 +54,7 @@ const queueIndexes = (keys: JobKeys): ReadonlyArray<JobIndex> => [Immediate.of(k
 const nextPriorityStart = (index: JobIndex, { priority }: Position): Uint8Array => index.pack([1 - priority])
 
 /** Returns the first entry and the range of each priority in use in either index, at the cost of one read each. */
-export const readPriorities = Effect.fnUntraced(function*({ keys, tx }: JobScope) {
+const readPriorities = Effect.fnUntraced(function*({ keys, tx }: JobScope) {
   const priorities: Array<Tuple.KeyRange & { readonly index: JobIndex; readonly first: Position }> = []
   for (const index of queueIndexes(keys)) {
     for (let begin: Uint8Array | undefined;;) {
@@ -67,6 +67,10 @@ export const readPriorities = Effect.fnUntraced(function*({ keys, tx }: JobScope
   }
   return priorities
 })
+
+/** Returns the earliest due time among the first jobs of each priority, or `Infinity` if the queue is empty. */
+export const earliestDueTime = (jobScope: JobScope): Effect.Effect<number> =>
+  Effect.map(readPriorities(jobScope), (priorities) => Math.min(...priorities.map(({ first }) => first.scheduledAt)))
 
 /**
  * Lowers the due times of immediate jobs, so that no job is due later than a job of the same priority that follows it

@@ -12,17 +12,14 @@ import { whenRequested } from "../../runtime/backgroundLoop.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import type { JobScope, JobTypeModel } from "../definition/model.ts"
+import type { JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { counts } from "../operations/list.ts"
 import { getJobMetrics, recordJobActivity } from "../storage/metrics.ts"
-import { readPriorities } from "./pendingCursor.ts"
+import { earliestDueTime } from "./pendingCursor.ts"
 
 /** Minimum interval between samples, in milliseconds. */
 const MIN_SAMPLE_INTERVAL_MILLIS = 1_000
-
-const earliestDueTime = (jobScope: JobScope) =>
-  Effect.map(readPriorities(jobScope), (priorities) => Math.min(...priorities.map(({ first }) => first.scheduledAt)))
 
 /** Returns a step that waits until `request` is opened, takes one sample and pauses. */
 export const sampleQueue = (

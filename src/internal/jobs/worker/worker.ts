@@ -47,7 +47,7 @@ import type { IdleCheck } from "../../tenant/idleChecks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { isStoreFailure } from "../../transaction/failures.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
-import { compareClaimOrder, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
+import { compareClaimOrder, elementToMapKey, hasSharedLimit, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { isPermanentFailure, MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/batchLimits.ts"
 import { getFencingToken, type Job, wasCompletedLocally } from "../storage/job.ts"
@@ -136,7 +136,7 @@ export class Worker<E> implements IsolationMember {
   /** Whether the last iteration failed. If so, the next iteration that completes jobs does not claim any. */
   #lastIterationFailed = false
   /** The result of the latest claim that found no further jobs, without its jobs. */
-  #lastScan: Pick<ClaimResult, "nextDueAt" | "observed"> | undefined
+  #lastScan: Pick<ClaimResult, "nextDueAt" | "observed" | "watch"> | undefined
   /** Whether the latest scan left no due job behind (invariant 9). Free capacity is then no reason to scan again. */
   #isQueueDrained = false
   /** The slots that are reserved for eager starts. */
@@ -154,7 +154,7 @@ export class Worker<E> implements IsolationMember {
     capacity: WorkerCapacity,
     services: Context.Context<never>
   ) {
-    const { maxAttempts, maxRunning, maxRunningPerConcurrencyKey, rateLimit, rateLimitPerConcurrencyKey } = model
+    const { maxAttempts } = model
     this.#runtime = runtime
     this.#model = model
     this.#run = run
@@ -166,8 +166,7 @@ export class Worker<E> implements IsolationMember {
     // Limit prefetching. A prefetched job counts towards limits that are shared with other processes, so a type with
     // such limits does not prefetch. A prefetched job also loses an attempt if this process crashes, so a type with
     // `maxAttempts` prefetches at most one job per handler.
-    const isLimited = maxRunning !== Infinity || maxRunningPerConcurrencyKey !== Infinity || rateLimit !== undefined ||
-      rateLimitPerConcurrencyKey !== undefined || capacity.isBatched
+    const isLimited = hasSharedLimit(model) || capacity.isBatched
     this.#prefetch = new PrefetchController(isLimited ? 0 : maxAttempts === Infinity ? Infinity : capacity.jobs())
     this.#leases = new LeaseManager(runtime, model, {
       onLost: (leased, reason) => this.#interrupt(leased, reason),
@@ -425,12 +424,12 @@ export class Worker<E> implements IsolationMember {
       if (result.hasMore || (result.jobs.length > 0 && result.suspect !== undefined)) return Effect.void
       if (result.suspect !== undefined) {
         const retryMillis = this.#isolator.requestIsolation(this, result.suspect, this.#now, result.leaseTimeoutMillis)
-        if (retryMillis !== undefined) return this.#awaitWork(awaitClaimable(this.#runtime, result), retryMillis)
+        if (retryMillis !== undefined) return this.#awaitWork(awaitClaimable(result), retryMillis)
         this.#runtime.pendingWatch.wakeAll()
         return Effect.void
       }
-      this.#lastScan = { nextDueAt: result.nextDueAt, observed: result.observed }
-      return this.#awaitWork(awaitClaimable(this.#runtime, result))
+      this.#lastScan = { nextDueAt: result.nextDueAt, observed: result.observed, watch: result.watch }
+      return this.#awaitWork(awaitClaimable(result))
     })
   }
 

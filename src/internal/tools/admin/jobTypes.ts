@@ -7,7 +7,6 @@ import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import type { Page } from "../../encoding/page.ts"
 import { JobNotFound, ScheduleNotFound } from "../../jobs/definition/errors.ts"
-import { Immediate, Scheduled, toPosition } from "../../jobs/definition/layout.ts"
 import {
   genericModel,
   getJobKeys,
@@ -22,6 +21,7 @@ import { readJobManifest } from "../../jobs/storage/manifest.ts"
 import { JobRows } from "../../jobs/storage/row.ts"
 import * as Settings from "../../jobs/storage/settings.ts"
 import { readTypes } from "../../jobs/storage/typeFamilies.ts"
+import { earliestDueTime } from "../../jobs/worker/pendingCursor.ts"
 import { Tags } from "../../server/outbox/layout.ts"
 import { advanceOutbox, parseActionJobType } from "../../server/outbox/storage.ts"
 import { isIntact } from "../../table/table.ts"
@@ -54,7 +54,7 @@ export interface JobTypeRow {
   /** The total number of attempts ever started. Sample it twice to compute a rate. */
   readonly runs: number
   readonly isPaused: boolean
-  /** The earliest due time among the pending jobs with the highest priority. */
+  /** The earliest due time among the first pending jobs of each priority. */
   readonly oldestDueAt: DateTime.Utc | undefined
   /** The number of schedules, counted up to 1,000. */
   readonly schedules: number
@@ -63,18 +63,13 @@ export interface JobTypeRow {
 }
 
 /**
- * Builds the model of a job type without its definition.
- *
- * Without the definition, it is unknown whether the type has a concurrency limit. Workers of a limited type must be
- * notified when a running job ends or is removed, so the model always sets `maxRunning`, to a value that is never
- * reached.
- *
- * When the job of a durable action ends, the action's outbox advances, as it would with the definition.
+ * Builds the model of a job type without its definition. When the job of a durable action ends, the action's outbox advances,
+ * as it would with the definition.
  */
 export const makeAdminModel = (type: Tuple.Element): JobTypeModel => {
   const owner = parseActionJobType(type)
   const onEnded = owner && advanceOutbox(owner.name, owner.tag)
-  return { ...genericModel(type), maxRunning: Number.MAX_SAFE_INTEGER, onEnded }
+  return { ...genericModel(type), onEnded }
 }
 
 export const jobType = Input.fromValidator<Tuple.Element>(
@@ -155,7 +150,7 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
     Settings.isPaused(model),
     Schedules.in(tx.prefix, [type]).range(tx, { limit: MAX_SCHEDULES_PER_PAGE, snapshot: true }),
     readJobManifest(tx, type),
-    readOldestDueAt(model)
+    withJobScope(model, earliestDueTime)
   ], { concurrency: "unbounded" })
   const owner = parseActionJobType(type)
   const waiting = owner === undefined
@@ -167,23 +162,11 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
     ...owner && { action: { definition: sanitizeText(owner.name), tag: sanitizeText(owner.tag), waiting } },
     runs,
     isPaused,
-    oldestDueAt,
+    oldestDueAt: oldestDueAt === Infinity ? undefined : toDateTime(oldestDueAt),
     schedules: schedules.filter(isIntact).length,
     hasManifest: mask !== undefined
   }
 })
-
-/**
- * Reads the first job that was due immediately and the first scheduled job, and returns the earlier due time.
- */
-const readOldestDueAt = (model: JobTypeModel) =>
-  withJobScope(model, ({ keys, tx }) => {
-    const first = { limit: 1, snapshot: true }
-    return Effect.zipWith(Immediate.of(keys).range(tx, first), Scheduled.of(keys).range(tx, first), (...found) => {
-      const times = found.flat().flatMap(({ key }) => key ? [toPosition(key).scheduledAt] : [])
-      return times.length === 0 ? undefined : toDateTime(Math.min(...times))
-    })
-  })
 
 const listJobTypes = Effect.fnUntraced(function*(
   { cursor: start, limit }: { readonly limit: number; readonly cursor?: string | undefined }

@@ -14,9 +14,11 @@ import { ANY, child, type Mask, UNKNOWN } from "../../encoding/redactionMask.ts"
 import { decodeMask } from "../../encoding/storedMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
-import { getJobKeys, toDateTime } from "../../jobs/definition/model.ts"
+import { Leases } from "../../jobs/definition/layout.ts"
+import { getJobKeys, isPromoted, toDateTime } from "../../jobs/definition/model.ts"
 import { readJobManifest } from "../../jobs/storage/manifest.ts"
-import { decodeRow } from "../../jobs/storage/row.ts"
+import { TypeLog } from "../../jobs/storage/rateLimits.ts"
+import { decodeRow, type StoredJobRow } from "../../jobs/storage/row.ts"
 import * as Settings from "../../jobs/storage/settings.ts"
 import { nameToElement } from "../../persistence/layout.ts"
 import { allReads } from "../../runtime/eager.ts"
@@ -97,7 +99,7 @@ export interface StepRow {
 /**
  * Why an unfinished execution makes no progress. `message` says what to do. `kind` is one of:
  *
- * - `noWorker`: no live process runs the workflow, or none has claimed the execution for over 10 seconds.
+ * - `noWorker`: no live process runs the workflow, or none has claimed the execution for over 10 seconds although no other runs.
  * - `paused`: the workflow's job type is paused.
  * - `retrying`: the last run ended with an error, such as a payload that cannot be decoded.
  * - `stopped`: the execution has failed under `Workflow.SuspendOnFailure`, its history does not fit the code, or it has
@@ -125,6 +127,11 @@ export interface ExecutionDetail extends List.ExecutionRow {
   /** The exit of a finished execution, or the cause with which it was stopped. */
   readonly result: ExitRow | undefined
   readonly problem: ExecutionProblem | undefined
+  /**
+   * Why a `running` execution, or one whose timer is due, has no lease yet: the `delay` of its start, the rate limit of its
+   * concurrency key, or else a slot. Tools do not know the workflow's own limits, so `slot` includes its `rateLimit`.
+   */
+  readonly queued: { readonly kind: "delay" | "rateLimit" | "slot"; readonly message: string } | undefined
   /** Whether a process has the lease. The lease of a crashed process remains until another process takes over. */
   readonly isLeased: boolean
   /** Whether `resume` would start a run. It is `false` if a run is in progress or queued, or the result is final. */
@@ -333,28 +340,47 @@ const readQueueProblem = (tx: Attempt, { kind, name }: StepRow): Effect.Effect<E
   })
 }
 
+const describeQueued = (job: StoredJobRow | undefined, nowMillis: number): ExecutionDetail["queued"] => {
+  if (job?.state !== "pending") return undefined
+  const [key, until] = [
+    `its concurrency key ${formatElement(job.concurrencyKey ?? null)}`,
+    toDateTime(job.scheduledAt).toJSON()
+  ]
+  if (job.isParked) return { kind: "slot", message: `Waiting for a slot of ${key}.` }
+  if (job.order !== undefined || job.scheduledAt <= nowMillis) {
+    return {
+      kind: "slot",
+      message: `Waiting for a slot${isPromoted(job) ? "" : ", or for the workflow's rate limit"}.`
+    }
+  }
+  if (isPromoted(job)) return undefined
+  return job.hasSlot
+    ? { kind: "rateLimit", message: `Waiting until ${until} for the rate limit of ${key}.` }
+    : { kind: "delay", message: `Delayed until ${until}.` }
+}
+
 const readProgress = Effect.fnUntraced(function*(
   { address, tx }: Reader,
   state: State,
   waits: ReadonlyArray<StepRow>
-): Effect.fn.Return<Pick<ExecutionDetail, "problem" | "isLeased" | "canResume">> {
+): Effect.fn.Return<Pick<ExecutionDetail, "problem" | "queued" | "isLeased" | "canResume">> {
   const jobScope = jobScopeOf(tx, address)
-  const [bytes, { isPaused }, registry, queueProblems] = yield* allReads([
+  const [bytes, { isPaused }, leases, hasRateLimit, registry, queueProblems] = yield* allReads([
     tx.get(jobScope.keys.job(address.id), true),
     Settings.read(jobScope),
+    Leases.of(jobScope.keys).range(tx, { limit: 1, snapshot: true }),
+    TypeLog.of(jobScope.keys).has(tx, [], true),
     readRegistry(tx),
     allReads(waits.map((wait) => readQueueProblem(tx, wait)))
   ])
   const job = bytes && decodeRow(bytes)
   const isLeased = job?.state === "running"
-  const isQueued = job?.state === "pending" && job.scheduledAt <= tx.timeMillis
+  const queued = isFinished(state) ? undefined : describeQueued(job, tx.timeMillis)
+  const isQueued = queued !== undefined && queued.kind !== "delay"
   const isDamaged = job === undefined && bytes !== undefined
   const canResume = !isDamaged && (isFinished(state) ? state.canRunAgain === true : !isLeased && !isQueued)
-  const report = (kind: ExecutionProblem["kind"], message: string) => ({
-    isLeased,
-    canResume,
-    problem: { kind, message }
-  })
+  const progress = { isLeased, canResume, queued, problem: undefined }
+  const report = (kind: ExecutionProblem["kind"], message: string) => ({ ...progress, problem: { kind, message } })
   const lacksWorker = registry.lacks(["worker", jobScope.model.type])
   const noWorker = report("noWorker", "No live process runs the workflow. Start a process that builds its layer.")
   if (isLeased && lacksWorker && !isFinished(state)) return noWorker
@@ -362,7 +388,7 @@ const readProgress = Effect.fnUntraced(function*(
     const { kind, message } = state.problem
     return report(kind === "blocked" ? kind : "stopped", `${sanitizeText(message)}. ${STOP_REMEDIES[kind]}`)
   }
-  if (isFinished(state) || isLeased) return { isLeased, canResume, problem: undefined }
+  if (isFinished(state) || isLeased) return progress
   if (state.status === "stopped") {
     return report(
       "stopped",
@@ -380,17 +406,14 @@ const readProgress = Effect.fnUntraced(function*(
     return report("paused", `The job type ${formatElement(jobScope.model.type)} is paused. Resume the job type.`)
   }
   if (overdueMillis >= 0 && lacksWorker) return noWorker
-  if (overdueMillis >= UNCLAIMED_MILLIS) {
-    return report(
-      "noWorker",
-      "No process has claimed the execution. The workflow's processes are busy or have crashed."
-    )
+  if (overdueMillis >= UNCLAIMED_MILLIS && leases.length === 0 && !hasRateLimit && !job?.isParked) {
+    return report("noWorker", "No process has claimed the execution. The workflow's processes may have crashed.")
   }
   if (job !== undefined && job.error !== "") {
     const next = toDateTime(job.scheduledAt).toJSON()
     return report("retrying", `Run ${job.attempts} failed, and the next is due at ${next}: ${sanitizeText(job.error)}`)
   }
-  return { isLeased, canResume, problem: queueProblems.find((problem) => problem !== undefined) }
+  return { ...progress, problem: queueProblems.find((problem) => problem !== undefined) }
 })
 
 /** Reads the cause with which an execution was stopped, with redacted parts replaced. */

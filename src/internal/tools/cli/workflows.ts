@@ -24,6 +24,7 @@ export const executionView = view(
       ["key", detail.idempotencyKey ?? ""],
       ["status", formatStatus(detail)],
       ["problem", detail.problem?.message ?? ""],
+      ["queued", detail.queued?.message ?? ""],
       ["started", formatTime(detail.startedAt)],
       ["updated", formatTime(detail.updatedAt)],
       ["payload", formatValueInline(detail.payload)],

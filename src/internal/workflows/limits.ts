@@ -1,0 +1,104 @@
+/**
+ * Translates the annotation `DgenWorkflow.Limits` into the options of a workflow's job type and of each execution's job. The
+ * claims of jobs enforce them (rule W15).
+ */
+import * as Context from "effect/Context"
+import { memoize } from "effect/Function"
+import * as Predicate from "effect/Predicate"
+import * as Redacted from "effect/Redacted"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import type * as Workflow from "effect/workflow/Workflow"
+import { hash } from "node:crypto"
+import * as Tuple from "../../Tuple.ts"
+import { formatElement } from "../diagnostics/formatElement.ts"
+import { formatThrownMessage } from "../diagnostics/formatError.ts"
+import { InvalidOption } from "../diagnostics/invalidOption.ts"
+import { validateFilterOptions } from "../encoding/filterOptions.ts"
+import * as Options from "../encoding/options.ts"
+import { hasSecret } from "../encoding/redaction.ts"
+import { FLOW_RULES, MAX_TIME_MILLIS, PRIORITY } from "../jobs/definition/model.ts"
+import { fitToKey, type State } from "./layout.ts"
+
+/** The value is validated when it is used, because `annotate` cannot fail. */
+export const Limits = Context.Reference<object>("effect-dgen/DgenWorkflow/Limits", { defaultValue: () => ({}) })
+
+/** Maximum size of a packed concurrency key that is stored as it is, in bytes. */
+const MAX_KEY_BYTES = 1_000
+
+const RULES = {
+  ...FLOW_RULES,
+  concurrencyKey: Options.optional(Options.rule(Schema.declare(Predicate.isFunction), "a function of the payload")),
+  priority: {
+    decode: (input) => Predicate.isFunction(input) ? Result.succeed(input) : PRIORITY.decode(input),
+    expected: `${PRIORITY.expected}, or a function of the payload`
+  } satisfies Options.Rule<number | Function>
+}
+
+const START_RULES = {
+  delayMillis: Options.optional(
+    Options.rule(Options.MillisBetween(0, MAX_TIME_MILLIS / 2), "a finite duration that is not negative"),
+    0
+  ),
+  priority: Options.optional(PRIORITY)
+}
+
+const invalid = ({ _tag }: Workflow.Any, { option, problem }: Options.OptionProblem): InvalidOption =>
+  new InvalidOption({ option, problem: `of the workflow ${formatElement(_tag)} ${problem}` })
+
+/** Unknown options are rejected, because a misspelt limit would otherwise be no limit. */
+const parse = <Rules extends Options.Rules>(workflow: Workflow.Any, rules: Rules, options: unknown) => {
+  const unknown = validateFilterOptions(options, Object.keys(rules).map((name) => name.replace(/Millis$/, "")))
+  const parsed = unknown === undefined ? Options.parse(rules, options) : Result.fail(unknown)
+  return Result.getOrThrowWith(parsed, (problem) => invalid(workflow, problem))
+}
+
+/** Returns the validated annotation of a workflow. Throws `InvalidOption`. */
+export const limitsOf = memoize((workflow: Workflow.Any) => {
+  const { concurrencyKey, priority, ...flow } = parse(workflow, RULES, Context.get(workflow.annotations, Limits))
+  if (
+    concurrencyKey === undefined && (flow.maxRunningPerConcurrencyKey < Infinity || flow.rateLimitPerConcurrencyKey)
+  ) {
+    throw invalid(workflow, { option: "concurrencyKey", problem: "is required by its limits per concurrency key" })
+  }
+  return { concurrencyKey, flow, priority: priority as number | Function }
+})
+
+const derive = <A>(workflow: Workflow.Any, option: string, compute: () => A): A => {
+  try {
+    return compute()
+  } catch (thrown) {
+    const reason = hasSecret(workflow.payloadSchema) ? "the payload has redacted fields" : formatThrownMessage(thrown)
+    throw invalid(workflow, { option, problem: `cannot be derived from the payload (${reason})` })
+  }
+}
+
+/**
+ * Returns the packed concurrency key of a payload. Tools show the key, and the function may have taken it from any field, so a
+ * payload with redacted fields gets a digest. Throws `InvalidOption`.
+ */
+export const concurrencyKeyOf = (workflow: Workflow.Any, payload: unknown): Uint8Array | undefined => {
+  const { concurrencyKey } = limitsOf(workflow)
+  return concurrencyKey && derive(workflow, "concurrencyKey", () => {
+    const key: unknown = concurrencyKey(payload)
+    if (key === undefined) return undefined
+    const packed = Tuple.pack([fitToKey((Redacted.isRedacted(key) ? Redacted.value(key) : key) as Tuple.Element)])
+    const isShown = packed.length <= MAX_KEY_BYTES && !Redacted.isRedacted(key) && !hasSecret(workflow.payloadSchema)
+    return isShown ? packed : Tuple.pack([`#${hash("sha256", packed)}`])
+  })
+}
+
+/** How the job of a new execution is queued. */
+export interface Queueing extends Pick<State, "concurrencyKey" | "priority"> {
+  readonly delayMillis: number
+}
+
+/** Applies the annotation and the options of `startTx` to a payload. Throws `InvalidOption`. */
+export const queueingOf = (workflow: Workflow.Any, payload: unknown, options?: unknown): Queueing => {
+  const declared = limitsOf(workflow).priority
+  const { delayMillis = 0, priority: chosen } = options === undefined ? {} : parse(workflow, START_RULES, options)
+  const priority = chosen ?? (typeof declared === "number"
+    ? declared
+    : parse(workflow, START_RULES, { priority: derive(workflow, "priority", () => declared(payload)) }).priority)
+  return { concurrencyKey: concurrencyKeyOf(workflow, payload), priority: priority || undefined, delayMillis }
+}
