@@ -678,7 +678,7 @@ export const versions = <S extends ProtocolTypes.PureSchema>(schema: S): StateVe
  * - `unique`: if `true`, a message that would give its server another server's key changes nothing. A call fails with
  *   `UniqueViolation`, and a cast is dead-lettered at once. Default: `false`.
  * - `version`: raise it whenever the keys of a stored state change, or `unique` does. The hosts then build the index
- *   again, and `find` fails with `IndexNotReady` until they have finished. Default: 1.
+ *   again. Meanwhile it stays unique, and `find` answers correctly or fails with `IndexNotReady`. Default: 1.
  *
  * A packed key can have 4,096 bytes, and the entries of one server 500,000 bytes. If `keysOf` throws or exceeds a limit,
  * the message is dead-lettered at once. Throws a `TypeError` if an option is invalid.

@@ -1,7 +1,7 @@
 /**
  * A rolling deploy of a unique index: hosts without the index and with two of its versions change the same servers,
- * while an operator drops and so rebuilds it. Whenever `find` succeeds, it must agree with the states in its snapshot,
- * and no two of those states may have the same key.
+ * while an operator drops and so rebuilds it. Whenever `find` succeeds, it must agree with the states in its snapshot.
+ * The version without the index can duplicate a key. The version that is never dropped must refuse every taken key.
  */
 import { Effect, Layer, Random, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
@@ -77,17 +77,30 @@ const compare = (observed: Observations, version: number) => {
       const found = items.map(({ key, tuid }) => `${key[0]}:${tuid[0]}`).sort().join(" ")
       const stored = seats.flatMap((seat, guest) => seat === null ? [] : [`${seat}:${guest}`]).sort().join(" ")
       if (found !== stored) observed.problems.push(`version ${version} has ${found}, but the states have ${stored}`)
-      if (new Set(items.map(({ key }) => key[0])).size < items.length) observed.problems.push(`duplicates in ${found}`)
       return true
     }),
     Effect.catchTag(["IndexNotReady", "BackendError"], () => Effect.succeed(false))
   )
 }
 
+/** Takes a seat, and checks in the same transaction that it was free. */
+const take = (observed: Observations, version: number, guest: number, seat: number) => {
+  const { behaviour } = versions[version]!
+  const seats = Effect.forEach(GUESTS, (other) => behaviour.callTx("Seat", undefined, { tuid: [other] }))
+  return Effect.map(
+    Tenant.transact(Effect.tap(seats, () => behaviour.callTx("Take", seat, { tuid: [guest] }))),
+    (before) => {
+      if (version === 2 && before[guest] !== seat && before.includes(seat)) {
+        observed.problems.push(`guest ${guest} took the seat ${seat} of guest ${before.indexOf(seat)}`)
+      }
+    }
+  )
+}
+
 /** Changes random servers in every way, and checks the index after each change. */
 export const send = (observed: Observations, version: number, count: number) =>
   Effect.gen(function*() {
-    const { behaviour, Guest } = versions[version]!
+    const { Guest } = versions[version]!
     for (let step = 0; step < count; step++) {
       const [tuid, seat] = [[yield* below(GUESTS.length)], yield* below(SEATS)]
       const guest = yield* Guest.client({ tuid })
@@ -95,7 +108,7 @@ export const send = (observed: Observations, version: number, count: number) =>
         guest.call("Take", seat),
         guest.castAll([["Request", seat], ["Request", (seat + 1) % SEATS], ["Request", (seat + 2) % SEATS]]),
         guest.castAll([["Request", seat], ["Leave"], ["Request", (seat + 1) % SEATS]]),
-        Tenant.transact(behaviour.callTx("Take", seat, { tuid })),
+        take(observed, version, tuid[0]!, seat),
         guest.kill
       ]
       yield* Effect.exit(changes[yield* below(changes.length)]!)
@@ -122,8 +135,10 @@ export const settle = (world: World, observed: Observations) =>
       taken.add(seat)
     }
     yield* Effect.sleep("2 minutes")
-    for (const version of [1, 2]) {
-      if (!(yield* compare(observed, version))) observed.problems.push(`version ${version} did not become ready`)
+    for (const { status, version } of yield* Tenant.transact(Admin.indexes.list("Guest"))) {
+      if (!(yield* compare(observed, version)) || status !== "ready") {
+        observed.problems.push(`version ${version} did not become ready`)
+      }
     }
     return observed.problems
   }).pipe(inTenant)

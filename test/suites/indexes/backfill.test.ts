@@ -6,11 +6,9 @@ import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
 import { idle } from "../../support/idle.ts"
 import { captureLogs, conflict, inTenant, interceptedTenant, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
-import { Current, emailIndex, findings, makeUsers, Unindexed } from "./users.ts"
+import { Current, emailIndex, findings, LowerCase, makeUsers, Newer, Unindexed, writes } from "./users.ts"
 
 const { client, emailsWhenReady, status } = Current
-
-const LowerCase = makeUsers({ email: emailIndex({ version: 2 }, (email) => email.toLowerCase()) })
 
 const populate = (count: number) =>
   Tenant.transact(Effect.forEach(
@@ -20,18 +18,15 @@ const populate = (count: number) =>
 
 const untilStatus = (expected: string) => until(status, (found) => found === expected)
 
-const writes = (text: string) => (mutation: object) =>
-  "key" in mutation && Buffer.from(mutation.key as never).includes(text)
-
 storeSuite((name, backend) => {
   const test = makeTests(backend, "index backfill")
 
   describe(`${name}: backfills`, () => {
     test(
-      "find fails with IndexNotReady until the hosts have backfilled a new index, and a backfill resumes after a crash",
+      "find fails with IndexNotReady until a new index is registered, and a backfill resumes after a crash",
       Effect.gen(function*() {
         const expected = yield* populate(300)
-        assert.strictEqual(yield* status, "unregistered")
+        assert.strictEqual(yield* Current.lookUp("user1000@"), "not ready: unregistered")
         let commits = 0
         const crashed = yield* Deferred.make<void>()
         const tenant = yield* interceptedTenant({
@@ -45,6 +40,7 @@ storeSuite((name, backend) => {
         yield* inTenant(tenant)(Layer.buildWithScope(Emails.layer(), scope))
         yield* Effect.andThen(Deferred.await(crashed), Scope.close(scope, Exit.void))
         assert.include(["backfill", "unindexed"], yield* status)
+        assert.deepStrictEqual(yield* Current.emails, expected)
         let headerReads = 0
         const next = yield* interceptedTenant({
           gets: (key) => void (Buffer.from(key).includes("header") && headerReads++)
@@ -128,13 +124,13 @@ storeSuite((name, backend) => {
       "a handler that does not catch IndexNotReady is paused without a failed delivery attempt",
       Effect.gen(function*() {
         const logs = captureLogs()
-        yield* Effect.all([Unindexed.write("ada", "a@"), Unindexed.write("bob", "a@")])
+        yield* Effect.all([Current.write("ada", "a@"), Current.write("bob", "b@"), Newer.write("bob", "b@")])
         yield* Effect.provide(Layer.build(Current.layer({ deadLetterThreshold: 1 })), logs.layer)
         const eve = yield* client("eve")
         yield* eve.cast("CountEmails")
         yield* until(Effect.sync(() => logs.count("blocked by an index")), (count) => count > 1)
-        yield* Current.write("bob", "b@")
-        assert.strictEqual((yield* until(eve.state, (state) => state !== undefined))!.count, 2)
+        yield* (yield* client("bob")).kill
+        assert.strictEqual((yield* until(eve.state, (state) => state !== undefined))!.count, 1)
       })
     )
   })

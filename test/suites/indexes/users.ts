@@ -35,12 +35,17 @@ const messages = {
 /** The user "twin" and the user "twin2" start with the same email, and their `init` writes a key and cancels a timer. */
 const initialEmail = (tuid: Tuple.Tuple) => String(tuid[0]).startsWith("twin") ? "twin@" : null
 
-export const emailIndex = (options?: DgenServer.IndexOptions, normalize = (email: string) => email) =>
-  DgenServer.index((state: State) => {
+const versions = new Map<DgenServer.Index<State>, number>()
+
+export const emailIndex = (options?: DgenServer.IndexOptions, normalize = (email: string) => email) => {
+  const index = DgenServer.index((state: State) => {
     if (state.email === "throw") throw new Error("no such luck")
     if (state.email === "garbage") return [[undefined]] as never
     return state.email === null ? [] : [[normalize(state.email)]]
   }, { unique: true, ...options })
+  versions.set(index, options?.version ?? 1)
+  return index
+}
 
 const tagIndex = DgenServer.index((state: State) => state.tags)
 
@@ -50,8 +55,12 @@ const options = { hosted: true, state: State, messages } as const
 export class AnyUser extends DgenServer.Service<AnyUser>()("User", options) {}
 
 /** Defines one application version of the definition "User". */
-export const makeUsers = (indexes: Partial<Record<"email" | "tags", DgenServer.Index<State>>>) => {
-  const User = DgenServer.Service<AnyUser>()("User", { ...options, indexes: indexes as Required<typeof indexes> })
+export const makeUsers = (indexes: Partial<Record<"email" | "tags", DgenServer.Index<State>>>, state = State) => {
+  const User = DgenServer.Service<AnyUser>()("User", {
+    ...options,
+    state,
+    indexes: indexes as Required<typeof indexes>
+  })
   const set = (email: string | null, state: State) => DgenServer.noReply({ ...state, email })
   const behaviour: DgenServer.Behaviour<AnyUser> = User.behaviour({
     init: ({ tuid }) =>
@@ -97,12 +106,12 @@ export const makeUsers = (indexes: Partial<Record<"email" | "tags", DgenServer.I
     Layer.fresh(Layer.provide(User.layerHost(behaviour, { lockTimeout: "1 minute", ...hostOptions }), locked))
   const all = (index: "email" | "tags", query?: DgenServer.FindOptions) => Stream.runCollect(User.findAll(index, query))
   const readEmails = Effect.map(all("email"), (entries) => entries.map(({ key, tuid }) => `${key[0]} ${tuid[0]}`))
-  /** The reason why the email index is not ready, or "ready". */
-  const status = Effect.catchTag(
-    Effect.as(Tenant.transact(User.find("email")), "ready"),
-    "IndexNotReady",
-    ({ reason }) => Effect.succeed(reason)
+  const version = Effect.map(
+    Effect.orElseSucceed(Tenant.transact(Admin.indexes.list("User")), () => []),
+    (rows) => rows.find(({ name, version }) => name === "email" && version === (versions.get(indexes.email!) ?? 1))
   )
+  /** The status of this version of the email index. */
+  const status = Effect.map(version, (row) => row?.status ?? "unregistered")
   return {
     User,
     behaviour,
@@ -123,6 +132,22 @@ export const makeUsers = (indexes: Partial<Record<"email" | "tags", DgenServer.I
       Tenant.transact(behaviour.callTx("SetEmail", email, { tuid: [name] })),
     /** The entries of the email index, as "email user". */
     emails: readEmails,
+    /** The users that have an email, or the reason why that is unknown. */
+    lookUp: (email: string) =>
+      Effect.catchTag(
+        Effect.map(
+          Tenant.transact(User.find("email", { prefix: [email] })),
+          ({ items }) => items.map(({ tuid }) => tuid[0]).join()
+        ),
+        "IndexNotReady",
+        ({ reason }) => Effect.succeed(`not ready: ${reason}`)
+      ),
+    /** The problems of this version of the email index, as "user kind". */
+    problems: Effect.flatMap(version, (row) =>
+      Effect.map(
+        Tenant.transact(Admin.indexes.problems("User", "email", row!.version, { limit: 1_000 })),
+        ({ items }) => items.map(({ kind, tuid }) => `${JSON.parse(tuid.text)[0]} ${kind}`)
+      )),
     emailsWhenReady: Effect.andThen(until(status, (found) => found === "ready"), readEmails),
     deadLetters: (name: string) =>
       Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(User.queue({ tuid: [name] }))), ({ items }) => items)
@@ -132,6 +157,15 @@ export const makeUsers = (indexes: Partial<Record<"email" | "tags", DgenServer.I
 export const Current = makeUsers({ email: emailIndex(), tags: tagIndex })
 
 export const Unindexed = makeUsers({})
+
+export const LowerCase = makeUsers({ email: emailIndex({ version: 2 }, (email) => email.toLowerCase()) })
+
+/** Has no index, and writes states that the other versions cannot read. */
+export const Newer = makeUsers({}, DgenServer.versions(State).to(State, (state) => state) as never)
+
+/** Returns whether the key of a mutation contains a text. */
+export const writes = (text: string) => (mutation: object) =>
+  "key" in mutation && Buffer.from(mutation.key as never).includes(text)
 
 /** The findings of the consistency check. */
 export const findings = Effect.suspend(() => Stream.runCollect(Admin.tenants.check()))

@@ -79,9 +79,9 @@ export interface IndexOperations<IndexName extends string> {
    * Returns one page of an index's entries, ordered by key and then by tuid. The page includes the earlier changes of
    * the current transaction, and the transaction conflicts with any change to that page.
    *
-   * Fails with `IndexNotReady` while the index does not cover every server, and with `InvalidOption` for a cursor that
-   * this query did not return. An unknown index or any other invalid option is a defect. `DgenServer.index` has an
-   * example.
+   * While the index does not cover every server, the query computes the keys of the others. It fails with
+   * `IndexNotReady` if that is impossible, and with `InvalidOption` for a cursor that this query did not return. An unknown
+   * index or any other invalid option is a defect. `DgenServer.index` has an example.
    */
   readonly find: (
     index: IndexName,
@@ -126,18 +126,18 @@ const NOT_READY_REASONS = {
   unregistered: "no host has registered it. Run a host of this application version",
   backfill: "the hosts are still backfilling it. Retry later",
   unindexed: "an application version without this index has changed servers that no host has indexed yet. Retry later",
-  problems: "some servers have duplicate keys or keys that cannot be computed. List them with the command " +
-    "\"indexes problems\", and change their states"
+  problems: "the keys of a server that this query may select cannot be computed. List such servers with the command " +
+    "\"indexes problems\", and repair them"
 }
 
 /**
- * An index does not cover every server yet, so `find` could give a wrong answer. A handler that does not catch this
- * error is retried after a delay. `reason` is one of:
+ * A query or the claim of a unique key cannot be answered correctly yet. A message that does not catch this error is
+ * retried after a delay. `reason` is one of:
  *
- * - `unregistered`: no host has registered this version of the index, or the index is being dropped.
- * - `backfill`: the hosts have not yet visited all servers.
- * - `unindexed`: an application version without the index has changed servers since.
- * - `problems`: some servers have duplicate keys, or keys that cannot be computed. `Admin.indexes.problems` lists them.
+ * - `unregistered`: no host has registered any version of the index, or this version is being dropped.
+ * - `backfill`: the hosts have yet to visit more than 5,000 servers.
+ * - `unindexed`: an application version without the index has changed that many servers since.
+ * - `problems`: the query may select a server whose keys cannot be computed. `Admin.indexes.problems` lists them.
  *
  * @since 0.1.0
  * @category errors

@@ -17,7 +17,7 @@ import type { ErrorOf, PayloadOf, SuccessOf, TimerArgs, TransactionalTag } from 
  *   limit (reason `Rejected`).
  * - `PayloadTooLarge`: the payload exceeds the size limit of a message.
  * - `UniqueViolation`: the call would violate a unique index.
- * - `QueueFull`, `IndexNotReady`: the server's handler did not catch that error.
+ * - `QueueFull`, `IndexNotReady`: the server's handler did not catch that error, or a new unique key cannot be checked yet.
  *
  * @since 0.1.0
  * @category errors

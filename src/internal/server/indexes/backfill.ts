@@ -9,7 +9,7 @@
  *    the state and its version unchanged, so caches stay valid.
  * 2. A server whose transaction keeps failing gets or keeps a mark, and is tried again later.
  * 3. The loop waits for a change of the catalog, for a new mark or problem, and for a change of the first servers that
- *    have or cause a problem. An index cannot become ready before one of those has changed.
+ *    have or cause a problem. Other problems are examined again whenever the loop wakes.
  * 4. Retrying problems takes at most a tenth of the time. Time lost to an outage or a pause does not count.
  */
 import * as Effect from "effect/Effect"
@@ -42,7 +42,7 @@ import * as Header from "../storage/header.ts"
 import { ServerKeys, validateTuid } from "../storage/layout.ts"
 import { getIndexKeys, hash } from "../storage/readyIndex.ts"
 import { decodeHeader, readState, writeHeader } from "../storage/state.ts"
-import { readNotReady } from "./find.ts"
+import { readPending } from "./reader.ts"
 import { CONCURRENCY, readTuids, scanServers, type ServerRows } from "./scan.ts"
 import * as Storage from "./storage.ts"
 import { IndexWriter } from "./writer.ts"
@@ -83,14 +83,11 @@ const indexStoredServer = Effect.fnUntraced(
     const tx = yield* CurrentAttempt
     const header = yield* decodeHeader(headerBytes)
     const read = yield* Effect.result(readState(definition, keys, header))
-    if (Result.isFailure(read)) {
-      if (header.indexes === undefined) writeHeader(tx, keys, { ...header, indexes: [] })
-      return yield* read.failure
+    if (Result.isSuccess(read)) {
+      return yield* new IndexWriter({ definition, keys }, tx, header, read.success).backfill(catalog, id)
     }
-    const writer = new IndexWriter({ definition, keys }, tx, header, read.success)
-    const problem = yield* writer.backfill(catalog, id)
-    if (writer.indexes !== header.indexes) writeHeader(tx, keys, { ...header, indexes: writer.indexes })
-    return problem
+    if (header.indexes === undefined) writeHeader(tx, keys, { ...header, indexes: [] })
+    return yield* read.failure
   },
   Effect.catch((error) => Effect.succeed<Storage.IndexProblem>({ kind: "unreadableState", text: error.message }))
 )
@@ -99,22 +96,26 @@ const indexStoredServer = Effect.fnUntraced(
 const visitServer = Effect.fnUntraced(function*(definition: Definition, keys: ServerKeys, id: string) {
   const tx = yield* CurrentAttempt
   const entries = new Storage.ServerEntries(tx, keys, id)
-  const [catalog, bytes, mark, stored] = yield* allReads([
+  const skipped = Storage.SkippedServers.of(entries.layout)
+  const [catalog, bytes, mark, stored, isSkipped] = yield* allReads([
     Storage.readCatalog(tx, definition.name),
     // A busy server has been indexed by its own messages. Only a write of its mark then conflicts.
     tx.get(keys.header, true),
     tx.get(entries.markKey),
-    Storage.IndexProblems.of(entries.layout).read(tx, [keys.tuid])
+    Storage.IndexProblems.of(entries.layout).read(tx, [keys.tuid]),
+    skipped.has(tx, [keys.tuid])
   ])
-  if (!Storage.isActive(catalog, id)) return "unchanged"
-  if (bytes === undefined || Header.tryDecode(bytes)?.indexes?.includes(id)) {
-    if (mark !== undefined || stored !== undefined) entries.clearPending()
-    return "unchanged"
+  const isIndexed = Header.tryDecode(bytes)?.indexes?.includes(id) === true
+  const hasRows = mark !== undefined || stored !== undefined || isSkipped
+  if (!Storage.isActive(catalog, id) || !hasRows && (isIndexed || bytes === undefined)) return "unchanged"
+  if (!isIndexed) tx.addReadConflict(Bytes.singleKeyRange(keys.header))
+  const found = bytes && (yield* indexStoredServer(definition, keys, id, bytes, catalog))
+  if (found === undefined) {
+    if (hasRows) entries.clearPending()
+    return isIndexed || bytes === undefined ? "unchanged" : "indexed"
   }
-  tx.addReadConflict(Bytes.singleKeyRange(keys.header))
-  const found = yield* indexStoredServer(definition, keys, id, bytes, catalog)
-  if (found === undefined) return "indexed"
-  if (mark !== undefined) tx.clear(entries.markKey)
+  if (mark !== undefined || tx.hasSet(entries.markKey)) tx.clear(entries.markKey)
+  if (found.kind !== "duplicate" && !isIndexed && !isSkipped) skipped.set(tx, [keys.tuid], null)
   const problem = { ...found, text: sanitizeText(found.text, MAX_PROBLEM_CHARS) }
   const known = stored?.value
   // A host that cannot read the state must not replace the finding of a host that can.
@@ -160,8 +161,8 @@ class Backfill {
   get idleCheck(): IdleCheck {
     const { name } = this.#definition
     return Effect.map(
-      transact(this.#tenant, withAttempt((tx) => readNotReady(tx, name, this.#index.id, true))),
-      (reason) =>
+      transact(this.#tenant, withAttempt((tx) => readPending(tx, name, this.#index.id, 1, true))),
+      ({ reason }) =>
         reason === "backfill" || reason === "unindexed" || this.#isBusy
           ? [`${name}: the index "${this.#index.name}" has servers to index`]
           : []
@@ -259,8 +260,8 @@ class Backfill {
       if (found.length > 0) {
         const others = found.length > 1 ? ` (and ${found.length - 1} more servers)` : ""
         yield* logWarning(
-          `${attributes.server} ${servers[visits.indexOf(found[0]!)]!.tuidText}${others}: cannot be indexed, so the ` +
-            `index "${attributes.index}" is not ready: ${found[0]!.text}. The command "indexes problems" lists them all`
+          `${attributes.server} ${servers[visits.indexOf(found[0]!)]!.tuidText}${others}: has a problem in the ` +
+            `index "${attributes.index}": ${found[0]!.text}. The command "indexes problems" lists them all`
         )
       }
       return servers.filter((_, i) => visits[i] === "failed")

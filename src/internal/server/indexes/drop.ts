@@ -43,7 +43,7 @@ const dropFromServer = (tx: Attempt, name: string, id: string, tuid: Tuple.Tuple
       tx.addReadConflict(Bytes.singleKeyRange(keys.header))
       writeHeader(tx, keys, { ...header, indexes: header.indexes.filter((other) => other !== id) })
     }
-    for (const key of stored) entries.remove(key)
+    for (const key of stored.keys()) entries.remove(key)
   })
 }
 

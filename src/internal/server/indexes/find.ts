@@ -1,6 +1,6 @@
 /**
- * Reads an index. One round trip reads the catalog, the first pending row and the page, so the cost does not depend on
- * the number of servers.
+ * Reads an index. One round trip reads the catalog, the first pending rows and the page, so the cost does not depend on
+ * the number of servers. The keys of servers that the index does not cover replace their entries (`reader.ts`).
  */
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
@@ -15,7 +15,6 @@ import * as Bytes from "../../encoding/bytes.ts"
 import * as Rules from "../../encoding/options.ts"
 import type { Page } from "../../encoding/page.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import { CurrentTenant, type Tenant } from "../../tenant/service.ts"
@@ -23,11 +22,12 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import type { InvalidOption } from "../definition/errors.ts"
-import { type FindOptions, type IndexEntry, IndexNotReady, type IndexVersion } from "../definition/indexes.ts"
+import type { CompiledIndex, FindOptions, IndexEntry, IndexNotReady } from "../definition/indexes.ts"
 import type { Definition } from "../definition/model.ts"
 import { invalidOption, parseOptions } from "../definition/parse.ts"
 import { MAX_KEY_BYTES } from "./keys.ts"
-import { IndexEntries, IndexSpace, isActive, readCatalog } from "./storage.ts"
+import { IndexReader } from "./reader.ts"
+import { IndexEntries, type PackedKey } from "./storage.ts"
 
 const FIND_RULES = {
   limit: Rules.optional(Rules.integer(1, 1_000), 100),
@@ -36,8 +36,10 @@ const FIND_RULES = {
 
 /** A validated query. Its range is relative to the prefix of the index's entries. */
 interface Query extends Tuple.KeyRange {
-  readonly server: string
-  readonly index: IndexVersion
+  readonly definition: Definition
+  readonly index: CompiledIndex
+  /** The key that equals the `prefix`, if there is one. */
+  readonly key: PackedKey | undefined
   readonly limit: number
   readonly reverse: boolean
 }
@@ -52,10 +54,11 @@ const rangeOf = (tuple: Tuple.Tuple): Tuple.KeyRange => {
 }
 
 const parseQuery = Effect.fnUntracedEager(function*(
-  { indexes, name: server }: Definition,
+  definition: Definition,
   name: unknown,
   options: FindOptions = {}
 ): Effect.fn.Return<Query, InvalidOption> {
+  const { indexes, name: server } = definition
   const index = indexes.find((declared) => declared.name === name)
   if (index === undefined) {
     const declared = indexes.map((other) => JSON.stringify(other.name)).join(", ") || "none"
@@ -75,12 +78,13 @@ const parseQuery = Effect.fnUntracedEager(function*(
     if (option !== "to" && Tuple.compareBytes(range.begin, begin) > 0) begin = range.begin
     if (option !== "from" && Tuple.compareBytes(upper, end) < 0) end = upper
   }
-  return { ...parsed, server, index, begin, end }
+  const key = options.prefix?.length ? Bytes.toLatin1(Tuple.pack([options.prefix])) : undefined
+  return { ...parsed, definition, index, key, begin, end }
 })
 
 /** A cursor is the position of an entry, and a checksum that binds it to the definition and the index version. */
-const encodeCursor = ({ index, server }: Query, position: Uint8Array): string => {
-  const checksum = Bytes.hash(Bytes.toLatin1(Tuple.pack([server, index.id, position]))) >>> 0
+const encodeCursor = ({ definition, index }: Query, position: Uint8Array): string => {
+  const checksum = Bytes.hash(Bytes.toLatin1(Tuple.pack([definition.name, index.id, position]))) >>> 0
   return `${Buffer.from(position).toString("base64url")}.${checksum.toString(36)}`
 }
 
@@ -94,49 +98,54 @@ const resume = (query: Query, cursor: unknown): Effect.Effect<Query, InvalidOpti
   }
   const { name, version } = query.index
   const problem = `was not returned by this query of version ${version} of the index "${name}". Start again without it`
-  return invalidOption(query.server, "cursor", problem)
+  return invalidOption(query.definition.name, "cursor", problem)
 }
 
-const PENDING_REASONS = new Map<unknown, IndexNotReady["reason"]>([["backfill", "backfill"], ["problem", "problems"]])
-
-/** Returns the reason why an index is not ready, or `undefined` if it is ready. */
-export const readNotReady = (
-  tx: Attempt,
-  server: string,
-  id: string,
-  snapshot: boolean
-): Effect.Effect<IndexNotReady["reason"] | undefined> => {
-  const pending = Tuple.pack(["pending"], IndexSpace.prefix(tx.prefix, [server, id]))
-  const reads = allReads([
-    readCatalog(tx, server, snapshot),
-    tx.getRange(pending, Ranges.endOf(pending), { limit: 1, snapshot })
-  ])
-  return Effect.mapEager(reads, ([catalog, [row]]) => {
-    if (!isActive(catalog, id)) return "unregistered"
-    return row && (PENDING_REASONS.get(unpackOrEmpty(row.key, pending)[0]) ?? "unindexed")
-  })
-}
+const readEntries = Effect.fnUntraced(function*(tx: Attempt, query: Query) {
+  const { definition, index, key, limit, reverse } = query
+  const entries = IndexEntries.in(tx.prefix, [definition.name, index.id])
+  const [begin, end] = [Bytes.concat(entries.prefix, query.begin), Bytes.concat(entries.prefix, query.end)]
+  const reader = new IndexReader(tx, definition, index)
+  const isInRange = (position: Uint8Array) =>
+    Tuple.compareBytes(begin, position) <= 0 && Tuple.compareBytes(position, end) < 0
+  const prefixOf = (packed: PackedKey) => Bytes.concat(entries.prefix, Bytes.fromLatin1(packed))
+  // One extra row shows whether there is a next page.
+  let count = limit + 1
+  const read = Effect.suspend(() => entries.range(tx, { begin, end, limit: count, reverse }))
+  // The entries of the key itself come first, so a page can end after them.
+  const uniqueKeys = index.unique && key !== undefined && !reverse && isInRange(prefixOf(key)) ? [key] : []
+  let [unindexed, stored] = yield* allReads([Effect.result(reader.readUnindexed(uniqueKeys)), read])
+  const { isComplete, servers } = yield* Effect.fromResult(unindexed)
+  const replaced = new Set(servers.map(({ tuid }) => Bytes.toLatin1(Tuple.pack(tuid))))
+  const currentRows = () =>
+    stored.filter(({ key }) => replaced.size === 0 || !key || !replaced.has(Bytes.toLatin1(Tuple.pack(key[1]))))
+  while (stored.length === count && currentRows().length <= limit) {
+    count *= 2
+    stored = yield* read
+  }
+  let rows: Array<Pick<typeof stored[number], "key" | "rawKey">> = currentRows()
+  for (const { keys, tuid, unknown } of servers) {
+    const rawKeys = [...keys].map((packed) => Tuple.pack([tuid], prefixOf(packed))).filter(isInRange)
+    // A faulty server affects only the lookups of its own keys. A newer state can have any key in a range.
+    if (unknown === "newer" ? key === undefined || rawKeys.length > 0 : unknown && key && keys.has(key)) {
+      return yield* reader.notReady("problems")
+    }
+    if (unknown === undefined) rows.push(...rawKeys.map((rawKey) => ({ key: entries.unpack(rawKey), rawKey })))
+  }
+  if (servers.length > 0) rows.sort((a, b) => Tuple.compareBytes(a.rawKey, b.rawKey) * (reverse ? -1 : 1))
+  if (!isComplete) rows = rows.filter(({ rawKey }) => Ranges.inSubtree(rawKey, prefixOf(key!)))
+  const page = rows.slice(0, limit)
+  const last = rows.length > limit || !isComplete ? page.at(-1)?.rawKey.subarray(entries.prefix.length) : undefined
+  const items = page.flatMap(({ key }) => key ? [{ tuid: key[1], key: key[0] }] : [])
+  return { items, cursor: last && encodeCursor(query, last) }
+})
 
 const readPage = (query: Query): Effect.Effect<Page<IndexEntry>, IndexNotReady, Transaction> =>
-  withAttempt((tx) => {
-    const { begin, end, index, limit, reverse, server } = query
-    const entries = IndexEntries.in(tx.prefix, [server, index.id])
-    const range = { begin: Bytes.concat(entries.prefix, begin), end: Bytes.concat(entries.prefix, end) }
-    const reads = allReads([
-      readNotReady(tx, server, index.id, false),
-      // One extra row shows whether there is a next page.
-      entries.range(tx, { ...range, limit: limit + 1, reverse })
-    ])
-    const page = Effect.flatMap(reads, ([reason, rows]): Effect.Effect<Page<IndexEntry>, IndexNotReady> => {
-      if (reason !== undefined) {
-        return Effect.fail(new IndexNotReady({ server, index: index.name, version: index.version, reason }))
-      }
-      const items = rows.slice(0, limit).flatMap(({ key }) => key ? [{ tuid: key[1], key: key[0] }] : [])
-      const last = rows.length > limit ? rows[limit - 1]!.rawKey.subarray(entries.prefix.length) : undefined
-      return Effect.succeed({ items, cursor: last && encodeCursor(query, last) })
-    })
-    return traced(page, "DgenServer.find", () => ({ attributes: { server, index: index.name } }))
-  })
+  withAttempt((tx) =>
+    traced(readEntries(tx, query), "DgenServer.find", () => ({
+      attributes: { server: query.definition.name, index: query.index.name }
+    }))
+  )
 
 /** Implements `find`. A cursor can come from outside the application, so an invalid one is not a defect. */
 export const find = (definition: Definition, name: unknown, options: FindOptions | undefined) =>

@@ -1,13 +1,16 @@
 /**
  * The stored form of secondary indexes (decision 0048). An id identifies one version of an index.
  *
- * 1. For each registered index, a server that has a state is indexed, has a mark or a problem, or is ahead of the
+ * 1. For each registered index, a server that has a state is indexed, is marked or skipped, or is ahead of the
  *    backfill's position. So an index without pending rows covers every server (rules I3, I4).
  * 2. A server is indexed if its header names the index. Its entries are then exactly the keys of its state (rule I1).
  *    The entries of any other server can be out of date.
  * 3. An entry and its `indexKey` row are written and cleared together, so deleting a server needs no application code.
  * 4. A transaction that creates a server has a read conflict on the catalog. Either it sees a new index, or the
  *    backfill of that index sees the server.
+ * 5. Of the servers that have the same unique key, the one whose entry has the lowest rank is the owner, and the others
+ *    are duplicates. A key that was claimed, or is older than the index, has rank 0. A key that a writer without the
+ *    index may have added has the rank of that writer's mark, which is its read version.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -15,6 +18,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { escapeSurrogates } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
+import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
 import { allReads } from "../../runtime/eager.ts"
@@ -41,10 +45,13 @@ export const IndexSpace = Table.space(
 
 const indexKey = Key.kind<Tuple.Tuple>(Array.isArray)("key")
 
+/** Invariant 5. Nearly all ranks are 0, which takes no space. */
+const Rank = Value.custom<number>((rank) => rank === 0 ? EMPTY : Counters.encode(rank), Counters.decode)
+
 export const IndexEntries = Table.make(IndexSpace, "entry", {
   key: [indexKey, Key.tuid],
-  value: Value.empty,
-  about: "The entries."
+  value: Rank,
+  about: "The entries. In a unique index, each has a rank that decides which of two servers is the duplicate."
 })
 
 /** The attempt's id makes each value unique. A damaged position starts the backfill again. */
@@ -56,8 +63,14 @@ export const Backfills = Table.make(IndexSpace, ["pending", "backfill"], {
 
 export const IndexMarks = Table.make(IndexSpace, ["pending", "mark"], {
   key: [Key.tuid],
+  value: Rank,
+  about: "The servers that a host must index, or examine for a duplicate."
+})
+
+export const SkippedServers = Table.make(IndexSpace, ["pending", "skipped"], {
+  key: [Key.tuid],
   value: Value.empty,
-  about: "The servers that a host must index."
+  about: "The servers whose keys a host could not compute."
 })
 
 export const IndexWatchKey = Table.make(IndexSpace, "watch", {
@@ -68,7 +81,7 @@ export const IndexWatchKey = Table.make(IndexSpace, "watch", {
 
 export const ServerIndexKeys = Table.make(ServerSpace, "indexKey", {
   key: [Key.string("index"), indexKey],
-  value: Value.empty,
+  value: Rank,
   about: "The keys under which the server has entries in secondary indexes."
 })
 
@@ -77,6 +90,9 @@ export type IndexLayout = Table.Instance<typeof IndexSpace>
 
 /** An index key, packed as a nested tuple and converted to a latin1 string. */
 export type PackedKey = string
+
+/** Some keys of a server, each with its rank (invariant 5). */
+export type RankedKeys = ReadonlyMap<PackedKey, number>
 
 /** The rows of one server in one version of an index. */
 export class ServerEntries {
@@ -110,17 +126,17 @@ export class ServerEntries {
     return Bytes.concat(this.storedKeys, Bytes.fromLatin1(key))
   }
 
-  read(snapshot: boolean): Effect.Effect<ReadonlySet<PackedKey>> {
+  read(snapshot: boolean): Effect.Effect<RankedKeys> {
     const { begin, end } = Ranges.descendants(this.storedKeys)
     return Effect.mapEager(
       this.#tx.getRange(begin, end, { snapshot }),
-      (rows) => new Set(rows.map(({ key }) => Bytes.toLatin1(key).slice(this.storedKeys.length)))
+      (rows) =>
+        new Map(rows.map(({ key, value }) => [Bytes.toLatin1(key).slice(this.storedKeys.length), Rank.decode(value)!]))
     )
   }
 
-  add(key: PackedKey): void {
-    this.#tx.set(this.entryKey(key), EMPTY)
-    this.#tx.set(this.storedKey(key), EMPTY)
+  add(key: PackedKey, rank: number): void {
+    for (const row of [this.entryKey(key), this.storedKey(key)]) this.#tx.set(row, Rank.encode(rank))
   }
 
   remove(key: PackedKey): void {
@@ -128,22 +144,23 @@ export class ServerEntries {
     this.#tx.clear(this.storedKey(key))
   }
 
-  /** Marks the server as unindexed, and wakes the hosts that have the index. */
-  mark(): void {
-    this.#tx.set(this.markKey, EMPTY)
+  /** Asks the hosts that have the index to visit the server, and wakes them. */
+  mark(rank = 0): void {
+    this.#tx.set(this.markKey, Rank.encode(rank))
     this.#wakeHosts()
   }
 
-  /** Records why the server cannot be indexed, and wakes the hosts so that they watch for a change. */
+  /** Records a problem, and wakes the hosts so that they watch for a change. */
   setProblem(problem: IndexProblem): void {
     IndexProblems.of(this.layout).set(this.#tx, [this.#tuid], problem)
     this.#wakeHosts()
   }
 
-  /** Clears the server's mark and its problem. */
-  clearPending(): void {
+  /** Clears the server's pending rows and, unless `keepsProblem` is set, its problem. */
+  clearPending(keepsProblem = false): void {
     this.#tx.clear(this.markKey)
-    IndexProblems.of(this.layout).clear(this.#tx, [this.#tuid])
+    SkippedServers.of(this.layout).clear(this.#tx, [this.#tuid])
+    if (!keepsProblem) IndexProblems.of(this.layout).clear(this.#tx, [this.#tuid])
   }
 
   #wakeHosts(): void {
@@ -169,7 +186,7 @@ export const deleteIndexRows = (tx: Attempt, keys: ServerKeys): Effect.Effect<vo
 
 const PROBLEM_KINDS = ["duplicate", "invalidKeys", "unreadableState"] as const
 
-/** The reason why a server cannot be indexed. `text` contains no index key. */
+/** The reason why a server is skipped or is a duplicate. `text` contains no index key. */
 export interface IndexProblem {
   readonly kind: typeof PROBLEM_KINDS[number]
   readonly text: string
@@ -188,10 +205,10 @@ const decodeProblem = (bytes: Uint8Array): IndexProblem | undefined => {
     : { kind, text, holder: Array.isArray(holder) ? holder : undefined }
 }
 
-export const IndexProblems = Table.make(IndexSpace, ["pending", "problem"], {
+export const IndexProblems = Table.make(IndexSpace, "problem", {
   key: [Key.tuid],
   value: Value.custom(encodeProblem, decodeProblem),
-  about: "The servers that a host could not index, and the reasons."
+  about: "The skipped servers and the duplicates, with the reasons."
 })
 
 // --- catalog ---

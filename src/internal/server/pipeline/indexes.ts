@@ -3,7 +3,8 @@
  * and its `find` see that state's entries (rules I1, H13).
  *
  * A call that violates a unique index is undone like a call that fails with its declared error. Any other rejected
- * message aborts the transaction, and its source dead-letters it at once or fails its sender (rule I2).
+ * message aborts the transaction, and its source dead-letters it at once or fails its sender (rule I2). A claim that
+ * cannot be checked yet pauses its message, like an uncaught `IndexNotReady` (rule I3).
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"

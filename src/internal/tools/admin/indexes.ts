@@ -10,7 +10,7 @@ import type { Page } from "../../encoding/page.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { IndexNotReady } from "../../server/definition/indexes.ts"
 import { dropIndex } from "../../server/indexes/drop.ts"
-import { readNotReady } from "../../server/indexes/find.ts"
+import { readPending } from "../../server/indexes/reader.ts"
 import * as Storage from "../../server/indexes/storage.ts"
 import * as Table from "../../table/table.ts"
 import { CurrentTenant, type Tenant } from "../../tenant/service.ts"
@@ -28,7 +28,8 @@ import { type Count, countKeys } from "./stats.ts"
 import { formatElement, toTuidRow, type Tuid } from "./tupleSyntax.ts"
 
 /**
- * One version of a secondary index. `status` is `ready`, `dropping`, or the `reason` of `IndexNotReady`.
+ * One version of a secondary index. `status` is `ready`, `dropping`, or the work that remains: a `backfill`, servers that
+ * are `unindexed`, or `problems`. Most queries succeed in all but `dropping`.
  *
  * @since 0.1.0
  * @category models
@@ -48,7 +49,7 @@ export interface IndexRow {
 }
 
 /**
- * A server that the hosts cannot index. `kind` is one of:
+ * A server that is a duplicate, or that the hosts cannot index. `kind` is one of:
  *
  * - `duplicate`: the server `holder` has the same key in the unique index.
  * - `invalidKeys`: the index function throws for the server's state, or returns keys that cannot be stored.
@@ -72,7 +73,7 @@ export interface IndexAdmin {
   ) => Effect.Effect<ReadonlyArray<IndexRow>, InvalidOption | NameNotFound, Transaction>
 
   /**
-   * Returns a page of the servers that keep an index from becoming ready, in tuid order. A problem disappears shortly
+   * Returns a page of the servers that have a problem in an index, in tuid order. A problem disappears shortly
    * after the state that causes it has changed. `limit` is from 1 to 1,000 and defaults to 100.
    */
   readonly problems: (
@@ -119,14 +120,14 @@ const describeIndex = (tx: Attempt, definition: string, index: Storage.Registrat
   const { id, isDropping, name, unique, version } = index
   const layout = Storage.IndexSpace.at(tx.prefix, [definition, id])
   const reads = allReads([
-    readNotReady(tx, definition, id, true),
+    readPending(tx, definition, id, 1, true),
     Storage.readBackfill(tx, layout, true),
     countKeys(tx, Storage.IndexMarks.prefixOf(layout)),
     countKeys(tx, Storage.IndexProblems.prefixOf(layout))
   ])
-  return Effect.map(reads, ([reason, position, unindexed, problems]) => {
+  return Effect.map(reads, ([{ reason }, position, unindexed, problems]) => {
     const last = isDropping ? undefined : position?.last
-    const status = reason === "unregistered" ? "dropping" : reason ?? "ready"
+    const status = reason === "unregistered" ? "dropping" : reason ?? (problems.count > 0 ? "problems" : "ready")
     return { definition, name, version, unique, status, backfilledTo: last && toTuidRow(last), unindexed, problems }
   })
 }
@@ -199,7 +200,7 @@ export const indexOperations = {
   }),
   problems: Operation.list("indexes.problems", {
     ...onOne,
-    description: "List the servers that keep an index from becoming ready",
+    description: "List the duplicates of an index, and the servers that it cannot cover",
     limit: { default: 100, max: 1_000 },
     run: readProblems,
     reveals: ({ holder, tuid }, { definition }) =>

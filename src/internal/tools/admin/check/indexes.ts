@@ -14,7 +14,8 @@ import {
   IndexWatchKey,
   readBackfill,
   readCatalog,
-  ServerIndexKeys
+  ServerIndexKeys,
+  SkippedServers
 } from "../../../server/indexes/storage.ts"
 import * as Table from "../../../table/table.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
@@ -47,13 +48,13 @@ export const checkServerIndexes = Effect.fnUntraced(function*(
   for (const { id, isDropping } of catalog) {
     if (isDropping || header.indexes?.includes(id)) continue
     const layout = IndexSpace.at(tx.prefix, [keys.ref.name, id])
-    const [isMarked, hasProblem, position] = yield* allReads([
+    const [isMarked, isSkipped, position] = yield* allReads([
       IndexMarks.of(layout).has(tx, [keys.tuid], true),
-      IndexProblems.of(layout).has(tx, [keys.tuid], true),
+      SkippedServers.of(layout).has(tx, [keys.tuid], true),
       readBackfill(tx, layout, true)
     ])
     const isAhead = position !== undefined && Tuple.compare(position.last ?? [], keys.tuid) < 0
-    if (!isMarked && !hasProblem && !isAhead) {
+    if (!isMarked && !isSkipped && !isAhead) {
       findings.add("missing", `the index ${id} does not cover the server, and no host will index it`)
     }
   }
@@ -68,7 +69,7 @@ const isRegistered = (table: Table.Table<typeof IndexSpace, any, any>) =>
   rule(table, (tx, { expect, path }) => expect(Effect.map(findIndex(tx, path), Boolean), "orphan", UNREGISTERED))
 
 export const INDEX_RULES = [
-  ...[Backfills, IndexMarks, IndexProblems, IndexWatchKey].map(isRegistered),
+  ...[Backfills, IndexMarks, SkippedServers, IndexProblems, IndexWatchKey].map(isRegistered),
   rule(
     IndexEntries,
     Effect.fnUntraced(function*(tx, { key: [key, tuid], path: [name, id], report }) {
