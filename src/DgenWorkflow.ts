@@ -5,7 +5,7 @@
  *
  * A workflow's function sees its events in one recorded order, so `Effect.all`, `race`, `timeout`, `sleep` and forks are
  * durable. It can be replayed from its start after any suspension or crash, so its side effects belong in
- * activities. An ordinary activity runs at least once and must be idempotent. An `activityTx` takes effect exactly once.
+ * activities. An ordinary activity runs at least once and must be idempotent. An `activityTx` or `activitySql` takes effect exactly once.
  * `startTx` and `completeTx` start or signal a workflow in the commit of a handler or of any other transaction.
  *
  * @since 0.1.0
@@ -17,8 +17,11 @@ import type * as Exit from "effect/Exit"
 import * as Layer from "effect/Layer"
 import type * as Redacted from "effect/Redacted"
 import * as Result from "effect/Result"
-import * as Schema from "effect/Schema"
-import * as Activity from "effect/workflow/Activity"
+import type * as Schema from "effect/Schema"
+import type { Scope } from "effect/Scope"
+import type { SqlClient } from "effect/sql/SqlClient"
+import type { SqlError } from "effect/sql/SqlError"
+import type * as Activity from "effect/workflow/Activity"
 import * as DurableDeferred from "effect/workflow/DurableDeferred"
 import type * as Workflow from "effect/workflow/Workflow"
 import { WorkflowEngine, type WorkflowInstance } from "effect/workflow/WorkflowEngine"
@@ -32,10 +35,11 @@ import { currentTraceContext } from "./internal/telemetry/traceContext.ts"
 import { CurrentTenant } from "./internal/tenant/service.ts"
 import { withAttempt } from "./internal/transaction/service.ts"
 import { traceToStore } from "./internal/transaction/strictMode.ts"
-import { transactionalBody } from "./internal/workflows/activities.ts"
+import { transactionalActivity } from "./internal/workflows/activities.ts"
 import { makeEngine } from "./internal/workflows/engine.ts"
 import * as Executions from "./internal/workflows/executions.ts"
 import * as FlowControl from "./internal/workflows/limits.ts"
+import { commitSqlStep } from "./internal/workflows/sqlSteps.ts"
 import * as Values from "./internal/workflows/values.ts"
 import type { RateLimit } from "./Jobs.ts"
 import type { Tenant } from "./Tenant.ts"
@@ -353,14 +357,56 @@ export const activityTx = <
   readonly success?: Success | undefined
   readonly error?: Error | undefined
   readonly execute: Effect.Effect<Success["Type"], Error["Type"] | TransactionError, Transaction>
-}): Activity.Activity<Success, Error> => {
-  const { error, execute, name, success } = options
-  const schemas = { successSchema: success ?? Schema.Void, errorSchema: error ?? Schema.Never }
-  const body = transactionalBody(name, schemas, execute)
-  return Activity.make({
-    name,
-    success,
-    error,
-    execute: body as Effect.Effect<Success["Type"], Error["Type"], WorkflowInstance>
-  })
-}
+}): Activity.Activity<Success, Error> =>
+  transactionalActivity(options, ({ call, path, produce, run }) => run.calls.transact(call, path, produce))
+
+/**
+ * Creates an activity whose body runs in a transaction of Effect's `SqlClient`. The same transaction checks the execution's
+ * lease and records the result, so the statements take effect exactly once. `execute` can run more than once, so any other
+ * side effect runs at least once. For the library's transaction effects, call `PostgresBackend.transactWith` in it.
+ *
+ * A failure rolls the statements back and is recorded as the activity's result. An error that `error` does not declare, such
+ * as a `SqlError`, is a defect. The activity runs again after a serialization failure, a deadlock, a lost connection, or an
+ * error that would pause a message. The body must not run activities, or wait for the workflow's events.
+ *
+ * The tenant's store must be PostgreSQL, in the client's database. Otherwise the body does not run, and the execution is
+ * left to other processes and then stopped, with a problem that says why.
+ *
+ * **Example** (Debiting an account exactly once)
+ *
+ * ```ts
+ * import { Effect, Schema } from "effect"
+ * import { DgenWorkflow } from "effect-dgen"
+ * import { SqlClient } from "effect/sql"
+ *
+ * const debit = (account: string, cents: number) =>
+ *   DgenWorkflow.activitySql({
+ *     name: "debit",
+ *     error: Schema.Literal("insufficient funds"),
+ *     execute: Effect.gen(function*() {
+ *       const sql = yield* SqlClient.SqlClient
+ *       const rows = yield* sql`UPDATE accounts SET cents = cents - ${cents}
+ *         WHERE id = ${account} AND cents >= ${cents} RETURNING id`
+ *       if (rows.length === 0) return yield* Effect.fail("insufficient funds" as const)
+ *     })
+ *   })
+ * ```
+ *
+ * @since 0.1.0
+ * @category transactions
+ */
+export const activitySql = <
+  R,
+  Success extends Schema.Constraint = Schema.Void,
+  Error extends Schema.Constraint = Schema.Never
+>(options: {
+  readonly name: string
+  readonly success?: Success | undefined
+  readonly error?: Error | undefined
+  readonly execute: Effect.Effect<Success["Type"], Error["Type"] | SqlError | BackendError | TransactionError, R>
+}): Activity.Activity<Success, Error, SqlClient | Exclude<R, WorkflowInstance | WorkflowEngine | Scope>> =>
+  // The body runs with the services of the activity's fiber, which the return type requires.
+  transactionalActivity(
+    { ...options, execute: Effect.scoped(options.execute) as Effect.Effect<unknown> },
+    commitSqlStep
+  )

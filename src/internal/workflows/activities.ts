@@ -10,13 +10,13 @@ import * as Workflow from "effect/workflow/Workflow"
 import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { StateError } from "../../StateCodec.ts"
 import { hasSecret } from "../encoding/redaction.ts"
-import { findPause } from "../server/dispatch/backpressure.ts"
+import { findPause, type Pause } from "../server/dispatch/backpressure.ts"
 import { logWarning } from "../telemetry/logging.ts"
-import type { Transaction } from "../transaction/service.ts"
+import type { Call } from "./calls.ts"
 import { isSilent } from "./functionContext.ts"
-import { DURABLE_QUEUE_PREFIX, formatAddress, type Path, SLEEP_PREFIX, toEventKey } from "./layout.ts"
+import { DURABLE_QUEUE_PREFIX, type Entry, formatAddress, type Path, SLEEP_PREFIX, toEventKey } from "./layout.ts"
 import { backoffMillis } from "./lease.ts"
-import { type Frame, withFrame } from "./run.ts"
+import { type Frame, type Run, withFrame } from "./run.ts"
 import * as Values from "./values.ts"
 import { makeInstance, noteCompensation, releaseInstance } from "./workflowFunction.ts"
 
@@ -34,7 +34,11 @@ export const decodeStored = (
 const requireFrame = (name: string): Effect.Effect<Frame & { readonly subject: Values.Subject }> =>
   withFrame((frame) =>
     frame === undefined
-      ? Effect.die(new Error(`the activity "${name}" must run inside a workflow that DgenWorkflow.layer is running`))
+      ? Effect.die(
+        new Error(
+          `the activity "${name}" must run inside a workflow that DgenWorkflow.layer is running, outside activitySql`
+        )
+      )
       : Effect.succeed({
         ...frame,
         subject: { address: frame.run.address, name: `the result of the activity "${name}"` }
@@ -99,26 +103,43 @@ export const executeActivity = Effect.fnUntraced(function*(
   return new Workflow.Complete({ exit: yield* decodeStored(subject, activity, stored) })
 })
 
+/** Why a step has not committed. The cause is wrapped, so that it cannot be taken for a failure of the store. */
+export interface StepFailure {
+  readonly cause: Cause.Cause<unknown>
+  /** Set if the step must wait and run again, for a reason that would not pause a message. */
+  readonly pause?: Pause | undefined
+}
+
+/** One attempt of a step. `produce` runs the activity's body, and returns its encoded result. */
+export interface Step<R> {
+  readonly run: Run
+  readonly call: Call
+  readonly path: Extract<Path, { 0: "step" }>
+  readonly produce: Effect.Effect<unknown, StepFailure, R>
+  /** Number of earlier attempts that have paused. */
+  readonly pauses: number
+}
+
 /**
  * Returns the body of an activity that commits its step together with the writes of `execute`. A failure writes nothing,
  * and `executeActivity` then records it like that of any activity.
  */
-export const transactionalBody = Effect.fnUntraced(function*<E>(
+const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
   name: string,
   schemas: Values.ExitSchemas,
-  execute: Effect.Effect<unknown, E, Transaction>
+  execute: Effect.Effect<unknown, E, R>,
+  commit: (step: Step<R>) => Effect.Effect<Entry, StepFailure, R2>
 ) {
   const { call, run, subject } = yield* requireFrame(name)
   if (call === undefined) return yield* Effect.die(new Error(`the activity "${name}" must be yielded, not its execute`))
   const path = ["step", name, yield* Activity.CurrentAttempt] as const
   const isDeclared = Schema.is(schemas.errorSchema as Schema.Top)
   const produce = Effect.matchCauseEffect(execute, {
-    // The cause is wrapped, so that it cannot be taken for a failure of the store.
     onFailure: (cause) => Effect.fail({ cause }),
     onSuccess: (value) => Effect.orDie(Values.encodeExit(subject, schemas, Exit.succeed(value)))
   })
   for (let pauses = 0;; pauses++) {
-    const outcome = yield* Effect.result(run.calls.transact(call, path, produce))
+    const outcome = yield* Effect.result(commit({ run, call, path, produce, pauses }))
     if (outcome._tag === "Success") {
       return yield* (yield* decodeStored(subject, schemas, outcome.success.value)) as Exit.Exit<unknown, E>
     }
@@ -127,7 +148,7 @@ export const transactionalBody = Effect.fnUntraced(function*<E>(
         reason._tag === "Fail" && !isDeclared(reason.error) ? Cause.makeDieReason(reason.error) : reason
       )
     )
-    const pause = Cause.hasFails(cause) ? undefined : findPause(cause)
+    const pause = Cause.hasFails(cause) ? undefined : outcome.failure.pause ?? findPause(cause)
     if (pause === undefined) return yield* Effect.failCause(cause)
     const waits = `${formatAddress(run.address)}: the activity "${name}" waits for ${pause.blockedBy}`
     // Only another version can read that state.
@@ -138,6 +159,21 @@ export const transactionalBody = Effect.fnUntraced(function*<E>(
     yield* run.loop.wait(key, { kind: "timer", isOrdered: false, deadline: run.now + backoffMillis(pauses) })
   }
 })
+
+/** Creates an activity whose attempts `commit` runs. */
+export const transactionalActivity = <Success extends Schema.Constraint, Error extends Schema.Constraint, R, R2>(
+  { error, execute, name, success }: {
+    readonly name: string
+    readonly success?: Success | undefined
+    readonly error?: Error | undefined
+    readonly execute: Effect.Effect<unknown, unknown, R>
+  },
+  commit: (step: Step<R>) => Effect.Effect<Entry, StepFailure, R2>
+) => {
+  const schemas = { successSchema: success ?? Schema.Void, errorSchema: error ?? Schema.Never }
+  const body = transactionalBody(name, schemas, execute, commit) as Effect.Effect<Success["Type"], Error["Type"], R2>
+  return Activity.make({ name, success, error, execute: body })
+}
 
 const OFFER_SCHEMAS = { successSchema: Schema.String, errorSchema: PersistedQueueError }
 

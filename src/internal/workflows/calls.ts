@@ -6,9 +6,10 @@
  * 1. A call's entry commits with its mark, before the call is delivered (rule W4). The caller reads the stored form, so a
  *    first run and a replay behave alike.
  * 2. A call that has an entry does not start, unless it follows a cancelled call of the same name.
- * 3. The body of an `activityTx` can be cancelled like any call. Before it commits, it asks for the driver's turn. The driver
- *    then waits for the commit, and delivers the result next, so no event cancels a call whose transaction has committed.
- * 4. A run has one such transaction at a time. Otherwise the one that has the turn could wait for a key of another.
+ * 3. The body of an `activityTx` or `activitySql` can be cancelled like any call. Before it commits, it asks for the driver's turn.
+ *    The driver then waits for the commit, and delivers the result next, so no event cancels a call whose transaction has committed.
+ * 4. A run has one `activityTx` at a time. Otherwise the one that has the turn could wait for a key of another. Two calls
+ *    never share a commit, because the delivery of the first could cancel the second.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -23,7 +24,7 @@ import type { EventLoop, Mark, Wait } from "./eventLoop.ts"
 import { FiberStates } from "./fiberStates.ts"
 import type { History } from "./history.ts"
 import { type Address, type Entry, expectEmpty, type Path, readEntryAt, toEventKey, writeEntry } from "./layout.ts"
-import type { Lease } from "./lease.ts"
+import type { Lease, Transactor } from "./lease.ts"
 import { recordMetric } from "./metrics.ts"
 import { defectExit, encodeDefect, toStoredExit } from "./values.ts"
 
@@ -59,8 +60,8 @@ export class Calls {
   cancelledAt = 0
   /** Number of open calls that are transactions. */
   transactionCount = 0
-  /** Set while a transaction asks for the turn. It completes when the transaction has ended (invariant 3). */
-  grantTurn: Effect.Effect<void> | undefined
+  /** The transactions that ask for the turn. Each effect grants it, and completes when the transaction has ended (invariant 3). */
+  readonly turnRequests = new Set<Effect.Effect<void>>()
   #transactions: Semaphore.Semaphore | undefined
   readonly #run: Run
 
@@ -104,25 +105,37 @@ export class Calls {
     })
   }
 
-  /** Commits the value that `produce` returns together with its writes, unless the step exists. Returns the step. */
-  transact<E>(call: Call, path: Path, produce: Effect.Effect<unknown, E, Transaction>): Effect.Effect<Entry, E> {
+  /**
+   * Commits the value that `produce` returns together with its writes, unless the step exists. Returns the step. A
+   * `transactor` must itself make sure that the step does not exist.
+   */
+  transact<E>(
+    call: Call,
+    path: Path,
+    produce: Effect.Effect<unknown, E, Transaction>,
+    transactor?: Transactor<E>
+  ): Effect.Effect<Entry, E> {
     const run = this.#run
     const { history, loop } = run
     const [key, startedAt, isOwn] = [history.keyOf(path), run.now, call.wait.key === toEventKey(path)]
     const [granted, ended] = [Latch.makeUnsafe(false), Latch.makeUnsafe(false)]
     let turn: { readonly path: Path; readonly mark: Mark } | undefined
-    const grant = Effect.suspend(() => {
+    const grant: Effect.Effect<void> = Effect.suspend(() => {
+      this.turnRequests.delete(grant)
+      // A cancelled call may still be rolling back.
+      if (!this.open.has(call)) return Effect.void
       turn = { path: history.nextTurn(), mark: loop.markOf(call.wait, run.now) }
       return Effect.andThen(granted.open, ended.await)
     })
     let value: unknown
     const commit = Effect.suspend(() =>
       history.commit(run.lease, {
-        read: (tx) => (expectEmpty(tx, key), readEntryAt(tx, run.address, key)),
+        transactor,
+        read: (tx) => transactor ? Effect.undefined : (expectEmpty(tx, key), readEntryAt(tx, run.address, key)),
         prepare: (existing) =>
           Effect.flatMap(existing ? Effect.void : produce, (produced) => {
             value = produced
-            this.grantTurn = grant
+            if (turn === undefined) this.turnRequests.add(grant)
             return (run.onChange(), granted.await)
           }),
         write: (tx, existing) => {
@@ -142,13 +155,13 @@ export class Calls {
         if (isOwn) loop.record([{ wait: call.wait, at: entry.at }], run.now, turn!.mark)
         return entry
       }),
-      Effect.ensuring(Effect.suspend(() => (this.grantTurn = undefined, run.onChange(), ended.open))),
+      Effect.ensuring(Effect.suspend(() => (this.turnRequests.delete(grant), run.onChange(), ended.open))),
       // The driver abandons the run.
       Effect.catchCauseIf(() => run.lease.isLost, () => Effect.never)
     )
     return Effect.suspend(() => {
       this.transactionCount++
-      const permitted = (this.#transactions ??= Semaphore.makeUnsafe(1)).withPermit(commit)
+      const permitted = transactor ? commit : (this.#transactions ??= Semaphore.makeUnsafe(1)).withPermit(commit)
       return Effect.ensuring(permitted, Effect.sync(() => this.transactionCount--))
     })
   }

@@ -156,9 +156,10 @@ class Driver {
     const mayStart = !isAsync || loop.nextAhead === undefined
     const started = mayStart ? this.#startCalls(isAtGap, holdsCalls) : undefined
     if (started !== undefined) return started
-    if (calls.grantTurn !== undefined && !isAsync) {
+    const [grantTurn] = calls.turnRequests
+    if (grantTurn !== undefined && !isAsync) {
       this.#run.stageMarks()
-      return history.isFull ? this.#commit() : calls.grantTurn
+      return history.isFull ? this.#commit() : grantTurn
     }
     if (history.isNotified || (!isHeld && loop.nextDeadline <= now)) return this.#commit()
     return this.#wait(now, { holdsCalls, isAsync, isHeld, mayHold })

@@ -24,7 +24,7 @@ import type { Transaction } from "../transaction/service.ts"
 import type { Mark } from "./eventLoop.ts"
 import { markRunning, writeState } from "./executions.ts"
 import * as Layout from "./layout.ts"
-import type { Lease } from "./lease.ts"
+import type { Lease, Transactor } from "./lease.ts"
 import { defectExit } from "./values.ts"
 
 /** Number of history rows and of inbox rows per transaction. A retry reads fewer, in case the rows are large. */
@@ -64,7 +64,11 @@ export interface CommitOptions<B, A, E> {
   readonly inbox?: "conflict" | "snapshot"
   /** Runs user code before the staged writes are chosen. It must end by making the driver wait for the commit. */
   readonly prepare?: (value: B) => Effect.Effect<unknown, E, Transaction>
+  /** Its snapshot can be of any age, so the transaction leaves the inbox to the next one. */
+  readonly transactor?: Transactor<E> | undefined
 }
+
+const UNREAD_INBOX = Effect.succeed<Inbox>({ rows: [], hasMore: false, readAt: -Infinity })
 
 export class History {
   readonly entries = new Map<string, Layout.Entry>()
@@ -138,7 +142,7 @@ export class History {
   /** Commits the staged writes (invariant 2). The last transaction also runs `options.write`. */
   commit<B, A, E = never>(lease: Lease, options: CommitOptions<B, A, E>): Effect.Effect<A, E> {
     return Effect.suspend(() => {
-      const { prepare } = options
+      const { prepare, transactor } = options
       let count = 0
       const apply = (tx: Attempt) =>
         Effect.forEach(this.#staged.slice(0, count = this.#countPage()), ({ write }) => write(tx, lease), {
@@ -155,14 +159,15 @@ export class History {
         (tx) => {
           if (isExpectedEmpty) Layout.expectEmpty(tx, this.#inboxPrefix)
           const read = options.read?.(tx) ?? Effect.undefined as Effect.Effect<B>
-          return allReads([this.#readInbox(tx, options.inbox !== "conflict"), read])
+          return allReads([transactor ? UNREAD_INBOX : this.#readInbox(tx, options.inbox !== "conflict"), read])
         },
         (tx, [inbox, value]) =>
           Effect.flatMap(
             prepare ? Effect.flatMap(prepare(value), () => apply(tx)) : apply(tx),
             () => Effect.map(options.write(tx, value, inbox.rows.length > 0), (result) => ({ inbox, result }))
           ),
-        prepare !== undefined
+        prepare !== undefined,
+        transactor
       )
       return Effect.map(committed, ({ inbox, result }) => (unstage(), this.#receive(inbox), result))
     })

@@ -59,6 +59,9 @@ export const persist = <A, E = never>(
   return attempt(0)
 }
 
+/** Runs `body` once, in a transaction other than the store's own (`sqlSteps.ts`). It fails unless that has committed. */
+export type Transactor<E> = <A>(body: (tx: Attempt) => Effect.Effect<A, unknown, Transaction>) => Effect.Effect<A, E>
+
 const LEASE_LOST = Symbol("lease lost")
 
 /** The stored job row and state row of a running execution, and the decoded state. */
@@ -108,7 +111,8 @@ export class Lease {
   commit<B, A, E = never>(
     read: (tx: Attempt) => Effect.Effect<B>,
     write: (tx: Attempt, value: B, state: State | undefined) => Effect.Effect<A, E, Transaction>,
-    runsUserCode = false
+    runsUserCode = false,
+    transactor?: Transactor<E>
   ): Effect.Effect<A, E> {
     const body = (tx: Attempt) => {
       const known = this.#rows
@@ -138,7 +142,7 @@ export class Lease {
     }
     const lose = Effect.suspend(() => (this.isLost = true, Effect.interrupt))
     return Effect.catch(
-      persist(this.#tenant, this.#address, body, lose, runsUserCode),
+      transactor?.(body) ?? persist(this.#tenant, this.#address, body, lose, runsUserCode),
       (error) => error === LEASE_LOST ? lose : Effect.fail(error as E)
     )
   }

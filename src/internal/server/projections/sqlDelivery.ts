@@ -56,7 +56,12 @@ export const makeSqlDelivery = (
       Effect.timeoutOrElse({ duration: timeoutMillis, orElse: () => Effect.fail(new Cause.TimeoutError(tooSlow)) })
     )
   )
-  return checkClient(tenant, sql, `${label} uses layerProjectionSql, which`).pipe(
+  return checkClient(
+    tenant,
+    sql,
+    `${label} uses layerProjectionSql, which`,
+    "layerProjection with an idempotent handler"
+  ).pipe(
     Effect.timeoutOrElse({ duration: timeoutMillis, orElse: () => Effect.fail(unavailable(`${label}: ${tooSlow}`)) }),
     Effect.as(delivery)
   )

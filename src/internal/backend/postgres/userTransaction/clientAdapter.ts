@@ -51,7 +51,7 @@ export type UserClient = UserPgClient | SqlClient | ClientAdapter
 const MAX_CAUSE_DEPTH = 5
 
 /** Returns the PostgreSQL error that a client error wraps, or the error itself if there is none. */
-const unwrapServerError = (error: unknown): unknown => {
+export const unwrapServerError = (error: unknown): unknown => {
   let current = error
   for (let depth = 0; depth < MAX_CAUSE_DEPTH && current !== undefined; depth++) {
     const { cause, code, meta, reason, severity } = Object(current) as { readonly [name: string]: unknown }
@@ -79,15 +79,16 @@ export const misconfiguration = (message: string): BackendError =>
 export const differentStoreError = (): BackendError =>
   misconfiguration("the client is connected to a different store than the tenant. Check its database and schema")
 
+export const abortedError = (cause: unknown): BackendError =>
+  invalidArgument(
+    "the transaction has already failed (25P02), because an earlier statement did. Roll it back. To go on after an " +
+      "error, run that statement in a savepoint, such as a nested withTransaction",
+    cause
+  )
+
 const toQueryError = (error: unknown): BackendError => {
   const cause = unwrapServerError(error)
-  if (sqlStateOf(cause) === ABORTED) {
-    return invalidArgument(
-      "the transaction has already failed (25P02), because an earlier statement did. Roll it back. To go on after an " +
-        "error, run that statement in a savepoint, such as a nested withTransaction",
-      cause
-    )
-  }
+  if (sqlStateOf(cause) === ABORTED) return abortedError(cause)
   return isMissingObject(cause) ? differentStoreError() : toBackendError(cause, "read")
 }
 

@@ -16,16 +16,16 @@ import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
+import * as Latch from "effect/Latch"
 import type { SqlClient } from "effect/sql/SqlClient"
 import { createHash } from "node:crypto"
 import { BackendError, Conflict, isBackendError } from "../../../../BackendError.ts"
-import { formatThrownMessage } from "../../../diagnostics/formatError.ts"
 import { completesWithin } from "../../../runtime/clock.ts"
 import type { TenantRuntime } from "../../../tenant/service.ts"
 import { isCausedByTransaction } from "../../../transaction/failures.ts"
-import { invalidArgumentError, unavailable } from "../errors.ts"
+import { invalidArgumentError, toBackendError, unavailable } from "../errors.ts"
 import { getInternals } from "../layer.ts"
-import { ABORTED, sqlStateOf } from "./clientAdapter.ts"
+import { ABORTED, abortedError, sqlStateOf, unwrapServerError } from "./clientAdapter.ts"
 import { CONFLICTS, guardStatements } from "./statementGuard.ts"
 import { runInUserTransaction } from "./transactWith.ts"
 
@@ -34,12 +34,16 @@ const CLEANUP_MILLIS = 1_000
 
 /**
  * The SQLSTATEs that report the state of the server, and no fault of a transaction: none (a lost connection), a connection
- * exception, a lack of resources, an operator's action or a timeout, a system error, and a read-only server.
+ * exception, a conflict, a lack of resources, an operator's action or a timeout, a system error, and a read-only server.
  */
-const SERVER_STATES = /^(?:$|08|53|55P03|57|58|XX|25P0[34]|25006)/
+const SERVER_STATES = /^(?:$|08|40|53|55P03|57|58|XX|25P0[34]|25006)/
 
-/** A missing privilege. The role had all that it needs before the code ran, so the code has changed the role. */
-const NO_PRIVILEGE = "42501"
+/**
+ * Prepares the transaction for the record. The role is the one with which it began. The commit is as durable as the
+ * library's own, and a deferred constraint waits for a lock only a little longer than deadlock detection needs by default.
+ */
+const AFTER_CODE = `SELECT set_config('role', $1, true), set_config('lock_timeout', '2s', true),
+  CASE WHEN current_setting('synchronous_commit') IN ('off', 'local') THEN set_config('synchronous_commit', 'on', true) END`
 
 const withTransaction = <A, E>(sql: SqlClient, effect: Effect.Effect<A, E>) =>
   Effect.acquireUseRelease(
@@ -52,95 +56,100 @@ const withTransaction = <A, E>(sql: SqlClient, effect: Effect.Effect<A, E>) =>
       )
   )
 
-/** Invariant 2. A session that is running a statement, such as its COMMIT, is left to finish it. */
-const lock = Effect.fnUntraced(function*(tenant: TenantRuntime, sql: SqlClient, key: Uint8Array) {
+/** Takes the lock of invariant 2, and returns the role. A session that is running a statement is left to finish it. */
+const lock = Effect.fnUntraced(function*({ key, sql, tenant }: SqlTransaction) {
   const hash = createHash("sha256").update(getInternals(tenant.backend)!.storeId).update(key).digest()
   const id = hash.readBigUint64BE() >> 1n
-  const tryLock = Effect.map(
-    sql.unsafe(`SELECT 1 WHERE pg_try_advisory_xact_lock(${id})`).valuesUnprepared,
-    (rows) => rows.length > 0
-  )
-  if (yield* tryLock) return
-  yield* sql.unsafe(
+  const tryLock = sql.unsafe(`SELECT current_setting('role') WHERE pg_try_advisory_xact_lock(${id})`).valuesUnprepared
+  const terminate = sql.unsafe(
     `SELECT pg_terminate_backend(a.pid, ${CLEANUP_MILLIS}) FROM pg_locks l JOIN pg_stat_activity a USING (pid)
     WHERE l.locktype = 'advisory' AND l.classid = ${id >> 32n} AND l.objid = ${id & 0xffff_ffffn} AND l.objsubid = 1
       AND l.granted AND a.datname = current_database() AND a.wait_event_type = 'Client'`
   ).valuesUnprepared
-  if (yield* tryLock) return
+  const row = (yield* tryLock)[0] ?? (yield* Effect.andThen(terminate, tryLock))[0]
+  if (row !== undefined) return row[0]
   return yield* unavailable("the SQL transaction of an earlier attempt is still running, or belongs to another role")
 })
 
-const toStoreError = (error: unknown): BackendError => {
-  const message = `the SQL transaction failed: ${formatThrownMessage(error)}`
-  if (CONFLICTS.includes(sqlStateOf(error))) {
-    return new BackendError({ reason: new Conflict({ message, cause: error }) })
-  }
-  return isBackendError(error) ? error : unavailable(message, error)
-}
+const toStoreError = (error: unknown): BackendError =>
+  CONFLICTS.includes(sqlStateOf(error))
+    ? new BackendError({
+      reason: new Conflict({ message: "the SQL transaction conflicts with another", cause: error })
+    })
+    : toBackendError(isBackendError(error) ? error : unwrapServerError(error), "read")
 
 /** Whether the code has caused an error of the library's statements or of the COMMIT, such as a deferred constraint. */
-const isCausedByCode = (error: unknown): boolean => {
-  const state = sqlStateOf(error)
-  if (isBackendError(error)) return isCausedByTransaction(error) || state === NO_PRIVILEGE
-  return !CONFLICTS.includes(state) && !SERVER_STATES.test(state)
-}
+const isCausedByCode = (error: unknown): boolean =>
+  isBackendError(error) ? isCausedByTransaction(error) : !SERVER_STATES.test(sqlStateOf(error))
 
-/** Fails with `InvalidArgument` if `sql` is not connected to the tenant's store. `subject` is what needs that. */
+/** Fails with `InvalidArgument` unless `sql` is connected to the tenant's store. `subject` is what needs that. */
 export const checkClient = (
   tenant: TenantRuntime,
   sql: SqlClient,
-  subject: string
+  subject: string,
+  alternative: string
 ): Effect.Effect<void, BackendError> => {
   const mismatch = (problem: string) =>
-    invalidArgumentError(`${subject} needs the store and the SqlClient in one PostgreSQL database, but ${problem}`)
+    invalidArgumentError(
+      `${subject} needs the store and the SqlClient in one PostgreSQL database, but ${problem}. For any other ` +
+        `database, use ${alternative}`
+    )
   if (getInternals(tenant.backend) === undefined) return Effect.fail(mismatch(`the store is ${tenant.backend.name}`))
   if (!sql.onDialectOrElse({ pg: () => true, orElse: () => false })) {
     return Effect.fail(mismatch("the SqlClient is not for PostgreSQL"))
   }
-  return Effect.mapError(
-    withTransaction(sql, runInUserTransaction(tenant, sql, Effect.void)),
-    (error) =>
-      isBackendError(error) && error.reason._tag === "InvalidArgument"
-        ? mismatch(error.reason.message)
-        : toStoreError(error)
-  )
+  return Effect.catchCause(withTransaction(sql, runInUserTransaction(tenant, sql, Effect.void)), (cause) => {
+    const error = toStoreError(Cause.squash(cause))
+    return Effect.fail(error.reason._tag === "InvalidArgument" ? mismatch(error.reason.message) : error)
+  })
+}
+
+interface SqlTransaction {
+  readonly tenant: TenantRuntime
+  readonly sql: SqlClient
+  /** Identifies the record. */
+  readonly key: Uint8Array
+  /** The time limit from the end of the code to the end of the COMMIT. */
+  readonly commitMillis?: number
 }
 
 /**
- * Runs `code` and then `record` in one transaction, and commits it. `key` identifies the record. A failure of the code,
- * or one that it has caused, rolls back and is returned. After a `BackendError`, only the record tells whether the
- * transaction has committed.
+ * Runs `code` and then `record` in one transaction, and commits it. A failure of the code, or one that it has caused,
+ * rolls back and is returned. After a `BackendError`, only the record tells whether the transaction has committed.
  */
 export const runSqlTransaction = <A, B>(
-  { key, sql, tenant }: { readonly tenant: TenantRuntime; readonly sql: SqlClient; readonly key: Uint8Array },
+  options: SqlTransaction,
   code: Effect.Effect<A, unknown>,
-  record: (value: A) => Effect.Effect<B, BackendError>
-): Effect.Effect<Exit.Exit<B, unknown>, BackendError> => {
-  const attempt = (hasSavepoints: boolean): Effect.Effect<Exit.Exit<B, unknown>, BackendError> => {
-    let [hasRun, failure] = [false, undefined as Cause.Cause<unknown> | undefined]
+  record: (value: A) => Effect.Effect<B, BackendError>,
+  hasSavepoints = false
+): Effect.Effect<Exit.Exit<B, unknown>, BackendError> =>
+  Effect.suspend(() => {
+    const { commitMillis = Infinity, sql } = options
+    const hasRun = Latch.makeUnsafe(false)
+    let failure: Cause.Cause<unknown> | undefined
     const body = Effect.gen(function*() {
-      yield* lock(tenant, sql, key)
+      const role = yield* lock(options)
       const exit = yield* guardStatements(sql, hasSavepoints, code)
-      hasRun = true
-      if (Exit.isSuccess(exit)) return yield* record(exit.value)
+      yield* hasRun.open
+      const prepare = sql.unsafe(AFTER_CODE, [role]).valuesUnprepared
+      if (Exit.isSuccess(exit)) return yield* Effect.andThen(prepare, record(exit.value))
       // Invariant 4.
-      yield* Effect.catchIf(sql.unsafe("SELECT").valuesUnprepared, (e) => sqlStateOf(e) === ABORTED, () => Effect.void)
+      yield* Effect.catchIf(prepare, (error) => sqlStateOf(error) === ABORTED, () => Effect.void)
       return yield* Effect.failCause(failure = exit.cause)
     })
-    return Effect.matchCauseEffect(withTransaction(sql, body), {
+    const tooSlow = Effect.suspend(() => unavailable(`the SQL transaction did not commit within ${commitMillis} ms`))
+    const limit = Effect.andThen(hasRun.await, Effect.delay(tooSlow, commitMillis))
+    return Effect.matchCauseEffect(Effect.raceFirst(withTransaction(sql, body), limit), {
       onSuccess: (value) => Effect.succeed(Exit.succeed(value)),
       onFailure: (cause) => {
         if (failure !== undefined) return Effect.succeed(Exit.failCause(failure))
         const error = Cause.squash(cause)
-        const isAborted = sqlStateOf(error) === ABORTED
-        if (isAborted && !hasSavepoints) return attempt(true)
-        if (!isAborted && !(hasRun && isCausedByCode(error))) return Effect.fail(toStoreError(error))
-        // The code's fault must not look like a failure of the store.
-        return Effect.succeed(
-          Exit.fail(isBackendError(error) ? new Error(error.reason.message, { cause: error }) : error)
-        )
+        if (sqlStateOf(error) === ABORTED) {
+          return hasSavepoints
+            ? Effect.succeed(Exit.die(abortedError(error)))
+            : runSqlTransaction(options, code, record, true)
+        }
+        return hasRun.isOpen() && isCausedByCode(error) ? Effect.succeed(Exit.fail(error)) : toStoreError(error)
       }
     })
-  }
-  return Effect.suspend(() => attempt(false))
-}
+  })
