@@ -1,5 +1,6 @@
 import { Effect, Exit, type Layer, Schema } from "effect"
-import { type BackendError, DgenWorkflow, type Tenant, Transaction } from "effect-dgen"
+import { type BackendError, DgenWorkflow, PostgresBackend, type Tenant, Transaction } from "effect-dgen"
+import { SqlClient } from "effect/sql"
 import { type Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
 import { describe, expect, it } from "tstyche"
 
@@ -38,5 +39,21 @@ describe("DgenWorkflow", () => {
     >()
     expect(DgenWorkflow.activityTx).type.not.toBeCallableWith({ name: "a", execute: Effect.asVoid(Effect.scope) })
     expect(DgenWorkflow.activityTx).type.not.toBeCallableWith({ name: "a", execute: Effect.fail("undeclared") })
+  })
+
+  it("activitySql requires a SqlClient and the body's services, and its body may leave a SqlError undeclared", () => {
+    const count = SqlClient.SqlClient.use((sql) => Effect.map(sql`SELECT`, (rows) => rows.length))
+    expect(DgenWorkflow.activitySql({ name: "a", success: Schema.Int, execute: count })).type.toBe<
+      Activity.Activity<Schema.Int, Schema.Never, SqlClient.SqlClient>
+    >()
+    expect(DgenWorkflow.activitySql({ name: "a", execute: Effect.asVoid(Effect.scope) })).type.toBe<
+      Activity.Activity<Schema.Void, Schema.Never, SqlClient.SqlClient>
+    >()
+    const execute = SqlClient.SqlClient.use((sql) => PostgresBackend.transactWith(sql, Transaction.clear(["key"])))
+    expect(DgenWorkflow.activitySql({ name: "a", error: Schema.String, execute })).type.toBe<
+      Activity.Activity<Schema.Void, Schema.String, SqlClient.SqlClient | Tenant.Tenant>
+    >()
+    expect(DgenWorkflow.activitySql).type.not.toBeCallableWith({ name: "a", success: Schema.String, execute: count })
+    expect(DgenWorkflow.activitySql).type.not.toBeCallableWith({ name: "a", execute: Effect.fail("undeclared") })
   })
 })

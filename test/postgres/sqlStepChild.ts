@@ -21,10 +21,10 @@ const halt = Effect.map(lockTotal(schema), () => process.kill(process.pid, signa
 
 const worker = Flow.toLayer(() =>
   Effect.gen(function*() {
-yield* sqlStep(schema, 1)
-yield* sqlStep(schema, 2, halt)
-return yield* sqlStep(schema, 3)
-})
+    yield* sqlStep(schema, 1)
+    yield* sqlStep(schema, 2, halt)
+    return yield* sqlStep(schema, 3)
+  })
 )
 
 const tenant = Layer.provide(Tenant.layer(["app"]), PostgresBackend.layer({ url, schema }))

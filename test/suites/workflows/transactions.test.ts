@@ -205,6 +205,18 @@ workflowSuite("transactions", (test) => {
   )
 
   test(
+    "a race of two activityTx calls commits only the winner",
+    Effect.gen(function*() {
+      const count = (name: string) =>
+        DgenWorkflow.activityTx({ name, success: Schema.String, execute: Effect.as(increment(name), name) })
+      yield* startProcess(Flow.toLayer(() => Effect.race(count("a"), count("b"))))
+      const winner = yield* Flow.execute({ n: 1 })
+      const counts = yield* Tenant.transact(Effect.all([readCounter("a"), readCounter("b")]))
+      assert.deepStrictEqual(counts, winner === "a" ? [1, 0] : [0, 1])
+    })
+  )
+
+  test(
     "a timeout or a signal cancels an activityTx whose body does not end, and it commits nothing",
     Effect.gen(function*() {
       let starts = 0
