@@ -174,7 +174,7 @@ export * as DgenServer from "./DgenServer.ts"
  *
  * A workflow's function sees its events in one recorded order, so `Effect.all`, `race`, `timeout`, `sleep` and forks are
  * durable. It can be replayed from its start after any suspension or crash, so its side effects belong in
- * activities. An ordinary activity runs at least once and must be idempotent. An `activityTx` takes effect exactly once.
+ * activities. An ordinary activity runs at least once and must be idempotent. An `activityTx` or `activitySql` takes effect exactly once.
  * `startTx` and `completeTx` start or signal a workflow in the commit of a handler or of any other transaction.
  *
  * @since 0.1.0

@@ -298,7 +298,10 @@ describe("activitySql and faults", () => {
     onConnection((connection) => {
       let isArmed = false
       connection.onData("requests", (chunk) => {
-        if (isArmed && proxy.injected === 0) (proxy.injected++, inject(connection))
+        if (isArmed && proxy.injected === 0) {
+          proxy.injected++
+          inject(connection)
+        }
         isArmed = chunk.includes("stage_call")
       })
     })

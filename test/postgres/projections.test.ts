@@ -80,10 +80,17 @@ describe("layerProjectionSql", () => {
       }).pipe(Effect.provide(sqlLayer(server.url))))
   }
 
+  test("a SQL projection whose handler changes to a role without privileges stores its cursor", (schema) =>
+    Effect.gen(function*() {
+      const setRole = SqlClient.SqlClient.use((sql) => sql`SET LOCAL ROLE pg_monitor`)
+      yield* emit([1])
+      yield* start((batch) => Effect.andThen(insertEvents(schema)(batch), setRole))
+      yield* assertProjected(schema, [1])
+    }))
+
   const mistakes: Record<string, readonly [(sql: SqlClient.SqlClient) => Effect.Effect<unknown, unknown>, RegExp]> = {
     "commits by itself": [(sql) => sql`COMMIT`, /must not end/],
     "makes its transaction read-only": [(sql) => sql`SET TRANSACTION READ ONLY`, /READ ONLY/],
-    "changes to a role without privileges": [(sql) => sql`SET LOCAL ROLE pg_monitor`, /permission denied/],
     "fails with the code of a lost connection": [
       (sql) => sql`DO 'BEGIN RAISE SQLSTATE ''08001'' USING MESSAGE = ''no foreign server''; END'`,
       /no foreign server/

@@ -38,7 +38,7 @@ const COMMIT_MILLIS = 5_000
 const MAX_DOUBLINGS = 6
 
 /** The clients that are known to be connected to a tenant's store. */
-const checkedClients = memoize((_: TenantRuntime) => new WeakSet<SqlClient>())
+const checkedClients = memoize((_tenant: TenantRuntime) => new WeakSet<SqlClient>())
 
 /** Returns whether the step exists. If it does not, and there is a `fence`, it never will (invariant 2). */
 const resolve = ({ path, run }: Step<never>, fence: Uint8Array | undefined): Effect.Effect<boolean> =>
