@@ -149,7 +149,7 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
       )
     )
     const pause = Cause.hasFails(cause) ? undefined : outcome.failure.pause ?? findPause(cause)
-    if (pause === undefined) return yield* Effect.failCause(cause)
+    if (pause === undefined) return yield* Effect.failCause(cause as Cause.Cause<E>)
     const waits = `${formatAddress(run.address)}: the activity "${name}" waits for ${pause.blockedBy}`
     // Only another version can read that state.
     if (pause.error instanceof StateError) return yield* run.reportMismatch(`${waits}: ${pause.error.message}`)
@@ -161,12 +161,12 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
 })
 
 /** Creates an activity whose attempts `commit` runs. */
-export const transactionalActivity = <Success extends Schema.Constraint, Error extends Schema.Constraint, R, R2>(
+export const transactionalActivity = <Success extends Schema.Constraint, Error extends Schema.Constraint, E, R, R2>(
   { error, execute, name, success }: {
     readonly name: string
     readonly success?: Success | undefined
     readonly error?: Error | undefined
-    readonly execute: Effect.Effect<unknown, unknown, R>
+    readonly execute: Effect.Effect<unknown, E, R>
   },
   commit: (step: Step<R>) => Effect.Effect<Entry, StepFailure, R2>
 ) => {

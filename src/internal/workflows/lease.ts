@@ -60,7 +60,7 @@ export const persist = <A, E = never>(
 }
 
 /** Runs `body` once, in a transaction other than the store's own (`sqlSteps.ts`). It fails unless that has committed. */
-export type Transactor<E> = <A>(body: (tx: Attempt) => Effect.Effect<A, unknown, Transaction>) => Effect.Effect<A, E>
+export type Transactor<E> = <A, E2>(body: (tx: Attempt) => Effect.Effect<A, E2, Transaction>) => Effect.Effect<A, E>
 
 const LEASE_LOST = Symbol("lease lost")
 

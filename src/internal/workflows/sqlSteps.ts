@@ -59,7 +59,8 @@ const attempt = (step: Step<never>, sql: SqlClient): Effect.Effect<Entry, StepFa
   const commitMillis = COMMIT_MILLIS * 2 ** Math.min(pauses, MAX_DOUBLINGS)
   let value: unknown
   const code = Effect.matchEffect(runInChildFiber(Effect.provideService(step.produce, CurrentFrame, undefined)), {
-    onFailure: ({ cause }) => Effect.failCause(cause),
+    // The cause only passes through the transaction, and is wrapped again below.
+    onFailure: ({ cause }) => Effect.failCause(cause as Cause.Cause<never>),
     onSuccess: (produced) => Effect.succeed(value = produced)
   })
   const transactor: Transactor<StepFailure> = (body) => {

@@ -18,6 +18,7 @@ import * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
 import type { SqlClient } from "effect/sql/SqlClient"
+import type { SqlError } from "effect/sql/SqlError"
 import { createHash } from "node:crypto"
 import { BackendError, Conflict, isBackendError } from "../../../../BackendError.ts"
 import { completesWithin } from "../../../runtime/clock.ts"
@@ -117,16 +118,16 @@ interface SqlTransaction {
  * Runs `code` and then `record` in one transaction, and commits it. A failure of the code, or one that it has caused,
  * rolls back and is returned. After a `BackendError`, only the record tells whether the transaction has committed.
  */
-export const runSqlTransaction = <A, B>(
+export const runSqlTransaction = <A, E, B>(
   options: SqlTransaction,
-  code: Effect.Effect<A, unknown>,
+  code: Effect.Effect<A, E>,
   record: (value: A) => Effect.Effect<B, BackendError>,
   hasSavepoints = false
-): Effect.Effect<Exit.Exit<B, unknown>, BackendError> =>
+): Effect.Effect<Exit.Exit<B, E | SqlError | BackendError>, BackendError> =>
   Effect.suspend(() => {
     const { commitMillis = Infinity, sql } = options
     const hasRun = Latch.makeUnsafe(false)
-    let failure: Cause.Cause<unknown> | undefined
+    let failure: Cause.Cause<E> | undefined
     const body = Effect.gen(function*() {
       const role = yield* lock(options)
       const exit = yield* guardStatements(sql, hasSavepoints, code)
@@ -149,7 +150,9 @@ export const runSqlTransaction = <A, B>(
             ? Effect.succeed(Exit.die(abortedError(error)))
             : runSqlTransaction(options, code, record, true)
         }
-        return hasRun.isOpen() && isCausedByCode(error) ? Effect.succeed(Exit.fail(error)) : toStoreError(error)
+        return hasRun.isOpen() && isCausedByCode(error)
+          ? Effect.succeed(Exit.fail(error as SqlError | BackendError))
+          : toStoreError(error)
       }
     })
   })
