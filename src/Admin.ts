@@ -193,7 +193,8 @@ export const formatSubject: (subject: Problems.Subject) => string = Problems.for
 
 /**
  * Finds the servers, jobs and workflow executions whose id is `text` or starts with it, in all definitions, job types
- * and workflows. `limit` is from 1 to 100 and defaults to 20. The cost does not depend on the number of objects.
+ * and workflows. It finds an execution by its idempotency key in the same way, unless the payload has redacted fields.
+ * `limit` is from 1 to 100 and defaults to 20. The cost does not depend on the number of objects.
  *
  * `text` is in the syntax of `parseElement`, or a bare string. `ada` finds the servers `["ada"]`, `["adam"]` and
  * `["ada",7]`, but not `["cart","ada"]`. `Cart ["ada"]` also works. Fails with `InvalidOption` if `text` is empty.
@@ -644,7 +645,7 @@ export const indexes: IndexAdmin = indexAdmin
 export const projections: ProjectionAdmin = toFunctions(projectionOperations)
 
 /**
- * Operations on the executions of workflows: `types`, `list`, `listAll`, `find`, `get`, `interrupt`, `resume`,
+ * Operations on the executions of workflows: `types`, `list`, `listAll`, `startedBy`, `find`, `get`, `interrupt`, `resume`,
  * `retry` and `remove`. An execution is addressed by the name of its workflow and its id. The operations fail with `NameNotFound` if either
  * does not exist.
  *

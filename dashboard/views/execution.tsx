@@ -4,6 +4,8 @@ import { type Row, useOperation } from "../api.ts"
 import {
   Badge,
   Card,
+  Fact,
+  Facts,
   Loaded,
   Loading,
   Page,
@@ -14,6 +16,7 @@ import {
   type Tone
 } from "../components.tsx"
 import { absoluteTime, duration, relative, storedValue } from "../format.ts"
+import { SubjectLink } from "../links.tsx"
 import { MutationButton } from "../mutationButton.tsx"
 import { navigate, routeUrl, type ViewProps } from "../route.ts"
 import { ExecutionTable, StatusBadges } from "./workflows.tsx"
@@ -25,9 +28,9 @@ type ExitRow = NonNullable<StepRow["exit"]>
 const MAX_STEPS = 200
 
 /** Returns the value or error of an exit, followed by its defects. It is empty if there is nothing to show. */
-const exitText = ({ defect = "", value }: Partial<ExitRow> = {}): string => {
+const exitText = ({ defect = "", stack = defect, value }: Partial<ExitRow> = {}): string => {
   const isVoid = value === undefined || (value._tag === "Shown" && value.value === null)
-  return `${isVoid ? "" : storedValue(value)}\n${defect}`.trim()
+  return `${isVoid ? "" : storedValue(value)}\n${stack}`.trim()
 }
 
 const TONES: Readonly<Record<ExitRow["outcome"], Tone>> = {
@@ -65,6 +68,11 @@ export const Execution = ({ route: { params: { cursor, id = "", workflow = "" } 
                 <StoredText label="Result" text={exitText(data.result)} />
               </Card>
             )}
+          {data.activities.length === 0 ? null : (
+            <Card title="In progress">
+              <Timeline label="Activities in progress" steps={data.activities} data={data} />
+            </Card>
+          )}
           {data.waits.length === 0 ? null : (
             <Card title="Waiting for">
               <Timeline label="Waits" steps={data.waits} data={data} />
@@ -113,29 +121,35 @@ const Steps = (
   </Loaded>
 )
 
-const Summary = ({ data }: { readonly data: ExecutionPage }) => {
-  const facts = [
-    ["Status", <StatusBadges key="status" row={data} />],
-    ["Started", <RelativeTime key="started" at={data.startedAt} now={data.now} />],
-    [isFinished(data) ? "Finished" : "Updated", <RelativeTime key="updated" at={data.updatedAt} now={data.now} />],
-    isFinished(data)
-      ? ["Duration", duration(data.updatedAt - data.startedAt)] as const
-      : ["Leased by a process", data.isLeased ? "yes" : "no"] as const,
-    ...data.queued === undefined ? [] : [["Queued", data.queued.message] as const]
-  ] as const
-  return (
-    <Card title="Summary">
-      <dl class="facts">
-        {facts.map(([title, value]) => (
-          <div class="fact" key={title}>
-            <dt>{title}</dt>
-            <dd>{value}</dd>
-          </div>
-        ))}
-      </dl>
-    </Card>
-  )
-}
+const Summary = ({ data }: { readonly data: ExecutionPage }) => (
+  <Card title="Summary">
+    <Facts>
+      <Fact name="Status">
+        <StatusBadges row={data} />
+      </Fact>
+      <Fact name="Started">
+        <RelativeTime at={data.startedAt} now={data.now} />
+      </Fact>
+      <Fact name={isFinished(data) ? "Finished" : "Updated"}>
+        <RelativeTime at={data.updatedAt} now={data.now} />
+      </Fact>
+      {isFinished(data)
+        ? <Fact name="Duration">{duration(data.updatedAt - data.startedAt)}</Fact>
+        : <Fact name="Leased by a process">{data.isLeased ? "yes" : "no"}</Fact>}
+      {data.queued && <Fact name="Queued" wide>{data.queued.message}</Fact>}
+      <Fact name="Idempotency key" wide>
+        {data.idempotencyKey === undefined
+          ? <span class="muted">Not shown, because the payload has redacted fields or the key is random</span>
+          : <span class="mono">{data.idempotencyKey}</span>}
+      </Fact>
+      {data.startedBy && (
+        <Fact name="Started by" wide>
+          <SubjectLink subject={data.startedBy} />
+        </Fact>
+      )}
+    </Facts>
+  </Card>
+)
 
 /** Lists steps, each with a bar that shows when it ran within the lifetime of the execution. */
 const Timeline = ({ data, label, steps }: {
@@ -179,7 +193,9 @@ const Step = ({ data, step }: { readonly step: StepRow; readonly data: Execution
       </span>
       <span class="timeline-time muted" title={absoluteTime(deadlineAt ?? endedAt ?? startedAt)}>{time}</span>
       <span class="timeline-outcome">
-        <Badge tone={tone}>{exit?.outcome ?? (isOpen ? "waiting" : "unfinished")}</Badge>
+        <Badge tone={tone}>
+          {exit?.outcome ?? (!isOpen ? "unfinished" : kind === "activity" ? "running" : "waiting")}
+        </Badge>
       </span>
       {exitText(exit) === "" ? null : (
         <details>

@@ -5,6 +5,7 @@ import { Card, Loaded, Page, Table } from "../components.tsx"
 import { plural } from "../format.ts"
 import { describeSubject, SubjectLink } from "../links.tsx"
 import { navigate, type ViewProps } from "../route.ts"
+import { IdempotencyKey } from "./workflows.tsx"
 
 /** Polling interval of the results, in milliseconds. */
 const POLL_MILLIS = 30_000
@@ -35,9 +36,9 @@ export const SearchBox = () => {
       <input
         ref={input}
         type="search"
-        aria-label="Find a server, job or execution by id"
+        aria-label="Find a server, job or execution by id or key"
         aria-keyshortcuts="/"
-        placeholder="Find by id"
+        placeholder="Find by id or key"
         spellcheck={false}
         autocomplete="off"
       />
@@ -66,11 +67,15 @@ export const Search = ({ route: { params } }: ViewProps) => (
         >
           <Table
             label="Results"
-            empty={`Nothing was found. Type a job id, an execution id, or the start of a tuid, such as ada or ["cart",7].`}
-            columns={[{ title: "Name" }, { title: "Kind" }]}
+            empty={`Nothing was found. Type a job id, the id or idempotency key of an execution, or the start of a tuid, such as ada or ["cart",7].`}
+            columns={[{ title: "Name" }, { title: "Kind" }, { title: "Idempotency key" }]}
             rows={results.map((subject) => {
               const { kind, url } = describeSubject(subject)
-              return { key: url, cells: [<SubjectLink key="name" subject={subject} />, kind] }
+              const key = "idempotencyKey" in subject ? subject.idempotencyKey : undefined
+              return {
+                key: url,
+                cells: [<SubjectLink key="name" subject={subject} />, kind, <IdempotencyKey key="key" text={key} />]
+              }
             })}
           />
         </Card>

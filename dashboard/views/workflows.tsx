@@ -1,8 +1,8 @@
 // The workflows view: the numbers of executions by workflow and status, and a list of executions.
 import { type Row, useOperation } from "../api.ts"
-import { Badge, Card, Loaded, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
+import { Badge, Card, Loaded, None, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
 import { boundedCount } from "../format.ts"
-import { routeUrl, type ViewProps } from "../route.ts"
+import { navigate, type Route, routeUrl, type ViewProps } from "../route.ts"
 
 type ExecutionRow = Row<"workflows.list">
 type Status = ExecutionRow["status"]
@@ -27,6 +27,9 @@ export const StatusBadges = ({ row }: { readonly row: ExecutionRow }) => (
   </span>
 )
 
+export const IdempotencyKey = ({ text }: { readonly text: string | undefined }) =>
+  text === undefined ? <None /> : <span class="mono idempotency-key" title={text}>{text}</span>
+
 export const ExecutionTable = ({ label, now, rows }: {
   readonly label: string
   readonly rows: ReadonlyArray<ExecutionRow>
@@ -37,6 +40,7 @@ export const ExecutionTable = ({ label, now, rows }: {
     empty="No executions."
     columns={[
       { title: "Execution" },
+      { title: "Idempotency key" },
       { title: "Workflow" },
       { title: "Status" },
       { title: "Started", alignEnd: true },
@@ -46,6 +50,7 @@ export const ExecutionTable = ({ label, now, rows }: {
       key: `${row.id} ${row.workflow}`,
       cells: [
         <a key="id" class="mono" href={routeUrl("execution", { workflow: row.workflow, id: row.id })}>{row.id}</a>,
+        <IdempotencyKey key="key" text={row.idempotencyKey} />,
         <span key="workflow" class="mono">{row.workflow}</span>,
         <StatusBadges key="status" row={row} />,
         <RelativeTime key="started" at={row.startedAt} now={now} />,
@@ -56,11 +61,13 @@ export const ExecutionTable = ({ label, now, rows }: {
 )
 
 export const Workflows = ({ route: { params } }: ViewProps) => {
-  const { cursor, status, workflow } = params
-  const polled = useOperation("workflows.list", { workflow, status, cursor, limit: MAX_EXECUTIONS })
+  const { cursor, startedAfter, startedBefore, status, workflow } = params
+  const filter = { workflow, status, startedAfter, startedBefore }
+  const polled = useOperation("workflows.list", { ...filter, cursor, limit: MAX_EXECUTIONS })
   return (
     <Page title="Workflows" subtitle="Executions by workflow and status, newest first">
       <Counts cursor={params["workflowsCursor"]} />
+      <TimeFilter filter={filter} />
       <Loaded polled={polled}>
         {(data) => (
           <Card title={workflow === undefined ? "Executions" : `Executions of ${workflow}`}>
@@ -68,7 +75,7 @@ export const Workflows = ({ route: { params } }: ViewProps) => {
               {[undefined, ...STATUSES].map((each) => (
                 <a
                   key={each ?? "all"}
-                  href={routeUrl("workflows", { workflow, status: each })}
+                  href={routeUrl("workflows", { ...filter, status: each })}
                   aria-current={each === status ? "page" : undefined}
                 >
                   {each ?? "all"}
@@ -78,14 +85,60 @@ export const Workflows = ({ route: { params } }: ViewProps) => {
             <ExecutionTable label="Executions" rows={data.items} now={data.now} />
             <Pager
               listName="executions"
-              first={cursor && routeUrl("workflows", { workflow, status })}
-              next={data.cursor && routeUrl("workflows", { workflow, status, cursor: data.cursor })}
+              first={cursor && routeUrl("workflows", filter)}
+              next={data.cursor && routeUrl("workflows", { ...filter, cursor: data.cursor })}
             />
           </Card>
         )}
       </Loaded>
     </Page>
   )
+}
+
+/** Returns a time as the value of a `datetime-local` input, which is in the browser's time zone. */
+const toLocalInput = (time = ""): string => {
+  const date = new Date(time)
+  return (new Date(date.getTime() - 60_000 * date.getTimezoneOffset()).toJSON() ?? "").slice(0, 16)
+}
+
+const TIME_FIELDS = [["startedAfter", "Started after"], ["startedBefore", "Started before"]] as const
+
+const TimeFilter = ({ filter }: { readonly filter: Readonly<Record<string, string | undefined>> }) => (
+  <form
+    class="search"
+    role="search"
+    aria-label="Executions"
+    onSubmit={(event) => {
+      event.preventDefault()
+      const times = [...new FormData(event.currentTarget)].map((
+        [name, text]
+      ) => [name, new Date(String(text)).toJSON() ?? undefined])
+      navigate("workflows", { ...filter, ...Object.fromEntries(times) })
+    }}
+  >
+    {TIME_FIELDS.map(([name, title]) => (
+      <label key={`${name} ${filter[name]}`}>
+        <span>{title}</span>
+        <input type="datetime-local" name={name} defaultValue={toLocalInput(filter[name])} />
+      </label>
+    ))}
+    <button type="submit" class="button primary">Filter</button>
+  </form>
+)
+
+/** The executions that a server has started. A viewer who may not list them sees no card. */
+export const StartedExecutions = ({ params }: { readonly params: Route["params"] }) => {
+  const { definition, executions: cursor, tuid } = params
+  const { data } = useOperation("workflows.startedBy", { definition, tuid, cursor, limit: 10 })
+  const url = (executions: string | undefined) => routeUrl("server", { ...params, executions })
+  return data === undefined || (data.items.length === 0 && (cursor ?? data.cursor) === undefined) ?
+    null :
+    (
+      <Card title="Started executions" pageKey={cursor ?? ""}>
+        <ExecutionTable label="Started executions" rows={data.items} now={data.now} />
+        <Pager listName="executions" first={cursor && url(undefined)} next={data.cursor && url(data.cursor)} />
+      </Card>
+    )
 }
 
 /** Lists the workflows with a separate request, which is denied to a user who is authorized for only one workflow. */

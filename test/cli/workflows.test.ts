@@ -129,3 +129,22 @@ it.live("running, suspended and finished executions and Effect's persisted data 
     }).pipe(Effect.scoped, application(to, body(Effect.void)))
     assert.deepStrictEqual(log, ["work"])
   }))
+
+it.live("the CLI finds executions by key and time, and shows an activity in progress and the stack of a defect", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const cli = cliFor(filename)
+  const charge = (n: number) => n === 1042 ? Effect.never : Effect.die(new Error("refused", { cause: "no route" }))
+  return Effect.gen(function*() {
+    const [hanging, failed] = yield* Effect.forEach([1042, 1043], (n) => Flow.execute({ n }, { discard: true }))
+    yield* untilResult(Flow, 1043, "Complete")
+    assert.strictEqual(yield* cli("tenants", "search", "1042"), `execution ${hanging} of workflow Flow, key "1042"\n`)
+    const list = (flag: string) => cli("workflows", "list", "--status", "failed", flag, "2001-01-01T00:00:00Z")
+    assert.match(yield* list("--started-after"), new RegExp(`${failed} +failed .* 1043\n`))
+    assert.notInclude(yield* list("--started-before"), failed!)
+    assert.match(
+      yield* cli("workflows", "get", "Flow", failed!),
+      /key +1043\n[^]*refused\n +at charge [^]*Caused by: no route/
+    )
+    yield* until(cli("workflows", "get", "Flow", hanging!), (text) => /activity +charge, attempt 1, since 2/.test(text))
+  }).pipe(application(filename, ({ n }) => step([], "charge", charge(n))))
+})

@@ -8,7 +8,7 @@ import { linkChild } from "../../src/internal/workflows/executions.ts"
 import { Current, Unindexed } from "../suites/indexes/users.ts"
 import { Order, orderDetail, orderHostLayer, orderRoute, seedBlockedAction } from "./incident.ts"
 import { cartHostLayer, cast, Letters, mountDashboard, seedJobs, test, until } from "./support.ts"
-import { seedOrder, untilStatus } from "./workflowFixture.ts"
+import { seedOrder, seedPayments, untilStatus } from "./workflowFixture.ts"
 
 const viewer = (isDenied: (access: Dashboard.Access) => boolean) =>
   Effect.map(
@@ -242,6 +242,23 @@ describe("dashboard lists of jobs and executions with denied rows", () => {
         query = cursor && `&cursor=${cursor}`
       }
       assert.deepStrictEqual(names, ["first", "last", "yearly"])
+    })
+  )
+
+  test(
+    "an execution does not name a denied server that started it, and no list or search shows a denied key",
+    Effect.gen(function*() {
+      const { failed } = yield* seedPayments
+      const started = "workflows.startedBy?definition=Till&tuid=till-7"
+      const read = yield* assertHidden(({ tuid }) => tuid !== undefined, "till-7", [
+        `workflows.get?workflow=Payment&id=${failed}`
+      ])
+      assert.notInclude(yield* read(started), failed)
+      yield* assertHidden(({ workflow }) => workflow?.id === failed, "order-1043", [
+        started,
+        "workflows.list",
+        "tenants.search?text=order"
+      ])
     })
   )
 

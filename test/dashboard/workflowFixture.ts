@@ -1,6 +1,6 @@
 /** An order that has retried a step and waits for a child, for the tests of the dashboard's workflow pages. */
 import { Effect, Layer, Redacted, Schema } from "effect"
-import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
+import { Admin, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { until } from "../support/until.ts"
 import { XSS_PAYLOAD } from "./support.ts"
@@ -47,4 +47,29 @@ export const seedOrder = Effect.gen(function*() {
   const childId = waits[0]!.childId!
   yield* untilStatus("Shipment", childId, "suspended")
   return { id, childId }
+})
+
+const Payment = Workflow.make("Payment", { payload: { key: Schema.String }, idempotencyKey: ({ key }) => key })
+
+class Till extends DgenServer.Service<Till>()("Till", {
+  state: Schema.Null,
+  messages: { Pay: DgenServer.call({ payload: Schema.String, success: Schema.String }) }
+}) {}
+
+const till = Till.behaviour({
+  init: Effect.succeed(null),
+  handlers: { Pay: (key) => Effect.map(DgenWorkflow.startTx(Payment, { key }), (id) => DgenServer.reply(id, null)) }
+})
+
+const callProvider = (key: string) =>
+  key === "order-1042" ? Effect.never : Effect.die(new Error("refused", { cause: new Error("the provider is down") }))
+
+/** A server starts the payment `order-1042`, whose activity hangs, and `order-1043`, which dies. Returns their ids. */
+export const seedPayments = Effect.gen(function*() {
+  const worker = Payment.toLayer(({ key }) => Activity.make({ name: "capture", execute: callProvider(key) }))
+  yield* Layer.build(Layer.provide(worker, DgenWorkflow.layer({ shutdownGrace: 0 })))
+  const server = yield* Till.start(till, { tuid: ["till-7"] })
+  const [hanging, failed] = [yield* server.call("Pay", "order-1042"), yield* server.call("Pay", "order-1043")]
+  yield* untilStatus("Payment", failed, "failed")
+  return { hanging, failed }
 })

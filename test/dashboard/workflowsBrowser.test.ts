@@ -3,7 +3,7 @@
 import { assert } from "@effect/vitest"
 import { Effect } from "effect"
 import { browse, browserTest, openPage, useBrowser } from "./browser.ts"
-import { seedOrder } from "./workflowFixture.ts"
+import { seedOrder, seedPayments } from "./workflowFixture.ts"
 
 useBrowser()
 
@@ -32,5 +32,32 @@ browserTest(
       await confirm("Remove")
       await page.getByText("No executions.").waitFor()
     })
+  })
+)
+
+browserTest(
+  "an operator finds an execution by its key, goes to its server and to a failed one, and filters by time",
+  Effect.gen(function*() {
+    const { failed, hanging } = yield* seedPayments
+    const { consoleMessages, navigate, page } = yield* openPage()
+    yield* navigate("search?text=order-1042")
+    yield* browse(async () => {
+      await page.getByRole("link", { name: hanging }).click()
+      await page.getByRole("list", { name: "Activities in progress" }).getByText("capture").waitFor()
+      await page.getByRole("link", { name: "till-7" }).click()
+      await page.getByRole("row", { name: "order-1043" }).getByRole("link", { name: failed }).click()
+      await page.getByRole("group", { name: "Result", exact: true }).getByText(/at callProvider[^]*provider is down/)
+        .waitFor()
+      await page.getByRole("link", { name: "Payment", exact: true }).click()
+      await page.getByLabel("Started before").fill("2001-01-01T00:00")
+      await page.getByRole("button", { name: "Filter" }).click()
+      await page.getByText("No executions.").waitFor()
+      assert.strictEqual(await page.getByLabel("Started before").inputValue(), "2001-01-01T00:00")
+      await page.getByLabel("Started before").fill("")
+      await page.getByLabel("Started after").fill("2001-01-01T00:00")
+      await page.getByRole("button", { name: "Filter" }).click()
+      await page.getByText("order-1043").waitFor()
+    })
+    assert.deepStrictEqual(consoleMessages, [])
   })
 )

@@ -36,6 +36,7 @@ it.live(
         numbers.map((n) => n === FATAL ? "stopped" : "succeeded")
       )
       assert.include(details[FATAL - 1]!.problem?.message, "5 runs in a row were lost")
+      assert.include(details[FATAL - 1]!.problem?.message, "The activity \"parse\" may crash")
       assert.include((yield* Admin.tenants.problems()).items.map(({ _tag }) => _tag), "stoppedExecution")
       yield* Import.execute({ n: 100 })
       assert.isAtMost(kills, DEFAULT_MAX_LOST_RUNS)

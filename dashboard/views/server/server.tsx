@@ -8,6 +8,7 @@ import { ProcessLink } from "../../links.tsx"
 import { MutationButton } from "../../mutationButton.tsx"
 import { routeUrl, type ViewProps } from "../../route.ts"
 import { Health } from "../serverTable.tsx"
+import { StartedExecutions } from "../workflows.tsx"
 import { CastButton } from "./cast.tsx"
 import { DurableActions, Events, History, Timers } from "./lists.tsx"
 import { DeadLetters, Queue } from "./messages.tsx"
@@ -16,7 +17,7 @@ import { addressOf, ServerName } from "./shared.tsx"
 import { State } from "./state.tsx"
 
 export const Server = ({ route: { params } }: ViewProps) => {
-  const { data: response, failed } = usePolled<ServerPage>(queryPath("server", params))
+  const { data: response, failed } = usePolled<ServerPage>(queryPath("server", { ...params, executions: undefined }))
   // Keep showing the previous data while another page of one of the server's lists loads.
   const address = JSON.stringify([params["definition"], params["tuid"]])
   const last = useRef<{ readonly address: string; readonly data: ServerPage | undefined } | undefined>(undefined)
@@ -57,6 +58,7 @@ export const Server = ({ route: { params } }: ViewProps) => {
       <Timers data={data} params={params} />
       <Events data={data} />
       <DurableActions data={data} params={params} />
+      <StartedExecutions params={params} />
     </Page>
   )
 }

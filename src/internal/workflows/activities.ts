@@ -99,7 +99,8 @@ export const executeActivity = Effect.fnUntraced(function*(
       )
     )
   })
-  const stored = yield* run.calls.perform(frame.call, path, isSilent(context) ? Effect.withSpan(body, name) : body)
+  const reported = run.owner.reportActivity(run, isSilent(context) ? Effect.withSpan(body, name) : body)
+  const stored = yield* run.calls.perform(frame.call, path, reported)
   return new Workflow.Complete({ exit: yield* decodeStored(subject, activity, stored) })
 })
 

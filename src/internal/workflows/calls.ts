@@ -32,6 +32,7 @@ import { defectExit, encodeDefect, toStoredExit } from "./values.ts"
 export interface Call {
   readonly wait: Wait
   readonly fibers: FiberStates
+  readonly startedAt: number
   hasEnded: boolean
   /** Set if the call has suspended the execution instead of ending. */
   suspended?: Workflow.Suspended
@@ -176,8 +177,8 @@ export class Calls {
   #fork(wait: Wait, path: Path, outer: Context.Context<never>, body: Effect.Effect<unknown>): void {
     const run = this.#run
     const fibers = new FiberStates(() => fibers.counts.event > 0 && run.onChange())
-    const call: Call = { wait, fibers, hasEnded: false }
     const startedAt = run.now
+    const call: Call = { wait, fibers, startedAt, hasEnded: false }
     let value: unknown
     this.open.add(call)
     wait.onRecord = ({ at }) => {

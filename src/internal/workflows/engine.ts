@@ -37,6 +37,7 @@ import { decodeStored, executeActivity, warnOfReuse } from "./activities.ts"
 import { placeOf } from "./calls.ts"
 import { startCleaner } from "./cleaner.ts"
 import * as Executions from "./executions.ts"
+import { Callers } from "./failures.ts"
 import * as Layout from "./layout.ts"
 import { type Address, isFinished, keyOf, readEntry, readState, type State } from "./layout.ts"
 import { persist } from "./lease.ts"
@@ -390,6 +391,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
   yield* Effect.addFinalizer(() => engine.closed.open)
   yield* startCleaner(tenant, settings.retentionMillis, (workflow) => engine.runners.has(workflow))
   const [cache, claims] = [new RunCache(settings.maxCachedRuns), new Set<readonly [Workflow.Any, unknown]>()]
+  const callers = new Callers()
   const transactOn =
     (kind: string, body: (tx: Attempt, address: Address) => Effect.Effect<void>) =>
     ({ _tag: workflow }: Workflow.Any, id: string) =>
@@ -402,6 +404,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
         tenant,
         settings,
         cache,
+        callers,
         workflow,
         // @effect-diagnostics-next-line anyUnknownInErrorContext:off
         (payload, id) => Effect.provideService(run(payload, id), WorkflowEngine.WorkflowEngine, service)
@@ -438,7 +441,10 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
     deferredResult: (deferred) => deferredResult(engine, deferred as never) as never,
     execute: (workflow, options) =>
       Effect.provideServiceEffect(
-        base.execute(workflow, { ...options, suspendedRetrySchedule: options.suspendedRetrySchedule ?? NO_POLLING }),
+        base.execute(workflow, { ...options, suspendedRetrySchedule: options.suspendedRetrySchedule ?? NO_POLLING })
+          .pipe((call) =>
+            options.discard ? call : callers.during({ workflow: workflow._tag, id: options.executionId }, call)
+          ),
         CurrentCall,
         Effect.map(
           CurrentFrame,

@@ -314,13 +314,19 @@ export interface Suspension extends Pick<State, "cachedRun" | "problem"> {
   readonly cause?: StoredExit | undefined
 }
 
+/** Replaces what an execution waits for, or its report of activities (`activityReports.ts`). */
+export const writeWaits = (tx: Attempt, address: Address, value: ReadonlyArray<Tuple.Tuple>): void => {
+  Chunks.clear(tx, keyOf(tx, address, "waits"))
+  if (value.length > 0) writeEntry(tx, keyOf(tx, address, "waits"), { at: tx.timeMillis, value })
+}
+
 /** Ends a run that must wait. The caller has found the inbox empty (invariant 2). */
 export const suspend = Effect.fnUntraced(function*(tx: Attempt, address: Address, state: State, run: Suspension) {
   if (state.isResumed) return yield* setJob(tx, address, "due", state)
   const { cachedRun, cause, problem, status, wakeAt } = run
   yield* setJob(tx, address, wakeAt <= tx.timeMillis ? "due" : wakeAt < MAX_TIME_MILLIS ? wakeAt : "none", state)
   writeState(tx, address, state, { status, cachedRun, problem })
-  writeEntry(tx, keyOf(tx, address, "waits"), { at: tx.timeMillis, value: run.waits })
+  writeWaits(tx, address, run.waits)
   if (cause !== undefined) writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: cause })
 })
 
@@ -385,6 +391,7 @@ export const finish = Effect.fnUntraced(function*(
   const status = exit._tag === "Success" ? "succeeded" : isInterrupted ? "interrupted" : "failed"
   const field = status === "succeeded" ? "workflowsSucceeded" : "workflowsFailed"
   tx.onCommit.push(() => recordJobActivity(tx.keyspace, jobTypeOf(address.workflow), field, 1))
+  writeWaits(tx, address, [])
   writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: exit })
   yield* recordMetric(tx, address.workflow, status)
   yield* recordMetric(tx, address.workflow, "durationMillis", Math.max(0, tx.timeMillis - state.startedAt))

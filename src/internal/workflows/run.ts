@@ -40,6 +40,8 @@ export interface RunOwner {
   readonly tenant: TenantRuntime
   readonly workflow: Workflow.Any
   readonly isStopping: () => boolean
+  /** Shows an activity to tools while its body runs (`activityReports.ts`). */
+  readonly reportActivity: <A>(run: Run, body: Effect.Effect<A>) => Effect.Effect<A>
   /** Whether the worker has a free slot and no backlog, so that a run may keep its slot for a short timer (rule W6). */
   readonly hasSpareSlot: () => boolean
 }

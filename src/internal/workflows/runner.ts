@@ -19,6 +19,7 @@ import * as Exit from "effect/Exit"
 import * as Iterable from "effect/Iterable"
 import * as Schema from "effect/Schema"
 import * as Workflow from "effect/workflow/Workflow"
+import { sanitizeText } from "../diagnostics/sanitize.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { Halt } from "../jobs/definition/errors.ts"
 import * as Jobs from "../jobs/definition/model.ts"
@@ -37,9 +38,11 @@ import * as Chunks from "../transaction/chunks.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { allowLateNotification } from "../transaction/watch.ts"
 import { recordOffers } from "./activities.ts"
+import { readActivities, startReports } from "./activityReports.ts"
 import { expiryOptions } from "./cleaner.ts"
 import { advance } from "./driver.ts"
 import * as Executions from "./executions.ts"
+import { type Callers, logFailure } from "./failures.ts"
 import { History } from "./history.ts"
 import { type Address, formatAddress, fromEventKey, isFinished, readState, START_CHILD, type State } from "./layout.ts"
 import { Lease, persist } from "./lease.ts"
@@ -68,6 +71,7 @@ interface Runner<E> extends RunOwner {
   readonly model: Jobs.JobTypeModel
   readonly maxLostRuns: number
   readonly cache: RunCache
+  readonly callers: Callers
   readonly execute: Execute<E>
   /** The runs that have a lease. */
   readonly active: Set<Run>
@@ -91,27 +95,35 @@ const discardDefects = ({ history, loop }: Run): void => {
   loop.discard((key) => repeated.has(key) || key.startsWith(`["value","${START_CHILD}/`))
 }
 
-const commitResult = Effect.fnUntraced(function*(run: Run, lease: Lease, exit: Values.AnyExit, fresh?: FreshRun) {
-  const { address, history, owner: { workflow } } = run
-  const result = yield* encodeResult(run, exit)
-  const canRunAgain = !Context.get(workflow.annotations, Workflow.CaptureDefects) &&
-    Exit.hasDies(Values.fromStoredExit(result))
-  if (canRunAgain) discardDefects(run)
-  run.stageMarks()
-  const state = yield* history.commit(lease, {
-    read: (tx) => {
-      predictEnd(tx, address, fresh)
-      return allReads([Executions.readToEndRun(tx, address), Executions.readParents(tx, address)])
-    },
-    write: (tx, [state, page]) =>
-      Effect.map(Executions.finish(tx, address, state, page, result, canRunAgain), (finished) => {
+const commitResult = Effect.fnUntraced(
+  function*<E>({ callers }: Runner<E>, run: Run, lease: Lease, exit: Values.AnyExit, fresh?: FreshRun) {
+    const { address, history, owner: { workflow } } = run
+    const result = yield* encodeResult(run, exit)
+    const canRunAgain = !Context.get(workflow.annotations, Workflow.CaptureDefects) &&
+      Exit.hasDies(Values.fromStoredExit(result))
+    if (canRunAgain) discardDefects(run)
+    run.stageMarks()
+    const [state, isAwaited] = yield* history.commit(lease, {
+      read: (tx) => {
+        predictEnd(tx, address, fresh)
+        return allReads([Executions.readToEndRun(tx, address), Executions.readParents(tx, address)])
+      },
+      write: Effect.fnUntraced(function*(tx, [state, page]) {
+        const isAwaited = result._tag === "Failure" && (yield* callers.isAwaited(tx, address, page.parents))
+        const finished = yield* Executions.finish(tx, address, state, page, result, canRunAgain)
         trackLocalCompletion(tx, lease.token)
         if (fresh !== undefined && page.parents.length === 0) allowLateNotification(tx)
-        return finished
+        return [finished, isAwaited] as const
       })
-  })
-  if (fresh !== undefined) fresh.finished = { state, result }
-})
+    })
+    if (fresh !== undefined) fresh.finished = { state, result }
+    if (state.status !== "failed" || isAwaited) return
+    // A success fails if it cannot be stored.
+    const { cause } =
+      (Exit.isFailure(exit) ? exit : Values.fromStoredExit(result, Values.decodeDefect)) as Exit.Failure<never, unknown>
+    yield* logFailure(run, "the execution has failed", cause)
+  }
+)
 
 /** Returns `false` if the run must continue, because a signal or an interrupt has arrived. */
 const commitSuspension = Effect.fnUntraced(function*<E>(
@@ -146,6 +158,10 @@ const commitSuspension = Effect.fnUntraced(function*<E>(
         ? Effect.succeed(false)
         : (trackLocalCompletion(tx, lease.token), Effect.as(Executions.suspend(tx, address, state, suspension), true))
   })
+  // Its callers keep waiting, so none of them receives the failure.
+  if (isSuspended && suspended?.failed && suspended.cause) {
+    yield* logFailure(run, "the execution has failed and is stopped", suspended.cause)
+  }
   if (!isSuspended || !isCached) return isSuspended
   const wake = persist(
     tenant,
@@ -233,8 +249,10 @@ const acquireRun = Effect.fnUntraced(function*<E>(runner: Runner<E>, lease: Leas
   }
   if (state === undefined) return yield* Effect.as(wakeAllParents(lease, address), undefined)
   if (lease.lostRuns >= runner.maxLostRuns) {
+    const reports = yield* persist(runner.tenant, address, (tx) => readActivities(tx, address))
+    const names = reports.map(([, name]) => `"${name}"`).join(" or ")
     const message = `${formatAddress(address)}: ${lease.lostRuns} runs in a row were lost without completing an ` +
-      "activity. The next activity may crash its process"
+      `activity. The ${names ? `activity ${sanitizeText(names, 500)}` : "next activity"} may crash its process`
     return yield* Effect.as(commitStop(lease, address, { kind: "lostRuns", message }), undefined)
   }
   if (fresh === undefined && (yield* assignKey(runner.workflow, lease, address, history, state))) return undefined
@@ -253,7 +271,7 @@ const runJob = Effect.fnUntraced(function*<E>(runner: Runner<E>, job: Job<unknow
   const drive = Effect.gen(function*() {
     for (;;) {
       const outcome = yield* advance(run, lease)
-      if (outcome._tag === "Complete") yield* commitResult(run, lease, outcome.exit, fresh)
+      if (outcome._tag === "Complete") yield* commitResult(runner, run, lease, outcome.exit, fresh)
       if (outcome._tag !== "Idle" || (yield* commitSuspension(runner, run, lease, outcome))) return outcome
     }
   })
@@ -298,6 +316,7 @@ export const startRunner = Effect.fnUntraced(function*<E>(
   tenant: TenantRuntime,
   settings: Settings,
   cache: RunCache,
+  callers: Callers,
   workflow: Workflow.Any,
   execute: Execute<E>
 ) {
@@ -315,14 +334,17 @@ export const startRunner = Effect.fnUntraced(function*<E>(
   }
   let isStopping = false
   const freshRuns = new FreshRuns(model)
+  const active = new Set<Run>()
   const runner: Runner<E> = {
     tenant,
     workflow,
     model,
     maxLostRuns,
     cache,
+    callers,
     execute,
-    active: new Set(),
+    active,
+    reportActivity: yield* startReports(tenant, active),
     isStopping: () => isStopping,
     hasSpareSlot: () => freshRuns.worker?.canStartEagerly === true
   }

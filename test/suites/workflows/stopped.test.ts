@@ -242,7 +242,7 @@ workflowSuite("lost runs", (test) => {
       const id = yield* start()
       yield* Effect.replicateEffect(loseRun(log, undoable(log, "reserve")), 2)
       yield* startFlow(inOrder(undoable(log, "reserve"), step(log, "hang")), LIMITED)
-      yield* assertStopped("2 runs in a row were lost")
+      yield* assertStopped("2 runs in a row were lost without completing an activity. The activity \"hang\" may crash")
       assert.deepStrictEqual(log, ["reserve", "hang", "hang"])
       assert.strictEqual(yield* Effect.andThen(Flow.resume(id), Flow.execute({ n: 1 })), "hang")
     })

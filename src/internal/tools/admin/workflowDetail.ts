@@ -25,6 +25,7 @@ import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import * as Chunks from "../../transaction/chunks.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
+import { readActivities } from "../../workflows/activityReports.ts"
 import { jobScopeOf, jobTypeOf } from "../../workflows/executions.ts"
 import {
   type Address,
@@ -52,6 +53,8 @@ const BATCH_ROWS = 50
 
 const MAX_PARENTS = 1_000
 
+const MAX_CAUSES = 8
+
 /** Time after which a job that is due and unclaimed is reported, in milliseconds. */
 const UNCLAIMED_MILLIS = 10_000
 
@@ -70,6 +73,8 @@ export interface ExitRow {
   readonly value: Value | undefined
   /** The defects of a failure, one per line. */
   readonly defect: string | undefined
+  /** The stack traces of the defects, each followed by the chain of its causes. It is absent if nothing of that is stored. */
+  readonly stack?: string
 }
 
 /**
@@ -136,6 +141,8 @@ export interface ExecutionDetail extends List.ExecutionRow {
   readonly isLeased: boolean
   /** Whether `resume` would start a run. It is `false` if a run is in progress or queued, or the result is final. */
   readonly canResume: boolean
+  /** The activities in progress, up to 50. One appears between one and two seconds after its start. */
+  readonly activities: ReadonlyArray<StepRow>
   /** What a suspended execution waits for, up to 100 items. */
   readonly waits: ReadonlyArray<StepRow>
   /** The server whose handler or action has started the execution. */
@@ -182,6 +189,14 @@ const formatDefect = (defect: unknown): string =>
     ? defect
     : formatValue(defect)
 
+/** Formats an encoded defect with its stack, and then its causes. Each has a limit of its own, so none displaces the next. */
+const formatStack = (defect: unknown, depth = 0): string => {
+  const { cause, stack } = Predicate.isObject(defect) ? defect : {} as Record<string, unknown>
+  const frames = typeof stack === "string" ? stack.split("\n").filter((line) => /^\s+at /.test(line)) : []
+  const text = [formatDefect(defect), frames.join("\n")].map((part) => sanitizeText(part)).join("\n").trimEnd()
+  return cause === undefined || depth >= MAX_CAUSES ? text : `${text}\nCaused by: ${formatStack(cause, depth + 1)}`
+}
+
 /** `manifest` has the masks of a workflow's payload, value and error. */
 const toExitRow = (reader: Reader, { bytes, entry }: Stored, manifest: Mask = UNKNOWN): ExitRow => {
   const exit = entry?.value as StoredExit | null | undefined
@@ -194,11 +209,14 @@ const toExitRow = (reader: Reader, { bytes, entry }: Stored, manifest: Mask = UN
   }
   const { cause, mask } = exit as Extract<StoredExit, { readonly _tag: "Failure" }>
   const failure = cause.find((reason) => reason._tag === "Fail")
-  const defects = cause.flatMap((reason) => reason._tag === "Die" ? [formatDefect(reason.defect)] : [])
+  const defects = cause.flatMap((reason) => reason._tag === "Die" ? [reason.defect] : [])
+  const defect = defects.length === 0 ? undefined : sanitizeText(defects.map(formatDefect).join("\n"))
+  const stack = defects.slice(0, MAX_CAUSES).map((each) => formatStack(each)).join("\n")
   return {
     outcome: failure !== undefined ? "failed" : defects.length > 0 ? "died" : "interrupted",
     value: failure && display(reader, failure.error, mask, bytes, child(manifest, "2")),
-    defect: defects.length === 0 ? undefined : sanitizeText(defects.join("\n"))
+    defect,
+    ...defect !== undefined && stack !== defect && { stack }
   }
 }
 
@@ -445,15 +463,17 @@ export const getExecution = Effect.fnUntraced(function*(
   const [tx, address] = [yield* CurrentAttempt, { workflow, id }]
   const state = yield* Effect.flatMap(List.requireExecution(tx, address, true), List.requireIntact)
   const reader: Reader = { tx, address, values }
-  const [showsKey, manifest, payload, result, waits, parents] = yield* allReads([
+  const [showsKey, manifest, payload, result, waits, parents, reports] = yield* allReads([
     List.mayShowKeys(tx, workflow),
     readJobManifest(tx, jobTypeOf(workflow)),
     readStored(reader, "history", ["payload"]),
     readStored(reader, "result"),
     readWaits(reader),
-    readParents(reader)
+    readParents(reader),
+    readActivities(tx, address)
   ])
   const [definition, tuid] = state.starter === undefined ? [] : unpackOrEmpty(state.starter)
+  const progress = yield* readProgress(reader, state, waits)
   return {
     ...List.toExecutionRow(address, state, showsKey),
     startedBy: Array.isArray(tuid)
@@ -463,7 +483,10 @@ export const getExecution = Effect.fnUntraced(function*(
       ? unreadable(payload?.bytes ?? 0)
       : display(reader, payload.entry.value, payload.entry.mask, payload.bytes, child(manifest ?? UNKNOWN, "0")),
     result: result && toExitRow(reader, result, manifest),
-    ...yield* readProgress(reader, state, waits),
+    ...progress,
+    activities: progress.isLeased
+      ? reports.map(([, name, attempt, at]) => makeStep("activity", name, at, { attempt }))
+      : [],
     waits,
     parents,
     steps: yield* readSteps(reader, limit, cursor)

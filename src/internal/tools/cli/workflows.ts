@@ -28,7 +28,13 @@ export const executionView = view(
       ["started", formatTime(detail.startedAt)],
       ["updated", formatTime(detail.updatedAt)],
       ["payload", formatValueInline(detail.payload)],
-      ["result", `${formatValueInline(detail.result?.value)} ${detail.result?.defect ?? ""}`.trim()],
+      [
+        "result",
+        `${formatValueInline(detail.result?.value)} ${detail.result?.stack ?? detail.result?.defect ?? ""}`.trim()
+      ],
+      ...detail.activities.map(({ attempt, name, startedAt }) =>
+        ["activity", `${name}, attempt ${attempt}, since ${formatTime(startedAt)}`] as const
+      ),
       ...detail.waits.map((wait) =>
         ["waits for", `${wait.kind} ${formatStepName(wait)} ${formatDeadline(wait)}`] as const
       ),

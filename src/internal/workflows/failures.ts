@@ -1,0 +1,46 @@
+/**
+ * Logs the failures that no caller is known to receive (rule W16). The process that commits a failure logs it, once. It
+ * knows its own callers and the suspended parents. Other callers leave no row, because that would cost each a commit.
+ */
+import type * as Cause from "effect/Cause"
+import * as Effect from "effect/Effect"
+import { formatElement } from "../diagnostics/formatElement.ts"
+import { hasSecret } from "../encoding/redaction.ts"
+import { allReads } from "../runtime/eager.ts"
+import { logError } from "../telemetry/logging.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import { type Address, formatAddress, toEventKey, Waits } from "./layout.ts"
+import { type Frame, type Run, withFrame } from "./run.ts"
+
+const childKey = ({ id, workflow }: Address): string => toEventKey(["child", workflow, id])
+
+/** The calls of `execute` that wait in one engine, including those of parents. */
+export class Callers {
+  readonly #callers = new Map<string, Set<{ readonly frame: Frame | undefined }>>()
+
+  during<A, E, R>(address: Address, wait: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
+    return withFrame((frame) => {
+      const [key, caller] = [childKey(address), { frame }]
+      const add = () => this.#callers.set(key, (this.#callers.get(key) ?? new Set()).add(caller)).get(key)!
+      const remove = (all: Set<object>) => all.delete(caller) && all.size === 0 && this.#callers.delete(key)
+      return Effect.acquireUseRelease(Effect.sync(add), () => wait, (all) => Effect.sync(() => remove(all)))
+    })
+  }
+
+  /** It must run before the transaction wakes the parents, which clears their waits. */
+  isAwaited(tx: Attempt, address: Address, parents: ReadonlyArray<Address>): Effect.Effect<boolean> {
+    const key = childKey(address)
+    // A parent that is being replayed may be about to repeat the timeout with which it gave the child up.
+    const hasCaller = [...this.#callers.get(key) ?? []].some(({ frame }) => frame?.run.loop.nextAhead === undefined)
+    return hasCaller ? Effect.succeed(true) : Effect.map(
+      allReads(parents.map(({ id, workflow }) => Waits.in(tx.prefix, [workflow]).get(tx, [id], true))),
+      (entries) => entries.some((entry) => JSON.stringify(entry?.value ?? []).includes(key))
+    )
+  }
+}
+
+/** `cause` must hold decoded errors, whose redacted parts hide themselves. */
+export const logFailure = ({ address, lease, owner }: Run, text: string, cause: Cause.Cause<unknown>) => {
+  const key = hasSecret(owner.workflow.payloadSchema) ? undefined : lease.state?.key
+  return logError(`${formatAddress(address)}${key === undefined ? "" : `, key ${formatElement(key)}`}: ${text}`, cause)
+}
