@@ -74,6 +74,7 @@ const LAYERS = [
   ["internal/server/projections", "projections: their leases, cursors and the delivery of batches"],
   ["internal/server", "option validation and assembly of a definition's service"],
   ["DgenServer.ts", "public API: servers"],
+  ["internal/persistence/layout.ts", "the keys of Effect's persistence interfaces"],
   ["internal/workflows", "the workflow engine: executions, runs and activities"],
   ["DgenWorkflow.ts", "public API: workflows"],
   ["internal/persistence", "stores for Effect's persisted queues, key-value stores, caches and rate limiters"],

@@ -136,8 +136,14 @@ export type {
   ExecutionStatus,
   WorkflowRow
 } from "./internal/tools/admin/workflowList.ts"
-export { type RetryOptions, type RetryPlan, RetryRefused } from "./internal/tools/admin/workflowRetry.ts"
-export { ExecutionInUse } from "./internal/tools/admin/workflows.ts"
+export {
+  type RetryAllOptions,
+  type RetryAllResult,
+  type RetryOptions,
+  type RetryPlan,
+  RetryRefused
+} from "./internal/tools/admin/workflowRetry.ts"
+export { ExecutionInUse } from "./internal/workflows/removal.ts"
 export type { RepeatedStep } from "./internal/workflows/retry.ts"
 
 /**
@@ -646,7 +652,7 @@ export const projections: ProjectionAdmin = toFunctions(projectionOperations)
 
 /**
  * Operations on the executions of workflows: `types`, `list`, `listAll`, `startedBy`, `find`, `get`, `interrupt`, `resume`,
- * `retry` and `remove`. An execution is addressed by the name of its workflow and its id. The operations fail with `NameNotFound` if either
+ * `retry`, `retryAll` and `remove`. An execution is addressed by the name of its workflow and its id. The operations fail with `NameNotFound` if either
  * does not exist.
  *
  * **Example** (Listing executions)

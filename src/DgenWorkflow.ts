@@ -39,12 +39,15 @@ import { transactionalActivity } from "./internal/workflows/activities.ts"
 import { makeEngine } from "./internal/workflows/engine.ts"
 import * as Executions from "./internal/workflows/executions.ts"
 import * as FlowControl from "./internal/workflows/limits.ts"
+import { type ExecutionInUse, removeWithChildren } from "./internal/workflows/removal.ts"
 import { commitSqlStep } from "./internal/workflows/sqlSteps.ts"
 import * as Values from "./internal/workflows/values.ts"
 import type { RateLimit } from "./Jobs.ts"
 import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
+
+export { ExecutionInUse } from "./internal/workflows/removal.ts"
 
 /**
  * The options of `layer`. They apply to the workflows that are registered with that layer.
@@ -313,6 +316,51 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
     const stored = yield* Values.orDefectExit(Values.checkStorable(subject, exit))
     yield* Executions.writeOnce(tx, address, ["deferred", deferredName], stored)
   }))
+
+/**
+ * Deletes a finished execution in the current transaction, by the value that the workflow's `idempotencyKey` returns. A
+ * later start with that key, even in the same transaction, runs afresh. It also deletes the execution's elements of
+ * `DurableQueue`s and the children that it has started, except those that another stored execution has as a child. A
+ * parent keeps its copy of the result. Succeeds with `false` if there is no such execution.
+ *
+ * Fails with `ExecutionInUse`, and changes nothing, if the execution or one of those children has not finished, or an
+ * unfinished parent has not received the result.
+ *
+ * **Example** (Starting a key again)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Layer, Schema } from "effect"
+ * import { DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
+ * import { Workflow } from "effect/workflow"
+ *
+ * const Pay = Workflow.make("Pay", {
+ *   payload: { orderId: Schema.String, card: Schema.String },
+ *   success: Schema.String,
+ *   error: Schema.Literal("declined"),
+ *   idempotencyKey: ({ orderId }) => orderId
+ * })
+ *
+ * const program = Effect.gen(function*() {
+ *   yield* Effect.ignore(Pay.execute({ orderId: "a", card: "expired" }))
+ *   yield* Tenant.transact(DgenWorkflow.removeTx(Pay, "a"))
+ *   return yield* Pay.execute({ orderId: "a", card: "valid" })
+ * })
+ *
+ * const App = Pay.toLayer(({ card }) => card === "valid" ? Effect.succeed("paid") : Effect.fail("declined" as const)).pipe(
+ *   Layer.provideMerge(DgenWorkflow.layer()),
+ *   Layer.provideMerge(Tenant.layer(["docs"])),
+ *   Layer.provide(MemoryBackend.layer)
+ * )
+ *
+ * await Effect.runPromise(Effect.provide(program, App))
+ * // => "paid"
+ * ```
+ *
+ * @since 0.1.0
+ * @category transactions
+ */
+export const removeTx = ({ _tag }: Workflow.Any, key: string): Effect.Effect<boolean, ExecutionInUse, Transaction> =>
+  withAttempt((tx) => removeWithChildren(tx, { workflow: _tag, id: Values.computeExecutionId(_tag, key) }))
 
 /**
  * Creates an activity whose body is a transaction effect. Its writes, its result and the check of the execution's lease

@@ -18,6 +18,7 @@ import {
 import { absoluteTime, duration, relative, storedValue } from "../format.ts"
 import { SubjectLink } from "../links.tsx"
 import { MutationButton } from "../mutationButton.tsx"
+import { RetryButton } from "../retryButton.tsx"
 import { navigate, routeUrl, type ViewProps } from "../route.ts"
 import { ExecutionTable, StatusBadges } from "./workflows.tsx"
 
@@ -214,6 +215,9 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
   const body = (verb: string, fields = {}) => ({ operation: `workflows.${verb}`, workflow, id, ...fields })
   return (
     <>
+      {(data.status === "failed" || data.status === "stopped") && (
+        <RetryButton verb="Retry" question="Retry this execution?" body={body("retry")} />
+      )}
       {data.canResume && (
         <MutationButton large verb="Resume" question="Resume this execution?" body={body("resume")}>
           {isOpen

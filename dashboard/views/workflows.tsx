@@ -2,6 +2,7 @@
 import { type Row, useOperation } from "../api.ts"
 import { Badge, Card, Loaded, None, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
 import { boundedCount } from "../format.ts"
+import { RetryButton } from "../retryButton.tsx"
 import { navigate, type Route, routeUrl, type ViewProps } from "../route.ts"
 
 type ExecutionRow = Row<"workflows.list">
@@ -65,7 +66,11 @@ export const Workflows = ({ route: { params } }: ViewProps) => {
   const filter = { workflow, status, startedAfter, startedBefore }
   const polled = useOperation("workflows.list", { ...filter, cursor, limit: MAX_EXECUTIONS })
   return (
-    <Page title="Workflows" subtitle="Executions by workflow and status, newest first">
+    <Page
+      title="Workflows"
+      subtitle="Executions by workflow and status, newest first"
+      actions={<RetryAll params={params} />}
+    >
       <Counts cursor={params["workflowsCursor"]} />
       <TimeFilter filter={filter} />
       <Loaded polled={polled}>
@@ -177,3 +182,16 @@ const Counts = ({ cursor }: { readonly cursor: string | undefined }) => {
     </Card>
   )
 }
+
+const RetryAll = ({ params: { startedAfter, startedBefore, status, workflow } }: Pick<ViewProps["route"], "params">) =>
+  workflow === undefined || status !== "failed" ? null : (
+    <RetryButton
+      verb="Retry all"
+      question={`Retry the failed executions of ${workflow}?`}
+      body={{ operation: "workflows.retryAll", workflow, startedAfter, startedBefore }}
+    >
+      {(startedAfter ?? startedBefore) === undefined
+        ? ""
+        : "Only those that started in the selected times are retried."}
+    </RetryButton>
+  )

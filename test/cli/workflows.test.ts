@@ -148,3 +148,27 @@ it.live("the CLI finds executions by key and time, and shows an activity in prog
     yield* until(cli("workflows", "get", "Flow", hanging!), (text) => /activity +charge, attempt 1, since 2/.test(text))
   }).pipe(application(filename, ({ n }) => step([], "charge", charge(n))))
 })
+
+it.live("the CLI shows what a retry repeats before it asks, and retries one execution or all", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const cli = (...args: ReadonlyArray<string>) => cliFor(filename)("workflows", ...args)
+  let isUp = false
+  const book = DgenWorkflow.activityTx({ name: "book", execute: Effect.void })
+  const charge = step([], "charge", Effect.suspend(() => isUp ? Effect.void : Effect.fail("down")))
+  return Effect.gen(function*() {
+    const id = yield* Flow.executionId({ n: 1 })
+    for (const n of [1, 2]) yield* Effect.flip(Flow.execute({ n }))
+    isUp = true
+    assert.strictEqual(yield* cli("retry", "Flow", id, "--dry-run"), `Runs again: activity "charge".\n`)
+    const unconfirmed = yield* Effect.flip(cli("retry", "Flow", id, "--from", "book"))
+    assert.include(unconfirmed.message, `writes a second time: activity "book". Retry workflow "Flow"`)
+    assert.strictEqual(exitCodeFor(yield* Effect.flip(cli("retry", "Flow", id, "--from", "boot"))), 3)
+    yield* cli("retry", "Flow", id, "--yes")
+    assert.strictEqual(yield* Flow.execute({ n: 1 }), "charge")
+    assert.strictEqual(exitCodeFor(yield* Effect.flip(cli("retry-all", "Flow"))), 4)
+    assert.include(yield* cli("retry-all", "Flow", "--started-before", "2000-01-01T00:00:00Z", "--yes"), "Retried 0")
+    assert.include(yield* cli("retry-all", "Flow", "--from", "boot", "--yes"), "Refused 1")
+    assert.strictEqual(yield* cli("retry-all", "Flow", "--yes"), "Retried 1 execution.\n")
+    assert.strictEqual(yield* Flow.execute({ n: 2 }), "charge")
+  }).pipe(application(filename, () => Effect.andThen(book, charge)))
+})

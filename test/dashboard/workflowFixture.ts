@@ -36,6 +36,24 @@ const workers = Layer.merge(
   Shipment!.toLayer(() => pickup)
 )
 
+/** Runs two invoices that fail, because their provider is down until `provider.isUp` is set. Returns their ids. */
+export const seedInvoices = Effect.fnUntraced(function*(provider: { readonly isUp: boolean }) {
+  const Invoice = Workflow.make("Invoice", {
+    payload: { n: Schema.Int },
+    error: Schema.String,
+    idempotencyKey: ({ n }) => `${n}`
+  })
+  const execute = Effect.suspend(() => provider.isUp ? Effect.void : Effect.fail("down"))
+  const steps = Effect.all([
+    Activity.make({ name: "render", execute: Effect.void }),
+    DgenWorkflow.activityTx({ name: "book", execute: Effect.void }),
+    Activity.retry(Activity.make({ name: "send", error: Schema.String, execute }), { times: 1 })
+  ], { discard: true })
+  yield* Layer.build(Layer.provide(Invoice.toLayer(() => steps), DgenWorkflow.layer()))
+  const ids = yield* Tenant.transact(Effect.forEach([1, 2], (n) => DgenWorkflow.startTx(Invoice, { n })))
+  return yield* Effect.as(Effect.forEach(ids, (id) => untilStatus("Invoice", id, "failed")), ids)
+})
+
 export const untilStatus = (workflow: string, id: string, status: Admin.ExecutionStatus) =>
   until(Tenant.transact(Admin.workflows.get(workflow, id)), (detail) => detail.status === status)
 

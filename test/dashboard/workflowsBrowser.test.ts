@@ -3,7 +3,7 @@
 import { assert } from "@effect/vitest"
 import { Effect } from "effect"
 import { browse, browserTest, openPage, useBrowser } from "./browser.ts"
-import { seedOrder, seedPayments } from "./workflowFixture.ts"
+import { seedInvoices, seedOrder, seedPayments, untilStatus } from "./workflowFixture.ts"
 
 useBrowser()
 
@@ -59,5 +59,36 @@ browserTest(
       await page.getByText("order-1043").waitFor()
     })
     assert.deepStrictEqual(consoleMessages, [])
+  })
+)
+
+browserTest(
+  "an operator sees the dry run, and then retries one execution and all that have failed",
+  Effect.gen(function*() {
+    const provider = { isUp: false }
+    const [first, second] = yield* seedInvoices(provider)
+    provider.isUp = true
+    const { navigate, page } = yield* openPage()
+    const dialog = page.getByRole("dialog")
+    yield* navigate(`execution?workflow=Invoice&id=${first}`)
+    yield* browse(async () => {
+      await page.getByRole("button", { name: "Retry …" }).click()
+      await dialog.getByText(`Runs again: activity "send".`).waitFor()
+      await dialog.getByLabel("From the step").fill("rendre")
+      await dialog.getByText(`The closest existing name is "render"`).waitFor()
+      assert.isTrue(await dialog.getByRole("button", { name: "Retry" }).isDisabled())
+      await dialog.getByLabel("From the step").fill("render")
+      await dialog.getByText(`writes a second time: activity "book".`).waitFor()
+      await dialog.getByRole("button", { name: "Retry" }).click()
+      await page.locator("dd").getByText("succeeded").waitFor()
+    })
+    yield* navigate("workflows?workflow=Invoice&status=failed")
+    yield* browse(async () => {
+      await page.getByRole("button", { name: "Retry all …" }).click()
+      await dialog.getByText("Would retry 1 execution.").waitFor()
+      await dialog.getByRole("button", { name: "Retry all" }).click()
+      await page.getByText("Retried 1 execution.").waitFor()
+    })
+    yield* untilStatus("Invoice", second!, "succeeded")
   })
 )

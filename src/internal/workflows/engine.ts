@@ -228,10 +228,10 @@ const prepareStart = Effect.fnUntraced(function*(
   const run: Start["run"] = Effect.fnUntraced(function*(tx, isChild) {
     // A process with a worker has written the manifest when that worker started.
     if (!runners.has(address.workflow)) yield* Executions.declareWorkflowSecrets(tx, workflow)
-    const local = runners.get(address.workflow)
-    const fresh = local && (yield* local.start(tx, address, encoded, trace, queueing, isChild))
+    const [local, stored] = [runners.get(address.workflow), isChild ? { ...encoded, isChild } : encoded]
+    const fresh = local && (yield* local.start(tx, address, stored, trace, queueing, isChild))
     if (fresh !== undefined) return { state: fresh.rows.state, fresh }
-    const state = yield* Executions.start(tx, address, encoded, trace, queueing)
+    const state = yield* Executions.start(tx, address, stored, trace, queueing)
     return isSettled(state) && !isChild ? yield* readStatus(tx, address) : { state }
   })
   return { run, payload: encoded }

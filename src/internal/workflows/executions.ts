@@ -165,7 +165,7 @@ export const create = (
   { concurrencyKey, priority }: Queueing
 ): Effect.Effect<State> => {
   writeEntry(tx, keyOf(tx, address, "history", ["payload"]), { at: tx.timeMillis, ...payload })
-  const origin: Origin = Struct.pick(payload, ["key", "starter"])
+  const origin: Origin = Struct.pick(payload, ["key", "starter", "isChild"])
   const state = writeState(tx, address, undefined, {
     ...origin,
     priority,

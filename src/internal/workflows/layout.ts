@@ -127,6 +127,8 @@ const State = Schema.Struct({
   trace: Schema.optionalKey(Schema.Unknown),
   /** The idempotency key, as `toStoredKey` returns it. It is absent if the payload has redacted fields. */
   key: Schema.optionalKey(Schema.String),
+  /** Whether a parent has started the execution. */
+  isChild: Schema.optionalKey(Schema.Boolean),
   /** The packed definition and tuid of the server that started the execution. */
   starter: Schema.optionalKey(Schema.Uint8Array)
 })
@@ -134,7 +136,7 @@ const State = Schema.Struct({
 export type State = typeof State.Type
 
 /** The payload's entry has a copy, with which an execution whose state row is damaged can be removed. */
-export type Origin = Pick<State, "key" | "starter">
+export type Origin = Pick<State, "key" | "starter" | "isChild">
 
 export const isFinished = ({ status }: State): boolean =>
   status === "succeeded" || status === "failed" || status === "interrupted"

@@ -26,7 +26,7 @@ import type { StoredExit } from "./values.ts"
 const BACKOFF_PREFIX = "Activity.retry/"
 
 /** The operations of a function that have an effect outside the execution when they are repeated. */
-const OUTWARD_OPERATION = /^(signal(?!\/raceAll\/)|offer|interrupt|resume|clock)\//
+const OUTWARD_OPERATION = /^(signal(?!\/raceAll\/)|offer(?!\/DurableQueue\/)|interrupt|resume|clock)\//
 
 /** A mark, with the number of the turn that stores it. */
 interface Event {
@@ -60,7 +60,10 @@ const decodeHistory = Effect.fnUntraced(
       }
     }
     const discardedAt = new Map(stored.flatMap(({ index, mark }) => mark[1] === "discarded" ? [[mark[0], index]] : []))
-    const events = stored.filter(({ index, mark }) => index > (discardedAt.get(mark[0]) ?? -1))
+    // A step that has died is discarded for `resume`. It keeps its place until it has run again.
+    const latest = new Map(stored.flatMap(({ index, mark }) => typeof mark[1] === "number" ? [[mark[0], index]] : []))
+    const isLive = ({ index, mark: [id] }: Event) => index > (discardedAt.get(id) ?? -1) || index === latest.get(id)
+    const events = stored.filter(isLive)
     return { entries, events: events.sort((a, b) => positionOf(a) - positionOf(b)), stored }
   }
 )
@@ -147,7 +150,7 @@ export const findFailedStep = (
     if (isSkipped || withinOf(events[index]!) !== within || succeeded.has(name)) continue
     // An activity that has failed under `SuspendOnFailure` has no entry.
     const hasFailed = fact === "cancelled"
-      ? kindOf(key) === "step" && isTimer(events[toDelivery(history, index)]!.key)
+      ? !isTimer(key) && isTimer(events[toDelivery(history, index)]!.key)
       : kindOf(key) === "deferred"
       ? isQueueResult(key) && causeOf(entry) !== undefined
       : entry === undefined || causeOf(entry) !== undefined
@@ -200,6 +203,13 @@ const isDiscardedBy = ({ entries, events }: Recorded, cut: number) => {
   }
 }
 
+/** Adds a step unless there are `max` others. Of two with one name, the one with the greater effect stays. */
+export const addRepeated = (steps: Map<string, RepeatedStep>, step: RepeatedStep, max = Infinity): void => {
+  const key = `${step.kind} ${step.name}`
+  const earlier = steps.get(key)
+  if (earlier ? step.isTransaction || !earlier.hasSucceeded : steps.size < max) steps.set(key, step)
+}
+
 export const listRepeated = (history: Recorded, cut: number): ReadonlyArray<RepeatedStep> => {
   const { entries, events } = history
   const [isDiscarded, repeated] = [isDiscardedBy(history, cut), new Map<string, RepeatedStep>()]
@@ -211,13 +221,7 @@ export const listRepeated = (history: Recorded, cut: number): ReadonlyArray<Repe
     if (name === undefined || name.startsWith(BACKOFF_PREFIX) || type === "child" || entry?.isOwn) continue
     const kind = type === "value" ? "operation" : type === "clock" ? "sleep" : "activity"
     const hasSucceeded = type === "clock" ? entry?.end?.hasFired : type === "value" || (entry && !causeOf(entry))
-    const earlier = repeated.get(`${kind} ${name}`)
-    repeated.set(`${kind} ${name}`, {
-      kind,
-      name,
-      hasSucceeded: earlier?.hasSucceeded || hasSucceeded === true,
-      isTransaction: earlier?.isTransaction || entry?.isTransaction === true
-    })
+    addRepeated(repeated, { kind, name, hasSucceeded: hasSucceeded === true, isTransaction: !!entry?.isTransaction })
   }
   return [...repeated.values()]
 }

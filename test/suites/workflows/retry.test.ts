@@ -1,9 +1,10 @@
 /** Tests `Admin.workflows.retry` (rule W17). */
 import { assert } from "@effect/vitest"
-import { Effect, Fiber, Layer, Schedule, Schema } from "effect"
-import { Admin, Backend, DgenPersistence, DgenWorkflow, Tenant } from "effect-dgen"
+import { Clock, Effect, Fiber, Layer, Schedule, Schema } from "effect"
+import { Admin, Backend, BackendError, DgenPersistence, DgenWorkflow, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
-import { Activity, DurableDeferred, DurableQueue, Workflow } from "effect/workflow"
+import { Activity, DurableDeferred, DurableQueue, Workflow, type WorkflowEngine } from "effect/workflow"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { untilTrue } from "../../support/until.ts"
 import {
   aroundCommits,
@@ -76,7 +77,8 @@ workflowSuite("retry", (test) => {
       assert.deepStrictEqual(yield* retry({ from: "charge" }), {
         from: "charge",
         repeated: [{ kind: "activity", name: "charge", hasSucceeded: false, isTransaction: false }],
-        isCompensated: false
+        isCompensated: false,
+        isSeenByParent: false
       })
       assert.deepStrictEqual(yield* result(), DOWN)
       assert.strictEqual(keys.length, 6)
@@ -271,7 +273,7 @@ workflowSuite("retry", (test) => {
       assert.include(yield* Effect.flip(retry({}, Flow, 1)) as Effect.Effect<object>, { reason: "ambiguous" })
       isFixed = true
       log.length = 0
-      assert.deepStrictEqual(yield* retry({}, Flow, 2), { from: undefined, repeated: [], isCompensated: false })
+      assert.deepInclude(yield* retry({}, Flow, 2), { from: undefined, repeated: [] })
       assert.deepStrictEqual([yield* result(2), log], ["fixed", []])
     })
   )
@@ -319,7 +321,8 @@ workflowSuite("retry", (test) => {
       yield* failOnce(provider, Child.execute({ n: 1 }))
       yield* retry()
       assert.deepStrictEqual([yield* result(), provider.log], [DOWN, []])
-      yield* Effect.all([retry({}, Child), untilStatus("succeeded", 1, Child)])
+      assert.isTrue((yield* retry({}, Child)).isSeenByParent)
+      yield* untilStatus("succeeded", 1, Child)
       assert.deepStrictEqual(yield* result(), DOWN)
       yield* retry()
       assert.deepStrictEqual([yield* result(), provider.log], ["charge", ["charge"]])
@@ -362,6 +365,88 @@ workflowSuite("retry", (test) => {
       provider.isUp = true
       yield* retry()
       assert.deepStrictEqual(yield* result(), "paid")
+    })
+  )
+
+  test(
+    "a retry whose commit is not acknowledged happens once",
+    Effect.gen(function*() {
+      const { charge, log } = makeProvider()
+      yield* Effect.all([startFlow(charge), result()])
+      let isArmed = false
+      const lost = new BackendError.BackendError({ reason: new BackendError.CommitUnknown({ message: "lost" }) })
+      const backend = yield* aroundCommits((commit) =>
+        !isArmed ? commit : Effect.andThen((isArmed = false, commit), Effect.andThen(whenFailed, Effect.fail(lost)))
+      )
+      const whenFailed = Effect.provideContext(
+        Effect.orDie(result()),
+        yield* Effect.context<WorkflowEngine.WorkflowEngine>()
+      )
+      const { path } = yield* CurrentTenant
+      const operator = Effect.andThen(Effect.sync(() => isArmed = true), retry())
+      const layer = Layer.provide(
+        Tenant.layer(path),
+        Layer.succeed(Backend.Backend, { ...backend, commitCanBeUnknown: true })
+      )
+      assert.strictEqual((yield* Effect.provide(operator, Layer.fresh(layer))).from, "charge")
+      assert.deepStrictEqual([yield* result(), log], [DOWN, ["charge", "charge"]])
+    })
+  )
+
+  test(
+    "retryAll retries each failed execution of a time range once, although it fails again, and reports the refused",
+    Effect.gen(function*() {
+      const { charge, log } = makeProvider()
+      const book = Effect.as(DgenWorkflow.activityTx({ name: "book", execute: Effect.void }), "")
+      yield* startFlow((n) =>
+        n === 1 ? inOrder(undoable([], "reserve"), charge) : n === 2 ? book : inOrder(book, charge)
+      )
+      const tick = Effect.andThen(Effect.sleep(5), Effect.tap(Clock.currentTimeMillis, Effect.sleep(5)))
+      const [, startedAfter] = yield* Effect.all([result(0), tick])
+      const all = Effect.forEach(Array.from({ length: 120 }, (_, n) => n + 1), (n) => result(n), { concurrency: 20 })
+      const [, startedBefore] = yield* Effect.all([all, tick, result(121)])
+      const range = { startedAfter, startedBefore }
+      log.length = 0
+      const dryRun = yield* Admin.workflows.retryAll("Flow", { ...range, from: "book", dryRun: true })
+      assert.deepStrictEqual([dryRun.retried, dryRun.refused, log], [118, 1, []])
+      assert.deepInclude(dryRun.repeated[0], { name: "book", isTransaction: true })
+      const { refusals, refused, retried } = yield* Admin.workflows.retryAll("Flow", range)
+      assert.deepStrictEqual([retried, refused, refusals[0]!.id], [118, 1, yield* Flow.executionId({ n: 1 })])
+      assert.include(refusals[0]!.message, "compensations")
+      yield* all
+      assert.strictEqual(log.length, 118)
+      const invalid = yield* Effect.flip(Admin.workflows.retryAll("Flow", { startedAfter: undefined as never }))
+      assert.deepInclude(invalid, { option: "startedAfter" })
+      assert.include((yield* Effect.flip(Admin.workflows.retryAll("Flwo"))).message, `name is "Flow"`)
+    })
+  )
+
+  test(
+    "an execution that is retried does not expire with its earlier end",
+    Effect.gen(function*() {
+      const provider = makeProvider()
+      yield* Effect.all([startFlow(inOrder(provider.charge, awaitSignal("go")), { retention: 1_000 }), result()])
+      provider.isUp = true
+      yield* Effect.all([retry(), untilWaiting("go"), Effect.sleep(2_500), signal("go")])
+      assert.deepStrictEqual([yield* result(), provider.log], ["go", ["charge", "charge"]])
+    })
+  )
+
+  test(
+    "a step that has died is repeated, whether or not the workflow captures defects",
+    Effect.gen(function*() {
+      const { call, log } = makeProvider()
+      const charge = step(log, "charge", Effect.catch(call, () => Effect.die(new Error("bug"))))
+      const body = inOrder(step(log, "reserve"), Effect.onError(charge, () => Effect.orDie(step([], "notify"))))
+      yield* startProcess(
+        Layer.merge(Flow.toLayer(() => body), Child.annotate(Workflow.CaptureDefects, false).toLayer(() => body))
+      )
+      for (const [workflow, from] of [[Flow, undefined], [Child, "charge"]] as const) {
+        const run = Effect.exit(workflow.execute({ n: 1 }))
+        const [, plan] = yield* Effect.all([run, retry({ from }, workflow), run])
+        assert.deepStrictEqual([plan.from, names(plan)], ["charge", ["charge", "notify"]])
+        assert.deepStrictEqual(log.splice(0), ["reserve", "charge", "charge"])
+      }
     })
   )
 

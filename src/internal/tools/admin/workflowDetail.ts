@@ -20,7 +20,6 @@ import { readJobManifest } from "../../jobs/storage/manifest.ts"
 import { TypeLog } from "../../jobs/storage/rateLimits.ts"
 import { decodeRow, type StoredJobRow } from "../../jobs/storage/row.ts"
 import * as Settings from "../../jobs/storage/settings.ts"
-import { nameToElement } from "../../persistence/layout.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import * as Chunks from "../../transaction/chunks.ts"
@@ -36,6 +35,7 @@ import {
   SLEEP_PREFIX,
   type State
 } from "../../workflows/layout.ts"
+import { toQueueJob } from "../../workflows/removal.ts"
 import type { StoredExit } from "../../workflows/values.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
 import { readRegistry } from "./liveness.ts"
@@ -57,9 +57,6 @@ const MAX_CAUSES = 8
 
 /** Time after which a job that is due and unclaimed is reported, in milliseconds. */
 const UNCLAIMED_MILLIS = 10_000
-
-/** Effect's name for the deferred of a `DurableQueue` element: the queue's name and the element's id. */
-const QUEUE_DEFERRED = /^(DurableQueue\/.*)\/([0-9a-f]+)$/s
 
 /**
  * How an execution, an activity or a deferred ended.
@@ -348,10 +345,9 @@ export const STOP_REMEDIES = {
 }
 
 const readQueueProblem = (tx: Attempt, { kind, name }: StepRow): Effect.Effect<ExecutionProblem | undefined> => {
-  const [, queue, id] = kind === "deferred" ? QUEUE_DEFERRED.exec(name) ?? [] : []
-  if (queue === undefined || id === undefined) return Effect.undefined
-  const type = ["PersistedQueue", nameToElement(queue)]
-  return Effect.map(tx.get(getJobKeys(tx.prefix, type).job(nameToElement(id)), true), (bytes) => {
+  const { id, type } = (kind === "deferred" ? toQueueJob(name) : undefined) ?? {}
+  if (type === undefined || id === undefined) return Effect.undefined
+  return Effect.map(tx.get(getJobKeys(tx.prefix, type).job(id), true), (bytes) => {
     if (bytes !== undefined && decodeRow(bytes)?.state !== "dead") return undefined
     const advice = bytes === undefined ? "was removed. Resume the execution to add it again" : "is dead. Requeue it"
     return { kind: "queueElement", message: `The job ${formatElement(id)} of type ${formatElement(type)} ${advice}.` }

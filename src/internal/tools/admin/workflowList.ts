@@ -97,17 +97,14 @@ export interface ExecutionListOptions extends Pagination.ListOptions {
   readonly startedBefore?: DateTime.DateTime.Input | undefined
 }
 
-const timeField = (relation: string) =>
-  Input.optional(
-    Input.fromRule(
-      Options.time,
-      "text",
-      `Only executions that started ${relation} a time, such as 2030-01-31T10:00:00Z`
-    )
-  )
+export const timeField = (relation: string) =>
+  Input.fromRule(Options.time, "text", `Only executions that started ${relation} a time, such as 2030-01-31T10:00:00Z`)
 
 /** The options that select a range of start times, decoded to epoch milliseconds. */
-export const START_TIMES = { startedAfter: timeField("at or after"), startedBefore: timeField("before") }
+export const START_TIMES = {
+  startedAfter: Input.optional(timeField("at or after")),
+  startedBefore: Input.optional(timeField("before"))
+}
 
 /** Another version of a workflow may redact the payload from which this one has derived and stored a key. */
 export const mayShowKeys = (tx: Attempt, workflow: string): Effect.Effect<boolean> =>

@@ -1,12 +1,18 @@
 /** Retries executions of workflows, and describes what that repeats (rule W17). */
+import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import { suggest } from "../../diagnostics/closestNames.ts"
+import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { CurrentTenant } from "../../tenant/service.ts"
+import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import * as Layout from "../../workflows/layout.ts"
+import { readParentLinks } from "../../workflows/removal.ts"
 import * as Retry from "../../workflows/retry.ts"
 import { NameNotFound } from "./errors.ts"
 import * as Input from "./input.ts"
+import { plural } from "./problem.ts"
 import { formatElement } from "./tupleSyntax.ts"
 import * as List from "./workflowList.ts"
 
@@ -69,6 +75,8 @@ export interface RetryPlan {
   readonly repeated: ReadonlyArray<Retry.RepeatedStep>
   /** Whether a compensation has run, so that the retry needs `force`. */
   readonly isCompensated: boolean
+  /** Whether a parent has received the failure. It keeps that result unless it is retried too. */
+  readonly isSeenByParent: boolean
 }
 
 export const RETRY_OPTIONS = {
@@ -98,28 +106,118 @@ export const retryExecution = Effect.fnUntraced(function*({ dryRun, force, id, w
   }
   const isCompensated = Retry.isCompensated(history)
   if (isCompensated && !force && !dryRun) return yield* refuse("compensated")
+  const isSeenByParent = (yield* readParentLinks(tx, address)).parents.some(({ hasCopy }) => hasCopy)
   if (!dryRun) yield* Retry.retry(tx, address, state, history, cut)
-  return { from, repeated: cut === undefined ? [] : Retry.listRepeated(history, cut), isCompensated } as RetryPlan
+  const repeated = cut === undefined ? [] : Retry.listRepeated(history, cut)
+  return { from, repeated, isCompensated, isSeenByParent } as RetryPlan
 })
 
-/** Maximum number of steps or executions that a report names. */
-const MAX_REPORTED = 50
-
-const toLines = (lines: ReadonlyArray<string>): string =>
-  [...lines.slice(0, MAX_REPORTED), ...lines.length > MAX_REPORTED ? [`and ${lines.length - MAX_REPORTED} more`] : []]
-    .map((line) => `\n- ${line}`).join("")
-
-const formatRepeated = ({ hasSucceeded, kind, name }: Retry.RepeatedStep): string =>
-  `${kind} ${formatElement(name)}${hasSucceeded && kind !== "sleep" ? ", which has already succeeded" : ""}`
-
-/** The transactions have their own list, so that the limit of the other cannot hide them. */
-export const formatPlan = ({ isCompensated, repeated }: RetryPlan): string => {
-  const transactions = repeated.flatMap(({ isTransaction, name }) => isTransaction ? [formatElement(name)] : [])
-  return [
-    repeated.length === 0
-      ? "No step will be repeated."
-      : `These will be repeated:${toLines(repeated.map(formatRepeated))}`,
-    transactions.length > 0 && `These transactions have committed, and will write again:${toLines(transactions)}`,
-    isCompensated && "Compensations have run, and a retry does not undo them. It must be forced."
-  ].filter((part) => part !== false).join("\n")
+/**
+ * The options of `Admin.workflows.retryAll`. A time that is present but `undefined` fails with `InvalidOption`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface RetryAllOptions extends RetryOptions {
+  /** Selects only the executions that started at or after this time. */
+  readonly startedAfter?: DateTime.DateTime.Input
+  /** Selects only the executions that started before this time. */
+  readonly startedBefore?: DateTime.DateTime.Input
 }
+
+/**
+ * What `Admin.workflows.retryAll` has done, or would do in a dry run.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface RetryAllResult {
+  readonly retried: number
+  readonly refused: number
+  /** The first 1,000 executions that were refused, each with the message of its error. */
+  readonly refusals: ReadonlyArray<{ readonly id: string; readonly message: string }>
+  /** The work that is repeated in any execution. It has up to 1,000 names, and as many again of transactions. */
+  readonly repeated: ReadonlyArray<Retry.RepeatedStep>
+}
+
+export const RETRY_ALL_OPTIONS = {
+  ...RETRY_OPTIONS,
+  startedAfter: Input.filter(List.timeField("at or after")),
+  startedBefore: Input.filter(List.timeField("before"))
+}
+
+const MAX_RESULT_ROWS = 1_000
+
+/** Number of executions that `retryAll` lists in one transaction, and that it retries at a time. */
+const PAGE_ROWS = 100
+const CONCURRENCY = 8
+
+/** An execution keeps its place in the list whatever its status, and new ones precede the cursor. The scan therefore ends. */
+export const retryAll = Effect.fnUntraced(function*(
+  input: Input.Decoded<typeof RETRY_ALL_OPTIONS> & { readonly workflow: string }
+) {
+  const tenant = yield* CurrentTenant
+  const result = { retried: 0, refused: 0, refusals: [] as Array<RetryAllResult["refusals"][number]> }
+  const repeated = new Map<string, Retry.RepeatedStep>()
+  const retryOne = ({ id }: Layout.Address) => {
+    const refuse = (error: unknown) =>
+      Effect.sync(() =>
+        result.refused++ < MAX_RESULT_ROWS && result.refusals.push({ id, message: formatThrownMessage(error) })
+      )
+    const retry = Effect.flatMap(retryExecution({ ...input, id }), (plan) =>
+      plan.isCompensated && !input.force
+        ? Effect.fail(new RetryRefused({ workflow: input.workflow, id, status: "failed", reason: "compensated" }))
+        : Effect.succeed(plan))
+    return transact(tenant, retry).pipe(
+      Effect.map((plan) => {
+        result.retried++
+        for (const step of plan.repeated) {
+          Retry.addRepeated(repeated, step, MAX_RESULT_ROWS * (step.isTransaction ? 2 : 1))
+        }
+      }),
+      Effect.catchTag(["RetryRefused", "NameNotFound", "InvalidOption"], refuse),
+      // One damaged history must not keep the others from being retried.
+      Effect.catchDefect(refuse)
+    )
+  }
+  let cursor: string | undefined
+  do {
+    const page = yield* transact(tenant, List.listExecutions({ ...input, status: "failed", limit: PAGE_ROWS, cursor }))
+    yield* Effect.forEach(page.items, retryOne, { concurrency: CONCURRENCY, discard: true })
+    cursor = page.cursor
+  } while (cursor !== undefined)
+  return { ...result, repeated: [...repeated.values()] } as RetryAllResult
+})
+
+/** Returns a sentence with the first `max` items, or nothing if there are none. */
+const sentence = (start: string, items: ReadonlyArray<string>, max = 30): string =>
+  items.length === 0 ? "" : `${start}: ${items.slice(0, max).join("; ")}${items.length > max ? "; and more" : ""}. `
+
+/** The transactions have their own sentence, so that the limit of the others cannot hide them. */
+const formatRepeated = (repeated: ReadonlyArray<Retry.RepeatedStep>): string => {
+  const select = (isSelected: (step: Retry.RepeatedStep) => boolean) =>
+    repeated.filter(isSelected).map(({ kind, name }) => `${kind} ${formatElement(name)}`)
+  return repeated.length === 0 ? "No step is repeated. " : [
+    sentence("Runs again", select((step) => !step.hasSucceeded)),
+    sentence("Has succeeded, and runs a second time", select((step) => step.hasSucceeded && !step.isTransaction)),
+    sentence("Has committed its transaction, and writes a second time", select((step) => step.isTransaction))
+  ].join("")
+}
+
+export const formatPlan = ({ isCompensated, isSeenByParent, repeated }: RetryPlan): string =>
+  [
+    formatRepeated(repeated),
+    isCompensated ? "Compensations have run and are not undone, so the retry must be forced. " : "",
+    isSeenByParent ? "A parent has received the failure, and gets the new result only if it is retried too." : ""
+  ].join("").trimEnd()
+
+export const formatRetryAll = ({ refusals, refused, repeated, retried }: RetryAllResult, { dryRun }: RetryOptions) =>
+  [
+    `${dryRun ? "Would retry" : "Retried"} ${plural(retried, "execution")}. `,
+    dryRun && retried > 0 ? formatRepeated(repeated) : "",
+    sentence(
+      `Refused ${refused}`,
+      refusals.map(({ id, message }) => message.includes(id) ? message : `${id}: ${message}`),
+      3
+    )
+  ].join("").trimEnd()

@@ -1,20 +1,18 @@
 /** Admin operations on the executions of workflows. They use only the stored rows, so they work in any process. */
 import * as Effect from "effect/Effect"
 import * as Record from "effect/Record"
-import * as Schema from "effect/Schema"
 import type * as Stream from "effect/Stream"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { Page } from "../../encoding/page.ts"
-import { eraseJob } from "../../jobs/storage/removal.ts"
-import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import * as Chunks from "../../transaction/chunks.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import * as Executions from "../../workflows/executions.ts"
 import * as Layout from "../../workflows/layout.ts"
+import { erase, ExecutionInUse, readParentLinks } from "../../workflows/removal.ts"
 import { defectExit } from "../../workflows/values.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
 import { formatDuration, formatTime } from "./format.ts"
@@ -23,30 +21,10 @@ import * as Operation from "./operation.ts"
 import type { ListOptions } from "./pagination.ts"
 import type { Subject } from "./problem.ts"
 import type { PageOptions } from "./serverDetail.ts"
+import { formatElement } from "./tupleSyntax.ts"
 import { type ExecutionDetail, getExecution, listSteps, MAX_STEPS_PER_PAGE, type StepRow } from "./workflowDetail.ts"
 import * as List from "./workflowList.ts"
 import * as Retry from "./workflowRetry.ts"
-
-/**
- * An execution was not removed, because it has not finished or a parent still needs its result. Nothing was changed.
- *
- * @since 0.1.0
- * @category errors
- */
-export class ExecutionInUse
-  extends Schema.TaggedError<ExecutionInUse>("effect-dgen/Admin/ExecutionInUse")("ExecutionInUse", {
-    workflow: Schema.String,
-    id: Schema.String,
-    reason: Schema.Literals(["unfinished", "parent"])
-  })
-{
-  override get message(): string {
-    const problem = this.reason === "unfinished"
-      ? "it has not finished. Interrupt it first, so that its compensations run"
-      : "an unfinished parent has not received its result. Wait until the parent has finished"
-    return `${Layout.formatAddress(this)} cannot be removed: ${problem}, or pass --force or { force: true }`
-  }
-}
 
 type LookupError = InvalidOption | NameNotFound
 
@@ -123,6 +101,15 @@ export interface WorkflowAdmin {
   ) => Effect.Effect<Retry.RetryPlan, LookupError | Retry.RetryRefused, Transaction>
 
   /**
+   * Retries the failed executions of a workflow, or those that started in a range of time, each in its own transaction.
+   * It goes on after an execution that `retry` refuses. One that fails again meanwhile is not retried twice.
+   */
+  readonly retryAll: (
+    workflow: string,
+    options?: Retry.RetryAllOptions
+  ) => Effect.Effect<Retry.RetryAllResult, LookupError | BackendError, Tenant>
+
+  /**
    * Permanently deletes an execution with its history and its job. Its id can then start a new execution. Its children
    * remain, and so does the copy of its result in the history of a parent.
    *
@@ -146,17 +133,6 @@ const changeExisting = Effect.fnUntraced(function*(
   return yield* change(tx, address, state)
 })
 
-/** Returns the unfinished parents that have no copy of the exit. They would wait for a missing child forever. */
-const readWaitingParents = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address) {
-  const { parents: all } = yield* Executions.readParents(tx, address, undefined, Infinity)
-  const states = yield* allReads(all.map((parent) => Layout.readState(tx, parent)))
-  const parents = all.filter((_, index) => Layout.isUnfinished(states[index]))
-  const links = yield* allReads(
-    parents.map((parent) => Layout.readEntry(tx, parent, "history", ["child", address.workflow, address.id]))
-  )
-  return parents.filter((_, index) => links[index] !== undefined && links[index].value === undefined)
-})
-
 /** Clears the index entries of an execution whose state row is damaged. The payload's entry has their keys too. */
 const clearUnknownStatus = (tx: Attempt, address: Layout.Address): Effect.Effect<void> =>
   Effect.map(Chunks.read(tx, Layout.keyOf(tx, address, "history", ["payload"])), (payload) => {
@@ -171,14 +147,14 @@ const remove = Effect.fnUntraced(function*({ force, id, workflow }: Layout.Addre
   if (!force && !Layout.isFinished(yield* List.requireIntact(state))) {
     return yield* new ExecutionInUse({ workflow, id, reason: "unfinished" })
   }
-  const parents = yield* readWaitingParents(tx, address)
+  const links = yield* readParentLinks(tx, address, Infinity)
+  const parents = links.parents.flatMap((parent) => parent.isWaiting ? [parent.address] : [])
   if (!force && parents.length > 0) return yield* new ExecutionInUse({ workflow, id, reason: "parent" })
   const exit = defectExit(new Error(`${Layout.formatAddress(address)}: an operator has removed the execution`))
   for (const parent of parents) Executions.linkChild(tx, parent, address, { value: exit })
   yield* Executions.wakeParents(tx, address, parents)
   if (state === undefined) yield* clearUnknownStatus(tx, address)
-  yield* eraseJob(Executions.jobScopeOf(tx, address), id)
-  Executions.clearRows(tx, address, state)
+  yield* erase(tx, address, state)
 })
 
 const EXECUTION = {
@@ -307,10 +283,24 @@ export const workflowOperations = {
     confirm: (input) =>
       input.dryRun ? undefined : Effect.map(
         Retry.retryExecution({ ...input, dryRun: true }),
-        (plan) => `${Retry.formatPlan(plan)}\nRetry ${Layout.formatAddress(input)}?`
+        (plan) => `${Retry.formatPlan(plan)} Retry ${Layout.formatAddress(input)}?`
       ),
     run: Retry.retryExecution,
     report: (plan, input) => input.dryRun ? Retry.formatPlan(plan) : report(input, "queued to run again")
+  }),
+  retryAll: Operation.mutation("workflows.retryAll", {
+    description: "Retry the failed executions of a workflow",
+    arguments: { workflow: EXECUTION.workflow },
+    options: Retry.RETRY_ALL_OPTIONS,
+    target: ({ workflow }) => ({ workflow: { name: workflow, id: undefined } }),
+    ownsTransactions: true,
+    confirm: ({ dryRun, ...input }) =>
+      dryRun ? undefined : Effect.as(
+        List.listExecutions({ ...input, limit: 1 }),
+        `Retry the selected failed executions of ${formatElement(input.workflow)}? --dry-run shows what that repeats.`
+      ),
+    run: Retry.retryAll,
+    report: Retry.formatRetryAll
   }),
   remove: Operation.mutation("workflows.remove", {
     ...onOne,

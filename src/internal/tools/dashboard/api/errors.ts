@@ -9,6 +9,7 @@ import { formatSuggestion } from "../../../diagnostics/closestNames.ts"
 import { isInstanceOf } from "../../../diagnostics/formatValue.ts"
 import type { InvalidId, JobNotFound, ScheduleNotFound } from "../../../jobs/definition/errors.ts"
 import { logWarning } from "../../../telemetry/logging.ts"
+import type { ExecutionInUse } from "../../../workflows/removal.ts"
 import type {
   AddressNotFound,
   DefinitionUnknown,
@@ -18,7 +19,6 @@ import type {
 } from "../../admin/errors.ts"
 import type { MessageNotFound } from "../../admin/messages.ts"
 import type { Failure } from "../../admin/operation.ts"
-import type { ExecutionInUse } from "../../admin/workflows.ts"
 import { RequestError } from "./authorization.ts"
 
 /** The errors of queries and mutations. */

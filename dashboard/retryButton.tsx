@@ -1,0 +1,72 @@
+// The button that retries executions. Its dialog shows a dry run, and cannot be confirmed before that has succeeded.
+import type { ComponentChildren } from "preact"
+import { useEffect, useState } from "preact/hooks"
+import { mutate } from "./api.ts"
+import { MutationButton } from "./mutationButton.tsx"
+
+/** Time after the last keystroke at which the dry run is repeated, in milliseconds. */
+const TYPING_MILLIS = 300
+
+const RetryForm = ({ body, set }: { readonly body: object; readonly set: (fields: object | undefined) => void }) => {
+  const [from, setFrom] = useState("")
+  const [force, setForce] = useState(false)
+  const [dryRun, setDryRun] = useState<{ readonly text: string; readonly isRefused: boolean }>()
+  useEffect(() => {
+    let isCurrent = true
+    const fields = { from: from === "" ? undefined : from, force }
+    const show = (text: string, isRefused: boolean) => {
+      if (!isCurrent) return
+      setDryRun({ text, isRefused })
+      set(isRefused ? undefined : fields)
+    }
+    const run = () =>
+      mutate({ ...body, ...fields, dryRun: true }).then(
+        ({ message }) => show(message, false),
+        ({ message }: Error) => show(message, true)
+      )
+    const timer = setTimeout(run, from === "" ? 0 : TYPING_MILLIS)
+    return () => {
+      isCurrent = false
+      clearTimeout(timer)
+    }
+  }, [from, force])
+  const change = (update: () => void) => {
+    set(undefined)
+    setDryRun(undefined)
+    update()
+  }
+  return (
+    <div class="fields">
+      <label>
+        <span>From the step</span>
+        <input
+          type="text"
+          class="mono"
+          data-first=""
+          placeholder="The step that has failed"
+          spellcheck={false}
+          onInput={({ currentTarget: { value } }) => value !== from && change(() => setFrom(value))}
+        />
+      </label>
+      <label class="check">
+        <input type="checkbox" onChange={({ currentTarget: { checked } }) => change(() => setForce(checked))} />
+        <span>Force, even if compensations have run</span>
+      </label>
+      <p class={dryRun?.isRefused ? "dry-run problem" : "dry-run"} role="status" aria-label="Dry run" tabIndex={0}>
+        {dryRun?.text.replaceAll(/(?<=\.) (?=[A-Z])/g, "\n") ?? "Finding what would be repeated …"}
+      </p>
+    </div>
+  )
+}
+
+export const RetryButton = ({ body, children, question, verb }: {
+  readonly verb: string
+  readonly question: string
+  readonly body: object
+  readonly children?: ComponentChildren
+}) => (
+  <MutationButton large verb={verb} question={question} body={body} form={(set) => <RetryForm body={body} set={set} />}>
+    {children}{" "}
+    The step and everything after it will run again. Earlier steps, signals and the results of children are kept.
+  </MutationButton>
+)

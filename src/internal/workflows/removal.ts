@@ -1,0 +1,111 @@
+/**
+ * Removes executions before their retention ends (rule W19).
+ *
+ * 1. Nothing is written before all checks have passed, because the caller can catch the error and commit.
+ * 2. A child is removed with its parent only if a parent has started it, and no other stored execution is its parent.
+ *    Otherwise something else relies on its result, and a new start would repeat its effects.
+ */
+import * as Effect from "effect/Effect"
+import * as Schema from "effect/Schema"
+import * as Tuple from "../../Tuple.ts"
+import * as Ranges from "../encoding/tuple/ranges.ts"
+import { genericJobScope } from "../jobs/definition/model.ts"
+import { eraseJob } from "../jobs/storage/removal.ts"
+import { nameToElement } from "../persistence/layout.ts"
+import { allReads } from "../runtime/eager.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import * as Executions from "./executions.ts"
+import * as Layout from "./layout.ts"
+
+/**
+ * An execution was not removed, because it has not finished or a parent still needs its result. Nothing was changed.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class ExecutionInUse extends Schema.TaggedError<ExecutionInUse>("effect-dgen/ExecutionInUse")("ExecutionInUse", {
+  workflow: Schema.String,
+  id: Schema.String,
+  reason: Schema.Literals(["unfinished", "parent"])
+}) {
+  override get message(): string {
+    const problem = this.reason === "unfinished"
+      ? "it has not finished. Interrupt it first, so that its compensations run"
+      : "an unfinished parent has not received its result. Wait until the parent has finished"
+    return `${Layout.formatAddress(this)} cannot be removed: ${problem}, or use \`workflows remove\` with --force`
+  }
+}
+
+/** Effect's name for the deferred of a `DurableQueue` element, and that of its offer: the queue's name and the element's id. */
+const QUEUE_ELEMENT = /^(?:offer\/)?(DurableQueue\/.*)\/([0-9a-f]+)(?:#\d+)?$/s
+
+/** Returns the job of the `DurableQueue` element to which the name of an entry belongs, if there is one. */
+export const toQueueJob = (name: string) => {
+  const [, queue, id] = QUEUE_ELEMENT.exec(name) ?? []
+  return queue === undefined ? undefined : { type: ["PersistedQueue", nameToElement(queue)], id: nameToElement(id!) }
+}
+
+/** Returns up to `limit` stored parents of an execution, and whether each waits for its exit or has a copy of it. */
+export const readParentLinks = Effect.fnUntraced(function*(tx: Attempt, child: Layout.Address, limit?: number) {
+  const { next, parents } = yield* Executions.readParents(tx, child, undefined, limit)
+  const links = yield* allReads(parents.map((address) =>
+    Effect.map(
+      allReads([
+        Layout.readState(tx, address),
+        Layout.readEntry(tx, address, "history", ["child", child.workflow, child.id])
+      ]),
+      ([state, link]) => {
+        const hasCopy = link?.value !== undefined
+        return link === undefined ? [] : [{ address, hasCopy, isWaiting: !hasCopy && Layout.isUnfinished(state) }]
+      }
+    )
+  ))
+  return { parents: links.flat(), hasMore: next !== undefined }
+})
+
+/** Deletes the rows and the job of an execution. A run in progress loses its lease. */
+export const erase = (tx: Attempt, address: Layout.Address, state: Layout.State | undefined): Effect.Effect<void> =>
+  Effect.map(eraseJob(Executions.jobScopeOf(tx, address), address.id), () => Executions.clearRows(tx, address, state))
+
+/** Returns the paths of the entries of one kind whose names begin with `start`, without that kind. */
+const readPaths = (tx: Attempt, address: Layout.Address, kind: string, start = "") => {
+  const prefix = Layout.keyOf(tx, address, "history", [kind])
+  const end = start === "" ? Ranges.endOf(prefix) : Tuple.pack([`${start}\u{10ffff}`], prefix)
+  return Effect.map(
+    tx.getRange(Tuple.pack([start], prefix), end),
+    (rows) => rows.map(({ key }) => Tuple.unpack(key, prefix.length) as [string, string])
+  )
+}
+
+/** Removes a finished execution with its children and its elements of queues. Returns `false` if it does not exist. */
+export const removeWithChildren = Effect.fnUntraced(function*(tx: Attempt, root: Layout.Address) {
+  const state = yield* Layout.readState(tx, root)
+  if (state === undefined) return false
+  // Like a queue, the map is iterated while it grows.
+  const removed = new Map([[Layout.formatAddress(root), { address: root, state }]])
+  const writes: Array<Effect.Effect<void>> = []
+  const addChild = Effect.fnUntraced(function*(parent: Layout.Address, address: Layout.Address) {
+    const link = Layout.keyOf(tx, address, "parent", [parent.workflow, parent.id])
+    const [state, { hasMore, parents }] = yield* allReads([Layout.readState(tx, address), readParentLinks(tx, address)])
+    const isOwned = !hasMore && parents.length > 0 &&
+      parents.every(({ address }) => removed.has(Layout.formatAddress(address)))
+    if (state?.isChild && isOwned) removed.set(Layout.formatAddress(address), { address, state })
+    else writes.push(Effect.sync(() => tx.clear(link)))
+  })
+  for (const { address, state } of removed.values()) {
+    if (!Layout.isFinished(state)) return yield* new ExecutionInUse({ ...address, reason: "unfinished" })
+    const [children, offers, results] = yield* allReads([
+      readPaths(tx, address, "child"),
+      readPaths(tx, address, "value", `offer/${Layout.DURABLE_QUEUE_PREFIX}`),
+      readPaths(tx, address, "deferred", Layout.DURABLE_QUEUE_PREFIX)
+    ])
+    yield* allReads(children.map(([workflow, id]) => addChild(address, { workflow, id })))
+    for (const { id, type } of [...offers, ...results].flatMap(([name]) => toQueueJob(name) ?? [])) {
+      writes.push(eraseJob(genericJobScope(tx, type), id))
+    }
+    writes.push(erase(tx, address, state))
+  }
+  const isAwaited = (yield* readParentLinks(tx, root, Infinity)).parents.some(({ isWaiting }) => isWaiting)
+  if (isAwaited) return yield* new ExecutionInUse({ ...root, reason: "parent" })
+  return yield* Effect.as(Effect.all(writes, { discard: true }), true)
+})
