@@ -55,6 +55,9 @@ const MAX_PARENTS = 1_000
 
 const MAX_CAUSES = 8
 
+/** A line of a stack, except those of Effect's runtime, which would push the causes out of view. */
+const FRAME = /^\s+at (?!.*node_modules[/\\]effect[/\\])/
+
 /** Time after which a job that is due and unclaimed is reported, in milliseconds. */
 const UNCLAIMED_MILLIS = 10_000
 
@@ -189,7 +192,7 @@ const formatDefect = (defect: unknown): string =>
 /** Formats an encoded defect with its stack, and then its causes. Each has a limit of its own, so none displaces the next. */
 const formatStack = (defect: unknown, depth = 0): string => {
   const { cause, stack } = Predicate.isObject(defect) ? defect : {} as Record<string, unknown>
-  const frames = typeof stack === "string" ? stack.split("\n").filter((line) => /^\s+at /.test(line)) : []
+  const frames = typeof stack === "string" ? stack.split("\n").filter((line) => FRAME.test(line)) : []
   const text = [formatDefect(defect), frames.join("\n")].map((part) => sanitizeText(part)).join("\n").trimEnd()
   return cause === undefined || depth >= MAX_CAUSES ? text : `${text}\nCaused by: ${formatStack(cause, depth + 1)}`
 }
