@@ -114,7 +114,10 @@ const setJob = Effect.fnUntraced(function*(
   }
   const finished = { state: "finished", endedAt: tx.timeMillis, concurrencyKey: undefined } as const
   const after = target === "none" ? undefined : target === "finished" ? { ...row, ...finished } : row
-  yield* Indexes.writeJobAndUnpark(jobScope, address.id, before, after)
+  // A queued job is replaced by a due one, so its key needs no unparking. That could also overwrite another job that this
+  // transaction replaces concurrently, such as that of a sibling.
+  if (before?.state === "running") yield* Indexes.writeJobAndUnpark(jobScope, address.id, before, after)
+  else Indexes.writeJob(jobScope, address.id, before, after)
   // The cleaner may be idle, and a new job does not notify it.
   if (target === "finished") deferredWrites(tx).notify(jobScope.keys.changedWatchKey)
 })

@@ -5,7 +5,17 @@ import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { until, untilTrue } from "../../support/until.ts"
 import { awaitGate, detailOf, Flow, startFlow, untilStatus, within } from "./observe.ts"
-import { type Body, countRows, defectOf, openGate, startProcess, step, UNCACHED, workflowSuite } from "./support.ts"
+import {
+  type Body,
+  countRows,
+  defectOf,
+  define,
+  openGate,
+  startProcess,
+  step,
+  UNCACHED,
+  workflowSuite
+} from "./support.ts"
 
 const SHORT = { leaseTimeout: "400 millis", shutdownGrace: "100 millis" } as const
 const ONCE_AN_HOUR = { limit: 1, window: "1 hour" } as const
@@ -175,6 +185,21 @@ workflowSuite("limits", (test) => {
             step([], "work", gauge.work)
           ))
         assert.deepStrictEqual([yield* flow.execute({ n: 1 }), gauge.peak], ["work", 1])
+      })
+    )
+
+    test(
+      `an interrupt reaches the children that wait for the slot of their ${name}`,
+      Effect.gen(function*() {
+        const [log, release, flow] = [[] as Array<string>, Latch.makeUnsafe(), limited(limits)]
+        const fanOut = Effect.as(executeAll(flow, range(0, 12)), "")
+        const Parent = define("Parent")
+        yield* Effect.all([serve(flow, (n) => step(log, `${n}`, release.await)), serve(Parent, () => fanOut)])
+        const id = yield* Parent.execute({ n: 1 }, { discard: true })
+        yield* Effect.all([untilTrue(() => log.length > 0), Effect.sleep(200), Parent.interrupt(id)])
+        yield* Effect.all([untilStatus("interrupted", 1, Parent), release.open])
+        yield* Effect.forEach(range(0, 12).filter((n) => `${n}` !== log[0]), (n) => untilStatus("interrupted", n))
+        assert.lengthOf(log, 1)
       })
     )
 

@@ -232,12 +232,12 @@ export const writeJob = (
 export const writeJobAndUnpark = (
   jobScope: JobScope,
   id: Tuple.Element,
-  before: StoredJobRow | undefined,
+  before: StoredJobRow,
   after: StoredJobRow | undefined
 ): Effect.Effect<void> => {
   writeJob(jobScope, id, before, after)
-  if (before?.concurrencyKey === undefined) return Effect.void
   const { concurrencyKey } = before
+  if (concurrencyKey === undefined) return Effect.void
   return before.state === "running"
     ? Effect.andThen(clearZeroRunningCount(jobScope, concurrencyKey), unpark(jobScope, concurrencyKey))
     : unpark(jobScope, concurrencyKey)
