@@ -35,7 +35,7 @@ import { currentTraceContext } from "./internal/telemetry/traceContext.ts"
 import { CurrentTenant } from "./internal/tenant/service.ts"
 import { withAttempt } from "./internal/transaction/service.ts"
 import { traceToStore } from "./internal/transaction/strictMode.ts"
-import { transactionalActivity } from "./internal/workflows/activities.ts"
+import { transactionalActivity, withPatches } from "./internal/workflows/activities.ts"
 import { makeEngine } from "./internal/workflows/engine.ts"
 import * as Executions from "./internal/workflows/executions.ts"
 import * as FlowControl from "./internal/workflows/limits.ts"
@@ -458,3 +458,49 @@ export const activitySql = <
     { ...options, execute: Effect.scoped(options.execute) as Effect.Effect<unknown> },
     commitSqlStep
   )
+
+/**
+ * Chooses between the old and the new code of a workflow's function. It is `false` in an execution that may have passed this
+ * point with the old code, and `true` in any other, which then stores a marker under `name` before its next side effect. One
+ * name has one answer in all branches, rounds and replays of an execution. Code that replays an execution without asking for
+ * one of its markers stops it, so a rollback cannot run the old code as well. An empty name, or a call in an activity or
+ * outside a workflow, is a defect.
+ *
+ * **Example** (Replacing an activity while executions run)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Layer, Schema } from "effect"
+ * import { DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
+ * import { Activity, Workflow } from "effect/workflow"
+ *
+ * const Notify = Workflow.make("Notify", { payload: {}, success: Schema.String, idempotencyKey: () => "" })
+ * const send = (name: string) => Activity.make({ name, success: Schema.String, execute: Effect.succeed(`sent a ${name}`) })
+ *
+ * const App = Notify.toLayer(Effect.fnUntraced(function*() {
+ *   return (yield* DgenWorkflow.patched("use-mail")) ? yield* send("mail") : yield* send("fax")
+ * })).pipe(
+ *   Layer.provideMerge(DgenWorkflow.layer()),
+ *   Layer.provide(Tenant.layer(["docs"])),
+ *   Layer.provide(MemoryBackend.layer)
+ * )
+ *
+ * await Effect.runPromise(Effect.provide(Notify.execute({}), App))
+ * // => "sent a mail"
+ * ```
+ *
+ * @since 0.1.0
+ * @category patches
+ */
+export const patched = (name: string): Effect.Effect<boolean, never, WorkflowInstance> =>
+  withPatches("patched", name, (patches) => patches.ask(name))
+
+/**
+ * Takes the place of `patched(name)` when its old code is deleted. It retires the execution's marker, so that a later version
+ * need not ask for it, while `patched` stays `true` in versions that still do. An execution that has recorded steps of the
+ * old code is stopped before it runs the new code as well. It has the same defects as `patched`.
+ *
+ * @since 0.1.0
+ * @category patches
+ */
+export const deprecatePatch = (name: string): Effect.Effect<void, never, WorkflowInstance> =>
+  withPatches("deprecatePatch", name, (patches) => patches.retire(name))

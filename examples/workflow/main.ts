@@ -1,6 +1,7 @@
 /**
- * Shows that a workflow survives `kill -9`. A worker is killed between two steps of an order. A second worker continues
- * without repeating a step, and later compensates an order that is rejected. This process only starts and signals orders.
+ * Shows that a workflow survives `kill -9`, a deployment and an outage. A worker is killed between two steps of an order. A
+ * second worker continues without repeating a step. Its code has a patch, which adds a step to the next order only. That
+ * step fails and is retried, and the order is then rejected and compensated. This process runs no workflow itself.
  *
  * ```sh
  * npm run example:workflow
@@ -24,10 +25,10 @@ const stop = (worker: ChildProcess, how: () => void) =>
     if (worker.exitCode === null && worker.signalCode === null) await Promise.all([once(worker, "exit"), how()])
   })
 
-const startWorker = (...args: ReadonlyArray<string>) =>
+const startWorker = (name: string) =>
   Effect.acquireRelease(
     Effect.sync(() =>
-      fork(path.join(import.meta.dirname, "worker.ts"), [filename, ...args], {
+      fork(path.join(import.meta.dirname, "worker.ts"), [filename, name], {
         execArgv: ["--conditions=effect-dgen-source", "--disable-warning=ExperimentalWarning"]
       })
     ),
@@ -45,21 +46,24 @@ const decide = Effect.fnUntraced(function*(orderId: string, isApproved: boolean)
 
 const program = Effect.gen(function*() {
   yield* Console.log("order A is placed")
-  const executionId = yield* Order.execute({ orderId: "A" }, { discard: true })
-  const first = yield* startWorker("worker 1", "pause")
+  yield* Order.execute({ orderId: "A" }, { discard: true })
+  const first = yield* startWorker("worker 1")
   yield* Effect.promise(() => once(first, "message"))
   yield* stop(first, () => first.kill("SIGKILL"))
-  yield* Console.log("worker 1 is killed with SIGKILL; worker 2 takes over when the lease expires")
+  yield* Console.log("worker 1 is killed with SIGKILL; worker 2, which has a patch, takes over when the lease expires")
   yield* startWorker("worker 2")
   yield* decide("A", true)
   yield* Console.log(`result: ${yield* Order.execute({ orderId: "A" })}`)
 
   yield* Console.log("\norder B is placed")
-  yield* Order.execute({ orderId: "B" }, { discard: true })
+  const executionId = yield* Order.executionId({ orderId: "B" })
+  yield* Console.log(`result: ${(yield* Effect.flip(Order.execute({ orderId: "B" })))._tag}`)
+  yield* Console.log("an operator retries order B from the step that has failed")
+  yield* Tenant.transact(Admin.workflows.retry("Order", executionId, { from: "check the address" }))
   yield* decide("B", false)
   yield* Console.log(`result: ${(yield* Effect.flip(Order.execute({ orderId: "B" })))._tag}`)
 
-  yield* Console.log("\nthe stored history of order A:")
+  yield* Console.log("\nthe stored history of order B:")
   const { steps } = yield* Tenant.transact(Admin.workflows.get("Order", executionId))
   for (const { exit, kind, name } of steps.items) yield* Console.log(`  ${kind} "${name}" ${exit?.outcome}`)
 })

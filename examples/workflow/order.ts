@@ -5,10 +5,12 @@ import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workfl
 
 export class Rejected extends Schema.TaggedError<Rejected>()("Rejected", { orderId: Schema.String }) {}
 
+export class Unavailable extends Schema.TaggedError<Unavailable>()("Unavailable", {}) {}
+
 export const Order = Workflow.make("Order", {
   payload: { orderId: Schema.String },
   success: Schema.String,
-  error: Rejected,
+  error: Schema.Union([Rejected, Unavailable]),
   idempotencyKey: ({ orderId }) => orderId
 })
 
@@ -17,13 +19,20 @@ export const Approval = DurableDeferred.make("approval", { success: Schema.Boole
 /** Stands for the warehouse, the payment service and the carrier. */
 export class Services extends Context.Service<Services, {
   readonly perform: (action: string) => Effect.Effect<void>
+  /** The first version of this workflow had no check of the address. */
+  readonly checkAddress?: (orderId: string) => Effect.Effect<void, Unavailable>
   /** Lets the example kill the worker between two steps. */
   readonly afterReserve: Effect.Effect<void>
 }>()("Services") {}
 
 export const OrderWorker = Order.toLayer(Effect.fnUntraced(function*({ orderId }) {
-  const { afterReserve, perform } = yield* Services
+  const { afterReserve, checkAddress, perform } = yield* Services
   const step = (name: string) => Activity.make({ name, execute: perform(`${name} for order ${orderId}`) })
+
+  // The second version adds a step. The patch is false for the orders that are already past this point.
+  if (checkAddress && (yield* DgenWorkflow.patched("address check"))) {
+    yield* Activity.make({ name: "check the address", error: Unavailable, execute: checkAddress(orderId) })
+  }
 
   // If the order fails later, the compensations run in reverse order.
   yield* Order.withCompensation(step("reserve stock"), () => step("release stock"))

@@ -69,7 +69,7 @@ describe("the event loop of a workflow", () => {
     first.end("a", 40)
     first.end("b", 70)
     const marks = first.loop.takeMarks()
-    assert.deepStrictEqual(marks.map(([, at]) => at), [50, 50, 70])
+    assert.deepStrictEqual(marks.map(([, fact]) => fact), ["awaited", "awaited", "awaited", 50, 50, 70])
     const replay = start(body, marks)
     assert.deepStrictEqual([replay.delivered, replay.loop.timeMillis], [["c", "a", "b"], 70])
     assert.deepStrictEqual([replay.unstarted(), replay.loop.takeMarks()], [[], []])

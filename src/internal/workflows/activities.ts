@@ -9,6 +9,7 @@ import * as Activity from "effect/workflow/Activity"
 import * as Workflow from "effect/workflow/Workflow"
 import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { StateError } from "../../StateCodec.ts"
+import { formatElement } from "../diagnostics/formatElement.ts"
 import { hasSecret } from "../encoding/redaction.ts"
 import { findPause, type Pause } from "../server/dispatch/backpressure.ts"
 import { logWarning } from "../telemetry/logging.ts"
@@ -16,6 +17,7 @@ import type { Call } from "./calls.ts"
 import { isSilent } from "./functionContext.ts"
 import { DURABLE_QUEUE_PREFIX, type Entry, formatAddress, type Path, SLEEP_PREFIX, toEventKey } from "./layout.ts"
 import { backoffMillis } from "./lease.ts"
+import type { Patches } from "./patches.ts"
 import { type Frame, type Run, withFrame } from "./run.ts"
 import * as Values from "./values.ts"
 import { makeInstance, noteCompensation, releaseInstance } from "./workflowFunction.ts"
@@ -44,6 +46,16 @@ const requireFrame = (name: string): Effect.Effect<Frame & { readonly subject: V
         subject: { address: frame.run.address, name: `the result of the activity "${name}"` }
       })
   )
+
+/** Runs an operation on the patches of the current function (rule W14). */
+export const withPatches = <A>(operation: string, name: string, use: (patches: Patches) => A): Effect.Effect<A> =>
+  withFrame((frame) => {
+    const reject = (problem: string) => Effect.die(new Error(`${operation}(${formatElement(name)}): ${problem}`))
+    if (typeof name !== "string" || name === "") return reject("the name of a patch must be a non-empty string")
+    if (frame === undefined) return reject("call it in the function of a workflow that DgenWorkflow.layer is running")
+    if (frame.call !== undefined) return reject("call it in the workflow's function, and not inside an activity")
+    return frame.run.loop.isDropped ? Effect.interrupt : Effect.succeed(use(frame.run.patches))
+  })
 
 /** `SuspendOnFailure` turns an encoded error into a defect, which tools show. Decoding it hides its redacted parts. */
 const redactCause = (subject: Values.Subject, { errorSchema }: Values.ExitSchemas, result: Workflow.Suspended) =>

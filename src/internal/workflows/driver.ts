@@ -13,15 +13,19 @@
  *    `HOLD_TIMEOUT_MILLIS` at a gap that a new call or another shared primitive may close. Each call extends that time
  *    only if the history was sealed. Otherwise the calls may be all the remaining work, which follows a removed step.
  * 5. An interrupt first reaches the children, which the run takes from the history, and is then recorded. Until its
- *    delivery, the function starts no call, except at a gap: the steps behind it may need their compensations.
+ *    delivery, the function starts no call, except at a gap: the steps behind it may need their compensations. The
+ *    interrupt then applies even if those calls are the last of the function.
  * 6. A run watches its signal key only while it sleeps with a wait, so a run of only activities costs no watch.
  * 7. A run whose code does not fit the history stores no mark, so the code that fits finds the order unchanged.
  * 8. In Effect, what follows a race or a timeout starts after the loser's finalizers. The function therefore starts no call
  *    while a cancelled one is ending, for at most `LINGER_MILLIS`.
+ * 9. While the function has not asked for one of its markers, it starts no new call, because that may be the code that the
+ *    patch has replaced. It stops once no recorded event can be delivered (rule W14).
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
+import * as Iterable from "effect/Iterable"
 import * as Tracer from "effect/Tracer"
 import * as Bytes from "../encoding/bytes.ts"
 import { sleepUntil } from "../runtime/clock.ts"
@@ -49,6 +53,11 @@ type Outcome =
   | { readonly _tag: "Shutdown" }
 
 const SHUTDOWN: Outcome = { _tag: "Shutdown" }
+
+const SPINNING = `the function has run ${MAX_OPS} operations without waiting. A loop needs a new name in each round`
+
+/** Why events are held back, if they are (invariant 4). */
+type Hold = "async" | "gap" | undefined
 
 /** The next thing that the driver does: return an outcome, run an effect, or take another turn. */
 type Turn = Outcome | Effect.Effect<unknown> | undefined
@@ -102,100 +111,127 @@ class Driver {
     return this.#lease.state?.interrupt === "none" ? undefined : this.#run.loop.waits.get(INTERRUPT)
   }
 
-  /** Whether an activity is in progress. One that waits for a call of its own is, even before that call starts. */
-  #hasActivities(): boolean {
-    return this.#run.calls.isInProgress || [...this.#run.loop.unstarted].some(({ isOrdered }) => !isOrdered)
+  /** Whether an interrupt need not wait for code that fits: an operator gives the execution up, or it has no steps. */
+  get #isForced(): boolean {
+    return this.#run.isUnsafe || this.#run.history.entries.size === 1
+  }
+
+  get #hasNewCall(): boolean {
+    return Iterable.some(this.#run.loop.newWaits, ({ kind }) => kind === "call")
+  }
+
+  /** Whether the latest event is recent, so that the function's other work is not yet a problem. */
+  #isPatient(now: number): boolean {
+    return now < this.#deliveredAt + HOLD_TIMEOUT_MILLIS
+  }
+
+  /** Invariant 8. */
+  #holdsCalls(now: number): boolean {
+    const { cancelled, cancelledAt } = this.#run.calls
+    return cancelled.size > 0 && now < cancelledAt + LINGER_MILLIS
   }
 
   takeTurn(): Turn {
-    const { calls, history, loop } = this.#run
+    const run = this.#run
+    const { calls, history, loop } = run
     if (loop.isDropped || this.#lease.isLost) return Effect.interrupt
-    this.#run.isChanged = true
+    run.isChanged = true
     if (this.#isInterruptDue) this.#isInterruptDue = (this.#deliver(), false)
     const progress = loop.run()
-    if (progress === "yielded") return this.#run.owner.isStopping() ? this.#leave(SHUTDOWN) : Effect.yieldNow
+    if (progress === "yielded") return run.owner.isStopping() ? this.#leave(SHUTDOWN) : Effect.yieldNow
     if (++this.#turns % TURNS_PER_SLICE === 0) return Effect.yieldNow
-    const { now } = this.#run
-    const holdsCalls = calls.cancelled.size > 0 && now < calls.cancelledAt + LINGER_MILLIS
-    const isCancelling = holdsCalls || (calls.cancelled.size > 0 && calls.isInProgress)
-    if (this.#run.exit !== undefined && !isCancelling) return { _tag: "Complete", exit: this.#run.exit }
+    const { exit, now } = run
+    if (exit !== undefined && !this.#holdsCalls(now) && (calls.cancelled.size === 0 || !calls.isInProgress)) {
+      const mismatch = run.patches.findMismatch()
+      return mismatch === undefined ? { _tag: "Complete", exit } : this.#stop(mismatch)
+    }
     const interrupt = this.#findInterrupt()
-    const isUnsafe = this.#lease.state?.interrupt === "unsafe"
-    // An operator gives the execution up, or there is nothing to compensate.
-    const isForced = interrupt !== undefined && (isUnsafe || history.entries.size === 1)
-    if (this.#run.mismatch !== undefined && !isForced) {
-      return this.#leave({ _tag: "Mismatch", message: this.#run.mismatch })
-    }
-    if (progress === "spinning") {
-      const message =
-        `the function has run ${MAX_OPS} operations without waiting. A loop needs a new name in each round`
-      return interrupt ? this.#interrupt(interrupt) : this.#leave({ _tag: "Mismatch", message })
-    }
+    const mismatch = run.divergence ?? (interrupt && this.#isForced ? undefined : run.mismatch)
+    if (mismatch !== undefined) return this.#stop(mismatch)
+    if (progress === "spinning") return interrupt ? this.#interrupt(interrupt) : this.#stop(SPINNING)
     if (history.hasUnread) return this.#commit()
+    if (this.#isReportedBlocked && this.#isPatient(now)) return this.#reportBlocked(false)
+    const hold = this.#findHold(now)
+    if (hold === undefined && this.#deliver()) return undefined
+    const unpatched = hold === undefined ? run.patches.findMismatch() : undefined
+    if (unpatched === undefined) return this.#goBeyondHistory(now, hold)
+    return interrupt && run.isUnsafe ? this.#interrupt(interrupt) : this.#stop(unpatched)
+  }
+
+  /** Invariant 4. A marker that the function has not asked for is a gap too, but no call may close it (invariant 9). */
+  #findHold(now: number): Hold {
+    const { calls, isGivenUp, isUnsafe, loop, patches } = this.#run
     const { async, running, semaphore, shared } = loop.fibers.counts
-    const [isAsync, mayHold] = [async + running > 0, now < this.#deliveredAt + HOLD_TIMEOUT_MILLIS]
-    const hasCalls = () => !isUnsafe && (loop.unstarted.size > 0 || loop.nextEnded !== undefined || calls.isInProgress)
-    const isAtGap = !isAsync && loop.hasGap &&
-      (now < this.#gapAt + HOLD_TIMEOUT_MILLIS ? semaphore + shared > 0 || hasCalls() : semaphore > 0 && !isUnsafe)
-    const isHeld = isAsync || isAtGap
-    if (this.#isReportedBlocked && mayHold) return this.#reportBlocked(false)
-    if (!isHeld && this.#deliver()) return undefined
-    const [next, ended] = [isHeld ? undefined : loop.nextArrival(Math.min(now, history.readAt)), loop.nextEnded]
+    if (async + running > 0) return "async"
+    const hasMarker = patches.findMismatch() !== undefined
+    if (!loop.hasGap && !hasMarker) return undefined
+    if (now >= this.#gapAt + HOLD_TIMEOUT_MILLIS) return semaphore > 0 && !isUnsafe ? "gap" : undefined
+    if (semaphore + shared > 0) return "gap"
+    if (hasMarker || isGivenUp) return undefined
+    const mayEnd = loop.unstarted.size > 0 || loop.nextEnded !== undefined || calls.isInProgress
+    return mayEnd && this.#hasNewCall ? "gap" : undefined
+  }
+
+  /** Records a new event, starts calls or waits, when no recorded event can be delivered. */
+  #goBeyondHistory(now: number, hold: Hold): Turn {
+    const { calls, history, loop } = this.#run
+    const [next, ended] = [hold ? undefined : loop.nextArrival(Math.min(now, history.readAt)), loop.nextEnded]
     if (ended !== undefined && (next === undefined || ended.at < next.at)) {
       // The staged writes may take several transactions, and an operation must not commit before its causes.
       if (loop.hasNewEvents) this.#run.stageMarks()
       loop.record(loop.takeEnded(), now)
       return history.hasStaged ? this.#commit() : undefined
     }
-    if (interrupt !== undefined && !isAtGap && ended === undefined && (isUnsafe || !this.#hasActivities())) {
+    const interrupt = this.#findInterrupt()
+    if (interrupt !== undefined && ended === undefined && this.#mayInterrupt(now, hold)) {
       const isFirst = next === undefined || compareArrivals(this.#lease.state!.interruptedAt!, next) <= 0
-      const isReady = isAsync ? !mayHold && (isUnsafe || !loop.hasGap) : isForced || loop.deadEnd === undefined
-      if (isFirst && isReady) return this.#interrupt(interrupt)
+      if (isFirst) return this.#interrupt(interrupt)
     }
     if (next !== undefined) return void loop.record([next], now)
-    const mayStart = !isAsync || loop.nextAhead === undefined
-    const started = mayStart ? this.#startCalls(isAtGap, holdsCalls) : undefined
+    const started = hold !== "async" || loop.nextAhead === undefined ? this.#startCalls(now, hold) : undefined
     if (started !== undefined) return started
     const [grantTurn] = calls.turnRequests
-    if (grantTurn !== undefined && !isAsync) {
+    if (grantTurn !== undefined && hold !== "async") {
       this.#run.stageMarks()
       return history.isFull ? this.#commit() : grantTurn
     }
-    if (history.isNotified || (!isHeld && loop.nextDeadline <= now)) return this.#commit()
-    return this.#wait(now, { holdsCalls, isAsync, isHeld, mayHold })
+    return history.isNotified || (!hold && loop.nextDeadline <= now) ? this.#commit() : this.#wait(now, hold)
   }
 
-  /** Sleeps until there is work, or returns the outcome of a run that has none. `now` is the time at which the flags held. */
-  #wait(
-    now: number,
-    { holdsCalls, isAsync, isHeld, mayHold }: Record<"holdsCalls" | "isAsync" | "isHeld" | "mayHold", boolean>
-  ): Turn {
+  /** Invariant 5. */
+  #mayInterrupt(now: number, hold: Hold): boolean {
+    const { calls, isUnsafe, loop, patches } = this.#run
+    // An activity that waits for a call of its own is in progress, even before that call starts.
+    const hasActivities = calls.isInProgress || [...loop.unstarted].some(({ isOrdered }) => !isOrdered)
+    if (hold === "gap" || (hasActivities && !isUnsafe)) return false
+    if (hold === undefined) return this.#isForced || loop.deadEnd === undefined
+    return !this.#isPatient(now) && (isUnsafe || (!loop.hasGap && patches.findMismatch() === undefined))
+  }
+
+  /** Sleeps until there is work, or returns the outcome of a run that has none. `now` is the time at which `hold` was found. */
+  #wait(now: number, hold: Hold): Turn {
     const { calls, loop } = this.#run
     const { isInProgress } = calls
     const { semaphore, shared } = loop.fibers.counts
-    const awaitsEvents = loop.counts.signal + loop.counts.timer + loop.counts.call > 0
+    const [holdsCalls, isPatient, isHeld] = [this.#holdsCalls(now), this.#isPatient(now), hold !== undefined]
     // A primitive that no event can release belongs to others. So, usually, does a semaphore.
-    const isBlocked = isAsync || (semaphore + shared > 0 && !awaitsEvents) || (semaphore > 0 && (mayHold || isHeld))
+    const isBlocked = hold === "async" || (semaphore + shared > 0 && loop.openCount === 0) ||
+      (semaphore > 0 && (isPatient || isHeld))
     const isBusy = isInProgress || isHeld || isBlocked || holdsCalls
     if (this.#run.owner.isStopping() && !isInProgress && !holdsCalls && (isBusy || loop.unstarted.size > 0)) {
-      return (this.#run.stageMarks(), this.#leave(SHUTDOWN))
+      return (loop.markAwaited(), this.#run.stageMarks(), this.#leave(SHUTDOWN))
     }
-    if (isBlocked && !mayHold && !this.#isReportedBlocked) return this.#reportBlocked(true)
+    if (isBlocked && !isPatient && !this.#isReportedBlocked) return this.#reportBlocked(true)
     const deadline = isHeld ? Infinity : loop.nextDeadline
     if (isBusy || (deadline <= now + LINGER_MILLIS && this.#run.owner.hasSpareSlot())) {
-      if (loop.counts.signal > 0 || (!isInProgress && !(isAsync && mayHold))) this.#watch()
+      if (loop.counts.signal > 0 || (!isInProgress && !(hold === "async" && isPatient))) this.#watch()
       const holds = isHeld ? [this.#deliveredAt, this.#gapAt] : isBlocked ? [this.#deliveredAt] : []
       const ends = holds.map((at) => at + HOLD_TIMEOUT_MILLIS).filter((at) => at > now)
       return this.#sleepUntil(Math.min(deadline, ...ends, holdsCalls ? calls.cancelledAt + LINGER_MILLIS : Infinity))
     }
     const { deadEnd } = loop
     if (deadEnd !== undefined) {
-      const [kind, name] = Layout.fromEventKey(deadEnd.key)
-      const what = kind === "step" ? "the activity" : kind === "deferred" ? "the timer" : "the operation"
-      return this.#leave({
-        _tag: "Mismatch",
-        message: `${what} "${name}" is awaited, but was cancelled earlier`
-      })
+      return this.#stop(`${Layout.formatEvent(deadEnd.key)} is awaited, but was cancelled earlier`)
     }
     this.#run.isChanged = false
     // If the primitive belongs to others and the run is dropped, nothing would wake the execution.
@@ -219,26 +255,36 @@ class Driver {
     return true
   }
 
-  /** Returns `undefined` if no call may start (invariants 2, 5 and 8). */
-  #startCalls(isAtGap: boolean, holdsCalls: boolean): Effect.Effect<void> | undefined {
+  /** Returns the calls that may start (invariants 4, 5, 8 and 9). */
+  #findCalls(now: number, hold: Hold): ReadonlyArray<Wait> {
+    const { loop, owner, patches } = this.#run
+    if (owner.isStopping() || loop.unstarted.size === 0) return []
+    const isBarred = this.#holdsCalls(now) || (hold !== "gap" && this.#findInterrupt() !== undefined)
+    const hasMarker = patches.findMismatch() !== undefined
+    // The step at the gap may cancel the calls that were open beside it.
+    const isOnlyNew = hold === "gap" && this.#hasNewCall && !hasMarker
+    return [...loop.unstarted].filter((wait) =>
+      !wait.isOrdered || (!isBarred && (loop.newWaits.has(wait) ? !hasMarker : !isOnlyNew))
+    )
+  }
+
+  /** Returns `undefined` if no call may start (invariant 2). */
+  #startCalls(now: number, hold: Hold): Effect.Effect<void> | undefined {
     const { history, loop } = this.#run
-    const find = () =>
-      this.#run.owner.isStopping() ?
-        [] :
-        [...loop.unstarted].filter(({ isOrdered }) =>
-          !isOrdered || (!holdsCalls && (isAtGap || !this.#findInterrupt()))
-        )
-    const calls = find()
+    const calls = this.#findCalls(now, hold)
     if (calls.length === 0) return undefined
     const start = (waits: ReadonlyArray<Wait>) =>
       Effect.sync(() => {
+        this.#run.isInterruptOwed ||= waits.some(({ isOrdered }) => isOrdered) && this.#findInterrupt() !== undefined
         for (const wait of waits) if (loop.unstarted.delete(wait)) wait.start!(wait)
       })
-    const isCurrent = !loop.hasNewEvents && !history.isNotified &&
-      this.#run.now - history.readAt <= MAX_STATE_AGE_MILLIS
+    const isCurrent = !loop.hasNewEvents && !history.isNotified && now - history.readAt <= MAX_STATE_AGE_MILLIS
     if (isCurrent || calls.every(({ isStaged }) => isStaged)) return start(calls)
-    // A signal that the commit finds may cancel the calls.
-    return Effect.flatMap(this.#commit(), () => start(isAtGap || !loop.nextArrival(-Infinity) ? find() : []))
+    return Effect.flatMap(this.#commit(), () => {
+      // A signal that the commit finds may cancel the calls, and a promise may have led to a patch in the meantime.
+      const isStale = loop.hasNewEvents || (hold !== "gap" && loop.nextArrival(-Infinity) !== undefined)
+      return start(isStale ? [] : this.#findCalls(now, hold))
+    })
   }
 
   /** Invariant 5. */
@@ -250,6 +296,7 @@ class Driver {
     const interruptPage = (page: ReadonlyArray<Layout.Address>) =>
       this.#lease.commit(() => Effect.void, (tx) => allReads(page.map((child) => interruptChild(tx, child))))
     return Effect.map(Effect.forEach(Arr.chunksOf(children, PAGE_ROWS), interruptPage), () => {
+      this.#run.isGivenUp ||= (this.#run.mismatch ?? this.#run.patches.findMismatch()) !== undefined
       this.#run.mismatch = undefined
       this.#run.loop.record([{ wait, at: this.#run.now }], this.#run.now)
       this.#isInterruptDue = true
@@ -269,6 +316,10 @@ class Driver {
         (tx, state) => Effect.sync(() => void writeState(tx, this.#run.address, state, { problem }))
       )
     )
+  }
+
+  #stop(message: string): Turn {
+    return this.#leave({ _tag: "Mismatch", message })
   }
 
   /** Gives the activities in progress time to end, and stores their results without marks (invariant 7). */

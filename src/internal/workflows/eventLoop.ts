@@ -7,14 +7,19 @@
  * 1. The function's fibers run in one queue of tasks. An event is delivered only when that queue is empty, so the same
  *    events in the same order have the same effect.
  * 2. Only recorded events are delivered: the earliest one that a fiber awaits. A first run and a replay thus take one path.
- * 3. A timer or a call that loses its last waiter is marked as cancelled, and never fires or starts afterwards. A later
- *    wait for its key belongs to the next generation, which has its own marks.
+ * 3. A wait that loses its last waiter is marked as cancelled, and is never started or delivered afterwards. A later wait
+ *    for its key belongs to the next generation, which has its own marks.
  * 4. Unchanged code awaits the recorded events in their order. A recorded event that is next, and is not awaited, is a
- *    gap. A call that is recorded at a gap is new code, so it is ordered before the gap. It does not advance the time,
- *    because the code that follows has already read that time in an earlier run.
+ *    gap. Its step was removed, or it follows a _new_ wait: one of which the history has no mark. A new call that is recorded
+ *    at a gap is ordered before the gap. It does not advance the time, because the code that follows has already read
+ *    that time in an earlier run.
  * 5. The waits of activities are unordered. They are only noted, and change nothing that the function can see.
  * 6. After `drop`, every wait ends with interruption, and no mark is added. A loop that catches the interruption would
  *    spin, so waits block for good once there have been far more of them than the finalizers of the run can need.
+ * 7. A wait that is open beside another, or when a run ends, is marked as awaited. A wait that an earlier run had open is
+ *    therefore new only if that run was lost after its latest event.
+ * 8. A branch that is cancelled before it has received one of its recorded events has diverged from the history. Either
+ *    it awaits that event, or it may have been about to: it has a new wait, and another branch has overtaken the gap.
  */
 import * as Effect from "effect/Effect"
 import type * as Scheduler from "effect/Scheduler"
@@ -35,12 +40,12 @@ const REPEAT_OPS = 100
 const DROPPED_WAITS_PER_EVENT = 20
 
 /**
- * A fact about an event, in the order of recording: its delivery time and its position, if that is not the mark's own
- * (invariant 4), or that it was cancelled, or that its earlier marks no longer count. A _note_ only gives something its
+ * A fact about an event, in the order of recording: its delivery time, or that it was awaited or cancelled, or that its
+ * earlier marks no longer count. An event has a position unless it was the next to be delivered when it was recorded. A _note_ only gives something its
  * place in the order, for a retry (`retry.ts`). `within` is the key of the activity in which it has happened.
  */
 export type Mark =
-  | readonly [id: string, fact: number | "cancelled" | "discarded", position?: number]
+  | readonly [id: string, fact: number | "awaited" | "cancelled" | "discarded", position?: number]
   | readonly [key: string, fact: "noted", within?: string]
 
 /** Follows the events of a run that has waited after them. No fiber awaits it. */
@@ -77,6 +82,8 @@ export interface Wait extends Source {
   readonly id: string
   readonly waiters: Set<(effect: Effect.Effect<void>) => void>
   isRecorded: boolean
+  /** The id of an overtaken event that may follow this wait (invariant 8). */
+  precedes?: string
 }
 
 export interface Candidate extends Arrival {
@@ -87,6 +94,8 @@ interface Recorded {
   readonly position: number
   readonly index: number
   readonly at: number
+  /** Whether other events may have been delivered between its recording and its delivery. */
+  readonly isQueued?: boolean
 }
 
 const compareRecorded = (a: Recorded, b: Recorded): number => a.position - b.position || a.index - b.index
@@ -133,6 +142,10 @@ export class EventLoop {
   /** The open waits, and the calls among them that have not started. */
   readonly waits = new Map<string, Wait>()
   readonly unstarted = new Set<Wait>()
+  /** The open waits that are new (invariant 4). */
+  readonly newWaits = new Set<Wait>()
+  /** The keys of a recorded event that a cancelled branch has not received, and of that branch's new wait (invariant 8). */
+  divergence: { readonly key: string; readonly after?: string } | undefined
   /** Number of open waits of each kind. One that an earlier run has cancelled counts only as that. */
   readonly counts = { signal: 0, timer: 0, call: 0, manual: 0, cancelled: 0 }
   readonly #onChange: () => void
@@ -142,7 +155,13 @@ export class EventLoop {
   #newMarks: Array<Mark> = []
   #markCount = 0
   readonly #loadedCount: number
+  /** The index of the first loaded mark of each wait. */
+  readonly #firstIndexes = new Map<string, number>()
+  /** The index up to which an earlier run has delivered each event, unless a mark has cancelled it. */
+  readonly #deliveredUntil: number
   #isSealed: boolean
+  /** Whether the latest event was that of a wait which an overtaken event may follow. */
+  #isInOvertakenBranch = false
   /** The latest event that was delivered, and the highest position among those. */
   #current: Recorded = { position: -1, index: -1, at: 0 }
   #furthest = this.#current
@@ -174,6 +193,10 @@ export class EventLoop {
     for (const mark of marks) this.#apply(mark)
     for (const [id, event] of this.#pending) this.#ahead.add({ ...event, id })
     this.#loadedCount = marks.length
+    for (const [index, [id]] of marks.entries()) if (!this.#firstIndexes.has(id)) this.#firstIndexes.set(id, index)
+    this.#deliveredUntil = marks.findLastIndex(([, fact, position]) =>
+      typeof fact === "number" && position === undefined
+    )
     this.wasSealed = this.#isSealed = marks.at(-1)?.[0] === SEAL[0]
     const dispatcher: Scheduler.SchedulerDispatcher = {
       scheduleTask: (task) => {
@@ -196,6 +219,11 @@ export class EventLoop {
   /** Whether an earlier run has already run the code that follows the latest event. */
   get isReplaying(): boolean {
     return this.#current.index < this.#loadedCount - 1
+  }
+
+  /** Whether this run has recorded the latest event, and no event of an earlier run follows it. */
+  get isPastHistory(): boolean {
+    return this.#current.index >= this.#loadedCount && this.#ahead.first === undefined
   }
 
   /** Counts the uses of a name, from 1. */
@@ -270,11 +298,18 @@ export class EventLoop {
     return ahead !== undefined && (next === undefined || compareRecorded(next, ahead) > 0)
   }
 
-  /** Returns a cancelled wait, if the function awaits nothing else. */
+  /** Number of open waits that an event can end, apart from the manual ones. */
+  get openCount(): number {
+    return this.counts.call + this.counts.signal + this.counts.timer
+  }
+
+  /** Returns a cancelled wait, if the function awaits nothing else, or if its signal has arrived and would be ignored. */
   get deadEnd(): Wait | undefined {
-    const { call, cancelled, signal, timer } = this.counts
-    if (cancelled === 0 || call + signal + timer > 0) return undefined
-    return [...this.waits.values()].find(({ id }) => this.#cancelled.has(id))
+    if (this.counts.cancelled === 0) return undefined
+    const isAlone = this.openCount === 0
+    return [...this.waits.values()].find(({ id, key }) =>
+      this.#cancelled.has(id) && (isAlone || this.#arrivals.has(key))
+    )
   }
 
   get nextDeadline(): number {
@@ -291,17 +326,23 @@ export class EventLoop {
     return timer === undefined || timer.at > dueBy || (signal && compareArrivals(signal, timer) <= 0) ? signal : timer
   }
 
-  /** Returns the mark that `record` would add, for an event that is stored before it is recorded. */
-  markOf(wait: Wait, nowMillis: number): Mark {
+  /** Returns the mark that `record` would add after `earlier` others, for an event that is stored before it is recorded. */
+  markOf(wait: Wait, nowMillis: number, earlier = 0): Mark {
     if (wait.within !== undefined) return [wait.key, "noted", wait.within]
-    return wait.kind === "call" && this.hasGap
-      ? [wait.id, this.timeMillis, this.#ahead.first!.position - 0.5]
-      : [wait.id, Math.max(nowMillis, this.timeMillis)]
+    const { async, running, semaphore, shared } = this.fibers.counts
+    const [hasGap, at] = [this.hasGap, Math.max(nowMillis, this.timeMillis)]
+    // A call that is not new can hold the permit for which the step at the gap waits.
+    if (wait.kind === "call" && hasGap && (this.newWaits.has(wait) || semaphore + shared > 0)) {
+      return [wait.id, this.timeMillis, this.#ahead.first!.position - 0.5]
+    }
+    const isNext = earlier + async + running === 0 && !hasGap && this.#deliverable.first === undefined
+    return isNext ? [wait.id, at] : [wait.id, at, this.#markCount + earlier]
   }
 
   /** Gives events the next positions in the order. `stored` is the mark of a single event, if it is already durable. */
   record(candidates: ReadonlyArray<Candidate>, nowMillis: number, stored?: Mark): void {
-    const marks = candidates.map(({ wait }) => stored ?? this.markOf(wait, nowMillis))
+    if (stored === undefined && this.openCount > 1) this.markAwaited()
+    const marks = candidates.map(({ wait }, index) => stored ?? this.markOf(wait, nowMillis, index))
     for (const [index, candidate] of candidates.entries()) {
       const { wait } = candidate
       if (wait.isRecorded) continue
@@ -326,6 +367,8 @@ export class EventLoop {
     if (event === undefined) return false
     const { wait } = event
     if (wait.isOrdered) {
+      if (this.#overtakes(wait)) { for (const other of this.newWaits) other.precedes ??= this.#ahead.first!.id }
+      this.#isInOvertakenBranch = wait.precedes !== undefined
       this.#pending.delete(wait.id)
       this.#delivered.add(wait.key)
       this.#current = { position: event.position, index: event.index, at: event.at }
@@ -337,12 +380,22 @@ export class EventLoop {
     return true
   }
 
+  /** Invariant 7. A wait that may precede a recorded event stays new, also for later runs. */
+  markAwaited(): void {
+    for (const wait of this.#ahead.first === undefined ? this.newWaits : []) {
+      if (wait.precedes !== undefined) continue
+      this.newWaits.delete(wait)
+      if (!wait.isRecorded) this.#add([wait.id, "awaited"])
+    }
+  }
+
   /** Marks that the function has run up to its waits, so that a replay knows that none of that code is new. */
   seal(): void {
+    this.markAwaited()
     if (!this.#isSealed) this.#add(SEAL)
   }
 
-  /** Lets the next run start the cancelled timers and calls again, and the delivered calls that `isRepeated` selects. */
+  /** Lets the next run begin the cancelled waits again, and the delivered calls that `isRepeated` selects. */
   discard(isRepeated: (key: string) => boolean = () => false): void {
     const ids = [...this.#delivered].filter(isRepeated).map((key) => `${key}${this.#generations.get(key) ?? 0}`)
     for (const id of [...this.#cancelled, ...ids]) this.#add([id, "discarded"])
@@ -350,6 +403,7 @@ export class EventLoop {
 
   /** Returns the marks that were added since the last call. */
   takeMarks(): ReadonlyArray<Mark> {
+    if (this.openCount > 1) this.markAwaited()
     this.hasNewEvents = false
     return this.#newMarks.splice(0)
   }
@@ -374,7 +428,14 @@ export class EventLoop {
     const index = this.#markCount++
     this.#isSealed = id === SEAL[0]
     if (fact === "noted") return void this.#noted.add(id)
-    if (typeof fact === "number") return void this.#pending.set(id, { position: position ?? index, index, at: fact })
+    if (typeof fact === "number") {
+      return void this.#pending.set(id, {
+        position: position ?? index,
+        index,
+        at: fact,
+        isQueued: position !== undefined
+      })
+    }
     this.#pending.delete(id)
     if (fact === "cancelled") this.#cancelled.add(id)
     else this.#cancelled.delete(id)
@@ -383,6 +444,13 @@ export class EventLoop {
   #add(mark: Mark): void {
     this.#apply(mark)
     this.#newMarks.push(mark)
+  }
+
+  /** Whether a wait was open beside the event at a gap. One that began after its delivery follows a removed step instead. */
+  #overtakes(wait: Wait): boolean {
+    if (!this.hasGap || this.newWaits.has(wait)) return false
+    const { index, isQueued } = this.#ahead.first!
+    return wait.kind === "manual" || isQueued === true || (this.#firstIndexes.get(wait.id) ?? Infinity) < index
   }
 
   #countOf({ id, kind }: Wait): keyof EventLoop["counts"] {
@@ -403,6 +471,7 @@ export class EventLoop {
     this.waits.set(slot, wait)
     this.counts[this.#countOf(wait)]++
     if (this.#cancelled.has(id)) return wait
+    if (wait.isOrdered && wait.kind !== "manual" && !this.#firstIndexes.has(id)) this.newWaits.add(wait)
     const [arrival, deadline] = [this.#arrivals.get(key), source.deadline ?? this.#deadlines.get(key)]
     if (recorded !== undefined) this.#deliverable.add({ ...recorded, wait })
     else if (wait.kind === "call") this.unstarted.add(wait)
@@ -417,14 +486,20 @@ export class EventLoop {
     wait.waiters.clear()
     this.waits.delete(toSlot(wait.key, wait.isOrdered))
     this.unstarted.delete(wait)
+    this.newWaits.delete(wait)
     this.counts[this.#countOf(wait)]--
     return waiters
   }
 
-  /** Invariant 3. */
+  /** Invariants 3 and 8. */
   #cancel(wait: Wait): void {
     this.#close(wait)
-    const isCancellable = wait.isOrdered && (wait.kind === "timer" || wait.kind === "call")
+    const { id, key, precedes } = wait
+    if ((this.#pending.get(id)?.index ?? Infinity) <= this.#deliveredUntil) this.divergence ??= { key }
+    if (precedes !== undefined && this.#pending.has(precedes) && !this.#isInOvertakenBranch) {
+      this.divergence ??= { key: precedes.replace(/\d+$/, ""), after: key }
+    }
+    const isCancellable = wait.isOrdered && wait.kind !== "manual"
     if (isCancellable) this.#generations.set(wait.key, wait.generation + 1)
     if (this.#cancelled.has(wait.id)) return
     if (isCancellable && !this.isDropped) this.#add([wait.id, "cancelled"])

@@ -261,7 +261,8 @@ export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Addre
   const interrupt = state?.interrupt === "unsafe" ? "unsafe" : mode
   // The engine can stop an execution before it has delivered an earlier request.
   if (!isUnfinished(state) || (state.interrupt === interrupt && state.status !== "stopped")) return
-  const change = { interrupt, interruptedAt: state.interruptedAt ?? { at: tx.timeMillis, ordinal } }
+  const isResumed = state.isResumed || (mode === "unsafe" && state.status === "stopped")
+  const change = { interrupt, interruptedAt: state.interruptedAt ?? { at: tx.timeMillis, ordinal }, isResumed }
   signal(tx, address, state)
   if (state.status !== "running") return yield* wake(tx, address, state, change)
   writeState(tx, address, state, change)

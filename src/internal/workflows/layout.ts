@@ -84,7 +84,7 @@ export const digestOfServer = (packed: Uint8Array): Uint8Array => hash("sha256",
 export type Path =
   | readonly ["payload"]
   | readonly ["step", name: string, attempt: number]
-  | readonly ["deferred" | "clock" | "value", name: string]
+  | readonly ["deferred" | "clock" | "value" | "patch", name: string]
   | readonly ["child", workflow: string, id: string]
   | readonly ["turn", number: number]
 
@@ -95,6 +95,13 @@ export const fromEventKey = (key: string): Path => JSON.parse(key) as Path
 
 /** The key of the note that the function has failed, and that its compensations begin. */
 export const COMPENSATION = toEventKey(["compensation"])
+
+/** Names the entry or the event with this key in a message. */
+export const formatEvent = (key: string): string => {
+  const [kind, name] = fromEventKey(key)
+  const what = kind === "step" ? "activity" : kind === "value" ? "operation" : kind
+  return name === undefined ? `the ${what}` : `the ${String(name).startsWith(SLEEP_PREFIX) ? "timer" : what} "${name}"`
+}
 
 /** A `"running"` execution has a job that is due or leased. A `"stopped"` one has none, and no signal wakes it. */
 export const STATUSES = ["running", "suspended", "stopped", "succeeded", "failed", "interrupted"] as const
@@ -108,7 +115,7 @@ const State = Schema.Struct({
   interrupt: Schema.Literals(["none", "safe", "unsafe"]),
   /** The time and the signal ordinal of the first request for an interrupt. */
   interruptedAt: Schema.optional(Schema.Struct({ at: Schema.Finite, ordinal: Schema.Int })),
-  /** Whether `resume` was called since the latest run began. */
+  /** Whether `resume`, or an unsafe interrupt of the stopped execution, was called since the latest run began. */
   isResumed: Schema.Boolean,
   /** Identifies the suspended run that a process keeps in memory. Any other run removes it when it begins (rule W12). */
   cachedRun: Schema.optional(Schema.String),
@@ -268,10 +275,17 @@ export const Children = Table.make(History, "child", {
   about: "A child, and its exit once the parent has seen it."
 })
 
+export const Patches = Table.make(History, "patch", {
+  key: [Key.string("name")],
+  value: ENTRY,
+  about: "The marker of a patch."
+})
+
 export const Turns = Table.make(History, "turn", {
   key: [Key.integer("number")],
   value: ENTRY,
-  about: "The order and the times of the events that one commit has recorded, and the cancelled timers and calls."
+  about:
+    "The order and the times of the events that one commit has recorded, and the waits that were open or cancelled."
 })
 
 export const OperationValues = Table.make(History, "value", {

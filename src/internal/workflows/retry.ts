@@ -38,7 +38,7 @@ interface Event {
 
 export interface Recorded {
   readonly entries: ReadonlyMap<string, Layout.Entry>
-  /** The marks in the order of delivery, except those that a later mark has discarded. A cut is an index into them. */
+  /** The marks in the order of delivery, without the awaited and the discarded ones. A cut is an index into them. */
   readonly events: ReadonlyArray<Event>
   /** All marks, in the order of storage. */
   readonly stored: ReadonlyArray<Event>
@@ -63,7 +63,7 @@ const decodeHistory = Effect.fnUntraced(
     // A step that has died is discarded for `resume`. It keeps its place until it has run again.
     const latest = new Map(stored.flatMap(({ index, mark }) => typeof mark[1] === "number" ? [[mark[0], index]] : []))
     const isLive = ({ index, mark: [id] }: Event) => index > (discardedAt.get(id) ?? -1) || index === latest.get(id)
-    const events = stored.filter(isLive)
+    const events = stored.filter((event) => event.mark[1] !== "awaited" && isLive(event))
     return { entries, events: events.sort((a, b) => positionOf(a) - positionOf(b)), stored }
   }
 )

@@ -21,6 +21,7 @@ import { FunctionContext } from "./functionContext.ts"
 import type { History } from "./history.ts"
 import * as Layout from "./layout.ts"
 import type { Lease } from "./lease.ts"
+import { Patches } from "./patches.ts"
 
 export const START = Layout.toEventKey(["payload"])
 export const INTERRUPT = Layout.toEventKey(["interrupt"])
@@ -69,6 +70,7 @@ export class Run {
   readonly history: History
   readonly loop: EventLoop
   readonly calls = new Calls(this)
+  readonly patches: Patches
   readonly services: FunctionContext
   /** The latest lease, which the driver sets. */
   lease!: Lease
@@ -80,6 +82,12 @@ export class Run {
   idle: Idle | undefined
   /** Why the code does not fit the history (rule W13). */
   mismatch: string | undefined
+  /** Whether the run began in the transaction that started the execution. */
+  isEager = false
+  /** Whether an unsafe interrupt has found the execution stopped, or its code unfit. It then waits for no new code. */
+  isGivenUp = false
+  /** Whether a call has started although an interrupt was requested, which must then apply even if the function ends. */
+  isInterruptOwed = false
   /** The fiber of the function and its finalizers, and what must precede its interruption in a drop. */
   root: { readonly fiber: Fiber.Fiber<unknown, unknown>; readonly beforeDrop: () => void } | undefined
   /** Called once if a fiber continues while the run is suspended. */
@@ -101,6 +109,7 @@ export class Run {
     this.loop = new EventLoop([...start, ...history.marks.splice(0)], this.onChange, this.#dispatcher)
     const real = Context.add(context, CurrentFrame, { run: this })
     this.services = new FunctionContext(real, this.loop, JSON.stringify(address), (duration) => this.#sleep(duration))
+    this.patches = new Patches(this)
     history.onEntry = (key, entry) => this.#onEntry(key, entry)
     for (const [key, entry] of history.entries) this.#onEntry(key, entry)
   }
@@ -153,6 +162,23 @@ export class Run {
     return Effect.map(wait, () => this.history.get(clock)?.end?.hasFired ? fired : this.history.get(path)?.value)
   }
 
+  /** Whether an unsafe interrupt has been requested. */
+  get isUnsafe(): boolean {
+    return this.lease.state?.interrupt === "unsafe"
+  }
+
+  /**
+   * Describes how the function has left the recorded order. An unsafe interrupt may cancel anything, but it skips the steps
+   * behind a new wait only if it gives the execution up.
+   */
+  get divergence(): string | undefined {
+    const { after, key } = this.loop.divergence ?? {}
+    if (key === undefined || (this.isUnsafe && (after === undefined || this.isGivenUp))) return undefined
+    const where = after === undefined ? "before that" : `at ${Layout.formatEvent(after)}, which is new`
+    return `${Layout.formatEvent(key)} has ended in an earlier run, but its branch is now cancelled ${where}. ` +
+      "Guard the change with DgenWorkflow.patched"
+  }
+
   /** Stops the run, because its code does not fit its history. */
   reportMismatch(message: string): Effect.Effect<never> {
     return Effect.suspend(() => {
@@ -186,7 +212,9 @@ export class Run {
   #onEntry(key: string, entry: Layout.Entry): void {
     const [kind, name] = Layout.fromEventKey(key)
     if (kind === "clock") this.loop.setDeadline(Layout.toEventKey(["deferred", name]), entry.value as number)
-    else if (kind !== "step" && kind !== "value" && entry.value !== undefined) this.loop.arrive(key, entry)
+    else if (kind !== "step" && kind !== "value" && kind !== "patch" && entry.value !== undefined) {
+      this.loop.arrive(key, entry)
+    }
   }
 
   /** The sleep of the function's clock. A timer is identified by its duration and its ordinal (rule W10). */

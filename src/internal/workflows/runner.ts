@@ -84,7 +84,8 @@ const encodeResult = ({ address, owner }: Run, exit: Values.AnyExit) =>
  * Lets `resume` repeat the activities that have died, and those that their defects have cancelled. It also repeats the
  * starts of children, because a finished parent neither keeps an unfinished child nor learns of its end.
  */
-const discardDefects = ({ history, loop }: Run): void => {
+const discardDefects = ({ history, loop, patches }: Run): void => {
+  patches.retireInFinalizers()
   const repeated = new Set<string>()
   for (const [key, { value }] of history.entries) {
     const path = fromEventKey(key)
@@ -258,6 +259,8 @@ const acquireRun = Effect.fnUntraced(function*<E>(runner: Runner<E>, lease: Leas
   if (fresh === undefined && (yield* assignKey(runner.workflow, lease, address, history, state))) return undefined
   if (history.entries.size > 1 || history.marks.length > 0) yield* recordMetric(undefined, address.workflow, "replays")
   const run = new Run(runner, address, history, yield* Effect.context<never>())
+  run.isEager = fresh !== undefined
+  run.isGivenUp = state.isResumed && state.interrupt === "unsafe"
   startFunction(run, runner.execute, recordOffers(run.services.context, state.isResumed))
   return run
 })

@@ -6,6 +6,7 @@
  * 1. An interrupt applies only to the function. Its wait ends with the function, so no interrupt reaches a compensation.
  * 2. A function that suspends itself, or fails under `SuspendOnFailure`, is still open to an interrupt.
  * 3. A dropped run releases its resources, and runs no compensation or workflow finalizer (rule W12).
+ * 4. A function that ends on a path that does not fit its history runs no compensation either (rule W13).
  */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
@@ -87,6 +88,11 @@ const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance,
     Effect.forkChild({ startImmediately: true })
   )
   const exit = yield* Fiber.await(body)
+  const findMismatch = () => run.divergence ?? run.patches.findMismatch("function")
+  // The driver delivers the interrupt or stops the run.
+  if (run.isInterruptOwed || loop.waits.get(INTERRUPT)?.isRecorded || findMismatch()) yield* Fiber.await(interrupt)
+  const mismatch = findMismatch()
+  if (mismatch !== undefined) return yield* run.reportMismatch(mismatch)
   if (Exit.isSuccess(exit) && !isInterrupted) return exit.value
   let cause = Exit.isFailure(exit) ? exit.cause : Cause.interrupt()
   if (!isInterrupted && (instance.suspended || Context.get(workflow.annotations, Workflow.SuspendOnFailure))) {

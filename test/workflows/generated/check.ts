@@ -57,38 +57,33 @@ const findInChildren = ({ root }: Program, { journal, results }: Observation) =>
 
 /**
  * Returns what is wrong with an observation. Without a fault, it must be an outcome of the timed model. After a deploy,
- * it must be an outcome of the new version, apart from the changed step. With `shortensBranch`, the other steps of the old
- * version may be left over too, and the execution may stop.
+ * it must be an outcome of the new version, apart from the changed step. With `mayStop`, the new version may stop the
+ * execution instead, which must then end like a run of the old version after a rollback.
  */
-export const findProblems = (scenario: Scenario, observation: Observation, shortensBranch = false): Array<string> => {
-  const { inconsistencies, journal, results } = observation
-  const isDeployed = scenario.deployed !== undefined && journal.some(({ process }) => process === 2)
-  const program = isDeployed && journal.some(({ is, process }) => is === "run" && process === 2)
-    ? scenario.deployed!
-    : scenario.program
-  const isLoose = shortensBranch && program !== scenario.program
+export const findProblems = (scenario: Scenario, observation: Observation, mayStop = false): Array<string> => {
+  const { inconsistencies, isRolledBack, journal, results } = observation
+  const isDeployed = scenario.deployed !== undefined && journal.some(({ is, process }) => is === "run" && process === 2)
+  const [program, last] = isDeployed && !isRolledBack ? [scenario.deployed!, 2] : [scenario.program, 3]
   const children = [...results].filter(([name]) => name !== "root").flatMap(([name, result]): Array<Entry> => {
-    const entry = { name, process: isLoose ? 1 : 0 }
+    const entry = { name, process: 0 }
     return [{ ...entry, is: "begin" }, ...result === "interrupted" ? [] : [{ ...entry, is: "end" } as const]]
   })
   // A race or an interrupt can cancel an added step although the old version has already begun the steps that follow it.
-  const isCancellable = program !== scenario.program &&
+  const isCancellable = isDeployed &&
     leavesOf(program.root).some((step) =>
       step.name === CHANGED && (program.interrupt !== undefined || isInBranch(program.root, step))
     )
   const skipped: Array<Entry> = isCancellable ? [{ is: "end", name: CHANGED, process: 1 }] : []
   const own = [...journal.filter(({ name }) => !name.includes("/")), ...children, ...skipped]
-  const isExcused = ({ name, process }: Entry) =>
-    program !== scenario.program && process !== 2 && (isLoose || name === CHANGED)
+  const isExcused = ({ name, process }: Entry) => isDeployed && process !== last && name === CHANGED
   const outcomes = scenario.fault === undefined ? outcomesOf(program, true) : slowOutcomesOf(program)
-  const result = results.get("root")
-  const fits = isLoose && result === "stopped" ||
-    outcomes.some((outcome) => outcome.result === result && shows(outcome, own, isExcused))
+  const fits = outcomes.some((outcome) => outcome.result === results.get("root") && shows(outcome, own, isExcused))
   return [
     ...new Set([
       ...fits ? [] : ["no run without a crash ends like this"],
+      ...isRolledBack && !mayStop ? ["the new version has stopped the execution"] : [],
       ...findRepeated(scenario, journal),
-      ...isLoose ? [] : findLate(program.root, journal.filter(({ name }) => name !== CHANGED)),
+      ...findLate(program.root, journal.filter(({ name }) => name !== CHANGED)),
       ...findInChildren(program, observation),
       ...inconsistencies.map((finding) => JSON.stringify(finding))
     ])

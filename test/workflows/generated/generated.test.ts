@@ -15,9 +15,9 @@ const [from, to = from] = range.split("-").map(Number)
 const seeds = Array.range(from!, to!)
 
 /** Runs a scenario, asserts that it has no problems, and returns the number of its commits. */
-const verify = Effect.fnUntraced(function*(scenario: Scenario, shortensBranch = false) {
+const verify = Effect.fnUntraced(function*(scenario: Scenario, mayStop = false) {
   const observation = yield* observe(scenario)
-  const problems = findProblems(scenario, observation, shortensBranch)
+  const problems = findProblems(scenario, observation, mayStop)
   const { deployed, program, ...rest } = scenario
   if (problems.length === 0) return observation.commits
   return assert.fail([
@@ -89,12 +89,14 @@ describe("generated workflows", () => {
     it.live(`a workflow that loses its run at any commit ends like some run without a crash (seed ${seed})`, () =>
       verifyAllCommits(generate(seed), seed))
 
-    const { after, before, change, shortensBranch } = generateDeploy(seed)
+    const { after, before, change, changesBranch } = generateDeploy(seed)
     it.live(`a deploy at any commit that ${change} a step ends like some run of the new version (seed ${seed})`, () =>
       Effect.gen(function*() {
         const scenario = { program: before, evicts: seed % 2 === 0 }
         for (const fault of faultsOf(seed, yield* verify(scenario), ["crash before", "shutdown after"])) {
-          yield* verify({ ...scenario, deployed: after, fault }, shortensBranch)
+          // After a crash, the waits that follow the latest step look like added ones, which an interrupt may not skip.
+          const isAmbiguous = change !== "adds" && fault.kind === "crash before" && after.interrupt !== undefined
+          yield* verify({ ...scenario, deployed: after, fault }, changesBranch || isAmbiguous)
         }
       }))
   }

@@ -116,8 +116,8 @@ export interface Deploy {
   readonly change: "adds" | "removes" | "moves"
   readonly before: Program
   readonly after: Program
-  /** Whether the step leaves a concurrent branch, which can then overtake the branches that were recorded earlier. */
-  readonly shortensBranch: boolean
+  /** Whether a step that may be recorded leaves or enters a concurrent branch, which can contradict the recorded order. */
+  readonly changesBranch: boolean
 }
 
 const isSequential = (node: Node, index: number) => node.kind === "sequence" || node.kind === "catch" || index > 1
@@ -149,6 +149,7 @@ export const generateDeploy = (seed: number): Deploy => {
     change,
     before: change === "adds" ? program : at(from),
     after: change === "removes" ? program : at(to),
-    shortensBranch: change !== "adds" && isInBranch(program.root, from)
+    changesBranch: (change !== "adds" && isInBranch(program.root, from)) ||
+      (change === "moves" && isInBranch(program.root, to))
   }
 }

@@ -37,6 +37,8 @@ export interface Observation {
   /** The results of the executions that exist, in the terms of `Outcome`. The program's own has the name "root". */
   readonly results: ReadonlyMap<string, string>
   readonly commits: number
+  /** Whether the deployed version has stopped the execution, so that the first version has returned as process 3. */
+  readonly isRolledBack: boolean
   readonly inconsistencies: ReadonlyArray<unknown>
 }
 
@@ -182,11 +184,13 @@ const startWorkers = Effect.fnUntraced(
       Backend.Backend,
       backend
     )
+    let stopNext: Effect.Effect<void> = Effect.void
     const replace = Effect.gen(function*() {
       yield* struck.await
       if (fault!.kind !== "outage before") yield* Effect.forkScoped(worker.stop)
       yield* Effect.sleep(fault!.downMillis)
       const next = yield* startProcess(workersOf(noteIn(2), deployed ?? program), options)
+      stopNext = next.stop
       if (fault!.kind !== "outage before") return
       yield* Effect.sleep(7 * TICK_MILLIS)
       worker.store.isDown = false
@@ -194,7 +198,8 @@ const startWorkers = Effect.fnUntraced(
     })
     const replacing = yield* Effect.forkScoped(replace)
     return Object.assign(first, {
-      awaitFault: Effect.suspend(() => struck.isOpen() ? Fiber.join(replacing) : Effect.void)
+      awaitFault: Effect.suspend(() => struck.isOpen() ? Fiber.join(replacing) : Effect.void),
+      rollBack: Effect.andThen(Effect.suspend(() => stopNext), startProcess(workersOf(noteIn(3), program), options))
     })
   }
 )
@@ -248,7 +253,10 @@ export const observe = (scenario: Scenario): Effect.Effect<Observation> =>
     const startMillis = yield* Clock.currentTimeMillis
     yield* sendEvents(program, yield* Root.execute({ name: "root" }, { discard: true }), startMillis)
     const children = leavesOf(program.root).flatMap(({ kind, name }) => kind === "child" ? [name] : [])
-    yield* Effect.timeoutOption(Effect.exit(Root.execute({ name: "root" })), MAX_MILLIS)
+    const end = Effect.timeoutOption(Effect.exit(Root.execute({ name: "root" })), MAX_MILLIS)
+    yield* end
+    const isRolledBack = scenario.deployed !== undefined && (yield* readResult("root"))[0]?.[1] === "stopped"
+    if (isRolledBack) yield* Effect.andThen(first.rollBack, end)
     // A child that has lost a race continues, and a process that was cut off may still act when it returns.
     const settle = Effect.sleep(TICK_MILLIS * (children.length + tasks > 0 ? 20 : 4))
     yield* Effect.all([settle, first.awaitFault, settle])
@@ -256,5 +264,5 @@ export const observe = (scenario: Scenario): Effect.Effect<Observation> =>
     const written = yield* Tenant.transact(Effect.forEach(all, (_, index) => Transaction.get([index])))
     const journal = all.filter(({ is }, index) => is !== "commit" || written[index] !== undefined)
     const inconsistencies = yield* Stream.runCollect(Admin.tenants.check())
-    return { journal, results, commits: first.commits, inconsistencies }
+    return { journal, results, commits: first.commits, isRolledBack, inconsistencies }
   }).pipe(Effect.scoped, Effect.provide(Services), withVirtualTime, Effect.orDie)

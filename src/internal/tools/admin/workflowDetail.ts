@@ -79,13 +79,14 @@ export interface ExitRow {
 
 /**
  * An entry in the history of an execution. An activity appears once an attempt has ended. A sleep without a name, such as
- * that of a timeout, is named by its duration and its ordinal. One that was cancelled has the outcome `interrupted`.
+ * that of a timeout, is named by its duration and its ordinal. One that was cancelled has the outcome `interrupted`. A
+ * `patch` is the marker of an execution for which `DgenWorkflow.patched` is true.
  *
  * @since 0.1.0
  * @category models
  */
 export interface StepRow {
-  readonly kind: "activity" | "sleep" | "deferred" | "child"
+  readonly kind: "activity" | "sleep" | "deferred" | "child" | "patch"
   /** For a child, the name of its workflow. */
   readonly name: string
   /** The attempt number of an activity, starting at 1. */
@@ -222,6 +223,8 @@ const toExitRow = (reader: Reader, { bytes, entry }: Stored, manifest: Mask = UN
 
 // --- steps ---
 
+const MARKER_EXIT: ExitRow = { outcome: "succeeded", value: undefined, defect: undefined }
+
 const makeStep = (kind: StepRow["kind"], name: string, at: number, rest?: Partial<StepRow>): StepRow => ({
   kind,
   name: kind === "sleep" && name.startsWith(SLEEP_PREFIX) ? name.slice(SLEEP_PREFIX.length) : name,
@@ -268,6 +271,9 @@ const readStep = (reader: Reader, path: Tuple.Tuple, stored: Stored): Effect.Eff
   const { entry } = stored
   const at = entry?.at ?? 0
   if (typeof name !== "string") return Effect.undefined
+  if (kind === "patch") {
+    return Effect.succeed(makeStep("patch", name, at, { endedAt: toDateTime(at), exit: MARKER_EXIT }))
+  }
   if (kind === "clock") return readSleep(reader, name, entry)
   if (kind === "child" && typeof last === "string") {
     return readChild(reader, { workflow: name, id: last }, at, entry?.value === undefined ? undefined : stored)

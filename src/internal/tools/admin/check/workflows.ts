@@ -72,6 +72,7 @@ export const WORKFLOW_RULES = [
     Layout.Steps,
     Layout.DeferredsAndClocks,
     Layout.Children,
+    Layout.Patches,
     Layout.Turns,
     Layout.OperationValues
   ].map((table: Layout.ExecutionTable | Layout.HistoryTable) =>
