@@ -4,10 +4,27 @@ import { Effect, Layer, Logger, Schedule } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
 import { run as runCli } from "../../src/internal/tools/cli/command.ts"
-import { appendToList, caughtUp, emit, Feed, run, storedList, untilAttempts } from "../suites/projections/feed.ts"
+import {
+  appendToList,
+  Brief,
+  caughtUp,
+  emit,
+  Feed,
+  run,
+  status,
+  storedList,
+  untilAttempts
+} from "../suites/projections/feed.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { until } from "../support/until.ts"
 
-const filename = path.join(temporaryFolder(), "projections.db")
+let filename = ""
+
+/** A tenant in a new store, which `cli` then uses. */
+const app = Layer.suspend(() => {
+  filename = path.join(temporaryFolder(), "projections.db")
+  return Layer.merge(Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })), Logger.layer([]))
+})
 
 const cli = (...args: ReadonlyArray<string>) =>
   runCli([...args, "--store", `sqlite:${filename}`, "--tenant", "app"], { write: () => true })
@@ -24,14 +41,11 @@ it.live("the CLI shows the lag and error of a projection, and resets or removes 
     assert.notInclude(yield* cli("projections", "list", "--definition", "Feed", "--json"), "the index is down")
     yield* cli("projections", "remove", "Feed", "p", "--yes")
     assert.notInclude(yield* cli("projections", "list"), "Feed")
-  }).pipe(
-    Effect.scoped,
-    Effect.provide([Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })), Logger.layer([])])
-  ))
+  }).pipe(Effect.scoped, Effect.provide(app)))
 
 it.live("the CLI names the event at which a projection fails, retries it, and skips only that event", () =>
   Effect.gen(function*() {
-    yield* Effect.all([Feed.purge({ prefix: [0] }), Feed.purge({ prefix: [1] }), emit([7], "ada")])
+    yield* emit([7], "ada")
     yield* run(Feed.layerProjection("p", () => Effect.fail("bad"), { retry: Schedule.recurs(0) }))
     const { cursor } = (yield* untilAttempts(1)).event!
     assert.match(yield* cli("projections", "list"), new RegExp(`\\["ada"\\] +${cursor} +.*bad`))
@@ -40,10 +54,15 @@ it.live("the CLI names the event at which a projection fails, retries it, and sk
     assert.deepInclude(yield* Effect.flip(skip()), { _tag: "NotConfirmed" })
     assert.include(yield* skip("--yes"), "skipped one event")
     assert.deepInclude(yield* Effect.flip(skip("--yes")), { _tag: "EventNotFailing" })
-  }).pipe(
-    Effect.scoped,
-    Effect.provide([Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })), Logger.layer([])])
-  ))
+  }).pipe(Effect.scoped, Effect.provide(app)))
+
+it.live("the CLI resets a projection whose events have expired only with --force", () =>
+  Effect.gen(function*() {
+    yield* run(Brief.layerProjection("p", () => Effect.void))
+    yield* Effect.andThen(emit([0]), until(status(), ({ hasExpiredEvents }) => hasExpiredEvents))
+    assert.include((yield* Effect.flip(cli("projections", "reset", "Feed", "p", "--yes"))).message, "pass --force")
+    assert.include(yield* cli("projections", "reset", "Feed", "p", "--yes", "--force"), "Reset the projection p")
+  }).pipe(Effect.scoped, Effect.provide(app)))
 
 it.live("a projection continues at its cursor in a copy of its tenant", () =>
   Effect.gen(function*() {

@@ -347,6 +347,22 @@ describe("dashboard errors that are about a denied object", () => {
   )
 
   test(
+    "a projection does not show the denied server of its failing event, or an error that quotes the event",
+    Effect.gen(function*() {
+      const options = { hosted: true, state: Schema.Int, messages: {}, events: Schema.String } as const
+      class Diary extends DgenServer.Service<Diary>()("Diary", options) {}
+      yield* Effect.flatMap(Diary.client({ tuid: ["bob"] }), (diary) => diary.emit("the text of bob"))
+      yield* Layer.build(Diary.layerProjection("sum", ([first]) => Effect.fail(first!.event)))
+      yield* until(Tenant.transact(Admin.projections.get("Diary", "sum")), ({ lastError }) => lastError !== undefined)
+      yield* assertHidden((access) => access.definition === "Diary" && isBob(access), "bob", [
+        "problems",
+        "projections.list",
+        "projections.get?definition=Diary&name=sum"
+      ])
+    })
+  )
+
+  test(
     "the result of an execution does not name its denied child",
     Effect.gen(function*() {
       const { childId, id } = yield* seedOrder

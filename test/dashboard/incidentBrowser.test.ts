@@ -4,6 +4,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { Admin, Tenant } from "effect-dgen"
 import type { Page } from "playwright-core"
+import { Brief, emit, status } from "../suites/projections/feed.ts"
 import { browse, browserTest, openPage, useBrowser } from "./browser.ts"
 import {
   bank,
@@ -187,6 +188,24 @@ describe("an incident in the dashboard", () => {
         await page.getByRole("cell", { name: "ready" }).waitFor()
         await repair(page, "Drop", "paid version 1")
         await page.getByText("Dropped version 1 of the index paid.").waitFor()
+      })
+    })
+  )
+
+  browserTest(
+    "the page resets a projection whose events have expired only after the operator accepts their loss",
+    Effect.gen(function*() {
+      yield* Layer.build(Brief.layerProjection("p", () => Effect.void))
+      yield* Effect.andThen(emit([0]), until(status(), ({ hasExpiredEvents }) => hasExpiredEvents))
+      const { navigate, page } = yield* openPage()
+      yield* navigate("projections")
+      yield* browse(async () => {
+        await page.getByRole("button", { name: "Reset p", exact: true }).click()
+        const confirm = page.getByRole("dialog").getByRole("button", { name: "Reset", exact: true })
+        assert.isTrue(await confirm.isDisabled())
+        await page.getByRole("checkbox", { name: /without the events that retention has deleted/ }).check()
+        await confirm.click()
+        await page.getByText("Reset the projection p.").waitFor()
       })
     })
   )

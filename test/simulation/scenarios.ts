@@ -439,7 +439,12 @@ const projections = (name: string, faults: Faults): Scenario =>
     check: (_, problems: ReadonlyArray<string>) => problems,
     program: Effect.fnUntraced(function*(world, observed) {
       for (const size of [1, 3, 100]) yield* world.spawn(`runner ${size}`, Projections.project(observed, size), RESTART)
-      yield* awaitAll(world, { a: Projections.emit("a", 15), b: Projections.emit("b", 15), reset: Projections.reset })
+      yield* awaitAll(world, {
+        a: Projections.emit("a", 15),
+        b: Projections.emit("b", 15),
+        reset: Projections.reset,
+        erase: Projections.erase
+      })
       return yield* Projections.settle(world, observed)
     })
   })

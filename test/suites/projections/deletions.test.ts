@@ -145,14 +145,15 @@ storeSuite((store, backend) => {
     test(
       "a transactional projection applies each deletion once despite failures and conflicts",
       Effect.gen(function*() {
-        let [commits, runs] = [0, 0]
+        let commits = 0
+        const failed = new Set<string>()
         const other = yield* interceptedTenant({
           before: () => ++commits % 3 === 0 ? Effect.fail(conflict) : Effect.void
         })
         const onDelete = (deletion: DgenServer.ProjectedDeletion) =>
           Effect.andThen(
             appendToList([{ ...deletion, event: -1 }]),
-            () => ++runs % 2 ? Effect.fail("later") : Effect.void
+            () => failed.has(deletion.cursor) ? Effect.void : Effect.fail(failed.add(deletion.cursor))
           )
         yield* inTenant(other)(run(Feed.layerProjectionTx("p", appendToList, { onDelete })))
         for (const n of range(0, 4)) yield* Effect.all([emit([n], ADA), caughtUp(), purge(ADA)])
@@ -201,9 +202,11 @@ storeSuite((store, backend) => {
         ])
         yield* Effect.andThen(emit([0], ADA), Effect.provide(purge(ADA), logs.layer))
         assert.strictEqual(logs.count("the projections [\"unaware\"] have no onDelete"), 1)
-        const { event, message } = yield* untilAttempts(1)
-        assert.include(message, "no onDelete in this process")
-        assert.deepInclude(event, { isDeletion: true, tuid: { text: `["${ADA}"]`, elements: [ADA] } })
+        const { lastError } = yield* until(
+          status(),
+          ({ lastError }) => /no onDelete in this process/.test(`${lastError?.message}`)
+        )
+        assert.deepInclude(lastError!.event, { isDeletion: true, tuid: { text: `["${ADA}"]`, elements: [ADA] } })
         yield* Effect.andThen(inTenant(yield* interceptedTenant({}))(start), caughtUp())
         assert.deepStrictEqual(seen, [[ADA]])
       })

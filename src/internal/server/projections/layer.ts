@@ -70,7 +70,7 @@ const registerRunner = Effect.fnUntraced(function*(tenant: TenantRuntime, keys: 
 
 /** Another process has registered `onDelete`, so passing a deletion silently would leave erased data behind. */
 const lacksOnDelete: OnDelete = () =>
-  Effect.fail(new Error("the projection receives deletions, but has no onDelete in this process. Add the option"))
+  Effect.die(new Error("the projection receives deletions, but has no onDelete in this process. Add the option"))
 
 /** The layer is built only when the projection is registered, so retention keeps every event that is emitted later. */
 const makeLayer = <E, R>(
