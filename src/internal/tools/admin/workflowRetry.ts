@@ -164,10 +164,11 @@ export const retryAll = Effect.fnUntraced(function*(
       Effect.sync(() =>
         result.refused++ < MAX_RESULT_ROWS && result.refusals.push({ id, message: formatThrownMessage(error) })
       )
-    const retry = Effect.flatMap(retryExecution({ ...input, id }), (plan) =>
-      plan.isCompensated && !input.force
-        ? Effect.fail(new RetryRefused({ workflow: input.workflow, id, status: "failed", reason: "compensated" }))
-        : Effect.succeed(plan))
+    const retry = Effect.filterOrFail(
+      retryExecution({ ...input, id }),
+      (plan) => !plan.isCompensated || input.force,
+      () => new RetryRefused({ workflow: input.workflow, id, status: "failed", reason: "compensated" })
+    )
     return transact(tenant, retry).pipe(
       Effect.map((plan) => {
         result.retried++
