@@ -151,8 +151,13 @@ export interface Options<ExposedTags, Address extends Schema.Top, Authorization,
   /** Maximum number of open subscriptions of this group in one process. Default: 10,000. */
   readonly maxSubscriptions?: number | undefined
   /**
-   * Time after which a subscription ends, so that its client must subscribe and be authorized again. Default: 15
-   * minutes.
+   * The bytes that the subscriptions of one process may have sent and their connections not yet accepted. Beyond it, the
+   * subscriptions of this group wait, and clients that have stopped reading are disconnected. Default: 32,000,000.
+   */
+  readonly maxSubscriptionBytes?: number | undefined
+  /**
+   * Maximum time after which a subscription ends, so that its client must subscribe and be authorized again. Each one ends
+   * at a random time in the last fifth of it. Default: 15 minutes.
    */
   readonly subscriptionLifetime?: Duration.Input | undefined
 }
@@ -229,7 +234,8 @@ export class RpcGuard extends RpcMiddleware.Service<RpcGuard>()("effect-dgen/Dge
  * `ServerNotFound`. `"Cart.summaryChanges"` streams its value and each change, with `null` while the server does not
  * exist.
  *
- * With `events`, the procedure `"Cart.events"` takes `{ tuid, cursor? }` and streams `{ cursor, event }`.
+ * With `events`, the procedure `"Cart.events"` takes `{ tuid, cursor?, from? }` and streams `{ cursor, event }`. An element
+ * without an `event` only moves the cursor: past hidden events, or to where a stream with `from: "end"` has started.
  *
  * Throws a `TypeError` for invalid options, such as a tag that is not a call or cast, or a missing `authorization`.
  *
@@ -415,7 +421,7 @@ export type ConvertHttpApi<M, Tag extends keyof M & string, Address extends Sche
  *
  * With `events`, the endpoint `events` is `GET /events/:tuid`. It sends server-sent events whose ids are cursors, and
  * starts after the cursor in the `Last-Event-ID` header or the `cursor` query parameter. It responds with 410 if that
- * cursor has expired.
+ * cursor has expired. Without a cursor, `?from=end` starts after the newest event.
  *
  * Throws a `TypeError` for invalid options, as `toRpcGroup` does, and for a tag that is not a valid path segment.
  *

@@ -25,17 +25,13 @@ import { HttpGuard, RpcGuard, type Tags } from "./DgenProxy.ts"
 import { EVENTS } from "./internal/proxy/definition/events.ts"
 import { Exposed, type Exposure } from "./internal/proxy/definition/options.ts"
 import { subscriptionName } from "./internal/proxy/definition/views.ts"
-import {
-  checkEventMapper,
-  cursorOfHttpRequest,
-  type EventMapper,
-  subscribeToEvents
-} from "./internal/proxy/server/events.ts"
+import { checkEventMapper, cursorOfHttpRequest, type EventMapper, openEvents } from "./internal/proxy/server/events.ts"
 import { forward, type IncomingRequest, type Serving } from "./internal/proxy/server/forward.ts"
 import { httpMiddleware } from "./internal/proxy/server/httpMiddleware.ts"
 import { rpcMiddleware } from "./internal/proxy/server/rpcMiddleware.ts"
-import { toRpcStream, toServerSentEvents } from "./internal/proxy/server/subscriptions.ts"
-import { compileViews, readView, requireSameViews, subscribeToView } from "./internal/proxy/server/views.ts"
+import { subscribe } from "./internal/proxy/server/subscriptions.ts"
+import { toRpcStream, toServerSentEvents } from "./internal/proxy/server/transports.ts"
+import { compileViews, openView, readView, requireSameViews } from "./internal/proxy/server/views.ts"
 import { rpcHandlerKey } from "./internal/runtime/effectInternals.ts"
 import type { EventEntry } from "./internal/server/definition/events.ts"
 import type { Protocol } from "./internal/server/definition/protocol.ts"
@@ -137,16 +133,6 @@ const makeServing = (service: ServedDefinition<string, any, unknown>): Effect.Ef
     openSubscriptions: new Map()
   }))
 
-/** Adapts subscriptions, and the elements of an event log, to RPC or HTTP. */
-interface Transport {
-  readonly toStream: typeof toRpcStream | typeof toServerSentEvents
-  readonly toElement: (cursor: string, event: unknown) => unknown
-}
-
-const RPC: Transport = { toStream: toRpcStream, toElement: (cursor, event) => ({ cursor, event }) }
-
-const HTTP: Transport = { toStream: toServerSentEvents, toElement: (id, data) => ({ id, event: "message", data }) }
-
 /** Validates the functions in the options of a handler layer. */
 const compileFunctions = (subject: string, options: Options<unknown, unknown> | undefined) => ({
   views: compileViews(subject, options?.views),
@@ -158,17 +144,22 @@ const handle = (
   exposure: Exposure,
   incoming: IncomingRequest,
   { mapEvent, views }: ReturnType<typeof compileFunctions>,
-  { toElement, toStream }: Transport
+  toResult: typeof toRpcStream | typeof toServerSentEvents
 ): unknown => {
   switch (exposure.kind) {
     case "read":
       return readView(serving, exposure, incoming, views.get(exposure.tag)!)
     case "subscription":
-      return toStream(
-        exposure,
-        exposure.event === undefined
-          ? subscribeToView(serving, exposure, incoming, views.get(exposure.tag)!)
-          : subscribeToEvents(serving, exposure, incoming, mapEvent!, toElement)
+      return toResult(
+        subscribe(
+          serving,
+          exposure,
+          incoming,
+          exposure.event === undefined
+            ? openView(exposure, views.get(exposure.tag)!)
+            : openEvents(exposure, incoming, mapEvent!)
+        ),
+        exposure
       )
     default:
       return forward(serving, exposure, incoming)
@@ -233,7 +224,7 @@ export const layerRpcHandlers = <
       const { messages, name } = definition[ProtocolTypeId]
       const functions = compileFunctions(`DgenProxyServer.layerRpcHandlers: ${name}`, options)
       const handler = (
-        request: { readonly tuid: unknown; readonly payload?: unknown; readonly cursor?: string },
+        { cursor, from, payload, tuid }: Omit<IncomingRequest, "address"> & { readonly tuid: unknown },
         { headers, rpc }: { readonly headers: Headers.Headers; readonly rpc: Rpc.Any }
       ) => {
         const exposure = findExposure(rpc, name)
@@ -242,8 +233,7 @@ export const layerRpcHandlers = <
             new TypeError(`DgenProxyServer.layerRpcHandlers: ${rpc._tag} was not created by DgenProxy.toRpcGroup`)
           )
         }
-        const incoming = { address: request.tuid, payload: request.payload, cursor: request.cursor, headers }
-        return handle(serving, exposure, incoming, functions, RPC)
+        return handle(serving, exposure, { address: tuid, payload, cursor, from, headers }, functions, toRpcStream)
       }
       const viewTags = [...functions.views.keys()].flatMap((view) => [view, subscriptionName(view)])
       const eventTags = functions.mapEvent === undefined ? [] : [EVENTS]
@@ -314,9 +304,15 @@ export const layerHttpApi = <
             handle(
               serving,
               exposure,
-              { address: params.tuid, payload, cursor: cursorOfHttpRequest(headers, query), headers },
+              {
+                address: params.tuid,
+                payload,
+                cursor: cursorOfHttpRequest(headers, query),
+                from: query?.from,
+                headers
+              },
               functions,
-              HTTP
+              toServerSentEvents
             )
         )
       }

@@ -70,9 +70,10 @@ describe("event logs over HTTP", () => {
     Effect.gen(function*() {
       yield* append(["a", "private"])
       const { next } = yield* get("/events/own")
-      yield* append(["b"])
-      const [a, , b] = yield* cursors
-      assert.deepStrictEqual([yield* next, yield* next], [block(a, "a"), block(b, "b")])
+      const [a, hidden] = yield* cursors
+      assert.deepStrictEqual([yield* next, yield* next], [block(a, "a"), `id: ${hidden}\nevent: cursor`])
+      yield* append(["private", "b"])
+      assert.strictEqual(yield* next, block((yield* cursors)[3], "b"))
     })
   )
 
@@ -175,7 +176,9 @@ describe("event logs over RPC", () => {
       yield* append(["a", "private", "b"])
       const [cursor] = yield* cursors
       const rpc = yield* RpcTest.makeClient(Rpcs)
-      const follower = yield* follow(rpc["Chat.events"]({ tuid: "own", cursor }))
+      const follower = yield* follow(
+        Stream.map(rpc["Chat.events"]({ tuid: "own", cursor }), ({ event }) => ({ event }))
+      )
       assert.strictEqual((yield* follower.take())[0]!.text, "b")
       yield* (yield* client).kill
       assert.strictEqual(yield* errorTag(follower.take()), "CursorExpired")

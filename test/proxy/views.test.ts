@@ -120,7 +120,7 @@ describe("views over HTTP", () => {
   test("server-sent events follow a view, and are sent only when its value changes", () =>
     Effect.gen(function*() {
       const { headers, next } = yield* get("/own/summary/1/changes", "ada")
-      assert.strictEqual(headers.get("cache-control"), "no-store")
+      assert.strictEqual(headers.get("cache-control"), "no-store, no-transform")
       assert.strictEqual(yield* next, "data: null")
       yield* set("first")
       assert.strictEqual(yield* next, `data: {"title":"first"}`)

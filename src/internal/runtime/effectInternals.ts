@@ -16,6 +16,9 @@ export const defaultTracer = Context.get(Context.empty(), Tracer.Tracer)
 /** The type id of classes created with `HttpApiMiddleware.Service`. */
 export const HTTP_MIDDLEWARE_TYPE_ID = "~effect/http-api/HttpApiMiddleware"
 
+/** The type of the server-sent event in which an `HttpApiClient` expects the cause of a stream's failure. */
+export const SSE_FAILURE_EVENT = "effect/http-api/stream/failure"
+
 /** Returns the context key under which an RPC server looks up the handler of an RPC. */
 export const rpcHandlerKey = (tag: string): string => `effect/rpc/Rpc/${tag}`
 

@@ -16,6 +16,7 @@ import { dieOnMistake } from "../diagnostics/mistakes.ts"
 import { captureContext, withCapturedContext } from "../telemetry/userContext.ts"
 import { CurrentTenant } from "../tenant/service.ts"
 import { dieIfInHandler } from "../transaction/handlerGuard.ts"
+import { withAttempt } from "../transaction/service.ts"
 import * as Clients from "./client/client.ts"
 import { makeContinuation } from "./client/continuation.ts"
 import { replyTo } from "./client/deferredReply.ts"
@@ -43,7 +44,8 @@ import { list } from "./lifecycle/list.ts"
 import { startOutboxWorker } from "./outbox/worker.ts"
 import { makeProjectionMethods } from "./projections/layer.ts"
 import { purge } from "./purge.ts"
-import { serverQueueRef } from "./storage/layout.ts"
+import { endSubscriptions } from "./storage/accessPeriod.ts"
+import { ServerKeys, serverQueueRef } from "./storage/layout.ts"
 import { cancelTimerTx, castLaterTx, makeTimerClient, splitCastArguments } from "./timers/client.ts"
 import { callTx } from "./transactional/callTx.ts"
 import {
@@ -126,6 +128,9 @@ const withOwnTuid = <A, E>(
   operation: string,
   use: (tuid: Tuple.Tuple) => Effect.Effect<A, E, Transaction>
 ) => dieOnMistake(Effect.flatMap(currentServerTuid(definition, operation), use))
+
+const endSubscriptionsTx = (definition: Model.Definition) => (tuid: Tuple.Tuple) =>
+  withAttempt((tx) => Effect.sync(() => endSubscriptions(tx, new ServerKeys(tx.prefix, tuid, definition))))
 
 const addressFromTimerOptions = (options: unknown): Address | undefined =>
   Predicate.hasProperty(options, "tuid") ? { tuid: (options as Address).tuid } : undefined
@@ -293,6 +298,8 @@ const makeTransactionMethods = (definition: Model.Definition) => ({
         ),
         () => castAllTx(definition, tuid, "castAllTx", messages)
       )),
+  endSubscriptionsTx: (address?: Address) => withTuid(definition, address, endSubscriptionsTx(definition)),
+  endSubscriptionsSelfTx: () => withOwnTuid(definition, "endSubscriptionsSelfTx", endSubscriptionsTx(definition)),
   emitTx: (event: unknown, address?: Address) =>
     withTuid(definition, address, (tuid) => emitTx(definition, tuid, event)),
   emitSelfTx: (event: unknown) => withOwnTuid(definition, "emitSelfTx", (tuid) => emitTx(definition, tuid, event)),

@@ -51,6 +51,8 @@ export interface Source<A, E> {
   readonly definition: object
   /** Changes with the value. Its writers call `recordChange` (`keyWatcher.ts`). */
   readonly key: Uint8Array
+  /** A second key that can change with the value. */
+  readonly otherKey?: Uint8Array
   /** Loads the value that belongs to the key's `bytes`. It can return `previous` instead of reading that value again. */
   readonly load: (
     tx: Attempt,
@@ -65,7 +67,7 @@ type Subscriber = (update: Update<any, any>) => void
 
 interface Feed {
   readonly source: Source<unknown, Error>
-  readonly stopListening: () => void
+  readonly stopListening: ReadonlyArray<() => void>
   /** The result of the last load, unless that load failed. */
   latest: Snapshot<unknown> | undefined
   startedLoads: number
@@ -73,6 +75,8 @@ interface Feed {
   readonly joining: Map<Subscriber, number>
   readonly subscribers: Set<Subscriber>
 }
+
+const keysOf = ({ key, otherKey }: Source<unknown, unknown>) => otherKey === undefined ? [key] : [key, otherKey]
 
 const isUnused = ({ joining, subscribers }: Feed): boolean => joining.size + subscribers.size === 0
 
@@ -96,7 +100,7 @@ class FeedLoader {
     const id = Bytes.toLatin1(source.key)
     const feed: Feed = feeds.get(id) ?? {
       source,
-      stopListening: this.#tenant.keyWatcher.listen(source.key, () => this.#request(feed)),
+      stopListening: keysOf(source).map((key) => this.#tenant.keyWatcher.listen(key, () => this.#request(feed))),
       latest: undefined,
       startedLoads: 0,
       joining: new Map(),
@@ -114,7 +118,7 @@ class FeedLoader {
     if (!isUnused(feed)) return
     this.#feedsOf(feed.source.definition).delete(Bytes.toLatin1(feed.source.key))
     this.#due.delete(feed)
-    feed.stopListening()
+    for (const stop of feed.stopListening) stop()
   }
 
   // --- internal ---
@@ -132,10 +136,10 @@ class FeedLoader {
   #load(batch: ReadonlyArray<Feed>): Effect.Effect<void, BackendError> {
     const read = withAttempt((tx) =>
       Effect.flatMap(
-        allReads(batch.map(({ source }) => tx.get(source.key, true))),
+        allReads(batch.map(({ source }) => allReads(keysOf(source).map((key) => tx.get(key, true))))),
         (values) =>
           Effect.forEach(batch, (feed, index) => {
-            const bytes = values[index]
+            const [bytes] = values[index]!
             return Effect.map(
               Effect.exit(feed.source.load(tx, bytes, feed.latest)),
               (update) => ({ feed, bytes, update })
@@ -146,7 +150,7 @@ class FeedLoader {
     return Effect.matchEffect(transact(this.#tenant, read, { maxAttempts: MAX_ATTEMPTS }), {
       onSuccess: (results) =>
         Effect.forEach(results, ({ bytes, feed, update }) => {
-          this.#tenant.keyWatcher.observe(feed.source.key, bytes)
+          if (bytes !== undefined) this.#tenant.keyWatcher.observe(feed.source.key)
           return publish(feed, update)
         }, { discard: true }),
       onFailure: (error) => {

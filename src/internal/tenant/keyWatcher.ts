@@ -142,12 +142,12 @@ export class KeyWatcher {
   }
 
   /**
-   * Reports the value that a subscriber has read. If the watch expects another value, it is armed again. Otherwise it
+   * Reports that a subscriber has found a key. If the watch expects it to be absent, it is armed again. Otherwise it
    * could miss the deletion of a key that was created after it was armed.
    */
-  observe(key: Uint8Array, value: Uint8Array | undefined): void {
+  observe(key: Uint8Array): void {
     const entry = this.#entries.get(Bytes.toLatin1(key))
-    if (entry !== undefined && entry.value === undefined && value !== undefined) this.#fire(entry)
+    if (entry !== undefined && entry.value === undefined) this.#fire(entry)
   }
 
   // --- internal ---

@@ -27,10 +27,12 @@ export type EventsError = typeof eventErrors[number]["Type"]
 
 type Codec<A> = Schema.Codec<A, any, never, never>
 
-type OptionalString = Schema.optional<Schema.String>
+/** Where a stream starts. */
+const start = { cursor: Schema.optional(Schema.String), from: Schema.optional(Schema.Literals(["start", "end"])) }
 
 /**
- * The procedure derived from a group's `events`, or `never` if the group has none.
+ * The procedure derived from a group's `events`, or `never` if the group has none. An element without an `event` only moves
+ * the cursor.
  *
  * @since 0.1.0
  * @category types
@@ -43,8 +45,11 @@ export type EventsRpc<
   Requires
 > = [Event] extends [never] ? never : Rpc.Rpc<
   `${Name}.events`,
-  Schema.Struct<{ readonly tuid: Address; readonly cursor: OptionalString }>,
-  RpcSchema.Stream<Schema.Struct<{ readonly cursor: Schema.String; readonly event: Event }>, Codec<EventsError>>,
+  Schema.Struct<{ readonly tuid: Address } & Readonly<typeof start>>,
+  RpcSchema.Stream<
+    Schema.Struct<{ readonly cursor: Schema.String; readonly event: Schema.optionalKey<Event> }>,
+    Codec<EventsError>
+  >,
   Schema.Never,
   Middleware,
   Requires
@@ -52,7 +57,8 @@ export type EventsRpc<
 
 /**
  * The HTTP endpoint derived from a group's `events`, or `never` if the group has none. The `id` of a server-sent event
- * is its cursor.
+ * is its cursor. An event of the type `cursor` has no data, and only moves the cursor. The derived client receives it with
+ * `sseOptions: { dispatchEmptyNamedEvents: true }`.
  *
  * @since 0.1.0
  * @category types
@@ -64,19 +70,20 @@ export type EventsEndpoint<Event extends PureSchema, Address extends Schema.Top,
     "GET",
     "/events/:tuid",
     Schema.Struct<{ readonly tuid: Address }>,
-    Schema.Struct<{ readonly cursor: OptionalString }>,
+    Schema.Struct<Readonly<typeof start>>,
     never,
     never,
     HttpApiSchema.StreamSse<
-      Codec<{ readonly id: string; readonly event: "message"; readonly data: Event["Type"] }>,
+      Codec<
+        | { readonly id: string; readonly event: "message"; readonly data: Event["Type"] }
+        | { readonly id: string; readonly event: "cursor"; readonly data: "" }
+      >,
       Codec<typeof streamErrors[number]["Type"] | typeof cursorExpired["Type"]>
     >,
     Codec<EventsError>,
     Middleware,
     Requires
   >
-
-const cursor = Schema.optional(Schema.String)
 
 /** Returns the exposure of a group's event log, or nothing if the group has no `events`. */
 const resolveEvents = ({ expose, invalid }: ResolvedGroup, { events }: UntypedProxyOptions) => {
@@ -88,8 +95,8 @@ const resolveEvents = ({ expose, invalid }: ResolvedGroup, { events }: UntypedPr
 /** Creates the procedure of a group's event log, without middleware. */
 export const makeEventRpcs = (group: ResolvedGroup, options: UntypedProxyOptions): ReadonlyArray<Rpc.Any> =>
   resolveEvents(group, options).map((exposure) =>
-    makeReadRpc(EVENTS, exposure, { tuid: options.tuid.schema, cursor }, {
-      success: Schema.Struct({ cursor: Schema.String, event: exposure.event }),
+    makeReadRpc(EVENTS, exposure, { tuid: options.tuid.schema, ...start }, {
+      success: Schema.Struct({ cursor: Schema.String, event: Schema.optionalKey(exposure.event) }),
       errors: eventErrors
     })
   )
@@ -100,14 +107,18 @@ export const makeEventEndpoints = (
   options: UntypedProxyOptions
 ): ReadonlyArray<HttpApiEndpoint.Top> =>
   resolveEvents(group, options).map((exposure) => {
-    const events = Schema.Struct({
+    const message = Schema.Struct({
       id: Schema.String,
       event: Schema.Literal("message"),
       data: Schema.fromJsonString(Schema.toCodecJson(exposure.event))
     })
-    const request = { params: { tuid: options.tuid.schema }, query: { cursor } }
+    const events = Schema.Union([
+      message,
+      Schema.Struct({ id: Schema.String, event: Schema.Literal("cursor"), data: Schema.Literal("") })
+    ])
+    const request = { params: { tuid: options.tuid.schema }, query: start }
     return makeReadEndpoint(EVENTS, `/${EVENTS}/:tuid`, exposure, request, {
-      success: serverSentEvents(exposure, { events }, [cursorExpired]),
+      success: serverSentEvents({ events }, [cursorExpired]),
       errors: eventErrors
     })
   })

@@ -33,6 +33,7 @@ export interface Request<out Address = unknown> {
 /** The limits of a group's subscriptions. All exposures of a group have the same object. */
 export interface SubscriptionLimits {
   readonly max: number
+  readonly maxBytes: number
   readonly lifetimeMillis: number
   readonly keepAliveMillis: number
 }
@@ -82,6 +83,7 @@ export interface UntypedProxyOptions {
   readonly maxBodyBytes?: number | undefined
   readonly bodyTimeout?: Duration.Input | undefined
   readonly maxSubscriptions?: number | undefined
+  readonly maxSubscriptionBytes?: number | undefined
   readonly subscriptionLifetime?: Duration.Input | undefined
   readonly keepAlive?: Duration.Input | undefined
 }
@@ -103,6 +105,8 @@ const MAX_BODY_BYTES = 10_000_000
 const BODY_TIMEOUT = Duration.seconds(10)
 
 const MAX_SUBSCRIPTIONS = 10_000
+
+const MAX_SUBSCRIPTION_BYTES = 32_000_000
 
 /** Default lifetime of a subscription. It limits how long a client keeps its access after losing its authorization. */
 const SUBSCRIPTION_LIFETIME = Duration.minutes(15)
@@ -185,7 +189,7 @@ const parseLimits = (options: UntypedProxyOptions, invalid: (problem: string) =>
     if (duration._tag === "Some" && Duration.toMillis(duration.value) > 0) return Duration.toMillis(duration.value)
     throw invalid(`${name} must be a positive duration, not ${formatValue(value)}`)
   }
-  const count = (name: "maxBodyBytes" | "maxSubscriptions", fallback: number) => {
+  const count = (name: "maxBodyBytes" | "maxSubscriptions" | "maxSubscriptionBytes", fallback: number) => {
     const { [name]: value = fallback } = options
     if (Number.isSafeInteger(value) && value >= 1) return value
     throw invalid(`${name} must be a positive integer, not ${formatValue(value)}`)
@@ -198,6 +202,7 @@ const parseLimits = (options: UntypedProxyOptions, invalid: (problem: string) =>
     maxBodyBytes: count("maxBodyBytes", MAX_BODY_BYTES),
     subscriptions: {
       max: count("maxSubscriptions", MAX_SUBSCRIPTIONS),
+      maxBytes: count("maxSubscriptionBytes", MAX_SUBSCRIPTION_BYTES),
       lifetimeMillis: millis("subscriptionLifetime", SUBSCRIPTION_LIFETIME),
       keepAliveMillis: millis("keepAlive", KEEP_ALIVE)
     }

@@ -43,12 +43,10 @@ export const makeReadEndpoint = (
  * `events`, which can also have ids. `errors` can end the stream after it has begun, as `streamErrors` can.
  */
 export const serverSentEvents = (
-  { subscriptions }: Exposure,
   elements: { readonly data: Schema.Top } | { readonly events: Schema.Top },
   errors: ReadonlyArray<Schema.Top> = []
 ): Schema.Top =>
   HttpApiSchema.StreamSse({
     ...elements as { readonly data: Schema.Top },
-    error: Schema.Union([...streamErrors, ...errors]),
-    keepAlive: subscriptions.keepAliveMillis
+    error: Schema.Union([...streamErrors, ...errors])
   })

@@ -154,7 +154,7 @@ export const makeViewEndpoints = (
     return [
       makeReadEndpoint(name, path, read, request, { success: view, errors: readErrors }),
       makeReadEndpoint(subscriptionName(name), `${path}/changes`, subscription, request, {
-        success: serverSentEvents(subscription, { data: Schema.NullOr(view) }),
+        success: serverSentEvents({ data: Schema.NullOr(view) }),
         errors: subscriptionErrors
       })
     ]

@@ -6,17 +6,14 @@
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
-import * as Stream from "effect/Stream"
 import { formatValue } from "../../diagnostics/formatValue.ts"
-import { getCodec } from "../../encoding/codec.ts"
 import type { EventEntry } from "../../server/definition/events.ts"
+import { type EventBatch, makeEventReader } from "../../server/events/read.ts"
+import { isPeriodOver } from "../../server/storage/accessPeriod.ts"
 import { LAST_EVENT_ID } from "../definition/events.ts"
 import type { Exposure } from "../definition/options.ts"
-import type { IncomingRequest, ProxiedClient, Serving } from "./forward.ts"
-import { subscribe } from "./subscriptions.ts"
-
-/** Default time for which a request waits for the check of its cursor. */
-const CURSOR_CHECK_TIMEOUT = "5 seconds"
+import type { IncomingRequest } from "./forward.ts"
+import { type Batch, type Element, END, type OpenReader, toElement } from "./subscriptions.ts"
 
 /**
  * Converts a stored event to the event that clients receive, or returns `undefined` to hide it.
@@ -33,49 +30,38 @@ export const checkEventMapper = (subject: string, events: unknown): EventMapper<
 }
 
 /**
- * Rejects the request if its cursor is invalid or has expired. An `EventSource` gives up after an error status, but would
- * reconnect forever to a stream that fails. It must not give up during an outage, so the stream then does the check.
+ * Reads an event log for a subscription. A batch that ends with hidden events ends with their cursor, because the cursor of
+ * an earlier event expires with them. A stream from the end of the log begins with its cursor, so that it can be resumed.
  */
-const checkCursor = ({ events }: ProxiedClient, cursor: string, { timeout = CURSOR_CHECK_TIMEOUT }: Exposure) =>
-  Stream.runHead(events({ cursor, follow: false })).pipe(
-    Effect.catchTag(["UndecodableEvent", "BackendError"], () => Effect.void),
-    Effect.timeoutOption(timeout)
-  )
-
-/** Subscribes to an event log. `toElement` creates an element of the transport's stream. */
-export const subscribeToEvents = (
-  serving: Serving,
+export const openEvents = (
   exposure: Exposure,
-  incoming: IncomingRequest,
-  mapEvent: EventMapper<unknown, unknown>,
-  toElement: (cursor: string, event: unknown) => unknown
-) => {
-  const { encode } = getCodec(exposure.event!)
-  const expose = (entry: EventEntry<unknown>): ReadonlyArray<unknown> => {
-    const event = mapEvent(entry.event, entry)
-    if (event === undefined) return []
-    const encoded = encode(event)
-    if (Result.isSuccess(encoded)) return [toElement(entry.cursor, event)]
-    const { field, problem } = encoded.failure
-    throw new TypeError(`the exposed event does not match its schema${field && ` at "${field}"`}: ${problem}`)
-  }
-  const exposeAll = (entries: ReadonlyArray<EventEntry<unknown>>): Stream.Stream<unknown> => {
-    const elements: Array<unknown> = []
-    const result = Result.try(() => entries.forEach((entry) => elements.push(...expose(entry))))
-    const exposed = Stream.fromArray(elements)
-    return Result.isSuccess(result) ? exposed : Stream.concat(exposed, Stream.die(result.failure))
-  }
-  const { cursor } = incoming
-  return subscribe(serving, exposure, incoming, (client) =>
-    Effect.as(
-      cursor === undefined ? Effect.void : checkCursor(client, cursor, exposure),
-      client.events({ cursor }).pipe(
-        Stream.catchTag("UndecodableEvent", Stream.die),
-        Stream.chunks,
-        Stream.flatMap(exposeAll)
+  { cursor, from }: IncomingRequest,
+  mapEvent: EventMapper<unknown, unknown>
+): OpenReader =>
+  Effect.fnUntraced(function*(target) {
+    const read = yield* makeEventReader(target, { cursor, from }, true)
+    let needsCursor = cursor === undefined && from === "end"
+    const expose = (entry: EventEntry<unknown>): Element => {
+      const event = mapEvent(entry.event, entry)
+      return {
+        ...event === undefined ? {} : toElement("the exposed event", exposure.event!, event),
+        cursor: entry.cursor
+      }
+    }
+    const toBatch = ({ advance, changed, cursor, entries, period }: EventBatch): Batch => {
+      if (needsCursor) return { period, elements: [{ cursor: cursor() }], accept: () => needsCursor = false }
+      const all: Array<Element> = []
+      const result = Result.try(() => entries.forEach((entry) => all.push(expose(entry))))
+      if (Result.isFailure(result) && all.length === 0) throw result.failure
+      const elements = all.filter(({ json }, index) => json !== undefined || index === all.length - 1)
+      return { period, elements, accept: () => advance(all.length), changed }
+    }
+    return (seen) =>
+      Effect.map(
+        Effect.catchTag(read, "UndecodableEvent", Effect.die),
+        (batch) => seen !== undefined && isPeriodOver(seen, batch.period!) ? END : toBatch(batch)
       )
-    ))
-}
+  })
 
 /** Returns the cursor of an HTTP request. A reconnecting `EventSource` repeats its URL, so the header takes precedence. */
 export const cursorOfHttpRequest = (

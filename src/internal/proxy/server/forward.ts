@@ -3,29 +3,31 @@
  * A call waits for its reply with the usual timeout, and stops waiting if the client disconnects.
  */
 import type * as Cause from "effect/Cause"
-import type * as Context from "effect/Context"
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Headers from "effect/http/Headers"
-import type * as Stream from "effect/Stream"
 import type { BackendError } from "../../../BackendError.ts"
 import type { StateError } from "../../../StateCodec.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import type { EventClient } from "../../server/definition/events.ts"
+import { makeServerKeys } from "../../server/client/client.ts"
+import type { ClientTarget } from "../../server/client/target.ts"
+import { type Definition, DefinitionKey } from "../../server/definition/model.ts"
+import { CurrentTenant } from "../../tenant/service.ts"
 import { asEffect, type Exposure, type SubscriptionLimits } from "../definition/options.ts"
 import { sanitizeCause } from "./sanitizeErrors.ts"
 
 /** The part of a server's client that the proxy uses. */
-export interface ProxiedClient extends Pick<EventClient<unknown>, "events"> {
+export interface ProxiedClient {
   readonly call: (tag: string, payload: unknown, options: object) => Effect.Effect<unknown, unknown>
   readonly cast: (tag: string, payload: unknown, options: object) => Effect.Effect<void, unknown>
   readonly state: Effect.Effect<unknown, StateError | BackendError>
-  readonly changes: Stream.Stream<unknown, StateError | BackendError>
 }
 
 /** What the handlers of one layer share. */
 export interface Serving {
   readonly service: {
+    readonly [DefinitionKey]: Definition
     readonly client: (address: { readonly tuid: Tuple.Tuple }) => Effect.Effect<ProxiedClient, unknown, Tenant>
   }
   readonly tenant: Context.Context<Tenant>
@@ -38,6 +40,7 @@ export interface IncomingRequest {
   readonly payload: unknown
   /** The cursor after which a subscription to an event log starts. */
   readonly cursor: string | undefined
+  readonly from: "start" | "end" | undefined
   readonly headers: Headers.Headers
 }
 
@@ -53,6 +56,15 @@ export const openClient = (
     Effect.suspend(() => asEffect(toTuid(address))),
     (tuid) => Effect.provideContext(service.client({ tuid }), tenant)
   ) as Effect.Effect<ProxiedClient, unknown>
+
+/** Like `openClient`, for a subscription, which reads the store itself. */
+export const openTarget = (serving: Serving, { toTuid }: Exposure, { address }: IncomingRequest) => {
+  const [definition, tenant] = [serving.service[DefinitionKey], Context.get(serving.tenant, CurrentTenant)]
+  return Effect.suspend(() => asEffect(toTuid(address))).pipe(
+    Effect.flatMap((tuid) => makeServerKeys(definition, tenant, tuid)),
+    Effect.map((keys) => ({ definition, tenant, keys }))
+  ) as Effect.Effect<ClientTarget, unknown>
+}
 
 /** Returns a function that replaces the failure of a request with the error that its client may see. */
 export const sanitizeFailure =

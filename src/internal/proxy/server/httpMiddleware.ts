@@ -114,7 +114,7 @@ export const httpMiddleware = <A, E, R>(
   const exposure = Context.getUnsafe(endpoint.annotations as Context.Context<Exposed>, Exposed)
   return Effect.flatMap(currentAddress, (address) => {
     const guarded = endpoint.method === "GET"
-      ? Effect.andThen(setHeader("cache-control", "no-store"), handler)
+      ? Effect.andThen(forbidCaching, handler)
       : endpoint.payload.size > 0
       ? Effect.andThen(readBody(exposure, address), handler)
       : handler
@@ -129,6 +129,13 @@ const setHeader = (name: string, value: string) =>
   HttpEffect.appendPreResponseHandler((_, response) =>
     Effect.succeed(HttpServerResponse.setHeader(response, name, value))
   )
+
+/** Invariant 3. A stream has set the header itself. */
+const forbidCaching = HttpEffect.appendPreResponseHandler((_, response) =>
+  Effect.succeed(
+    HttpServerResponse.setHeader(response, "cache-control", response.headers["cache-control"] ?? "no-store")
+  )
+)
 
 /** Sets the `Retry-After` header if the error is retryable. */
 const setRetryAfter = (error: unknown) => {

@@ -1,107 +1,252 @@
 /**
- * Serves subscriptions, as server-sent events and as streaming procedures.
+ * Runs a subscription: it reads batches from a view or an event log, and gives them to a transport (`transports.ts`).
  *
- * Owner: the request's scope, which closes when the stream ends or the client disconnects.
+ * Owner: the request's scope. The slot and the share of the budget outlive it until the last bytes have been sent.
  *
  * 1. A handler layer has at most `maxSubscriptions` open subscriptions per group.
- * 2. A stream ends normally after `subscriptionLifetime`, so that a client is authorized again when it reconnects. If
- *    the client has stopped reading, the end cannot be sent, and the request is interrupted a little later.
- * 3. The stream is pulled only as fast as the transport accepts its elements. Nothing here buffers them.
+ * 2. A stream ends normally with its access period (rule L5), after its lifetime, and when the HTTP server closes. If the
+ *    client has stopped reading, the end cannot be sent, and the client is disconnected a little later.
+ * 3. A batch is read only after the previous one has left the process. A batch for which the budget has no room is dropped
+ *    and read again later, so a waiting subscription holds no data (rule L6).
  * 4. A client receives only sanitized errors, before and after the stream has begun.
+ * 5. The first read precedes the response. A client that has the response is therefore bound to an access period and a
+ *    position, and an expired cursor gets an error status: an `EventSource` would reconnect forever to a stream that fails.
+ *    It gives up after any error status, so other failures, and an outage, are left to the stream.
  */
+import type { NonEmptyReadonlyArray } from "effect/Array"
+import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import * as HttpEffect from "effect/http/HttpEffect"
-import type { HttpServerRequest } from "effect/http/HttpServerRequest"
-import * as HttpServerResponse from "effect/http/HttpServerResponse"
-import * as Rpc from "effect/rpc/Rpc"
+import type * as Fiber from "effect/Fiber"
+import { memoize } from "effect/Function"
+import * as Latch from "effect/Latch"
+import * as Predicate from "effect/Predicate"
+import * as Pull from "effect/Pull"
+import * as Random from "effect/Random"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
 import type * as Scope from "effect/Scope"
-import * as Stream from "effect/Stream"
+import { schemaErrorToProblem } from "../../encoding/codec.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../runtime/sharedTimers.ts"
+import type { ClientTarget } from "../../server/client/target.ts"
+import type { AccessPeriod } from "../../server/storage/accessPeriod.ts"
 import { TooManySubscriptions } from "../definition/errors.ts"
 import type { Exposure } from "../definition/options.ts"
-import { type IncomingRequest, openClient, type ProxiedClient, sanitizeFailure, type Serving } from "./forward.ts"
+import { Share } from "./budget.ts"
+import { type Connection, findConnection } from "./connection.ts"
+import { type IncomingRequest, openTarget, sanitizeFailure, type Serving } from "./forward.ts"
 
-/** Time after the end of its lifetime at which a subscription's request is interrupted (invariant 2). */
+/** Time after the end of a subscription at which its client is disconnected (invariant 2). */
 const END_GRACE_MILLIS = 5_000
+const SHUTDOWN_GRACE_MILLIS = 1_000
 
-/** An accepted subscription. */
-type Subscription = Effect.Effect<Stream.Stream<unknown, unknown>, unknown, Scope.Scope>
+/** The shortest lifetime, as a fraction of `subscriptionLifetime`. Clients that connect together then end apart. */
+const MIN_LIFETIME = 0.8
 
-/**
- * Opens the stream that `select` creates from the addressed server's client. Its typed errors reach the client, except
- * for those that `sanitizeErrors.ts` hides. A failure of `select` itself rejects the request.
- */
+/** Default time for which a request waits for its first read (invariant 5). */
+const FIRST_READ_TIMEOUT = "5 seconds"
+
+/** A client that has read less between two attempts to evict it counts as stalled. */
+const MIN_PROGRESS_BYTES = 64_000
+
+/** What a transport adds to the JSON text of an element, in bytes. */
+const ELEMENT_OVERHEAD_BYTES = 100
+
+/** A value of a view, an event with its cursor, or only a cursor. */
+export interface Element {
+  readonly value?: unknown
+  readonly json?: string
+  readonly cursor?: string
+}
+
+export interface Batch {
+  readonly elements: ReadonlyArray<Element>
+  /** The access period in which the elements were read. */
+  readonly period?: AccessPeriod | undefined
+  /** Moves the reader past the elements. Until then, it reads them again. */
+  readonly accept?: () => unknown
+  /** If there are no elements, this waits until that may be different. */
+  readonly changed?: Effect.Effect<void> | undefined
+  readonly isLast?: boolean
+}
+
+export const END: Batch = { elements: [], isLast: true }
+
+/** Reads the next batch. If the access period that the subscription has seen is over, it is the last and has no data. */
+type Reader = (seen: AccessPeriod | undefined) => Effect.Effect<Batch, unknown>
+
+export type OpenReader = (target: ClientTarget) => Effect.Effect<Reader, unknown, Scope.Scope>
+
+/** Accepts a request, and returns the pull of its elements. */
+export type Subscription = Effect.Effect<Pull.Pull<NonEmptyReadonlyArray<Element>, unknown>, unknown, Scope.Scope>
+
+const getEncoder = memoize((schema: Schema.Top) =>
+  Schema.encodeUnknownResult(Schema.toCodecJson(schema as Schema.Codec<unknown, unknown>))
+)
+
+/** Encodes a value. Throws a `TypeError` that begins with `subject` if it does not match the schema. */
+export const toElement = (subject: string, schema: Schema.Top, value: unknown) => {
+  const encoded = getEncoder(schema)(value)
+  if (Result.isSuccess(encoded)) return { value, json: JSON.stringify(encoded.success) }
+  const { field, problem } = schemaErrorToProblem(encoded.failure)
+  throw new TypeError(`${subject} does not match its schema${field && ` at "${field}"`}: ${problem}`)
+}
+
+const sizeOf = ({ elements }: Batch): number =>
+  elements.reduce((sum, { json = "" }) => sum + Buffer.byteLength(json) + ELEMENT_OVERHEAD_BYTES, 0)
+
+/** The part of a subscription that faces its client: its lifetime, its connection and its share of the budget. */
+class Outlet {
+  readonly ended = Latch.makeUnsafe(false)
+  readonly share: Share
+  readonly #fiber: Fiber.Fiber<unknown, unknown>
+  readonly #connection: Connection | undefined
+  readonly #cleanups: Array<() => void>
+  /** The position of the connection when the transport received the last batch. */
+  #position: number | undefined
+  /** The progress of the connection at the last batch or the last attempt to evict it. */
+  #acceptedBytes = 0
+
+  constructor(fiber: Fiber.Fiber<unknown, unknown>, maxBytes: number, lifetimeMillis: number, freeSlot: () => void) {
+    this.#fiber = fiber
+    this.#connection = findConnection(fiber.context)
+    this.share = new Share(maxBytes, fiber.getRef(Clock.Clock), () => this.#evict())
+    this.#cleanups = [freeSlot, () => this.share.release()]
+    this.#after(lifetimeMillis, () => this.#end(END_GRACE_MILLIS))
+    if (this.#connection) this.#cleanups.push(this.#connection.onShutdown(() => this.#end(SHUTDOWN_GRACE_MILLIS)))
+  }
+
+  /** Records that the transport receives a batch. */
+  beginWrite(): void {
+    this.#position = this.#connection?.position()
+    this.#acceptedBytes = this.#connection?.acceptedBytes() ?? 0
+  }
+
+  /**
+   * Waits until the last batch has been sent (invariant 3). An RPC transport writes it in another fiber, or collects it
+   * until the stream ends. Without a connection, the transport's request for more is the only sign that it has been sent.
+   */
+  readonly awaitSent: Effect.Effect<void> = Effect.andThen(
+    Effect.yieldNow,
+    Effect.callback((resume) =>
+      this.#whenSent(() => {
+        if (this.#connection === undefined || this.#isWritten()) this.share.release()
+        resume(Effect.void)
+      })
+    )
+  )
+
+  close(): void {
+    this.#whenSent(() => this.#dispose())
+  }
+
+  #whenSent(listener: () => void): void {
+    if (this.#connection === undefined) listener()
+    else this.#connection.whenSent(listener)
+  }
+
+  #isWritten(): boolean {
+    return this.#position !== this.#connection?.position()
+  }
+
+  #isSent(): boolean {
+    return this.#isWritten() && !this.#connection!.hasUnsentBytes()
+  }
+
+  #after(millis: number, run: () => void): void {
+    const fiber = this.#fiber
+    this.#cleanups.push(setSharedTimeout(fiber.getRef(Clock.Clock), fiber.context, millis, EXACT_RESOLUTION, run))
+  }
+
+  #end(graceMillis: number): void {
+    if (this.ended.isOpen()) return
+    this.#after(graceMillis, () => this.#abort())
+    this.ended.openUnsafe()
+  }
+
+  #evict(): void {
+    const before = this.#acceptedBytes
+    this.#acceptedBytes = this.#connection?.acceptedBytes() ?? 0
+    if (this.#isSent()) this.share.release()
+    else if (!this.#isWritten() || this.#acceptedBytes - before < MIN_PROGRESS_BYTES) this.#abort()
+  }
+
+  /** Only closing the connection frees its buffers. A WebSocket without unsent bytes stays open for its other requests. */
+  #abort(): void {
+    if (!this.#isSent()) this.#connection?.destroy()
+    this.#fiber.interruptUnsafe()
+    this.#dispose()
+  }
+
+  #dispose(): void {
+    for (const cleanup of this.#cleanups.splice(0)) cleanup()
+  }
+}
+
+/** Invariants 1 and 2. */
+const acquireOutlet = ({ openSubscriptions }: Serving, { server, subscriptions, tag }: Exposure) => {
+  const { lifetimeMillis, max, maxBytes } = subscriptions
+  const count = (change: number) =>
+    openSubscriptions.set(subscriptions, (openSubscriptions.get(subscriptions) ?? 0) + change)
+  const acquire = Effect.flatMap(Random.nextBetween(MIN_LIFETIME, 1), (fraction) =>
+    Effect.withFiber((fiber) => {
+      if (openSubscriptions.get(subscriptions) === max) {
+        return Effect.fail(new TooManySubscriptions({ server, tag, limit: max }))
+      }
+      count(1)
+      return Effect.succeed(new Outlet(fiber, maxBytes, fraction * lifetimeMillis, () => count(-1)))
+    }))
+  return Effect.acquireRelease(acquire, (outlet) => Effect.sync(() => outlet.close()))
+}
+
+/** Returns the pull of a subscription (invariant 3). It uses no generator, whose variables would retain a batch. */
+const makePull = (outlet: Outlet, read: Effect.Effect<Batch, unknown>) => {
+  const { awaitSent, ended, share } = outlet
+  let isOver = false
+  const deliver = ({ accept, changed = Effect.void, elements, isLast = false }: Batch): typeof next => {
+    accept?.()
+    isOver = isLast
+    if (elements.length === 0) return isLast ? Cause.done() : Effect.andThen(changed, next)
+    outlet.beginWrite()
+    return Effect.succeed(elements as NonEmptyReadonlyArray<Element>)
+  }
+  const readWithRoom = (reserved: number) =>
+    Effect.andThen(
+      share.awaitAdd(reserved),
+      Effect.flatMap(read, (batch) => (share.add(sizeOf(batch) - reserved), deliver(batch)))
+    )
+  const next: Pull.Pull<NonEmptyReadonlyArray<Element>, unknown> = Effect.flatMap(read, (batch) => {
+    const bytes = sizeOf(batch)
+    return share.tryAdd(bytes) ? deliver(batch) : readWithRoom(bytes)
+  })
+  return Effect.suspend(() =>
+    isOver ? Cause.done() : Effect.raceFirst(Effect.andThen(ended.await, Cause.done()), Effect.andThen(awaitSent, next))
+  )
+}
+
+/** Opens a subscription to the addressed server. */
 export const subscribe = (
   serving: Serving,
   exposure: Exposure,
   incoming: IncomingRequest,
-  select: (client: ProxiedClient) => Effect.Effect<Stream.Stream<unknown, unknown>, unknown>
+  open: OpenReader
 ): Subscription => {
   const sanitize = sanitizeFailure(exposure, incoming)
-  return acquireSlot(serving, exposure).pipe(
-    Effect.andThen(openClient(serving, exposure, incoming)),
-    Effect.flatMap(select),
-    Effect.catchCause(sanitize),
-    Effect.map((stream) =>
-      stream.pipe(
-        Stream.catchCause((cause) => Stream.fromEffect(sanitize(cause))),
-        Stream.interruptWhen(Effect.sleep(exposure.subscriptions.lifetimeMillis))
-      )
+  const start = Effect.gen(function*() {
+    const outlet = yield* acquireOutlet(serving, exposure)
+    const reader = yield* Effect.flatMap(openTarget(serving, exposure, incoming), open)
+    let seen: AccessPeriod | undefined
+    const read = Effect.map(Effect.suspend(() => reader(seen)), (batch) => {
+      if (batch.isLast !== true) seen = batch.period
+      return batch
+    })
+    yield* Effect.asVoid(read).pipe(
+      Effect.catchCause((cause) =>
+        Predicate.isTagged(Cause.squash(cause), "CursorExpired") ? Effect.failCause(cause) : Effect.void
+      ),
+      Effect.timeoutOption(exposure.timeout ?? FIRST_READ_TIMEOUT)
     )
-  )
+    return makePull(outlet, Effect.catchCause(read, sanitize))
+  })
+  return Effect.catchCause(start, sanitize)
 }
-
-/** Invariant 1. */
-const acquireSlot = ({ openSubscriptions }: Serving, { server, subscriptions, tag }: Exposure) => {
-  const count = () => openSubscriptions.get(subscriptions) ?? 0
-  return Effect.acquireRelease(
-    Effect.suspend(() =>
-      count() >= subscriptions.max
-        ? Effect.fail(new TooManySubscriptions({ server, tag, limit: subscriptions.max }))
-        : Effect.succeed(openSubscriptions.set(subscriptions, count() + 1))
-    ),
-    () => Effect.sync(() => openSubscriptions.set(subscriptions, count() - 1))
-  )
-}
-
-/** Interrupts the fiber that writes a subscription to its transport, unless the scope closes in time (invariant 2). */
-const interruptWhenOverdue = ({ subscriptions }: Exposure): Effect.Effect<unknown, never, Scope.Scope> =>
-  Effect.acquireRelease(
-    Effect.withFiber((fiber) =>
-      Effect.succeed(setSharedTimeout(
-        fiber.getRef(Clock.Clock),
-        fiber.context,
-        subscriptions.lifetimeMillis + END_GRACE_MILLIS,
-        EXACT_RESOLUTION,
-        () => fiber.interruptUnsafe()
-      ))
-    ),
-    Effect.sync
-  )
-
-/** Returns the result of an RPC handler. It does not hold one of the RPC server's `concurrency` permits. */
-export const toRpcStream = (exposure: Exposure, subscription: Subscription) =>
-  Rpc.fork(Stream.unwrap(Effect.andThen(interruptWhenOverdue(exposure), subscription)))
-
-/** Node.js sends the headers with the first bytes of the body, and the first element may be far off. */
-const OPENING_COMMENT = Stream.make(new TextEncoder().encode(": open\n\n"))
-
-/** Keeps reverse proxies from holding events back. */
-const SSE_HEADERS = { "x-accel-buffering": "no" }
-
-/** Returns the result of an HTTP handler whose success schema is `serverSentEvents`. */
-export const toServerSentEvents = (
-  exposure: Exposure,
-  subscription: Subscription
-): Effect.Effect<Stream.Stream<unknown, unknown>, unknown, Scope.Scope | HttpServerRequest> =>
-  Effect.tap(subscription, () =>
-    HttpEffect.appendPreResponseHandler((_, response) => {
-      const { body, cookies, headers, status } = response
-      if (body._tag !== "Stream") return Effect.succeed(response)
-      const events = Stream.unwrap(
-        Effect.as(interruptWhenOverdue(exposure), Stream.concat(OPENING_COMMENT, body.stream))
-      )
-      const options = { status, cookies, contentType: body.contentType, headers: { ...headers, ...SSE_HEADERS } }
-      return Effect.succeed(HttpServerResponse.stream(events, options))
-    }))

@@ -3,28 +3,30 @@
  * value is an internal error.
  */
 import * as Effect from "effect/Effect"
+import * as Latch from "effect/Latch"
 import * as Predicate from "effect/Predicate"
-import * as Result from "effect/Result"
-import * as Schema from "effect/Schema"
-import * as Stream from "effect/Stream"
+import type * as Schema from "effect/Schema"
+import { hash } from "node:crypto"
 import { BackendError, Unavailable } from "../../../BackendError.ts"
+import type { StateError } from "../../../StateCodec.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
-import { schemaErrorToProblem } from "../../encoding/codec.ts"
+import { type StateInPeriod, subscribeInPeriod } from "../../server/client/changes.ts"
+import { type AccessPeriod, isIncarnationOver, isPeriodOver } from "../../server/storage/accessPeriod.ts"
+import type * as Feed from "../../tenant/feed.ts"
 import { ServerNotFound } from "../definition/errors.ts"
 import type { Exposure } from "../definition/options.ts"
 import { type IncomingRequest, openClient, type ProxiedClient, sanitizeFailure, type Serving } from "./forward.ts"
-import { subscribe } from "./subscriptions.ts"
+import { type Batch, type Element, END, type OpenReader, toElement } from "./subscriptions.ts"
 
 /** Default time limit of a read. It is the same as that of a call. */
 const READ_TIMEOUT = "5 seconds"
 
-/** The value of a view, and its JSON text, by which values are compared. */
-interface ViewValue {
-  readonly value: unknown
-  readonly json: string | undefined
+/** The value of a view. Values are compared by the digest of their JSON text, so that no subscription retains the text. */
+interface ViewValue extends Element {
+  readonly digest: string
 }
 
-const MISSING: ViewValue = { value: null, json: "null" }
+const MISSING: ViewValue = { value: null, json: "null", digest: "" }
 
 /** Computes a view's value for a group's schema. Throws if the view function fails. */
 export type View = (schema: Schema.Top, state: unknown) => ViewValue
@@ -59,13 +61,9 @@ export const requireSameViews = (
 const compileView = (name: string, project: (state: unknown) => unknown): View => {
   const bySchema = new Map<Schema.Top, (state: unknown) => ViewValue>()
   const compile = (schema: Schema.Top) => {
-    const encode = Schema.encodeUnknownResult(Schema.toCodecJson(schema as Schema.Codec<unknown, unknown>))
     const compute = (state: unknown): ViewValue => {
-      const value = project(state)
-      const encoded = encode(value)
-      if (Result.isSuccess(encoded)) return { value, json: JSON.stringify(encoded.success) }
-      const { field, problem } = schemaErrorToProblem(encoded.failure)
-      throw new TypeError(`the view "${name}" does not match its schema${field && ` at "${field}"`}: ${problem}`)
+      const element = toElement(`the view "${name}"`, schema, project(state))
+      return { ...element, digest: hash("sha256", element.json, "base64") }
     }
     // The subscribers of a server receive the same state object, so they share one computation.
     const values = new WeakMap<object, ViewValue>()
@@ -106,12 +104,33 @@ export const readView = (
   )
 }
 
-/** Subscribes to a view. The stream has the value `null` while the server does not exist. */
-export const subscribeToView = (serving: Serving, exposure: Exposure, incoming: IncomingRequest, view: View) =>
-  subscribe(serving, exposure, incoming, ({ changes }) =>
-    Effect.succeed(changes.pipe(
-      Stream.catchTag("StateError", Stream.die),
-      Stream.map((state) => state === undefined ? MISSING : view(exposure.view!, state)),
-      Stream.changesWith((a, b) => a.json === b.json),
-      Stream.map(({ value }) => value)
-    )))
+/** Reads a view's values for a subscription. The value is `null` while the server does not exist, and after its end. */
+export const openView = (exposure: Exposure, view: View): OpenReader =>
+  Effect.fnUntraced(function*(target) {
+    const hasChanged = Latch.makeUnsafe(false)
+    let latest: Feed.Update<StateInPeriod, StateError> | undefined
+    let sent: string | undefined
+    yield* subscribeInPeriod(target, (update) => {
+      latest = update
+      hasChanged.openUnsafe()
+    })
+    const toBatch = (period: AccessPeriod, value: ViewValue): Batch => {
+      const { digest } = value
+      return {
+        period,
+        elements: digest === sent ? [] : [value],
+        accept: () => sent = digest,
+        changed: hasChanged.await
+      }
+    }
+    return (seen) =>
+      Effect.flatMap(latest === undefined ? hasChanged.await : Effect.void, () => {
+        hasChanged.closeUnsafe()
+        return Effect.map(Effect.catchTag(latest!, "StateError", Effect.die), ({ value: { period, state } }) => {
+          if (seen !== undefined && isPeriodOver(seen, period)) {
+            return isIncarnationOver(seen, period) ? { ...toBatch(period, MISSING), isLast: true } : END
+          }
+          return toBatch(period, state.value === undefined ? MISSING : view(exposure.view!, state.value))
+        })
+      })
+  })

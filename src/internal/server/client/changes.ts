@@ -13,6 +13,7 @@ import { counter, recordMetricSync, series } from "../../telemetry/metrics.ts"
 import * as Feed from "../../tenant/feed.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
 import type { Definition } from "../definition/model.ts"
+import { type AccessPeriod, accessPeriodKeys, readAccessPeriod } from "../storage/accessPeriod.ts"
 import { decodeHeader, readState, withServerIdentity } from "../storage/state.ts"
 import type { ClientTarget } from "./target.ts"
 
@@ -44,14 +45,44 @@ const stateSource = ({ definition, keys, tenant }: ClientTarget): Feed.Source<un
     )
 })
 
+/** Counts a subscription until the scope closes. */
+const countSubscription = ({ definition, tenant }: ClientTarget) => {
+  const count = (change: number) =>
+    Effect.sync(() => metricsOf(definition).subscriptions.modifyUnsafe(change, tenant.keyWatcher.context))
+  return Effect.acquireRelease(count(1), () => count(-1))
+}
+
 /** Returns the stream of a server's states. */
 export const changes = (target: ClientTarget): Stream.Stream<unknown, StateError | BackendError> =>
   Stream.unwrap(forbidInHandler(
     "changes",
-    Effect.suspend(() => {
-      const { definition, tenant } = target
-      const count = (change: number) =>
-        Effect.sync(() => metricsOf(definition).subscriptions.modifyUnsafe(change, tenant.keyWatcher.context))
-      return Effect.as(Effect.acquireRelease(count(1), () => count(-1)), Feed.stream(tenant, stateSource(target)))
-    })
+    Effect.suspend(() => Effect.as(countSubscription(target), Feed.stream(target.tenant, stateSource(target))))
   ))
+
+export interface StateInPeriod {
+  readonly state: Feed.Snapshot<unknown>
+  readonly period: AccessPeriod
+}
+
+/** Gives the feeds of proxies a definition object of their own. */
+const proxiedDefinition = memoize((_definition: Definition) => ({}))
+
+/** Subscribes a proxy to a server's states, each with the access period in which it was read. */
+export const subscribeInPeriod = (
+  target: ClientTarget,
+  subscriber: (update: Feed.Update<StateInPeriod, StateError>) => void
+) => {
+  const { definition, keys, tenant } = target
+  const { key, load } = stateSource(target)
+  const source: Feed.Source<StateInPeriod, StateError> = {
+    definition: proxiedDefinition(definition),
+    key,
+    otherKey: accessPeriodKeys(keys)[1],
+    load: (tx, bytes, previous) =>
+      Effect.zipWith(load(tx, bytes, previous?.value.state), readAccessPeriod(tx, keys), (state, period) => ({
+        version: `${state.version}/${period.lastEnd}`,
+        value: { state, period }
+      }))
+  }
+  return Effect.andThen(countSubscription(target), Feed.subscribe(tenant, source, subscriber))
+}

@@ -746,6 +746,13 @@ export interface ServiceClass<
   /** Cancels a timer of the server whose handler is running. Calling it outside a handler is a defect. */
   readonly cancelTimerSelfTx: (id: string) => Effect.Effect<boolean, never, Transaction>
   /**
+   * Ends a server's subscriptions through a proxy, in all processes, so that their clients are authorized again. They
+   * receive no state or event of the current transaction or a later one. `changes` and `events` are not affected.
+   */
+  readonly endSubscriptionsTx: (...address: AddressArgs<IsHosted>) => Effect.Effect<void, never, Transaction>
+  /** Like `endSubscriptionsTx`, for the server whose handler is running. Calling it outside a handler is a defect. */
+  readonly endSubscriptionsSelfTx: () => Effect.Effect<void, never, Transaction>
+  /**
    * Sends a cast to the server whose handler is running, in the handler's transaction. It is exempt from
    * `maxQueueLength`. Calling it outside a handler is a defect.
    */

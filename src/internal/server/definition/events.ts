@@ -52,8 +52,10 @@ export type ReadEventsError = CursorExpired | UndecodableEvent | Errors.InvalidO
  * @category models
  */
 export interface EventStreamOptions {
-  /** The stream starts after the event with this cursor. Default: at the oldest retained event. */
+  /** The stream starts after the event with this cursor. */
   readonly cursor?: string | undefined
+  /** Where a stream without a `cursor` starts: at the oldest retained event, or after the newest. Default: `"start"`. */
+  readonly from?: "start" | "end" | undefined
   /** Whether the stream waits for new events. If `false`, it ends at the end of the log. Default: `true`. */
   readonly follow?: boolean | undefined
 }

@@ -9,13 +9,18 @@
  * 3. A follower uses only reads that started after it joined, after the last known kill of one of the definition's
  *    servers, and in the current epoch (rule R28). It therefore sees every earlier commit, and no erased event.
  * 4. A page that reaches the end of the log stands for "no more events" only until the log's head changes.
- * 5. The cache is emptied when all followers wait, so an idle log holds no events in memory.
+ * 5. The cache is emptied when all followers wait, so an idle log holds no events in memory. The caches of all logs also
+ *    have a common limit, because followers that have stopped reading never wait.
+ * 6. The followers of a proxy have an instance of their own. Its pages are small and have the server's access period, and
+ *    only some of its reads run at a time, because clients decide how many followers there are.
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
+import { memoize } from "effect/Function"
 import * as Scope from "effect/Scope"
+import * as Semaphore from "effect/Semaphore"
 import type { BackendError } from "../../../BackendError.ts"
 import { tryOr } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
@@ -26,29 +31,45 @@ import { isPermanentFailure } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import type { CursorExpired } from "../definition/eventErrors.ts"
-import type { EventId } from "../storage/eventEntry.ts"
+import { type AccessPeriod, accessPeriodKeys, readAccessPeriod } from "../storage/accessPeriod.ts"
+import { type EventId, isSameEvent, LOG_START } from "../storage/eventEntry.ts"
 import type { EventLogKeys } from "../storage/eventLayout.ts"
-import { type LogPage, readLog } from "../storage/eventLog.ts"
+import { type LogPage, type LogQuery, readLog } from "../storage/eventLog.ts"
+import type { ServerKeys } from "../storage/layout.ts"
 import { getEventMetrics } from "./metrics.ts"
 
 /** The size of a stream's page, in events and in bytes. */
 const PAGE = { limit: 256, maxBytes: 1_000_000 }
+const PROXIED_PAGE = { limit: 64, maxBytes: 100_000 }
+
+/** Maximum number of concurrent reads for the followers of proxies, per tenant layer (invariant 6). */
+const MAX_PROXIED_READS = 32
 
 /** Maximum size of a log's cache, in bytes. Each event and each read also counts `OVERHEAD_BYTES`. */
 const MAX_CACHE_BYTES = 4_000_000
 const OVERHEAD_BYTES = 1_000
 
+/** Maximum size of the caches of all logs of a tenant layer, in bytes. */
+const MAX_TOTAL_CACHE_BYTES = 16_000_000
+
+const sharedBy = memoize((_tenant: TenantRuntime) => ({
+  proxiedReads: Semaphore.makeUnsafe(MAX_PROXIED_READS),
+  /** The logs that have cached reads, with the least recently read first. */
+  cachingLogs: new Set<FollowedLog>(),
+  cachedBytes: 0
+}))
+
 export type PageError = CursorExpired | BackendError
 
-/** Reads the page after a position. Retries for as long as the store is unavailable and the tenant layer is open. */
-export const readPage = (
+/** Runs a read of a log. Retries for as long as the store is unavailable and the tenant layer is open. */
+const retryRead = <A>(
   tenant: TenantRuntime,
   log: EventLogKeys,
-  after: EventId | undefined
-): Effect.Effect<LogPage, PageError> =>
-  transact(tenant, withAttempt((tx) => readLog(tx, log, { ...PAGE, after }))).pipe(
+  read: Effect.Effect<A, PageError>
+): Effect.Effect<A, PageError> =>
+  read.pipe(
     Effect.matchEffect({
-      onSuccess: (page) => Effect.succeed<Exit.Exit<LogPage, PageError>>(Exit.succeed(page)),
+      onSuccess: (page) => Effect.succeed<Exit.Exit<A, PageError>>(Exit.succeed(page)),
       onFailure: (error) => {
         const final = error._tag === "CursorExpired" || isPermanentFailure(error)
           ? error
@@ -60,8 +81,27 @@ export const readPage = (
     Effect.flatten
   )
 
+export interface StreamPage extends LogPage {
+  /** Invariant 6. */
+  readonly period?: AccessPeriod
+}
+
+/** Reads one page. A `proxied` page also has the access period of that server (invariant 6). */
+export const readPage = (
+  tenant: TenantRuntime,
+  log: EventLogKeys,
+  query: Pick<LogQuery, "after"> & Partial<LogQuery>,
+  proxied?: ServerKeys
+): Effect.Effect<StreamPage, PageError> => {
+  const read = (size: typeof PAGE) => withAttempt((tx) => readLog(tx, log, { ...size, ...query }))
+  if (proxied === undefined) return retryRead(tenant, log, transact(tenant, read(PAGE)))
+  const period = withAttempt((tx) => readAccessPeriod(tx, proxied, log))
+  const both = Effect.zipWith(read(PROXIED_PAGE), period, (page, period) => ({ ...page, period }), { concurrent: true })
+  return retryRead(tenant, log, sharedBy(tenant).proxiedReads.withPermit(transact(tenant, both)))
+}
+
 interface Read {
-  readonly result: Deferred.Deferred<LogPage, PageError>
+  readonly result: Deferred.Deferred<StreamPage, PageError>
   /** Set when the read has succeeded. */
   page: LogPage | undefined
   /** The order in which the read started, or `Infinity` before it starts. */
@@ -80,13 +120,14 @@ interface CachedPage {
 /** Returns the page after a position. If the page is empty, `changed` waits until that may be different. */
 export type NextPage = (
   after: EventId | undefined
-) => Effect.Effect<LogPage & { readonly changed?: Effect.Effect<void> }, PageError>
+) => Effect.Effect<StreamPage & { readonly changed?: Effect.Effect<void> }, PageError>
 
 const positionKey = (id: EventId | undefined): string => id === undefined ? "" : Bytes.toLatin1(id)
 
 class FollowedLog {
   readonly #tenant: TenantRuntime
   readonly #log: EventLogKeys
+  readonly #proxied: ServerKeys | undefined
   readonly #scope: Scope.Scope
   #changed = Deferred.makeUnsafe<void>()
   readonly #cachedPages = new Map<string, CachedPage>()
@@ -99,9 +140,10 @@ class FollowedLog {
   #followers = 0
   #waiting = 0
 
-  constructor(tenant: TenantRuntime, log: EventLogKeys, scope: Scope.Scope) {
+  constructor(tenant: TenantRuntime, log: EventLogKeys, proxied: ServerKeys | undefined, scope: Scope.Scope) {
     this.#tenant = tenant
     this.#log = log
+    this.#proxied = proxied
     this.#scope = scope
   }
 
@@ -178,13 +220,16 @@ class FollowedLog {
       read.number = this.#reads++
       read.epoch = this.#tenant.backend.timeline.epoch
       read.changes = this.#changes
-      const page = read.page = yield* readPage(this.#tenant, this.#log, after)
+      const page = read.page = yield* readPage(this.#tenant, this.#log, { after }, this.#proxied)
       // The head exists whenever the log has an event or has had one trimmed.
-      this.#tenant.keyWatcher.observe(this.#log.head, page.events[0]?.id ?? page.trimmed ?? after)
+      const { keyWatcher } = this.#tenant
+      const hasHead = page.events.length > 0 || !isSameEvent(page.trimmed ?? after ?? LOG_START, LOG_START)
+      if (hasHead) keyWatcher.observe(this.#log.head)
+      if (page.period?.incarnation !== undefined) keyWatcher.observe(this.#proxied!.header)
       return page
     })
     Fiber.runIn(Effect.runForkWith(this.#tenant.keyWatcher.context)(run), this.#scope).addObserver((exit) => {
-      this.#cache(positionKey(after), read)
+      if (this.#followers > 0) this.#cache(positionKey(after), read)
       Deferred.doneUnsafe(read.result, exit)
     })
     return cached
@@ -201,6 +246,14 @@ class FollowedLog {
     })
     this.#cached.set(read, { bytes, keys })
     this.#cachedBytes += bytes
+    const shared = sharedBy(this.#tenant)
+    shared.cachedBytes += bytes
+    shared.cachingLogs.delete(this)
+    for (const log of shared.cachingLogs) {
+      if (shared.cachedBytes <= MAX_TOTAL_CACHE_BYTES) break
+      log.#evict(0)
+    }
+    shared.cachingLogs.add(this)
   }
 
   #evict(maxBytes: number): void {
@@ -209,27 +262,35 @@ class FollowedLog {
       for (const key of keys) if (this.#cachedPages.get(key)?.read === read) this.#cachedPages.delete(key)
       this.#cached.delete(read)
       this.#cachedBytes -= bytes
+      sharedBy(this.#tenant).cachedBytes -= bytes
     }
+    sharedBy(this.#tenant).cachingLogs.delete(this)
   }
 }
 
-const makeFollowedLog = Effect.fnUntraced(function*(tenant: TenantRuntime, log: EventLogKeys) {
-  const followed = new FollowedLog(tenant, log, yield* Scope.Scope)
+const makeFollowedLog = Effect.fnUntraced(function*(tenant: TenantRuntime, log: EventLogKeys, proxied?: ServerKeys) {
+  const followed = new FollowedLog(tenant, log, proxied, yield* Scope.Scope)
   const listen = () => [
     tenant.keyWatcher.listen(log.shared.killWatch, () => followed.invalidate()),
-    tenant.keyWatcher.listen(log.head, () => followed.wake())
+    ...[log.head, ...proxied ? accessPeriodKeys(proxied) : []].map((key) =>
+      tenant.keyWatcher.listen(key, () => followed.wake())
+    )
   ]
   yield* Effect.acquireRelease(Effect.sync(listen), (stops) => Effect.sync(() => stops.forEach((stop) => stop())))
   return followed
 })
 
 /** Follows a log until the scope closes. */
-export const followLog = (tenant: TenantRuntime, log: EventLogKeys): Effect.Effect<NextPage, never, Scope.Scope> =>
+export const followLog = (
+  tenant: TenantRuntime,
+  log: EventLogKeys,
+  proxied?: ServerKeys
+): Effect.Effect<NextPage, never, Scope.Scope> =>
   Effect.flatMap(
     acquireShared(
       tenant,
-      `events ${Bytes.toLatin1(log.prefix)}`,
-      makeFollowedLog(tenant, log)
+      `${proxied ? "proxied " : ""}events ${Bytes.toLatin1(log.prefix)}`,
+      makeFollowedLog(tenant, log, proxied)
     ),
     (followed) => Effect.acquireRelease(Effect.sync(() => followed.join()), () => Effect.sync(() => followed.leave()))
   )

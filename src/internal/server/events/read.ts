@@ -1,7 +1,7 @@
 /** The public reads of an event log: a page in a transaction, and a stream. */
-import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
+import * as Option from "effect/Option"
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
 import * as Stream from "effect/Stream"
@@ -19,20 +19,29 @@ import type { EventEntry } from "../definition/events.ts"
 import type { Definition, EventLogDefinition } from "../definition/model.ts"
 import type { Address } from "../definition/options.ts"
 import { invalidOption, parseOptions } from "../definition/parse.ts"
-import { decodeCursor, decodeEvent, decodePage, type EventId, type StoredEvent } from "../storage/eventEntry.ts"
+import type { AccessPeriod } from "../storage/accessPeriod.ts"
+import {
+  decodeCursor,
+  decodeEvent,
+  decodePage,
+  encodeCursor,
+  type EventId,
+  LOG_START,
+  type StoredEvent
+} from "../storage/eventEntry.ts"
 import { type EventLogKeys, getEventLogKeys } from "../storage/eventLayout.ts"
-import { cursorExpired, readLog } from "../storage/eventLog.ts"
+import { readLog } from "../storage/eventLog.ts"
 import { formatTuid } from "../storage/layout.ts"
 import { requireEvents } from "./emit.ts"
 import { followLog, type NextPage, type PageError, readPage } from "./followedLog.ts"
 
-const { boolean, integer, optional } = Options
+const { boolean, integer, oneOf, optional } = Options
 
 export const PAGE_RULES = { limit: optional(integer(1, 1_000), 100), reverse: optional(boolean, false) }
 
 const READ_RULES = { ...PAGE_RULES, snapshot: optional(boolean, false) }
 
-const STREAM_RULES = { follow: optional(boolean, true) }
+const STREAM_RULES = { follow: optional(boolean, true), from: optional(oneOf("start", "end"), "start") }
 
 /** Returns the event that the `cursor` of an options object identifies. */
 export const checkCursor = (log: EventLogKeys, options: unknown): Effect.Effect<EventId | undefined, InvalidOption> => {
@@ -70,43 +79,66 @@ const getDecoder = memoize((events: EventLogDefinition) =>
   memoize((stored: StoredEvent) => decodeEvent(events, stored))
 )
 
-type Entries = readonly [EventEntry<unknown>, ...Array<EventEntry<unknown>>]
-
-/** Returns the pull of a stream. It returns the events before an undecodable one, and fails when it reaches that one. */
-const makePull = (events: EventLogDefinition, log: EventLogKeys, start: EventId | undefined, nextPage: NextPage) => {
-  const decode = getDecoder(events)
-  let after = start
-  let hasRead = false
-  let isAtEnd = false
-  return Effect.gen(function*(): Effect.fn.Return<Entries, PageError | UndecodableEvent | Cause.Done> {
-    while (!isAtEnd) {
-      const { changed, events: page, hasMore, trimmed } = yield* nextPage(after)
-      if (after === undefined) {
-        // The log had no event and no trimmed event at the previous read, so this stream has missed the trimmed one.
-        if (hasRead && trimmed !== undefined) return yield* cursorExpired(log, undefined)
-        after = trimmed
-      }
-      hasRead = true
-      const entries = yield* Effect.fromResult(decodePage(page, decode))
-      after = page[entries.length - 1]?.id ?? after
-      isAtEnd = changed === undefined && !hasMore && entries.length === page.length
-      if (entries.length > 0) return entries as unknown as Entries
-      if (changed !== undefined) yield* changed
-    }
-    return yield* Cause.done()
-  })
+/** The events that follow a reader's position. Reading them does not move the reader, so that they can be dropped. */
+export interface EventBatch {
+  readonly entries: ReadonlyArray<EventEntry<unknown>>
+  /** Moves the reader past the first `count` entries. */
+  readonly advance: (count: number) => void
+  /** The cursor at which the entries begin. */
+  readonly cursor: () => string
+  /** Whether events follow the entries. */
+  readonly hasMore: boolean
+  /** If the batch is empty, this waits until that may be different. It is absent unless the reader follows the log. */
+  readonly changed: Effect.Effect<void> | undefined
+  /** Only the reader of a proxy has it. */
+  readonly period: AccessPeriod | undefined
 }
 
+/**
+ * Returns an effect that reads the next batch. It returns the events before an undecodable one, and fails when it reaches
+ * that one. A reader without a cursor gets its position from its first read, so it skips no event after that.
+ */
+export const makeEventReader = Effect.fnUntraced(function*(
+  { definition, keys, tenant }: ClientTarget,
+  options: unknown,
+  isProxied: boolean
+) {
+  const decode = getDecoder(yield* requireEvents(definition))
+  const { follow, from } = yield* parseOptions(definition.name, STREAM_RULES, options)
+  const log = getEventLogKeys(tenant.prefix, definition.name, keys.tuid)
+  const proxied = isProxied ? keys : undefined
+  let after = yield* checkCursor(log, options)
+  const nextPage: NextPage = follow
+    ? yield* followLog(tenant, log, proxied)
+    : (after) => readPage(tenant, log, { after })
+  return Effect.gen(function*(): Effect.fn.Return<EventBatch, PageError | UndecodableEvent> {
+    if (after === undefined && from === "end") {
+      const { events, trimmed } = yield* readPage(tenant, log, { after, limit: 1, reverse: true }, proxied)
+      after = events[0]?.id ?? trimmed ?? LOG_START
+    }
+    const { changed, events, hasMore, period, trimmed } = yield* nextPage(after)
+    const id = after ??= trimmed ?? LOG_START
+    const entries = yield* Effect.fromResult(decodePage(events, decode))
+    return {
+      entries,
+      advance: (count) => after = events[count - 1]?.id ?? id,
+      cursor: () => encodeCursor({ log, id }),
+      hasMore: hasMore || entries.length < events.length,
+      changed,
+      period
+    }
+  })
+})
+
 /** Implements a client's `events`. */
-export const streamEvents = ({ definition, keys, tenant }: ClientTarget, options: unknown) =>
+export const streamEvents = (target: ClientTarget, options: unknown) =>
   Stream.unwrap(forbidInHandler(
     "events",
-    Effect.gen(function*() {
-      const events = yield* requireEvents(definition)
-      const { follow } = yield* parseOptions(definition.name, STREAM_RULES, options)
-      const log = getEventLogKeys(tenant.prefix, definition.name, keys.tuid)
-      const start = yield* checkCursor(log, options)
-      const nextPage: NextPage = follow ? yield* followLog(tenant, log) : (after) => readPage(tenant, log, after)
-      return Stream.fromPull(Effect.succeed(makePull(events, log, start, nextPage)))
-    })
+    Effect.map(makeEventReader(target, options, false), (read) =>
+      Stream.paginate(undefined, () =>
+        Effect.flatMap(read, ({ advance, changed, entries, hasMore }) => {
+          advance(entries.length)
+          const result = [entries, hasMore || changed !== undefined ? Option.some(undefined) : Option.none()] as const
+          return Effect.as(entries.length > 0 ? Effect.void : changed ?? Effect.void, result)
+        })))
   ))

@@ -17,7 +17,7 @@ import type { SavedState, ServerInstance } from "../dispatch/instance.ts"
 import { getEventLogKeys } from "../storage/eventLayout.ts"
 import { terminateLog } from "../storage/eventRemoval.ts"
 import { freeOpen, setAlarmToNextExpiry } from "../storage/idempotencyRecords.ts"
-import { States } from "../storage/layout.ts"
+import { States, SubscriptionsEnded } from "../storage/layout.ts"
 import { loadFailureKey } from "../storage/loadFailure.ts"
 import { ServerList } from "../storage/readyIndex.ts"
 import { TimerMessageKeys } from "../storage/timerMessages.ts"
@@ -43,7 +43,9 @@ export const terminate = Effect.fnUntraced(function*(
   callers.send(tx, Replies.killed)
   yield* freeOpen(tx, keys, Replies.killed)
   tx.clear(keys.header)
-  for (const table of [States, Timers, TimerIds, TimerMessageKeys, TimerCount]) table.of(keys).clear(tx, [])
+  for (const table of [States, Timers, TimerIds, TimerMessageKeys, TimerCount, SubscriptionsEnded]) {
+    table.of(keys).clear(tx, [])
+  }
   ServerList.of(keys.ref.indexes).clear(tx, [keys.tuid])
   tx.clear(loadFailureKey(keys))
   const { events, name } = server.definition

@@ -47,6 +47,9 @@ const HEADER_BYTES = SIZE_OFFSET + 4
 /** An event's position followed by its nonce. It identifies the event across restores (invariant 2). */
 export type EventId = Uint8Array
 
+/** The position before the first event of a log. It is valid as a cursor until an event is trimmed. */
+export const LOG_START: EventId = new Uint8Array(ID_BYTES)
+
 /** Returns the id of the event whose event row or order row is `value`. */
 export const eventId = (position: Position, value: Uint8Array): EventId => {
   const id = new Uint8Array(ID_BYTES)

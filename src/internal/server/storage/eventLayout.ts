@@ -69,8 +69,8 @@ export const LastTrimmed = Table.make(LogSpace, "trimmed", {
 
 export const Terminated = Table.make(LogSpace, "terminated", {
   key: [],
-  value: Value.empty,
-  about: "Exists if the server has terminated since it emitted."
+  value: Value.bytes,
+  about: "Exists if the server has terminated since it emitted. It holds the id of that transaction attempt."
 })
 
 export const EventOrder = Table.make(EventSpace, "order", {

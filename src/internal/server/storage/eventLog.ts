@@ -24,6 +24,7 @@ import {
   encodeRows,
   type EventId,
   isSameEvent,
+  LOG_START,
   makeOrderRowDecoder,
   MAX_INLINE_BYTES,
   positionOfId,
@@ -136,7 +137,7 @@ export const readLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventL
     tx.get(LastTrimmed.prefixOf(log), !isSerializable),
     tx.getRange(reverse ? prefix : afterKey ?? prefix, end, options)
   ])
-  const rows = floor === undefined || reverse || after !== undefined
+  const rows = floor === undefined || reverse || !isSameEvent(after ?? LOG_START, LOG_START)
     ? firstRows
     : yield* tx.getRange(Bytes.keyAfter(positionKey(prefix, positionOf(floor))), end, options)
   const trimmed = marker === undefined || isBelowFloor(positionOfId(marker), floor) ? undefined : marker
@@ -144,7 +145,7 @@ export const readLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventL
     .map(({ key, value }) => decodeEventRow(log, positionOf(key), value))
   if (after !== undefined) {
     if (isSameEvent(visible[0]?.id, after)) visible.shift()
-    else if (!isSameEvent(trimmed, after)) return yield* cursorExpired(log, after)
+    else if (!isSameEvent(trimmed ?? LOG_START, after)) return yield* cursorExpired(log, after)
   }
   const events = yield* loadBodies(tx, visible.slice(0, limit), maxBytes)
   const hasMore = events.length < visible.length

@@ -102,8 +102,9 @@ export const killLog = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> 
 export const terminateLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys) {
   const hasEmitted = tx.hasSet(log.head)
   if (!(yield* exists(tx, log))) return
-  if (hasEmitted || (yield* isNeeded(tx, log))) Terminated.of(log).set(tx, [], null)
-  else clearLog(tx, log)
+  if (!hasEmitted && !(yield* isNeeded(tx, log))) return clearLog(tx, log)
+  Terminated.of(log).set(tx, [], tx.attemptId)
+  changeWatchKey(tx, log.head)
 })
 
 // --- the cleaner ---

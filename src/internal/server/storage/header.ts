@@ -2,8 +2,8 @@
  * The header of a server: the version of its state and its lock. Both are in one small key, so a batch needs only one
  * read for them (rule R17).
  *
- * Format: `<version: 22 bytes>`, followed by `[stateVersion, hasIdempotencyRecords, lock, stateSize, indexes?, historyLength?]` as
- * MessagePack.
+ * Format: `<version: 22 bytes>`, followed by `[stateVersion, hasIdempotencyRecords, lock, stateSize, incarnation, indexes?,
+ * historyLength?]` as MessagePack.
  *
  * Versions and lock tokens are derived from transaction ids, not from counters. A server that is deleted and created
  * again therefore never repeats one, so a cached state or a lock owner from an earlier incarnation cannot be mistaken
@@ -51,6 +51,8 @@ export interface ServerHeader {
   readonly stateVersion: number
   /** The size of the stored state in bytes (`stateSize.ts`). It is absent until the state is written. */
   readonly stateSize?: number | undefined
+  /** A hash of the id of the transaction attempt that created the server. It is absent until the header is written. */
+  readonly incarnation?: number | undefined
   /**
    * The ids of the secondary indexes that cover the state. It is absent if the server has never had an entry, a mark or
    * a problem in any index (`indexes/storage.ts`).
@@ -80,7 +82,7 @@ export const initialHeader = (definition: VersionedDefinition): ServerHeader => 
 })
 
 export const encode = (
-  { hasIdempotencyRecords, historyLength, indexes, lock, stateSize, stateVersion, version }: ServerHeader
+  { hasIdempotencyRecords, historyLength, incarnation, indexes, lock, stateSize, stateVersion, version }: ServerHeader
 ): Uint8Array =>
   Bytes.concat(
     Bytes.fromLatin1(version),
@@ -91,6 +93,7 @@ export const encode = (
         ? null
         : [lock.token, lock.millis, lock.tag, lock.kind, lock.attempts ?? null, lock.timeoutMillis ?? null],
       stateSize ?? null,
+      incarnation ?? null,
       ...(historyLength !== undefined ? [indexes ?? null, historyLength] : indexes === undefined ? [] : [indexes])
     ])
   )
@@ -107,7 +110,12 @@ export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> =
         )
       }
       const [stateVersion, hasIdempotencyRecords, storedLock] = data as [unknown, boolean, unknown]
-      const [stateSize, indexes, historyLength]: ReadonlyArray<unknown> = [data[3], data[4] ?? undefined, data[5]]
+      const [stateSize, incarnation, indexes, historyLength]: ReadonlyArray<unknown> = [
+        data[3],
+        data[4],
+        data[5] ?? undefined,
+        data[6]
+      ]
       if (!isCount(stateVersion) || stateVersion < 1) {
         return Result.fail(
           "the state version in the server's header is invalid"
@@ -128,6 +136,7 @@ export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> =
         stateVersion,
         hasIdempotencyRecords,
         ...(isCount(stateSize) ? { stateSize } : {}),
+        ...(isCount(incarnation) ? { incarnation } : {}),
         ...(indexes === undefined ? {} : { indexes }),
         ...(isCount(historyLength) ? { historyLength } : {})
       })

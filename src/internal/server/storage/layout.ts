@@ -72,6 +72,12 @@ export const States = Table.make(ServerSpace, "state", {
   about: "The state, split into keys according to its schema, or packs of those keys after a very large change."
 })
 
+export const SubscriptionsEnded = Table.make(ServerSpace, "subscriptionsEnded", {
+  key: [],
+  value: Value.bytes,
+  about: "The id of the last transaction attempt that ended the server's proxied subscriptions."
+})
+
 export const WaitingMarkers = Table.make(ServerSpace, "wait", {
   key: [Key.number("time"), Key.bytes("process"), Key.number("call")],
   value: Value.bytes,

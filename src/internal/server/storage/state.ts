@@ -16,7 +16,7 @@ import type { Definition } from "../definition/model.ts"
 import { migrate } from "../definition/versions.ts"
 import * as Header from "./header.ts"
 import { type AddressedServer, serverIdentity, type ServerKeys } from "./layout.ts"
-import { ServerList } from "./readyIndex.ts"
+import { hash, ServerList } from "./readyIndex.ts"
 
 /** Adds the server's name and tuid to any `StateError` that `effect` fails with. */
 export const withServerIdentity = <A, E, R>(
@@ -134,7 +134,10 @@ const migrateState = (
   )
 
 export const writeHeader = (tx: Attempt, keys: ServerKeys, header: Header.ServerHeader): void => {
-  tx.set(keys.header, Header.encode(header))
+  tx.set(
+    keys.header,
+    Header.encode(header.incarnation === undefined ? { ...header, incarnation: hash(tx.attemptId) } : header)
+  )
   recordChange(tx, keys.header)
 }
 

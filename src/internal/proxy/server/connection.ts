@@ -1,0 +1,73 @@
+/**
+ * The Node.js connection of a subscription. Effect's transports do not tell a handler what it needs to know: a WebSocket
+ * accepts any number of bytes, interrupting an RPC frees none, and a closing server waits for its requests without a signal.
+ */
+import * as Context from "effect/Context"
+import { memoize } from "effect/Function"
+import { HttpServerRequest } from "effect/http/HttpServerRequest"
+import type { Server, ServerResponse } from "node:http"
+import type { Socket } from "node:net"
+import { Writable } from "node:stream"
+
+/** Node.js has no event for the start of `server.close()`, so servers are polled at this interval. */
+const SHUTDOWN_POLL_MILLIS = 100
+
+export interface Connection {
+  /** Changes when the transport writes to the connection. */
+  readonly position: () => number
+  /** The bytes that the operating system has accepted. A write can be accepted in parts. */
+  readonly acceptedBytes: () => number
+  readonly hasUnsentBytes: () => boolean
+  /** Calls `listener` when all bytes that were written so far have left the process, or the connection has closed. */
+  readonly whenSent: (listener: () => void) => void
+  readonly destroy: () => void
+  /** Calls `listener` when the HTTP server has begun to close. Returns a function that removes it. */
+  readonly onShutdown: (listener: () => void) => () => void
+}
+
+interface NodeSocket extends Socket {
+  readonly server?: Server
+  /** Node.js itself reads the progress of a write from it. Without it, a slow client counts as stalled. */
+  readonly _handle?: { readonly bytesWritten?: number; readonly writeQueueSize?: number } | null
+}
+
+/** The parts of a request of `NodeHttpServer`. Only an HTTP/2 request has a `stream`. */
+interface NodeRequest {
+  readonly source?: { readonly socket?: NodeSocket; readonly stream?: Writable }
+  readonly response?: ServerResponse
+}
+
+/** Returns the listeners that wait for a server's shutdown. Its timer runs until it has closed, and keeps no process alive. */
+const shutdownListeners = memoize((server: Server) => {
+  const listeners = new Set<() => void>()
+  const timer = setInterval(() => {
+    if (server.listening) return
+    for (const listener of listeners) listener()
+    // The server has closed only the connections that were idle before the streams ended.
+    server.closeIdleConnections?.()
+  }, SHUTDOWN_POLL_MILLIS).unref()
+  server.once("close", () => clearInterval(timer))
+  return listeners
+})
+
+/** Returns the connection of the current request, or `undefined` if it is not served by Node.js. */
+export const findConnection = (context: Context.Context<never>): Connection | undefined => {
+  const { response, source } = (Context.getOrUndefined(context, HttpServerRequest) ?? {}) as NodeRequest
+  const socket = source?.socket
+  const stream = source?.stream ?? socket
+  if (socket === undefined || !(stream instanceof Writable)) return undefined
+  const { server } = socket
+  const hasUnsentBytes = () => stream.writable && stream.writableLength > 0
+  return {
+    // A pipelined response has no socket until the responses before it have ended.
+    position: () => response?.socket === null || stream.destroyed ? 0 : socket.bytesWritten,
+    acceptedBytes: () => (socket._handle?.bytesWritten ?? 0) - (socket._handle?.writeQueueSize ?? 0),
+    hasUnsentBytes,
+    whenSent: (listener) => hasUnsentBytes() ? stream.write("", () => listener()) : listener(),
+    destroy: () => stream.destroy(),
+    onShutdown: (listener) => {
+      const listeners = server && shutdownListeners(server).add(listener)
+      return () => listeners?.delete(listener)
+    }
+  }
+}
