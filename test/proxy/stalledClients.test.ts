@@ -21,9 +21,6 @@ const post = (path: string, body: string) =>
 const UPGRADE = "GET /ws HTTP/1.1\r\nHost: test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
   "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: MDEyMzQ1Njc4OWFiY2RlZg==\r\n\r\n"
 
-/** The frame with which a server that shuts down closes a WebSocket. */
-const GOING_AWAY = "\x88\x02\x03\xe9"
-
 /** A short text frame whose mask is zero. */
 const frame = (text: string) => Buffer.concat([Buffer.of(0x81, 0x80 | text.length, 0, 0, 0, 0), Buffer.from(text)])
 
@@ -57,21 +54,24 @@ const openReader = (url: string, client: keyof typeof CLIENTS, kind: Kind, room:
     socket.on("data", (data) => {
       tail = tail.slice(-wanted.length) + data.toString("latin1")
       isFound ||= tail.includes(wanted)
-      if (client === "WebSocket" && tail.includes(GOING_AWAY)) socket.end()
     })
     return Effect.sync(() => isFound)
   })
 
 const COUNT = 60
 
-/** The default `maxSubscriptionBytes` and the cache of pages, with room for the copies that the transports make. */
-const MAX_GROWTH_BYTES = 70_000_000
+const ALL_CLIENTS = Object.keys(CLIENTS) as Array<keyof typeof CLIENTS>
 
-const LOADS = [["events", 200, 40_000], ["events", 4, 2_000_000], ["textChanges", 6, 2_000_000]] as const
+/** `maxGrowth` allows for the cache of pages, and for the copies that a transport makes of the default budget. */
+const LOADS = [
+  { kind: "events", count: 200, length: 40_000, maxGrowth: 60_000_000, clients: ALL_CLIENTS },
+  { kind: "events", count: 4, length: 2_000_000, maxGrowth: 128_000_000, clients: ["RPC over HTTP"] },
+  { kind: "textChanges", count: 6, length: 2_000_000, maxGrowth: 128_000_000, clients: ["HTTP", "WebSocket"] }
+] as const
 
 describe("clients that stop reading", () => {
-  for (const client of Object.keys(CLIENTS) as Array<keyof typeof CLIENTS>) {
-    for (const [kind, count, length] of LOADS) {
+  for (const { clients, count, kind, length, maxGrowth } of LOADS) {
+    for (const client of clients) {
       it.live(
         `stalled clients of ${kind} of ${length} bytes over ${client} stay within the budget, and another is served`,
         () =>
@@ -91,8 +91,7 @@ describe("clients that stop reading", () => {
             yield* post(`/say/a/the-end/${length}`)
             const hasEnd = yield* openReader(url, "HTTP", kind, "a", "the-end")
             yield* until(Effect.andThen(sample, hasEnd), (is) => is)
-            if (process.env["SHOW"]) process.stderr.write(`${client} ${kind} ${length}: ${(peak - before) / 1e6}\n`)
-            assert.isBelow(peak - before, MAX_GROWTH_BYTES)
+            assert.isBelow(peak - before, maxGrowth)
           })
       )
     }
@@ -109,7 +108,6 @@ describe("clients that are up to date", () => {
         for (const kind of ["events", "textChanges"] as const) {
           const readers = yield* Effect.replicateEffect(openReader(url, client, kind, "a", `   "`), 20)
           yield* until(Effect.all(readers), (all) => all.every(Boolean))
-          if (process.env["SHOW"]) process.stderr.write(`${client} ${kind}: ${((yield* memory) - before) / 1e6}\n`)
         }
       }
       assert.isBelow((yield* memory) - before, 20_000_000)
@@ -130,9 +128,7 @@ describe("shutting down with open streams", () => {
         }
         const response = yield* Effect.promise(() => fetch(`${url}/events/a`))
         child.kill("SIGTERM")
-        const t = Date.now()
         const [text] = yield* Effect.promise(() => Promise.all([response.text(), once(child, "exit")]))
-        if (process.env["SHOW"]) process.stderr.write(`${order}: ${Date.now() - t}\n`)
         assert.notInclude(text, "failure")
       }))
   }

@@ -232,6 +232,22 @@ for (const [transport, { events, view }] of Object.entries(TRANSPORTS)) {
   })
 }
 
+describe("a client's events", () => {
+  test(
+    "a client's stream from the end of a log has only later events, unless it has a cursor",
+    Effect.gen(function*() {
+      yield* Effect.forEach(["first", "second"], say)
+      const { events } = yield* room
+      const [first] = yield* Stream.runCollect(events({ follow: false }))
+      assert.isEmpty(yield* Stream.runCollect(events({ from: "end", follow: false })))
+      assert.lengthOf(yield* Stream.runCollect(events({ from: "end", cursor: first!.cursor, follow: false })), 1)
+      const later = yield* Stream.toQueue(events({ from: "end" }), { capacity: 1 })
+      yield* Effect.andThen(idle, say("third"))
+      assert.strictEqual((yield* Queue.take(later)).event, "third")
+    })
+  )
+})
+
 describe("clients that connect together", () => {
   test(
     "subscriptions that begin together end at different times, within subscriptionLifetime (seed 1)",

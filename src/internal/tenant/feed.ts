@@ -2,7 +2,8 @@
  * Delivers the latest value of something in the store to its subscribers (`docs/decisions/0045-live-state.md`). A feed
  * watches one key, and loads the value once for all its subscribers in a tenant layer.
  *
- * Owner: a feed lives as long as it has a subscriber. One fiber of the tenant layer loads the values of all feeds.
+ * Owner: a feed lives as long as it has a subscriber. One fiber of the tenant layer loads the values of all feeds,
+ * and a second one loads those that are large.
  *
  * 1. The loads of a feed run one after another, and a transaction returns only durable data. A feed therefore delivers
  *    only durable values, and goes backwards only if the store does.
@@ -11,8 +12,11 @@
  * 3. A subscriber of a stream has no buffer. It takes the latest value when it asks for one, so it delays no other.
  * 4. A load that fails is repeated, unless the failure is permanent. Only the subscribers of its feed receive such a
  *    failure. When the tenant layer closes, all subscribers receive the reason `Closed`.
+ * 5. A large value delays no small one by more than its decoding, which cannot be interrupted. It is loaded in a transaction
+ *    of its own, and the next large load waits, so that large loads take only a part of the process's time.
  */
 import * as Channel from "effect/Channel"
+import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { memoize } from "effect/Function"
@@ -37,6 +41,13 @@ const BATCH_SIZE = 64
 /** Number of attempts after which a transaction that loads feeds is given up, so that it cannot delay other feeds. */
 const MAX_ATTEMPTS = 4
 
+/** Minimum size of a large value, in bytes (invariant 5). */
+const LARGE_BYTES = 50_000
+
+/** The pause after a large load, as a multiple of its duration, and its maximum (invariant 5). */
+const PAUSE_FACTOR = 4
+const MAX_PAUSE_MILLIS = 5_000
+
 /** Number of subscribers that receive a value between two checks of the time slice. */
 const DELIVERY_BATCH_SIZE = 64
 
@@ -53,6 +64,8 @@ export interface Source<A, E> {
   readonly key: Uint8Array
   /** A second key that can change with the value. */
   readonly otherKey?: Uint8Array
+  /** Returns the number of bytes that `load` would read. Default: 0. */
+  readonly loadSize?: (bytes: Uint8Array | undefined, previous: Snapshot<A> | undefined) => number
   /** Loads the value that belongs to the key's `bytes`. It can return `previous` instead of reading that value again. */
   readonly load: (
     tx: Attempt,
@@ -66,17 +79,27 @@ export type Update<A, E> = Exit.Exit<Snapshot<A>, E | BackendError>
 type Subscriber = (update: Update<any, any>) => void
 
 interface Feed {
-  readonly source: Source<unknown, Error>
+  readonly source: Source<any, Error>
   readonly stopListening: ReadonlyArray<() => void>
   /** The result of the last load, unless that load failed. */
   latest: Snapshot<unknown> | undefined
   startedLoads: number
+  /** Whether a large load waits or runs. Other loads wait for it (invariant 1), and set `isDue`. */
+  isLarge: boolean
+  isDue: boolean
   /** The subscribers that wait for their first value, each with the number of the load that yields it (invariant 2). */
   readonly joining: Map<Subscriber, number>
   readonly subscribers: Set<Subscriber>
 }
 
-const keysOf = ({ key, otherKey }: Source<unknown, unknown>) => otherKey === undefined ? [key] : [key, otherKey]
+/** The result of a load. `update` is `undefined` if the value was left to a large load. */
+interface Loaded {
+  readonly feed: Feed
+  readonly bytes: Uint8Array | undefined
+  readonly update: Update<unknown, unknown> | undefined
+}
+
+const keysOf = ({ key, otherKey }: Source<any, unknown>) => otherKey === undefined ? [key] : [key, otherKey]
 
 const isUnused = ({ joining, subscribers }: Feed): boolean => joining.size + subscribers.size === 0
 
@@ -84,14 +107,13 @@ class FeedLoader {
   readonly #tenant: TenantRuntime
   readonly #feedsOf = memoize((_definition: object) => new Map<string, Feed>())
   readonly #due: Coalescer<Feed>
+  readonly #large: Coalescer<Feed>
 
   constructor(tenant: TenantRuntime) {
     this.#tenant = tenant
-    this.#due = tenant.keyWatcher.makeCoalescer("loading the values of subscriptions", BATCH_SIZE, (batch) => {
-      for (const feed of batch) feed.startedLoads++
-      const load = traced(this.#load(batch), "Tenant.subscriptions", () => ({ attributes: { keys: batch.length } }))
-      return Effect.onError(load, () => Effect.sync(() => batch.forEach((feed) => this.#request(feed))))
-    })
+    const { keyWatcher } = tenant
+    this.#due = keyWatcher.makeCoalescer("loading the values of subscriptions", BATCH_SIZE, (batch) => this.#loadBatch(batch))
+    this.#large = keyWatcher.makeCoalescer("loading the large values of subscriptions", 1, ([feed]) => this.#loadLarge(feed!))
   }
 
   /** Adds a subscriber to the source's feed, and requests the load that it starts from. */
@@ -103,6 +125,8 @@ class FeedLoader {
       stopListening: keysOf(source).map((key) => this.#tenant.keyWatcher.listen(key, () => this.#request(feed))),
       latest: undefined,
       startedLoads: 0,
+      isLarge: false,
+      isDue: false,
       joining: new Map(),
       subscribers: new Set()
     }
@@ -118,6 +142,7 @@ class FeedLoader {
     if (!isUnused(feed)) return
     this.#feedsOf(feed.source.definition).delete(Bytes.toLatin1(feed.source.key))
     this.#due.delete(feed)
+    this.#large.delete(feed)
     for (const stop of feed.stopListening) stop()
   }
 
@@ -127,9 +152,36 @@ class FeedLoader {
     const { closedError } = this.#tenant.keyWatcher
     if (closedError !== undefined) {
       for (const subscriber of [...feed.subscribers, ...feed.joining.keys()]) subscriber(Exit.fail(closedError))
+    } else if (feed.isLarge) {
+      feed.isDue = true
     } else if (!isUnused(feed)) {
       this.#due.add(feed)
     }
+  }
+
+  #requestLarge(feed: Feed): void {
+    feed.isLarge = true
+    this.#due.delete(feed)
+    if (!isUnused(feed)) this.#large.add(feed)
+  }
+
+  #loadBatch(batch: ReadonlyArray<Feed>): Effect.Effect<void, BackendError> {
+    for (const feed of batch) feed.startedLoads++
+    const load = traced(this.#load(batch), "Tenant.subscriptions", () => ({ attributes: { keys: batch.length } }))
+    return Effect.onError(load, () => Effect.sync(() => batch.forEach((feed) => this.#request(feed))))
+  }
+
+  /** Invariant 5. */
+  #loadLarge(feed: Feed): Effect.Effect<void, BackendError> {
+    feed.isDue = false
+    const recheck = Effect.sync(() => {
+      feed.isLarge = false
+      if (feed.isDue) this.#request(feed)
+    })
+    return Effect.flatMap(Effect.timed(Effect.ensuring(this.#loadBatch([feed]), recheck)), ([duration]) => {
+      const millis = Math.min(PAUSE_FACTOR * Duration.toMillis(duration), MAX_PAUSE_MILLIS)
+      return millis > 0 ? Effect.sleep(millis) : Effect.void
+    })
   }
 
   /** Loads and publishes the values. A batch is halved if one of its values may be the cause of a failure. */
@@ -138,8 +190,9 @@ class FeedLoader {
       Effect.flatMap(
         allReads(batch.map(({ source }) => allReads(keysOf(source).map((key) => tx.get(key, true))))),
         (values) =>
-          Effect.forEach(batch, (feed, index) => {
+          Effect.forEach(batch, (feed, index): Effect.Effect<Loaded, never, Transaction> => {
             const [bytes] = values[index]!
+            if (!feed.isLarge && (feed.source.loadSize?.(bytes, feed.latest) ?? 0) >= LARGE_BYTES) return Effect.succeed({ feed, bytes, update: undefined })
             return Effect.map(
               Effect.exit(feed.source.load(tx, bytes, feed.latest)),
               (update) => ({ feed, bytes, update })
@@ -151,7 +204,7 @@ class FeedLoader {
       onSuccess: (results) =>
         Effect.forEach(results, ({ bytes, feed, update }) => {
           if (bytes !== undefined) this.#tenant.keyWatcher.observe(feed.source.key)
-          return publish(feed, update)
+          return update === undefined ? Effect.sync(() => this.#requestLarge(feed)) : publish(feed, update)
         }, { discard: true }),
       onFailure: (error) => {
         if (batch.length > 1 && (isPermanentFailure(error) || error.reason._tag === "TransactionTooOld")) {

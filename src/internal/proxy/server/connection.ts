@@ -12,6 +12,9 @@ import { Writable } from "node:stream"
 /** Node.js has no event for the start of `server.close()`, so servers are polled at this interval. */
 const SHUTDOWN_POLL_MILLIS = 100
 
+/** Time after the start of a shutdown at which a client that does not read is disconnected. */
+export const SHUTDOWN_GRACE_MILLIS = 1_000
+
 export interface Connection {
   /** Changes when the transport writes to the connection. */
   readonly position: () => number
@@ -34,7 +37,8 @@ interface NodeSocket extends Socket {
 /** The parts of a request of `NodeHttpServer`. Only an HTTP/2 request has a `stream`. */
 interface NodeRequest {
   readonly source?: { readonly socket?: NodeSocket; readonly stream?: Writable }
-  readonly response?: ServerResponse
+  /** The request of a WebSocket has a function. */
+  readonly response?: ServerResponse | (() => ServerResponse)
 }
 
 /** Returns the listeners that wait for a server's shutdown. Its timer runs until it has closed, and keeps no process alive. */
@@ -60,14 +64,21 @@ export const findConnection = (context: Context.Context<never>): Connection | un
   const hasUnsentBytes = () => stream.writable && stream.writableLength > 0
   return {
     // A pipelined response has no socket until the responses before it have ended.
-    position: () => response?.socket === null || stream.destroyed ? 0 : socket.bytesWritten,
+    position: () => typeof response === "object" && response.socket === null || stream.destroyed ? 0 : socket.bytesWritten,
     acceptedBytes: () => (socket._handle?.bytesWritten ?? 0) - (socket._handle?.writeQueueSize ?? 0),
     hasUnsentBytes,
     whenSent: (listener) => hasUnsentBytes() ? stream.write("", () => listener()) : listener(),
     destroy: () => stream.destroy(),
     onShutdown: (listener) => {
-      const listeners = server && shutdownListeners(server).add(listener)
-      return () => listeners?.delete(listener)
+      const notify = () => {
+        remove()
+        // The server has closed its WebSockets, and would wait for the answer of a client that does not read.
+        if (typeof response === "function") setTimeout(() => stream.destroy(), SHUTDOWN_GRACE_MILLIS).unref()
+        listener()
+      }
+      const listeners = server && shutdownListeners(server).add(notify)
+      const remove = () => void listeners?.delete(notify)
+      return remove
     }
   }
 }

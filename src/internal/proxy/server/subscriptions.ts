@@ -33,12 +33,11 @@ import type { AccessPeriod } from "../../server/storage/accessPeriod.ts"
 import { TooManySubscriptions } from "../definition/errors.ts"
 import type { Exposure } from "../definition/options.ts"
 import { Share } from "./budget.ts"
-import { type Connection, findConnection } from "./connection.ts"
+import { type Connection, findConnection, SHUTDOWN_GRACE_MILLIS } from "./connection.ts"
 import { type IncomingRequest, openTarget, sanitizeFailure, type Serving } from "./forward.ts"
 
 /** Time after the end of a subscription at which its client is disconnected (invariant 2). */
 const END_GRACE_MILLIS = 5_000
-const SHUTDOWN_GRACE_MILLIS = 1_000
 
 /** The shortest lifetime, as a fraction of `subscriptionLifetime`. Clients that connect together then end apart. */
 const MIN_LIFETIME = 0.8

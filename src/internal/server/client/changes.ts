@@ -14,6 +14,7 @@ import * as Feed from "../../tenant/feed.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
 import type { Definition } from "../definition/model.ts"
 import { type AccessPeriod, accessPeriodKeys, readAccessPeriod } from "../storage/accessPeriod.ts"
+import { tryDecode } from "../storage/header.ts"
 import { decodeHeader, readState, withServerIdentity } from "../storage/state.ts"
 import type { ClientTarget } from "./target.ts"
 
@@ -31,6 +32,10 @@ const metricsOf = memoize(({ name }: Definition) => ({
 const stateSource = ({ definition, keys, tenant }: ClientTarget): Feed.Source<unknown, StateError> => ({
   definition,
   key: keys.header,
+  loadSize: (bytes, previous) => {
+    const header = tryDecode(bytes)
+    return header?.version === previous?.version ? 0 : header?.stateSize ?? 0
+  },
   load: (tx, bytes, previous) =>
     bytes === undefined ? Effect.succeed(MISSING) : withServerIdentity(
       { definition, keys },
@@ -73,10 +78,11 @@ export const subscribeInPeriod = (
   subscriber: (update: Feed.Update<StateInPeriod, StateError>) => void
 ) => {
   const { definition, keys, tenant } = target
-  const { key, load } = stateSource(target)
+  const { key, load, loadSize } = stateSource(target)
   const source: Feed.Source<StateInPeriod, StateError> = {
     definition: proxiedDefinition(definition),
     key,
+    loadSize: (bytes, previous) => loadSize!(bytes, previous?.value.state),
     otherKey: accessPeriodKeys(keys)[1],
     load: (tx, bytes, previous) =>
       Effect.zipWith(load(tx, bytes, previous?.value.state), readAccessPeriod(tx, keys), (state, period) => ({
