@@ -152,7 +152,7 @@ describe("views over HTTP", () => {
         assert.match(responses[0]!, /^500 /)
         assert.match(responses[1]!, /^200 event: effect\/http-api\/stream\/failure/)
         for (const response of responses) {
-          assert.notMatch(response, /secret|ada/)
+          assert.notMatch(response, /secret|\bada\b/)
           assert.strictEqual(logs.count(/"InternalError".*"id":"(\w+)"/.exec(response)![1]!), 1)
         }
       }

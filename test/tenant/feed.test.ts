@@ -24,12 +24,22 @@ describe("the stream of a feed", () => {
         }))
         yield* next
         const write = (value: number) =>
-          Tenant.transact(withAttempt((tx) => Effect.sync(() => (tx.set(key, Uint8Array.of(value)), notifySubscribers(tx, key)))))
+          Tenant.transact(
+            withAttempt((tx) => Effect.sync(() => (tx.set(key, Uint8Array.of(value)), notifySubscribers(tx, key))))
+          )
         return { next, write }
       })
       const large = yield* follow(2_000_000, Effect.andThen(isLoading.open, mayFinish.await))
       const small = yield* follow(10, Effect.void)
-      yield* Effect.all([idle, mayFinish.close, isLoading.close, large.write(1), isLoading.await, large.write(2), small.write(3)])
+      yield* Effect.all([
+        idle,
+        mayFinish.close,
+        isLoading.close,
+        large.write(1),
+        isLoading.await,
+        large.write(2),
+        small.write(3)
+      ])
       assert.deepStrictEqual(yield* small.next, [3])
       yield* mayFinish.open
       yield* Effect.repeat(large.next, { until: ([value]) => value === 2 })

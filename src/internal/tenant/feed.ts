@@ -112,8 +112,16 @@ class FeedLoader {
   constructor(tenant: TenantRuntime) {
     this.#tenant = tenant
     const { keyWatcher } = tenant
-    this.#due = keyWatcher.makeCoalescer("loading the values of subscriptions", BATCH_SIZE, (batch) => this.#loadBatch(batch))
-    this.#large = keyWatcher.makeCoalescer("loading the large values of subscriptions", 1, ([feed]) => this.#loadLarge(feed!))
+    this.#due = keyWatcher.makeCoalescer(
+      "loading the values of subscriptions",
+      BATCH_SIZE,
+      (batch) => this.#loadBatch(batch)
+    )
+    this.#large = keyWatcher.makeCoalescer(
+      "loading the large values of subscriptions",
+      1,
+      ([feed]) => this.#loadLarge(feed!)
+    )
   }
 
   /** Adds a subscriber to the source's feed, and requests the load that it starts from. */
@@ -192,7 +200,9 @@ class FeedLoader {
         (values) =>
           Effect.forEach(batch, (feed, index): Effect.Effect<Loaded, never, Transaction> => {
             const [bytes] = values[index]!
-            if (!feed.isLarge && (feed.source.loadSize?.(bytes, feed.latest) ?? 0) >= LARGE_BYTES) return Effect.succeed({ feed, bytes, update: undefined })
+            if (!feed.isLarge && (feed.source.loadSize?.(bytes, feed.latest) ?? 0) >= LARGE_BYTES) {
+              return Effect.succeed({ feed, bytes, update: undefined })
+            }
             return Effect.map(
               Effect.exit(feed.source.load(tx, bytes, feed.latest)),
               (update) => ({ feed, bytes, update })

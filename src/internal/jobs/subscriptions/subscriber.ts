@@ -41,6 +41,7 @@ const jobSource = (tenant: TenantRuntime, model: JobTypeModel, id: Tuple.Element
   return {
     definition: model,
     key: keys.job(id),
+    loadSize: (bytes) => (bytes && decodeRow(bytes))?.body.dataBytes ?? 0,
     load: (tx, bytes) => {
       const row = bytes && decodeRow(bytes)
       if (row === undefined) return Effect.succeed(bytes === undefined ? REMOVED : DAMAGED)
