@@ -24,7 +24,7 @@ export const behaviour = Room.behaviour({
   handlers: {
     Say: (text) => Effect.as(emit(text), DgenServer.reply(undefined, text)),
     Expel: (text) =>
-      Effect.as(Effect.andThen(Room.endSubscriptionsSelfTx(), emit(text)), DgenServer.reply(undefined, text)),
+      Effect.as(Effect.andThen(Room.endSubscriptionsSelfTx, emit(text)), DgenServer.reply(undefined, text)),
     Close: () => DgenServer.reply(undefined, DgenServer.terminate)
   }
 })

@@ -299,7 +299,7 @@ const makeTransactionMethods = (definition: Model.Definition) => ({
         () => castAllTx(definition, tuid, "castAllTx", messages)
       )),
   endSubscriptionsTx: (address?: Address) => withTuid(definition, address, endSubscriptionsTx(definition)),
-  endSubscriptionsSelfTx: () => withOwnTuid(definition, "endSubscriptionsSelfTx", endSubscriptionsTx(definition)),
+  endSubscriptionsSelfTx: withOwnTuid(definition, "endSubscriptionsSelfTx", endSubscriptionsTx(definition)),
   emitTx: (event: unknown, address?: Address) =>
     withTuid(definition, address, (tuid) => emitTx(definition, tuid, event)),
   emitSelfTx: (event: unknown) => withOwnTuid(definition, "emitSelfTx", (tuid) => emitTx(definition, tuid, event)),

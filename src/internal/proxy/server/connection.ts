@@ -44,6 +44,7 @@ interface NodeRequest {
 /** Returns the listeners that wait for a server's shutdown. Its timer runs until it has closed, and keeps no process alive. */
 const shutdownListeners = memoize((server: Server) => {
   const listeners = new Set<() => void>()
+  // @effect-diagnostics-next-line globalTimers:off
   const timer = setInterval(() => {
     if (server.listening) return
     for (const listener of listeners) listener()
@@ -74,6 +75,7 @@ export const findConnection = (context: Context.Context<never>): Connection | un
       const notify = () => {
         remove()
         // The server has closed its WebSockets, and would wait for the answer of a client that does not read.
+        // @effect-diagnostics-next-line globalTimers:off
         if (typeof response === "function") setTimeout(() => stream.destroy(), SHUTDOWN_GRACE_MILLIS).unref()
         listener()
       }

@@ -240,11 +240,10 @@ export const subscribe = (
       return batch
     })
     yield* Effect.asVoid(read).pipe(
-      Effect.catchCause((cause) =>
-        Predicate.isTagged(Cause.squash(cause), "CursorExpired") ? Effect.failCause(cause) : Effect.void
-      ),
+      Effect.catchCauseIf((cause) => !Predicate.isTagged(Cause.squash(cause), "CursorExpired"), () => Effect.void),
       Effect.timeoutOption(exposure.timeout ?? FIRST_READ_TIMEOUT)
     )
+    // @effect-diagnostics-next-line returnEffectInGen:off
     return makePull(outlet, Effect.catchCause(read, sanitize))
   })
   return Effect.catchCause(start, sanitize)

@@ -750,8 +750,8 @@ export interface ServiceClass<
    * receive no state or event of the current transaction or a later one. `changes` and `events` are not affected.
    */
   readonly endSubscriptionsTx: (...address: AddressArgs<IsHosted>) => Effect.Effect<void, never, Transaction>
-  /** Like `endSubscriptionsTx`, for the server whose handler is running. Calling it outside a handler is a defect. */
-  readonly endSubscriptionsSelfTx: () => Effect.Effect<void, never, Transaction>
+  /** Like `endSubscriptionsTx`, for the server whose handler is running. Running it outside a handler is a defect. */
+  readonly endSubscriptionsSelfTx: Effect.Effect<void, never, Transaction>
   /**
    * Sends a cast to the server whose handler is running, in the handler's transaction. It is exempt from
    * `maxQueueLength`. Calling it outside a handler is a defect.

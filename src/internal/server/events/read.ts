@@ -111,6 +111,7 @@ export const makeEventReader = Effect.fnUntraced(function*(
   const nextPage: NextPage = follow
     ? yield* followLog(tenant, log, proxied)
     : (after) => readPage(tenant, log, { after })
+  // @effect-diagnostics-next-line returnEffectInGen:off
   return Effect.gen(function*(): Effect.fn.Return<EventBatch, PageError | UndecodableEvent> {
     if (after === undefined && from === "end") {
       const { events, trimmed } = yield* readPage(tenant, log, { after, limit: 1, reverse: true }, proxied)
