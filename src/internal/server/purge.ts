@@ -46,7 +46,7 @@ import { getEventKeys, getEventLogKeys } from "./storage/eventLayout.ts"
 import { cleanKilledLog } from "./storage/eventRemoval.ts"
 import { ServerKeys, serversPrefix, validateTuid } from "./storage/layout.ts"
 import { limitLog } from "./storage/notificationLog.ts"
-import { eraseProjectionErrors, Projections, readReceivers } from "./storage/projectionRows.ts"
+import { eraseProjectionErrors, readNonReceivers } from "./storage/projectionRows.ts"
 import { decodeIndexTuid, getIndexKeys, ServerList, shardPrefixes } from "./storage/readyIndex.ts"
 
 /** Invariant 3. */
@@ -191,12 +191,7 @@ const runPass = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string,
 
 /** Names the projections that are not told of a purge, because they keep its data and lose its unconsumed events. */
 const warnOfProjections = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string) {
-  const keys = getEventKeys(tenant.prefix, name)
-  const [rows, receivers] = yield* transact(
-    tenant,
-    withAttempt((tx) => Effect.zip(Projections.of(keys).range(tx), readReceivers(tx, keys)))
-  )
-  const others = rows.flatMap(({ key }) => key ?? []).filter((projection) => !receivers.includes(projection))
+  const others = yield* transact(tenant, withAttempt((tx) => readNonReceivers(tx, getEventKeys(tx.prefix, name))))
   if (others.length === 0) return
   yield* logWarning(
     `${name}: the projections ${

@@ -1,7 +1,8 @@
 /** Tests the delivery of a server's deletion to projections (rule E7). */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schedule, Stream } from "effect"
-import { Admin, DgenServer, Tenant, type Tuple } from "effect-dgen"
+import { Admin, type Backend, DgenServer, Tenant, type Tuple } from "effect-dgen"
+import { getEventKeys } from "../../../src/internal/server/storage/eventLayout.ts"
 import { Deletions } from "../../../src/internal/server/storage/projectionRows.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
@@ -105,6 +106,40 @@ storeSuite((store, backend) => {
         assert.deepStrictEqual((yield* status()).pending, { count: 150, isAtLeast: false })
         yield* Effect.andThen(start, caughtUp())
         assert.deepStrictEqual(seen, range(0, 150).map((n) => [ADA, n]))
+      })
+    )
+
+    test(
+      "a kill or purge that is repeated before the events are deleted delivers nothing, unless the server has new events",
+      Effect.gen(function*() {
+        const { register, seen, start } = recorder()
+        const { prefix } = yield* CurrentTenant
+        const { order } = getEventKeys(prefix, "Feed")
+        const isCleaner = (mutation: Backend.Mutation) =>
+          mutation.op === "clear" && Buffer.from(mutation.key).indexOf(order) === 0
+        const withoutCleaner = inTenant(
+          yield* interceptedTenant({
+            before: ({ mutations }) => mutations.some(isCleaner) ? Effect.fail(conflict) : Effect.void
+          })
+        )
+        const killTwice = withoutCleaner(Effect.all([kill(ADA), kill(ADA)], { concurrency: 2 }))
+        yield* Effect.all([register, emit([0], ADA), killTwice, emit([1], "bob"), emit([2], ADA), killTwice])
+        yield* Effect.all([purge(ADA), purge(ADA), start, caughtUp()])
+        assert.deepStrictEqual(seen, [[ADA], 1, [ADA]])
+        yield* assertErased
+      })
+    )
+
+    test(
+      "a kill names the projections without onDelete that had not consumed its events",
+      Effect.gen(function*() {
+        const logs = captureLogs()
+        const start = (name: string) => run(Feed.layerProjection(name, () => Effect.void))
+        yield* Effect.all([recorder().register, start("current"), emit([0], "bob")])
+        yield* Effect.flatten(Effect.tap(start("lagging"), caughtUp("lagging")))
+        yield* Effect.all([emit([1], ADA), caughtUp("current")])
+        yield* Effect.provide(Effect.all([kill("bob"), kill(ADA), kill(ADA)]), logs.layer)
+        assert.deepStrictEqual([logs.count("no onDelete"), logs.count(`the projections ["lagging"]`)], [1, 1])
       })
     )
 

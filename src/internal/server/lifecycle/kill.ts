@@ -22,11 +22,12 @@ import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { yieldIfTimeSliceOver } from "../../runtime/timeSlice.ts"
+import { logWarning } from "../../telemetry/logging.ts"
 import { recordChange } from "../../tenant/keyWatcher.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { CallerSet } from "../client/replyDelivery.ts"
@@ -34,10 +35,10 @@ import { type ServerInstance, stopKilled } from "../dispatch/instance.ts"
 import { requestEventCleanup } from "../events/maintenance.ts"
 import { deleteIndexRows } from "../indexes/storage.ts"
 import { getEventLogKeys } from "../storage/eventLayout.ts"
-import { killLog } from "../storage/eventRemoval.ts"
+import { killLog, readLastPosition } from "../storage/eventRemoval.ts"
 import { type ServerKeys, WaitingMarkers } from "../storage/layout.ts"
 import { loadFailureKey } from "../storage/loadFailure.ts"
-import { appendDeletion, readReceivers } from "../storage/projectionRows.ts"
+import { appendDeletion, readNonReceivers, readReceivers } from "../storage/projectionRows.ts"
 import { ServerList } from "../storage/readyIndex.ts"
 
 interface KillTarget {
@@ -59,12 +60,23 @@ const MAX_ATTEMPTS = 16
 export const kill = (server: ServerInstance): Effect.Effect<void, BackendError> =>
   Effect.andThen(remove(server), Effect.sync(() => stopKilled(server)))
 
-/** Deletes a server from the store. */
-export const remove = (server: KillTarget): Effect.Effect<void, BackendError> =>
-  Effect.map(
-    removeAll(server.tenant, [server], Effect.void),
-    ([withEvents]) => withEvents.length > 0 ? requestEventCleanup(server.tenant, server.definition.name) : undefined
+/** Deletes a server from the store, and warns if a projection loses events without being told. */
+export const remove = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.Return<void, BackendError> {
+  const { definition: { name }, keys, tenant } = server
+  const log = getEventLogKeys(tenant.prefix, name, keys.tuid)
+  const readLagging = withAttempt(Effect.fnUntraced(function*(tx) {
+    // `killLog` changes the head only if it hides events.
+    const last = tx.hasSet(log.head) ? yield* readLastPosition(tx, log) : undefined
+    return last === undefined ? [] : yield* readNonReceivers(tx, log.shared, last)
+  }))
+  const [withEvents, lagging] = yield* removeAll(tenant, [server], readLagging)
+  if (withEvents.length > 0) requestEventCleanup(tenant, name)
+  if (lagging.length === 0) return
+  yield* logWarning(
+    `${name}: a kill has deleted events that the projections ${JSON.stringify(lagging)} had not consumed, and they ` +
+      "have no onDelete. Give each that option, or end the server with DgenServer.terminate, which keeps its events"
   )
+})
 
 /**
  * Deletes several servers in one commit, which also contains the writes of `body`. Returns the servers whose events are
@@ -114,13 +126,15 @@ const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.
   const { definition, keys } = server
   const tx = yield* CurrentAttempt
   const log = getEventLogKeys(tx.prefix, definition.name, keys.tuid)
-  const [hasEvents, receivers] = yield* allReads([
+  const [events, receivers] = yield* allReads([
     killLog(tx, log),
     readReceivers(tx, log.shared),
     keys.clearAlarm(tx),
     deleteIndexRows(tx, keys)
   ])
-  if (receivers.length > 0 && (hasEvents || (yield* ServerList.of(keys.ref.indexes).has(tx, [keys.tuid], true)))) {
+  if (
+    receivers.length > 0 && (events === "hidden" || (yield* ServerList.of(keys.ref.indexes).has(tx, [keys.tuid], true)))
+  ) {
     appendDeletion(tx, log, receivers)
   }
   const callers = yield* readWaitingCallers(tx, keys)
@@ -130,7 +144,7 @@ const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.
   for (const key of [loadFailureKey(keys), keys.deadIndexKey]) tx.clear(key)
   if (definition.hosted) tx.clear(keys.ref.readyKey)
   notifyDeleted(server, tx)
-  return hasEvents
+  return events !== "none"
 })
 
 /** Reads the callers of all waiting markers, in pages. */

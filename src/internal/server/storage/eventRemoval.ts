@@ -41,7 +41,7 @@ import {
 } from "./eventLayout.ts"
 import { changeWatchKey, orderRangeAfter } from "./eventLog.ts"
 import { ServerKeys } from "./layout.ts"
-import { DeletionReceivers, lowestProjectionPosition } from "./projectionRows.ts"
+import { DeletionReceivers, lowestProjectionPosition, NO_POSITION } from "./projectionRows.ts"
 
 /** Maximum number of events that one transaction deletes. */
 export const MAX_EVENTS = 1_000
@@ -86,17 +86,34 @@ const isNeeded = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
 
 // --- kill and terminate ---
 
-/** Hides all events of a log (invariant 1). Returns `false`, and writes nothing, if the server has no log. */
-export const killLog = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
-  Effect.mapEager(exists(tx, log), (hasRows) => {
-    if (!hasRows) return false
-    tx.setVersionstampedValue(log.floor, FLOOR.bytes, FLOOR.position)
-    LastTrimmed.of(log).clear(tx, [])
-    Terminated.of(log).clear(tx, [])
-    changeWatchKey(tx, log.head)
-    changeWatchKey(tx, log.shared.killWatch)
-    return true
-  })
+/** Returns the position of a log's last event, whether it is stored, hidden or trimmed, with snapshot reads. */
+export const readLastPosition = (tx: Attempt, log: EventLogKeys): Effect.Effect<Position | undefined> =>
+  Effect.mapEager(
+    allReads([
+      Events.of(log).range(tx, { limit: 1, reverse: true, snapshot: true }),
+      LastTrimmed.of(log).get(tx, [], true)
+    ]),
+    ([[last], trimmed]) => last ? positionOf(last.rawKey) : trimmed && positionOfId(trimmed)
+  )
+
+/**
+ * Hides all events of a log (invariant 1). It writes nothing if the server has no log, or if an earlier kill has hidden
+ * all of it. The transaction then conflicts with an append.
+ */
+export const killLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys) {
+  const [hasRows, floor] = yield* allReads([exists(tx, log), tx.get(log.floor, true)])
+  if (!hasRows) return "none"
+  if (floor !== undefined && isBelowFloor((yield* readLastPosition(tx, log)) ?? NO_POSITION, floor)) {
+    tx.addReadConflict(Bytes.singleKeyRange(log.head))
+    return "wasHidden"
+  }
+  tx.setVersionstampedValue(log.floor, FLOOR.bytes, FLOOR.position)
+  LastTrimmed.of(log).clear(tx, [])
+  Terminated.of(log).clear(tx, [])
+  changeWatchKey(tx, log.head)
+  changeWatchKey(tx, log.shared.killWatch)
+  return "hidden"
+})
 
 /** Records that a server has terminated, or deletes its log if that has no events (invariant 3). */
 export const terminateLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys) {

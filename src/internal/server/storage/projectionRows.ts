@@ -15,6 +15,7 @@ import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { allReads } from "../../runtime/eager.ts"
 import * as Key from "../../table/key.ts"
 import * as Table from "../../table/table.ts"
 import * as Value from "../../table/value.ts"
@@ -205,6 +206,15 @@ export const lowestProjectionPosition = (
 /** Returns the names of the projections that receive deletions (invariant 4). */
 export const readReceivers = (tx: Attempt, keys: DefinitionEventKeys): Effect.Effect<ReadonlyArray<string>> =>
   Effect.mapEager(DeletionReceivers.of(keys).range(tx), (rows) => rows.flatMap(({ key }) => key ?? []))
+
+/** Returns the names of the other projections. With a `position`, it returns only those that have not reached it. */
+export const readNonReceivers = (tx: Attempt, keys: DefinitionEventKeys, position?: Position) =>
+  Effect.mapEager(
+    allReads([Projections.of(keys).range(tx, { snapshot: true }), readReceivers(tx, keys)]),
+    ([rows, receivers]) =>
+      rows.filter(({ value = INITIAL_ROW }) => !position || Tuple.compareBytes(value.position, position) < 0)
+        .flatMap(({ key }) => key ?? []).filter((name) => !receivers.includes(name))
+  )
 
 /** Records the deletion of a server for each receiver, at a position that follows the server's events. */
 export const appendDeletion = (tx: Attempt, log: EventLogKeys, receivers: ReadonlyArray<string>): void => {
