@@ -198,8 +198,9 @@ export const recordOffers = (context: Context.Context<never>, isResumed: boolean
     const subject = { address, name: `the offer to "${queue}"` }
     const path = ["value", `offer/${queue}/${id}#${loop.nextOrdinal(`offer/${queue}/${id}`)}`] as const
     const exit = Effect.flatMap(Effect.exit(offer), (exit) => Values.encodeExit(subject, OFFER_SCHEMAS, exit))
+    const recorded = history.get(path)
     // A resume adds the element of a `DurableQueue` again, in case an operator has removed it.
-    const isRepeated = isResumed && queue.startsWith(DURABLE_QUEUE_PREFIX) && history.get(path) !== undefined &&
+    const isRepeated = queue.startsWith(DURABLE_QUEUE_PREFIX) && recorded && (isResumed || recorded.isRetried) &&
       history.get(["deferred", `${queue}/${id}`]) === undefined
     return calls.perform(frame.call, path, Values.orDefectExit(exit)).pipe(
       Effect.tap(isRepeated ? services.outside(Effect.ignore(offer)) : Effect.void),

@@ -8,6 +8,7 @@
  *    share one commit in that time, and no run waits for it.
  * 2. A run that follows a lost run reports each activity before it begins, because that activity may crash the process.
  * 3. A report checks the run's lease, and whatever ends a run clears the row. A report therefore never outlives its execution.
+ *    A stop after lost runs keeps the report, so that a retry can name those activities.
  * 4. The end of an activity is not reported. Readers leave out an activity whose step has been recorded.
  */
 import * as Arr from "effect/Array"

@@ -42,11 +42,12 @@ const DROPPED_WAITS_PER_EVENT = 20
 /**
  * A fact about an event, in the order of recording: its delivery time, or that it was awaited or cancelled, or that its
  * earlier marks no longer count. An event has a position unless it was the next to be delivered when it was recorded. A _note_ only gives something its
- * place in the order, for a retry (`retry.ts`). `within` is the key of the activity in which it has happened.
+ * place in the order, for a retry (`retry.ts`). It can name the key of the activity in which it has happened, or the
+ * position of the event that has caused it.
  */
 export type Mark =
   | readonly [id: string, fact: number | "awaited" | "cancelled" | "discarded", position?: number]
-  | readonly [key: string, fact: "noted", within?: string]
+  | readonly [key: string, fact: "noted", place?: string | number]
 
 /** Follows the events of a run that has waited after them. No fiber awaits it. */
 export const SEAL: Mark = ["", "discarded"]
@@ -226,6 +227,11 @@ export class EventLoop {
     return this.#current.index >= this.#loadedCount && this.#ahead.first === undefined
   }
 
+  /** The highest position of an event that has been delivered. */
+  get position(): number {
+    return this.#furthest.position
+  }
+
   /** Counts the uses of a name, from 1. */
   nextOrdinal(name: string): number {
     const ordinal = (this.#ordinals.get(name) ?? 0) + 1
@@ -239,8 +245,9 @@ export class EventLoop {
   }
 
   /** Adds a note, unless this run or an earlier one has. */
-  note(key: string, within?: string): void {
-    if (!this.#noted.has(key) && !this.isDropped) this.#add(within ? [key, "noted", within] : [key, "noted"])
+  note(key: string, place?: string | number): void {
+    if (this.#noted.has(key) || this.isDropped) return
+    this.#add(place === undefined ? [key, "noted"] : [key, "noted", place])
   }
 
   /** Blocks the current fiber until an event is delivered. Fibers that await the same key share the first one's source. */

@@ -10,7 +10,7 @@
  * 4. A step, a deferred and a clock are written once. The first value stays.
  * 5. A transaction handles at most `PAGE_ROWS` parents. If an execution finishes with more, its job stays due,
  *    and the next run wakes them.
- * 6. The job is promoted once the execution has been claimed or interrupted (rule W15).
+ * 6. The job is promoted once the execution has been claimed or interrupted (rule W15). `retryAll` queues it as a start again.
  */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
@@ -156,8 +156,8 @@ export const markRunning = (tx: Attempt, address: Address, state: State, change?
   Chunks.clear(tx, keyOf(tx, address, "result"))
 }
 
-export const wake = (tx: Attempt, address: Address, state: State, change?: Partial<State>): Effect.Effect<void> =>
-  Effect.map(setJob(tx, address, "due", state), () => markRunning(tx, address, state, change))
+export const wake = (tx: Attempt, address: Address, state: State, change?: Partial<State>, isStart = false) =>
+  Effect.map(setJob(tx, address, "due", state, isStart), () => markRunning(tx, address, state, change))
 
 /** Writes the rows of a new execution, whose job the caller adds. */
 export const create = (
@@ -312,8 +312,8 @@ export const readToEndRun = (tx: Attempt, address: Address): Effect.Effect<State
 
 export interface Suspension extends Pick<State, "cachedRun" | "problem"> {
   readonly status: "suspended" | "stopped"
-  /** What the execution waits for, for tools. */
-  readonly waits: ReadonlyArray<Path>
+  /** What the execution waits for, or the activities of its lost runs, for tools. */
+  readonly waits: ReadonlyArray<Tuple.Tuple>
   readonly wakeAt: number
   readonly cause?: StoredExit | undefined
 }

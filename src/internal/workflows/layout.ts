@@ -183,6 +183,8 @@ export interface Entry extends Masked, Origin {
   readonly isOwn?: boolean
   /** Whether a step has committed together with the writes of its activity. */
   readonly isTransaction?: boolean
+  /** Whether a retry has discarded the result of an offer, which each replay then repeats until there is another. */
+  readonly isRetried?: boolean
   readonly value?: unknown
 }
 

@@ -85,7 +85,8 @@ export class Patches {
     const { history, loop, now } = this.#run
     const marker = history.entries.get(key)
     if (marker === undefined) {
-      loop.note(key)
+      // Events that share a commit are all recorded before the first is delivered, so a retry could cut between them and the note.
+      loop.note(key, this.#run.isFinalizing ? undefined : loop.position)
       this.#run.stageMarks()
       loop.hasNewEvents = true
     }

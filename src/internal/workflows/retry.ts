@@ -12,6 +12,8 @@ import * as Effect from "effect/Effect"
 import * as Equal from "effect/Equal"
 import * as Tuple from "../../Tuple.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
+import { genericJobScope } from "../jobs/definition/model.ts"
+import { eraseJob } from "../jobs/storage/removal.ts"
 import { allReads } from "../runtime/eager.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "../transaction/chunks.ts"
@@ -20,6 +22,7 @@ import { type Mark, SEAL } from "./eventLoop.ts"
 import * as Executions from "./executions.ts"
 import * as Layout from "./layout.ts"
 import type { Lease } from "./lease.ts"
+import { toQueueJob } from "./removal.ts"
 import type { StoredExit } from "./values.ts"
 
 /** Effect's `Activity.retry` records the time of each failure as a step, and sleeps, under names with this prefix. */
@@ -92,6 +95,8 @@ const isTimer = (key: string): boolean => key.startsWith(`["deferred","${Layout.
 
 const isQueueResult = (key: string): boolean => key.startsWith(`["deferred","${Layout.DURABLE_QUEUE_PREFIX}`)
 
+const offerOf = (result: string): Layout.Path => ["value", `offer/${result}#1`]
+
 const causeOf = (entry: Layout.Entry | undefined) =>
   (entry?.value as Extract<StoredExit, { readonly _tag: "Failure" }> | undefined)?.cause
 
@@ -104,11 +109,13 @@ export const listNames = ({ entries, stored }: Recorded): ReadonlyArray<string> 
   return [...new Set(keys.flatMap((key) => nameOf(key) ?? []))]
 }
 
-const withinOf = ({ mark }: Event): string | undefined => mark[1] === "noted" ? mark[2] : undefined
+const withinOf = ({ mark }: Event): string | undefined => typeof mark[2] === "string" ? mark[2] : undefined
 
-/** Returns the index of an event, or that of its cause if it is a cancellation. */
+const isCancellation = ({ mark }: Event): boolean => mark[1] === "cancelled"
+
+/** Returns the index of an event, or that of its cause if it is a cancellation or a patch. */
 const toDelivery = ({ events }: Recorded, index: number): number => {
-  while (events[index]?.mark[1] === "cancelled" && index > 0) index--
+  while (index > 0 && (isCancellation(events[index]!) || kindOf(events[index]!.key) === "patch")) index--
   return index
 }
 
@@ -130,7 +137,8 @@ export const cutBefore = (history: Recorded, name: string): number | undefined =
 }
 
 /** Returns the cut that discards only what the end of the function has cancelled or compensated. */
-export const cutAtEnd = (history: Recorded): number => toDelivery(history, countUntilEnd(history) - 1) + 1
+export const cutAtEnd = (history: Recorded): number =>
+  history.events.slice(0, countUntilEnd(history)).findLastIndex((event) => !isCancellation(event)) + 1
 
 /**
  * Returns the latest step that has failed or timed out, or its inner step that has. It is certainly the cause of `result`
@@ -210,9 +218,17 @@ export const addRepeated = (steps: Map<string, RepeatedStep>, step: RepeatedStep
   if (earlier ? step.isTransaction || !earlier.hasSucceeded : steps.size < max) steps.set(key, step)
 }
 
-export const listRepeated = (history: Recorded, cut: number): ReadonlyArray<RepeatedStep> => {
+/** `lost` has the names of the activities that were in progress in a lost run. */
+export const listRepeated = (
+  history: Recorded,
+  cut: number | undefined,
+  lost: ReadonlyArray<string>
+): ReadonlyArray<RepeatedStep> => {
   const { entries, events } = history
-  const [isDiscarded, repeated] = [isDiscardedBy(history, cut), new Map<string, RepeatedStep>()]
+  const [isDiscarded, repeated] = [
+    cut === undefined ? () => false : isDiscardedBy(history, cut),
+    new Map<string, RepeatedStep>()
+  ]
   const later = events.slice(cut).map(({ key }) => isTimer(key) ? key.replace("deferred", "clock") : key)
   for (const key of new Set([...later, ...entries.keys()].filter(isDiscarded))) {
     const [[type, raw], entry] = [Layout.fromEventKey(key), entries.get(key)]
@@ -223,6 +239,7 @@ export const listRepeated = (history: Recorded, cut: number): ReadonlyArray<Repe
     const hasSucceeded = type === "clock" ? entry?.end?.hasFired : type === "value" || (entry && !causeOf(entry))
     addRepeated(repeated, { kind, name, hasSucceeded: hasSucceeded === true, isTransaction: !!entry?.isTransaction })
   }
+  for (const name of lost) addRepeated(repeated, { kind: "activity", name, hasSucceeded: false, isTransaction: false })
   return [...repeated.values()]
 }
 
@@ -237,6 +254,16 @@ const awaitChildAgain = Effect.fnUntraced(function*(tx: Attempt, parent: Layout.
   Chunks.clear(tx, Layout.keyOf(tx, parent, "history", path))
   Executions.linkChild(tx, parent, child, {})
 })
+
+/**
+ * Lets the next runs offer a failed element again. Its job is erased, because its worker may not have completed it yet, and
+ * the queue ignores an offer until then.
+ */
+const offerAgain = (tx: Attempt, address: Layout.Address, name: string, offer: Layout.Entry | undefined) => {
+  const [job, key] = [toQueueJob(name), Layout.keyOf(tx, address, "history", offerOf(name))]
+  if (offer !== undefined) Layout.writeEntry(tx, key, { ...offer, isRetried: true })
+  return job === undefined ? Effect.void : eraseJob(genericJobScope(tx, job.type), job.id)
+}
 
 /** Keeps the marks before the cut, and seals them, so that a timer that starts again is measured from the real time. */
 const truncateMarks = (tx: Attempt, address: Layout.Address, { events, stored }: Recorded, cut: number): void => {
@@ -258,11 +285,12 @@ const toPages = (address: Layout.Address, history: Recorded, cut: number): Reado
   const writes = [...history.entries].flatMap(([key, { value }]): ReadonlyArray<Write> => {
     const path = Layout.fromEventKey(key)
     if (!isDiscarded(key) && value !== undefined) return []
-    return path[0] === "child"
-      ? [(tx) => awaitChildAgain(tx, address, path)]
-      : isDiscarded(key)
-      ? [(tx) => Effect.sync(() => Chunks.clear(tx, Layout.keyOf(tx, address, "history", path)))]
-      : []
+    if (path[0] === "child") return [(tx) => awaitChildAgain(tx, address, path)]
+    const clear: Write = (tx) => Effect.sync(() => Chunks.clear(tx, Layout.keyOf(tx, address, "history", path)))
+    if (!isQueueResult(key)) return isDiscarded(key) ? [clear] : []
+    const [name, offerKey] = [path[1] as string, Layout.toEventKey(offerOf(path[1] as string))]
+    const offer = isDiscarded(offerKey) ? undefined : history.entries.get(offerKey)
+    return [(tx) => Effect.andThen(clear(tx), offerAgain(tx, address, name, offer))]
   })
   const truncate: Write = (tx) => Effect.sync(() => truncateMarks(tx, address, history, cut))
   return Arr.chunksOf([...writes, truncate], Executions.PAGE_ROWS).map(
@@ -270,18 +298,19 @@ const toPages = (address: Layout.Address, history: Recorded, cut: number): Reado
   )
 }
 
-/** Discards what follows the cut, if there is one, and queues the execution (invariant 3). */
+/** Discards what follows the cut, if there is one, and queues the execution (invariant 3). With `isStart`, it is not promoted. */
 export const retry = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Layout.Address,
   state: Layout.State,
   history: Recorded,
-  cut: number | undefined
+  cut: number | undefined,
+  isStart: boolean
 ) {
   const pages = cut === undefined ? [] : toPages(address, history, cut)
   if (pages.length === 1) yield* pages[0]!(tx)
   const change = { cut: pages.length > 1 ? cut : undefined, cachedRun: undefined, canRunAgain: false, isResumed: true }
-  yield* Executions.wake(tx, address, state, change)
+  yield* Executions.wake(tx, address, state, change, isStart)
 })
 
 /** Makes the writes of a cut that the state row stores (invariant 3). */

@@ -181,17 +181,24 @@ const commitSuspension = Effect.fnUntraced(function*<E>(
 })
 
 /** Stops an execution without compensating it (rule W13). */
-const commitStop = Effect.fnUntraced(function*(lease: Lease, address: Address, problem: State["problem"] & {}) {
-  const { interrupt } = lease.state!
-  const cause = Values.defectExit(new Error(problem.message))
-  yield* lease.commit((tx) => Executions.readToEndRun(tx, address), (tx, state) => {
-    trackLocalCompletion(tx, lease.token)
-    // The next run may be able to deliver a new interrupt.
-    const wakeAt = state.interrupt === interrupt ? Infinity : 0
-    return Executions.suspend(tx, address, state, { status: "stopped", waits: [], wakeAt, cause, problem })
-  })
-  yield* logError(`${problem.message}. The execution is stopped`)
-})
+const commitStop = Effect.fnUntraced(
+  function*(
+    lease: Lease,
+    address: Address,
+    problem: State["problem"] & {},
+    waits: Executions.Suspension["waits"] = []
+  ) {
+    const { interrupt } = lease.state!
+    const cause = Values.defectExit(new Error(problem.message))
+    yield* lease.commit((tx) => Executions.readToEndRun(tx, address), (tx, state) => {
+      trackLocalCompletion(tx, lease.token)
+      // The next run may be able to deliver a new interrupt.
+      const wakeAt = state.interrupt === interrupt ? Infinity : 0
+      return Executions.suspend(tx, address, state, { status: "stopped", waits, wakeAt, cause, problem })
+    })
+    yield* logError(`${problem.message}. The execution is stopped`)
+  }
+)
 
 /** Wakes the parents of a finished execution, one page per transaction (`executions.ts`, invariant 5). */
 const wakeAllParents = (lease: Lease, address: Address, from?: Uint8Array): Effect.Effect<void> =>
@@ -254,7 +261,7 @@ const acquireRun = Effect.fnUntraced(function*<E>(runner: Runner<E>, lease: Leas
     const names = reports.map(([, name]) => `"${name}"`).join(" or ")
     const message = `${formatAddress(address)}: ${lease.lostRuns} runs in a row were lost without completing an ` +
       `activity. The ${names ? `activity ${sanitizeText(names, 500)}` : "next activity"} may crash its process`
-    return yield* Effect.as(commitStop(lease, address, { kind: "lostRuns", message }), undefined)
+    return yield* Effect.as(commitStop(lease, address, { kind: "lostRuns", message }, reports), undefined)
   }
   if (fresh === undefined && (yield* assignKey(runner.workflow, lease, address, history, state))) return undefined
   if (history.entries.size > 1 || history.marks.length > 0) yield* recordMetric(undefined, address.workflow, "replays")

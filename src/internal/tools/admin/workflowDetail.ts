@@ -475,7 +475,7 @@ export const getExecution = Effect.fnUntraced(function*(
     readStored(reader, "result"),
     readWaits(reader),
     readParents(reader),
-    readActivities(tx, address)
+    state.status === "running" ? readActivities(tx, address) : Effect.succeed([])
   ])
   const [definition, tuid] = state.starter === undefined ? [] : unpackOrEmpty(state.starter)
   const progress = yield* readProgress(reader, state, waits)

@@ -7,6 +7,7 @@ import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
+import { readActivities } from "../../workflows/activityReports.ts"
 import * as Layout from "../../workflows/layout.ts"
 import { readParentLinks } from "../../workflows/removal.ts"
 import * as Retry from "../../workflows/retry.ts"
@@ -87,7 +88,10 @@ export const RETRY_OPTIONS = {
 
 type RetryInput = Layout.Address & Input.Decoded<typeof RETRY_OPTIONS>
 
-export const retryExecution = Effect.fnUntraced(function*({ dryRun, force, id, workflow, ...options }: RetryInput) {
+export const retryExecution = (input: RetryInput) => retryAs(input, false)
+
+/** With `isStart`, the execution is queued like a new one: under the rate limits, and behind those that are woken. */
+const retryAs = Effect.fnUntraced(function*({ dryRun, force, id, workflow, ...options }: RetryInput, isStart: boolean) {
   const [tx, address] = [yield* CurrentAttempt, { workflow, id }]
   const state = yield* Effect.flatMap(List.requireExecution(tx, address, false), List.requireIntact)
   const refuse = (reason: RetryRefused["reason"]) => new RetryRefused({ workflow, id, status: state.status, reason })
@@ -100,15 +104,18 @@ export const retryExecution = Effect.fnUntraced(function*({ dryRun, force, id, w
   const from = options.from ?? (failed?.isCause ? failed.name : undefined)
   const atEnd = state.status === "failed" ? Retry.cutAtEnd(history) : undefined
   const cut = from === undefined ? atEnd : Retry.cutBefore(history, from)
-  if (from !== undefined && cut === undefined) {
-    const [missing, names] = [formatElement(from), Retry.listNames(history).map((name) => formatElement(name))]
+  // The activities of lost runs have not ended, so there is nothing of them to discard.
+  const lost = (yield* readActivities(tx, address)).map(([, name]) => name)
+  if (from !== undefined && cut === undefined && !lost.includes(Layout.fitToKey(from) as string)) {
+    const names = [...new Set([...Retry.listNames(history), ...lost])].map((name) => formatElement(name))
+    const missing = formatElement(from)
     return yield* new NameNotFound({ kind: "step", missing, suggestions: yield* suggest(missing, names) })
   }
   const isCompensated = Retry.isCompensated(history)
   if (isCompensated && !force && !dryRun) return yield* refuse("compensated")
   const isSeenByParent = (yield* readParentLinks(tx, address)).parents.some(({ hasCopy }) => hasCopy)
-  if (!dryRun) yield* Retry.retry(tx, address, state, history, cut)
-  const repeated = cut === undefined ? [] : Retry.listRepeated(history, cut)
+  if (!dryRun) yield* Retry.retry(tx, address, state, history, cut, isStart)
+  const repeated = Retry.listRepeated(history, cut, lost)
   return { from, repeated, isCompensated, isSeenByParent } as RetryPlan
 })
 
@@ -165,7 +172,7 @@ export const retryAll = Effect.fnUntraced(function*(
         result.refused++ < MAX_RESULT_ROWS && result.refusals.push({ id, message: formatThrownMessage(error) })
       )
     const retry = Effect.filterOrFail(
-      retryExecution({ ...input, id }),
+      retryAs({ ...input, id }, true),
       (plan) => !plan.isCompensated || input.force,
       () => new RetryRefused({ workflow: input.workflow, id, status: "failed", reason: "compensated" })
     )
