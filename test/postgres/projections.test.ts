@@ -6,7 +6,7 @@ import { Admin, type DgenServer, MemoryBackend, PostgresBackend, Tenant } from "
 import { SqlClient } from "effect/sql"
 import { spawn } from "node:child_process"
 import * as path from "node:path"
-import { type Batch, caughtUp, emit, Feed, range, run, untilAttempts } from "../suites/projections/feed.ts"
+import { type Batch, caughtUp, emit, Feed, range, run, status, untilAttempts } from "../suites/projections/feed.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { createTables, insertEvents, sqlLayer } from "./projectedTable.ts"
 import { type ProxiedConnection, scopedProxy } from "./proxy.ts"
@@ -122,6 +122,24 @@ describe("layerProjectionSql", () => {
       yield* assertProjected(schema, [1, 2])
       assert.isEmpty(faults)
     }))
+
+  const blockers = {
+    "ends its session": "SELECT pg_terminate_backend(pg_backend_pid())",
+    "always conflicts": "DO 'BEGIN RAISE SQLSTATE ''40001''; END'"
+  }
+  for (const [how, statement] of Object.entries(blockers)) {
+    test(`a SQL projection isolates an event that ${how}, so that it can be skipped`, (schema) =>
+      Effect.gen(function*() {
+        const fault = SqlClient.SqlClient.use((sql) => sql.unsafe(statement))
+        yield* emit(range(0, 4))
+        const handler: Handler = (batch) => batch.some(({ event }) => event === 2) ? fault : insertEvents(schema)(batch)
+        yield* start(handler, { retry: Schedule.recurs(0) })
+        const { lastError } = yield* until(status(), ({ lastError }) => lastError?.event !== undefined)
+        assert.isFalse(lastError!.hasStopped)
+        yield* Tenant.transact(Admin.projections.skip("Feed", "p", lastError!.event!.cursor))
+        yield* assertProjected(schema, [0, 1, 3])
+      }))
+  }
 
   test("a SQL projection reports a deferred constraint that fails its COMMIT", (schema) =>
     Effect.gen(function*() {

@@ -99,6 +99,28 @@ storeSuite((store, backend) => {
       })
     )
 
+    for (const when of ["after", "during"]) {
+      test(
+        `a stopped projection continues with a new schedule if the failing event's server is killed ${when} its last attempt`,
+        Effect.gen(function*() {
+          const { kill } = yield* Feed.client({ tuid: ["bad"] })
+          const attempts: Array<number> = []
+          const handler = Effect.fnUntraced(function*(batch: Batch) {
+            const { event } = batch[0]!
+            const isRepeated = attempts.includes(event)
+            attempts.push(event)
+            if (event === 0 && isRepeated && when === "during") yield* kill
+            if (event === 0 || !isRepeated) return yield* Effect.fail("a bad event")
+          })
+          yield* Effect.all([emit([0], "bad"), emit([1], "good")])
+          yield* run(Feed.layerProjection("p", handler, { batchSize: 1, retry: Schedule.recurs(1) }))
+          if (when === "after") yield* Effect.andThen(untilStopped, kill)
+          assert.isUndefined((yield* caughtUp()).lastError)
+          assert.deepStrictEqual(attempts, [0, 0, 1, 1])
+        })
+      )
+    }
+
     test(
       "an undecodable event and a damaged row of the order index are named and skipped like a failing event",
       Effect.gen(function*() {

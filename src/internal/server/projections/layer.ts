@@ -104,7 +104,8 @@ const makeLayer = <E, R>(
       yield* startEventMaintenance(tenant, definition)
       const signal = yield* subscribeToKey(tenant, keys.signal)
       const log = yield* subscribeToKey(tenant, keys.events.appendWatch)
-      yield* new Runner(cursor, delivery, { signal, log }, options, context).start()
+      const kill = yield* subscribeToKey(tenant, keys.events.killWatch)
+      yield* new Runner(cursor, delivery, { signal, log, kill }, options, context).start()
     })
     yield* start.pipe(
       Effect.annotateLogs({ server, projection: name }),

@@ -10,6 +10,8 @@
  *    interval. An unavailable store, or a pause of the standby, therefore causes no takeover.
  * 3. Every transaction that changes the owner also changes the signal, which all runners watch.
  * 4. A runner does not register a projection that was removed. It registers one that the store has lost.
+ * 5. A runner that waits after a failure requests a retry when a kill has hidden the failing event. Otherwise it could
+ *    wait forever for an event that no status names and no operator can skip.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
@@ -25,14 +27,15 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { decodeSignal, type ProjectionRow, Projections } from "../storage/projectionRows.ts"
 import { type ProjectionCursor, register, type Registration } from "./cursor.ts"
-import { readBacklog } from "./log.ts"
+import { readBacklog, readIsolated } from "./log.ts"
 
 const CHECKS_PER_TIMEOUT = 6
 
-/** Effects that complete when the projection's signal, or the definition's log, may have changed. */
+/** Effects that complete when the projection's signal or the definition's log may have changed, and after a kill. */
 export interface Changes {
   readonly signal: Effect.Effect<void>
   readonly log: Effect.Effect<void>
+  readonly kill: Effect.Effect<void>
 }
 
 /** The time until which a runner whose batch has failed at `position` does not take the lease. */
@@ -49,6 +52,8 @@ type Step =
   | { readonly _tag: "Stopped"; readonly reason: string }
   | { readonly _tag: "Idle"; readonly intervalMillis: number }
   | { readonly _tag: "Waiting"; readonly millis: number; readonly lagMillis: number; readonly silence?: Silence }
+
+const CHECK_AGAIN: Step = { _tag: "Waiting", millis: 0, lagMillis: 0 }
 
 const REMOVED: Step = { _tag: "Stopped", reason: "was removed. It starts again when a process builds its layer" }
 
@@ -79,7 +84,7 @@ export class Lease {
   acquire(backoff: Backoff | undefined): Effect.Effect<void, BackendError> {
     return Effect.gen({ self: this }, function*() {
       const { label, tenant } = this.#cursor
-      const { log, signal } = this.#changes
+      const { kill, log, signal } = this.#changes
       for (let previous: Step | undefined;;) {
         const silence = previous?._tag === "Waiting" ? previous.silence : undefined
         const nowMillis = yield* monotonicTimeMillis
@@ -94,7 +99,7 @@ export class Lease {
           : step._tag === "Waiting" && step.millis < Infinity
           ? Effect.sleep(step.millis)
           : Effect.never
-        yield* Effect.raceFirst(signal, timeout)
+        yield* Effect.raceFirst(backoff === undefined ? signal : Effect.raceFirst(signal, kill), timeout)
       }
     })
   }
@@ -141,7 +146,7 @@ export class Lease {
       if (bytes === undefined) {
         if (decodeSignal(signal) === "removal") return REMOVED
         yield* register(tx, keys, this.#registration)
-        return { _tag: "Waiting", millis: 0, lagMillis: 0 }
+        return CHECK_AGAIN
       }
       const row = Projections.value.decode(bytes)
       if (row === undefined) return DAMAGED
@@ -149,6 +154,10 @@ export class Lease {
       const isFree = lease === null || lease.owner === own.owner
       const delayMillis = remainingMillis(row, backoff, nowMillis)
       if (isFree && delayMillis <= 0) return this.#take(tx, row)
+      if (delayMillis > 0 && row.failure?.isolated.length && (yield* readIsolated(tx, keys, row)) === undefined) {
+        keys.retry(tx, (yield* keys.read(tx))?.value)
+        return CHECK_AGAIN
+      }
 
       const { count, oldestMillis } = yield* readBacklog(tx, keys, position, 1)
       const lagMillis = Math.max(0, tx.timeMillis - (oldestMillis ?? Infinity))

@@ -7,6 +7,7 @@
  * 2. A failure releases the lease, and the runner waits for the next delay of its `retry` schedule before it competes
  *    again. A failure of the store uses no step of that schedule. Nor does a batch of several events, which is
  *    halved. So however short the schedule is, the events before a failing one are delivered, and the failure names it.
+ *    A failure of the store halves the batch too, because an event can cause one, such as the loss of a SQL session.
  * 3. A runner that loses its lease during a batch doubles its lease timeout, until a batch is quick again. Two runners
  *    whose handler blocks the event loop therefore do not take the lease from each other forever.
  * 4. A closing runner begins no batch, gives the current one `shutdownGrace`, and releases the lease.
@@ -203,9 +204,13 @@ export class Runner {
       const message = formatError(cause)
       this.#record("failures", 1)
       yield* logWarning(`${cursor.label} failed to handle ${describeBatch(batch)}`, cause)
+      const isSplit = batch.entries.length > 1
+      if (isSplit) this.#size.shrink(batch.entries.length)
       const delayMillis = isStoreFailure(error) || isConflict(error)
         ? STORE_FAILURE_DELAY_MILLIS
-        : yield* this.#nextDelay(batch, error)
+        : isSplit
+        ? SPLIT_DELAY_MILLIS
+        : yield* this.#nextDelay(error)
       // The backoff is set first, because releasing the lease interrupts this fiber.
       const untilMillis = (yield* monotonicTimeMillis) + delayMillis
       this.#backoff = { position: batch.start, retries: batch.failure?.retries ?? 0, untilMillis }
@@ -219,12 +224,8 @@ export class Runner {
   }
 
   /** Returns the delay after a failure, or `Infinity` if the schedule has ended or thrown. */
-  #nextDelay(batch: Batch, error: unknown): Effect.Effect<number> {
+  #nextDelay(error: unknown): Effect.Effect<number> {
     return Effect.gen({ self: this }, function*() {
-      if (batch.entries.length > 1) {
-        this.#size.shrink(batch.entries.length)
-        return SPLIT_DELAY_MILLIS
-      }
       const step = this.#retry ??= yield* Schedule.toStep(this.#options.retry)
       const [, delay] = yield* step(yield* Clock.currentTimeMillis, error)
       return Duration.toMillis(delay)
