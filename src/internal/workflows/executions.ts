@@ -413,7 +413,14 @@ export const clearRows = (tx: Attempt, address: Address, state: State | undefine
   notifySubscribers(tx, keyOf(tx, address, "state"))
 }
 
-/** Removes the rows of an execution whose retention has ended, unless a parent is unfinished (rule W5). */
+/**
+ * Whether a parent may still read the result of a child. One that failed before the child ended has no copy of it for a retry.
+ * That order is strict, so finished executions cannot keep each other forever.
+ */
+const needsResult = (parent: State | undefined, child: State | undefined): boolean =>
+  parent?.status === "failed" ? parent.updatedAt < (child?.updatedAt ?? 0) : isUnfinished(parent)
+
+/** Removes the rows of an execution whose retention has ended, unless a parent needs its result (rule W5). */
 export const expire = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Address
@@ -421,7 +428,7 @@ export const expire = Effect.fnUntraced(function*(
   const [state, { next, parents }] = yield* allReads([readState(tx, address), readParents(tx, address)])
   if (state !== undefined && !isFinished(state)) return "keep"
   const states = yield* allReads(parents.map((parent) => readState(tx, parent)))
-  const ended = parents.filter((_, index) => !isUnfinished(states[index]))
+  const ended = parents.filter((_, index) => !needsResult(states[index], state))
   if (next !== undefined || ended.length < parents.length) {
     // A shared child may never be without an unfinished parent, so the other links must not accumulate.
     for (const { id, workflow } of ended) tx.clear(keyOf(tx, address, "parent", [workflow, id]))

@@ -104,6 +104,47 @@ workflowSuite("retention", (test) => {
     })
   )
 
+  for (const how of ["was still running", "has been retried"]) {
+    test(
+      `a failed parent keeps a child that ${how}, so that its own retry gets the result`,
+      Effect.gen(function*() {
+        let isDown = true
+        const call = Effect.suspend(() => isDown ? Effect.fail("down") : Effect.succeed("up"))
+        const isRetried = how === "has been retried"
+        const child = Child.execute({ n: 1 })
+        const first = isRetried ? child : Effect.andThen(Child.execute({ n: 1 }, { discard: true }), call)
+        yield* startProcess(Flow.toLayer(() => Effect.andThen(first, child)))
+        const children = Child.toLayer(({ n }) => n === 1 && isRetried ? call : DurableDeferred.await(Gate))
+        yield* startProcess(children, { retention: "2 seconds" })
+        assert.strictEqual(yield* Effect.flip(Flow.execute({ n: 1 })), "down")
+        const failedAt = yield* Clock.currentTimeMillis
+        yield* until(Clock.currentTimeMillis, (now) => now > failedAt)
+        isDown = false
+        yield* isRetried ? Admin.workflows.retryAll("Child") : openGate(Child, 1, "up")
+        yield* untilResult(Child, 1, "Complete")
+        // This execution ends later, so the cleaner has visited the first when it is gone.
+        yield* Effect.all([openGate(Child, 2), Child.execute({ n: 2 })])
+        yield* until(isStored(Child, 2), (isKept) => !isKept)
+        yield* Admin.workflows.retryAll("Flow")
+        assert.strictEqual(yield* Flow.execute({ n: 1 }), "up")
+        yield* until(isStored(Child, 1), (isKept) => !isKept)
+      })
+    )
+  }
+
+  test(
+    "two failed executions that are each other's parent expire",
+    Effect.gen(function*() {
+      const other = (n: number) => Flow.execute({ n: 1 - n }, { discard: true })
+      const body = (n: number) => Effect.all([other(n), Effect.sleep(100 + 100 * n)])
+      yield* startProcess(Flow.toLayer(({ n }) => Effect.andThen(body(n), Effect.fail("no"))), {
+        retention: "1 second"
+      })
+      yield* Effect.flip(Flow.execute({ n: 0 }))
+      yield* until(countRows, (rows) => rows === 0)
+    })
+  )
+
   test(
     "a child that one unfinished parent keeps does not keep the links of all its finished parents",
     Effect.gen(function*() {
