@@ -106,7 +106,6 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     ...target,
     path: [...path],
     instance,
-    definitions: new Map(),
     pendingReplies,
     enqueueBatcher,
     cleanupQueue,

@@ -4,11 +4,14 @@ import { Effect, Layer, Logger } from "effect"
 import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
 import { appendToList, emit, Feed, run, status, storedList } from "../suites/projections/feed.ts"
+import { inTenant, otherTenantLayer } from "../suites/server/support.ts"
 
 it.effect("awaitIdle waits for projections but not for their retries, and an idle projection has no timer", () =>
   Effect.gen(function*() {
     let runs = 0
-    yield* Effect.replicateEffect(run(Feed.layerProjectionTx("p", appendToList, { batchSize: 1 })), 2)
+    const projection = Feed.layerProjectionTx("p", appendToList, { batchSize: 1 })
+    yield* run(projection)
+    yield* inTenant(yield* otherTenantLayer)(run(Layer.fresh(projection)))
     yield* run(Feed.layerProjection("flaky", () => ++runs === 1 ? Effect.fail("once") : Effect.void))
     yield* emit([0, 1, 2])
     yield* DgenTest.awaitIdle({ timeout: "1 minute" })

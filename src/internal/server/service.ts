@@ -206,7 +206,11 @@ const make = (definition: Model.Definition): object => {
           Layer.effectDiscard(
             Effect.flatMap(checkDurableWorkerOptions(name, options), (validated) =>
               Effect.flatMap(Effect.service(Actions), (handlers) =>
-                startOutboxWorker(definition, handlers, validated)))
+                Effect.andThen(
+                  Effect.flatMap(CurrentTenant, (tenant) =>
+                    Runtime.registerDefinition(definition, tenant)),
+                  startOutboxWorker(definition, handlers, validated)
+                )))
           )
       }
       : {}),

@@ -29,8 +29,6 @@ export interface TenantRuntime extends TransactionTarget {
   readonly path: ReadonlyArray<string>
   /** The id of this layer, unique among all layers on the same store in any process. */
   readonly instance: Uint8Array
-  /** The definitions that run in this layer, by name. A second definition with the same name is rejected. */
-  readonly definitions: Map<string, object>
   /** The calls of this layer that are waiting for a reply. */
   readonly pendingReplies: PendingReplies
   /** Batches the concurrent enqueues of this layer into shared transactions. */

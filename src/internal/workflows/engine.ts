@@ -29,6 +29,7 @@ import { allReads } from "../runtime/eager.ts"
 import { logWarning } from "../telemetry/logging.ts"
 import { currentTraceContext } from "../telemetry/traceContext.ts"
 import { subscribeToKey } from "../tenant/keyWatcher.ts"
+import { claimName } from "../tenant/names.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { type Watch, watchKey } from "../transaction/watch.ts"
@@ -364,21 +365,11 @@ const scheduleClock = (engine: Engine, address: Address, { deferred: { name }, d
   })
 
 /** Claims the name of a workflow until the scope closes. Only the same workflow with the same function can share it. */
-const claimName = (claims: Set<readonly [Workflow.Any, unknown]>, claim: readonly [Workflow.Any, unknown]) =>
-  Effect.acquireRelease(
-    Effect.suspend(() => {
-      const [workflow, run] = claim
-      const isTaken = [...claims].some((other) =>
-        other[0]._tag === workflow._tag && (other[0] !== workflow || other[1] !== run)
-      )
-      const problem =
-        "another workflow or function with this name is already registered. Give each workflow its own name"
-      return isTaken
-        ? Effect.die(new Error(`workflow ${formatElement(workflow._tag)}: ${problem}`))
-        : Effect.succeed(claims.add(claim))
-    }),
-    () => Effect.sync(() => claims.delete(claim))
-  )
+const claimWorkflow = (tenant: TenantRuntime, workflow: Workflow.Any, run: unknown) => {
+  const problem = "another workflow or function with this name is already registered. Give each workflow its own name"
+  const error = new Error(`workflow ${formatElement(workflow._tag)}: ${problem}`)
+  return claimName(tenant, ["workflow", workflow._tag.toWellFormed()], Effect.die(error), [workflow, run])
+}
 
 const addRunner = ({ runners }: Engine, name: string, starts: FreshRuns): Effect.Effect<void, never, Scope.Scope> =>
   Effect.acquireRelease(
@@ -390,8 +381,8 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
   const engine: Engine = { tenant, closed: Latch.makeUnsafe(false), runners: new Map() }
   yield* Effect.addFinalizer(() => engine.closed.open)
   yield* startCleaner(tenant, settings.retentionMillis, (workflow) => engine.runners.has(workflow))
-  const [cache, claims] = [new RunCache(settings.maxCachedRuns), new Set<readonly [Workflow.Any, unknown]>()]
   const callers = new Callers()
+  const cache = new RunCache(settings.maxCachedRuns)
   const transactOn =
     (kind: string, body: (tx: Attempt, address: Address) => Effect.Effect<void>) =>
     ({ _tag: workflow }: Workflow.Any, id: string) =>
@@ -435,7 +426,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
   const base = WorkflowEngine.makeUnsafe(encoded as WorkflowEngine.Encoded)
   const service: WorkflowEngine.WorkflowEngine["Service"] = {
     ...base,
-    register: (workflow, run) => Effect.andThen(claimName(claims, [workflow, run]), base.register(workflow, run)),
+    register: (workflow, run) => Effect.andThen(claimWorkflow(tenant, workflow, run), base.register(workflow, run)),
     // Effect's versions of these two turn a stored value that no longer decodes into a defect.
     activityExecute: executeActivity as never,
     deferredResult: (deferred) => deferredResult(engine, deferred as never) as never,

@@ -152,7 +152,11 @@ storeSuite((store, backend) => {
         yield* run(Feed.layerProjection("p", handler))
         assert.include((yield* untilAttempts(2)).message, "newer version 2")
         const later: Array<string> = []
-        yield* run(NewFeed.layerProjection("p", (batch) => Effect.sync(() => later.push(...batch.map((e) => e.event)))))
+        const newer = NewFeed.layerProjection(
+          "p",
+          (batch) => Effect.sync(() => later.push(...batch.map((e) => e.event)))
+        )
+        yield* inTenant(yield* interceptedTenant({}))(run(newer))
         yield* caughtUp()
         assert.deepStrictEqual([seen(), later], [[0], ["new", "2"]])
       })

@@ -147,12 +147,12 @@ storeSuite((store, backend) => {
         // The process renews its record once per minute, whatever it runs.
         const isRenewal = (mutation: Backend.Mutation) =>
           mutation.op === "set" && unpackOrEmpty(mutation.key, prefix).at(-1) === "record"
-        const context = yield* interceptedTenant({
+        const process = interceptedTenant({
           after: ({ mutations }) => Effect.sync(() => void (mutations.some(isRenewal) || commits++))
         })
-        yield* inTenant(context)(run(Feed.layerProjectionTx("p", appendToList, { batchSize: 10 })))
+        yield* inTenant(yield* process)(run(Feed.layerProjectionTx("p", appendToList, { batchSize: 10 })))
         yield* untilActive
-        yield* inTenant(context)(run(Feed.layerProjectionTx("p", appendToList)))
+        yield* inTenant(yield* process)(run(Feed.layerProjectionTx("p", appendToList)))
         yield* Effect.sleep("1 second")
         commits = 0
         yield* emit(range(0, 30))
@@ -218,7 +218,7 @@ storeSuite((store, backend) => {
         yield* Effect.sleep("10 seconds")
         assert.deepInclude(yield* Effect.flip(status()), { _tag: "NameNotFound", kind: "projection" })
         assert.deepStrictEqual(seen, [0])
-        yield* run(Feed.layerProjection("p", recordTo(seen)))
+        yield* inOtherProcess(Feed.layerProjection("p", recordTo(seen)))
         yield* caughtUp()
         assert.deepStrictEqual(seen, [0, 0, 1])
       })

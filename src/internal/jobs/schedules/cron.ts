@@ -24,6 +24,7 @@ import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
+import * as Hash from "effect/Hash"
 import * as Layer from "effect/Layer"
 import * as Result from "effect/Result"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
@@ -36,11 +37,12 @@ import { sleepUntil } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { addIdleCheck } from "../../tenant/idleChecks.ts"
 import { withTenantScope } from "../../tenant/lifetime.ts"
+import { claimName } from "../../tenant/names.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import { type InvalidOption } from "../definition/errors.ts"
-import { type JobScope, type JobTypeModel } from "../definition/model.ts"
+import { invalidOption, type JobScope, type JobTypeModel } from "../definition/model.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { addInScope } from "../operations/operations.ts"
 import { tryLoad } from "../storage/indexes.ts"
@@ -329,5 +331,11 @@ export const layerCron = (
   Layer.effectDiscard(Effect.gen(function*() {
     const runtime = yield* acquireTypeRuntime(model)
     const schedule = yield* Effect.fromResult(parseCronOptions(model, name, input))
+    // Each occurrence gets one job, so only schedules that would add the same jobs can share a name.
+    const owner = [schedule.identity, schedule.priority, Hash.hash(input.data)]
+    const problem = `${
+      formatElement(name)
+    } is used by another schedule in this tenant layer. Give each schedule its own name`
+    yield* claimName(runtime.tenant, ["schedule", model.type, name], invalidOption(model, "name", problem), owner)
     yield* withTenantScope(runtime.tenant, startCron(runtime, model, schedule))
   }))

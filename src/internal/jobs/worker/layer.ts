@@ -15,7 +15,9 @@ import { traced } from "../../telemetry/tracing.ts"
 import { captureContext, guardContext } from "../../telemetry/userContext.ts"
 import { addIdleCheck } from "../../tenant/idleChecks.ts"
 import { withTenantScope } from "../../tenant/lifetime.ts"
+import { claimName } from "../../tenant/names.ts"
 import { withRole } from "../../tenant/registry.ts"
+import { CurrentTenant } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import type { Transaction } from "../../transaction/service.ts"
 import { InvalidOption } from "../definition/errors.ts"
@@ -113,6 +115,16 @@ const requireFunction = (model: JobTypeModel, handler: unknown): Effect.Effect<v
     ? Effect.void
     : Effect.fail(new InvalidOption({ type: model.type, option: "handler", problem: "must be a function" }))
 
+/** Workers of one definition share its jobs. Those of two definitions would run each other's jobs. */
+const claimType = (model: JobTypeModel) => {
+  const problem = "has a worker from another Jobs.make in this tenant layer. Give each job type its own name"
+  const error = new InvalidOption({ type: model.type, option: "type", problem })
+  return Effect.flatMap(
+    CurrentTenant,
+    (tenant) => claimName(tenant, ["job type", model.type], Effect.fail(error), [model])
+  )
+}
+
 const tryWriteManifest = (
   runtime: JobTypeRuntime,
   model: JobTypeModel,
@@ -193,6 +205,7 @@ export const layerWorker = <A, E, R>(
   Layer.effectDiscard(Effect.gen(function*() {
     yield* requireFunction(model, handler)
     const config = yield* parseWorkerOptions(model, input)
+    yield* claimType(model)
     const runtime = yield* acquireTypeRuntime(config.model)
     const capacity: WorkerCapacity = { jobs: () => config.concurrency, isBatched: false }
     yield* startWorker(runtime, model, config, capacity, (stopping) => (job: Job<A>, signals) => {
@@ -214,6 +227,7 @@ export const layerBatchWorker = <A, E, R>(
   Layer.effectDiscard(Effect.gen(function*() {
     yield* requireFunction(model, handler)
     const config = yield* parseWorkerOptions(model, input)
+    yield* claimType(model)
     const limits = { ...yield* parseOptions(model, BATCH_RULES, input), maxBatches: config.concurrency }
     if (limits.maxJobs * limits.maxBatches > MAX_CONCURRENCY) {
       const problem = `must be lower, because maxJobs * concurrency must not exceed ${MAX_CONCURRENCY}`

@@ -18,6 +18,7 @@ import * as Counters from "../../encoding/counters.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { addIdleCheck } from "../../tenant/idleChecks.ts"
+import { claimName } from "../../tenant/names.ts"
 import { withRole } from "../../tenant/registry.ts"
 import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -26,7 +27,7 @@ import { CurrentAttempt, type Transaction, withAttempt } from "../../transaction
 import * as Clients from "../client/client.ts"
 import { type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import type { InvalidOption } from "../definition/errors.ts"
-import type { Behaviour, Options, SideEffectHandlers } from "../definition/model.ts"
+import type { Behaviour, Definition, Options, SideEffectHandlers } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
 import { isEnded, make, type ServerInstance } from "../dispatch/instance.ts"
 import { PureRunner } from "../dispatch/purity.ts"
@@ -126,21 +127,16 @@ const adoptIdempotencyRecords = (tx: Attempt, keys: ServerKeys): Effect.Effect<b
     return bytes !== undefined
   })
 
-/**
- * Registers a definition's name in the tenant layer. Fails if another definition has that name, because the two would
- * read each other's messages.
- */
+/** Claims a definition's name. Two definitions with one name would read each other's messages. */
 export const registerDefinition = (
-  { definition }: Behaviour,
+  definition: Definition,
   tenant: TenantRuntime
-): Effect.Effect<void, InvalidOption> => {
-  const registered = tenant.definitions.get(definition.name)
-  if (registered !== undefined && registered !== definition) {
-    const problem = "is used by another definition in this tenant layer: give each definition its own name"
-    return invalidOption(definition.name, "name", problem)
-  }
-  tenant.definitions.set(definition.name, definition)
-  return Effect.void
+): Effect.Effect<void, InvalidOption, Scope.Scope> => {
+  const { name } = definition
+  const problem = "is used by another definition in this tenant layer: give each definition its own name"
+  return claimName(tenant, ["definition", name], Effect.suspend(() => invalidOption(name, "name", problem)), [
+    definition
+  ])
 }
 
 /** Returns whether a lock would be held forever if its owner's process crashed. */
@@ -176,7 +172,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   const tenant = yield* CurrentTenant
   const { definition } = behaviour
   const defaultKeys = yield* Clients.makeServerKeys(definition, tenant, options.tuid)
-  yield* registerDefinition(behaviour, tenant)
+  yield* registerDefinition(definition, tenant)
   let failure: { readonly error: Error; readonly record: Effect.Effect<void> } | undefined
   const body = initialise(behaviour, options, tenant, defaultKeys, (keys, error, version) => {
     failure = { error, record: recordLoadFailure({ tenant, keys }, { error, version }) }

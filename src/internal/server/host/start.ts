@@ -15,8 +15,9 @@ import { guardContext } from "../../telemetry/userContext.ts"
 import { addIdleCheck } from "../../tenant/idleChecks.ts"
 import { forkTenantScope, withTenantScope } from "../../tenant/lifetime.ts"
 import { CurrentLocalHosts, localGuests } from "../../tenant/localHosts.ts"
+import { claimName } from "../../tenant/names.ts"
 import { type Role, withRoles } from "../../tenant/registry.ts"
-import { CurrentTenant } from "../../tenant/service.ts"
+import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import * as Clients from "../client/client.ts"
@@ -39,6 +40,14 @@ import { Host } from "./host.ts"
 import { checkHost } from "./idleCheck.ts"
 import { startReconciler } from "./reconciler.ts"
 
+/** A call runs on the host or on any guest, so they must all have the same handlers. */
+const registerBehaviour = (behaviour: Behaviour, tenant: TenantRuntime) => {
+  const { name } = behaviour.definition
+  const problem =
+    "differs from that of another layerHost or layerInline in this tenant layer. Give them the same behaviour"
+  return claimName(tenant, ["behaviour", name], invalidOption(name, "behaviour", problem), [behaviour])
+}
+
 /** Hosts the servers of a definition until the scope closes. */
 export const startHost = Effect.fnUntraced(
   function*(behaviour: Behaviour, effects: SideEffectHandlers, options: HostOptions) {
@@ -57,7 +66,10 @@ export const startHost = Effect.fnUntraced(
     }
     const tenant = yield* CurrentTenant
     const hosts = Context.get(tenant.services, CurrentLocalHosts)!
-    yield* registerDefinition(behaviour, tenant)
+    yield* registerDefinition(definition, tenant)
+    const problem = "was already built for this tenant layer. Build only one host per definition and process"
+    yield* claimName(tenant, ["host", name], invalidOption(name, "layerHost", problem))
+    yield* registerBehaviour(behaviour, tenant)
     const storeManifest = Effect.flatMap(CurrentAttempt, (tx) => publishManifest(tx, definition))
     const register = Effect.andThen(storeManifest, withAttempt((tx) => registerHostIndexes(tx, definition)))
     const context = yield* Effect.context<never>()
@@ -67,13 +79,6 @@ export const startHost = Effect.fnUntraced(
       withRoles(tenant, [["host", name], ...indexRoles], (store) => transact(tenant, Effect.andThen(register, store))),
       parent
     )
-    if (hosts.has(name)) {
-      return yield* invalidOption(
-        name,
-        "layerHost",
-        "was already built for this tenant layer. Build only one host per definition and process"
-      )
-    }
     const host = new Host({ tenant, behaviour, effects, options, context })
     hosts.set(name, host)
     yield* Scope.addFinalizer(parent, Effect.sync(() => hosts.delete(name)))
@@ -100,7 +105,8 @@ export const startGuest = Effect.fnUntraced(function*(behaviour: Behaviour, opti
   const { hosted, name } = behaviour.definition
   if (!hosted) return yield* invalidOption(name, "hosted", "must be true in the definition to use layerInline")
   const tenant = yield* CurrentTenant
-  yield* registerDefinition(behaviour, tenant)
+  yield* registerDefinition(behaviour.definition, tenant)
+  yield* registerBehaviour(behaviour, tenant)
   const context = guardContext(yield* Effect.context<never>())
   const activations = new ActivationTable({ tenant, behaviour, effects: NO_SIDE_EFFECTS, options, context })
   const guests = localGuests(tenant.services)

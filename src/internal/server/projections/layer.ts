@@ -15,6 +15,7 @@ import { logWarning } from "../../telemetry/logging.ts"
 import { captureContext } from "../../telemetry/userContext.ts"
 import { subscribeToKey } from "../../tenant/keyWatcher.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
+import { claimName } from "../../tenant/names.ts"
 import { withRole } from "../../tenant/registry.ts"
 import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -89,6 +90,10 @@ const makeLayer = <E, R>(
     }
     const options = yield* parseOptions(server, RULES, input)
     const tenant = yield* CurrentTenant
+    const problem =
+      `${formatValue(name)} is used by another projection in this tenant layer, and each would get only a ` +
+      "part of the events. Give each projection its own name"
+    yield* claimName(tenant, ["projection", server, name], invalidOption(server, "name", problem))
     const { onDelete = lacksOnDelete } = options
     const delivery = yield* makeDelivery(
       ({ isDeletion, items }) =>
