@@ -86,7 +86,12 @@ const repairs = (data: ServerPage, { job, kind }: Problem): ComponentChildren =>
       <>
         <a class="button plain small" href={jobUrl(job)}>Open its job</a>
         {action && (
-          <JobButtons job={job} state={action.state} name={`the blocked ${action.tag}`} noun="durable action" />
+          <JobButtons
+            job={job}
+            state={action.state}
+            name={`the ${action.state === "dead" ? "dead" : "blocked"} ${action.tag}`}
+            noun="durable action"
+          />
         )}
       </>
     )

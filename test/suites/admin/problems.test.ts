@@ -255,6 +255,38 @@ storeSuite((store, backend) => {
     )
 
     test(
+      "a dead durable action is a problem of its server, also after a kill, until it is removed or purged",
+      Effect.gen(function*() {
+        class Till extends DgenServer.Service<Till>()("Till", {
+          hosted: true,
+          state: Schema.Int,
+          messages: { Pay: DgenServer.cast() },
+          actions: { Charge: DgenServer.durable({ maxAttempts: 1 }) }
+        }) {}
+        const behaviour = Till.behaviour({
+          init: Effect.succeed(0),
+          handlers: { Pay: (_, paid) => DgenServer.noReply(paid + 1, [Till.action("Charge")]) }
+        })
+        const actions = Till.layerActions({ Charge: () => Effect.fail("card declined") })
+        yield* Layer.build(Layer.provide(Till.layerHost(behaviour), actions))
+        for (const name of ["ada", "bob"]) yield* (yield* Till.client({ tuid: [name] })).cast("Pay")
+        const both = ["Till [\"ada\"] deadActions", "Till [\"bob\"] deadActions"]
+        yield* untilStuck(...both)
+        const { items } = yield* transact(Admin.servers.list())
+        assert.deepStrictEqual(items.map(({ stuck }) => stuck), [["deadActions"], ["deadActions"]])
+        yield* Effect.andThen((yield* Till.client({ tuid: ["ada"] })).kill, untilStuck(...both))
+        const { error, job } = (yield* transact(Admin.servers.get("Till", ["ada"]))).problems[0]!
+        assert.include(error, "card declined")
+        yield* transact(Admin.durableActions.requeue("Till", job!.id.json as string))
+        yield* untilStuck(...both)
+        yield* transact(Admin.durableActions.remove("Till", job!.id.json as string))
+        yield* untilStuck(both[1]!)
+        yield* Effect.andThen(Admin.servers.purge("Till", { prefix: ["bob"] }), untilStuck())
+        yield* assertConsistent
+      })
+    )
+
+    test(
       "a durable action's job, log lines and listing name each other without the definition",
       Effect.gen(function*() {
         const lines: Array<{ readonly text: string; readonly annotations: object }> = []
@@ -339,8 +371,9 @@ storeSuite((store, backend) => {
         yield* spawn(Layer.build(Indexed.layerHost(Indexed.behaviour(source))))
         yield* Layer.build(Plain.layerProjection("search", () => Effect.fail("disk full")))
         yield* transact(Plain.emitTx(1, { tuid: [1] }))
-        const expected = "index count version 1 of Feed: blockedBackfill,projection search of Feed: failingProjection"
-        yield* until(tenantProblems(), (found) => `${found}` === expected)
+        const expected =
+          "index count version 1 of Feed: blockedBackfill,Feed [n]: unindexed,projection search of Feed: failingProjection"
+        yield* until(tenantProblems(), (found) => `${found}`.replace(/Feed \[\d\]/, "Feed [n]") === expected)
         assert.match((yield* Admin.tenants.problems()).items[0]!.error!, /^\[\d\]: another server has the same key/)
       })
     )

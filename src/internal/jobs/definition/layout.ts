@@ -83,6 +83,7 @@ export const Requesters = index(
   [Key.tuid, ID],
   "The jobs of durable actions, by the server that requested them."
 )
+export const DeadActions = index("requester-dead", [Key.tuid, ID], "The dead ones among those jobs.")
 
 export const Leases = Table.make(JobType, "lease", {
   key: [ID],

@@ -25,6 +25,7 @@ import { recordChange } from "../../tenant/keyWatcher.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { damagedRowError, Halt } from "../definition/errors.ts"
 import {
+  DeadActions,
   Ended,
   Immediate,
   type JobKeys,
@@ -224,6 +225,8 @@ export const writeJob = (
   writeRow(tx, keys, id, before, after)
   if (before === undefined && after?.requester !== undefined) Requesters.of(keys).set(tx, [after.requester, id], null)
   if (after === undefined && before?.requester !== undefined) Requesters.of(keys).clear(tx, [before.requester, id])
+  if (from === "dead" && before?.requester) DeadActions.of(keys).clear(tx, [before.requester, id])
+  if (to === "dead" && after?.requester) DeadActions.of(keys).set(tx, [after.requester, id], null)
   // A new job cannot have subscribers yet.
   if (before !== undefined && before.revision !== after?.revision) notifyChange(tx, keys, id)
 }

@@ -1,7 +1,7 @@
 /** Deletes the durable actions of one server, in any state, without running or promoting any of them. */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
-import { Requesters } from "../../jobs/definition/layout.ts"
+import { DeadActions, Requesters } from "../../jobs/definition/layout.ts"
 import type { JobScope } from "../../jobs/definition/model.ts"
 import { prefetchRows } from "../../jobs/storage/indexes.ts"
 import { eraseJob } from "../../jobs/storage/removal.ts"
@@ -45,6 +45,7 @@ const deleteJobs = Effect.fnUntraced(function*(jobScope: JobScope, tuid: Tuple.T
   for (const id of ids) yield* eraseJob(jobScope, id)
   // The entry of a damaged job cannot be derived from its row.
   for (const entry of entries) requesters.remove(tx, entry)
+  for (const id of ids) DeadActions.of(keys).clear(tx, [tuid, id])
   return entries.length
 })
 

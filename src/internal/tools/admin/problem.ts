@@ -35,6 +35,8 @@ export const toElementRow = (element: Tuple.Element): ElementRow => ({
  * - `blockedActions`: its first durable action has failed, or has been due for longer than `olderThan`.
  * - `oldMessage`: the message at the head of its queue is older than `olderThan`.
  * - `deadLetters`: it has dead letters.
+ * - `deadActions`: it has requested a durable action that is dead.
+ * - `unindexed`: it is a duplicate in a unique index, or its keys in an index cannot be computed.
  *
  * @since 0.1.0
  * @category models
@@ -51,6 +53,8 @@ export type StuckReason =
   | "blockedActions"
   | "oldMessage"
   | "deadLetters"
+  | "deadActions"
+  | "unindexed"
 
 /**
  * Something that needs an operator's attention.

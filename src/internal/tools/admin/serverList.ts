@@ -30,7 +30,14 @@ import { readRegistry, serverRoles } from "./liveness.ts"
 import { readManifest, requireDefinition, requireServer } from "./lookup.ts"
 import { DEFAULT_OLDER_THAN_MILLIS, type Problem, type StuckReason } from "./problem.ts"
 import type { PageReader, ScanPage } from "./scan.ts"
-import { findProblems, type LockInfo, readLockInfo, readOutbox } from "./serverProblems.ts"
+import {
+  findProblems,
+  type LockInfo,
+  readDeadAction,
+  readIndexProblem,
+  readLockInfo,
+  readOutbox
+} from "./serverProblems.ts"
 import { type AddressBatch, scanAddresses, scanStuckCandidates } from "./serverScan.ts"
 import { toTuidRow, type Tuid } from "./tupleSyntax.ts"
 import { toOptionalDateTime } from "./values.ts"
@@ -148,18 +155,30 @@ export const readServerSummary = Effect.fnUntraced(function*(
 ): Effect.fn.Return<ServerSummary> {
   const keys = serverKeysFor(tx, address)
   const counter = (key: Uint8Array) => Effect.map(tx.get(key, true), Counters.decode)
-  const [headerBytes, [item], enqueued, dequeued, deadLetters, timers, idempotencyKeys, outbox, loadFailure] =
-    yield* Effect.all([
-      tx.get(keys.header, true),
-      Queue.peek(tx, keys, 1),
-      counter(keys.push),
-      counter(keys.pop),
-      counter(DeadLetterCount.prefixOf(keys)),
-      counter(TimerCount.prefixOf(keys)),
-      counter(RecordCount.prefixOf(keys)),
-      readOutbox(tx, address),
-      LoadFailures.of(keys.ref.indexes).get(tx, [keys.tuid], true)
-    ], { concurrency: "unbounded" })
+  const [
+    headerBytes,
+    [item],
+    enqueued,
+    dequeued,
+    deadLetters,
+    timers,
+    idempotencyKeys,
+    outbox,
+    loadFailure,
+    ...others
+  ] = yield* Effect.all([
+    tx.get(keys.header, true),
+    Queue.peek(tx, keys, 1),
+    counter(keys.push),
+    counter(keys.pop),
+    counter(DeadLetterCount.prefixOf(keys)),
+    counter(TimerCount.prefixOf(keys)),
+    counter(RecordCount.prefixOf(keys)),
+    readOutbox(tx, address),
+    LoadFailures.of(keys.ref.indexes).get(tx, [keys.tuid], true),
+    readDeadAction(tx, address),
+    readIndexProblem(tx, address)
+  ], { concurrency: "unbounded" })
   const { name, tuid } = address
   const hosted = (yield* readManifest(tx, name))?.hosted
   const { damage, head, header } = decodeRows(keys, headerBytes, item)
@@ -177,7 +196,7 @@ export const readServerSummary = Effect.fnUntraced(function*(
     hosted: hosted ?? (hasMessages && (yield* tx.get(keys.ref.readyKey, true)) !== undefined),
     outbox,
     deadLetters
-  })
+  }).concat(others.filter((problem) => problem !== undefined))
   const row: ServerRow = {
     definition: name,
     tuid: toTuidRow(tuid),

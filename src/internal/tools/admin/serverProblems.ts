@@ -4,12 +4,15 @@ import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import { DeadActions } from "../../jobs/definition/layout.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
 import { JobRows, type StoredJobRow } from "../../jobs/storage/row.ts"
 import type * as Queue from "../../queue/queue.ts"
+import { allReads } from "../../runtime/eager.ts"
 import type { MessageKind } from "../../server/definition/model.ts"
+import { IndexProblems, readCatalog } from "../../server/indexes/storage.ts"
 import { Heads, NextSequences, WaitingActions } from "../../server/outbox/layout.ts"
-import { actionJobScope } from "../../server/outbox/storage.ts"
+import { actionJobScope, readStoredTags } from "../../server/outbox/storage.ts"
 import type { ServerLock } from "../../server/storage/header.ts"
 import type { Address } from "../../server/storage/layout.ts"
 import type { LoadFailure } from "../../server/storage/loadFailure.ts"
@@ -81,6 +84,38 @@ export const readOutbox = Effect.fnUntraced(function*(
   // The waiting actions have consecutive sequence numbers.
   const waiting = next === undefined || first?.key === undefined ? 0 : Math.max(1, next - first.key[1])
   return { ...head, type: model.type, row, waiting }
+})
+
+/** Reads one dead action of a server. It takes one read per action tag, however many actions there are. */
+export const readDeadAction = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
+  const readFirst = Effect.fnUntraced(function*(tag: string): Effect.fn.Return<Array<Problem>> {
+    const { keys, model } = actionJobScope(tx, name, tag)
+    const [entry] = yield* DeadActions.of(keys).range(tx, { within: [tuid], limit: 1, snapshot: true })
+    const row = entry?.key && (yield* JobRows.of(keys).get(tx, [entry.key[1]], true))
+    return row?.state !== "dead" ? [] : [{
+      _tag: "deadActions",
+      description: `The durable action "${sanitizeText(tag)}" is dead after ${plural(row.attempts, "attempt")}.`,
+      startedAt: toOptionalDateTime(row.endedAt),
+      remedy: "List them all with `servers durable-actions`. Fix the cause, then run `jobs requeue` or `jobs remove`.",
+      error: sanitizeText(row.error),
+      job: { type: toElementRow(model.type), id: toElementRow(entry!.key![1]) }
+    }]
+  })
+  return (yield* allReads((yield* readStoredTags(tx, name)).map(readFirst))).flat()[0]
+})
+
+/** Reads one problem of a server in a secondary index. It names no other server, which a viewer may be denied. */
+export const readIndexProblem = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
+  const catalog = (yield* readCatalog(tx, name, true)).filter(({ isDropping }) => !isDropping)
+  const found = yield* allReads(catalog.map(({ id }) => IndexProblems.in(tx.prefix, [name, id]).get(tx, [tuid], true)))
+  const index = catalog.find((_, i) => found[i] !== undefined)
+  return index && {
+    _tag: "unindexed",
+    description: `The server has a problem in version ${index.version} of the index "${sanitizeText(index.name)}".`,
+    startedAt: undefined,
+    remedy: "Run `indexes problems`, and change the state or the index function.",
+    error: sanitizeText(found[catalog.indexOf(index)]!.text)
+  } satisfies Problem
 })
 
 /** What is stored about a server, as far as it can show a problem. */

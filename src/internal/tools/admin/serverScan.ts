@@ -2,8 +2,9 @@
  * Finds the addresses of servers in key order, with snapshot reads. A position is a key under `serversPrefix`, whichever
  * rows the servers were found by.
  *
- * A hosted server can be stuck only if it has a ready marker, a dead letter, a load failure or a durable action. Each of
- * these has an index, so the search for stuck servers reads nothing of an idle hosted server. Started servers have no
+ * A hosted server can be stuck only if it has a ready marker, a dead letter, a load failure, a problem in a secondary
+ * index, or an open or dead durable action. Each of these has an index, so the search for stuck servers reads nothing of
+ * an idle hosted server. Started servers have no
  * ready markers, so each of them is a candidate.
  */
 import * as Effect from "effect/Effect"
@@ -11,13 +12,13 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
-import { Heads } from "../../server/outbox/layout.ts"
+import { IndexProblems, readCatalog } from "../../server/indexes/storage.ts"
 import { type Address, firstServer, serversPrefix } from "../../server/storage/layout.ts"
 import { LoadFailures } from "../../server/storage/loadFailure.ts"
 import { decodeIndexTuid, getIndexKeys, shardPrefixes } from "../../server/storage/readyIndex.ts"
 import { DeadIndex } from "../../server/storage/spaces.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { definitionsPrefix, readManifest } from "./lookup.ts"
+import { actionPrefixes, definitionsPrefix, readManifest } from "./lookup.ts"
 
 /** The addresses that one step of a scan found, and the key at which the scan continues. */
 export interface AddressBatch {
@@ -119,9 +120,9 @@ export const scanStuckCandidates: AddressScan = Effect.fnUntraced(function*(tx, 
   const sources = (yield* readManifest(tx, name))?.hosted === true
     ? [DeadIndex.prefixOf(indexes), LoadFailures.prefixOf(indexes), ...shardPrefixes(indexes)].map(read)
     : [scanAddresses(tx, range, prefix, limit)]
-  const parts = yield* Effect.all([...sources, read(Heads.in(tx.prefix, [name]).prefix)], {
-    concurrency: "unbounded"
-  })
+  const problems = (yield* readCatalog(tx, name, true)).map(({ id }) => IndexProblems.in(tx.prefix, [name, id]).prefix)
+  const others = [...yield* actionPrefixes(tx, name), ...problems].map(read)
+  const parts = yield* Effect.all([...sources, ...others], { concurrency: "unbounded" })
   // All sources have been read up to this position.
   const complete = parts.reduce((position, { next }) => min(position, next ?? position), range.end)
   const byKey = new Map(

@@ -38,8 +38,18 @@ const belongsToJob = (
     )
   })
 
-const { Ended, Heartbeats, Immediate, Leases, ParkedImmediate, ParkedScheduled, Requesters, Scheduled, Waiting } =
-  Layout
+const {
+  DeadActions,
+  Ended,
+  Heartbeats,
+  Immediate,
+  Leases,
+  ParkedImmediate,
+  ParkedScheduled,
+  Requesters,
+  Scheduled,
+  Waiting
+} = Layout
 
 export const JOB_RULES = [
   rule(
@@ -55,6 +65,8 @@ export const JOB_RULES = [
       if (requester !== undefined) {
         const isIndexed = Requesters.of(keys).has(tx, [requester, id], true)
         yield* expect(isIndexed, "missing", `${name} is not indexed by its server, so a purge does not find it`)
+        const isListed = state === "dead" ? DeadActions.of(keys).has(tx, [requester, id], true) : Effect.succeed(true)
+        yield* expect(isListed, "missing", `${name} is dead, but its server does not show it`)
       }
       if (onEnd?.hosted === false && !hasEnded(state)) {
         const manifest = decodeManifest(yield* tx.get(manifestKey(tx.prefix, onEnd.name), true))
@@ -83,7 +95,7 @@ export const JOB_RULES = [
     )
   ),
   ...[Parents, ParentData, DependentsIds].map((table) => belongsToJob(table, 0)),
-  belongsToJob(Requesters, -1),
+  ...[Requesters, DeadActions].map((index) => belongsToJob(index, -1)),
   belongsToJob(
     JobChunks,
     0,
