@@ -126,12 +126,16 @@ interface ServedDefinition<Name extends string, M, Client> extends Protocol<Name
   readonly client: (address: any) => Effect.Effect<Client, unknown, Tenant>
 }
 
-const makeServing = (service: ServedDefinition<string, any, unknown>): Effect.Effect<Serving, never, Tenant> =>
-  Effect.map(Effect.context<Tenant>(), (context) => ({
-    service: service as unknown as Serving["service"],
-    tenant: Context.pick(CurrentTenant)(context),
-    openSubscriptions: new Map()
-  }))
+const makeServing = (service: ServedDefinition<string, any, unknown>) =>
+  Effect.acquireRelease(
+    Effect.map(Effect.context<Tenant>(), (context): Serving => ({
+      service: service as unknown as Serving["service"],
+      tenant: Context.pick(CurrentTenant)(context),
+      openSubscriptions: new Map()
+    })),
+    // The tenant layer closes next, which would fail the subscriptions.
+    ({ openSubscriptions }) => Effect.sync(() => openSubscriptions.forEach((open) => open.forEach((one) => one.end())))
+  )
 
 /** Validates the functions in the options of a handler layer. */
 const compileFunctions = (subject: string, options: Options<unknown, unknown> | undefined) => ({

@@ -276,6 +276,19 @@ describe("clients that connect together", () => {
   )
 })
 
+describe("a web handler", () => {
+  for (const path of ["/events/a", "/text/a/changes"]) {
+    it.live(`disposing of a web handler ends its stream ${path} without a failure`, () =>
+      Effect.promise(async () => {
+        const app = Layer.provide(Routes, [Rooms, HttpServer.layerServices])
+        const { dispose, handler } = HttpRouter.toWebHandler(app, { disableLogger: true })
+        const text = (await handler(new Request(`http://localhost${path}`))).text()
+        await dispose()
+        assert.notInclude(await text, "failure")
+      }))
+  }
+})
+
 describe("the derived HTTP client", () => {
   test(
     "the derived HTTP client receives the cursors that have no event if it asks for them",

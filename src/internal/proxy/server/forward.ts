@@ -31,8 +31,8 @@ export interface Serving {
     readonly client: (address: { readonly tuid: Tuple.Tuple }) => Effect.Effect<ProxiedClient, unknown, Tenant>
   }
   readonly tenant: Context.Context<Tenant>
-  /** The number of open subscriptions of each group. */
-  readonly openSubscriptions: Map<SubscriptionLimits, number>
+  /** The open subscriptions of each group. */
+  readonly openSubscriptions: Map<SubscriptionLimits, Set<{ readonly end: () => void }>>
 }
 
 export interface IncomingRequest {

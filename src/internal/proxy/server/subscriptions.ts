@@ -4,8 +4,9 @@
  * Owner: the request's scope. The slot and the share of the budget outlive it until the last bytes have been sent.
  *
  * 1. A handler layer has at most `maxSubscriptions` open subscriptions per group.
- * 2. A stream ends normally with its access period (rule L5), after its lifetime, and when the HTTP server closes. If the
- *    client has stopped reading, the end cannot be sent, and the client is disconnected a little later.
+ * 2. A stream ends normally with its access period (rule L5), after its lifetime, and when the HTTP server or the
+ *    handler layer closes. If the client has stopped reading, the end cannot be sent, and the client is disconnected a
+ *    little later.
  * 3. A batch is read only after the previous one has left the process. A batch for which the budget has no room is dropped
  *    and read again later, so a waiting subscription holds no data (rule L6).
  * 4. A client receives only sanitized errors, before and after the stream has begun.
@@ -111,8 +112,8 @@ class Outlet {
     this.#connection = findConnection(fiber.context)
     this.share = new Share(maxBytes, fiber.getRef(Clock.Clock), () => this.#evict())
     this.#cleanups = [freeSlot, () => this.share.release()]
-    this.#after(lifetimeMillis, () => this.#end(END_GRACE_MILLIS))
-    if (this.#connection) this.#cleanups.push(this.#connection.onShutdown(() => this.#end(SHUTDOWN_GRACE_MILLIS)))
+    this.#after(lifetimeMillis, () => this.end(END_GRACE_MILLIS))
+    if (this.#connection) this.#cleanups.push(this.#connection.onShutdown(() => this.end()))
   }
 
   /** Records that the transport receives a batch. */
@@ -135,6 +136,13 @@ class Outlet {
     )
   )
 
+  /** Invariant 2. */
+  end(graceMillis = SHUTDOWN_GRACE_MILLIS): void {
+    if (this.ended.isOpen()) return
+    this.#after(graceMillis, () => this.#abort())
+    this.ended.openUnsafe()
+  }
+
   close(): void {
     this.#whenSent(() => this.#dispose())
   }
@@ -155,12 +163,6 @@ class Outlet {
   #after(millis: number, run: () => void): void {
     const fiber = this.#fiber
     this.#cleanups.push(setSharedTimeout(fiber.getRef(Clock.Clock), fiber.context, millis, EXACT_RESOLUTION, run))
-  }
-
-  #end(graceMillis: number): void {
-    if (this.ended.isOpen()) return
-    this.#after(graceMillis, () => this.#abort())
-    this.ended.openUnsafe()
   }
 
   #evict(): void {
@@ -185,15 +187,14 @@ class Outlet {
 /** Invariants 1 and 2. */
 const acquireOutlet = ({ openSubscriptions }: Serving, { server, subscriptions, tag }: Exposure) => {
   const { lifetimeMillis, max, maxBytes } = subscriptions
-  const count = (change: number) =>
-    openSubscriptions.set(subscriptions, (openSubscriptions.get(subscriptions) ?? 0) + change)
+  const open = openSubscriptions.get(subscriptions) ?? new Set()
+  openSubscriptions.set(subscriptions, open)
   const acquire = Effect.flatMap(Random.nextBetween(MIN_LIFETIME, 1), (fraction) =>
     Effect.withFiber((fiber) => {
-      if (openSubscriptions.get(subscriptions) === max) {
-        return Effect.fail(new TooManySubscriptions({ server, tag, limit: max }))
-      }
-      count(1)
-      return Effect.succeed(new Outlet(fiber, maxBytes, fraction * lifetimeMillis, () => count(-1)))
+      if (open.size === max) return Effect.fail(new TooManySubscriptions({ server, tag, limit: max }))
+      const outlet: Outlet = new Outlet(fiber, maxBytes, fraction * lifetimeMillis, () => open.delete(outlet))
+      open.add(outlet)
+      return Effect.succeed(outlet)
     }))
   return Effect.acquireRelease(acquire, (outlet) => Effect.sync(() => outlet.close()))
 }
