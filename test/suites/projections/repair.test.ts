@@ -4,7 +4,17 @@ import { Effect, Schedule, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { getEventKeys } from "../../../src/internal/server/storage/eventLayout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { captureLogs, inTenant, makeTests, otherTenantLayer, overwrite, rowsUnder, until } from "../server/support.ts"
+import {
+  captureLogs,
+  inTenant,
+  interceptedTenant,
+  makeTests,
+  otherTenantLayer,
+  overwrite,
+  rowsUnder,
+  type TestServices,
+  until
+} from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import {
   appendToList,
@@ -155,6 +165,17 @@ storeSuite((store, backend) => {
         yield* reset(true)
         assert.deepInclude(yield* caughtUp(), { isPartial: true })
         assert.deepStrictEqual(yield* storedList, [0, 1, 2, 3, 4, 3, 4])
+      })
+    )
+
+    test(
+      "a reset is refused if retention deletes an event between its check and its commit",
+      Effect.gen(function*() {
+        const main = yield* Effect.context<TestServices>()
+        const expireOnce = yield* Effect.cached(Effect.provideContext(Effect.orDie(expire([0])), main))
+        yield* run(Feed.layerProjectionTx("p", appendToList))
+        const slow = yield* interceptedTenant({ before: () => Effect.asVoid(expireOnce) })
+        assert.strictEqual((yield* Effect.flip(inTenant(slow)(reset())))._tag, "EventsExpired")
       })
     )
 
