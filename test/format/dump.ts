@@ -57,6 +57,8 @@ const VARIABLE_PARTS = [
   ["nonce", `((?:event|order)%003<version>\t)${BYTE}{8}`],
   ["nonce", `(%92<version>)%CB${BYTE}{8}`],
   ["nonce", `(dependents%00<version>)(?:%19${BYTE}{5}|%1A${BYTE}{6})`],
+  // So is the incarnation in a header, which only the indexes and the length of the history follow.
+  ["incarnation", `(%02header%00\t.*?)(?:%CBA${BYTE}{7}|%D2${BYTE}{4})(?=(?:%91%A7first@1${BYTE}?)?$)`],
   ["span", "(trace%93%D9%20)[0-9a-f]{32}%B0[0-9a-f]{16}"],
   ["machine", `(hostname).*pid.*(?=%ADstartedMillis)`],
   // The counters of watch keys, the heartbeat counter of a host.
