@@ -28,7 +28,12 @@ it.live("the limits hold and each SQL step commits once through kills, a rolling
     let [steps, spawned] = [0, 0]
     const keepWorker = Effect.forever(Effect.callback<void>((resume) => {
       const version = spawned++ === 0 ? "old" : "patched"
-      const child = spawn(process.execPath, [path.join(import.meta.dirname, "limitedOrders.ts"), server.url, schema, version])
+      const child = spawn(process.execPath, [
+        path.join(import.meta.dirname, "limitedOrders.ts"),
+        server.url,
+        schema,
+        version
+      ])
       createInterface(child.stdout).on("line", (line) => {
         if (line !== "step") return
         if (KILLED_AT.includes(++steps) || (version === "old" && steps > OLD_STEPS)) child.kill("SIGKILL")

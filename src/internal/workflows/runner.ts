@@ -8,13 +8,16 @@
  * 2. A handler leaves its run either in the cache or dropped.
  * 3. A shutdown abandons a run as soon as none of its activities is in progress, and at the latest after the grace period.
  * 4. An execution whose history does not fit the code is released once, and retried once, so that other versions can claim
- *    it. Then it is stopped, until a registration of the workflow or a `resume` (rule W13).
+ *    it. Then it is stopped, until a registration of the workflow or a `resume` (rule W13). During a deployment, the stop
+ *    also ends by itself, because the newer processes have already registered, and may just have had no free slot.
  * 5. An execution that was started without a concurrency key, for example by an earlier version, gets its key before it runs.
  *    A key is never replaced, so two versions cannot keep returning an execution to the queue.
  */
 import * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import * as Equal from "effect/Equal"
 import * as Exit from "effect/Exit"
 import * as Iterable from "effect/Iterable"
 import * as Schema from "effect/Schema"
@@ -32,6 +35,8 @@ import { startWorker } from "../jobs/worker/layer.ts"
 import { cappedBackoff } from "../runtime/backgroundLoop.ts"
 import { allReads } from "../runtime/eager.ts"
 import { logError, logWarning } from "../telemetry/logging.ts"
+import { registryPrefix } from "../tenant/layout.ts"
+import { readRegistered } from "../tenant/processHeartbeat.ts"
 import { CurrentTenant, type TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "../transaction/chunks.ts"
@@ -58,6 +63,10 @@ import { type Execute, startFunction } from "./workflowFunction.ts"
 /** Maximum number of waits that are stored for tools. */
 const MAX_STORED_WAITS = 100
 
+/** Time after the start of a newer process for which a deployment may be in progress, and the length of a stop until then. */
+const DEPLOYMENT_MILLIS = 3_600_000
+const DEPLOYMENT_STOP_MILLIS = 20_000
+
 export interface Settings {
   readonly concurrency: number
   readonly retentionMillis: number
@@ -70,6 +79,7 @@ export interface Settings {
 interface Runner<E> extends RunOwner {
   readonly model: Jobs.JobTypeModel
   readonly maxLostRuns: number
+  readonly registeredAt: number
   readonly cache: RunCache
   readonly callers: Callers
   readonly execute: Execute<E>
@@ -180,20 +190,31 @@ const commitSuspension = Effect.fnUntraced(function*<E>(
   return true
 })
 
+/** Returns the time at which a stop for a mismatch ends (invariant 4). */
+const readEndOfStop = <E>(tx: Attempt, { model, registeredAt }: Runner<E>): Effect.Effect<number> =>
+  Effect.map(readRegistered(tx, registryPrefix(tx.prefix)), ({ layers }) => {
+    const since = Math.max(registeredAt, tx.timeMillis - DEPLOYMENT_MILLIS)
+    const isDeploying = layers.some(({ record, roles }) =>
+      record && record.startedMillis > since && roles.some((role) => Equal.equals(role, ["worker", model.type]))
+    )
+    return isDeploying ? tx.timeMillis + DEPLOYMENT_STOP_MILLIS : Infinity
+  })
+
 /** Stops an execution without compensating it (rule W13). */
 const commitStop = Effect.fnUntraced(
   function*(
     lease: Lease,
     address: Address,
     problem: State["problem"] & {},
-    waits: Executions.Suspension["waits"] = []
+    waits: Executions.Suspension["waits"],
+    until = Infinity
   ) {
     const { interrupt } = lease.state!
     const cause = Values.defectExit(new Error(problem.message))
     yield* lease.commit((tx) => Executions.readToEndRun(tx, address), (tx, state) => {
       trackLocalCompletion(tx, lease.token)
       // The next run may be able to deliver a new interrupt.
-      const wakeAt = state.interrupt === interrupt ? Infinity : 0
+      const wakeAt = state.interrupt === interrupt ? until : 0
       return Executions.suspend(tx, address, state, { status: "stopped", waits, wakeAt, cause, problem })
     })
     yield* logError(`${problem.message}. The execution is stopped`)
@@ -298,7 +319,8 @@ const runJob = Effect.fnUntraced(function*<E>(runner: Runner<E>, job: Job<unknow
   const prefix = formatAddress(address)
   const message = outcome.message.startsWith(prefix) ? outcome.message : `${prefix}: ${outcome.message}`
   if (job.attempt < 2) return yield* Effect.die(new Error(message))
-  return yield* Effect.as(commitStop(lease, address, { kind: "mismatch", message }), COMPLETED)
+  const until = yield* persist(runner.tenant, address, (tx) => readEndOfStop(tx, runner))
+  return yield* Effect.as(commitStop(lease, address, { kind: "mismatch", message }, [], until), COMPLETED)
 })
 
 const handleJob = <E>(runner: Runner<E>, job: Job<unknown>, fresh: FreshRun | undefined) =>
@@ -350,6 +372,7 @@ export const startRunner = Effect.fnUntraced(function*<E>(
     workflow,
     model,
     maxLostRuns,
+    registeredAt: yield* Clock.currentTimeMillis,
     cache,
     callers,
     execute,

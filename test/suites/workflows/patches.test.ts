@@ -284,6 +284,23 @@ workflowSuite("patches and rollbacks", (test) => {
     )
   }
 
+  test(
+    "an execution that old code has stopped while the new processes were busy continues without another deploy",
+    Effect.gen(function*() {
+      const [log, release] = [[] as Array<string>, Latch.makeUnsafe()]
+      const [old, next] = versionsOf(log)
+      const first = yield* startFlow(inOrder(next, awaitGate))
+      yield* Effect.all([start(), untilWaiting("gate"), first.stop])
+      const leaving = yield* startFlow(inOrder(old, awaitGate))
+      yield* Effect.sleep(10)
+      const body = (n: number) => n === 1 ? inOrder(next, awaitGate) : step(log, "busy", release.await)
+      const { run } = yield* startFlow(body, { concurrency: 1 })
+      yield* Effect.all([Effect.sleep(1_000), run(start(2)), untilTrue(() => log.includes("busy"))])
+      yield* Effect.all([openGate(Flow, 1), assertStopped, leaving.stop, release.open])
+      assert.deepStrictEqual([yield* Flow.execute({ n: 1 }), log], ["open", ["mail", "busy"]])
+    })
+  )
+
   for (const unsafe of [false, true]) {
     test(
       `${unsafe ? "an unsafe interrupt does not wait" : "an interrupt waits"} for the code that knows a marker`,
