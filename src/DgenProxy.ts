@@ -18,7 +18,7 @@
  * @stability unstable
  * @since 0.1.0
  */
-import type * as Context from "effect/Context"
+import * as Context from "effect/Context"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as HttpApiEndpoint from "effect/http-api/HttpApiEndpoint"
@@ -140,7 +140,10 @@ export interface Options<ExposedTags, Address extends Schema.Top, Authorization,
     readonly schema: Address
     readonly toTuid: (address: Address["Type"]) => Tuple.Tuple | Effect.Effect<Tuple.Tuple, never, R>
   }
-  /** The middleware that authorizes requests, or `"public"` to allow any client to use everything that is exposed. */
+  /**
+   * The middleware that authorizes requests, or `"public"` to allow any client to use everything that is exposed. It runs
+   * twice for a subscription: before and after the first read of the server.
+   */
   readonly authorization: Authorization
   /** Computes a request's idempotency key. Requests with the same key take effect once and get the same reply. */
   readonly idempotencyKey?: K
@@ -379,8 +382,8 @@ export const idempotencyKeyFromHeader =
 const isString = (header: unknown): boolean => typeof header === "string"
 
 /**
- * The middleware of each endpoint, which runs after `authorization`. It enforces `maxBodyBytes` and `bodyTimeout`, and
- * converts schema failures to typed errors. `DgenProxyServer.layerHttpApi` provides this middleware.
+ * The middleware of each endpoint. It enforces `maxBodyBytes` and `bodyTimeout`, and converts schema failures to typed
+ * errors. It runs after `authorization`, except for a subscription. `DgenProxyServer.layerHttpApi` provides it.
  *
  * @since 0.1.0
  * @category models
@@ -521,8 +524,14 @@ export const toHttpApiGroup = <
   requireDistinct(group, "views have the path", gets.map(({ path }) => path))
   requireDistinct(group, "endpoints have the name", [...posts, ...gets].map(({ identifier }) => identifier))
   return [...posts, ...gets].reduce((result, plain) => {
-    const endpoint = plain.annotate(OpenApi.Transform, withRetryAfter).middleware(HttpGuard)
-    return result.add(options.authorization === PUBLIC ? endpoint : endpoint.middleware(options.authorization as any))
+    const endpoint = plain.annotate(OpenApi.Transform, withRetryAfter)
+    if (options.authorization === PUBLIC) return result.add(endpoint.middleware(HttpGuard))
+    // The guard repeats the authorization of a subscription, so it runs outside it. It reads a body only inside it.
+    const isSubscription = Context.getUnsafe(plain.annotations, Exposed).kind === "subscription"
+    const [inner, outer]: Array<any> = isSubscription
+      ? [options.authorization, HttpGuard]
+      : [HttpGuard, options.authorization]
+    return result.add(endpoint.middleware(inner).middleware(outer))
   }, HttpApiGroup.make(name) as any)
 }
 

@@ -6,6 +6,7 @@
  *    wait for the server's reply.
  * 2. Any downstream failure that is not an error of the endpoint is a defect. The client receives only its error id.
  * 3. No cache may store the response to a `GET`, not even an error. It depends on the user and on `Last-Event-ID`.
+ * 4. For a subscription, the handler includes the authorization, which runs twice (`admission.ts`).
  */
 import * as ByteSize from "effect/ByteSize"
 import * as Cause from "effect/Cause"
@@ -26,6 +27,7 @@ import * as Errors from "../../server/definition/errors.ts"
 import { MessageExpired } from "../../server/definition/messageErrors.ts"
 import { BodyTimeout, BodyTooLarge, StoreUnavailable, TooManySubscriptions } from "../definition/errors.ts"
 import { Exposed, type Exposure } from "../definition/options.ts"
+import { admit } from "./admission.ts"
 import { sanitizeCause } from "./sanitizeErrors.ts"
 
 /** Default `Retry-After` in seconds. A full queue or an unavailable store usually recovers within this time. */
@@ -114,7 +116,7 @@ export const httpMiddleware = <A, E, R>(
   const exposure = Context.getUnsafe(endpoint.annotations as Context.Context<Exposed>, Exposed)
   return Effect.flatMap(currentAddress, (address) => {
     const guarded = endpoint.method === "GET"
-      ? Effect.andThen(forbidCaching, handler)
+      ? Effect.andThen(forbidCaching, admit(exposure, endpoint.middlewares, handler))
       : endpoint.payload.size > 0
       ? Effect.andThen(readBody(exposure, address), handler)
       : handler

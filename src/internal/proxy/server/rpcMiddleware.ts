@@ -7,12 +7,14 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Headers from "effect/http/Headers"
 import * as Predicate from "effect/Predicate"
+import type * as Scope from "effect/Scope"
 import { Exposed } from "../definition/options.ts"
+import { admit } from "./admission.ts"
 import { sanitizeCause } from "./sanitizeErrors.ts"
 
 /** The request information that `effect/rpc` passes to a middleware. */
 interface RpcRequestInfo {
-  readonly rpc: { readonly annotations: Context.Context<never> }
+  readonly rpc: { readonly annotations: Context.Context<never>; readonly middlewares: ReadonlySet<unknown> }
   readonly payload: unknown
   readonly headers: Headers.Headers
 }
@@ -21,10 +23,12 @@ interface RpcRequestInfo {
 export const rpcMiddleware = <A, E, R>(
   handler: Effect.Effect<A, E, R>,
   request: RpcRequestInfo
-): Effect.Effect<A, any, R> =>
-  Effect.catchCause(handler, (cause) => {
+): Effect.Effect<A, any, R | Scope.Scope> => {
+  const exposure = Context.getUnsafe(request.rpc.annotations as Context.Context<Exposed>, Exposed)
+  return Effect.catchCause(admit(exposure, request.rpc.middlewares, handler), (cause) => {
     if (!Cause.hasDies(cause)) return Effect.failCause(cause)
-    const { server, tag } = Context.getUnsafe(request.rpc.annotations as Context.Context<Exposed>, Exposed)
+    const { server, tag } = exposure
     const address = Predicate.hasProperty(request.payload, "tuid") ? request.payload.tuid : undefined
     return Effect.flatMap(sanitizeCause({ server, tag, address, key: undefined }, cause), Effect.fail)
   })
+}

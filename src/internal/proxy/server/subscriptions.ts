@@ -17,6 +17,7 @@
 import type { NonEmptyReadonlyArray } from "effect/Array"
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import { memoize } from "effect/Function"
@@ -26,7 +27,7 @@ import type * as Pull from "effect/Pull"
 import * as Random from "effect/Random"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import type * as Scope from "effect/Scope"
+import * as Scope from "effect/Scope"
 import { schemaErrorToProblem } from "../../encoding/codec.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../runtime/sharedTimers.ts"
 import type { ClientTarget } from "../../server/client/target.ts"
@@ -79,6 +80,19 @@ export type OpenReader = (target: ClientTarget) => Effect.Effect<Reader, unknown
 
 /** Accepts a request, and returns the pull of its elements. */
 export type Subscription = Effect.Effect<Pull.Pull<NonEmptyReadonlyArray<Element>, unknown>, unknown, Scope.Scope>
+
+/** What the two passes of a request share (`admission.ts`). */
+export interface Admission {
+  /** The request's scope, which outlives the first pass. */
+  readonly scope: Scope.Scope
+  /** Reads the next batch. The first pass sets it. */
+  read?: Effect.Effect<Batch, unknown>
+}
+
+/** `undefined` if the request has only one pass. */
+export const CurrentAdmission = Context.Reference<Admission | undefined>("effect-dgen/DgenProxy/Admission", {
+  defaultValue: () => undefined
+})
 
 const getEncoder = memoize((schema: Schema.Top) =>
   Schema.encodeUnknownResult(Schema.toCodecJson(schema as Schema.Codec<unknown, unknown>))
@@ -232,9 +246,14 @@ export const subscribe = (
   open: OpenReader
 ): Subscription => {
   const sanitize = sanitizeFailure(exposure, incoming)
+  const openReader = Effect.flatMap(openTarget(serving, exposure, incoming), open)
   const start = Effect.gen(function*() {
     const outlet = yield* acquireOutlet(serving, exposure)
-    const reader = yield* Effect.flatMap(openTarget(serving, exposure, incoming), open)
+    const admission = yield* CurrentAdmission
+    const pull = (read: Effect.Effect<Batch, unknown>) => makePull(outlet, Effect.catchCause(read, sanitize))
+    // @effect-diagnostics-next-line returnEffectInGen:off
+    if (admission?.read) return pull(admission.read)
+    const reader = yield* admission ? Scope.provide(openReader, admission.scope) : openReader
     let seen: AccessPeriod | undefined
     const read = Effect.map(Effect.suspend(() => reader(seen)), (batch) => {
       if (batch.isLast !== true) seen = batch.period
@@ -244,8 +263,10 @@ export const subscribe = (
       Effect.catchCauseIf((cause) => !Predicate.isTagged(Cause.squash(cause), "CursorExpired"), () => Effect.void),
       Effect.timeoutOption(exposure.timeout ?? FIRST_READ_TIMEOUT)
     )
+    // A period that is first read after the second authorization may have begun after it, so the client must reconnect.
+    if (admission) admission.read = seen === undefined ? Effect.as(read, END) : read
     // @effect-diagnostics-next-line returnEffectInGen:off
-    return makePull(outlet, Effect.catchCause(read, sanitize))
+    return admission ? Cause.done() : pull(read)
   })
   return Effect.catchCause(start, sanitize)
 }

@@ -1,0 +1,25 @@
+/**
+ * Binds a subscription to an access period in which its request was authorized (rule L5). An authorization alone does not,
+ * because a period can end between it and the first read. The request is therefore handled in two passes:
+ *
+ * 1. The first pass authorizes it and reads the period, so a request that is refused reads nothing. It sends nothing.
+ * 2. The second pass authorizes it again and sends the stream. A revocation before the read is seen by this authorization,
+ *    and a later one ends the period.
+ */
+import * as Effect from "effect/Effect"
+import type * as Scope from "effect/Scope"
+import type { Exposure } from "../definition/options.ts"
+import { type Admission, CurrentAdmission } from "./subscriptions.ts"
+
+/** Runs a handler with its authorization. `middlewares` are those of the request, which include the guard. */
+export const admit = <A, E, R>(
+  { kind }: Exposure,
+  middlewares: ReadonlySet<unknown>,
+  handler: Effect.Effect<A, E, R>
+): Effect.Effect<A, E, R | Scope.Scope> =>
+  kind !== "subscription" || middlewares.size === 1 ? handler : Effect.flatMap(Effect.scope, (scope) => {
+    const admission: Admission = { scope }
+    const pass = Effect.provideService(handler, CurrentAdmission, admission)
+    // Without `read`, the middleware has answered the request itself.
+    return Effect.flatMap(Effect.scoped(pass), (result) => admission.read ? pass : Effect.succeed(result))
+  })
