@@ -63,10 +63,12 @@ const decodeHistory = Effect.fnUntraced(
       }
     }
     const discardedAt = new Map(stored.flatMap(({ index, mark }) => mark[1] === "discarded" ? [[mark[0], index]] : []))
-    // A step that has died is discarded for `resume`. It keeps its place until it has run again.
-    const latest = new Map(stored.flatMap(({ index, mark }) => typeof mark[1] === "number" ? [[mark[0], index]] : []))
-    const isLive = ({ index, mark: [id] }: Event) => index > (discardedAt.get(id) ?? -1) || index === latest.get(id)
-    const events = stored.filter((event) => event.mark[1] !== "awaited" && isLive(event))
+    // A step that has died or was cancelled is discarded for `resume`. It keeps its place until it has run again.
+    const placed = stored.filter(({ mark }) => mark[1] !== "awaited" && mark[1] !== "discarded")
+    const latest = new Map(placed.map(({ index, key }) => [key, index]))
+    const isLive = ({ index, key, mark: [id] }: Event) =>
+      index > (discardedAt.get(id) ?? -1) || index === latest.get(key)
+    const events = placed.filter(isLive)
     return { entries, events: events.sort((a, b) => positionOf(a) - positionOf(b)), stored }
   }
 )
@@ -155,8 +157,9 @@ export const findFailedStep = (
     const { key, mark: [id, fact] } = events[index]!
     const [name, entry] = [nameOf(key), entries.get(key)]
     const isSkipped = name === undefined || name.startsWith(BACKOFF_PREFIX) || entry?.isOwn || cancelled.has(id)
-    if (isSkipped || withinOf(events[index]!) !== within || succeeded.has(name)) continue
-    // An activity that has failed under `SuspendOnFailure` has no entry.
+    // An activity that has failed under `SuspendOnFailure` has no entry, and the activities around it have not ended.
+    const isInScope = withinOf(events[index]!) === within || (!within && !entry && kindOf(key) === "step")
+    if (isSkipped || !isInScope || succeeded.has(name)) continue
     const hasFailed = fact === "cancelled"
       ? !isTimer(key) && isTimer(events[toDelivery(history, index)]!.key)
       : kindOf(key) === "deferred"

@@ -3,7 +3,7 @@ import { assert } from "@effect/vitest"
 import { Array, Clock, Effect, Latch, Layer, Schema } from "effect"
 import { Admin, DgenPersistence, DgenWorkflow, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
-import { DurableQueue } from "effect/workflow"
+import { Activity, DurableQueue, Workflow } from "effect/workflow"
 import { until, untilTrue } from "../../support/until.ts"
 import { awaitGate, concurrently, detailOf, Flow, inOrder, start, startFlow, untilStatus, within } from "./observe.ts"
 import { type Body, countRows, openGate, startProcess, step, workflowSuite } from "./support.ts"
@@ -23,6 +23,8 @@ const makeProvider = (whileDown: Effect.Effect<void, string> = Effect.fail("down
   const provider = { isUp: false, log, call, charge: step(log, "charge", call) }
   return provider
 }
+
+const Suspending = Flow.annotate(Workflow.SuspendOnFailure, true)
 
 const SHORT = { leaseTimeout: "1 second", shutdownGrace: 0 } as const
 
@@ -59,6 +61,52 @@ workflowSuite("retry with other features", (test) => {
       })
     )
   }
+
+  for (const [from, resumes] of [["charge", 0], [undefined, 0], [undefined, 2]] as const) {
+    test(
+      `a timeout that has stopped its execution ${resumes + 1} times starts again, from ${from ?? "the failed step"}`,
+      Effect.gen(function*() {
+        const provider = makeProvider(Effect.never)
+        const { charge, log } = provider
+        const timed = Effect.timeoutOrElse(charge, { duration: 300, orElse: () => Effect.fail("late") })
+        yield* startProcess(Suspending.toLayer(() => inOrder(step(log, "reserve"), timed)))
+        const [id] = yield* Effect.all([start(), untilStatus("stopped")])
+        yield* Effect.replicateEffect(Effect.andThen(Flow.resume(id), untilStatus("stopped")), resumes)
+        provider.isUp = true
+        assert.strictEqual((yield* retry({ from })).from, "charge")
+        yield* untilStatus("succeeded")
+        assert.deepStrictEqual(log, ["reserve", "charge", "charge"])
+      })
+    )
+  }
+
+  test(
+    "a step that has stopped its execution inside two activities gets its attempts again",
+    Effect.gen(function*() {
+      const provider = makeProvider()
+      const payment = step([], "payment", Activity.retry(provider.charge, { times: 1 }) as Effect.Effect<string>)
+      yield* startProcess(Suspending.toLayer(() => step([], "order", payment)))
+      yield* Effect.all([start(), untilStatus("stopped")])
+      provider.isUp = true
+      assert.strictEqual((yield* retry()).from, "charge")
+      assert.strictEqual(yield* Flow.execute({ n: 1 }), "order")
+    })
+  )
+
+  test(
+    "a step that a stop has cancelled, and that fails after a resume, is retried without the steps that ended first",
+    Effect.gen(function*() {
+      const [quotes, charges] = [makeProvider(), makeProvider(Effect.delay(Effect.fail("down"), 300))]
+      const quote = Effect.flatMap(Effect.sleep(10), () => Effect.andThen(quotes.call, step(quotes.log, "quote")))
+      yield* startProcess(Suspending.toLayer(() => concurrently(quote, charges.charge)))
+      const [id] = yield* Effect.all([start(), untilStatus("stopped")])
+      quotes.isUp = true
+      yield* Effect.all([Flow.resume(id), untilStatus("stopped")])
+      charges.isUp = true
+      yield* Effect.all([retry({ from: "charge" }), untilStatus("succeeded")])
+      assert.deepStrictEqual(quotes.log, ["quote"])
+    })
+  )
 
   test(
     "a marker stays with the step before it, although that step has shared its commit with the failed one",
