@@ -39,9 +39,10 @@ import { formatThrownMessage } from "./internal/diagnostics/formatError.ts"
 import { isInstanceOf, tryOr } from "./internal/diagnostics/formatValue.ts"
 import { getStrictCodec } from "./internal/encoding/codec.ts"
 import { CodecError, Unstorable } from "./internal/encoding/codecError.ts"
+import { isTimeSliceUsedUp } from "./internal/runtime/timeSlice.ts"
 import { merge } from "./internal/state/merge.ts"
 import { type Pack, type StateRows, unpack } from "./internal/state/packs.ts"
-import { parseRows, toJson } from "./internal/state/read.ts"
+import { completeTree, insertRows, type NodeRef, parseRows, toJson } from "./internal/state/read.ts"
 import { ANNOTATION, decode, makeStoragePlan, type Override, type StoragePlan } from "./internal/state/storagePlan.ts"
 import { type StoredShape, toStoredShape } from "./internal/state/storedShape.ts"
 import { writeValue } from "./internal/state/write.ts"
@@ -156,6 +157,12 @@ export interface StateCodec<A> {
     rows: ReadonlyArray<KeyValue>
   ) => Effect.Effect<Stored<A> | undefined, StateError>
   /**
+   * Like `fromRows`, but lets the event loop run between its steps. The result records no parts, so it is for readers.
+   *
+   * @internal
+   */
+  readonly fromRowsInSlices: StateCodec<A>["fromRows"]
+  /**
    * Encodes a value for a later `replaceIn`. Returns `undefined` if `write` would fail.
    *
    * @internal
@@ -238,6 +245,7 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
     read: (prefix) =>
       Effect.flatMap(CurrentAttempt, (tx) => Effect.flatMap(readRows(tx, prefix), (rows) => fromRows(prefix, rows))),
     fromRows,
+    fromRowsInSlices: (prefix, rows) => fromRowsInSlices<A>(schemaCodec, prefix, rows),
     draft: (tx, prefix, value) =>
       tryOr(() => {
         const writes = new StateWriteSet(tx.prefix, prefix)
@@ -323,6 +331,35 @@ const toStored = <A>(shape: StoredShape, packs: ReadonlyArray<Pack>): Stored<A> 
 
 const tryCodec = <A>(operation: "encode" | "decode", evaluate: () => A): Effect.Effect<A, StateError> =>
   Effect.fromResult(Result.try({ try: evaluate, catch: (cause) => toStateError(operation, cause) }))
+
+/** Number of rows that are parsed between two checks of the time slice. */
+const ROWS_PER_STEP = 2_000
+
+/** A call takes several iterations of the event loop. If decoding only yielded, each of them would wait for a time slice. */
+const PAUSE_MILLIS = 4
+
+const pause = Effect.clockWith((clock) => isTimeSliceUsedUp(clock) ? Effect.sleep(PAUSE_MILLIS) : Effect.void)
+
+const decodeStep = <A>(evaluate: () => A) => Effect.flatMap(pause, () => tryCodec("decode", evaluate))
+
+const fromRowsInSlices = Effect.fnUntraced(function*<A>(
+  codec: Parameters<typeof decode>[0],
+  prefix: Uint8Array,
+  storedRows: ReadonlyArray<KeyValue>
+) {
+  if (storedRows.length === 0) return undefined
+  const { packs, rows } = yield* decodeStep(() => unpack(storedRows, prefix))
+  const root: NodeRef = { stored: undefined }
+  for (let i = 0; i < rows.length; i += ROWS_PER_STEP) {
+    const terms = yield* decodeStep(() => insertRows(root, rows.slice(i, i + ROWS_PER_STEP), prefix))
+    // `toJson` caches a term's value. A term that is incomplete or damaged is left to the last call, which knows its path.
+    for (const term of new Set(terms)) if (term) tryOr(() => toJson(term, []), undefined)
+  }
+  const stored = completeTree(root)
+  const json = yield* decodeStep(() => toJson(stored, []))
+  const value = yield* decodeStep(() => decode(codec, json, []))
+  return toStored<A>({ kind: "other", size: stored.size, value, unknownData: json }, packs)
+})
 
 const toStateError = (operation: "encode" | "decode", cause: unknown): StateError => {
   if (isInstanceOf(cause, CodecError)) {

@@ -122,11 +122,19 @@ export interface StoredItem extends NodeRef {
 /** Parses the rows under `prefix` into a tree. Throws `CodecError` if they do not follow the layout. */
 export const parseRows = (rows: ReadonlyArray<KeyValue>, prefix: Uint8Array): StoredNode => {
   const root: NodeRef = { stored: undefined }
-  for (const row of unpack(rows, prefix).rows) {
+  insertRows(root, unpack(rows, prefix).rows, prefix)
+  return completeTree(root)
+}
+
+/** Adds rows that are not packed to a tree. Returns the term of each row that belongs to one. */
+export const insertRows = (root: NodeRef, rows: ReadonlyArray<KeyValue>, prefix: Uint8Array) =>
+  rows.map((row) => {
     const elements = Tuple.unpackResult(row.key, prefix.length)
     if (Result.isFailure(elements)) throw new CodecError([], "invalid key in the stored state")
-    insertRow(root, elements.success, row, rowSize(prefix, row.key, row.value.length))
-  }
+    return insertRow(root, elements.success, row, rowSize(prefix, row.key, row.value.length))
+  })
+
+export const completeTree = (root: NodeRef): StoredNode => {
   addChildSizes(root.stored)
   return root.stored!
 }
@@ -143,7 +151,7 @@ const addChildSizes = (node: StoredNode | undefined): number => {
   return node.size
 }
 
-const insertRow = (root: NodeRef, elements: ReadonlyArray<Tuple.Element>, row: KeyValue, size: number): void => {
+const insertRow = (root: NodeRef, elements: ReadonlyArray<Tuple.Element>, row: KeyValue, size: number) => {
   const { value } = row
   const path: Array<string> = []
   let ref = root
@@ -156,8 +164,9 @@ const insertRow = (root: NodeRef, elements: ReadonlyArray<Tuple.Element>, row: K
     if (stored.tag === TERM) {
       if (elements.length !== index + 3) throw new CodecError(path, "invalid key in the stored state")
       stored.chunks.push(row)
+      stored.json = undefined
       stored.size += size
-      return
+      return stored
     }
     if (elements.length === index + 1) {
       if (value.length > 0) throw new CodecError(path, "a marker key has a non-empty value")

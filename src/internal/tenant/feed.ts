@@ -12,7 +12,7 @@
  * 3. A subscriber of a stream has no buffer. It takes the latest value when it asks for one, so it delays no other.
  * 4. A load that fails is repeated, unless the failure is permanent. Only the subscribers of its feed receive such a
  *    failure. When the tenant layer closes, all subscribers receive the reason `Closed`.
- * 5. A large value delays no small one by more than its decoding, which cannot be interrupted. It is loaded in a transaction
+ * 5. A large value delays no small one by more than one step of its decoding. It is loaded in a transaction
  *    of its own, and the next large load waits, so that large loads take only a part of the process's time.
  */
 import * as Channel from "effect/Channel"

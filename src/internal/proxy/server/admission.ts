@@ -21,5 +21,5 @@ export const admit = <A, E, R>(
     const admission: Admission = { scope }
     const pass = Effect.provideService(handler, CurrentAdmission, admission)
     // Without `read`, the middleware has answered the request itself.
-    return Effect.flatMap(Effect.scoped(pass), (result) => admission.read ? pass : Effect.succeed(result))
+    return Effect.filterOrElse(Effect.scoped(pass), () => admission.read === undefined, () => pass)
   })

@@ -43,7 +43,7 @@ const stateSource = ({ definition, keys, tenant }: ClientTarget): Feed.Source<un
         if (header.version === previous?.version) return Effect.succeed(previous)
         tx.onCommit.push(() => recordMetricSync(metricsOf(definition).loads, 1, tenant.keyWatcher.context))
         return Effect.map(
-          readState(definition, keys, header),
+          readState(definition, keys, header, "feed"),
           ({ state }) => ({ version: header.version, value: state })
         )
       })

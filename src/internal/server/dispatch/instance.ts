@@ -257,7 +257,7 @@ const readAndCache = (
   isLarge: boolean
 ): Effect.Effect<LoadedState, UnreadableState, Transaction> =>
   withAttempt((tx) =>
-    Effect.mapBoth(readState(server.definition, server.keys, header, true), {
+    Effect.mapBoth(readState(server.definition, server.keys, header, "write"), {
       onSuccess: (read) => {
         if (isLarge && server.options.cache && !tx.hasSpeculated) server.cache = { version: header.version, ...read }
         return { header, ...read }

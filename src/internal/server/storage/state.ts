@@ -87,13 +87,14 @@ export const loadResumably = <A, E>(
  * Reads the state of an existing server, and migrates it in memory if it has an earlier schema version. Fails without
  * reading the state if its version is newer than the definition's latest. The read conflict on the header covers the state.
  *
- * With `mayWrite`, the migrated value of a large state is also encoded, so that a retry need not repeat that work.
+ * For a `"write"`, the migrated value of a large state is also encoded, so that a retry need not repeat that work. For a
+ * `"feed"`, decoding lets the event loop run. Other readers do not, because a commit in the meantime could conflict with them.
  */
 export const readState = (
   definition: Pick<Definition, "state" | "previousVersions">,
   keys: ServerKeys,
   header: Header.ServerHeader,
-  mayWrite = false
+  purpose?: "write" | "feed"
 ): Effect.Effect<StateReadResult, StateCodec.StateError, Transaction> => {
   const { previousVersions, state } = definition
   const { stateSize = 0, stateVersion } = header
@@ -103,15 +104,19 @@ export const readState = (
     return Effect.fail(decodeError("NewerVersion", problem))
   }
   const codec = StateCodec.make(previousVersions[stateVersion - 1]?.schema ?? state)
+  const [mayWrite, isLarge] = [purpose === "write", stateSize >= CHUNK_BYTES]
   const decode = (rows: ReadonlyArray<KeyValue>, toDraft?: (value: unknown) => Draft | undefined) =>
-    Effect.flatMap(codec.fromRows(keys.state, rows), (stored) => {
-      if (stored === undefined) return Effect.fail(decodeError("Damaged", "the state is missing"))
-      if (stateVersion === latest) return Effect.succeed<StateReadResult>({ state: stored.value, stored })
-      return Effect.fromResult(Result.map(migrateState(definition, stored.value, stateVersion), (value) => {
-        const draft = toDraft?.(value)
-        return { state: draft === undefined ? value : draft.value, stored: new OutdatedState(draft) }
-      }))
-    })
+    Effect.flatMap(
+      codec[purpose === "feed" && isLarge ? "fromRowsInSlices" : "fromRows"](keys.state, rows),
+      (stored) => {
+        if (stored === undefined) return Effect.fail(decodeError("Damaged", "the state is missing"))
+        if (stateVersion === latest) return Effect.succeed<StateReadResult>({ state: stored.value, stored })
+        return Effect.fromResult(Result.map(migrateState(definition, stored.value, stateVersion), (value) => {
+          const draft = toDraft?.(value)
+          return { state: draft === undefined ? value : draft.value, stored: new OutdatedState(draft) }
+        }))
+      }
+    )
   return Effect.flatMap(CurrentAttempt, (tx) => {
     if (stateSize < Math.max(CHUNK_BYTES, tx.pageSize(RESUMABLE_BYTES))) {
       const { begin, end } = Tuple.range([], keys.state)
