@@ -53,6 +53,9 @@ const limitsReached = Metrics.counter(
   "Times that a host reached a limit, by limit: maxActions or maxLocked"
 )
 
+const BATCH_BUCKETS = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1000]
+const MILLIS_BUCKETS = [0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 1000]
+
 /** The metrics whose only label is the definition. */
 const METRICS = {
   retries: Metrics.counter("effect_dgen_retries", "Transaction retries, for any reason"),
@@ -67,33 +70,8 @@ const METRICS = {
     "effect_dgen_host_delegations",
     "Times that a host could not decode a server's state or message and asked another host to run the server"
   ),
-  batchSize: Metrics.histogram("effect_dgen_batch_size", "Queued messages per committed batch", [
-    1,
-    2,
-    5,
-    10,
-    20,
-    50,
-    100,
-    200,
-    500,
-    1000
-  ]),
-  handlerMillis: Metrics.histogram("effect_dgen_handler_millis", "Duration of one handler run, in milliseconds", [
-    0.05,
-    0.1,
-    0.25,
-    0.5,
-    1,
-    2.5,
-    5,
-    10,
-    25,
-    50,
-    100,
-    250,
-    1000
-  ]),
+  batchSize: Metrics.histogram("effect_dgen_batch_size", "Queued messages per committed batch", BATCH_BUCKETS),
+  handlerMillis: Metrics.histogram("effect_dgen_handler_millis", "Duration of one handler run, in milliseconds", MILLIS_BUCKETS),
   stateBytes: Metrics.histogram(
     "effect_dgen_state_bytes",
     "Size of each committed state of at least 100,000 bytes, in bytes. The limit is 8,000,000",
