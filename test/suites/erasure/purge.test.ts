@@ -1,7 +1,9 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, identity, Layer, Schedule, Schema, Stream } from "effect"
 import { Admin, BackendError, DgenServer, Tenant, type Tuple } from "effect-dgen"
+import { toLatin1 } from "../../../src/internal/encoding/bytes.ts"
 import { IndexSpace, readBackfill, writeBackfill } from "../../../src/internal/server/indexes/storage.ts"
+import { ERASED_MESSAGE } from "../../../src/internal/server/storage/projectionRows.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { withAttempt } from "../../../src/internal/transaction/service.ts"
 import { accounts } from "../host/accounts.ts"
@@ -216,16 +218,27 @@ storeSuite((store, backend) => {
           Layer.build(Ticket.layerProjection(name, ([first]) => Effect.andThen(wait, Effect.fail(first!.event)), {
             retry: Schedule.spaced("1 hour")
           }))
-        const lastError = (name: string) =>
-          until(Tenant.transact(Admin.projections.get("Ticket", name)), ({ lastError }) => lastError !== undefined)
+        // A projection clears its error as soon as it finds the event gone, so the test looks at what it writes.
+        const written: Array<string> = []
+        const observed = yield* interceptedTenant({
+          after: ({ mutations }) =>
+            Effect.sync(() => mutations.forEach((write) => "value" in write && written.push(toLatin1(write.value))))
+        })
+        const status = (name: string) => Tenant.transact(Admin.projections.get("Ticket", name))
         yield* (yield* ticket(ADA)).emit(ADA)
         yield* failAfter("early", Effect.void)
-        yield* failAfter("late", Effect.andThen(Deferred.succeed(started, undefined), Deferred.await(purged)))
-        yield* lastError("early")
+        yield* inTenant(observed)(
+          failAfter("late", Effect.andThen(Deferred.succeed(started, undefined), Deferred.await(purged)))
+        )
+        yield* until(status("early"), ({ lastError }) => lastError !== undefined)
         yield* Deferred.await(started)
         yield* purgeAda
+        yield* assertErased
+        written.length = 0
         yield* Deferred.succeed(purged, undefined)
-        yield* lastError("late")
+        yield* until(Effect.succeed(written), (values) => values.some((value) => value.includes(ERASED_MESSAGE)))
+        yield* until(status("late"), ({ lastError }) => lastError === undefined)
+        assert.notInclude(written.join(), ADA)
         yield* assertErased
       })
     )

@@ -291,7 +291,10 @@ storeSuite((name, backend) => {
             const tracer = Tracer.make({
               span: (options) => (spans.push(options.name), new Tracer.NativeSpan(options))
             })
-            const metrics = yield* Effect.andThen(readExistingKeys(ifAbsent, kind === "queued"), Metric.snapshot).pipe(
+            const metrics = yield* readExistingKeys(ifAbsent, kind === "queued").pipe(
+              // The server logs and counts when its commit is acknowledged. Another layer can read the replies before that.
+              Effect.andThen(until(Effect.succeed(logs.lines), (lines) => lines.length > 0)),
+              Effect.andThen(Metric.snapshot),
               Effect.provide(logs.layer),
               Effect.withTracer(tracer),
               Effect.provideService(Metric.MetricRegistry, new Map())

@@ -71,7 +71,11 @@ const METRICS = {
     "Times that a host could not decode a server's state or message and asked another host to run the server"
   ),
   batchSize: Metrics.histogram("effect_dgen_batch_size", "Queued messages per committed batch", BATCH_BUCKETS),
-  handlerMillis: Metrics.histogram("effect_dgen_handler_millis", "Duration of one handler run, in milliseconds", MILLIS_BUCKETS),
+  handlerMillis: Metrics.histogram(
+    "effect_dgen_handler_millis",
+    "Duration of one handler run, in milliseconds",
+    MILLIS_BUCKETS
+  ),
   stateBytes: Metrics.histogram(
     "effect_dgen_state_bytes",
     "Size of each committed state of at least 100,000 bytes, in bytes. The limit is 8,000,000",
