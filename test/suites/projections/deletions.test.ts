@@ -105,7 +105,8 @@ storeSuite((store, backend) => {
         yield* purge(ADA)
         assert.deepStrictEqual((yield* status()).pending, { count: 150, isAtLeast: false })
         yield* Effect.andThen(start, caughtUp())
-        assert.deepStrictEqual(seen, range(0, 150).map((n) => [ADA, n]))
+        // A purge deletes several servers concurrently, so their deletions are in no particular order.
+        assert.sameDeepMembers(seen, range(0, 150).map((n) => [ADA, n]))
       })
     )
 
@@ -157,7 +158,7 @@ storeSuite((store, backend) => {
         }
         assert.deepStrictEqual(seen, [0, 1])
         yield* Effect.andThen(purge(ADA), caughtUp())
-        assert.deepStrictEqual(seen, [0, 1, [ADA, 0], [ADA, 1]])
+        assert.sameDeepMembers(seen.slice(2), [[ADA, 0], [ADA, 1]])
       })
     )
 
