@@ -30,12 +30,10 @@ import type { Attempt } from "../transaction/attempt.ts"
 import { forbidInHandler } from "../transaction/handlerGuard.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { DURABLE_QUEUE_PREFIX, isFinished, readEntry, readState } from "../workflows/layout.ts"
-import { formatName, nameToElement } from "./layout.ts"
+import { formatName, nameToElement, QUEUE_TYPE_PREFIX, queueJobType } from "./layout.ts"
 import { QueueConsumer } from "./queueConsumer.ts"
 
 type Store = PersistedQueueStore["Service"]
-
-const TYPE_PREFIX = "PersistedQueue"
 
 /** Time for which a consumer outlives its last taker, so that a loop of takes reuses it. */
 const CONSUMER_IDLE_MILLIS = 30_000
@@ -48,7 +46,7 @@ const Data = Schema.fromJsonString(Schema.Struct({ id: Schema.String, element: S
 
 const modelOf = (template: Model.JobTypeModel, name: string): Model.JobTypeModel => ({
   ...template,
-  type: [TYPE_PREFIX, nameToElement(name)]
+  type: queueJobType(name)
 })
 
 const failure = (operation: string, cause: { readonly message: string }) =>
@@ -117,7 +115,7 @@ const removeEndedJobs = Effect.fnUntraced(function*(
 export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> = Effect.gen(function*() {
   const tenant = yield* CurrentTenant
   const context = captureContext(yield* Effect.context<Tenant>())
-  const template = Model.make(TYPE_PREFIX, { data: Data, retention: { finished: Infinity, dead: Infinity } })
+  const template = Model.make(QUEUE_TYPE_PREFIX, { data: Data, retention: { finished: Infinity, dead: Infinity } })
   const consumers = yield* RcMap.make({
     // A consumer outlives the taker that starts it, so it must not inherit that taker's services.
     lookup: ({ maxAttempts, name }: { readonly name: string; readonly maxAttempts: number }) =>
@@ -148,8 +146,8 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
     }, (take) => forbidInHandler("PersistedQueue.take", take)),
     cleanup: Effect.fnUntraced(function*({ failedTimeToLive = Duration.infinity, timeToLive }) {
       const now = yield* Clock.currentTimeMillis
-      for (const name of yield* listTypeNames(tenant, TYPE_PREFIX)) {
-        const type = [TYPE_PREFIX, name]
+      for (const name of yield* listTypeNames(tenant, QUEUE_TYPE_PREFIX)) {
+        const type = [QUEUE_TYPE_PREFIX, name]
         yield* removeEndedJobs(tenant, { ...template, type }, "finished", now - Duration.toMillis(timeToLive))
         yield* removeEndedJobs(tenant, { ...template, type }, "dead", now - Duration.toMillis(failedTimeToLive))
       }

@@ -11,7 +11,7 @@ import * as Tuple from "../../Tuple.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
 import { genericJobScope } from "../jobs/definition/model.ts"
 import { eraseJob } from "../jobs/storage/removal.ts"
-import { nameToElement } from "../persistence/layout.ts"
+import { nameToElement, queueJobType } from "../persistence/layout.ts"
 import { allReads } from "../runtime/eager.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import * as Executions from "./executions.ts"
@@ -42,7 +42,7 @@ const QUEUE_ELEMENT = /^(?:offer\/)?(DurableQueue\/.*)\/([0-9a-f]+)(?:#\d+)?$/s
 /** Returns the job of the `DurableQueue` element to which the name of an entry belongs, if there is one. */
 export const toQueueJob = (name: string) => {
   const [, queue, id] = QUEUE_ELEMENT.exec(name) ?? []
-  return queue === undefined ? undefined : { type: ["PersistedQueue", nameToElement(queue)], id: nameToElement(id!) }
+  return queue === undefined ? undefined : { type: queueJobType(queue), id: nameToElement(id!) }
 }
 
 /** Returns up to `limit` stored parents of an execution, and whether each waits for its exit or has a copy of it. */

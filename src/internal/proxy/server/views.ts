@@ -7,8 +7,8 @@ import * as Latch from "effect/Latch"
 import * as Predicate from "effect/Predicate"
 import type * as Schema from "effect/Schema"
 import { hash } from "node:crypto"
-import { BackendError, Unavailable } from "../../../BackendError.ts"
 import type { StateError } from "../../../StateCodec.ts"
+import { backendError } from "../../backend/shared/errors.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { type StateInPeriod, subscribeInPeriod } from "../../server/client/changes.ts"
 import { type AccessPeriod, isIncarnationOver, isPeriodOver } from "../../server/storage/accessPeriod.ts"
@@ -87,7 +87,7 @@ export const readView = (
   view: View
 ): Effect.Effect<unknown, unknown> => {
   const { server, tag, timeout = READ_TIMEOUT } = exposure
-  const timedOut = () => new BackendError({ reason: new Unavailable({ message: "reading the state timed out" }) })
+  const timedOut = () => backendError("Unavailable", "reading the state timed out")
   const readState = ({ state }: ProxiedClient) =>
     Effect.timeoutOrElse(Effect.catchTag(state, "StateError", Effect.die), {
       duration: timeout,

@@ -20,10 +20,11 @@ import * as Latch from "effect/Latch"
 import type { SqlClient } from "effect/sql/SqlClient"
 import type { SqlError } from "effect/sql/SqlError"
 import { createHash } from "node:crypto"
-import { BackendError, Conflict, isBackendError } from "../../../../BackendError.ts"
+import { type BackendError, isBackendError } from "../../../../BackendError.ts"
 import { completesWithin } from "../../../runtime/clock.ts"
 import type { TenantRuntime } from "../../../tenant/service.ts"
 import { isCausedByTransaction } from "../../../transaction/failures.ts"
+import { backendError } from "../../shared/errors.ts"
 import { invalidArgumentError, toBackendError, unavailable } from "../errors.ts"
 import { getInternals } from "../layer.ts"
 import { ABORTED, abortedError, sqlStateOf, unwrapServerError } from "./clientAdapter.ts"
@@ -74,9 +75,7 @@ const lock = Effect.fnUntraced(function*({ key, sql, tenant }: SqlTransaction) {
 
 const toStoreError = (error: unknown): BackendError =>
   CONFLICTS.includes(sqlStateOf(error))
-    ? new BackendError({
-      reason: new Conflict({ message: "the SQL transaction conflicts with another", cause: error })
-    })
+    ? backendError("Conflict", "the SQL transaction conflicts with another", { cause: error })
     : toBackendError(isBackendError(error) ? error : unwrapServerError(error), "read")
 
 /** Whether the code has caused an error of the library's statements or of the COMMIT, such as a deferred constraint. */

@@ -15,7 +15,7 @@
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type { Backend, CommitRequest, DriverTransaction } from "../../../../Backend.ts"
-import { BackendError, Unavailable } from "../../../../BackendError.ts"
+import type { BackendError } from "../../../../BackendError.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import { CurrentLocalHosts } from "../../../tenant/localHosts.ts"
 import { CurrentPendingReplies } from "../../../tenant/pendingReplies.ts"
@@ -23,7 +23,7 @@ import type { TenantRuntime } from "../../../tenant/service.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { runOnce } from "../../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
-import { closedError } from "../../shared/errors.ts"
+import { backendError, closedError } from "../../shared/errors.ts"
 import { toAttemptError, toBackendError } from "../errors.ts"
 import { getInternals, type PostgresInternals } from "../layer.ts"
 import { MAX_INDEXED_KEY_BYTES, type Partition, partitionOf } from "../partitions.ts"
@@ -37,7 +37,7 @@ import { partitionToHex, UserCall, type UserTransactionInfo } from "./userCall.t
 const LAYER_TIMEOUT_MILLIS = 5_000
 
 const unavailable = (problem: string): BackendError =>
-  new BackendError({ reason: new Unavailable({ message: `PostgresBackend.transactWith: ${problem}` }) })
+  backendError("Unavailable", `PostgresBackend.transactWith: ${problem}`)
 
 const incarnationError = (): BackendError =>
   unavailable(

@@ -3,8 +3,9 @@ import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import { randomUUID } from "node:crypto"
 import type { KeyRange, Mutation } from "../../../../Backend.ts"
-import { BackendError, ReadOnly } from "../../../../BackendError.ts"
+import type { BackendError } from "../../../../BackendError.ts"
 import * as Bytes from "../../../encoding/bytes.ts"
+import { backendError } from "../../shared/errors.ts"
 import type { PostgresInternals } from "../layer.ts"
 import { type Partition, partitionLockId } from "../partitions.ts"
 import { enableTriggerSql } from "../stagedCommit.ts"
@@ -66,7 +67,7 @@ const encodeMutation = (mutation: Mutation): EncodedMutation => {
 const refusalError = (refusal: Refusal, schema: string): BackendError => {
   if (refusal === "standby") {
     const message = "PostgresBackend.transactWith: the client is connected to a standby. Connect it to the primary"
-    return new BackendError({ reason: new ReadOnly({ message }) })
+    return backendError("ReadOnly", message)
   }
   if (refusal === "triggerDisabled") {
     const problem = "the trigger that commits the writes is disabled, so they would be lost"
