@@ -5,7 +5,6 @@ import { Admin, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow } from "effect/workflow"
 import { untilTrue } from "../../support/until.ts"
 import { captureLogs } from "../server/support.ts"
-import { hasRemoteWatches } from "../time.ts"
 import { accountOptions, at, makeBank } from "../transactional/bank.ts"
 import {
   awaitGate,
@@ -167,9 +166,12 @@ workflowSuite("code that does not fit", (test) => {
       for (const n of numbers) yield* Effect.andThen(start(n), untilWaiting("gate", n))
       yield* first.stop
       const next = yield* Effect.replicateEffect(startFlow(version(NewReceipt)), 2)
-      yield* startFlow(version(Receipt))
+      const old = yield* startFlow(version(Receipt))
+      // The old version cannot claim the first execution until the new one has tried it.
+      old.store.isDown = true
+      yield* Effect.andThen(openGate(Flow, 1), untilTrue(() => next.some(({ counts }) => counts.runs > 0)))
+      old.store.isDown = false
       for (const n of numbers) assert.strictEqual(yield* finish(n), "open")
-      if (!hasRemoteWatches()) assert.isAbove(next[0]!.counts.runs + next[1]!.counts.runs, 0)
     })
   )
 
