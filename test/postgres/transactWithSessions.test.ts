@@ -3,10 +3,11 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Schema } from "effect"
 import { Jobs, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { Ledger } from "../suites/server/ledger.ts"
+import { until } from "../support/until.ts"
 import { scopedProxy } from "./proxy.ts"
 import { freshSchema, run as runAsAdmin, server } from "./support.ts"
 import { scopedServer, startServer, startStandby } from "./throwawayServer.ts"
-import { client, clientOf, get, ISOLATION_LEVELS, live, record, set, stored, tenantLayer } from "./userClient.ts"
+import { client, clientOf, get, ISOLATION_LEVELS, live, record, set, start, stored, tenantLayer } from "./userClient.ts"
 
 const { transactWith } = PostgresBackend
 const Mails = Jobs.make("mails", { data: Schema.String })
@@ -93,6 +94,27 @@ describe("transactWith never loses writes silently", () => {
         }
       })
   )
+
+  it.live("transactWith commits while the notification queue is full, and still refuses PREPARE TRANSACTION", () =>
+    Effect.gen(function*() {
+      const primary = yield* scopedServer(() => startServer(["max_prepared_transactions=2"]))
+      yield* Effect.gen(function*() {
+        const { code, pg, run } = yield* clientOf(primary.url)
+        // Before PostgreSQL 17 the queue has a fixed size of 8 GB, so these functions imitate a full one.
+        yield* run(`CREATE SCHEMA full_queue; SET search_path = full_queue, pg_catalog;
+          CREATE FUNCTION pg_notification_queue_usage() RETURNS float8 RETURN 1;
+          CREATE FUNCTION pg_notify(text, text) RETURNS void LANGUAGE plpgsql AS $$ BEGIN RAISE SQLSTATE '54000'; END $$`)
+        const running = yield* start
+        for (const level of ISOLATION_LEVELS) {
+          const begin = Effect.all([run(`BEGIN ISOLATION LEVEL ${level}`), transactWith(pg, record(level))])
+          assert.strictEqual(yield* Effect.andThen(begin, code("PREPARE TRANSACTION 'two'")), "0A000")
+          assert.strictEqual(yield* Effect.andThen(begin, code("COMMIT")), "none")
+        }
+        // Reading the state does not wake the server, so only polling finds the messages.
+        const state = yield* until(running.state, (state) => state?.items.length === ISOLATION_LEVELS.length)
+        assert.deepStrictEqual(state?.items, [...ISOLATION_LEVELS])
+      }).pipe(Effect.scoped, Effect.provide(tenantLayer("app", "app", primary.url)))
+    }))
 
   it.live("transactWith refuses PREPARE TRANSACTION, a standby and a promoted copy of the database", () =>
     Effect.gen(function*() {

@@ -10,6 +10,8 @@
  * 4. The trigger notifies inside the transaction, because no library code runs after the commit. The notification also
  *    makes PostgreSQL refuse PREPARE TRANSACTION, which would keep the locks. If the commit may be visible before it is
  *    durable, the notification has no summary. Listeners then poll, and the poll waits until it is durable.
+ *    A full notification queue would fail the COMMIT, so the trigger does not notify if the queue is nearly full. The
+ *    periodic check of the watches then finds the commit, and an exported snapshot prevents PREPARE TRANSACTION.
  * 5. The trigger fires for each row, under every `session_replication_role`. A run for a deleted row does nothing, which
  *    includes every run on a logical replica.
  * 6. The run for the last call inserts a final row, and the run for that row commits and deletes all rows. It follows the
@@ -49,6 +51,9 @@ END $$`
 /** The `call` of the final row (invariant 6). */
 const FINAL_CALL = -1
 
+/** The used share of PostgreSQL's notification queue from which the trigger does not notify (invariant 4). */
+const MAX_QUEUE_USAGE = 0.9
+
 const triggerFunction = (s: string): string => {
   const own = "r.ctid = ANY (row_ids)"
   const ownInPartition = `${own} AND r.partition = h.partition`
@@ -62,6 +67,7 @@ DECLARE
   digests ${s}.read_digest[];
   mutations ${s}.mutation[];
   is_unchanged boolean;
+  may_notify boolean;
   result bigint[];
 BEGIN
   IF NOT EXISTS (SELECT FROM ${s}.staged_writes r WHERE r.ctid = NEW.ctid) THEN RETURN NULL; END IF;
@@ -77,6 +83,8 @@ BEGIN
     END IF;
     RETURN NULL;
   END IF;
+  may_notify := pg_notification_queue_usage() < ${MAX_QUEUE_USAGE};
+  IF NOT may_notify AND current_setting('max_prepared_transactions') <> '0' THEN PERFORM pg_export_snapshot(); END IF;
   FOR h IN SELECT DISTINCT r.lock_id, r.incarnation FROM ${s}.staged_writes r WHERE ${own} ORDER BY r.lock_id LOOP
     PERFORM pg_advisory_xact_lock(h.lock_id), ${s}.verify_incarnation(h.incarnation);
   END LOOP;
@@ -95,12 +103,12 @@ BEGIN
     mutations := ${s}.merge_writes(${collectWrites(s, `${s}.staged_writes`, ownInPartition, "r.call")});
     IF sees_latest THEN
       result := ${s}.apply_writes(NEW.incarnation, h.lock_id, h.partition, h.summary, mutations);
-      PERFORM ${notifySql(s, "h.lock_id", "result[2]", "result[1]", durableSummary)};
+      PERFORM ${notifySql(s, "h.lock_id", "result[2]", "result[1]", durableSummary)} WHERE may_notify;
     ELSE
       INSERT INTO ${s}.pending_commits (partition, ids, keys, summary, writes)
         SELECT h.partition, int8range(id, id, '[]'), ${writtenKeys(s, "mutations")}, h.summary, mutations
           FROM nextval(${Literals.text(`${s}.version`)}) id;
-      PERFORM ${pollSql("h.lock_id")};
+      PERFORM ${pollSql("h.lock_id")} WHERE may_notify;
     END IF;
   END LOOP;
   DELETE FROM ${s}.staged_writes r WHERE r.ctid = ANY (row_ids || NEW.ctid);
