@@ -3,6 +3,7 @@ import { execFile } from "node:child_process"
 import * as fs from "node:fs"
 import { createRequire } from "node:module"
 import * as path from "node:path"
+import { DatabaseSync } from "node:sqlite"
 import { promisify } from "node:util"
 import { afterAll, assert, beforeAll, describe, it } from "vitest"
 import { temporaryFolder } from "../support/temporary.ts"
@@ -152,6 +153,16 @@ describe("type checking of code blocks", SLOW, () => {
   })
 })
 
+/** Checks that no row of the erasure guide's database contains the erased id, and that the search finds the other id. */
+const assertErased = (filename: string) => {
+  const database = new DatabaseSync(filename, { readOnly: true })
+  const rows = database.prepare("SELECT k, v FROM kv").all()
+    .map(({ k, v }) => Buffer.concat([k as Uint8Array, v as Uint8Array]).toString("latin1"))
+  database.close()
+  assert.deepStrictEqual(rows.filter((row) => row.includes("user-ada")), [])
+  assert.isNotEmpty(rows.filter((row) => row.includes("user-bob")))
+}
+
 describe("output of documented programs", () => {
   const workingFolders = temporaryFolder()
 
@@ -162,12 +173,11 @@ describe("output of documented programs", () => {
     const tags = /README|tutorial/.test(blocks[0]!.location) ? [] : ["slow"]
     it(`the program ${name} prints the documented output`, { tags }, async () => {
       const file = write(path.join(folder, "run", `${name}.ts`), programSource(name))
-      const { stderr, stdout } = await run(process.execPath, [file], {
-        cwd: fs.mkdtempSync(path.join(workingFolders, "program-")),
-        timeout: 100_000
-      })
+      const cwd = fs.mkdtempSync(path.join(workingFolders, "program-"))
+      const { stderr, stdout } = await run(process.execPath, [file], { cwd, timeout: 100_000 })
       assert.strictEqual(stderr, "")
       assert.strictEqual(stdout, named("text", name)[0]?.code ?? "")
+      if (name === "howToErasure") assertErased(path.join(cwd, "tickets.db"))
     })
   }
 })
