@@ -1,73 +1,63 @@
 /**
- * Runs the soak test on SQLite for a given time. Every few hundred milliseconds, a process is killed with SIGKILL or
- * paused. Each round uses a new file, which is checked at the end of the round.
+ * Runs a soak test for a given time.
  *
- * Usage: `npm run soak -- --seconds 120`
+ * - `npm run soak -- --seconds 120` kills and pauses processes that share a SQLite file (`killRounds.ts`).
+ * - `npm run soak -- --store postgres --seconds 3600 --plot soak.svg` measures how tables, the cost of a call and the
+ *   heap grow under a mixed load and a held snapshot (`growth/growth.ts`).
  */
-import { Effect, Logger } from "effect"
+import { Effect } from "effect"
 import * as fs from "node:fs"
 import * as os from "node:os"
 import * as path from "node:path"
 import { parseArgs } from "node:util"
-import { type Report, soak } from "./soak.ts"
+import { growthSoak, type Sample } from "./growth/growth.ts"
+import { plot } from "./growth/plot.ts"
+import { runKillRounds } from "./killRounds.ts"
 
 const { values } = parseArgs({
   options: {
+    store: { type: "string", default: "sqlite" },
     seconds: { type: "string", default: "60" },
-    seed: { type: "string", default: String(Date.now() % 1_000_000) },
     /** The folder for the database files, which selects the file system under test. */
-    folder: { type: "string", default: os.tmpdir() }
+    folder: { type: "string", default: os.tmpdir() },
+    /** Selects the processes that are killed on SQLite. */
+    seed: { type: "string", default: String(Date.now() % 1_000_000) },
+    /** Calls per second on PostgreSQL, and the file for the plot. */
+    rate: { type: "string", default: "30" },
+    plot: { type: "string", default: path.join(os.tmpdir(), "effect-dgen-soak.svg") }
   }
 })
 
-/**
- * Duration of a round, in milliseconds. In a longer round, reading the grown state would take longer than a process
- * lives.
- */
-const ROUND_MILLIS = 20_000
+const MAX_SAMPLES_PER_THIRD = 40
 
-const CHECKED = "acknowledged messages were applied once, in sending order, and match their replies; " +
-  "no rejected message was applied; actions ran at most once; the queue is empty and unlocked; " +
-  "no key is left over; the total balance is unchanged; account messages were applied once; " +
-  "tickets are unique; the counts of external processes are stored"
-
-const rounds = Math.max(1, Math.round(Number(values.seconds) * 1_000 / ROUND_MILLIS))
-const millis = Number(values.seconds) * 1_000 / rounds
-const totals = { kills: 0, stops: 0, processCount: 0, acknowledged: 0, applied: 0, actions: 0, fragile: 0, tickets: 0 }
-const started = performance.now()
-
-const show = (round: number, { acknowledged, kills }: { readonly kills: number; readonly acknowledged: number }) => {
-  const seconds = ((performance.now() - started) / 1_000).toFixed(0)
-  process.stderr.write(
-    `\r${seconds} s of ${values.seconds}, round ${round + 1} of ${rounds}: ` +
-      `${totals.kills + kills} kills, ${totals.acknowledged + acknowledged} messages acknowledged `
+const show = (sample: Sample) =>
+  console.log(
+    `${sample.seconds.toFixed(0)} s: ${sample.calls} calls, tables ${sample.tableMegabytes.toFixed(1)} MB, ` +
+      `${sample.buffersPerCall.toFixed(0)} buffers per call and ${sample.buffersPerCommit.toFixed(0)} per commit, ` +
+      `heap ${sample.heapMegabytes.toFixed(1)} MB${sample.isSnapshotHeld ? ", snapshot held" : ""}`
   )
+
+const runGrowth = async () => {
+  const seconds = Number(values.seconds)
+  const { problems, samples } = await Effect.runPromise(growthSoak({
+    seconds,
+    sampleCount: 3 * Math.min(MAX_SAMPLES_PER_THIRD, Math.ceil(seconds / 15)),
+    callsPerSecond: Number(values.rate),
+    folder: values.folder,
+    progress: show
+  }))
+  fs.writeFileSync(values.plot, plot(samples))
+  console.log(`The plot is in ${values.plot}.`)
+  if (problems.length === 0) console.log("Every call and follow-up was applied once, and the store is consistent.")
+  return problems
 }
 
-const problems: Array<string> = []
-console.log(`seed ${values.seed}`)
-for (let round = 0; round < rounds && problems.length === 0; round++) {
-  const folder = fs.mkdtempSync(path.join(values.folder, "effect-dgen-soak-"))
-  const store = path.join(folder, "soak.db")
-  const run = soak({
-    store,
-    folder,
-    millis,
-    seed: Number(values.seed) + round,
-    progress: (progress) => process.stderr.isTTY && show(round, progress)
-  })
-  const report: Report = await Effect.runPromise(Effect.provide(run, Logger.layer([])))
-  for (const name of Object.keys(totals) as Array<keyof typeof totals>) totals[name] += report[name]
-  show(round, { kills: 0, acknowledged: 0 })
-  problems.push(...report.problems)
-  if (report.problems.length === 0) fs.rmSync(folder, { recursive: true })
-  else console.log(`\nthe database file was not deleted: ${store}`)
+const run = async (): Promise<ReadonlyArray<string>> => {
+  if (!(Number(values.seconds) > 0 && Number(values.rate) > 0)) return ["--seconds and --rate must be positive numbers"]
+  if (values.store === "sqlite") return runKillRounds(values)
+  return values.store === "postgres" ? runGrowth() : ["--store must be sqlite or postgres"]
 }
 
-const { acknowledged, actions, applied, fragile, kills, processCount, stops, tickets } = totals
-console.log(
-  `\n${processCount} processes, ${kills} kills, ${stops} pauses; ${acknowledged} messages ` +
-    `acknowledged, ${applied} applied, ${actions} actions reported; ${fragile} messages to accounts, ${tickets} tickets`
-)
-console.log(problems.length === 0 ? `All checks passed: ${CHECKED}.` : problems.slice(0, 20).join("\n"))
+const problems = await run()
+for (const problem of problems.slice(0, 20)) console.log(problem)
 process.exitCode = problems.length === 0 ? 0 : 1
