@@ -19,8 +19,9 @@ import { once } from "node:events"
 import * as fs from "node:fs"
 import * as os from "node:os"
 import * as path from "node:path"
+import { setTimeout as sleep } from "node:timers/promises"
 import { parseArgs } from "node:util"
-import { startServer, startStandby } from "../test/postgres/throwawayServer.ts"
+import { type Server, startServer, startStandby } from "../test/postgres/throwawayServer.ts"
 import { formatNumber, table } from "./markdown.ts"
 import { median } from "./median.ts"
 import { slowSyncEnvironment } from "./slowdowns.ts"
@@ -68,13 +69,30 @@ const measure = async (children: ReadonlyArray<ChildProcess>) => {
   const latencies = await commitFor(children, Number(options.seconds) * 1_000)
   const busyShare = 1 - (idleMillis() - idleBefore) / (performance.now() - start) / os.cpus().length
   const mean = latencies.reduce((sum, latency) => sum + latency, 0) / latencies.length
-  return { mean, busyShare }
+  return { mean, busyShare, rate: latencies.length * 1_000 / (performance.now() - start) }
+}
+
+/** Returns the mean time of `apply_commit`, which runs under the lock, while one process commits. */
+const measureLockMillis = async (server: Server, child: ChildProcess): Promise<number> => {
+  // An idle session reports its statistics within ten seconds.
+  await sleep(11_000)
+  await server.run("SELECT pg_stat_reset()")
+  await commitFor([child], 3_000)
+  const [row] = await server.run(
+    "SELECT total_time / calls AS millis FROM pg_stat_user_functions WHERE funcname = 'apply_commit'"
+  )
+  return row.millis
 }
 
 const runParent = async () => {
   const folder = fs.mkdtempSync(path.join(os.tmpdir(), "effect-dgen-bench-"))
   fs.chmodSync(folder, 0o755)
-  const server = await startServer([], undefined, slowSyncEnvironment(folder, Number(options["sync-delay"]) * 1_000))
+  const settings = ["max_connections=500", "track_functions=pl"]
+  const server = await startServer(
+    settings,
+    undefined,
+    slowSyncEnvironment(folder, Number(options["sync-delay"]) * 1_000)
+  )
   const standby = options.standby ? await startStandby(server) : undefined
   const children = Array.from(
     { length: Number(options.processes) },
@@ -88,12 +106,22 @@ const runParent = async () => {
   }
   const lines = (["one", "all"] as const).map((who) => [
     who === "one" ? "1" : options.processes,
+    formatNumber(median(runs.map((run) => run[who].rate))),
     formatNumber(median(runs.map((run) => run[who].mean)), 1),
     formatNumber(median(runs.map((run) => run[who].mean / run.one.mean)), 2),
     `${formatNumber(100 * median(runs.map((run) => run[who].busyShare)))}%`
   ])
-  const header = [`Processes, syncs + ${options["sync-delay"]} ms`, "Mean latency, ms", "Relative to one", "CPU in use"]
+  const header = [
+    `Processes, syncs + ${options["sync-delay"]} ms`,
+    "Commits per second",
+    "Mean latency, ms",
+    "Relative to one",
+    "CPU in use"
+  ]
   console.log(...table(header, 1, lines))
+  console.log(
+    `One commit holds the lock for about ${formatNumber(await measureLockMillis(server, children[0]!), 2)} ms.`
+  )
   for (const child of children) child.disconnect()
   standby?.stop()
   server.stop()

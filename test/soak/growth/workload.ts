@@ -7,7 +7,7 @@ import { Workflow } from "effect/workflow"
 const FEATURES = ["plain", "key", "event", "index", "cast", "timer", "job", "workflow"] as const
 
 /** The features that later increment `followUps` of the same server. */
-const FOLLOWED_UP: ReadonlyArray<string> = ["cast", "timer", "job", "workflow"]
+const FOLLOWED_UP = new Set(["cast", "timer", "job", "workflow"])
 
 const SERVERS = 200
 
@@ -70,7 +70,7 @@ export const call = Effect.fnUntraced(function*(replica: number, n: number) {
   const [feature, id] = [FEATURES[n % FEATURES.length]!, `${replica} ${n}`]
   const client = yield* Order.client({ tuid: [(Math.floor(n / FEATURES.length) * 7 + n + replica * 101) % SERVERS] })
   yield* client.call("Do", { feature, id }, { timeout: "1 minute", ...feature === "key" && { idempotencyKey: id } })
-  return FOLLOWED_UP.includes(feature) ? 1 : 0
+  return FOLLOWED_UP.has(feature) ? 1 : 0
 })
 
 /** Sums the counters of all servers. */
