@@ -1,7 +1,8 @@
 /** Workloads whose operations run one after the other, so that each takes the same commits under every schedule. */
 import { Effect, Layer, Queue, Schema } from "effect"
-import { DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
+import { DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
+import type { Client } from "pg"
 
 class Counter extends DgenServer.Service<Counter>()("Counter", {
   hosted: true,
@@ -14,7 +15,7 @@ const Mail = Jobs.make("mail", { data: Schema.String, maxRunning: 10 })
 const Flow = Workflow.make("Flow", { payload: { n: Schema.Int }, idempotencyKey: ({ n }) => String(n) })
 
 /** Starts the hosts and workers in the current tenant. Returns one operation of each load, which takes its number. */
-export const startLoads = Effect.gen(function*() {
+export const startLoads = Effect.fnUntraced(function*(pg: Client) {
   const ended = yield* Queue.unbounded<void>()
   const report = () => Effect.asVoid(Queue.offer(ended, undefined))
   const counter = Counter.behaviour({
@@ -35,6 +36,12 @@ export const startLoads = Effect.gen(function*() {
   const hot = yield* client(-1)
   const loads: Record<string, (n: number) => Effect.Effect<unknown, unknown, Tenant.Tenant>> = {
     "jobs": (n) => untilEnded(Tenant.transact(Mail.add(n, "hello"))),
+    "jobs from REPEATABLE READ transactions": (n) =>
+      untilEnded(Effect.all([
+        Effect.promise(() => pg.query("BEGIN ISOLATION LEVEL REPEATABLE READ")),
+        PostgresBackend.transactWith(pg, Mail.add(n, "hello")),
+        Effect.promise(() => pg.query("COMMIT"))
+      ])),
     "calls to one server": () => call(-2),
     "calls to 50 servers": (n) => call(n % 50),
     "casts": () => untilEnded(hot.cast("Bump")),

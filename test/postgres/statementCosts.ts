@@ -22,7 +22,8 @@ export const measureCosts = Effect.fnUntraced(
     const rows = yield* run(`SELECT query, calls, shared_blks_hit + shared_blks_read AS buffers, wal_bytes
       FROM pg_stat_statements WHERE dbid = ${database} AND query NOT LIKE '%pg_stat_statements%'`)
     const total = (pattern: RegExp): Cost => {
-      const sum = (column: string) => rows.reduce((n, row) => n + (pattern.test(row.query) ? Number(row[column]) : 0), 0)
+      const sum = (column: string) =>
+        rows.reduce((n, row) => n + (pattern.test(row.query) ? Number(row[column]) : 0), 0)
       return { calls: sum("calls"), buffers: sum("buffers"), walBytes: sum("wal_bytes") }
     }
     return { commits: total(/\.commit\(/), reads: total(/\.read\(/), all: total(/^/) }

@@ -30,6 +30,7 @@ import {
   MAKE_SYNCHRONOUS,
   notifyPartitions
 } from "./durabilityFunctions.ts"
+import { declareDataIndex, deleteHotValues, entries, recentHotRow, upsert } from "./hotValues.ts"
 import * as Literals from "./literals.ts"
 import { declarations, names } from "./parameters.ts"
 import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
@@ -128,8 +129,12 @@ DECLARE
     AND g.committed_at >= clock_timestamp() - interval '${LOG_RETENTION_SECONDS} seconds' ORDER BY g.version LIMIT 1);
   cutoff bigint := (SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version >= a_oldest
     AND g.version < COALESCE(first_recent, a_next) ORDER BY g.version DESC LIMIT 1);
+  tombstones bytea[];
 BEGIN
-  DELETE FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version >= a_oldest AND g.version < cutoff;
+  WITH trimmed AS (DELETE FROM ${s}.conflict_log g
+      WHERE g.partition = a_partition AND g.version >= a_oldest AND g.version < cutoff RETURNING g.tombstones)
+    SELECT array_agg(DISTINCT k) INTO tombstones FROM trimmed t, unnest(t.tombstones) k;
+  IF tombstones IS NOT NULL THEN PERFORM ${s}.delete_tombstones(tombstones, cutoff); END IF;
   RETURN COALESCE(cutoff, a_oldest);
 END $$`
 
@@ -139,7 +144,7 @@ const validateSpeculativeReads = (s: string): string => `
     SELECT array_agg(q.i) INTO rejected
       FROM (SELECT unnest(a_speculative_requests) i, unnest(a_speculative_begins) b,
         unnest(a_speculative_ends) e, unnest(a_speculative_values) v) q
-      WHERE q.v IS DISTINCT FROM (SELECT d.value FROM ${s}.data d WHERE d.key >= q.b AND d.key < q.e LIMIT 1)
+      WHERE q.v IS DISTINCT FROM (SELECT d.value FROM ${entries(s)} d WHERE d.key >= q.b AND d.key < q.e LIMIT 1)
         OR EXISTS (SELECT FROM ${s}.long_keys) AND EXISTS (SELECT FROM ${s}.long_keys d WHERE d.prefix >= q.b AND d.prefix <= q.e)
         OR ${hasPendingCommits(s, "a_read_partition")};
   END IF;`
@@ -155,7 +160,7 @@ const lockPartitions = (s: string): string => `
     IF NOT pg_try_advisory_xact_lock(a_locks[n]) THEN is_contended := pg_advisory_xact_lock(a_locks[n]) IS NOT NULL; END IF;
     LOOP
       SELECT g.version, g.committed_at, g.oldest_version, is_contended OR NOT g.is_durable,
-          ${hasPendingCommits(s, "a_partitions[n]")}
+          ${hasPendingCommits(s, "a_partitions[n]", "g.version")}
         INTO newest, newest_time, oldest, is_contended, has_pending
         FROM ${s}.conflict_log g WHERE g.partition = a_partitions[n] ORDER BY g.version DESC LIMIT 1;
       EXIT WHEN NOT has_pending;
@@ -189,40 +194,52 @@ const checkConflicts = (s: string): string => `
           a_range_requests, a_range_begins, a_range_ends);
       END IF;`
 
-/** Builds the part of `apply_commit` that applies the writes of the accepted requests and collects the written keys. */
+/**
+ * Builds the part of `apply_commit` that applies the writes of the accepted requests and collects the written keys. A
+ * range clear spares the rows that are then set, so that they stay hot (`hotValues.ts`). A commit to several partitions
+ * leaves no tombstones, because the trimming of one partition's log does not hold the locks of the others.
+ */
 const applyWrites = (s: string): string => {
   const isAccepted = `statuses[w.i] = ${Status.applied}`
   const isShort = `length(w.k) <= ${MAX_INDEXED_KEY_BYTES}`
   const stamped = (bytes: string, position: string) =>
     `CASE WHEN ${position} > 0 THEN overlay(${bytes} PLACING int8send(commit_version) || int2send((w.i - 1)::int2) ` +
     `FROM ${position}) ELSE ${bytes} END`
-  const writtenKeys = (isAdd: boolean) =>
-    `SELECT written_keys || array_agg(w.k) INTO written_keys FROM w
-      WHERE CASE WHEN ${isShort} THEN true ELSE ${s}.write_long_key(w.k, w.v, ${isAdd}) END`
+  const writes = `(SELECT unnest(a_write_requests) i, unnest(a_write_keys) k, unnest(a_write_values) v,
+    unnest(a_write_stamps) p, generate_series(1, cardinality(a_write_requests)) seq)`
+  const setKeys = `SELECT w.k FROM ${writes} w WHERE ${isAccepted} AND w.v IS NOT NULL AND w.p <= 0`
+  const lastWrites = `SELECT DISTINCT ON (1) ${stamped("w.k", "w.p")} k, ${stamped("w.v", "-w.p")} v
+    FROM ${writes} w WHERE ${isAccepted} ORDER BY 1, w.seq DESC`
+  const summedAdds = `SELECT w.k, ${s}.sum_bytes(w.v) v
+    FROM (SELECT unnest(a_add_requests) i, unnest(a_add_keys) k, unnest(a_add_operands) v) w
+    WHERE ${isAccepted} GROUP BY w.k`
+  const deletes = `deleted AS (DELETE FROM ${s}.data d
+    WHERE d.key = ANY (ARRAY(SELECT w.k FROM w WHERE w.v IS NULL AND w.hot_row IS NULL)) ${deleteHotValues(s)}),`
+  const write = (rows: string, isAdd: boolean) => `
+    WITH w AS (SELECT w.k, w.v, ${recentHotRow(s, "w.k", "oldest")} hot_row FROM (${rows}) w), ${isAdd ? "" : deletes}
+      upserted AS (${upsert(s, `w.v IS NOT NULL AND w.hot_row IS NULL AND ${isShort}`, isAdd)})
+    SELECT written_keys || array_agg(w.k), hot_keys || ARRAY(SELECT hot_key FROM upserted WHERE hot_key IS NOT NULL),
+        tombstones || array_agg(w.k) FILTER (WHERE w.v IS NULL AND w.hot_row IS NOT NULL)
+      INTO written_keys, hot_keys, tombstones FROM w
+      WHERE CASE WHEN w.hot_row IS NOT NULL THEN ${s}.write_hot(w.k, w.hot_row, w.v, ${isAdd}, commit_version)
+        WHEN ${isShort} THEN true ELSE ${s}.write_long_key(w.k, w.v, ${isAdd}) END;`
   return `
   IF a_clear_requests IS NOT NULL THEN
     WITH c AS (SELECT w.b, w.e FROM (SELECT unnest(a_clear_requests) i, unnest(a_clear_begins) b, unnest(a_clear_ends) e) w
         WHERE ${isAccepted}),
-      short_rows AS (DELETE FROM ${s}.data d USING c WHERE d.key >= c.b AND d.key < c.e),
+      short_rows AS (DELETE FROM ${s}.data d USING c WHERE d.key >= c.b AND d.key < c.e AND d.key NOT IN (${setKeys})
+        ${deleteHotValues(s)}),
       long_rows AS (DELETE FROM ${s}.long_keys d USING c WHERE ${longKeysBetween("c.b", "c.e")})
     SELECT array_agg(c.b), array_agg(c.e) INTO cleared_begins, cleared_ends FROM c;
   END IF;
-  IF a_write_requests IS NOT NULL THEN
-    WITH w AS (SELECT DISTINCT ON (1) ${stamped("w.k", "w.p")} k, ${stamped("w.v", "-w.p")} v
-        FROM (SELECT unnest(a_write_requests) i, unnest(a_write_keys) k, unnest(a_write_values) v, unnest(a_write_stamps) p,
-          generate_series(1, cardinality(a_write_requests)) seq) w WHERE ${isAccepted} ORDER BY 1, w.seq DESC),
-      clears AS (DELETE FROM ${s}.data d WHERE d.key = ANY (ARRAY(SELECT w.k FROM w WHERE w.v IS NULL))),
-      sets AS (INSERT INTO ${s}.data (key, value) SELECT w.k, w.v FROM w WHERE w.v IS NOT NULL AND ${isShort}
-        ON CONFLICT (key) DO UPDATE SET value = excluded.value)
-    ${writtenKeys(false)};
+  IF a_write_requests IS NOT NULL THEN ${write(lastWrites, false)}
   END IF;
-  IF a_add_requests IS NOT NULL THEN
-    WITH w AS (SELECT w.k, ${s}.sum_bytes(w.v) v
-        FROM (SELECT unnest(a_add_requests) i, unnest(a_add_keys) k, unnest(a_add_operands) v) w
-        WHERE ${isAccepted} GROUP BY w.k),
-      adds AS (INSERT INTO ${s}.data AS d (key, value) SELECT w.k, w.v FROM w WHERE ${isShort}
-        ON CONFLICT (key) DO UPDATE SET value = ${s}.add_bytes(d.value, excluded.value))
-    ${writtenKeys(true)};
+  IF a_add_requests IS NOT NULL THEN ${write(summedAdds, true)}
+  END IF;
+  IF cardinality(hot_keys) > 0 THEN PERFORM ${s}.make_hot(k, commit_version) FROM unnest(hot_keys) k; END IF;
+  IF cardinality(a_partitions) > 1 THEN
+    PERFORM ${s}.delete_tombstones(tombstones, commit_version);
+    tombstones := NULL;
   END IF;`
 }
 
@@ -258,6 +275,9 @@ DECLARE
   expired_versions bigint[];
   commit_version bigint;
   written_keys bytea[];
+  hot_keys bytea[];
+  tombstones bytea[];
+  ${declareDataIndex(s)}
   cleared_begins bytea[];
   cleared_ends bytea[];
 BEGIN
@@ -276,16 +296,14 @@ BEGIN
   END IF;
   IF ${Status.applied} <> ALL (statuses) THEN RETURN 0::bigint || previous_versions || statuses; END IF;
   commit_version := nextval(${Literals.text(`${s}.version`)});
-  IF commit_version < a_min_version THEN commit_version := setval(${
-  Literals.text(`${s}.version`)
-}, a_min_version); END IF;
+  IF commit_version < a_min_version THEN commit_version := ${s}.advance_version(a_min_version); END IF;
   ${applyWrites(s)}
   IF a_may_release_early AND is_contended THEN PERFORM set_config('synchronous_commit', 'off', true); END IF;
   FOR n IN 1..cardinality(a_partitions) LOOP
     INSERT INTO ${s}.conflict_log (partition, version, committed_at, oldest_version, summary, is_durable, keys, begins,
-        ends)
+        ends, tombstones)
       VALUES (a_partitions[n], commit_version, clock_timestamp(), oldest_versions[n], a_summary,
-        ${IS_DURABLE_WHEN_VISIBLE}, written_keys, cleared_begins, cleared_ends);
+        ${IS_DURABLE_WHEN_VISIBLE}, written_keys, cleared_begins, cleared_ends, tombstones);
   END LOOP;
   RETURN commit_version || previous_versions || statuses;
 END $$`

@@ -17,7 +17,7 @@ import * as Literals from "./literals.ts"
 /** Key of the advisory lock that is held while an incarnation starts. The value is arbitrary. */
 const INCARNATION_LOCK = 0x6566_6667_656e_0002n
 
-const TABLES = ["meta", "incarnation", "data", "long_keys", "conflict_log", "pending_commits"]
+const TABLES = ["meta", "incarnation", "data", "hot_values", "long_keys", "conflict_log", "pending_commits"]
 
 /**
  * A condition that is true if the server, database or role is configured as read-only, which is how a former primary is
@@ -53,6 +53,20 @@ BEGIN
 END $$`
 
 /**
+ * Defines `advance_version`, which allocates a version of at least `a_min`. Two callers that both set the sequence could
+ * move it backwards, so they take turns.
+ */
+const advanceFunction = (s: string): string => `
+CREATE FUNCTION ${s}.advance_version(a_min bigint) RETURNS bigint LANGUAGE plpgsql VOLATILE AS $$
+DECLARE
+  version bigint;
+BEGIN
+  PERFORM pg_advisory_xact_lock(${INCARNATION_LOCK});
+  version := nextval(${Literals.text(`${s}.version`)});
+  RETURN CASE WHEN version < a_min THEN setval(${Literals.text(`${s}.version`)}, a_min) ELSE version END;
+END $$`
+
+/**
  * Defines `open_incarnation`, which returns the id of the current incarnation, or NULL during a restore (invariant 4).
  * It starts a new one if the row is invalid or is `a_ended`, or if the sequence is below `a_highest` (invariant 3). It
  * writes nothing to a store other than `a_store`.
@@ -81,8 +95,7 @@ BEGIN
   END IF;
   DELETE FROM ${s}.incarnation;
   INSERT INTO ${s}.incarnation (first_version, id, started_at, meta_xmin, data_file)
-    SELECT setval(${Literals.text(sequence)}, 1 + GREATEST((extract(epoch FROM clock_timestamp()) * 1000000)::bigint,
-        (SELECT last_value FROM ${sequence}), a_highest)),
+    SELECT ${s}.advance_version(1 + GREATEST((extract(epoch FROM clock_timestamp()) * 1000000)::bigint, a_highest)),
       gen_random_uuid(), pg_postmaster_start_time(), m.xmin, ${dataFile(s)} FROM ${s}.meta m
     RETURNING id INTO result;
   RETURN result;
@@ -94,5 +107,6 @@ export const incarnationStatements = (s: string): ReadonlyArray<string> => [
   `CREATE UNLOGGED TABLE ${s}.incarnation (first_version bigint PRIMARY KEY, id uuid NOT NULL, ` +
   "started_at timestamptz NOT NULL, meta_xmin xid NOT NULL, data_file text NOT NULL)",
   verifyFunction(s),
+  advanceFunction(s),
   openFunction(s)
 ]

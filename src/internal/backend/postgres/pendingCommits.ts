@@ -14,6 +14,7 @@ import type { IncarnationTracker } from "./incarnation.ts"
 import { bytea } from "./parameters.ts"
 import type { Partition } from "./partitions.ts"
 import type { Pool } from "./pool.ts"
+import { isPendingIn } from "./readFunctions.ts"
 
 /** `limitBacklog` applies the pending commits of a partition that has more than this many. */
 export const MAX_BACKLOG = 100
@@ -55,7 +56,7 @@ export class PendingCommits {
     if (this.#checking.has(partition)) return
     this.#checking.add(partition)
     const { onBacklogError, pool, schema } = this.#options
-    const text = `SELECT 1 FROM ${schema}.pending_commits WHERE partition = $1 OFFSET ${limit} LIMIT 1`
+    const text = `SELECT 1 FROM ${schema}.pending_commits r WHERE ${isPendingIn(schema, "$1")} OFFSET ${limit} LIMIT 1`
     void pool.execute([{ text, values: [bytea(partition)] }])
       .then((rows) => rows.length > 0 ? this.apply(partition) : undefined)
       .catch(onBacklogError)

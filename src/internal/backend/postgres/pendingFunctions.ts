@@ -11,9 +11,11 @@
  *    speculative read is wrong while there is one.
  * 4. Unique and exclusion constraints compare with the latest rows, whatever the snapshot. `is_unwritten` uses them to
  *    find writes that its transaction cannot see.
+ * 5. Ids and versions come from one sequence, under the partition's lock. By invariant 2, the id of a pending commit is
+ *    therefore above the partition's newest version. Scans start there, and so skip the dead rows of applied commits.
  */
 import { IS_DURABLE_WHEN_VISIBLE } from "./durabilityFunctions.ts"
-import { PLANNER_SETTINGS } from "./readFunctions.ts"
+import { isPendingIn, PLANNER_SETTINGS } from "./readFunctions.ts"
 
 /** The SQLSTATE with which `is_unwritten` rolls back its own insertions. */
 const PROBE_END = "DG000"
@@ -35,7 +37,7 @@ RETURNS boolean LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   p record;
 BEGIN
-  FOR p IN WITH d AS (DELETE FROM ${s}.pending_commits r WHERE r.partition = a_partition RETURNING r.*)
+  FOR p IN WITH d AS (DELETE FROM ${s}.pending_commits r WHERE ${isPendingIn(s, "a_partition")} RETURNING r.*)
     SELECT * FROM d ORDER BY d.ids LOOP
     PERFORM ${s}.apply_writes(a_incarnation, a_lock, a_partition, p.summary, p.writes);
   END LOOP;

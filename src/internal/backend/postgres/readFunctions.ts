@@ -1,5 +1,6 @@
 /** The SQL functions that read keys, ranges and recent commits. */
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
+import { entries } from "./hotValues.ts"
 import { declarations } from "./parameters.ts"
 import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
 import { IDLE_TRANSACTION_LIMIT_MILLIS } from "./sessions.ts"
@@ -49,9 +50,18 @@ export const longKeysBetween = (begin: string, end: string): string =>
 /** The value of column `i` in the row of `read` that reports pending commits. */
 export const PENDING_ROW = "-2"
 
-/** Builds a condition that is true if a partition has pending commits (`pendingFunctions.ts`). */
-export const hasPendingCommits = (s: string, partition: string): string =>
-  `EXISTS (SELECT FROM ${s}.pending_commits p WHERE p.partition = ${partition})`
+/** Builds the newest version of a partition, or 0. */
+export const newestVersion = (s: string, partition: string): string =>
+  `COALESCE((SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = ${partition}
+    ORDER BY g.version DESC LIMIT 1), 0)`
+
+/** Builds a condition that selects a partition's rows `r` of `pending_commits` (`pendingFunctions.ts`, invariant 5). */
+export const isPendingIn = (s: string, partition: string, newest = newestVersion(s, partition)): string =>
+  `r.partition = ${partition} AND r.ids > int8range(${newest}, NULL)`
+
+/** Builds a condition that is true if a partition has pending commits. */
+export const hasPendingCommits = (s: string, partition: string, newest?: string): string =>
+  `EXISTS (SELECT FROM ${s}.pending_commits r WHERE ${isPendingIn(s, partition, newest)})`
 
 /** Defines `scan_start`, which returns the key at which a read with a scan hint starts (`scanHints.ts`). */
 const scanStartFunction = (s: string): string => `
@@ -102,7 +112,7 @@ END $$`
 /** Builds the statement that performs all range reads of one direction. */
 const readRanges = (s: string, direction: 1 | -1, hasLongKeys: boolean): string => {
   const first = `ORDER BY 1 ${direction === 1 ? "ASC" : "DESC"} LIMIT q.l`
-  const shortRows = `(SELECT d.key, d.value FROM ${s}.data d WHERE d.key >= q.b AND d.key < q.e ${first})`
+  const shortRows = `(SELECT d.key, d.value FROM ${entries(s)} d WHERE d.key >= q.b AND d.key < q.e ${first})`
   const longRows = `(SELECT d.key, d.value FROM ${s}.long_keys d WHERE ${longKeysBetween("q.b", "q.e")} ${first})`
   const elapsed = "clock_timestamp() - q.started_at"
   return `RETURN QUERY SELECT q.n, encode(u.key, 'hex'), encode(u.value, 'hex') FROM (
@@ -159,7 +169,7 @@ BEGIN
   END IF;
   IF key_count > 0 THEN
     RETURN QUERY SELECT q.n, NULL, encode(d.value, 'hex') FROM ${keys},
-      LATERAL (SELECT d.value FROM ${s}.data d WHERE d.key = q.k LIMIT 1) d;
+      LATERAL (SELECT d.value FROM ${entries(s)} d WHERE d.key = q.k LIMIT 1) d;
     IF has_long_keys THEN
       RETURN QUERY SELECT q.n, NULL, encode(d.value, 'hex') FROM ${keys}, LATERAL (SELECT d.value FROM ${s}.long_keys d
         WHERE d.prefix = substring(q.k FOR ${MAX_INDEXED_KEY_BYTES}) AND d.key = q.k LIMIT 1) d;

@@ -10,6 +10,7 @@
 import { FORMAT_VERSION } from "../shared/format.ts"
 import { commitStatements } from "./commitFunctions.ts"
 import { durabilityStatements } from "./durabilityFunctions.ts"
+import { hotValueStatements } from "./hotValues.ts"
 import { incarnationStatements } from "./incarnationFunctions.ts"
 import * as Literals from "./literals.ts"
 import { mutationStatements } from "./mutationFunctions.ts"
@@ -33,16 +34,20 @@ const MAX_LOG_ROW_BYTES = 8_000
 const tableStatements = (s: string): ReadonlyArray<string> => [
   `CREATE TABLE ${s}.meta (format int NOT NULL, store uuid PRIMARY KEY)`,
   `CREATE SEQUENCE ${s}.version`,
-  `CREATE TABLE ${s}.data (key bytea PRIMARY KEY, value bytea NOT NULL) WITH (fillfactor = 80, ${AUTOVACUUM_SETTINGS})`,
+  `CREATE TABLE ${s}.data (key bytea PRIMARY KEY, value bytea) WITH (fillfactor = 80, ${AUTOVACUUM_SETTINGS})`,
+  `CREATE TABLE ${s}.hot_values (generation bigint, key bytea, value bytea, PRIMARY KEY (key, generation)) ` +
+  `WITH (fillfactor = 50, ${AUTOVACUUM_SETTINGS})`,
   `CREATE TABLE ${s}.long_keys (prefix bytea NOT NULL, digest bytea NOT NULL, key bytea NOT NULL, ` +
   "value bytea NOT NULL, PRIMARY KEY (prefix, digest))",
   `CREATE TABLE ${s}.conflict_log (partition bytea NOT NULL, version bigint NOT NULL, ` +
   `committed_at timestamptz NOT NULL, oldest_version bigint NOT NULL DEFAULT 0, summary text NOT NULL DEFAULT '', ` +
-  `is_durable boolean NOT NULL DEFAULT true, keys bytea[], begins bytea[], ends bytea[], PRIMARY KEY (partition, version)) ` +
-  `WITH (toast_tuple_target = ${MAX_LOG_ROW_BYTES}, ${AUTOVACUUM_SETTINGS})`,
+  `is_durable boolean NOT NULL DEFAULT true, keys bytea[], begins bytea[], ends bytea[], tombstones bytea[], ` +
+  `PRIMARY KEY (partition, version)) WITH (toast_tuple_target = ${MAX_LOG_ROW_BYTES}, ${AUTOVACUUM_SETTINGS})`,
   // These values exist for only a few seconds, so compressing them would be wasted work under the partition's lock.
   `ALTER TABLE ${s}.conflict_log ${
-    ["summary", "keys", "begins", "ends"].map((column) => `ALTER ${column} SET STORAGE EXTERNAL`).join(", ")
+    ["summary", "keys", "begins", "ends", "tombstones"].map((column) => `ALTER ${column} SET STORAGE EXTERNAL`).join(
+      ", "
+    )
   }`
 ]
 
@@ -71,6 +76,7 @@ export const creationScript = (schema: string): string => {
     ...incarnationStatements(s),
     ...readStatements(s),
     ...durabilityStatements(s),
+    ...hotValueStatements(s),
     ...commitStatements(s),
     ...mutationStatements(s),
     ...pendingStatements(s),

@@ -18,16 +18,17 @@
  *    application's deferred constraints, which can wait for other transactions and so must not run under the locks.
  */
 import { IS_DURABLE_WHEN_VISIBLE } from "./durabilityFunctions.ts"
+import { fromHotRow } from "./hotValues.ts"
 import { notifySql, pollSql } from "./listener.ts"
 import * as Literals from "./literals.ts"
 import { coarseRange, collectWrites, writtenKeys } from "./mutationFunctions.ts"
-import { PLANNER_SETTINGS } from "./readFunctions.ts"
+import { isPendingIn, PLANNER_SETTINGS } from "./readFunctions.ts"
 import { finalizedSetting, QUEUED_SETTING, stagedRowIds } from "./stagedWrites.ts"
 
 /**
  * Defines `is_unchanged_since_snapshot`, the check of invariant 2 for a transaction whose snapshot is old. Every read is
  * of one short key. Locking a row raises a serialization failure if the row was changed or deleted after the snapshot.
- * `is_unwritten` finds the rows that were inserted after it.
+ * `is_unwritten` finds the rows that were inserted after it. A hot key has a row to lock even if it does not exist.
  */
 const isUnchangedFunction = (s: string): string => `
 CREATE FUNCTION ${s}.is_unchanged_since_snapshot(a_lock bigint, a_partition bytea, a_reads ${s}.read_digest[])
@@ -35,16 +36,21 @@ RETURNS boolean LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   written bytea[] := ARRAY(SELECT q.b FROM unnest(a_reads) q WHERE q.digest <> '');
   stored bytea[];
+  hot bytea[];
   last_seen bigint;
 BEGIN
   IF cardinality(a_reads) = 0 THEN RETURN true; END IF;
+  hot := ARRAY(SELECT h.key FROM unnest(a_reads) q, LATERAL (SELECT h.key ${fromHotRow(s, "q.b")} FOR SHARE) h);
   IF cardinality(written) > 0 THEN
     stored := ARRAY(SELECT d.key FROM ${s}.data d WHERE d.key = ANY (written) FOR SHARE);
-    SELECT max(lower(p.ids)) INTO last_seen FROM (SELECT r.ids FROM ${s}.pending_commits r WHERE r.partition = a_partition
-      AND r.keys && (SELECT range_agg(${coarseRange(s, "k", "k")}) FROM unnest(written) k) FOR SHARE) p;
+    SELECT max(lower(p.ids)) INTO last_seen FROM (SELECT r.ids FROM ${s}.pending_commits r
+      WHERE ${isPendingIn(s, "a_partition")} AND r.keys && (SELECT range_agg(${
+  coarseRange(s, "k", "k")
+}) FROM unnest(written) k) FOR SHARE) p;
   END IF;
   RETURN ${s}.is_unwritten(a_lock, a_partition,
-    ARRAY(SELECT q.b FROM unnest(a_reads) q WHERE q.digest = '' UNION (SELECT unnest(written) EXCEPT SELECT unnest(stored))),
+    ARRAY(SELECT q.b FROM unnest(a_reads) q WHERE q.digest = '' UNION (SELECT unnest(written) EXCEPT SELECT unnest(stored))
+      EXCEPT SELECT unnest(hot)),
     (SELECT range_agg(${coarseRange(s, "q.b", "q.b")}) FROM unnest(a_reads) q), COALESCE(last_seen, 0));
 END $$`
 

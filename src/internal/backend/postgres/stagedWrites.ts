@@ -4,7 +4,7 @@
  * `stagedCommit.ts` commits the staged rows.
  *
  * 1. Each call appends one row, with its writes and a digest of each range that it depends on. One transaction both
- *    inserts and deletes a row, so no other transaction sees it.
+ *    inserts and deletes a row, so no other transaction sees it, and it need not be written to the WAL.
  * 2. The state of a transaction is in these rows and in transaction-local settings. Rolling back to a savepoint
  *    restores both.
  * 3. A transaction finds its rows by their physical addresses. At SERIALIZABLE, an index scan would take a predicate lock
@@ -17,11 +17,12 @@
  * 7. A function returns a `Refusal` instead of raising it, because each database client wraps errors differently.
  */
 import { createHash } from "node:crypto"
+import { entries } from "./hotValues.ts"
 import { fromValidIncarnation } from "./incarnationFunctions.ts"
 import * as Literals from "./literals.ts"
 import { coarseRange, collectWrites, writtenKeys, writtenRange } from "./mutationFunctions.ts"
 import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
-import { longKeysBetween, PLANNER_SETTINGS } from "./readFunctions.ts"
+import { isPendingIn, longKeysBetween, PLANNER_SETTINGS } from "./readFunctions.ts"
 
 /** The reasons for which a function refuses a call. */
 export type Refusal = "standby" | "readOnly" | "finalized" | "noTransaction" | "concurrent" | "triggerDisabled"
@@ -53,7 +54,7 @@ const CHECK_CALL = `IF ${settingOrNull(CALL_SETTING)} IS NULL THEN ${refuse("noT
 
 /** `user_versions` and `bytes` are the totals of the transaction so far. `keys` has the coarse ranges of the writes. */
 const tableStatement = (s: string): string =>
-  `CREATE TABLE ${s}.staged_writes (xact xid8, call int, partition bytea NOT NULL, lock_id bigint NOT NULL, ` +
+  `CREATE UNLOGGED TABLE ${s}.staged_writes (xact xid8, call int, partition bytea NOT NULL, lock_id bigint NOT NULL, ` +
   "incarnation uuid NOT NULL, user_versions int NOT NULL, bytes int NOT NULL, summary text NOT NULL, " +
   `keys ${s}.key_multirange NOT NULL, reads ${s}.read_digest[] NOT NULL, writes ${s}.mutation[] NOT NULL, ` +
   "PRIMARY KEY (xact, call))"
@@ -67,10 +68,10 @@ CREATE FUNCTION ${s}.range_digest(a_partition bytea, a_begin bytea, a_end bytea)
 RETURNS bytea LANGUAGE plpgsql STABLE AS $$
 BEGIN
   RETURN (SELECT COALESCE(sha256(string_agg(r.item, '' ORDER BY r.item)), '') FROM (
-    SELECT sha256(d.key) || sha256(d.value) item FROM ${s}.data d WHERE d.key >= a_begin AND d.key < a_end UNION ALL
+    SELECT sha256(d.key) || sha256(d.value) item FROM ${entries(s)} d WHERE d.key >= a_begin AND d.key < a_end UNION ALL
     SELECT sha256(d.key) || sha256(d.value) FROM ${s}.long_keys d WHERE ${longKeysBetween("a_begin", "a_end")} UNION ALL
-    SELECT sha256(int8send(lower(p.ids))) FROM ${s}.pending_commits p
-      WHERE p.partition = a_partition AND p.keys && ${coarseRange(s, "a_begin", "a_end")}) r);
+    SELECT sha256(int8send(lower(r.ids))) FROM ${s}.pending_commits r
+      WHERE ${isPendingIn(s, "a_partition")} AND r.keys && ${coarseRange(s, "a_begin", "a_end")}) r);
 END $$`
 
 /** Defines `begin_call`, which takes the call's snapshot and describes the transaction. */
@@ -107,6 +108,7 @@ const readsOf = (request: string): string =>
  * also have the range's digest, unless the transaction has overwritten the key and therefore does not depend on it.
  */
 const readInSnapshotFunction = (s: string): string => {
+  const isPending = isPendingIn(s, "a_partition")
   const overlaps = `r.partition = a_partition AND r.keys && ${coarseRange(s, "q.b", "q.e")}
       AND ${writtenRange(s)} && ${s}.key_range(q.b, q.e)`
   return `
@@ -130,9 +132,9 @@ BEGIN
     IF request->>'isUnwritten' = 'false' THEN
       SELECT json_agg(json_build_array(r.k, r.v)) INTO found_rows FROM ${s}.read(a_partition, NULL, NULL, ARRAY[q.b],
         ARRAY[q.e], ARRAY[q.l], ARRAY[q.direction], NULL, NULL, NULL) r WHERE r.k IS NOT NULL;
-      pending := ${collectWrites(s, `${s}.pending_commits`, overlaps, "r.ids")};
+      pending := ${collectWrites(s, `${s}.pending_commits`, `${isPending} AND ${overlaps}`, "r.ids")};
       IF cardinality(pending) > 0 THEN
-        is_unconfirmed := EXISTS (SELECT FROM ${s}.pending_commits r WHERE r.partition = a_partition AND NOT r.is_durable);
+        is_unconfirmed := EXISTS (SELECT FROM ${s}.pending_commits r WHERE ${isPending} AND NOT r.is_durable);
       END IF;
       digest := CASE WHEN q.is_point OR q.l = 0 THEN ${s}.range_digest(a_partition, q.b, q.e) END;
     END IF;
