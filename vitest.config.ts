@@ -165,7 +165,7 @@ export default defineConfig(({ mode }) => {
     resolve: {
       alias: [
         { find: /^effect-dgen$/, replacement: path.join(src, "index.ts") },
-        { find: /^effect-dgen\/(testing|driver)$/, replacement: path.join(src, "$1", "index.ts") },
+        { find: /^effect-dgen\/(testing|promise|driver)$/, replacement: path.join(src, "$1", "index.ts") },
         { find: /^effect-dgen\/(.*)$/, replacement: path.join(src, "$1.ts") }
       ]
     },

@@ -10,6 +10,7 @@ const REPORT = "api/report.md"
 const ENTRY_POINTS = {
   "effect-dgen": "dist/index.d.ts",
   "effect-dgen/testing": "dist/testing/index.d.ts",
+  "effect-dgen/promise": "dist/promise/index.d.ts",
   "effect-dgen/driver": "dist/driver/index.d.ts"
 }
 

@@ -81,6 +81,8 @@ const LAYERS = [
   ["DgenPersistence.ts", "public API: Effect's persistence interfaces"],
   ["internal/proxy/server", "forwarding RPC and HTTP requests to servers"],
   ["DgenProxyServer.ts", "public API: RPC and HTTP handlers"],
+  ["internal/promise", "running clients as promises and async iterators"],
+  ["promise", "public API: clients for code that does not use Effect"],
   ["internal/tools/admin", "admin operations, which work without the application's definitions"],
   ["internal/tools/admin/check", "consistency check: orphaned keys, wrong counters and missing index entries"],
   ["Admin.ts", "public API: admin operations"],

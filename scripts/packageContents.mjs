@@ -19,7 +19,7 @@ const visit = (module, extension) => {
   for (const [, path] of code.matchAll(RELATIVE_IMPORT)) visit(posix.join(posix.dirname(module), path), extension)
 }
 
-for (const module of ["index", "testing/index", "driver/index"]) {
+for (const module of ["index", "testing/index", "promise/index", "driver/index"]) {
   visit(module, ".js")
   visit(module, ".d.ts")
 }

@@ -6,6 +6,12 @@
 export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   "docs/guides/continuations.md": { AgentActions: "await $start(AgentActions)" },
   "docs/guides/actions.md": { requeueDeadActions: "await $run(requeueDeadActions, OrdersHost)" },
+  "docs/guides/promises.md": {
+    getDgen: `const request = new Request("http://shop/stock/pears", { method: "POST", body: '{"count":11}' })
+      const { status } = await POST(request, { params: Promise.resolve({ item: "pears" }) })
+      await (await getDgen()).dispose()
+      if (status !== 409) throw new Error(String(status))`
+  },
   "docs/guides/timers.md": { setTimers: "await $run(Effect.andThen(setTimers, setTimersInTransaction))" },
   "docs/guides/messages.md": {
     gate: `await $run(Effect.gen(function*() {

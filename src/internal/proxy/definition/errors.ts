@@ -203,6 +203,12 @@ const unionMembers = (schema: Schema.Top): ReadonlyArray<Schema.Top> =>
 
 const getStatus = SchemaAST.resolveAt<number>("httpApiStatus")
 
+/** Returns the status of the first of `schemas` that accepts an error. */
+export const findStatus = (schemas: ReadonlyArray<Schema.Top>, error: unknown): number | undefined => {
+  const schema = schemas.find((schema) => Schema.is(schema)(error))
+  return schema && getStatus(schema.ast)
+}
+
 const hasStatus = ({ ast }: Schema.Top): boolean => getStatus(ast) !== undefined
 
 /** Returns whether a schema or any of its union members has a status. */

@@ -12,7 +12,15 @@ import { CursorExpired } from "../../server/definition/eventErrors.ts"
 import { UniqueViolation } from "../../server/definition/indexes.ts"
 import { MessageExpired, MessageRemoved } from "../../server/definition/messageErrors.ts"
 import { logError } from "../../telemetry/logging.ts"
-import { InternalError, StoreUnavailable } from "../definition/errors.ts"
+import {
+  bodyErrors,
+  callErrors,
+  eventErrors,
+  findStatus,
+  InternalError,
+  readErrors,
+  StoreUnavailable
+} from "../definition/errors.ts"
 
 export interface FailedRequest {
   readonly server: string
@@ -70,6 +78,21 @@ const copyError = (type: ErrorClass, error: unknown, values: object): unknown =>
 /** Errors that indicate a bug in the serving application. */
 const INTERNAL_ERRORS: ReadonlyArray<ErrorClass> = [Errors.UnknownMessage, Errors.WouldDeadlock]
 
+const isInternalError = (error: unknown): boolean =>
+  INTERNAL_ERRORS.some((type) => isInstanceOf(error, type)) ||
+  (isInstanceOf(error, Errors.InvalidOption) && !CLIENT_OPTIONS.has(error.option))
+
+/** Returns the status of the error that `sanitizeCause` makes of one of the library's errors. */
+export const libraryStatus = (error: unknown): number | undefined => {
+  const fields = { server: "", tag: "", id: "" }
+  const sent = isInstanceOf(error, BackendError)
+    ? new StoreUnavailable(fields)
+    : isInternalError(error)
+    ? new InternalError(fields)
+    : error
+  return findStatus([...callErrors, ...readErrors, ...eventErrors, ...bodyErrors], sent)
+}
+
 /** Errors with a field that contains internal details. */
 const ERRORS_WITH_CAUSE: ReadonlyArray<readonly [ErrorClass, field: string]> = [
   [Errors.HandlerCrashed, "cause"],
@@ -98,7 +121,7 @@ const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Caus
   if (isInstanceOf(error, BackendError)) {
     return logWithId(request, cause, (id) => new StoreUnavailable({ ...serverAndTag(request), id }))
   }
-  if (INTERNAL_ERRORS.some((type) => isInstanceOf(error, type))) return toInternalError(request, cause)
+  if (isInternalError(error)) return toInternalError(request, cause)
   const withCause = ERRORS_WITH_CAUSE.find(([type]) => isInstanceOf(error, type))
   if (withCause !== undefined) {
     return logWithId(
@@ -111,10 +134,8 @@ const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Caus
     return Effect.succeed(new Errors.InvalidTuid({ server: request.server, problem: BAD_ADDRESS }))
   }
   if (isInstanceOf(error, Errors.InvalidOption)) {
-    const problem = CLIENT_OPTIONS.get(error.option)
-    return problem === undefined
-      ? toInternalError(request, cause)
-      : Effect.succeed(new Errors.InvalidOption({ server: request.server, option: error.option, problem }))
+    const problem = CLIENT_OPTIONS.get(error.option)!
+    return Effect.succeed(new Errors.InvalidOption({ server: request.server, option: error.option, problem }))
   }
   if (isInstanceOf(error, CursorExpired)) return Effect.succeed(new CursorExpired({ server: error.server, tuid }))
   const type = ERRORS_WITH_TUID.find((type) => isInstanceOf(error, type))

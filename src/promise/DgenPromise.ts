@@ -1,0 +1,134 @@
+/**
+ * Typed clients with promises, `AbortSignal`s and async iterators, for servers, jobs and workflows. Each method runs the
+ * Effect operation with the same name, and rejects with that operation's error itself.
+ *
+ * @since 0.1.0
+ */
+import * as Context from "effect/Context"
+import type * as Effect from "effect/Effect"
+import * as Layer from "effect/Layer"
+import * as ManagedRuntime from "effect/ManagedRuntime"
+import type * as Schema from "effect/Schema"
+import type * as Stream from "effect/Stream"
+import type * as Workflow from "effect/workflow/Workflow"
+import type { WorkflowEngine } from "effect/workflow/WorkflowEngine"
+import * as Clients from "../internal/promise/clients.ts"
+import { makeRunner } from "../internal/promise/runner.ts"
+import { statusOf } from "../internal/promise/statuses.ts"
+import type { Abortable, AnyDefinition, JobsClient, ServerClient, WorkflowClient } from "../internal/promise/types.ts"
+import type { JobType } from "../Jobs.ts"
+import type { Protocol } from "../Protocol.ts"
+import * as Tenant from "../Tenant.ts"
+import type { Transaction } from "../Transaction.ts"
+
+export { Interrupted } from "../internal/promise/runner.ts"
+export type { Abortable, JobsClient, ServerClient, WorkflowClient } from "../internal/promise/types.ts"
+
+/**
+ * A running layer that provides the services `R`. Clients are cheap and hold no resources, so make them where they are
+ * needed.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Runtime<R = Tenant.Tenant> extends AsyncDisposable {
+  /** Returns the client of a server. If the tuid is invalid, its methods reject with `InvalidTuid`. */
+  readonly client: <D extends AnyDefinition>(definition: D, ...address: Parameters<D["client"]>) => ServerClient<D>
+  /** Returns the client of a job type. */
+  readonly jobs: <A>(type: JobType<A>) => JobsClient<A>
+  /** Returns the client of a workflow. The layer must provide `DgenWorkflow.layer`. */
+  readonly workflow: <N extends string, P extends Workflow.AnyStructSchema, S extends Schema.Top, E extends Schema.Top>(
+    workflow:
+      & Workflow.Workflow<N, P, S, E>
+      & ([WorkflowEngine] extends [R] ? unknown : "add DgenWorkflow.layer() to the layer, with Layer.provideMerge")
+  ) => WorkflowClient<P["~type.make.in"], S["Type"], E["Type"]>
+  /** Runs a transaction effect, such as `Orders.find(...)`, with `Tenant.transact`. */
+  readonly transact: <A, E>(effect: Effect.Effect<A, E, Transaction>, options?: Abortable) => Promise<A>
+  /** Runs any effect that needs only the layer's services. */
+  readonly run: <A, E>(effect: Effect.Effect<A, E, R>, options?: Abortable) => Promise<A>
+  /** Iterates over any stream that needs only the layer's services, such as `Orders.listAll()`. */
+  readonly iterate: <A, E>(stream: Stream.Stream<A, E, R>, options?: Abortable) => AsyncIterable<A>
+  /** Ends pending operations and open iterators with `Interrupted`, and then closes the layer. */
+  readonly dispose: () => Promise<void>
+}
+
+/**
+ * Builds a layer that provides a tenant, and returns its runtime. The layer's hosts and workers run until `dispose`. Make
+ * one runtime per process. An application that already has a `ManagedRuntime` passes that instead.
+ *
+ * Rejects with the layer's error, and with a `TypeError` if the layer provides no tenant.
+ *
+ * **Example** (Calling a server)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Layer, Schema } from "effect"
+ * import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+ * import { DgenPromise } from "effect-dgen/promise"
+ *
+ * class Counter extends DgenServer.Service<Counter>()("Counter", {
+ *   hosted: true,
+ *   state: Schema.Int,
+ *   messages: { Add: DgenServer.call({ payload: Schema.Int, success: Schema.Int }) }
+ * }) {}
+ *
+ * const CounterHost = Counter.layerHost(Counter.behaviour({
+ *   init: Effect.succeed(0),
+ *   handlers: { Add: (amount, count) => DgenServer.reply(count + amount, count + amount) }
+ * }))
+ * const Store = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
+ *
+ * const dgen = await DgenPromise.make(Layer.provideMerge(CounterHost, Store))
+ * await dgen.client(Counter, { tuid: ["visits"] }).call("Add", 2) // => 2
+ * await dgen.dispose()
+ * ```
+ *
+ * @since 0.1.0
+ * @category constructors
+ */
+export const make = async <R, E>(
+  source:
+    & (Layer.Layer<R, E> | ManagedRuntime.ManagedRuntime<R, E>)
+    & ([Tenant.Tenant] extends [R] ? unknown : "add Tenant.layer to the layer, with Layer.provideMerge")
+): Promise<Runtime<R>> => {
+  const isLayer = Layer.isLayer(source)
+  Clients.check(isLayer || ManagedRuntime.isManagedRuntime(source), "make", "a Layer or a ManagedRuntime", source)
+  const runtime = isLayer
+    ? ManagedRuntime.make(source as Layer.Layer<any, E>)
+    : source as ManagedRuntime.ManagedRuntime<any, E>
+  const context = await runtime.context()
+  if (Context.getOrUndefined(context, Tenant.Tenant) === undefined) {
+    if (isLayer) await runtime.dispose()
+    throw new TypeError("DgenPromise.make: the layer provides no tenant. Add Tenant.layer with Layer.provideMerge")
+  }
+  const runner = makeRunner(runtime, context)
+  return {
+    ...runner,
+    client: (definition, ...[address]) => Clients.makeServerClient(runner, definition, address),
+    jobs: (type) => Clients.makeJobsClient(runner, type),
+    workflow: (workflow) => Clients.makeWorkflowClient(runner, context, workflow) as never,
+    transact: (effect, options) => runner.run(Tenant.transact(effect), options),
+    dispose: runtime.dispose,
+    [Symbol.asyncDispose]: runtime.dispose
+  }
+}
+
+/**
+ * Returns the HTTP status with which `DgenProxyServer` answers an error: 400 for `InvalidPayload`, 429 for `QueueFull`,
+ * 503 for `BackendError`, 504 for `CallTimeout`, and so on. A declared error has its `httpApiStatus` annotation, or 409.
+ * Anything unknown has the status 500.
+ *
+ * The declared errors that a promise client has rejected with are recognized by their identity. Pass the `definition`
+ * for a declared error that comes from elsewhere, or that is not an object.
+ *
+ * **Example** (The status of an unknown error)
+ *
+ * ```ts import.meta.vitest
+ * import { DgenPromise } from "effect-dgen/promise"
+ *
+ * DgenPromise.httpStatus(new Error("a bug")) // => 500
+ * ```
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export const httpStatus: (error: unknown, definition?: Protocol<string, any>) => number = statusOf

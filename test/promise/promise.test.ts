@@ -1,0 +1,245 @@
+/** Tests `effect-dgen/promise` as its users call it: from async functions, on the live clock. */
+import { Effect, Layer, ManagedRuntime, Schema, Stream } from "effect"
+import { BackendError, DgenServer, DgenWorkflow, Jobs, MemoryBackend, Tenant, Transaction } from "effect-dgen"
+import { DgenPromise } from "effect-dgen/promise"
+import { DgenTest } from "effect-dgen/testing"
+import { DurableDeferred, Workflow } from "effect/workflow"
+import { describe, expect, it, onTestFinished } from "vitest"
+
+class TooMuch extends Schema.TaggedError<TooMuch>()("TooMuch", { limit: Schema.Int }) {}
+class Unpaid extends Schema.TaggedError<Unpaid>()("Unpaid", {}, { httpApiStatus: 402 }) {}
+
+class Counter extends DgenServer.Service<Counter>()("Counter", {
+  hosted: true,
+  state: Schema.Int,
+  events: Schema.String,
+  messages: {
+    Add: DgenServer.call({ payload: Schema.Int, success: Schema.Int, error: Schema.Union([TooMuch, Unpaid]) }),
+    Get: DgenServer.call({ success: Schema.Int }),
+    Echo: DgenServer.call({ payload: { signal: Schema.String }, success: Schema.String }),
+    Refuse: DgenServer.call({ error: Schema.Literal("no") }),
+    Hang: DgenServer.call(),
+    Increment: DgenServer.cast()
+  }
+}) {}
+
+const CounterHost = Counter.layerHost(Counter.behaviour({
+  init: Effect.succeed(0),
+  handlers: {
+    Add: (n, count) =>
+      n > 100
+        ? Effect.fail(new TooMuch({ limit: 100 }))
+        : n < 0
+        ? Effect.fail(new Unpaid())
+        : DgenServer.reply(count + n, count + n),
+    Get: (_, count) => DgenServer.reply(count, count),
+    Echo: ({ signal }, count) => DgenServer.reply(signal, count),
+    Refuse: () => Effect.fail("no" as const),
+    Hang: (_, count) => DgenServer.noReply(count + 1),
+    Increment: (_, count) => DgenServer.noReply(count + 1)
+  }
+}))
+
+const Emails = Jobs.make("emails", { data: Schema.String })
+const Approval = DurableDeferred.make("approval", { success: Schema.String, error: Unpaid })
+const Review = Workflow.make("Review", {
+  payload: { id: Schema.String },
+  success: Schema.String,
+  error: Unpaid,
+  idempotencyKey: ({ id }) => id
+})
+
+const App = Layer.mergeAll(
+  CounterHost,
+  Emails.layerWorker((job) => Effect.succeed(`sent to ${job.data}`)),
+  Review.toLayer(() => DurableDeferred.await(Approval))
+).pipe(Layer.provideMerge(DgenWorkflow.layer()), Layer.provideMerge(DgenTest.layer()))
+
+const start = async () => {
+  const dgen = await DgenPromise.make(App)
+  onTestFinished(dgen.dispose)
+  return { dgen, counter: dgen.client(Counter, { tuid: ["a"] }) }
+}
+
+const rejection = (promise: Promise<unknown>): Promise<any> =>
+  promise.then(() => expect.unreachable(), (error) => error)
+
+const first = async <A>(values: AsyncIterable<A>, accept: (value: A) => boolean = () => true) => {
+  for await (const value of values) if (accept(value)) return value
+}
+
+/** A stream of one value that then waits. `released` resolves when its resources are released. */
+const observedStream = () => {
+  const { promise: released, resolve } = Promise.withResolvers<void>()
+  return { released, stream: Stream.ensuring(Stream.concat(Stream.make(1), Stream.never), Effect.sync(resolve)) }
+}
+
+describe("servers", () => {
+  it("a promise client has every member of the Effect client, and each takes a signal", async () => {
+    const { counter, dgen } = await start()
+    const client = await dgen.run(Counter.client({ tuid: ["a"] }))
+    expect(Object.keys(counter).sort()).toEqual(Object.keys(client).sort())
+    const options = { signal: new AbortController().signal }
+    expect(await counter.call("Add", 2, { ...options, idempotencyKey: "k" })).toBe(2)
+    expect(await counter.call("Add", 2, { ...options, idempotencyKey: "k" })).toBe(2)
+    expect(await counter.result("k", options)).toMatchObject({ _tag: "Done" })
+    await counter.cast("Increment", undefined, options)
+    await counter.castAll([["Increment"]], options)
+    expect(await counter.call("Get", { ...options, timeout: "1 minute" })).toBe(4)
+    expect(await counter.call("Echo", { signal: "red" })).toBe("red")
+    const id = await counter.castLater("Increment", { ...options, delay: "1 hour" })
+    expect(await counter.timers(options)).toMatchObject([{ id }])
+    expect(await counter.cancelTimer(id, options)).toBe(true)
+    await counter.emit("hello", options)
+    expect(await first(counter.events(options))).toMatchObject({ event: "hello" })
+    expect([await counter.state(options), await counter.queueLength(), await counter.locked()]).toEqual([4, 0, false])
+    expect(await dgen.transact(Counter.list())).toMatchObject({ items: [["a"]] })
+    await counter.kill(options)
+    expect(await counter.state()).toBeUndefined()
+  })
+
+  it("a promise rejects with the error itself, whose HTTP status is the proxy's", async () => {
+    const { counter, dgen } = await start()
+    const outcome = async (promise: Promise<unknown>) => {
+      const error = await rejection(promise)
+      return [error._tag, DgenPromise.httpStatus(error)]
+    }
+    expect(await rejection(counter.call("Add", 101))).toBeInstanceOf(TooMuch)
+    expect(await outcome(counter.call("Add", 101))).toEqual(["TooMuch", 409])
+    expect(await outcome(counter.call("Add", -1))).toEqual(["Unpaid", 402])
+    expect(await outcome(counter.call("Add", "1" as never))).toEqual(["InvalidPayload", 400])
+    expect(await outcome(counter.call("Add", 1, { idempotencyKey: "" }))).toEqual(["InvalidOption", 400])
+    expect(await outcome(counter.call("Get", { timeout: "soon" as never }))).toEqual(["InvalidOption", 500])
+    expect(await outcome(counter.call("Hang", { timeout: 1 }))).toEqual(["CallTimeout", 504])
+    expect(await outcome(counter.call("Other" as never))).toEqual(["UnknownMessage", 500])
+    expect(await outcome(dgen.client(Counter, { tuid: 1 as never }).state())).toEqual(["InvalidTuid", 400])
+    const tooLong = await rejection(dgen.transact(Transaction.get(["x".repeat(20_000)])))
+    expect([tooLong instanceof BackendError.BackendError, DgenPromise.httpStatus(tooLong)]).toEqual([true, 503])
+    expect(DgenPromise.httpStatus(await rejection(counter.call("Refuse")), Counter)).toBe(409)
+    expect([new Error(), undefined, { _tag: "QueueFull" }].map((e) => DgenPromise.httpStatus(e))).toEqual([
+      500,
+      500,
+      500
+    ])
+  })
+
+  it("an abort rejects with its reason, does not undo a commit, and prevents an operation that has not begun", async () => {
+    const { counter } = await start()
+    const controller = new AbortController()
+    const { signal } = controller
+    const hanging = rejection(counter.call("Hang", { signal, timeout: "1 hour" }))
+    await first(counter.changes(), (count) => count === 1)
+    controller.abort("gone")
+    expect(await hanging).toBe("gone")
+    expect(await rejection(counter.cast("Increment", undefined, { signal }))).toBe("gone")
+    expect(await rejection(first(counter.changes({ signal })))).toBe("gone")
+    expect(await counter.call("Get")).toBe(1)
+  })
+})
+
+describe("iterators", () => {
+  it("an iterator releases its stream on break, and on return while a read is pending", async () => {
+    const { dgen } = await start()
+    const [broken, returned] = [observedStream(), observedStream()]
+    expect(await first(dgen.iterate(broken.stream))).toBe(1)
+    const iterator = dgen.iterate(returned.stream)[Symbol.asyncIterator]()
+    await iterator.next()
+    const pending = iterator.next()
+    await iterator.return!()
+    expect((await pending).done).toBe(true)
+    await Promise.all([broken.released, returned.released])
+  })
+
+  it.each([true, false])("an abort and a disposal release an iterator (a read is pending: %s)", async (isReading) => {
+    const { dgen } = await start()
+    const controller = new AbortController()
+    for (
+      const [options, stop, expected] of [
+        [{ signal: controller.signal }, () => controller.abort("gone"), "gone"],
+        [{}, dgen.dispose, new DgenPromise.Interrupted({ disposed: true })]
+      ] as const
+    ) {
+      const { released, stream } = observedStream()
+      const iterator = dgen.iterate(stream, options)[Symbol.asyncIterator]()
+      await iterator.next()
+      const pending = isReading ? rejection(iterator.next()) : undefined
+      await stop()
+      await released
+      expect(await (pending ?? rejection(iterator.next()))).toEqual(expected)
+      expect((await iterator.next()).done).toBe(true)
+    }
+  })
+
+  it("an iterator ends with its stream, and throws the stream's error", async () => {
+    const { dgen } = await start()
+    expect(await first(dgen.iterate(Stream.make(1, 2)), () => false)).toBeUndefined()
+    expect(await rejection(first(dgen.jobs(Emails).changes("none")))).toBeInstanceOf(Jobs.JobNotFound)
+  })
+})
+
+describe("jobs and workflows", () => {
+  it("a promise client adds, awaits and removes jobs", async () => {
+    const emails = (await start()).dgen.jobs(Emails)
+    const options = { signal: new AbortController().signal }
+    await emails.add("a", "ada", options)
+    await emails.add("b", "bob", { ...options, delay: "1 hour" })
+    expect(await emails.awaitEnd("a", options)).toMatchObject({ state: "finished" })
+    expect([await emails.getData("a"), await emails.getState("b", options)]).toEqual(["sent to ada", "pending"])
+    expect((await emails.list({ ...options, state: "pending" })).items).toHaveLength(1)
+    expect(await emails.counts(options)).toMatchObject({ finished: 1 })
+    await emails.remove("b", options)
+    const errors = [emails.add("a", "again"), emails.add("c", 1 as never), emails.getData("b")].map(rejection)
+    expect((await Promise.all(errors)).map((error) => DgenPromise.httpStatus(error))).toEqual([409, 400, 404])
+  })
+
+  it("a promise client starts, completes and interrupts workflow executions", async () => {
+    const review = (await start()).dgen.workflow(Review)
+    const executionId = await review.start({ id: "a" })
+    expect(await review.executionId({ id: "a" })).toBe(executionId)
+    await review.succeed(Approval, { executionId, value: "yes" })
+    expect(await review.execute({ id: "a" })).toBe("yes")
+    expect(await review.poll(executionId)).toMatchObject({ _tag: "Complete", exit: { value: "yes" } })
+    expect(await review.poll("unknown")).toBeUndefined()
+    const token = DurableDeferred.tokenFromExecutionId(Approval, {
+      workflow: Review,
+      executionId: await review.start({ id: "b" })
+    })
+    await review.fail(Approval, { token, error: new Unpaid() })
+    expect(DgenPromise.httpStatus(await rejection(review.execute({ id: "b" })))).toBe(402)
+    await review.interrupt(await review.start({ id: "c" }))
+    expect(await rejection(review.execute({ id: "c" }))).toEqual(new DgenPromise.Interrupted({ disposed: false }))
+    const invalid = await rejection(review.start({ id: 1 as never }))
+    expect([invalid._tag, DgenPromise.httpStatus(invalid)]).toEqual(["SchemaError", 400])
+  })
+})
+
+describe("the runtime", () => {
+  it("disposal ends pending operations, closes the layer and refuses later operations", async () => {
+    let isClosed = false
+    const Closing = Layer.effectDiscard(Effect.addFinalizer(() => Effect.sync(() => isClosed = true)))
+    const dgen = await DgenPromise.make(ManagedRuntime.make(Layer.merge(App, Closing)))
+    const counter = dgen.client(Counter, { tuid: ["a"] })
+    const hanging = rejection(counter.call("Hang", { timeout: "1 hour" }))
+    await dgen[Symbol.asyncDispose]()
+    const disposed = new DgenPromise.Interrupted({ disposed: true })
+    expect([await hanging, await rejection(counter.state()), isClosed]).toEqual([disposed, disposed, true])
+  })
+
+  it("bad input is refused with a message that says what is expected", async () => {
+    const { counter, dgen } = await start()
+    const Store = Tenant.layer(["a"]).pipe(Layer.provide(MemoryBackend.layer))
+    await expect(DgenPromise.make({} as never)).rejects.toThrow("needs a Layer or a ManagedRuntime")
+    await expect(DgenPromise.make(Layer.empty as never)).rejects.toThrow("provides no tenant")
+    await expect(DgenPromise.make(Layer.merge(Store, Layer.effectDiscard(new Unpaid())))).rejects.toBeInstanceOf(Unpaid)
+    expect(() => dgen.client(Emails as never, ...[] as never)).toThrow("needs a class that extends DgenServer.Service")
+    expect(() => dgen.jobs(Counter as never)).toThrow("needs the result of Jobs.make")
+    expect(() => dgen.workflow(Emails as never)).toThrow("needs the result of Workflow.make")
+    await expect(counter.state({ signal: "x" as never })).rejects.toThrow(`"signal" must be an AbortSignal`)
+    await expect(counter.state(AbortSignal.abort() as never)).rejects.toThrow("must be given as { signal }")
+    await expect(counter.call("Add", 1, 5 as never)).rejects.toThrow(`"options" must be an object`)
+    await expect(dgen.workflow(Review).succeed(Approval, {} as never)).rejects.toThrow("a token or an executionId")
+    const plain = await DgenPromise.make(Store)
+    onTestFinished(plain.dispose)
+    expect(() => (plain.workflow as any)(Review)).toThrow("Add DgenWorkflow.layer()")
+  })
+})
