@@ -12,7 +12,8 @@
  * `authorization`. Internal errors of the server or the store are logged, and the client receives only an error id.
  *
  * To restrict a client to certain servers, check the address in `authorization`, or derive the server's id (its tuid)
- * from the authenticated caller in `toTuid`. Provide `idempotencyKey` for messages that must not take effect twice,
+ * from the authenticated caller in `toTuid`. To tell a shared server who is calling, fill a payload field with
+ * `fromRequest`. Provide `idempotencyKey` for messages that must not take effect twice,
  * because clients retry requests whose responses were lost.
  *
  * @stability unstable
@@ -21,6 +22,7 @@
 import * as Context from "effect/Context"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
+import { dual } from "effect/Function"
 import * as HttpApiEndpoint from "effect/http-api/HttpApiEndpoint"
 import * as HttpApiGroup from "effect/http-api/HttpApiGroup"
 import * as HttpApiMiddleware from "effect/http-api/HttpApiMiddleware"
@@ -31,6 +33,7 @@ import * as RpcGroup from "effect/rpc/RpcGroup"
 import * as RpcMiddleware from "effect/rpc/RpcMiddleware"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
+import * as SchemaGetter from "effect/SchemaGetter"
 import { bodyErrors, callErrors, castErrors, declaredErrors } from "./internal/proxy/definition/errors.ts"
 import {
   type EventsEndpoint,
@@ -38,12 +41,12 @@ import {
   makeEventEndpoints,
   makeEventRpcs
 } from "./internal/proxy/definition/events.ts"
+import type { FromRequest, PublicPayload, Request } from "./internal/proxy/definition/fromRequest.ts"
 import {
   Exposed,
   type ExposedMessage,
   PATH_SEGMENT,
   PUBLIC,
-  type Request,
   type ResolvedGroup,
   resolveGroup,
   type UntypedProxyOptions
@@ -55,7 +58,7 @@ import {
   type ViewRpcs,
   type ViewSchemas
 } from "./internal/proxy/definition/views.ts"
-import { HTTP_MIDDLEWARE_TYPE_ID } from "./internal/runtime/effectInternals.ts"
+import { HTTP_MIDDLEWARE_TYPE_ID, RpcHeaders } from "./internal/runtime/effectInternals.ts"
 import type * as D from "./internal/server/definition/protocol.ts"
 import type * as Tuple from "./Tuple.ts"
 
@@ -68,6 +71,7 @@ export {
   TooManySubscriptions
 } from "./internal/proxy/definition/errors.ts"
 export type { EventsEndpoint, EventsError, EventsRpc } from "./internal/proxy/definition/events.ts"
+export type { FromRequest } from "./internal/proxy/definition/fromRequest.ts"
 export type {
   ReadError,
   SubscriptionError,
@@ -107,10 +111,9 @@ export type Tags<M> = D.CallTag<M> | D.CastTag<M>
  * @since 0.1.0
  * @category models
  */
-export type IdempotencyKeyFn<Address = any, R = never> = (request: Request<Address>) => Key<R>
-
-/** The result of an `IdempotencyKeyFn`. */
-type Key<R> = string | undefined | Effect.Effect<string | undefined, never, R>
+export type IdempotencyKeyFn<Address = any, R = never> = (
+  request: Request<Address>
+) => string | undefined | Effect.Effect<string | undefined, never, R>
 
 /**
  * Options for exposing a server over RPC or HTTP.
@@ -118,7 +121,15 @@ type Key<R> = string | undefined | Effect.Effect<string | undefined, never, R>
  * @since 0.1.0
  * @category models
  */
-export interface Options<ExposedTags, Address extends Schema.Top, Authorization, R, K, Views = {}, Event = never> {
+export interface Options<
+  ExposedTags,
+  Address extends Schema.Top,
+  Authorization,
+  R,
+  Sources,
+  Views = {},
+  Event = never
+> {
   /** The tags of the messages to expose. A group that has `views` or `events` can omit it. */
   readonly messages?: ExposedTags | undefined
   /**
@@ -142,11 +153,17 @@ export interface Options<ExposedTags, Address extends Schema.Top, Authorization,
   }
   /**
    * The middleware that authorizes requests, or `"public"` to allow any client to use everything that is exposed. It runs
-   * twice for a subscription: before and after the first read of the server.
+   * twice for a subscription: before and after the first read of the server. See `DgenProxyServer.oncePerRequest`.
    */
   readonly authorization: Authorization
+  /**
+   * The payload fields that come from the authenticated request, such as `{ user: CurrentUser }`. Each is an effect that can
+   * use the services of the authorization middleware, or a function of the request. It applies to every exposed message
+   * whose payload has a field with that name. The field is absent from the public schema, so a client cannot set it.
+   */
+  readonly fromRequest?: Sources | undefined
   /** Computes a request's idempotency key. Requests with the same key take effect once and get the same reply. */
-  readonly idempotencyKey?: K
+  readonly idempotencyKey?: IdempotencyKeyFn<Address["Type"], R> | undefined
   /** Timeout for the reply to a call, and for reading a view. Default: 5 seconds. */
   readonly timeout?: Duration.Input | undefined
   /** The `timeToLive` of each call and cast. An expired call fails with `MessageExpired`. Default: none. */
@@ -171,9 +188,15 @@ export interface Options<ExposedTags, Address extends Schema.Top, Authorization,
  * @since 0.1.0
  * @category models
  */
-export interface HttpOptions<ExposedTags, Address extends Schema.Top, Authorization, R, K, Views = {}, Event = never>
-  extends Options<ExposedTags, Address, Authorization, R, K, Views, Event>
-{
+export interface HttpOptions<
+  ExposedTags,
+  Address extends Schema.Top,
+  Authorization,
+  R,
+  Sources,
+  Views = {},
+  Event = never
+> extends Options<ExposedTags, Address, Authorization, R, Sources, Views, Event> {
   /** Maximum size of a request body in bytes. Default: 10,000,000. */
   readonly maxBodyBytes?: number | undefined
   /** Timeout for receiving a request body. Default: 10 seconds. */
@@ -195,9 +218,8 @@ type RpcMiddlewareOf<A> = typeof RpcGuard | (A extends RpcMiddleware.AnyService 
 type RpcRequires<A> = A extends RpcMiddleware.AnyService ? RpcMiddleware.Requires<IdOf<A>> : never
 
 /** The fields of a procedure's payload. */
-type Fields<Message, Address extends Schema.Top> = Message extends { readonly payload: infer P extends Schema.Top }
-  ? { readonly tuid: Address; readonly payload: P }
-  : { readonly tuid: Address }
+type Fields<Payload, Address extends Schema.Top> = [Payload] extends [never] ? { readonly tuid: Address }
+  : { readonly tuid: Address; readonly payload: Extract<Payload, Schema.Top> }
 
 /** A schema for a message's declared error `E` plus the proxy's errors `Own`. */
 type WithErrors<E, Own> = Schema.Codec<Own | (E extends Schema.Top ? E["Type"] : never), any, never, never>
@@ -208,16 +230,22 @@ type WithErrors<E, Own> = Schema.Codec<Own | (E extends Schema.Top ? E["Type"] :
  * @since 0.1.0
  * @category types
  */
-export type ConvertRpcs<Name extends string, M, Tag extends keyof M & string, Address extends Schema.Top, A> =
-  Tag extends unknown ? Rpc.Rpc<
-      `${Name}.${Tag}`,
-      Schema.Struct<Fields<M[Tag], Address>>,
-      M[Tag] extends { readonly success: infer S extends Schema.Top } ? S : Schema.Void,
-      M[Tag] extends { readonly error: infer E } ? WithErrors<E, CallError> : WithErrors<never, CastError>,
-      RpcMiddlewareOf<A>,
-      RpcRequires<A>
-    >
-    : never
+export type ConvertRpcs<
+  Name extends string,
+  M,
+  Tag extends keyof M & string,
+  Address extends Schema.Top,
+  A,
+  Field extends string = never
+> = Tag extends unknown ? Rpc.Rpc<
+    `${Name}.${Tag}`,
+    Schema.Struct<Fields<PublicPayload<M[Tag], Field>, Address>>,
+    M[Tag] extends { readonly success: infer S extends Schema.Top } ? S : Schema.Void,
+    M[Tag] extends { readonly error: infer E } ? WithErrors<E, CallError> : WithErrors<never, CastError>,
+    RpcMiddlewareOf<A>,
+    RpcRequires<A>
+  >
+  : never
 
 /**
  * The outermost middleware of each procedure, which runs before `authorization`. It prevents defects from reaching
@@ -297,7 +325,8 @@ export const toRpcGroup = <
   A extends RpcMiddleware.AnyService | "public",
   const ExposedTags extends ReadonlyArray<Tags<M>> = readonly [],
   Views extends ViewSchemas = {},
-  Event extends D.PureSchema = never
+  Event extends D.PureSchema = never,
+  Field extends string = never
 >(
   definition: D.Protocol<Name, M>,
   options: Options<
@@ -305,12 +334,12 @@ export const toRpcGroup = <
     Address,
     A,
     RpcMiddleware.Provides<IdOf<A>>,
-    IdempotencyKeyFn<Address["Type"], RpcMiddleware.Provides<IdOf<A>>>,
+    FromRequest<M[ExposedTags[number]], Field, Address["Type"], RpcMiddleware.Provides<IdOf<A>>>,
     Views,
     Event
   >
 ): RpcGroup.RpcGroup<
-  | ConvertRpcs<Name, M, ExposedTags[number], Address, A>
+  | ConvertRpcs<Name, M, ExposedTags[number], Address, A, Field>
   | ViewRpcs<Name, Views, Address, RpcMiddlewareOf<A>, RpcRequires<A>>
   | EventsRpc<Name, Event, Address, RpcMiddlewareOf<A>, RpcRequires<A>>
 > => {
@@ -345,18 +374,41 @@ const requireDistinct = ({ invalid }: ResolvedGroup, problem: string, values: Re
 }
 
 /**
- * The schema of the `Idempotency-Key` request header.
+ * Sends an `Idempotency-Key` header with the request of a derived HTTP or RPC client. Apply it to one call, with or without
+ * its retries: every request of the effect gets the same key. The group must have the option `idempotencyKey`.
+ *
+ * **Example** (Retrying a call safely)
+ *
+ * ```ts
+ * import { Effect } from "effect"
+ * import { DgenProxy } from "effect-dgen"
+ *
+ * const safely = <A, E>(call: Effect.Effect<A, E>) =>
+ *   call.pipe(Effect.retry({ times: 3 }), DgenProxy.withIdempotencyKey(crypto.randomUUID()))
+ * ```
  *
  * @since 0.1.0
- * @category models
+ * @category combinators
  */
-export interface IdempotencyKeyHeaders
-  extends Schema.Struct<{ readonly "idempotency-key": Schema.optionalKey<typeof Schema.String> }>
-{}
+export const withIdempotencyKey: {
+  (key: string): <A, E, R>(request: Effect.Effect<A, E, R>) => Effect.Effect<A, E, R>
+  <A, E, R>(request: Effect.Effect<A, E, R>, key: string): Effect.Effect<A, E, R>
+} = dual(
+  2,
+  <A, E, R>(request: Effect.Effect<A, E, R>, key: string) =>
+    Effect.updateService(request, RpcHeaders, (headers) => ({ ...headers, "idempotency-key": key }))
+)
 
-const IdempotencyKeyHeaders: IdempotencyKeyHeaders = Schema.Struct({
-  "idempotency-key": Schema.optionalKey(Schema.String)
-})
+/**
+ * Declares the header for OpenAPI, and takes its value from `withIdempotencyKey`. The types of the endpoints omit it, because
+ * Effect's client requires `headers` in every call of an endpoint that has any.
+ */
+const IdempotencyKeyHeaders = Schema.Struct({ "idempotency-key": Schema.optionalKey(Schema.String) }).pipe(
+  Schema.decodeTo(Schema.Any, {
+    decode: SchemaGetter.passthrough(),
+    encode: SchemaGetter.transformEffect((headers) => RpcHeaders.useSync((current) => ({ ...current, ...headers })))
+  })
+)
 
 /**
  * Returns an `IdempotencyKeyFn` that reads the `Idempotency-Key` header and scopes it to the caller, so that different
@@ -398,15 +450,20 @@ export class HttpGuard extends HttpApiMiddleware.Service<HttpGuard>()("effect-dg
  * @since 0.1.0
  * @category types
  */
-export type ConvertHttpApi<M, Tag extends keyof M & string, Address extends Schema.Top, A, K> = Tag extends unknown
-  ? HttpApiEndpoint.HttpApiEndpoint<
+export type ConvertHttpApi<
+  M,
+  Tag extends keyof M & string,
+  Address extends Schema.Top,
+  A,
+  Field extends string = never
+> = Tag extends unknown ? HttpApiEndpoint.HttpApiEndpoint<
     Tag,
     "POST",
     `/${Lowercase<Tag>}/:tuid`,
     Schema.Struct<{ readonly tuid: Address }>,
     never,
-    M[Tag] extends { readonly payload: infer P extends Schema.Top } ? P : never,
-    [K] extends [never] ? never : IdempotencyKeyHeaders,
+    PublicPayload<M[Tag], Field>,
+    never,
     M[Tag] extends { readonly success: infer S extends Schema.Top } ? S : HttpApiSchema.Accepted,
     M[Tag] extends { readonly error: infer E } ? WithErrors<E, CallError> : WithErrors<never, CastError>,
     HttpGuard | IdOf<A>,
@@ -489,9 +546,9 @@ export const toHttpApiGroup = <
   Address extends D.PureSchema,
   A extends HttpMiddleware | "public",
   const ExposedTags extends ReadonlyArray<Tags<M>> = readonly [],
-  K extends Key<HttpApiMiddleware.Provides<IdOf<A>>> = never,
   Views extends ViewSchemas = {},
-  Event extends D.PureSchema = never
+  Event extends D.PureSchema = never,
+  Field extends string = never
 >(
   name: Group,
   definition: D.Protocol<string, M>,
@@ -500,13 +557,13 @@ export const toHttpApiGroup = <
     Address,
     A,
     HttpApiMiddleware.Provides<IdOf<A>>,
-    (request: Request<Address["Type"]>) => K,
+    FromRequest<M[ExposedTags[number]], Field, Address["Type"], HttpApiMiddleware.Provides<IdOf<A>>>,
     Views,
     Event
   >
 ): HttpApiGroup.HttpApiGroup<
   Group,
-  | ConvertHttpApi<M, ExposedTags[number], Address, A, K>
+  | ConvertHttpApi<M, ExposedTags[number], Address, A, Field>
   | ViewEndpoints<Views, Address, HttpGuard | IdOf<A>, HttpApiMiddleware.Requires<IdOf<A>>>
   | EventsEndpoint<Event, Address, HttpGuard | IdOf<A>, HttpApiMiddleware.Requires<IdOf<A>>>
 > => {

@@ -29,7 +29,7 @@ import { checkEventMapper, cursorOfHttpRequest, type EventMapper, openEvents } f
 import { forward, type IncomingRequest, type Serving } from "./internal/proxy/server/forward.ts"
 import { httpMiddleware } from "./internal/proxy/server/httpMiddleware.ts"
 import { rpcMiddleware } from "./internal/proxy/server/rpcMiddleware.ts"
-import { subscribe } from "./internal/proxy/server/subscriptions.ts"
+import { CurrentAdmission, subscribe } from "./internal/proxy/server/subscriptions.ts"
 import { toRpcStream, toServerSentEvents } from "./internal/proxy/server/transports.ts"
 import { compileViews, openView, readView, requireSameViews } from "./internal/proxy/server/views.ts"
 import { rpcHandlerKey } from "./internal/runtime/effectInternals.ts"
@@ -62,6 +62,9 @@ export interface Options<Views, Events = never> {
    * The function of each view that the group declares. It must be pure, and must not modify the state. It is not called
    * for a server that does not exist. If it throws, or if its result does not match the view's schema, the client
    * receives an `InternalError`.
+   *
+   * A function that depends on the user returns an effect, which can use the services of the authorization middleware. That
+   * effect runs for each subscriber, whereas a plain value is computed once for all subscribers.
    */
   readonly views?: Views | undefined
   /**
@@ -82,7 +85,11 @@ export type HttpViews<Endpoints, State> = {
     Endpoint in Endpoints as Endpoint extends { readonly identifier: infer View extends string; readonly method: "GET" }
       ? Extract<Endpoints, { readonly identifier: `${View}Changes` }> extends never ? never : View
       : never
-  ]: (state: State) => Endpoint extends { readonly "~Success": { readonly Type: infer Value } } ? Value : never
+  ]: (
+    state: State
+  ) => Endpoint extends { readonly "~Success": { readonly Type: infer Value } }
+    ? Value | Effect.Effect<Value, never, HttpApiEndpoint.MiddlewareProvides<Endpoint>>
+    : never
 }
 
 /**
@@ -94,8 +101,46 @@ export type HttpViews<Endpoints, State> = {
 export type HttpEvents<Endpoints, Event> = Endpoints extends {
   readonly identifier: "events"
   readonly "~Success": { readonly Type: Stream.Stream<{ readonly data: infer Data }, unknown> }
-} ? EventMapper<Event, Data>
+} ? EventMapper<Event, Data, HttpApiEndpoint.MiddlewareProvides<Endpoints>>
   : never
+
+/**
+ * Runs a step of an authorization middleware only once per request. The middleware of a subscription runs twice, so that it
+ * misses no revocation. Its second run gets the first result of the step with this `name`.
+ *
+ * Use it to redeem a one-time ticket or to charge a rate limit. Keep the check of the user's access outside it.
+ *
+ * **Example** (Redeeming a one-time ticket)
+ *
+ * ```ts
+ * import { Context, Effect, Layer } from "effect"
+ * import { DgenProxyServer } from "effect-dgen"
+ * import { HttpApiError } from "effect/http-api"
+ * import { RpcMiddleware } from "effect/rpc"
+ *
+ * class User extends Context.Service<User, string>()("User") {}
+ * class Login extends RpcMiddleware.Service<Login, { provides: User }>()("Login", { error: HttpApiError.Forbidden }) {}
+ *
+ * const tickets = new Map([["f81d4fae", "ada"]])
+ * const redeem = (ticket = "") =>
+ *   Effect.suspend(() => {
+ *     const user = tickets.get(ticket)
+ *     return tickets.delete(ticket) ? Effect.succeed(user!) : Effect.fail(new HttpApiError.Forbidden())
+ *   })
+ *
+ * const LoginLive = Layer.succeed(Login, (handler, { headers }) =>
+ *   Effect.provideServiceEffect(handler, User, DgenProxyServer.oncePerRequest("ticket", redeem(headers["ticket"]))))
+ * ```
+ *
+ * @since 0.1.0
+ * @category combinators
+ */
+export const oncePerRequest = <A, E, R>(name: string, step: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
+  CurrentAdmission.use((admission) =>
+    admission?.read !== undefined && admission.results.has(name)
+      ? Effect.succeed(admission.results.get(name) as A)
+      : Effect.tap(step, (result) => Effect.sync(() => admission?.results.set(name, result)))
+  )
 
 /** A procedure or an endpoint. */
 interface Annotated {
@@ -174,6 +219,8 @@ const handle = (
  * Provides the handlers for any group that `DgenProxy.toRpcGroup` created from this definition or its protocol. The
  * group determines which procedures exist and how requests become messages. `RpcServer.layer` also requires the group's
  * authorization middleware, and a function in `views` for each view of the group, and `events` if the group has events.
+ * This layer does not know the group, so the compiler cannot check that its middleware provides the services which those
+ * functions use. A missing service is an `InternalError`.
  *
  * **Example** (Serving RPC over HTTP)
  *

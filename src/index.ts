@@ -107,7 +107,8 @@ export * as DgenPersistence from "./DgenPersistence.ts"
  * `authorization`. Internal errors of the server or the store are logged, and the client receives only an error id.
  *
  * To restrict a client to certain servers, check the address in `authorization`, or derive the server's id (its tuid)
- * from the authenticated caller in `toTuid`. Provide `idempotencyKey` for messages that must not take effect twice,
+ * from the authenticated caller in `toTuid`. To tell a shared server who is calling, fill a payload field with
+ * `fromRequest`. Provide `idempotencyKey` for messages that must not take effect twice,
  * because clients retry requests whose responses were lost.
  *
  * @stability unstable

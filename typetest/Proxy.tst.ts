@@ -73,27 +73,26 @@ describe("RPC clients", () => {
 
 describe("HTTP clients", () => {
   const params = { tuid: 1 }
-  const headers = {}
 
-  test("an HTTP client has the payload, idempotency header and reply types of each message", () => {
-    expect(api.counters.Increment({ params, headers, payload: { by: 2 } })).type.toBeAssignableTo<
+  test("an HTTP client has the payload and reply types of each message, and needs no headers", () => {
+    expect(api.counters.Increment({ params, payload: { by: 2 } })).type.toBeAssignableTo<
       Effect.Effect<number, unknown>
     >()
-    expect(api.counters.Value({ params, headers: { "idempotency-key": "1" } })).type.toBeAssignableTo<
+    expect(api.counters.Value({ params }).pipe(DgenProxy.withIdempotencyKey("1"))).type.toBeAssignableTo<
       Effect.Effect<number, unknown>
     >()
-    expect(api.counters.Add({ params, headers, payload: { by: 2 } })).type.toBeAssignableTo<
+    expect(api.counters.Add({ params, payload: { by: 2 } })).type.toBeAssignableTo<
       Effect.Effect<void, unknown>
     >()
     expect(api.open.Value({ params })).type.toBeAssignableTo<Effect.Effect<number, unknown>>()
-    expect(api.counters.Increment).type.not.toBeCallableWith({ params, headers })
-    expect(api.counters.Increment).type.not.toBeCallableWith({ params, headers, payload: { by: "2" } })
-    expect(api.counters.Increment).type.not.toBeCallableWith({ params: { tuid: "one" }, headers, payload: { by: 2 } })
+    expect(api.counters.Increment).type.not.toBeCallableWith({ params })
+    expect(api.counters.Increment).type.not.toBeCallableWith({ params, payload: { by: "2" } })
+    expect(api.counters.Increment).type.not.toBeCallableWith({ params: { tuid: "one" }, payload: { by: 2 } })
   })
   test("an HTTP client fails with the errors of the message and the proxy, or with BodyTooLarge", () => {
-    const increment = api.counters.Increment({ params, headers, payload: { by: 2 } })
+    const increment = api.counters.Increment({ params, payload: { by: 2 } })
     expect<Overflow | DgenProxy.CallError | DgenProxy.BodyTooLarge>().type.toBeAssignableTo<ErrorOf<typeof increment>>()
-    const add = api.counters.Add({ params, headers, payload: { by: 2 } })
+    const add = api.counters.Add({ params, payload: { by: 2 } })
     expect<DgenProxy.CastError>().type.toBeAssignableTo<ErrorOf<typeof add>>()
     expect<Overflow>().type.not.toBeAssignableTo<ErrorOf<typeof add>>()
   })
@@ -146,7 +145,7 @@ describe("proxy options", () => {
       tuid: { schema: Schema.Int, toTuid: (n) => Effect.map(User, ({ id }) => ["counter", id, n]) },
       authorization: RpcAuth
     })
-    const own = DgenProxy.toHttpApiGroup("counters", Counter, {
+    DgenProxy.toHttpApiGroup("counters", Counter, {
       messages: ["Value"],
       tuid,
       authorization: Auth,
@@ -155,7 +154,6 @@ describe("proxy options", () => {
         return headers["request-id"] && `${tag} ${headers["request-id"]}`
       }
     })
-    expect(own.endpoints.Value["~Headers"].Type).type.toBe<{ readonly "idempotency-key"?: string }>()
     DgenProxy.toHttpApiGroup("counters", Counter, {
       messages: ["Value"],
       tuid,
@@ -183,6 +181,57 @@ describe("proxy options", () => {
     expect<DgenServer.Payload<typeof Server, "Add">>().type.toBe<{ readonly by: number }>()
     // @ts-expect-error 'messages' does not exist in type
     DgenServer.Service<Server>()(CounterProtocol, { state: Schema.Int, messages: {} })
+  })
+})
+
+describe("the user of a request", () => {
+  class Room extends DgenServer.Service<Room>()("Room", {
+    state: Schema.String,
+    events: Schema.String,
+    messages: {
+      Say: DgenServer.call({ payload: { user: Schema.String, text: Schema.String } }),
+      Leave: DgenServer.cast({ payload: { user: Schema.String } }),
+      Kick: DgenServer.cast({ payload: { admin: Schema.String } })
+    }
+  }) {}
+  const user = Effect.map(User, ({ id }) => id)
+  const options = { messages: ["Say", "Leave"], views: { own: Schema.String }, events: Schema.String, tuid } as const
+  const Rooms = HttpApi.make("api").add(
+    DgenProxy.toHttpApiGroup("rooms", Room, { ...options, authorization: Auth, fromRequest: { user } }),
+    DgenProxy.toHttpApiGroup("open", Room, { ...options, authorization: "public" })
+  )
+
+  test("the fields of fromRequest are absent from the clients' payloads", () => {
+    const makeHttp = () => HttpApiClient.make(Rooms)
+    const { rooms } = {} as Effect.Success<ReturnType<typeof makeHttp>>
+    expect<Parameters<typeof rooms.Say>[0]["payload"]>().type.toBe<{ readonly text: string }>()
+    expect(rooms.Leave).type.toBeCallableWith({ params: { tuid: 1 } })
+    const makeRpc = () =>
+      RpcClient.make(DgenProxy.toRpcGroup(Room, {
+        ...options,
+        authorization: RpcAuth,
+        fromRequest: { user: ({ address }) => (expect(address).type.toBe<number>(), user) }
+      }))
+    const rpc = {} as Effect.Success<ReturnType<typeof makeRpc>>
+    expect(rpc["Room.Say"]).type.toBeCallableWith({ tuid: 1, payload: { text: "" } })
+    expect(rpc["Room.Say"]).type.not.toBeCallableWith({ tuid: 1, payload: { text: "", user: "ada" } })
+    expect(rpc["Room.Leave"]).type.toBeCallableWith({ tuid: 1 })
+  })
+  test("fromRequest needs an exposed field, a value of its type and the middleware's services", () => {
+    // @ts-expect-error no exposed message has this field
+    DgenProxy.toRpcGroup(Room, { ...options, authorization: RpcAuth, fromRequest: { admin: user } })
+    // @ts-expect-error is not assignable to type
+    DgenProxy.toRpcGroup(Room, { ...options, authorization: RpcAuth, fromRequest: { user: Effect.succeed(1) } })
+    // @ts-expect-error Type 'User' is not assignable to type 'never'
+    DgenProxy.toHttpApiGroup("rooms", Room, { ...options, authorization: "public", fromRequest: { user } })
+  })
+  test("view and event functions can use only the middleware's services", () => {
+    const functions = { views: { own: () => user }, events: () => user }
+    expect(DgenProxyServer.layerHttpApi(Rooms, "rooms", Room, functions)).type.toBeAssignableTo<
+      Layer.Layer<any, never, Tenant.Tenant | Auth>
+    >()
+    expect(DgenProxyServer.layerHttpApi).type.not.toBeCallableWith(Rooms, "open", Room, { views: functions.views })
+    expect(DgenProxyServer.layerHttpApi).type.not.toBeCallableWith(Rooms, "open", Room, { events: functions.events })
   })
 })
 

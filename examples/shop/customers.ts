@@ -1,5 +1,6 @@
 /** Simulated customers. They order over HTTP and retry each request until its outcome is known. */
 import { Effect, Option, Schedule } from "effect"
+import { DgenProxy } from "effect-dgen"
 import { HttpClient, HttpClientRequest } from "effect/http"
 import { HttpApiClient } from "effect/http-api"
 import { Shop, SUPPLIER_TOKEN } from "./protocols.ts"
@@ -34,8 +35,8 @@ const supplierClient = (url: string) =>
 /** Reports a delivery. The idempotency key ensures that it is counted once, even if the request is retried. */
 export const deliver = Effect.fnUntraced(function*(url: string, article: string, quantity: number) {
   const shop = yield* supplierClient(url)
-  const headers = { "idempotency-key": `delivery-${article}` }
-  yield* withRetry(shop.stock.Deliver({ params: { tuid: article }, headers, payload: { quantity } }))
+  const request = shop.stock.Deliver({ params: { tuid: article }, payload: { quantity } })
+  yield* withRetry(DgenProxy.withIdempotencyKey(request, `delivery-${article}`))
 })
 
 /** Returns whether an order status is final. */

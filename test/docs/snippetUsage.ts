@@ -12,6 +12,7 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       await (await getDgen()).dispose()
       if (status !== 409) throw new Error(String(status))`
   },
+  "docs/guides/rpc-and-http.md": { RoomsLive: "await $start(Layer.provide(RoomsLive, LoginLive))" },
   "docs/guides/timers.md": { setTimers: "await $run(Effect.andThen(setTimers, setTimersInTransaction))" },
   "docs/guides/messages.md": {
     gate: `await $run(Effect.gen(function*() {

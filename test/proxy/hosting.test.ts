@@ -89,7 +89,7 @@ describe("proxied servers", () => {
     Effect.gen(function*() {
       const { counters } = yield* HttpApiClient.make(Api)
       const add = (key: string) =>
-        counters.Add({ params: { tuid: "full" }, headers: { "idempotency-key": key }, payload: { by: 1 } })
+        DgenProxy.withIdempotencyKey(counters.Add({ params: { tuid: "full" }, payload: { by: 1 } }), key)
       const errorOf = (key: string) => Effect.map(Effect.flip(add(key)), ({ _tag }) => _tag)
       const { queueLength } = yield* Counter.client({ tuid: ["counter", "ada", "full"] })
       // On a busy machine, a request can time out before it is enqueued or rejected.
@@ -107,7 +107,7 @@ describe("proxied servers", () => {
     Effect.gen(function*() {
       const { counters } = yield* HttpApiClient.make(Api)
       const add = (by: number, key: string) =>
-        counters.Add({ params: { tuid: "one" }, headers: { "idempotency-key": key }, payload: { by } })
+        counters.Add({ params: { tuid: "one" }, payload: { by } }).pipe(DgenProxy.withIdempotencyKey(key))
       const late = yield* Effect.flip(add(2, "first"))
       assert.deepInclude(late, { _tag: "CallTimeout", tuid: "one", timeoutMillis: 200 })
       const tenant = yield* CurrentTenant

@@ -16,16 +16,18 @@ class Access extends Context.Service<Access, {
   isMember: boolean
   afterChecks: Array<Effect.Effect<unknown, unknown, any>>
   held: number
+  tickets: number
 }>()("test/Access") {}
 
 class Login extends HttpApiMiddleware.Service<Login>()("test/race/Login", { error: HttpApiError.Forbidden }) {}
 class RpcLogin extends RpcMiddleware.Service<RpcLogin>()("test/race/RpcLogin", { error: HttpApiError.Forbidden }) {}
 
-/** Admits a member, who may have one request at a time. */
+/** Admits a member with a one-time ticket, who may have one request at a time. */
 const authorize = Effect.map(Effect.context<Access>(), (context) => {
   const access = Context.get(context, Access)
   const check = Effect.gen(function*() {
-    if (!access.isMember || access.held > 0) return yield* new HttpApiError.Forbidden()
+    const hasTicket = yield* DgenProxyServer.oncePerRequest("ticket", Effect.sync(() => access.tickets-- > 0))
+    if (!hasTicket || !access.isMember || access.held > 0) return yield* new HttpApiError.Forbidden()
     yield* Effect.acquireRelease(Effect.sync(() => access.held++), () => Effect.sync(() => access.held--))
     yield* Effect.orDie(Effect.provideContext(access.afterChecks.shift() ?? Effect.void, context))
   }) as Effect.Effect<void, HttpApiError.Forbidden>
@@ -51,7 +53,7 @@ const Server = Layer.effect(Url, HttpServer.addressFormattedWith(Effect.succeed)
   Layer.provide(
     NodeHttpServer.layer(createImpatientServer, { port: 0, host: "127.0.0.1", disablePreemptiveShutdown: true })
   ),
-  Layer.provideMerge(Layer.sync(Access, () => ({ isMember: true, afterChecks: [], held: 0 }))),
+  Layer.provideMerge(Layer.sync(Access, () => ({ isMember: true, afterChecks: [], held: 0, tickets: 1 }))),
   Layer.provideMerge(Rooms)
 )
 
@@ -114,6 +116,17 @@ for (const [subscription, subscribe] of Object.entries(SUBSCRIPTIONS)) {
         yield* sayIn("a", "unreadable")
         afterChecks.push(Effect.void, Effect.all([REVOCATIONS["a purge"]!, sayIn("a", "secret"), idle]))
         assert.notStrictEqual(yield* subscribe, "secret")
+      })
+    )
+
+    test(
+      `a one-time ticket opens ${subscription} once`,
+      Effect.gen(function*() {
+        yield* sayIn("a", "first")
+        assert.strictEqual(yield* Effect.scoped(subscribe), "first")
+        assert.strictEqual((yield* Access).tickets, 0)
+        assert.strictEqual(yield* subscribe, "Forbidden")
+        assert.strictEqual((yield* Access).tickets, -1)
       })
     )
 

@@ -19,6 +19,11 @@ export const HTTP_MIDDLEWARE_TYPE_ID = "~effect/http-api/HttpApiMiddleware"
 /** The type of the server-sent event in which an `HttpApiClient` expects the cause of a stream's failure. */
 export const SSE_FAILURE_EVENT = "effect/http-api/stream/failure"
 
+/** `RpcClient.CurrentHeaders`, for programs that do not load the RPC client. `test/proxy/users.test.ts` checks it. */
+export const RpcHeaders = Context.Reference<Readonly<Record<string, string>>>("effect/rpc/RpcClient/CurrentHeaders", {
+  defaultValue: () => ({})
+})
+
 /** Returns the context key under which an RPC server looks up the handler of an RPC. */
 export const rpcHandlerKey = (tag: string): string => `effect/rpc/Rpc/${tag}`
 

@@ -5,7 +5,6 @@
 import * as Context from "effect/Context"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
-import type * as Headers from "effect/http/Headers"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import type * as Tuple from "../../../Tuple.ts"
@@ -19,16 +18,7 @@ import {
   ProtocolTypeId,
   type PureSchema
 } from "../../server/definition/protocol.ts"
-
-/** The request that is passed to the `idempotencyKey` option. */
-export interface Request<out Address = unknown> {
-  /** The message's tag. */
-  readonly tag: string
-  /** The address, decoded by its schema. */
-  readonly address: Address
-  readonly payload: unknown
-  readonly headers: Headers.Headers
-}
+import { type Request, splitPayload, validateSources } from "./fromRequest.ts"
 
 /** The limits of a group's subscriptions. All exposures of a group have the same object. */
 export interface SubscriptionLimits {
@@ -49,6 +39,8 @@ export interface Exposure {
   /** The schema of the exposed events of a log. */
   readonly event?: PureSchema
   readonly toTuid: (address: any) => Tuple.Tuple | Effect.Effect<Tuple.Tuple, never, any>
+  /** Adds the fields of `fromRequest` to the client's payload. */
+  readonly completePayload?: ((request: Request) => Effect.Effect<unknown, never, any>) | undefined
   readonly idempotencyKey:
     | ((request: Request<any>) => string | undefined | Effect.Effect<string | undefined, never, any>)
     | undefined
@@ -77,6 +69,7 @@ export interface UntypedProxyOptions {
   readonly events?: unknown
   readonly tuid: { readonly schema: Schema.Top; readonly toTuid: Exposure["toTuid"] }
   readonly authorization: unknown
+  readonly fromRequest?: Readonly<Record<string, unknown>> | undefined
   readonly idempotencyKey?: Exposure["idempotencyKey"]
   readonly timeout?: Duration.Input | undefined
   readonly timeToLive?: Duration.Input | undefined
@@ -140,9 +133,10 @@ export const resolveGroup = (
   const limits = parseLimits(options, invalid)
   const tags = options.messages ?? (options.views === undefined && options.events === undefined ? undefined : [])
   if (!Array.isArray(tags)) throw invalid(`messages must be an array of tags, not ${formatValue(tags)}`)
-  const { idempotencyKey, timeout, timeToLive, tuid: { toTuid } } = options
+  const { fromRequest = {}, idempotencyKey, timeout, timeToLive, tuid: { toTuid } } = options
   const shared = { server: name, toTuid, idempotencyKey, timeout, timeToLive, ...limits }
   const expose: ResolvedGroup["expose"] = (tag, kind) => ({ ...shared, tag, kind })
+  validateSources(fromRequest, tags.map((tag) => (messages[tag] as Call<any, any, any>)?.payload), invalid)
   return {
     server: name,
     expose,
@@ -153,8 +147,8 @@ export const resolveGroup = (
       if (message === undefined || (kind !== "call" && kind !== "cast")) {
         throw invalid(`${formatValue(tag)} is not a call or cast of this server; only calls and casts can be exposed`)
       }
-      const { error, payload, success } = message
-      return { exposure: expose(tag, kind), payload, success, error }
+      const { completePayload, payload } = splitPayload(tag, message.payload, fromRequest, invalid)
+      return { ...message, exposure: { ...expose(tag, kind), completePayload }, payload }
     })
   }
 }
@@ -209,6 +203,6 @@ const parseLimits = (options: UntypedProxyOptions, invalid: (problem: string) =>
   }
 }
 
-/** Wraps the result of a user's callback in an effect, unless it already is one. */
+/** Wraps the result of a user's callback in an effect, unless it already is one. A failure becomes a defect. */
 export const asEffect = <A>(value: A | Effect.Effect<A, never, any>): Effect.Effect<A, never, any> =>
-  Effect.isEffect(value) ? value : Effect.succeed(value)
+  Effect.isEffect(value) ? Effect.orDie(value) : Effect.succeed(value)

@@ -18,7 +18,7 @@ export const admit = <A, E, R>(
   handler: Effect.Effect<A, E, R>
 ): Effect.Effect<A, E, R | Scope.Scope> =>
   kind !== "subscription" || middlewares.size === 1 ? handler : Effect.flatMap(Effect.scope, (scope) => {
-    const admission: Admission = { scope }
+    const admission: Admission = { scope, results: new Map() }
     const pass = Effect.provideService(handler, CurrentAdmission, admission)
     // Without `read`, the middleware has answered the request itself.
     return Effect.filterOrElse(Effect.scoped(pass), () => admission.read === undefined, () => pass)

@@ -5,23 +5,26 @@
  */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
-import * as Result from "effect/Result"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import type { EventEntry } from "../../server/definition/events.ts"
 import { type EventBatch, makeEventReader } from "../../server/events/read.ts"
 import { isPeriodOver } from "../../server/storage/accessPeriod.ts"
 import { LAST_EVENT_ID } from "../definition/events.ts"
-import type { Exposure } from "../definition/options.ts"
+import { asEffect, type Exposure } from "../definition/options.ts"
 import type { IncomingRequest } from "./forward.ts"
 import { type Batch, type Element, END, type OpenReader, toElement } from "./subscriptions.ts"
 
 /**
- * Converts a stored event to the event that clients receive, or returns `undefined` to hide it.
+ * Converts a stored event to the event that clients receive, or returns `undefined` to hide it. It can return an effect that
+ * uses the services `R` of the authorization middleware.
  *
  * @since 0.1.0
  * @category models
  */
-export type EventMapper<Event, Exposed> = (event: Event, entry: EventEntry<Event>) => Exposed | undefined
+export type EventMapper<Event, Exposed, R = never> = (
+  event: Event,
+  entry: EventEntry<Event>
+) => Exposed | undefined | Effect.Effect<Exposed | undefined, never, R>
 
 /** Validates the option `events` of a handler layer. Throws a `TypeError` that begins with `subject`. */
 export const checkEventMapper = (subject: string, events: unknown): EventMapper<unknown, unknown> | undefined => {
@@ -41,25 +44,27 @@ export const openEvents = (
   Effect.fnUntraced(function*(target) {
     const read = yield* makeEventReader(target, { cursor, from }, true)
     let needsCursor = cursor === undefined && from === "end"
-    const expose = (entry: EventEntry<unknown>): Element => {
-      const event = mapEvent(entry.event, entry)
-      return {
+    const expose = (entry: EventEntry<unknown>) =>
+      Effect.map(Effect.suspend(() => asEffect(mapEvent(entry.event, entry))), (event): Element => ({
         ...event === undefined ? {} : toElement("the exposed event", exposure.event!, event),
         cursor: entry.cursor
+      })) as Effect.Effect<Element>
+    const toBatch = Effect.fnUntraced(
+      function*({ advance, changed, cursor, entries, period }: EventBatch): Effect.fn.Return<Batch> {
+        if (needsCursor) return { period, elements: [{ cursor: cursor() }], accept: () => needsCursor = false }
+        const all: Array<Element> = []
+        yield* Effect.forEach(entries, (entry) => Effect.map(expose(entry), (element) => all.push(element))).pipe(
+          Effect.catchCauseIf(() => all.length > 0, () => Effect.void)
+        )
+        const elements = all.filter(({ json }, index) => json !== undefined || index === all.length - 1)
+        return { period, elements, accept: () => advance(all.length), changed }
       }
-    }
-    const toBatch = ({ advance, changed, cursor, entries, period }: EventBatch): Batch => {
-      if (needsCursor) return { period, elements: [{ cursor: cursor() }], accept: () => needsCursor = false }
-      const all: Array<Element> = []
-      const result = Result.try(() => entries.forEach((entry) => all.push(expose(entry))))
-      if (Result.isFailure(result) && all.length === 0) throw result.failure
-      const elements = all.filter(({ json }, index) => json !== undefined || index === all.length - 1)
-      return { period, elements, accept: () => advance(all.length), changed }
-    }
+    )
     return (seen) =>
-      Effect.map(
+      Effect.flatMap(
         Effect.catchTag(read, "UndecodableEvent", Effect.die),
-        (batch) => seen !== undefined && isPeriodOver(seen, batch.period!) ? END : toBatch(batch)
+        (batch): Effect.Effect<Batch> =>
+          seen !== undefined && isPeriodOver(seen, batch.period!) ? Effect.succeed(END) : toBatch(batch)
       )
   })
 

@@ -1,5 +1,5 @@
 /**
- * Forwards a request to its server: converts the address to a tuid, computes the idempotency key and sends the message.
+ * Forwards a request to its server: computes the tuid, the payload and the idempotency key, and sends the message.
  * A call waits for its reply with the usual timeout, and stops waiting if the client disconnects.
  */
 import type * as Cause from "effect/Cause"
@@ -79,10 +79,11 @@ export const forward = (
   incoming: IncomingRequest
 ): Effect.Effect<unknown, unknown> => {
   const { kind, tag, timeout, timeToLive } = exposure
-  const { address, headers, payload } = incoming
+  const request = { tag, address: incoming.address, payload: incoming.payload, headers: incoming.headers }
   const send = Effect.gen(function*() {
     const client = yield* openClient(serving, exposure, incoming)
-    const key = yield* asEffect(exposure.idempotencyKey?.({ tag, address, payload, headers }))
+    const payload = exposure.completePayload ? yield* exposure.completePayload(request) : request.payload
+    const key = yield* asEffect(exposure.idempotencyKey?.({ ...request, payload }))
     return kind === "call"
       ? yield* client.call(tag, payload, { idempotencyKey: key, timeout, timeToLive })
       : yield* client.cast(tag, payload, { idempotencyKey: key, timeToLive })

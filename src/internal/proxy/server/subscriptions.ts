@@ -85,6 +85,8 @@ export type Subscription = Effect.Effect<Pull.Pull<NonEmptyReadonlyArray<Element
 export interface Admission {
   /** The request's scope, which outlives the first pass. */
   readonly scope: Scope.Scope
+  /** The results of `DgenProxyServer.oncePerRequest`, by name. */
+  readonly results: Map<string, unknown>
   /** Reads the next batch. The first pass sets it. */
   read?: Effect.Effect<Batch, unknown>
 }
@@ -250,7 +252,10 @@ export const subscribe = (
   const start = Effect.gen(function*() {
     const outlet = yield* acquireOutlet(serving, exposure)
     const admission = yield* CurrentAdmission
-    const pull = (read: Effect.Effect<Batch, unknown>) => makePull(outlet, Effect.catchCause(read, sanitize))
+    // An HTTP response is streamed after the middleware has returned, so the pull takes its services along.
+    const services = yield* Effect.context()
+    const pull = (read: Effect.Effect<Batch, unknown>) =>
+      makePull(outlet, Effect.catchCause(Effect.provideContext(read, services), sanitize))
     // @effect-diagnostics-next-line returnEffectInGen:off
     if (admission?.read) return pull(admission.read)
     const reader = yield* admission ? Scope.provide(openReader, admission.scope) : openReader

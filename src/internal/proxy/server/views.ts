@@ -1,8 +1,12 @@
 /**
  * Serves views. A client receives only what a view's schema encodes: a view function that throws or returns an invalid
  * value is an internal error.
+ *
+ * A function that returns a plain value has seen only the state, so its subscribers share that value. An effect can use the
+ * services of its request, such as the user, so neither the effect nor its result is ever shared (rule A2).
  */
 import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
 import * as Latch from "effect/Latch"
 import * as Predicate from "effect/Predicate"
 import type * as Schema from "effect/Schema"
@@ -14,8 +18,8 @@ import { type StateInPeriod, subscribeInPeriod } from "../../server/client/chang
 import { type AccessPeriod, isIncarnationOver, isPeriodOver } from "../../server/storage/accessPeriod.ts"
 import type * as Feed from "../../tenant/feed.ts"
 import { ServerNotFound } from "../definition/errors.ts"
-import type { Exposure } from "../definition/options.ts"
-import { type IncomingRequest, openClient, type ProxiedClient, sanitizeFailure, type Serving } from "./forward.ts"
+import { asEffect, type Exposure } from "../definition/options.ts"
+import { type IncomingRequest, openClient, sanitizeFailure, type Serving } from "./forward.ts"
 import { type Batch, type Element, END, type OpenReader, toElement } from "./subscriptions.ts"
 
 /** Default time limit of a read. It is the same as that of a call. */
@@ -28,8 +32,8 @@ interface ViewValue extends Element {
 
 const MISSING: ViewValue = { value: null, json: "null", digest: "" }
 
-/** Computes a view's value for a group's schema. Throws if the view function fails. */
-export type View = (schema: Schema.Top, state: unknown) => ViewValue
+/** Computes a view's value for a group's schema, with the services of the current request. */
+export type View = (schema: Schema.Top, state: unknown) => Effect.Effect<ViewValue>
 
 /** Validates the option `views` of a handler layer. Throws a `TypeError` that begins with `subject`. */
 export const compileViews = (subject: string, views: unknown = {}): ReadonlyMap<string, View> => {
@@ -59,24 +63,22 @@ export const requireSameViews = (
 }
 
 const compileView = (name: string, project: (state: unknown) => unknown): View => {
-  const bySchema = new Map<Schema.Top, (state: unknown) => ViewValue>()
-  const compile = (schema: Schema.Top) => {
-    const compute = (state: unknown): ViewValue => {
-      const element = toElement(`the view "${name}"`, schema, project(state))
-      return { ...element, digest: hash("sha256", element.json, "base64") }
-    }
-    // The subscribers of a server receive the same state object, so they share one computation.
-    const values = new WeakMap<object, ViewValue>()
-    return (state: unknown) => {
-      if (!Predicate.isObjectOrArray(state)) return compute(state)
-      if (!values.has(state)) values.set(state, compute(state))
-      return values.get(state)!
-    }
+  // The subscribers of a server receive the same state object.
+  const sharedValues = memoize((_schema: Schema.Top) => new WeakMap<object, ViewValue>())
+  const encode = (schema: Schema.Top, value: unknown): ViewValue => {
+    const element = toElement(`the view "${name}"`, schema, value)
+    return { ...element, digest: hash("sha256", element.json, "base64") }
   }
-  return (schema, state) => {
-    if (!bySchema.has(schema)) bySchema.set(schema, compile(schema))
-    return bySchema.get(schema)!(state)
-  }
+  return (schema, state) =>
+    Effect.suspend(() => {
+      const shared = sharedValues(schema).get(state as object)
+      if (shared !== undefined) return Effect.succeed(shared)
+      const result = project(state)
+      if (Effect.isEffect(result)) return Effect.map(asEffect(result), (value) => encode(schema, value))
+      const value = encode(schema, result)
+      if (Predicate.isObjectOrArray(state)) sharedValues(schema).set(state, value)
+      return Effect.succeed(value)
+    }) as Effect.Effect<ViewValue>
 }
 
 /** Returns the current value of a view. */
@@ -87,19 +89,15 @@ export const readView = (
   view: View
 ): Effect.Effect<unknown, unknown> => {
   const { server, tag, timeout = READ_TIMEOUT } = exposure
-  const timedOut = () => backendError("Unavailable", "reading the state timed out")
-  const readState = ({ state }: ProxiedClient) =>
-    Effect.timeoutOrElse(Effect.catchTag(state, "StateError", Effect.die), {
-      duration: timeout,
-      orElse: () => Effect.fail(timedOut())
-    })
+  const timedOut = () => Effect.fail(backendError("Unavailable", "reading the view timed out"))
   return openClient(serving, exposure, incoming).pipe(
-    Effect.flatMap(readState),
+    Effect.flatMap(({ state }) => Effect.catchTag(state, "StateError", Effect.die)),
     Effect.flatMap((state) =>
       state === undefined
         ? Effect.fail(new ServerNotFound({ server, tag, tuid: formatValue(incoming.address) }))
-        : Effect.succeed(view(exposure.view!, state).value)
+        : Effect.map(view(exposure.view!, state), ({ value }) => value)
     ),
+    Effect.timeoutOrElse({ duration: timeout, orElse: timedOut }),
     Effect.catchCause(sanitizeFailure(exposure, incoming))
   )
 }
@@ -126,11 +124,12 @@ export const openView = (exposure: Exposure, view: View): OpenReader =>
     return (seen) =>
       Effect.flatMap(latest === undefined ? hasChanged.await : Effect.void, () => {
         hasChanged.closeUnsafe()
-        return Effect.map(Effect.catchTag(latest!, "StateError", Effect.die), ({ value: { period, state } }) => {
+        return Effect.flatMap(Effect.catchTag(latest!, "StateError", Effect.die), ({ value: { period, state } }) => {
           if (seen !== undefined && isPeriodOver(seen, period)) {
-            return isIncarnationOver(seen, period) ? { ...toBatch(period, MISSING), isLast: true } : END
+            return Effect.succeed(isIncarnationOver(seen, period) ? { ...toBatch(period, MISSING), isLast: true } : END)
           }
-          return toBatch(period, state.value === undefined ? MISSING : view(exposure.view!, state.value))
+          const value = state.value === undefined ? Effect.succeed(MISSING) : view(exposure.view!, state.value)
+          return Effect.map(value, (value) => toBatch(period, value))
         })
       })
   })
