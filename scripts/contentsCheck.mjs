@@ -7,7 +7,6 @@ const ALLOWED = [
   /^(?:package\.json|LICENSE|llms\.txt|(?:README|AGENTS|CHANGELOG|SECURITY)\.md)$/,
   /^docs\/(?:README|(?:concepts|guides|how-to|operations|reference)\/[\w-]+)\.md$/,
   /^dist\/.+\.(?:js|d\.ts)$/,
-  /^dist\/dashboard\/[\w.]+$/,
   /^starter\//
 ]
 const REQUIRED = ["LICENSE", "llms.txt", "AGENTS.md", "README.md"]

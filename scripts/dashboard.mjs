@@ -1,5 +1,5 @@
 // Bundles the dashboard's page from dashboard/ into dist/dashboard. The script and the style sheet are self-contained, so
-// neither the build nor the browser downloads anything from a third party. The tests import `build`.
+// neither the build nor the browser downloads anything from a third party. The package build and the tests import `build`.
 import { build as bundle } from "esbuild"
 import { mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs"
 import { dirname, join } from "node:path"
@@ -35,5 +35,3 @@ export const build = async () => {
   }
   return target
 }
-
-if (process.argv[1] === fileURLToPath(import.meta.url)) await build()

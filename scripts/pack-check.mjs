@@ -3,6 +3,7 @@
 import { spawnSync } from "node:child_process"
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs"
 import { join } from "node:path"
+import { checkBundles, checkCosts } from "./bundleCheck.mjs"
 import { checkContents } from "./contentsCheck.mjs"
 import { folder, install, pack, run } from "./packed.mjs"
 import { checkStarter } from "./starterCheck.mjs"
@@ -137,5 +138,7 @@ for (const blocked of ["effect-dgen/internal/encoding/bytes", "effect-dgen/index
     process.exit(1)
   }
 }
+await checkBundles(project)
+await checkCosts(project)
 if (!await checkStarter(tarball, ["node"])) process.exit(1)
 console.log("The package installs, compiles and runs")

@@ -9,7 +9,7 @@ const files = readdirSync("dist", { recursive: true, withFileTypes: true })
 
 const RELATIVE_IMPORT = /(?:\bfrom|\bimport)\s*\(?\s*"(\.{1,2}\/[^"]+)\.[jt]s"/g
 
-const needed = new Set(files.filter((file) => file.startsWith("dashboard/")))
+const needed = new Set()
 
 const visit = (module, extension) => {
   const file = module + extension
@@ -19,7 +19,9 @@ const visit = (module, extension) => {
   for (const [, path] of code.matchAll(RELATIVE_IMPORT)) visit(posix.join(posix.dirname(module), path), extension)
 }
 
-for (const module of ["index", "testing/index", "promise/index", "driver/index"]) {
+const { exports } = JSON.parse(readFileSync("package.json", "utf8"))
+for (const file of Object.values(exports).flatMap((target) => target.default ?? [])) {
+  const module = posix.relative("dist", file).slice(0, -".js".length)
   visit(module, ".js")
   visit(module, ".d.ts")
 }

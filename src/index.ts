@@ -234,6 +234,10 @@ export * as MemoryBackend from "./MemoryBackend.ts"
  * It also requires a role with access to the schema, and enough free connections on the server. By default, the layer
  * creates its tables in a dedicated schema.
  *
+ * The backend has its own connection pool, because it keeps snapshots, listeners and time limits on its connections. An
+ * application that also uses `@effect/sql-pg`, which has another driver, therefore has two pools. Count both against the
+ * server's `max_connections`.
+ *
  * A connection pooler in transaction mode is supported. With a pooler, set `listen` to a direct connection, so that
  * commits of other processes are noticed immediately. Otherwise the backend polls for them every 250 ms.
  *

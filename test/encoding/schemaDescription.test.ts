@@ -4,6 +4,7 @@
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Result, Schema, SchemaGetter, SchemaTransformation } from "effect"
+import { inflateRawSync } from "node:zlib"
 import { describeSchema, findMismatches } from "../../src/internal/encoding/schemaDescription.ts"
 
 type AnySchema = Schema.Codec<any, any>
@@ -152,6 +153,18 @@ describe("schema descriptions", () => {
       for (const value of ["hunter2!", "{\"a\": hunter2}", ["hunter2!"], { json: ["hunter2!"] }]) {
         assert.notInclude(JSON.stringify(findMismatches(describeSchema(schema)!, value)), "hunter2")
       }
+    }
+  })
+
+  it("a description keeps each of Effect's transformations of a string or a number, and can be read again", () => {
+    const schemas = Object.entries<unknown>(Schema).filter((entry): entry is [string, AnySchema] =>
+      Schema.isSchema(entry[1]) && ["String", "Number", "BigInt"].includes(entry[1].ast.encoding?.[0].to._tag ?? "")
+    )
+    assert.isAbove(schemas.length, 50)
+    for (const [name, schema] of schemas) {
+      const description = describeSchema(schema)!
+      assert.include(inflateRawSync(description).toString(), "effect-dgen/Transformation", name)
+      assert.isNotEmpty(findMismatches(description, null), name)
     }
   })
 

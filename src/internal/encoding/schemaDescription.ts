@@ -15,6 +15,7 @@ import * as SchemaRepresentation from "effect/SchemaRepresentation"
 import * as SchemaTransformation from "effect/SchemaTransformation"
 import { crc32, deflateRawSync, inflateRawSync } from "node:zlib"
 import { tryOr } from "../diagnostics/formatValue.ts"
+import * as TransformingSchemas from "./transformingSchemas.ts"
 
 type AnySchema = Schema.Codec<any, any, never, never>
 type Representation = SchemaRepresentation.Representation
@@ -37,26 +38,28 @@ const JSON_STRING = "fromJsonString"
 const TRANSFORMATIONS = new Map<string, Transformation>([
   [JSON_STRING, SchemaTransformation.fromJsonString()],
   ["passthrough", SchemaTransformation.passthrough()],
-  ...Object.entries<unknown>(Schema).flatMap(([name, value]) => {
-    const transformation = Schema.isSchema(value) ? value.ast.encoding?.[0].transformation : undefined
-    return transformation?._tag === "Transformation" ? [[name, transformation as Transformation] as const] : []
-  })
+  ...Object.entries(TransformingSchemas).map(([name, { ast }]) =>
+    [name, ast.encoding![0].transformation as Transformation] as const
+  )
 ])
 
-const TransformationReviver = SchemaRepresentation.makeReviverDeclaration(
-  "effect-dgen/Transformation",
-  Schema.Literals([...TRANSFORMATIONS.keys()]),
-  ({ payload, typeParameters: [from, to] }) => Schema.decodeTo(to!, TRANSFORMATIONS.get(payload)!)(from!)
-)
+const TRANSFORMATION_ID = "effect-dgen/Transformation"
 
+/** Only `findMismatches` refers to the revivers, so the bundle of a program that only describes schemas omits them. */
 const REVIVERS = [
-  TransformationReviver,
+  SchemaRepresentation.makeReviverDeclaration(
+    TRANSFORMATION_ID,
+    Schema.Literals([...TRANSFORMATIONS.keys()]),
+    ({ payload, typeParameters: [from, to] }) => Schema.decodeTo(to!, TRANSFORMATIONS.get(payload)!)(from!)
+  ),
   ...Object.values<unknown>(SchemaRepresentation).filter((value): value is SchemaRepresentation.AnyReviver =>
     Predicate.hasProperty(value, "revive")
   )
 ]
 
-const REVIVER_IDS: ReadonlySet<unknown> = new Set(REVIVERS.map(({ id }) => id))
+/** Effect has a reviver for each of its own filters and declared types. */
+const hasReviver = (representation: { readonly id: string } | undefined): boolean =>
+  representation?.id.startsWith("effect/schema/") === true
 
 /**
  * Returns whether a transformation only parses JSON. It compares representations, because `fromJsonString` returns a
@@ -111,7 +114,7 @@ const represent = (ast: SchemaAST.AST, traversal: Traversal): Representation => 
     if (name === undefined) break
     result = {
       _tag: "Declaration",
-      representation: { id: TransformationReviver.id, payload: name },
+      representation: { id: TRANSFORMATION_ID, payload: name },
       typeParameters: [result, representNode(into, traversal) ?? ANY],
       checks: []
     }
@@ -132,7 +135,7 @@ const representChecks = (
   (checks ?? []).flatMap((check): Array<SchemaRepresentation.Check> => {
     if (check._tag === "FilterGroup") return representChecks(check.checks, traversal)
     const representation = check.annotations?.representation
-    if (representation === undefined || !REVIVER_IDS.has(representation.id)) return []
+    if (representation === undefined || !hasReviver(representation)) return []
     const schemas = (representation.schemas ?? []).map((schema) => represent(SchemaAST.toType(schema), traversal))
     return [{ _tag: "Filter", representation: { ...representation, schemas }, aborted: check.aborted }]
   })
@@ -145,7 +148,7 @@ const representNode = (ast: SchemaAST.AST, traversal: Traversal): Representation
   switch (ast._tag) {
     case "Declaration": {
       const representation = ast.annotations?.["representation"] as SchemaRepresentation.Declaration["representation"]
-      return REVIVER_IDS.has(representation?.id)
+      return hasReviver(representation)
         ? { _tag: ast._tag, representation, typeParameters: ast.typeParameters.map(child), checks }
         : undefined
     }

@@ -108,12 +108,14 @@ export interface FdbModule {
   readonly StreamingMode: { readonly WantAll: number }
 }
 
-// A variable instead of a literal specifier, so that this file compiles without the package.
+// A variable, so that neither the compiler nor a bundler looks for the package. A bundle cannot contain its native code.
 const PACKAGE: string = "foundationdb"
 
 /** Imports the package, which loads FoundationDB's native client library. */
 export const importFoundationDb = (): Promise<FdbModule> =>
-  import(PACKAGE).then((module: { readonly default: FdbModule }) => module.default)
+  import(/* @vite-ignore */ /* webpackIgnore: true */ PACKAGE).then((module: { readonly default: FdbModule }) =>
+    module.default
+  )
 
 const INSTALL_LIBRARY_HINT =
   "Install FoundationDB's client library 7.1 or newer (package foundationdb-clients), or add the folder of " +
@@ -127,7 +129,11 @@ const loadError = (cause: unknown): BackendError => {
   const { code } = Object(cause) as { readonly code?: unknown }
   const text = formatThrownMessage(cause)
   if ((code === "ERR_MODULE_NOT_FOUND" || code === "MODULE_NOT_FOUND") && text.includes(PACKAGE)) {
-    return clientMissingError("the package \"foundationdb\" is not installed. Run npm install foundationdb@2", cause)
+    return clientMissingError(
+      "the package \"foundationdb\" is not installed. Run npm install foundationdb@2. A bundle cannot contain its " +
+        "native code, so install it where the bundle runs",
+      cause
+    )
   }
   if (text.includes("No native build")) {
     return clientMissingError(

@@ -22,6 +22,7 @@ import { DurabilityWaits } from "./durability.ts"
 import { ConnectionLost, incarnationEndedError, toBackendError } from "./errors.ts"
 import { GroupCommitter } from "./groupCommit.ts"
 import { IncarnationTracker } from "./incarnation.ts"
+import { internalsByBackend } from "./internals.ts"
 import { NotificationListener } from "./listener.ts"
 import * as Literals from "./literals.ts"
 import { openStore, requirePrimary } from "./openChecks.ts"
@@ -36,18 +37,6 @@ import { SnapshotManager } from "./snapshots.ts"
 import { begin, type PostgresContext } from "./transaction.ts"
 import { WatchRegistry, type WatchRegistryOptions } from "./watches.ts"
 import { SummaryCodec } from "./writeSummary.ts"
-
-/** The internals of a PostgreSQL backend that `transactWith` needs. */
-export interface PostgresInternals {
-  readonly context: PostgresContext
-  readonly storeId: string
-}
-
-const internalsByBackend = new WeakMap<Backend["Service"], PostgresInternals>()
-
-/** Returns the internals of a backend, or `undefined` if it is not a PostgreSQL backend. */
-export const getInternals = (backend: Backend["Service"]): PostgresInternals | undefined =>
-  internalsByBackend.get(backend)
 
 /** Delay in milliseconds between attempts to open the first connection. */
 const CONNECT_RETRY_DELAY_MILLIS = 100

@@ -4,6 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import type { EventEmitter } from "node:events"
+import { createRequire } from "node:module"
 import type { BackendError } from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import { backendError } from "../shared/errors.ts"
@@ -116,19 +117,36 @@ export const makeClient = (
   return client
 }
 
-// A variable instead of a literal specifier, so that this file compiles without the package.
-const PACKAGE: string = "pg"
+/**
+ * `pg` calls `require` for Node's modules, also after it has loaded. In an ES module bundle, esbuild replaces `require`,
+ * here too, with a function that throws unless there is a global one. Only then does this function define that global.
+ */
+const provideRequire = (): void => {
+  try {
+    if (typeof require === "function") require("node:events")
+  } catch {
+    globalThis.require ??= createRequire(process.execPath)
+  }
+}
 
-export const importPg = (): Promise<PgModule> =>
-  import(PACKAGE).then((module: { readonly default: PgModule }) => module.default)
+/** Imports the package. Bundlers include it because its name is a literal, and allow its absence because of the `try`. */
+export const importPg = async (): Promise<PgModule> => {
+  provideRequire()
+  try {
+    return (await import("pg")).default as unknown as PgModule
+  } catch (cause) {
+    return Promise.reject(cause)
+  }
+}
 
 /** Converts an import failure to a `ClientMissing` error with installation advice. */
 const loadError = (cause: unknown): BackendError => {
   const { code } = Object(cause) as { readonly code?: unknown }
   const text = formatThrownMessage(cause)
-  const message = (code === "ERR_MODULE_NOT_FOUND" || code === "MODULE_NOT_FOUND") && text.includes(`'${PACKAGE}'`)
-    ? "the package \"pg\" is not installed. Run npm install pg@8"
-    : `the package "pg" cannot be loaded: ${text.split("\n")[0]}. Run npm install pg@8`
+  const problem = (code === "ERR_MODULE_NOT_FOUND" || code === "MODULE_NOT_FOUND") && text.includes("'pg'")
+    ? "is not installed"
+    : `cannot be loaded: ${text.split("\n")[0]}`
+  const message = `the package "pg" ${problem}. Run npm install pg@8. If this program is a bundle, then build it again`
   return backendError("ClientMissing", `PostgresBackend.layer: ${message}`, { cause })
 }
 

@@ -3,8 +3,8 @@
  * The files contain no data from a store.
  */
 import * as Effect from "effect/Effect"
-import * as fs from "node:fs"
 import { gzipSync } from "node:zlib"
+import { readBuiltFile } from "./builtFiles.ts"
 
 /** A static file. */
 export interface Asset {
@@ -24,30 +24,14 @@ export type AssetName = keyof typeof CONTENT_TYPES
 
 export const NAMES = Object.keys(CONTENT_TYPES) as ReadonlyArray<AssetName>
 
-/** The directory of the built files. It is in `dist` even when the library runs from source. */
-const FOLDER = new URL(
-  import.meta.url.endsWith(".ts") ? "../../../../dist/dashboard/" : "../../../dashboard/",
-  import.meta.url
-)
-
 const read = (name: AssetName): Asset => {
-  const bytes = new Uint8Array(fs.readFileSync(new URL(name, FOLDER)))
+  const bytes = new TextEncoder().encode(readBuiltFile(name))
   return { type: CONTENT_TYPES[name], bytes, compressed: new Uint8Array(gzipSync(bytes)) }
 }
 
 let cache: Readonly<Record<AssetName, Asset>> | undefined
 
-/**
- * Loads all static files. Dies if they have not been built: the npm package includes them, but a fresh clone does not.
- */
-export const load: Effect.Effect<Readonly<Record<AssetName, Asset>>> = Effect.suspend(() => {
-  if (cache !== undefined) return Effect.succeed(cache)
-  try {
-    cache = Object.fromEntries(NAMES.map((name) => [name, read(name)])) as Record<AssetName, Asset>
-    return Effect.succeed(cache)
-  } catch (cause) {
-    return Effect.die(
-      new Error(`the dashboard's static files are missing from ${FOLDER.pathname}: run npm run build`, { cause })
-    )
-  }
-})
+/** Loads all static files. */
+export const load: Effect.Effect<Readonly<Record<AssetName, Asset>>> = Effect.sync(() =>
+  cache ??= Object.fromEntries(NAMES.map((name) => [name, read(name)])) as Record<AssetName, Asset>
+)

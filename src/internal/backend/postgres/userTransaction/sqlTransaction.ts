@@ -26,7 +26,7 @@ import type { TenantRuntime } from "../../../tenant/service.ts"
 import { isCausedByTransaction } from "../../../transaction/failures.ts"
 import { backendError } from "../../shared/errors.ts"
 import { invalidArgumentError, toBackendError, unavailable } from "../errors.ts"
-import { getInternals } from "../layer.ts"
+import { internalsByBackend } from "../internals.ts"
 import { ABORTED, abortedError, sqlStateOf, unwrapServerError } from "./clientAdapter.ts"
 import { CONFLICTS, guardStatements } from "./statementGuard.ts"
 import { runInUserTransaction } from "./transactWith.ts"
@@ -60,7 +60,7 @@ const withTransaction = <A, E>(sql: SqlClient, effect: Effect.Effect<A, E>) =>
 
 /** Takes the lock of invariant 2, and returns the role. A session that is running a statement is left to finish it. */
 const lock = Effect.fnUntraced(function*({ key, sql, tenant }: SqlTransaction) {
-  const hash = createHash("sha256").update(getInternals(tenant.backend)!.storeId).update(key).digest()
+  const hash = createHash("sha256").update(internalsByBackend.get(tenant.backend)!.storeId).update(key).digest()
   const id = hash.readBigUint64BE() >> 1n
   const tryLock = sql.unsafe(`SELECT current_setting('role') WHERE pg_try_advisory_xact_lock(${id})`).valuesUnprepared
   const terminate = sql.unsafe(
@@ -94,7 +94,9 @@ export const checkClient = (
       `${subject} needs the store and the SqlClient in one PostgreSQL database, but ${problem}. For any other ` +
         `database, use ${alternative}`
     )
-  if (getInternals(tenant.backend) === undefined) return Effect.fail(mismatch(`the store is ${tenant.backend.name}`))
+  if (internalsByBackend.get(tenant.backend) === undefined) {
+    return Effect.fail(mismatch(`the store is ${tenant.backend.name}`))
+  }
   if (!sql.onDialectOrElse({ pg: () => true, orElse: () => false })) {
     return Effect.fail(mismatch("the SqlClient is not for PostgreSQL"))
   }

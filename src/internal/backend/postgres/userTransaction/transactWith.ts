@@ -25,7 +25,7 @@ import { runOnce } from "../../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
 import { backendError, closedError } from "../../shared/errors.ts"
 import { toAttemptError, toBackendError } from "../errors.ts"
-import { getInternals, type PostgresInternals } from "../layer.ts"
+import { internalsByBackend, type PostgresInternals } from "../internals.ts"
 import { MAX_INDEXED_KEY_BYTES, type Partition, partitionOf } from "../partitions.ts"
 import { MAX_BACKLOG } from "../pendingCommits.ts"
 import { type ReadWriteSet, toReadWriteSet, VERSIONSTAMP_BYTES } from "../writeSet.ts"
@@ -136,7 +136,7 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
   client: UserClient,
   effect: Effect.Effect<A, E, Transaction>
 ): Effect.fn.Return<A, E | BackendError> {
-  const internals = getInternals(tenant.backend)
+  const internals = internalsByBackend.get(tenant.backend)
   if (internals === undefined) {
     return yield* misconfiguration(`the tenant's store is ${tenant.backend.name}, not PostgreSQL`)
   }
