@@ -128,7 +128,8 @@ export interface Options<
   R,
   Sources,
   Views = {},
-  Event = never
+  Event = never,
+  Tuid = Tuple.Tuple
 > {
   /** The tags of the messages to expose. A group that has `views` or `events` can omit it. */
   readonly messages?: ExposedTags | undefined
@@ -149,7 +150,7 @@ export interface Options<
    */
   readonly tuid: {
     readonly schema: Address
-    readonly toTuid: (address: Address["Type"]) => Tuple.Tuple | Effect.Effect<Tuple.Tuple, never, R>
+    readonly toTuid: (address: Address["Type"]) => Tuid | Effect.Effect<Tuid, never, R>
   }
   /**
    * The middleware that authorizes requests, or `"public"` to allow any client to use everything that is exposed. It runs
@@ -195,8 +196,9 @@ export interface HttpOptions<
   R,
   Sources,
   Views = {},
-  Event = never
-> extends Options<ExposedTags, Address, Authorization, R, Sources, Views, Event> {
+  Event = never,
+  Tuid = Tuple.Tuple
+> extends Options<ExposedTags, Address, Authorization, R, Sources, Views, Event, Tuid> {
   /** Maximum size of a request body in bytes. Default: 10,000,000. */
   readonly maxBodyBytes?: number | undefined
   /** Timeout for receiving a request body. Default: 10 seconds. */
@@ -326,9 +328,10 @@ export const toRpcGroup = <
   const ExposedTags extends ReadonlyArray<Tags<M>> = readonly [],
   Views extends ViewSchemas = {},
   Event extends D.PureSchema = never,
-  Field extends string = never
+  Field extends string = never,
+  const Tuid = Tuple.Tuple
 >(
-  definition: D.Protocol<Name, M>,
+  definition: D.Protocol<Name, M, Tuid>,
   options: Options<
     ExposedTags,
     Address,
@@ -336,7 +339,8 @@ export const toRpcGroup = <
     RpcMiddleware.Provides<IdOf<A>>,
     FromRequest<M[ExposedTags[number]], Field, Address["Type"], RpcMiddleware.Provides<IdOf<A>>>,
     Views,
-    Event
+    Event,
+    NoInfer<Tuid>
   >
 ): RpcGroup.RpcGroup<
   | ConvertRpcs<Name, M, ExposedTags[number], Address, A, Field>
@@ -548,10 +552,11 @@ export const toHttpApiGroup = <
   const ExposedTags extends ReadonlyArray<Tags<M>> = readonly [],
   Views extends ViewSchemas = {},
   Event extends D.PureSchema = never,
-  Field extends string = never
+  Field extends string = never,
+  const Tuid = Tuple.Tuple
 >(
   name: Group,
-  definition: D.Protocol<string, M>,
+  definition: D.Protocol<string, M, Tuid>,
   options: HttpOptions<
     ExposedTags,
     Address,
@@ -559,7 +564,8 @@ export const toHttpApiGroup = <
     HttpApiMiddleware.Provides<IdOf<A>>,
     FromRequest<M[ExposedTags[number]], Field, Address["Type"], HttpApiMiddleware.Provides<IdOf<A>>>,
     Views,
-    Event
+    Event,
+    NoInfer<Tuid>
   >
 ): HttpApiGroup.HttpApiGroup<
   Group,

@@ -167,7 +167,7 @@ type EventOf<Client extends ServedClient> = Stream.Success<ReturnType<Client["ev
  * A service class, which has a protocol and can create clients. The type parameter is the whole client, because
  * TypeScript 7.1 does not infer the type of the state from within it.
  */
-interface ServedDefinition<Name extends string, M, Client> extends Protocol<Name, M> {
+interface ServedDefinition<Name extends string, M, Client> extends Protocol<Name, M, unknown> {
   readonly client: (address: any) => Effect.Effect<Client, unknown, Tenant>
 }
 

@@ -96,14 +96,15 @@ export type {
   ReadEventsOptions
 } from "./internal/server/definition/events.ts"
 export { IndexNotReady, UniqueViolation } from "./internal/server/definition/indexes.ts"
-export type { FindOptions, Index, IndexEntry, IndexOptions } from "./internal/server/definition/indexes.ts"
+export type { Index, IndexOptions } from "./internal/server/definition/indexes.ts"
 export { MessageExpired, MessageRemoved } from "./internal/server/definition/messageErrors.ts"
 export type {
   Address,
   HostedAddress,
   HostOptions,
   Options,
-  TimerOptions
+  TimerOptions,
+  TuidPrefix
 } from "./internal/server/definition/options.ts"
 export { halt, terminate } from "./internal/server/definition/outcome.ts"
 export type {
@@ -133,6 +134,7 @@ export type {
   TransactionalCall
 } from "./internal/server/definition/protocol.ts"
 export type { PurgeOptions } from "./internal/server/definition/purge.ts"
+export type { FindOptions, IndexEntry, ListOptions } from "./internal/server/definition/queries.ts"
 export type {
   ActionsOf,
   DeadLettersOf,
@@ -183,6 +185,14 @@ export type From<C = any> = ProtocolTypes.From<C>
  * @category types
  */
 export type State<C extends ProtocolTypes.HasServerTypes> = ProtocolTypes.ServerTypesOf<C>["state"]
+
+/**
+ * The type of a definition's tuids: the type of its `tuid` schema, or `Tuple.Tuple` if it declares none.
+ *
+ * @since 0.1.0
+ * @category types
+ */
+export type Tuid<C extends ProtocolTypes.HasServerTypes> = ProtocolTypes.ServerTypesOf<C>["tuid"]
 
 /**
  * The payload type of the message `Tag`, or `void` if the message has no payload.
@@ -328,7 +338,7 @@ export const fromOf = <C extends ProtocolTypes.Call<any, any, any, boolean>>(
  * @since 0.1.0
  * @category models
  */
-export interface DeadLetter extends Model.DeadLetterMessage {}
+export interface DeadLetter<Tuid = Tuple.Tuple> extends Model.DeadLetterMessage<Tuid> {}
 
 /**
  * Defines a durable action. The handler's transaction writes the action to an outbox, where it stays until it succeeds
@@ -620,7 +630,10 @@ export const update = <State, Outcome, E = never>(
  * @since 0.1.0
  * @category outcomes
  */
-export const at = <const State>(tuid: Tuple.Tuple, state: State): At<State> => ({ _tag: "At", tuid, state })
+export const at = <const State, const Tuid = Tuple.Tuple>(
+  tuid: OrAnyTuple<Tuid>,
+  state: State
+): At<State, OrAnyTuple<Tuid>> => ({ _tag: "At", tuid, state })
 
 /**
  * Declares the schema versions of a state. Pass the first schema, then call `to` with each later schema and a pure
@@ -728,6 +741,8 @@ export const index = <State>(
  *
  * - `state`: the schema of the state, or its `versions`.
  * - `messages`: the calls, casts and info messages by tag. Omit it when passing a `Protocol`.
+ * - `tuid`: a `Schema.Tuple` whose encoded elements are tuple elements. Clients, handlers and results then use its type,
+ *   and another value is an `InvalidTuid`. Default: any tuple.
  * - `actions`: the actions by tag. Each is a payload schema, an object of schemas, or a `durable` action.
  * - `hosted`: if `true`, the servers are virtual actors. The first message creates a server, and any process that
  *   provides `layerHost` runs it when it has work (see the second example). Default: `false`.
@@ -830,11 +845,13 @@ export const Service = <Self>(): {
     const A extends ProtocolTypes.Actions = {},
     const H extends boolean = false,
     E extends ProtocolTypes.PureSchema | StateVersions<any> = never,
-    I extends string = never
+    I extends string = never,
+    Shared = Tuple.Tuple,
+    Tuid = Shared
   >(
-    protocol: ProtocolTypes.Protocol<Name, M>,
-    options: DefinitionOptions<S, A, H, E, I> & ActionEndOptions<A, M>
-  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>, I>
+    protocol: ProtocolTypes.Protocol<Name, M, Shared>,
+    options: DefinitionOptions<S, A, H, E, I, Tuid> & ActionEndOptions<A, M>
+  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>, I, Tuid>
   <
     const Name extends string,
     S extends ProtocolTypes.PureSchema | StateVersions<any>,
@@ -842,21 +859,25 @@ export const Service = <Self>(): {
     const A extends ProtocolTypes.Actions = {},
     const H extends boolean = false,
     E extends ProtocolTypes.PureSchema | StateVersions<any> = never,
-    I extends string = never
+    I extends string = never,
+    Tuid = Tuple.Tuple
   >(
     name: Name,
-    options: DefinitionOptions<S, A, H, E, I> & ActionEndOptions<A, M> & { readonly messages: M }
-  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>, I>
+    options: DefinitionOptions<S, A, H, E, I, Tuid> & ActionEndOptions<A, M> & { readonly messages: M }
+  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>, I, Tuid>
 } =>
-(nameOrProtocol: string | ProtocolTypes.Protocol<string, ProtocolTypes.Messages>, options: unknown): any =>
+(nameOrProtocol: string | ProtocolTypes.Protocol<string, ProtocolTypes.Messages, any>, options: unknown): any =>
   Services.define(nameOrProtocol, options)
+
+type OrAnyTuple<Tuid> = Tuid extends ReadonlyArray<unknown> ? Tuid : Tuple.Tuple
 
 /** Checks the `onEnd` of each durable action against the messages. */
 type ActionEndOptions<A, M> = { readonly actions?: NoInfer<CheckActionEnds<A, M>> }
 
 /** The part of a definition that is not in its protocol: everything except the name and the messages. */
-interface DefinitionOptions<S, A, H, E, I extends string> {
+interface DefinitionOptions<S, A, H, E, I extends string, Tuid> {
   readonly state: S
+  readonly tuid?: ProtocolTypes.TuidSchema<Tuid>
   readonly actions?: A
   readonly hosted?: H
   readonly events?: E

@@ -11,6 +11,7 @@
 import type * as Schema from "effect/Schema"
 import * as Compile from "./internal/server/definition/compile.ts"
 import type * as ProtocolTypes from "./internal/server/definition/protocol.ts"
+import type * as Tuple from "./Tuple.ts"
 
 export type { Call, Cast, Info, Protocol, TransactionalCall } from "./internal/server/definition/protocol.ts"
 
@@ -107,8 +108,10 @@ export const info = <const P extends ProtocolTypes.PayloadInput = undefined, con
 ): ProtocolTypes.Info<ProtocolTypes.PayloadSchema<P>, L> => Compile.compileMessage("info", options) as any
 
 /**
- * Creates a protocol from a server name and its messages. `DgenServer.Service` accepts the protocol in place of a name
- * and `messages`. Throws a `TypeError` if the name is not a string of 1 to 256 bytes or a message is invalid.
+ * Creates a protocol from a server name, its messages and, optionally, the schema of its tuids. `DgenServer.Service`
+ * accepts the protocol in place of a name, `messages` and `tuid`.
+ *
+ * Throws a `TypeError` if the name is not a string of 1 to 256 bytes or a message is invalid.
  *
  * **Example** (A protocol shared by browser and backend)
  *
@@ -153,7 +156,7 @@ export const info = <const P extends ProtocolTypes.PayloadInput = undefined, con
  * @since 0.1.0
  * @category definitions
  */
-export const make = <const Name extends string, const M extends ProtocolTypes.Messages>(
+export const make = <const Name extends string, const M extends ProtocolTypes.Messages, Tuid = Tuple.Tuple>(
   name: Name,
-  options: { readonly messages: M }
-): ProtocolTypes.Protocol<Name, M> => Compile.compileProtocol(name, options) as ProtocolTypes.Protocol<Name, M>
+  options: { readonly messages: M; readonly tuid?: ProtocolTypes.TuidSchema<Tuid> }
+): ProtocolTypes.Protocol<Name, M, Tuid> => Compile.compileProtocol(name, options) as any

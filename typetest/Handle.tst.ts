@@ -343,7 +343,7 @@ describe("outcome constructors", () => {
     expect(DgenServer.noReply(state, [Counter.action("Beep")])).type.toBe<DgenServer.NoReply<State, "Counter">>()
     expect(DgenServer.stop("done", state)).type.toBe<DgenServer.Stop<State, never>>()
     expect(DgenServer.lock(state)).type.toBe<DgenServer.Lock<State>>()
-    expect(DgenServer.at(["a"], state)).type.toBe<DgenServer.At<State>>()
+    expect(DgenServer.at(["a"], state)).type.toBe<DgenServer.At<State, readonly ["a"]>>()
     expect(DgenServer.halt).type.toBe<DgenServer.HaltActions>()
     expect(DgenServer.update((fresh: State) => DgenServer.noReply(fresh))).type.toBe<
       DgenServer.Update<State, DgenServer.NoReply<State, never>, never>

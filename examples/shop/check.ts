@@ -14,7 +14,7 @@ export interface ExternalRecords {
 }
 
 /** Returns the tuids of all servers of a definition, reading one page at a time. */
-const listTuids = Effect.fnUntraced(function*({ list }: Pick<typeof Order, "list">) {
+const listTuids = Effect.fnUntraced(function*({ list }: typeof Order | typeof Stock) {
   const tuids: Array<Tuple.Tuple> = []
   let cursor: string | undefined
   do {

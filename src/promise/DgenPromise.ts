@@ -131,4 +131,4 @@ export const make = async <R, E>(
  * @since 0.1.0
  * @category errors
  */
-export const httpStatus: (error: unknown, definition?: Protocol<string, any>) => number = statusOf
+export const httpStatus: (error: unknown, definition?: Protocol<string, any, unknown>) => number = statusOf

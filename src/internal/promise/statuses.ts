@@ -33,7 +33,7 @@ export const declaredStatus =
   (...owners: ReadonlyArray<{ readonly error: Schema.Top } | undefined>) => (error: unknown) =>
     findStatus(owners.flatMap((owner) => owner ? declaredErrors(owner.error) : []), error)
 
-export const statusOf = (error: unknown, definition?: Protocol<string, any>): number =>
+export const statusOf = (error: unknown, definition?: Protocol<string, any, unknown>): number =>
   knownStatuses.get(error as object) ?? libraryStatus(error) ??
     OTHER_STATUSES.find(([type]) => isInstanceOf(error, type))?.[1] ??
     declaredStatus(...Object.values<any>(definition?.[ProtocolTypeId]?.messages ?? {}))(error) ?? 500

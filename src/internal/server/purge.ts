@@ -29,6 +29,7 @@ import { forbidInHandler } from "../transaction/handlerGuard.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 import type { InvalidOption } from "./definition/errors.ts"
+import type { AnyCodec } from "./definition/model.ts"
 import { invalidOption } from "./definition/parse.ts"
 import { getServerMetrics } from "./dispatch/metrics.ts"
 import {
@@ -44,10 +45,11 @@ import { removeAll } from "./lifecycle/kill.ts"
 import { outboxTuidPrefixes, purgeOutbox, readJobScopes } from "./outbox/purge.ts"
 import { getEventKeys, getEventLogKeys } from "./storage/eventLayout.ts"
 import { cleanKilledLog } from "./storage/eventRemoval.ts"
-import { ServerKeys, serversPrefix, validateTuid } from "./storage/layout.ts"
+import { ServerKeys, serversPrefix } from "./storage/layout.ts"
 import { limitLog } from "./storage/notificationLog.ts"
 import { eraseProjectionErrors, readNonReceivers } from "./storage/projectionRows.ts"
 import { decodeIndexTuid, getIndexKeys, ServerList, shardPrefixes } from "./storage/readyIndex.ts"
+import { checkPrefix } from "./validation.ts"
 
 /** Invariant 3. */
 const MAX_PASSES = 3
@@ -202,20 +204,24 @@ const warnOfProjections = Effect.fnUntraced(function*(tenant: TenantRuntime, nam
 })
 
 /** Validates the options of a purge. A missing or misspelled prefix must not select all servers. */
-export const checkPurgeOptions = (name: string, options: unknown): Effect.Effect<Tuple.Tuple, InvalidOption> => {
+export const checkPurgeOptions = (
+  name: string,
+  options: unknown,
+  schema?: AnyCodec
+): Effect.Effect<Tuple.Tuple, InvalidOption> => {
   const invalid = validateFilterOptions(options, ["prefix"])
   if (invalid !== undefined) return invalidOption(name, invalid.option, invalid.problem)
-  const { prefix } = options as { readonly prefix: Tuple.Tuple }
-  const problem = validateTuid(prefix)
-  return problem === undefined
-    ? Effect.succeed(prefix)
-    : invalidOption(name, "prefix", `must be a tuid or its first elements: ${problem}`)
+  return checkPrefix(name, schema, (options as { readonly prefix: unknown }).prefix)
 }
 
 /** Implements `purge`. Returns the number of servers that the first pass found. */
-export const purge = (name: string, options: unknown): Effect.Effect<number, InvalidOption | BackendError, Tenant> => {
+export const purge = (
+  name: string,
+  options: unknown,
+  schema?: AnyCodec
+): Effect.Effect<number, InvalidOption | BackendError, Tenant> => {
   const run = Effect.fnUntraced(function*(tenant: TenantRuntime) {
-    const prefix = yield* checkPurgeOptions(name, options)
+    const prefix = yield* checkPurgeOptions(name, options, schema)
     const count = yield* runPass(tenant, name, prefix)
     for (let passes = 1, found = count; found > 0 && passes < MAX_PASSES; passes++) {
       found = yield* runPass(tenant, name, prefix)

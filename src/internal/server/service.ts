@@ -8,7 +8,6 @@ import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import * as Option from "effect/Option"
 import * as Predicate from "effect/Predicate"
-import * as Stream from "effect/Stream"
 import type { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
 import { formatValue } from "../diagnostics/formatValue.ts"
@@ -24,11 +23,10 @@ import { castAllTx, currentServerTuid } from "./client/enqueue.ts"
 import { CurrentExecution } from "./client/reentrancy.ts"
 import { checkSendOptions, SEND_OPTIONS } from "./client/sendOptions.ts"
 import * as Runtime from "./consumer/start.ts"
-import { compileDefinition, compileProtocol, isProtocol, resolveNameAndOptions } from "./definition/compile.ts"
+import { compileDefinition, compileProtocol, resolveNameAndOptions } from "./definition/compile.ts"
 import { checkActionEnds } from "./definition/continuations.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
 import type { InvalidOption } from "./definition/errors.ts"
-import type { FindOptions } from "./definition/indexes.ts"
 import * as Model from "./definition/model.ts"
 import type { Address, HostOptions, Options } from "./definition/options.ts"
 import { invalidOption } from "./definition/parse.ts"
@@ -38,14 +36,14 @@ import { emitTx } from "./events/emit.ts"
 import { addressOfRead, readEvents } from "./events/read.ts"
 import type { Host } from "./host/host.ts"
 import { makeHostedClient, startGuest, startHost } from "./host/start.ts"
-import { find, findAll, streamPages } from "./indexes/find.ts"
 import { remove } from "./lifecycle/kill.ts"
-import { list } from "./lifecycle/list.ts"
 import { startOutboxWorker } from "./outbox/worker.ts"
 import { makeProjectionMethods } from "./projections/layer.ts"
 import { purge } from "./purge.ts"
+import { makeQueryMethods } from "./queries.ts"
 import { endSubscriptions } from "./storage/accessPeriod.ts"
 import { ServerKeys, serverQueueRef } from "./storage/layout.ts"
+import { checkTuidSchema } from "./storage/tuid.ts"
 import { cancelTimerTx, castLaterTx, makeTimerClient, splitCastArguments } from "./timers/client.ts"
 import { callTx } from "./transactional/callTx.ts"
 import {
@@ -54,7 +52,6 @@ import {
   checkDurableWorkerOptions,
   checkHandlers,
   checkHostOptions,
-  checkListOptions,
   checkStartOptions,
   resolveTuid,
   resolveTuidUnchecked
@@ -136,7 +133,7 @@ const addressFromTimerOptions = (options: unknown): Address | undefined =>
   Predicate.hasProperty(options, "tuid") ? { tuid: (options as Address).tuid } : undefined
 
 /** Creates a client, including its timer methods. The client of a hosted server also has `kill`. */
-const makeClient = (definition: Model.Definition, tuid: Tuple.Tuple) =>
+const makeClient = (definition: Model.Definition, tuid: unknown) =>
   Effect.flatMap(
     CurrentTenant,
     (tenant) =>
@@ -156,10 +153,8 @@ export const define = (nameOrProtocol: string | Protocol<string, Messages>, opti
   const [name, definitionOptions] = resolveNameAndOptions(nameOrProtocol, options)
   const definition = compileDefinition(name, definitionOptions)
   checkActionEnds(name, definition.messages, definition.actions.values())
-  return Object.assign(
-    make(definition),
-    isProtocol(nameOrProtocol) ? nameOrProtocol : compileProtocol(name, definitionOptions)
-  )
+  checkTuidSchema(definition)
+  return Object.assign(make(definition), compileProtocol(name, definitionOptions))
 }
 
 /** Creates the untyped service class. */
@@ -238,7 +233,7 @@ const make = (definition: Model.Definition): object => {
           )
       ),
     ...makeQueryMethods(definition),
-    purge: (options: unknown) => purge(name, options),
+    purge: (options: unknown) => purge(name, options, definition.tuid),
     ...makeTransactionMethods(definition),
     ...makeProjectionMethods(definition),
     continuation: (tag: string, address?: Address) =>
@@ -247,19 +242,6 @@ const make = (definition: Model.Definition): object => {
     queue: (address?: Address) => serverQueueRef(definition, resolveTuidUnchecked(definition, address))
   })
 }
-
-/** The methods that list and find the servers of a definition. */
-const makeQueryMethods = (definition: Model.Definition) => ({
-  list: (options?: unknown) =>
-    Effect.flatMap(dieOnMistake(checkListOptions(definition.name, options)), (query) => list(definition, query)),
-  listAll: (options?: unknown) =>
-    Stream.unwrap(Effect.map(
-      checkListOptions(definition.name, options),
-      (query) => streamPages(query.cursor, (cursor) => list(definition, { ...query, cursor }))
-    )),
-  find: (index: unknown, options?: FindOptions) => find(definition, index, options),
-  findAll: (index: unknown, options?: FindOptions) => findAll(definition, index, options)
-})
 
 /** The methods that send messages, set timers, and emit or read events in the current transaction. */
 const makeTransactionMethods = (definition: Model.Definition) => ({
@@ -282,7 +264,8 @@ const makeTransactionMethods = (definition: Model.Definition) => ({
   cancelTimerSelfTx: (id: unknown) =>
     withOwnTuid(definition, "cancelTimerSelfTx", (tuid) => cancelTimerTx(definition, tuid, id)),
   castTx: (tag: string, ...args: ReadonlyArray<unknown>) => {
-    const [payload, address] = (definition.hosted ? splitCastArguments(definition, tag, args) : args) as [
+    const mayNeedAddress = definition.hosted || definition.tuid !== undefined
+    const [payload, address] = (mayNeedAddress ? splitCastArguments(definition, tag, args) : args) as [
       unknown,
       Address?
     ]
@@ -325,7 +308,7 @@ const makeBehaviour = (
   if (!Effect.isEffect(input.init) && !Predicate.isFunction(input.init)) {
     throw new TypeError(`${definition.name}: init must be an Effect, or a function that returns one`)
   }
-  const init = (options: { readonly tuid: Tuple.Tuple }): Effect.Effect<Model.InitialState, unknown, Transaction> => {
+  const init = (options: { readonly tuid: unknown }): Effect.Effect<Model.InitialState, unknown, Transaction> => {
     const effect: unknown = Predicate.isFunction(input.init) ? input.init(options) : input.init
     if (!Effect.isEffect(effect)) {
       throw new TypeError(`${definition.name}: init must return an Effect, not ${formatValue(effect)}`)
@@ -342,8 +325,7 @@ const makeBehaviour = (
     callTx: (tag: string, ...args: ReadonlyArray<unknown>): Effect.Effect<unknown, unknown, Transaction> => {
       const [payload, address] = splitCastArguments(definition, tag, args)
       // A missing address must not select the default tuid.
-      const tuid = (address as Address | undefined)?.tuid ?? []
-      return withTuid(definition, { tuid }, () =>
+      return withTuid(definition, { tuid: (address as Address | undefined)?.tuid ?? [] }, (tuid) =>
         Effect.flatMapEager(
           rejectSendOptions(definition, address, "is not supported by callTx; use call instead"),
           () => callTx(behaviour, tuid, tag, payload)

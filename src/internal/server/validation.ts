@@ -5,6 +5,7 @@
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
+import * as Result from "effect/Result"
 import type * as Tuple from "../../Tuple.ts"
 import { formatValue } from "../diagnostics/formatValue.ts"
 import * as Cursor from "../encoding/cursor.ts"
@@ -14,13 +15,13 @@ import { durationToMillis } from "../encoding/timeInput.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../tenant/limits.ts"
 import { SEND_OPTIONS } from "./client/sendOptions.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
-import type { InvalidOption } from "./definition/errors.ts"
-import { InvalidTuid } from "./definition/errors.ts"
+import type { InvalidOption, InvalidTuid } from "./definition/errors.ts"
 import * as Model from "./definition/model.ts"
 import type { Address, HostOptions, Options } from "./definition/options.ts"
 import { invalidOption, parseOptions } from "./definition/parse.ts"
+import { PAGE_RULES } from "./indexes/find.ts"
 import { type ListQuery } from "./lifecycle/list.ts"
-import { validateTuid } from "./storage/layout.ts"
+import { encodePrefix, encodeTuid } from "./storage/tuid.ts"
 
 /** Default timeout of a call, the same as in Erlang. */
 const DEFAULT_CALL_TIMEOUT = Duration.seconds(5)
@@ -63,8 +64,6 @@ const HOST_RULES = {
 /** Each concurrent durable action holds a lease that must be renewed, so their number is limited. */
 const DURABLE_RULES = { concurrency: optional(integer(1, 10_000), 64), shutdownGrace }
 
-const LIST_RULES = { limit: optional(integer(1, 1_000), 100) }
-
 /** Validates the options of `start` and `layer`, and applies the defaults. */
 export const checkStartOptions = (
   server: string,
@@ -96,15 +95,28 @@ export const checkDurableWorkerOptions = (
 ): Effect.Effect<Required<DurableWorkerOptions>, InvalidOption> => parseOptions(server, DURABLE_RULES, options)
 
 /** Validates the options of `list` and applies the defaults. */
-export const checkListOptions = (server: string, options: unknown = {}): Effect.Effect<ListQuery, InvalidOption> =>
-  Effect.flatMap(parseOptions(server, LIST_RULES, options), ({ limit }) => {
+export const checkListOptions = (
+  { name, tuid }: Model.Definition,
+  options: unknown = {}
+): Effect.Effect<ListQuery, InvalidOption> =>
+  Effect.flatMap(parseOptions(name, PAGE_RULES, options), (parsed) => {
     const { cursor, prefix } = options as ListQuery
-    const problem = prefix === undefined ? undefined : validateTuid(prefix)
-    if (problem !== undefined) return invalidOption(server, "prefix", `must be a tuple: ${problem}`)
     if (cursor !== undefined && !Cursor.isCursor(cursor)) {
-      return invalidOption(server, "cursor", `must be ${Cursor.EXPECTED}`)
+      return invalidOption(name, "cursor", `must be ${Cursor.EXPECTED}`)
     }
-    return Effect.succeed({ prefix, cursor, limit })
+    const checked = prefix === undefined ? Effect.succeed([]) : checkPrefix(name, tuid, prefix)
+    return Effect.map(checked, (prefix) => ({ ...parsed, prefix, cursor }))
+  })
+
+/** Validates the `prefix` option of `list` and `purge`, and returns its stored form. */
+export const checkPrefix = (
+  server: string,
+  schema: Model.AnyCodec | undefined,
+  prefix: unknown
+): Effect.Effect<Tuple.Tuple, InvalidOption> =>
+  Result.match(encodePrefix(schema, prefix), {
+    onSuccess: Effect.succeed,
+    onFailure: (problem) => invalidOption(server, "prefix", `must be a tuid or its first elements: ${problem}`)
   })
 
 /** Fails unless `behaviour` was created for `definition`. */
@@ -131,28 +143,24 @@ export const checkCallTimeout = (
     : invalidOption(server, "timeout", `must be a positive duration of at most 24 hours, not ${formatValue(timeout)}`)
 }
 
-/** Returns the validated tuid of an address. The default is `[name]`. */
+/** Returns the stored form of the tuid of an address. The default is `[name]`. */
 export const resolveTuid = (
   definition: Model.Definition,
   address: Address | undefined
-): Effect.Effect<Tuple.Tuple, InvalidTuid> => {
-  const { hosted, name } = definition
-  const tuid = resolveTuidUnchecked(definition, address)
-  const problem = validateTuid(tuid, hosted)
-  return problem === undefined ? Effect.succeed(tuid) : Effect.fail(new InvalidTuid({ server: name, problem }))
-}
+): Effect.Effect<Tuple.Tuple, InvalidTuid> =>
+  Effect.fromResult(encodeTuid(definition, resolveTuidUnchecked(definition, address)))
 
 /**
- * Like `resolveTuid`, but without validation. A malformed address must not select the default server, so this function
+ * Like `resolveTuid`, but without validating or encoding. A malformed address must not select the default server, so this function
  * returns an invalid tuid for it, and the tuid is rejected when it is used. An address is malformed if it is not an
  * object, or if it has no tuid but has an unknown option. For a hosted server, `tuid: undefined` is also malformed.
  */
-export const resolveTuidUnchecked = ({ hosted, name }: Model.Definition, address: Address | undefined): Tuple.Tuple => {
+export const resolveTuidUnchecked = ({ hosted, name }: Model.Definition, address: Address | undefined): unknown => {
   if (address === undefined) return [name]
-  if (Predicate.isObject(address) && address.tuid !== undefined) return address.tuid as Tuple.Tuple
+  if (Predicate.isObject(address) && address.tuid !== undefined) return address.tuid
   return validateFilterOptions(address, hosted ? SEND_OPTIONS : [...SEND_OPTIONS, "tuid"]) === undefined
     ? [name]
-    : undefined as never
+    : undefined
 }
 
 /** Throws a `TypeError` unless `handlers` has a function for every tag. */

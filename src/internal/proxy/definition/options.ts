@@ -7,7 +7,6 @@ import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
-import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { isProtocol } from "../../server/definition/compile.ts"
 import {
@@ -38,7 +37,7 @@ export interface Exposure {
   readonly view?: Schema.Top
   /** The schema of the exposed events of a log. */
   readonly event?: PureSchema
-  readonly toTuid: (address: any) => Tuple.Tuple | Effect.Effect<Tuple.Tuple, never, any>
+  readonly toTuid: (address: any) => unknown
   /** Adds the fields of `fromRequest` to the client's payload. */
   readonly completePayload?: ((request: Request) => Effect.Effect<unknown, never, any>) | undefined
   readonly idempotencyKey:

@@ -9,7 +9,6 @@ import type * as Headers from "effect/http/Headers"
 import type { BackendError } from "../../../BackendError.ts"
 import type { StateError } from "../../../StateCodec.ts"
 import type { Tenant } from "../../../Tenant.ts"
-import type * as Tuple from "../../../Tuple.ts"
 import { makeServerKeys } from "../../server/client/client.ts"
 import type { ClientTarget } from "../../server/client/target.ts"
 import { type Definition, DefinitionKey } from "../../server/definition/model.ts"
@@ -28,7 +27,7 @@ export interface ProxiedClient {
 export interface Serving {
   readonly service: {
     readonly [DefinitionKey]: Definition
-    readonly client: (address: { readonly tuid: Tuple.Tuple }) => Effect.Effect<ProxiedClient, unknown, Tenant>
+    readonly client: (address: { readonly tuid: unknown }) => Effect.Effect<ProxiedClient, unknown, Tenant>
   }
   readonly tenant: Context.Context<Tenant>
   /** The open subscriptions of each group. */

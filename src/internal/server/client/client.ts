@@ -13,7 +13,6 @@ import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import type * as Tuple from "../../../Tuple.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import type { Caller } from "../../queue/envelope.ts"
 import { committedId } from "../../queue/ids.ts"
@@ -26,20 +25,21 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { observeWrites } from "../../transaction/storeWaits.ts"
 import {
   CallTimeout,
   type InvalidPayload,
-  InvalidTuid,
+  type InvalidTuid,
   type PayloadTooLarge,
   QueueFull,
   ServerStopped,
   type WouldDeadlock
 } from "../definition/errors.ts"
 import type { Client, Definition } from "../definition/model.ts"
-import { type AddressedServer, serverIdentity, ServerKeys, validateTuid } from "../storage/layout.ts"
-import { decodeHeader, readState, withServerIdentity } from "../storage/state.ts"
+import { type AddressedServer, serverIdentity, ServerKeys } from "../storage/layout.ts"
+import { readCurrentState, readHeader, withServerIdentity } from "../storage/state.ts"
+import { encodeTuid } from "../storage/tuid.ts"
 import { awaitResult, readResult } from "./awaitResult.ts"
 import { encodeOrigin, monitorCall } from "./callCycles.ts"
 import { type CancelSignal, withCancellation } from "./cancellation.ts"
@@ -63,17 +63,15 @@ import { awaitDequeue } from "./resent.ts"
 import { checkSendOptions } from "./sendOptions.ts"
 import type { ClientTarget } from "./target.ts"
 
-/** Validates a tuid and returns the server's keys. */
+/** Validates a tuid of the application and returns the server's keys. */
 export const makeServerKeys = (
   definition: Definition,
   tenant: TenantRuntime,
-  tuid: Tuple.Tuple
-): Effect.Effect<ServerKeys, InvalidTuid> => {
-  const problem = validateTuid(tuid, definition.hosted)
-  return problem === undefined
-    ? Effect.succeed(new ServerKeys(tenant.prefix, tuid, definition))
-    : Effect.fail(new InvalidTuid({ server: definition.name, problem }))
-}
+  tuid: unknown
+): Effect.Effect<ServerKeys, InvalidTuid> =>
+  Effect.fromResult(
+    Result.map(encodeTuid(definition, tuid), (stored) => new ServerKeys(tenant.prefix, stored, definition))
+  )
 
 /** Returns a signal that cancels a call with `CallTimeout` after `timeoutMillis`. */
 export const timeoutSignal =
@@ -245,16 +243,7 @@ export const exists = ({ keys, tenant }: ClientTarget): Effect.Effect<boolean, B
     Effect.flatMap(CurrentAttempt, (tx) => Effect.map(tx.get(keys.header), (header) => header !== undefined))
   )
 
-const readHeader = (keys: ServerKeys) =>
-  withAttempt((tx) => Effect.flatMap(tx.get(keys.header), (bytes) => bytes ? decodeHeader(bytes) : Effect.undefined))
-
 const isLocked = (keys: ServerKeys) => Effect.map(readHeader(keys), (header) => header?.lock !== undefined)
-
-const readCurrentState = (definition: Definition, keys: ServerKeys) =>
-  Effect.flatMap(
-    readHeader(keys),
-    (header) => header ? Effect.map(readState(definition, keys, header), (read) => read.state) : Effect.undefined
-  )
 
 /** Creates a client that sends its calls with `call`. */
 export const make = (target: ClientTarget, call: Client["call"]): Client => {

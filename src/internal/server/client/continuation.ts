@@ -1,21 +1,23 @@
 /** Creates the continuations that jobs send to servers. */
 import * as Effect from "effect/Effect"
-import type * as Tuple from "../../../Tuple.ts"
+import * as Result from "effect/Result"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { type Continuation, fromSource } from "../../jobs/definition/continuation.ts"
 import { validateContinuationTag, validateEncodedPayload } from "../definition/continuations.ts"
-import { InvalidTuid, UnknownMessage } from "../definition/errors.ts"
+import { UnknownMessage } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
-import { formatTuid, validateTuid } from "../storage/layout.ts"
+import { formatTuid } from "../storage/layout.ts"
 import { declarePayloadSecrets } from "../storage/manifest.ts"
+import { encodeTuid } from "../storage/tuid.ts"
 
 /** The arguments are validated by the transaction that stores the continuation. */
-export const makeContinuation = (definition: Definition, tag: string, tuid: Tuple.Tuple): Continuation<unknown> =>
+export const makeContinuation = (definition: Definition, tag: string, address: unknown): Continuation<unknown> =>
   fromSource({
     resolve: (tx) => {
       const { hosted, messages, name } = definition
-      const tuidProblem = validateTuid(tuid, hosted)
-      if (tuidProblem !== undefined) return Effect.die(new InvalidTuid({ server: name, problem: tuidProblem }))
+      const encoded = encodeTuid(definition, address)
+      if (Result.isFailure(encoded)) return Effect.die(encoded.failure)
+      const tuid = encoded.success
       const problem = validateContinuationTag(messages, tag)
       return problem === undefined
         // The process that sends the message may not know which of its parts are secret.

@@ -33,7 +33,7 @@ import {
   isEnded,
   prefetchState,
   type ServerInstance,
-  type UnreadableState
+  UnreadableState
 } from "../dispatch/instance.ts"
 import { type DecodeFailure, HandlerCrash, type IncomingMessage } from "../dispatch/invoke.ts"
 import { idempotencyPrefetchKeys } from "../idempotency/deduplicate.ts"
@@ -86,6 +86,8 @@ const runBatch = Effect.fnUntracedEager(function*(
   const hasFiredTimers = (isTimerCheckDue || !isBusy) && (yield* checkTimers(server, tx, consumer, header, isBusy))
   if (hasFiredTimers !== consumer.hasFiredTimers) tx.onCommit.push(() => consumer.hasFiredTimers = hasFiredTimers)
   if (hasFiredTimers) return CONTINUE
+  // Breaking a lock and rejecting a message can call the dead-letter handler, which needs the tuid.
+  if ((isLocked || !isEmpty) && server.tuid instanceof UnreadableState) return yield* Effect.fail(server.tuid)
   if (isLocked) return yield* awaitOrBreakLock(server, tx, consumer, header, header.lock)
   if (isEmpty) return yield* becomeIdle(server, tx, consumer, header)
   const dropped = mustCheckExpiry(header, head) ? yield* dropExpiredHead(server, tx, head) : undefined

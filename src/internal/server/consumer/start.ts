@@ -61,7 +61,7 @@ const initialise = Effect.fnUntraced(function*(
   const { definition } = behaviour
   const tx = yield* CurrentAttempt
   yield* writeManifest(tx, definition)
-  const runner = new PureRunner({ definition, keys: options }, tx, yield* Effect.context<never>())
+  const runner = new PureRunner({ definition, keys: defaultKeys }, tx, yield* Effect.context<never>())
   const { logs } = runner
   const init = runner.run("init", Effect.suspend(() => behaviour.init({ tuid: options.tuid })))
   const initial = yield* Effect.tapCause(init, () => Effect.sync(() => logs.flush()))
@@ -180,7 +180,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   const run = (storeRole: Effect.Effect<void, never, Transaction>) =>
     transact(tenant, Effect.tap(body, storeRole), { runsUserCode: true })
   const keys: ServerKeys = yield* withServerIdentity(
-    { definition, keys: options },
+    { definition, keys: defaultKeys },
     Effect.tapError(
       withRole(tenant, ["started", definition.name], run),
       (error) => failure !== undefined && failure.error === error ? failure.record : Effect.void

@@ -13,12 +13,11 @@ import type { StateError } from "../../../StateCodec.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import type { Page } from "../../encoding/page.ts"
 import type { ContinuationOperations } from "./continuations.ts"
 import type { DurableTag, DurableWorkerOptions } from "./durable.ts"
 import type * as Errors from "./errors.ts"
 import type { EventClient, EventOperations } from "./events.ts"
-import type { IndexOperations, UniqueViolation } from "./indexes.ts"
+import type { UniqueViolation } from "./indexes.ts"
 import type { MessageExpired, MessageRemoved } from "./messageErrors.ts"
 import type * as Model from "./model.ts"
 import type { Address, AddressArgs, HostedAddress, HostOptions, Options, TimerOptions } from "./options.ts"
@@ -26,6 +25,7 @@ import type { ActionRequest } from "./outcome.ts"
 import type { ProjectionOperations } from "./projections.ts"
 import type * as ProtocolTypes from "./protocol.ts"
 import type { PurgeMethod } from "./purge.ts"
+import type { QueryOperations } from "./queries.ts"
 import type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Requirements } from "./requirements.ts"
 import type { ActionServer, CallTx, HostedMessages } from "./transactional.ts"
 import type { TransactionError } from "./transactionError.ts"
@@ -296,8 +296,10 @@ export interface KillableClient<M, State, Event = never> extends Client<M, State
  * @since 0.1.0
  * @category models
  */
-export interface HostedClient<M, State, Event = never>
-  extends KillableClient<M, State, Event>, Pick<Handle<M, State>, "tuid" | "priorityCall" | "priorityCast" | "info">
+export interface HostedClient<M, State, Event = never, Tuid = Tuple.Tuple>
+  extends
+    KillableClient<M, State, Event>,
+    Pick<Handle<M, State, never, Tuid>, "tuid" | "priorityCall" | "priorityCast" | "info">
 {}
 
 /**
@@ -318,8 +320,8 @@ export type CastInput<M> = {
  * @since 0.1.0
  * @category models
  */
-export interface Handle<M, State, Event = never> extends Client<M, State, Event> {
-  readonly tuid: Tuple.Tuple
+export interface Handle<M, State, Event = never, Tuid = Tuple.Tuple> extends Client<M, State, Event> {
+  readonly tuid: Tuid
   /**
    * Like `call`, but bypasses the queue and takes no idempotency key. Fails with `HandlerCrashed` if the handler
    * crashes.
@@ -421,16 +423,22 @@ export interface ServiceClass<
   A,
   IsHosted extends boolean = false,
   Event = never,
-  IndexName extends string = never
+  IndexName extends string = never,
+  Tuid = Tuple.Tuple,
+  NeedsTuid extends boolean = IsHosted extends true ? true : readonly [Name] extends Tuid ? false : true
 > extends
-  Context.ServiceClass<Self, Name, Handle<M, State, Event> & (IsHosted extends true ? HostedMessages<M> : unknown)>,
-  ProtocolTypes.HasServerTypes<State, M, A>,
-  EventOperations<Event, IsHosted>,
-  ProjectionOperations<Event>,
-  ContinuationOperations<M, IsHosted>,
-  IndexOperations<IndexName>,
-  PurgeMethod,
-  ProtocolTypes.Protocol<Name, M>
+  Context.ServiceClass<
+    Self,
+    Name,
+    Handle<M, State, Event, Tuid> & (IsHosted extends true ? HostedMessages<M, Tuid> : unknown)
+  >,
+  ProtocolTypes.HasServerTypes<State, M, A, Tuid>,
+  EventOperations<Event, NeedsTuid, Tuid>,
+  ProjectionOperations<Event, Tuid>,
+  ContinuationOperations<M, NeedsTuid, Tuid>,
+  QueryOperations<State, IndexName, Tuid>,
+  PurgeMethod<Tuid>,
+  ProtocolTypes.Protocol<Name, M, Tuid>
 {
   /**
    * Creates a behaviour from `init`, which produces the initial state, and one handler per message. Throws a
@@ -440,13 +448,13 @@ export interface ServiceClass<
     readonly init: ExplainInit<
       I,
       State,
-      IsHosted extends true ? ProtocolTypes.HostedInit<State, E> : ProtocolTypes.Init<State, E>
+      IsHosted extends true ? ProtocolTypes.HostedInit<State, E, Tuid> : ProtocolTypes.Init<State, E, Tuid>
     >
     readonly handlers: ExplainErrors<
       H,
       M,
       TransactionError,
-      ExplainProperties<H, State, ProtocolTypes.Handlers<M, State, Name>>
+      ExplainProperties<H, State, ProtocolTypes.Handlers<M, State, Name, Tuid>>
     >
   }) => Behaviour<Self, E>
   /** Creates an action request to include in an outcome. */
@@ -460,14 +468,14 @@ export interface ServiceClass<
    * context)`, where the context also has `attempt`. A durable action's handler may fail, which counts as a failed
    * attempt.
    */
-  readonly layerActions: <H extends ProtocolTypes.ActionHandlers<A, State, any>>(
-    handlers: H & ProtocolTypes.ActionHandlers<A, State, any> & ProtocolTypes.NoExtraKeys<H, keyof A>
+  readonly layerActions: <H extends ProtocolTypes.ActionHandlers<A, State, any, Tuid>>(
+    handlers: H & ProtocolTypes.ActionHandlers<A, State, any, Tuid> & ProtocolTypes.NoExtraKeys<H, keyof A>
   ) => Layer.Layer<ActionsOf<Name>, never, ProtocolTypes.ServicesOf<H>>
   /**
    * Provides the locked handlers, which can require any services. They run outside any transaction, and can run more
    * than once for the same message.
    */
-  readonly layerLocked: <H extends object = ProtocolTypes.LockedHandlers<M, State, Name, any>>(
+  readonly layerLocked: <H extends object = ProtocolTypes.LockedHandlers<M, State, Name, any, Tuid>>(
     handlers: ExplainErrors<
       H,
       M,
@@ -475,19 +483,21 @@ export interface ServiceClass<
       ExplainProperties<
         H,
         State,
-        ProtocolTypes.LockedHandlers<M, State, Name, any> & ProtocolTypes.NoExtraKeys<H, ProtocolTypes.LockingTag<M>>
+        & ProtocolTypes.LockedHandlers<M, State, Name, any, Tuid>
+        & ProtocolTypes.NoExtraKeys<H, ProtocolTypes.LockingTag<M>>
       >
     >
   ) => Layer.Layer<LockedOf<Name>, never, ProtocolTypes.ServicesOf<H>>
   /** Provides an optional handler that is called when a message is dead-lettered. It can require any services. */
   readonly layerDeadLetter: <R>(
-    handler: (deadLetter: Model.DeadLetterMessage) => Effect.Effect<void, never, R>
+    handler: (deadLetter: Model.DeadLetterMessage<Tuid>) => Effect.Effect<void, never, R>
   ) => Layer.Layer<DeadLettersOf<Name>, never, R>
   /** Starts the singleton server of this definition, whose tuid is `[name]`, and provides its handle. */
-  readonly layer: <E>(
-    behaviour: Behaviour<Self, E>,
-    options?: Options
-  ) => Layer.Layer<Self, E | StartError, Tenant | Requirements<M, A, Name>>
+  readonly layer: readonly [Name] extends Tuid ? <E>(
+      behaviour: Behaviour<Self, E>,
+      options?: Options
+    ) => Layer.Layer<Self, E | StartError, Tenant | Requirements<M, A, Name>>
+    : `the tuid schema of ${Name} rejects the default tuid: use start`
   /**
    * Runs this definition's durable actions until the layer's scope closes. Use it in a process that runs no servers of
    * the definition; `layer`, `start` and `layerHost` already run them. Fails with `InvalidOption` if an option is
@@ -499,15 +509,15 @@ export interface ServiceClass<
   /** Starts the server with the given `tuid` and returns its handle. The handle stops when the scope closes. */
   readonly start: <E>(
     behaviour: Behaviour<Self, E>,
-    options: Options & { readonly tuid: Tuple.Tuple }
-  ) => Effect.Effect<Handle<M, State, Event>, E | StartError, Scope.Scope | Tenant | Requirements<M, A, Name>>
+    options: Options & { readonly tuid: Tuid }
+  ) => Effect.Effect<Handle<M, State, Event, Tuid>, E | StartError, Scope.Scope | Tenant | Requirements<M, A, Name>>
   /**
    * Returns a client that sends messages without running the server. The tuid is required for a hosted definition, and
-   * otherwise defaults to `[name]`.
+   * otherwise defaults to `[name]` if the `tuid` schema accepts that.
    */
   readonly client: IsHosted extends true
-    ? (address: HostedAddress) => Effect.Effect<KillableClient<M, State, Event>, Errors.InvalidTuid, Tenant>
-    : (address?: Address) => Effect.Effect<Client<M, State, Event>, Errors.InvalidTuid, Tenant>
+    ? (address: HostedAddress<Tuid>) => Effect.Effect<KillableClient<M, State, Event>, Errors.InvalidTuid, Tenant>
+    : (...address: AddressArgs<NeedsTuid, Tuid>) => Effect.Effect<Client<M, State, Event>, Errors.InvalidTuid, Tenant>
   /**
    * Runs a host for this definition. A server with pending work is run by one of the processes that host its
    * definition.
@@ -639,60 +649,16 @@ export interface ServiceClass<
    * // => ["ada"]
    * ```
    */
-  readonly hosted: IsHosted extends true
-    ? (address: HostedAddress) => Effect.Effect<HostedClient<M, State, Event>, Errors.InvalidTuid, Hosted<Name>>
+  readonly hosted: IsHosted extends true ? (
+      address: HostedAddress<Tuid>
+    ) => Effect.Effect<HostedClient<M, State, Event, Tuid>, Errors.InvalidTuid, Hosted<Name>>
     : `define ${Name} with hosted: true`
-  /**
-   * Returns one page of the tuids of this definition's servers that have a state, in tuple order.
-   *
-   * - `prefix`: include only tuids that equal or start with this tuple.
-   * - `cursor`: the `cursor` of the previous page.
-   * - `limit`: the page size, from 1 to 1,000. Default: 100.
-   *
-   * **Example** (Listing servers page by page)
-   *
-   * ```ts import.meta.vitest
-   * import { Effect, Layer, Schema } from "effect"
-   * import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
-   *
-   * class Cart extends DgenServer.Service<Cart>()("Cart", {
-   *   hosted: true,
-   *   state: Schema.Int,
-   *   messages: { Add: DgenServer.call() }
-   * }) {}
-   *
-   * const CartHost = Cart.layerHost(Cart.behaviour({
-   *   init: Effect.succeed(0),
-   *   handlers: { Add: (_, count) => DgenServer.reply(undefined, count + 1) }
-   * }))
-   *
-   * const program = Effect.gen(function*() {
-   *   for (const tuid of [["cart", 1], ["cart", 2], ["cart", 3], ["trial", 1]]) {
-   *     yield* (yield* Cart.client({ tuid })).call("Add")
-   *   }
-   *   const first = yield* Tenant.transact(Cart.list({ prefix: ["cart"], limit: 2 }))
-   *   const second = yield* Tenant.transact(Cart.list({ prefix: ["cart"], limit: 2, cursor: first.cursor }))
-   *   return [first.items, second.items, second.cursor]
-   * })
-   *
-   * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
-   * await Effect.runPromise(program.pipe(Effect.provide(CartHost.pipe(Layer.provideMerge(TestStore)))))
-   * // => [[["cart", 1], ["cart", 2]], [["cart", 3]], undefined]
-   * ```
-   */
-  readonly list: (
-    options?: {
-      readonly prefix?: Tuple.Tuple | undefined
-      readonly cursor?: string | undefined
-      readonly limit?: number | undefined
-    }
-  ) => Effect.Effect<Page<Tuple.Tuple>, never, Transaction>
   /** Sets a timer in the current transaction and returns its id. The `tuid` option selects the server. */
   readonly castLaterTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
     ...args: ProtocolTypes.TimerArgs<
       ProtocolTypes.PayloadOf<M[T]>,
-      TimerOptions & (IsHosted extends true ? HostedAddress : Address)
+      TimerOptions & (NeedsTuid extends true ? HostedAddress<Tuid> : Address<Tuid>)
     >
   ) => Effect.Effect<string, CastLaterTxError, Transaction>
   /**
@@ -741,7 +707,7 @@ export interface ServiceClass<
   /** Cancels a timer in the current transaction. Returns `true` if this prevented a message from being handled. */
   readonly cancelTimerTx: (
     id: string,
-    ...address: AddressArgs<IsHosted>
+    ...address: AddressArgs<NeedsTuid, Tuid>
   ) => Effect.Effect<boolean, never, Transaction>
   /** Cancels a timer of the server whose handler is running. Calling it outside a handler is a defect. */
   readonly cancelTimerSelfTx: (id: string) => Effect.Effect<boolean, never, Transaction>
@@ -749,7 +715,7 @@ export interface ServiceClass<
    * Ends a server's subscriptions through a proxy, in all processes, so that their clients are authorized again. They
    * receive no state or event of the current transaction or a later one. `changes` and `events` are not affected.
    */
-  readonly endSubscriptionsTx: (...address: AddressArgs<IsHosted>) => Effect.Effect<void, never, Transaction>
+  readonly endSubscriptionsTx: (...address: AddressArgs<NeedsTuid, Tuid>) => Effect.Effect<void, never, Transaction>
   /** Like `endSubscriptionsTx`, for the server whose handler is running. Running it outside a handler is a defect. */
   readonly endSubscriptionsSelfTx: Effect.Effect<void, never, Transaction>
   /**
@@ -763,14 +729,14 @@ export interface ServiceClass<
   /** Sends a cast in the current transaction. The message is enqueued only if the transaction commits. */
   readonly castTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
-    ...args: IsHosted extends true ?
-      ProtocolTypes.TimerArgs<ProtocolTypes.PayloadOf<M[T]>, HostedAddress & ProtocolTypes.SendOptions>
-      : ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>, [address?: Address & ProtocolTypes.SendOptions]>
+    ...args: NeedsTuid extends true ?
+      ProtocolTypes.TimerArgs<ProtocolTypes.PayloadOf<M[T]>, HostedAddress<Tuid> & ProtocolTypes.SendOptions>
+      : ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>, [address?: Address<Tuid> & ProtocolTypes.SendOptions]>
   ) => Effect.Effect<void, CastTxError, Transaction>
   /** Sends several casts in the current transaction, in order. */
   readonly castAllTx: (
     messages: ReadonlyArray<CastInput<M>>,
-    ...address: AddressArgs<IsHosted>
+    ...address: AddressArgs<NeedsTuid, Tuid>
   ) => Effect.Effect<void, CastTxError, Transaction>
   /**
    * Sends a deferred reply, in the current transaction, to a call whose handler returned `noReply`. Succeeds even if
@@ -782,5 +748,5 @@ export interface ServiceClass<
     exit: ProtocolTypes.ReplyExitFor<M, C>
   ) => Effect.Effect<void, never, Transaction>
   /** Returns a server's queue, for use with `DgenQueue`. */
-  readonly queue: (...address: AddressArgs<IsHosted>) => DgenQueue
+  readonly queue: (...address: AddressArgs<NeedsTuid, Tuid>) => DgenQueue
 }

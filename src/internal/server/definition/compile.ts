@@ -158,9 +158,12 @@ const checkProtocol = (label: string, name: unknown, options: { readonly message
 }
 
 /** Implements `Protocol.make`. Throws a `TypeError` if the name or the messages are invalid. */
-export const compileProtocol = (name: string, options: { readonly messages: Messages }): Protocol<string, Messages> => {
+export const compileProtocol = (
+  name: string,
+  options: { readonly messages: Messages; readonly tuid?: PureSchema | undefined }
+): Protocol<string, Messages> => {
   checkProtocol("Protocol.make", name, options)
-  return { [ProtocolTypeId]: { name, messages: options.messages } }
+  return { [ProtocolTypeId]: { name, messages: options.messages, tuid: options.tuid } }
 }
 
 export const isProtocol = (value: unknown): value is Protocol<string, Messages> =>
@@ -168,19 +171,20 @@ export const isProtocol = (value: unknown): value is Protocol<string, Messages> 
 
 /**
  * Normalizes both argument forms of `DgenServer.Service` to a name and options that include `messages`. Throws a
- * `TypeError` if both a protocol and the options define messages.
+ * `TypeError` if both a protocol and the options define the messages or the tuid.
  */
 export const resolveNameAndOptions = (
   nameOrProtocol: string | Protocol<string, Messages>,
   options: any
 ): readonly [name: string, options: Parameters<typeof compileDefinition>[1]] => {
   if (!isProtocol(nameOrProtocol)) return [nameOrProtocol, options]
-  const { messages, name } = nameOrProtocol[ProtocolTypeId]
+  const { messages, name, tuid } = nameOrProtocol[ProtocolTypeId]
   if (!Predicate.isObject(options)) return [name, options as never]
-  if ("messages" in options) {
-    throw new TypeError(`${name}: the protocol already defines the messages; remove the messages option`)
+  const repeated = "messages" in options ? "messages" : tuid !== undefined && "tuid" in options ? "tuid" : undefined
+  if (repeated !== undefined) {
+    throw new TypeError(`${name}: the protocol already defines the ${repeated}; remove the ${repeated} option`)
   }
-  return [name, { ...options, messages } as never]
+  return [name, { tuid, ...options, messages } as never]
 }
 
 /** Returns the runtime model of a definition. Throws a `TypeError` if the definition is invalid. */
@@ -189,6 +193,7 @@ export const compileDefinition = (name: string, options: {
   readonly messages: Messages
   readonly actions?: Actions | undefined
   readonly indexes?: unknown
+  readonly tuid?: PureSchema | undefined
 }): Model.Definition => {
   checkProtocol("DgenServer.Service", name, options)
   const { actions, ...limits } = Result.getOrThrowWith(
@@ -199,6 +204,7 @@ export const compileDefinition = (name: string, options: {
   return {
     name,
     ...limits,
+    tuid: options.tuid,
     ...compileStateSchemas(name, options.state),
     events: compileEvents(name, options),
     messages: new Map(

@@ -27,7 +27,7 @@ export type CheckActionEnds<A, M> = {
  * @since 0.1.0
  * @category models
  */
-export interface ContinuationOperations<M, IsHosted extends boolean> {
+export interface ContinuationOperations<M, NeedsTuid extends boolean, Tuid> {
   /**
    * Creates the value for the `onEnd` option of a job. When the job ends, the server at the given address receives the
    * cast `tag`, whose payload must be `Jobs.Ended` of the job's data. The tuid is required for a hosted definition, and
@@ -35,7 +35,7 @@ export interface ContinuationOperations<M, IsHosted extends boolean> {
    */
   readonly continuation: <T extends ReceivingTag<M, JobEnd<never>>>(
     tag: T,
-    ...address: AddressArgs<IsHosted>
+    ...address: AddressArgs<NeedsTuid, Tuid>
   ) => Continuation<PayloadOf<M[T]>>
 }
 

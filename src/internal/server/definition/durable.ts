@@ -76,9 +76,9 @@ export type DurableTag<A> = {
  * @since 0.1.0
  * @category models
  */
-export interface DurableContext {
+export interface DurableContext<out Tuid = Tuple.Tuple> {
   readonly id: string
-  readonly tuid: Tuple.Tuple
+  readonly tuid: Tuid
   readonly attempt: number
 }
 

@@ -92,7 +92,7 @@ export interface EventClient<Event> {
 }
 
 /** The event log methods of a definition. */
-export interface EventOperations<Event, IsHosted extends boolean> {
+export interface EventOperations<Event, NeedsTuid extends boolean, Tuid> {
   /**
    * Appends an event to the log of the server whose handler is running, in the handler's transaction. Fails with
    * `PayloadTooLarge` if the encoded event exceeds 5 MB. An invalid event is a defect, as is a call outside a handler.
@@ -135,15 +135,15 @@ export interface EventOperations<Event, IsHosted extends boolean> {
    */
   readonly emitTx: (
     event: Event,
-    ...address: AddressArgs<IsHosted>
+    ...address: AddressArgs<NeedsTuid, Tuid>
   ) => Effect.Effect<void, Errors.PayloadTooLarge, Transaction>
   /**
    * Returns one page of a server's events. The page's `cursor` is `undefined` if no more events follow; to wait for new
    * events, pass the last item's cursor to a client's `events`. A transaction does not read its own events.
    */
   readonly readEvents: (
-    ...options: IsHosted extends true ? [options: HostedAddress & ReadEventsOptions]
-      : [options?: Address & ReadEventsOptions]
+    ...options: NeedsTuid extends true ? [options: HostedAddress<Tuid> & ReadEventsOptions]
+      : [options?: Address<Tuid> & ReadEventsOptions]
   ) => Effect.Effect<Page<EventEntry<Event>>, ReadEventsError, Transaction>
 }
 

@@ -1,17 +1,10 @@
 /** The public types and the errors of secondary indexes, and the validation of their definitions. */
-import type * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import type * as Stream from "effect/Stream"
-import type { BackendError } from "../../../BackendError.ts"
-import type { Tenant } from "../../../Tenant.ts"
-import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Options from "../../encoding/options.ts"
-import type { Page } from "../../encoding/page.ts"
-import type { InvalidOption } from "./errors.ts"
 
 const TypeId = "~effect-dgen/DgenServer/Index"
 
@@ -39,70 +32,6 @@ export interface IndexOptions {
   readonly unique?: boolean | undefined
   /** Raise it whenever the keys of a stored state change, or `unique` does. A positive integer. Default: 1. */
   readonly version?: number | undefined
-}
-
-/**
- * One entry of an index: a key, and the tuid of a server whose state has that key.
- *
- * @since 0.1.0
- * @category models
- */
-export interface IndexEntry {
-  readonly tuid: Tuple.Tuple
-  readonly key: Tuple.Tuple
-}
-
-/**
- * The options of `find` and `findAll`. `prefix`, `from` and `to` are compared with whole keys, and all of them apply.
- *
- * @since 0.1.0
- * @category models
- */
-export interface FindOptions {
-  /** Selects the keys that equal this tuple or start with its elements. */
-  readonly prefix?: Tuple.Tuple | undefined
-  /** Selects the keys from this tuple on (inclusive). */
-  readonly from?: Tuple.Tuple | undefined
-  /** Selects the keys before this tuple (exclusive). */
-  readonly to?: Tuple.Tuple | undefined
-  /** Whether the entries are in descending order. Default: `false`. */
-  readonly reverse?: boolean | undefined
-  /** The page size, from 1 to 1,000. Default: 100. */
-  readonly limit?: number | undefined
-  /** The `cursor` of the previous page. */
-  readonly cursor?: string | undefined
-}
-
-/** The methods of a service class that read its indexes and its list of servers. */
-export interface IndexOperations<IndexName extends string> {
-  /**
-   * Returns one page of an index's entries, ordered by key and then by tuid. The page includes the earlier changes of
-   * the current transaction, and the transaction conflicts with any change to that page.
-   *
-   * While the index does not cover every server, the query computes the keys of the others. It fails with
-   * `IndexNotReady` if that is impossible, and with `InvalidOption` for a cursor that this query did not return. An unknown
-   * index or any other invalid option is a defect. `DgenServer.index` has an example.
-   */
-  readonly find: (
-    index: IndexName,
-    options?: FindOptions
-  ) => Effect.Effect<Page<IndexEntry>, IndexNotReady | InvalidOption, Transaction>
-  /**
-   * Streams all entries that `find` selects. Each page of `limit` entries is read in its own transaction, so a server
-   * whose key changes in the meantime can be missed or appear twice.
-   */
-  readonly findAll: (
-    index: IndexName,
-    options?: FindOptions
-  ) => Stream.Stream<IndexEntry, IndexNotReady | InvalidOption | BackendError, Tenant>
-  /** Streams all tuids that `list` selects. Each page of `limit` tuids is read in its own transaction. */
-  readonly listAll: (
-    options?: {
-      readonly prefix?: Tuple.Tuple | undefined
-      readonly cursor?: string | undefined
-      readonly limit?: number | undefined
-    }
-  ) => Stream.Stream<Tuple.Tuple, InvalidOption | BackendError, Tenant>
 }
 
 /**

@@ -59,6 +59,8 @@ export interface Definition {
   readonly name: string
   /** Whether a host runs the servers on demand. Otherwise the application starts each server. */
   readonly hosted: boolean
+  /** The schema of the tuids, if the definition declares one (`storage/tuid.ts`). */
+  readonly tuid?: AnyCodec | undefined
   /** Number of handled messages that each server keeps, or 0. */
   readonly history: number
   /** Maximum number of timers per server. */
@@ -119,6 +121,7 @@ type PureEffect<A> = Effect.Effect<A, unknown, Transaction>
 export interface From {
   readonly server: string
   readonly tag: string
+  /** The server's tuid in its stored form. */
   readonly tuid: Tuple.Tuple
   /** The id of the calling tenant layer. `id` below is the call's sequence number within that layer. */
   readonly process: Uint8Array
@@ -130,18 +133,18 @@ export interface From {
 }
 
 /** The third argument of a message handler. */
-export interface HandlerContext {
+export interface HandlerContext<Tuid = unknown> {
   readonly from: From | undefined
   readonly attempt: number
   /** The message id, unique within the server. Priority and info messages also have one. */
   readonly id: string
-  readonly tuid: Tuple.Tuple
+  readonly tuid: Tuid
   /** The id and due time of the timer that sent the message, if any. */
   readonly timer: { readonly id: string; readonly due: DateTime.Utc } | undefined
 }
 
 /** The third argument of a locked handler. */
-export interface LockedContext extends HandlerContext {
+export interface LockedContext<Tuid = unknown> extends HandlerContext<Tuid> {
   readonly kind: MessageKind
 }
 
@@ -153,20 +156,20 @@ export type Handler = (
 
 /** The result of `init`. `tuid` is set only if `init` returned `DgenServer.at`. */
 export interface InitialState {
-  readonly tuid: Tuple.Tuple | undefined
+  readonly tuid: unknown
   readonly state: unknown
 }
 
 /** The pure code of a server: `init` and the message handlers. */
 export interface Behaviour {
   readonly definition: Definition
-  readonly init: (options: { readonly tuid: Tuple.Tuple }) => Effect.Effect<InitialState, unknown, Transaction>
+  readonly init: (options: { readonly tuid: unknown }) => Effect.Effect<InitialState, unknown, Transaction>
   readonly handlers: ReadonlyMap<string, Handler>
 }
 
 /** The third argument of an action handler. `id` is the id of the message that requested the action. */
-export interface ActionContext {
-  readonly tuid: Tuple.Tuple
+export interface ActionContext<Tuid = unknown> {
+  readonly tuid: Tuid
   readonly id: string
 }
 
@@ -176,7 +179,10 @@ export type ActionHandler = (
   context: ActionContext
 ) => Effect.Effect<unknown, never, never>
 
-export type DurableHandler = (payload: unknown, context: DurableContext) => Effect.Effect<unknown, unknown, never>
+export type DurableHandler = (
+  payload: unknown,
+  context: DurableContext<unknown>
+) => Effect.Effect<unknown, unknown, never>
 
 export type LockedHandler = (
   payload: unknown,
@@ -185,7 +191,7 @@ export type LockedHandler = (
 ) => LockedOutcome | Effect.Effect<LockedOutcome, unknown, never>
 
 /** A dead-lettered message, as passed to the dead-letter handler. */
-export interface DeadLetterMessage extends LockedContext {
+export interface DeadLetterMessage<Tuid = unknown> extends LockedContext<Tuid> {
   readonly tag: string
   readonly payload: unknown
   readonly attempts: number
@@ -204,7 +210,7 @@ export interface SideEffectHandlers {
 
 /** The validated options of a running server, with defaults applied. */
 export interface Options {
-  readonly tuid: Tuple.Tuple
+  readonly tuid: unknown
   readonly consume: boolean
   readonly reset: boolean
   readonly consumeK: number
@@ -271,7 +277,7 @@ export interface Client {
 
 /** The untyped handle of a server that runs in this process. */
 export interface Handle extends Client {
-  readonly tuid: Tuple.Tuple
+  readonly tuid: unknown
   readonly priorityCall: (tag: string, payload: unknown, timeoutMillis: number) => Effect.Effect<unknown, unknown>
   readonly priorityCast: (tag: string, payload: unknown) => Effect.Effect<void, any>
   readonly info: (tag: string, payload: unknown) => Effect.Effect<void, any>

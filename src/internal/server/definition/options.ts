@@ -105,8 +105,8 @@ export interface HostOptions extends Omit<Options, "consume" | "reset"> {
  * @since 0.1.0
  * @category models
  */
-export interface Address {
-  readonly tuid?: Tuple.Tuple | undefined
+export interface Address<out Tuid = Tuple.Tuple> {
+  readonly tuid?: Tuid | undefined
 }
 
 /**
@@ -115,13 +115,23 @@ export interface Address {
  * @since 0.1.0
  * @category models
  */
-export interface HostedAddress {
-  readonly tuid: Tuple.Tuple
+export interface HostedAddress<out Tuid = Tuple.Tuple> {
+  readonly tuid: Tuid
 }
 
-/** The trailing address argument, which is required for a hosted definition. */
-export type AddressArgs<IsHosted extends boolean> = IsHosted extends true ? [address: HostedAddress]
-  : [address?: Address]
+/** The trailing address argument. It is optional only if the definition has the default tuid `[name]`. */
+export type AddressArgs<NeedsTuid extends boolean, Tuid> = NeedsTuid extends true ? [address: HostedAddress<Tuid>]
+  : [address?: Address<Tuid>]
+
+/**
+ * The first elements of a tuid, at least one.
+ *
+ * @since 0.1.0
+ * @category types
+ */
+export type TuidPrefix<Tuid> = Tuid extends readonly [infer First, ...infer Rest]
+  ? readonly [First] | readonly [First, ...Extract<TuidPrefix<Rest>, ReadonlyArray<unknown>>]
+  : Tuid
 
 /**
  * Options of a timer. Specify exactly one of:

@@ -93,9 +93,9 @@ export interface Update<in State, out Outcome, out E> {
  * @since 0.1.0
  * @category models
  */
-export interface At<out State, out Keys = StateKeys<State>> extends HasStateKeys<Keys> {
+export interface At<out State, out Tuid = Tuple.Tuple, out Keys = StateKeys<State>> extends HasStateKeys<Keys> {
   readonly _tag: "At"
-  readonly tuid: Tuple.Tuple
+  readonly tuid: Tuid
   readonly state: State
 }
 

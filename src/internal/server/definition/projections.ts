@@ -19,8 +19,8 @@ import type { InvalidOption } from "./errors.ts"
  * @since 0.1.0
  * @category models
  */
-export interface ProjectedEvent<Event> {
-  readonly tuid: Tuple.Tuple
+export interface ProjectedEvent<Event, Tuid = Tuple.Tuple> {
+  readonly tuid: Tuid
   readonly cursor: string
   readonly time: DateTime.Utc
   readonly event: Event
@@ -33,8 +33,8 @@ export interface ProjectedEvent<Event> {
  * @since 0.1.0
  * @category models
  */
-export interface ProjectedDeletion {
-  readonly tuid: Tuple.Tuple
+export interface ProjectedDeletion<Tuid = Tuple.Tuple> {
+  readonly tuid: Tuid
   readonly cursor: string
   readonly time: DateTime.Utc
 }
@@ -45,7 +45,7 @@ export interface ProjectedDeletion {
  * @since 0.1.0
  * @category models
  */
-export interface ProjectionOptions<R = never> {
+export interface ProjectionOptions<R = never, Tuid = Tuple.Tuple> {
   /**
    * Deletes what the projection has derived from a killed or purged server. It runs like the handler, with the same
    * guarantee, after the server's earlier events and before those of the next server at its address. It replaces the
@@ -54,7 +54,7 @@ export interface ProjectionOptions<R = never> {
    * Deletions are recorded from the first time that a layer has this option until the projection is removed. A process
    * that lacks the option then fails when it reaches one.
    */
-  readonly onDelete?: ((deletion: ProjectedDeletion) => Effect.Effect<unknown, unknown, R>) | undefined
+  readonly onDelete?: ((deletion: ProjectedDeletion<Tuid>) => Effect.Effect<unknown, unknown, R>) | undefined
   /**
    * Where a projection begins that is not registered yet: at the oldest retained event (`"start"`), or after the newest
    * one (`"end"`). Default: the oldest retained event, but if retention has deleted any, the layer logs a warning, or
@@ -88,13 +88,13 @@ export interface ProjectionOptions<R = never> {
  * @since 0.1.0
  * @category models
  */
-export interface SqlProjectionOptions<R = never> extends ProjectionOptions<R> {
+export interface SqlProjectionOptions<R = never, Tuid = Tuple.Tuple> extends ProjectionOptions<R, Tuid> {
   /** Time limit for the SQL transaction of one batch, after which the batch fails. Default: 1 minute. */
   readonly timeout?: Duration.Input | undefined
 }
 
 /** The methods of a definition that run projections. */
-export interface ProjectionOperations<Event> {
+export interface ProjectionOperations<Event, Tuid> {
   /**
    * Runs a projection: a handler that receives the events of all servers of the definition, in commit order and in
    * non-empty batches. Delivery is at least once, because the cursor is stored after the handler has succeeded, so the
@@ -136,8 +136,8 @@ export interface ProjectionOperations<Event> {
    */
   readonly layerProjection: <E = never, R = never, R2 = never>(
     name: string,
-    handler: (batch: ReadonlyArray<ProjectedEvent<Event>>) => Effect.Effect<unknown, E, R>,
-    options?: ProjectionOptions<R2>
+    handler: (batch: ReadonlyArray<ProjectedEvent<Event, Tuid>>) => Effect.Effect<unknown, E, R>,
+    options?: ProjectionOptions<R2, Tuid>
   ) => Layer.Layer<never, InvalidOption | BackendError, Tenant | Exclude<R | R2, Scope.Scope>>
   /**
    * Like `layerProjection`, for a transaction effect. Its writes commit together with the cursor, so each event
@@ -146,8 +146,8 @@ export interface ProjectionOperations<Event> {
    */
   readonly layerProjectionTx: <E = never>(
     name: string,
-    handler: (batch: ReadonlyArray<ProjectedEvent<Event>>) => Effect.Effect<unknown, E, Transaction>,
-    options?: ProjectionOptions<Transaction>
+    handler: (batch: ReadonlyArray<ProjectedEvent<Event, Tuid>>) => Effect.Effect<unknown, E, Transaction>,
+    options?: ProjectionOptions<Transaction, Tuid>
   ) => Layer.Layer<never, InvalidOption | BackendError, Tenant>
   /**
    * Like `layerProjection`, in a transaction of Effect's `SqlClient`. The handler's statements commit together with
@@ -156,7 +156,7 @@ export interface ProjectionOperations<Event> {
    */
   readonly layerProjectionSql: <E = never, R = never, R2 = never>(
     name: string,
-    handler: (batch: ReadonlyArray<ProjectedEvent<Event>>) => Effect.Effect<unknown, E, R>,
-    options?: SqlProjectionOptions<R2>
+    handler: (batch: ReadonlyArray<ProjectedEvent<Event, Tuid>>) => Effect.Effect<unknown, E, R>,
+    options?: SqlProjectionOptions<R2, Tuid>
   ) => Layer.Layer<never, InvalidOption | BackendError, Tenant | SqlClient | Exclude<R | R2, Scope.Scope>>
 }

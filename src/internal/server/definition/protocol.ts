@@ -38,6 +38,9 @@ export type PureSchema = Schema.Codec<any, any, never, never>
 /** Struct fields whose schemas require no services. */
 export type PureFields = { readonly [field: string]: PureSchema }
 
+/** The `tuid` option: a schema of tuples whose encoded elements are tuple elements. */
+export type TuidSchema<Tuid> = Schema.Codec<Tuid, Tuple.Tuple, never, never>
+
 /** The type of a state schema, or of its latest version. */
 export type StateType<S> = S extends StateVersions<infer Newest> ? Newest["Type"]
   : S extends PureSchema ? S["Type"]
@@ -117,13 +120,17 @@ export type Messages = { readonly [tag: string]: AnyMessage }
 export const ProtocolTypeId = "~effect-dgen/Protocol"
 
 /**
- * The public interface of a server: its name and its messages.
+ * The public interface of a server: its name, its messages and the type of its tuids.
  *
  * @since 0.1.0
  * @category models
  */
-export interface Protocol<out Name extends string, out M> {
-  readonly [ProtocolTypeId]: { readonly name: Name; readonly messages: M }
+export interface Protocol<out Name extends string, out M, out Tuid = Tuple.Tuple> {
+  readonly [ProtocolTypeId]: {
+    readonly name: Name
+    readonly messages: M
+    readonly tuid: TuidSchema<Tuid> | undefined
+  }
 }
 
 export type Actions = { readonly [tag: string]: PureSchema | PureFields | AnyDurable }
@@ -176,15 +183,17 @@ export type ReplyExitFor<M, C> = 0 extends 1 & C ? Exit.Exit<SuccessOf<M[CallTag
 
 /** The phantom property that carries a definition's types on its class. */
 export const ServerTypesId = "~effect-dgen/DgenServer/Types"
-export interface ServerTypes<State, M, A> {
+export interface ServerTypes<State, M, A, Tuid> {
+  readonly tuid: Tuid
   readonly state: State
   readonly messages: M
   readonly actions: A
 }
-export interface HasServerTypes<State = any, M = any, A = any> {
-  readonly [ServerTypesId]?: ServerTypes<State, M, A>
+export interface HasServerTypes<State = any, M = any, A = any, Tuid = any> {
+  readonly [ServerTypesId]?: ServerTypes<State, M, A, Tuid>
 }
-export type ServerTypesOf<C> = C extends { readonly [ServerTypesId]?: infer T } ? Extract<T, ServerTypes<any, any, any>>
+export type ServerTypesOf<C> = C extends { readonly [ServerTypesId]?: infer T } ?
+  Extract<T, ServerTypes<any, any, any, any>>
   : never
 
 /** The options of a message that goes through the queue. */
@@ -257,7 +266,9 @@ export type LockedOutcomeOf<Message, State, Name extends string> =
  * @since 0.1.0
  * @category models
  */
-export interface HandlerContext<out Caller extends From | undefined = From | undefined> extends Model.HandlerContext {
+export interface HandlerContext<out Caller extends From | undefined = From | undefined, out Tuid = Tuple.Tuple>
+  extends Model.HandlerContext<Tuid>
+{
   /** The caller. It is always defined for a call, and `undefined` for other messages. */
   readonly from: Caller
 }
@@ -268,43 +279,47 @@ export interface HandlerContext<out Caller extends From | undefined = From | und
  * @since 0.1.0
  * @category models
  */
-export interface LockedContext<out Caller extends From | undefined = From | undefined> extends HandlerContext<Caller> {
+export interface LockedContext<out Caller extends From | undefined = From | undefined, out Tuid = Tuple.Tuple>
+  extends HandlerContext<Caller, Tuid>
+{
   readonly kind: Model.MessageKind
 }
 
 /** The type of `from` in the handler of `Message`. */
 export type CallerOf<Message> = Message extends Call<any, any, any, any> ? From<Message> : undefined
 
-export type Handler<Message, State, Name extends string> = (
+export type Handler<Message, State, Name extends string, Tuid> = (
   payload: PayloadOf<Message>,
   state: State,
-  context: HandlerContext<CallerOf<Message>>
+  context: HandlerContext<CallerOf<Message>, Tuid>
 ) =>
   | OutcomeOf<Message, State, Name>
   | Effect.Effect<OutcomeOf<Message, State, Name>, ErrorOf<Message> | TransactionError, Transaction>
 
 /** One handler per message. */
-export type Handlers<M, State, Name extends string> = { readonly [T in keyof M]: Handler<M[T], State, Name> }
+export type Handlers<M, State, Name extends string, Tuid> = {
+  readonly [T in keyof M]: Handler<M[T], State, Name, Tuid>
+}
 
 /** One locked handler per message that is defined with `locks: true`. */
-export type LockedHandlers<M, State, Name extends string, R> = {
+export type LockedHandlers<M, State, Name extends string, R, Tuid> = {
   readonly [T in LockingTag<M>]: (
     payload: PayloadOf<M[T]>,
     state: State,
-    context: LockedContext<CallerOf<M[T]>>
+    context: LockedContext<CallerOf<M[T]>, Tuid>
   ) => LockedOutcomeOf<M[T], State, Name> | Effect.Effect<LockedOutcomeOf<M[T], State, Name>, ErrorOf<M[T]>, R>
 }
 
 /** The result of `init`: the initial state, optionally with a tuid. */
-export type InitResult<State> = State | At<State>
-export type Init<State, E> =
-  | Effect.Effect<InitResult<State>, E, Transaction>
-  | ((options: { readonly tuid: Tuple.Tuple }) => Effect.Effect<InitResult<State>, E, Transaction>)
+export type InitResult<State, Tuid> = State | At<State, Tuid>
+export type Init<State, E, Tuid> =
+  | Effect.Effect<InitResult<State, Tuid>, E, Transaction>
+  | ((options: { readonly tuid: Tuid }) => Effect.Effect<InitResult<State, Tuid>, E, Transaction>)
 
 /** The `init` of a hosted server. It cannot return `at`, because the first message already determines the tuid. */
-export type HostedInit<State, E> =
+export type HostedInit<State, E, Tuid> =
   | Effect.Effect<State, E, Transaction>
-  | ((options: { readonly tuid: Tuple.Tuple }) => Effect.Effect<State, E, Transaction>)
+  | ((options: { readonly tuid: Tuid }) => Effect.Effect<State, E, Transaction>)
 
 /**
  * The third argument of an action handler: the server's `tuid`, and the `id` of the message that requested the action.
@@ -313,21 +328,21 @@ export type HostedInit<State, E> =
  * @since 0.1.0
  * @category models
  */
-export type ActionContext = Model.ActionContext
+export type ActionContext<Tuid = Tuple.Tuple> = Model.ActionContext<Tuid>
 
 /**
  * One handler per action. The handler of a durable action may fail. It receives no state, because the state may have
  * changed by the time it runs.
  */
-export type ActionHandlers<A, State, R> = {
+export type ActionHandlers<A, State, R, Tuid> = {
   readonly [T in keyof A]: A[T] extends Durable<any, infer Success, any> ? (
       payload: ActionPayload<A[T]>,
-      context: DurableContext
+      context: DurableContext<Tuid>
     ) => Effect.Effect<PayloadType<Success>, unknown, R>
     : (
       payload: ActionPayload<A[T]>,
       state: State,
-      context: ActionContext
+      context: ActionContext<Tuid>
     ) => Effect.Effect<void | HaltActions, never, R>
 }
 

@@ -4,6 +4,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { InvalidOption } from "./errors.ts"
+import type { TuidPrefix } from "./options.ts"
 
 /**
  * Selects the servers to purge.
@@ -11,20 +12,20 @@ import type { InvalidOption } from "./errors.ts"
  * @since 0.1.0
  * @category models
  */
-export interface PurgeOptions {
+export interface PurgeOptions<Tuid = Tuple.Tuple> {
   /** Selects the tuids that equal or start with these elements. It must have at least one element. */
-  readonly prefix: Tuple.Tuple
+  readonly prefix: TuidPrefix<Tuid>
 }
 
 /** The part of a service class that erases servers. */
-export interface PurgeMethod {
+export interface PurgeMethod<Tuid> {
   /**
    * Permanently deletes everything that is stored for the servers under a tuid prefix, including servers that have no
    * state, and returns their number. Unlike `kill`, it also deletes durable actions, and waits until events are
    * deleted. Waiting calls fail with `ServerKilled`, and later messages create new servers.
    *
    * It runs its own transactions and needs no host. If it fails or is interrupted, run it again. Fails with
-   * `InvalidOption`, and deletes nothing, if `prefix` is missing or empty.
+   * `InvalidOption`, and deletes nothing, if `prefix` is missing, is empty or does not match the `tuid` schema.
    *
    * **Example** (Erasing a customer)
    *
@@ -50,5 +51,5 @@ export interface PurgeMethod {
    * // => 2
    * ```
    */
-  readonly purge: (options: PurgeOptions) => Effect.Effect<number, InvalidOption | BackendError, Tenant>
+  readonly purge: (options: PurgeOptions<Tuid>) => Effect.Effect<number, InvalidOption | BackendError, Tenant>
 }

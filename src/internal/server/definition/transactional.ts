@@ -31,23 +31,23 @@ export type CallTxError =
   | UniqueViolation
 
 /**
- * Carries the messages of a hosted definition on its class. A behaviour finds them through the class, so that
+ * Carries the messages and the tuid type of a hosted definition on its class. A behaviour finds them through the class, so that
  * `Behaviour<Account>` is a complete type annotation.
  */
-export interface HostedMessages<M> {
-  readonly "~effect-dgen/DgenServer/HostedMessages"?: { readonly messages: M }
+export interface HostedMessages<M, Tuid> {
+  readonly "~effect-dgen/DgenServer/HostedMessages"?: { readonly messages: M; readonly tuid: Tuid }
 }
 
 /** The type of `callTx` for the definition whose class is `Self`. */
 export type CallTx<Self> = Self extends { readonly Service: infer Service }
-  ? keyof HostedMessages<never> extends keyof Service ?
-    Service extends HostedMessages<infer M> ? CallTxFunction<M> : never
+  ? keyof HostedMessages<never, never> extends keyof Service ?
+    Service extends HostedMessages<infer M, infer Tuid> ? CallTxFunction<M, Tuid> : never
   : { readonly "callTx needs a definition with hosted: true": never }
   : unknown
 
-type CallTxFunction<M> = <T extends keyof M & string>(
+type CallTxFunction<M, Tuid> = <T extends keyof M & string>(
   tag: T extends TransactionalTag<M> ? T : `callTx cannot send ${T}: define it as a call with transactional: true`,
-  ...args: TimerArgs<PayloadOf<M[T]>, HostedAddress>
+  ...args: TimerArgs<PayloadOf<M[T]>, HostedAddress<Tuid>>
 ) => Effect.Effect<SuccessOf<M[T]>, ErrorOf<M[T]> | CallTxError, Transaction>
 
 /** The `Server` parameter of an action request. Only a definition with transactional calls tells the two kinds apart. */

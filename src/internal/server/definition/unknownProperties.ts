@@ -17,7 +17,7 @@ type UnknownInOutcome<Outcome, State> = 0 extends 1 & Outcome ? never
   : Outcome extends Update<never, infer Inner, unknown> ? UnknownInOutcome<Inner, State>
   : never
 
-type UnknownInInit<Result, State> = Result extends At<infer S, any> ? UnknownProperties<S, State>
+type UnknownInInit<Result, State> = Result extends At<infer S, unknown, any> ? UnknownProperties<S, State>
   : UnknownProperties<Result, State>
 
 type Problem<Subject extends string, Property> = `${Subject} returns a state with the unknown property ${

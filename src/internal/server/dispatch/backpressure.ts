@@ -18,7 +18,7 @@ import { IndexNotReady, InvalidIndexKeys, UniqueViolation } from "../definition/
 import type { Message } from "../definition/model.ts"
 import { isTransactionError } from "../definition/transactionError.ts"
 
-/** The errors for the unreadable states of servers that were called with `callTx`. */
+/** The errors for the unreadable states of servers that were called with `callTx`, or read with `stateTx`. */
 export const calleeStateErrors = new WeakSet<object>()
 
 /** The errors that pause a message. `blockedBy` completes the log line "the handler is blocked by". */

@@ -17,6 +17,7 @@ import type * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import * as Result from "effect/Result"
 import * as StateCodec from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
@@ -36,10 +37,11 @@ import { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Options, SideEffectHandlers } from "../definition/model.ts"
 import { Catalogs } from "../indexes/storage.ts"
 import * as Header from "../storage/header.ts"
-import { serverIdentity } from "../storage/layout.ts"
+import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
 import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../storage/loadFailure.ts"
-import { addToList, decodeHeader, OutdatedState, readState, writeHeader } from "../storage/state.ts"
+import { addToList, decodeError, decodeHeader, OutdatedState, readState, writeHeader } from "../storage/state.ts"
 import { checkGrowth, writeMigrated } from "../storage/stateSize.ts"
+import { decodeTuid } from "../storage/tuid.ts"
 import { resetGauges } from "./gauges.ts"
 import { LARGE_STATE_BYTES, reportLargeState } from "./largeStates.ts"
 import type { Limit } from "./limit.ts"
@@ -56,7 +58,8 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   readonly behaviour: Behaviour
   readonly effects: SideEffectHandlers
   readonly options: Options
-  readonly tuid: Tuple.Tuple
+  /** The tuid that application code receives, or an `UnreadableState` if `keys.tuid` does not decode. No handler runs then. */
+  readonly tuid: unknown
   readonly codec: StateCodec.StateCodec<unknown>
   /**
    * The running work: the consumer and direct messages. Shutdown waits for this group and not for scoped fibers, because
@@ -140,7 +143,7 @@ export const make = (
   effects: parts.effects,
   options: parts.options,
   tenant: parts.tenant,
-  tuid: parts.keys.tuid,
+  tuid: Result.getOrElse(decodeTuid(parts.definition, parts.keys.tuid), toUnreadableTuid),
   keys: parts.keys,
   context: parts.context,
   isHosted: parts.isHosted === true,
@@ -215,6 +218,8 @@ export class UnreadableState {
   }
 }
 
+const toUnreadableTuid = (problem: string) => new UnreadableState(decodeError("SchemaMismatch", problem))
+
 /** A server's header and state, as loaded in a transaction. */
 export interface LoadedState {
   readonly header: Header.ServerHeader
@@ -269,6 +274,12 @@ const readAndCache = (
 /** Maximum number of rows that are read before the header shows whether the state is needed, and how large it is. */
 const MAX_PREFETCHED_ROWS = 40
 
+export const firstStateRows = (keys: ServerKeys) => ({
+  ...Tuple.range([], keys.state),
+  limit: MAX_PREFETCHED_ROWS,
+  reverse: false
+})
+
 /**
  * Starts reading a small state together with the header, unless the cached state is probably current. A server that
  * is not cached may be new, and then needs the catalog of indexes. Otherwise it may have a load failure.
@@ -280,7 +291,7 @@ export const prefetchState = (
 ): Effect.Effect<unknown> =>
   cache === undefined || isContended
     ? tx.prefetch(() => [
-      { ...Tuple.range([], keys.state), limit: MAX_PREFETCHED_ROWS, reverse: false },
+      firstStateRows(keys),
       ...cache === undefined || mayHaveLoadFailure ? [Catalogs.prefixOf(keys.ref.indexes), loadFailureKey(keys)] : []
     ])
     : Effect.void

@@ -116,7 +116,7 @@ const makeFrom = (
 export const makeHandlerContext = (server: ServerInstance, input: IncomingMessage): HandlerContext => ({
   from: makeFrom(
     server.definition.name,
-    server.tuid,
+    server.keys.tuid,
     input.message,
     input.caller ?? NO_CALLER,
     input.key === undefined ? undefined : { idempotencyKey: input.key, messageId: input.id }

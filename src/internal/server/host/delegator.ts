@@ -41,11 +41,11 @@ const DELEGATION_MILLIS = 2 * WALL_CLOCK_POLL_MILLIS
 /** Size at which the requests of a transaction, which form one log entry, are complete. */
 const MAX_ENTRY_BYTES = 30_000
 
-/** Returns a checksum of the code that decides which states and messages a host can decode (invariant 3). */
+/** Returns a checksum of the code that decides which tuids, states and messages a host can decode (invariant 3). */
 const checksumOf = ({ definition, handlers }: Behaviour): number => {
-  const { messages, previousVersions, state } = definition
+  const { messages, previousVersions, state, tuid } = definition
   const tags = [...handlers.keys()].sort()
-  const schemas = [state, ...tags.map((tag) => messages.get(tag)?.payload)]
+  const schemas = [state, tuid, ...tags.map((tag) => messages.get(tag)?.payload)]
   const checksums = schemas.map((schema) => schema && descriptionChecksum(describeSchema(schema)))
   return Bytes.hash(JSON.stringify([tags, checksums, previousVersions.map(({ step }) => String(step))]))
 }

@@ -48,8 +48,8 @@ import type { TurnError } from "../consumer/supervisor.ts"
 import type { Behaviour } from "../definition/model.ts"
 import { type HostServices, reportUnreadable, type ServerInstance, signalShutdown } from "../dispatch/instance.ts"
 import { Limit } from "../dispatch/limit.ts"
-import { validateTuid } from "../storage/layout.ts"
 import { getIndexKeys } from "../storage/readyIndex.ts"
+import { validateTuid } from "../storage/tuid.ts"
 import {
   type Activation,
   type HostConfig,

@@ -10,7 +10,6 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
-import type * as Tuple from "../../../Tuple.ts"
 import { guardContext } from "../../telemetry/userContext.ts"
 import { addIdleCheck } from "../../tenant/idleChecks.ts"
 import { forkTenantScope, withTenantScope } from "../../tenant/lifetime.ts"
@@ -124,7 +123,7 @@ type HostedClient = Client & Pick<Handle, "tuid" | "priorityCall" | "priorityCas
 }
 
 /** Creates a client that can send inline calls and out-of-band messages while the host is running (invariant 2). */
-export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: Tuple.Tuple) {
+export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: unknown) {
   const { definition, tenant } = host
   const keys = yield* Clients.makeServerKeys(definition, tenant, tuid)
   const client = Clients.makeQueuedClient({ definition, tenant, keys })

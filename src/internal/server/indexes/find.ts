@@ -3,36 +3,34 @@
  * the number of servers. The keys of servers that the index does not cover replace their entries (`reader.ts`).
  */
 import * as Effect from "effect/Effect"
-import * as Option from "effect/Option"
 import * as Result from "effect/Result"
-import * as Stream from "effect/Stream"
-import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
-import { dieOnMistake } from "../../diagnostics/mistakes.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Rules from "../../encoding/options.ts"
 import type { Page } from "../../encoding/page.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { traced } from "../../telemetry/tracing.ts"
-import { CurrentTenant, type Tenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import type { InvalidOption } from "../definition/errors.ts"
-import type { CompiledIndex, FindOptions, IndexEntry, IndexNotReady } from "../definition/indexes.ts"
+import type { CompiledIndex, IndexNotReady } from "../definition/indexes.ts"
 import type { Definition } from "../definition/model.ts"
 import { invalidOption, parseOptions } from "../definition/parse.ts"
+import type { FindOptions, IndexEntry } from "../definition/queries.ts"
 import { MAX_KEY_BYTES } from "./keys.ts"
 import { IndexReader } from "./reader.ts"
 import { IndexEntries, type PackedKey } from "./storage.ts"
 
-const FIND_RULES = {
+/** The options that `find` shares with `list`. */
+export const PAGE_RULES = {
   limit: Rules.optional(Rules.integer(1, 1_000), 100),
-  reverse: Rules.optional(Rules.boolean, false)
+  states: Rules.optional(Rules.boolean, false)
 }
+
+const FIND_RULES = { ...PAGE_RULES, reverse: Rules.optional(Rules.boolean, false) }
 
 /** A validated query. Its range is relative to the prefix of the index's entries. */
 interface Query extends Tuple.KeyRange {
@@ -42,6 +40,7 @@ interface Query extends Tuple.KeyRange {
   readonly key: PackedKey | undefined
   readonly limit: number
   readonly reverse: boolean
+  readonly states: boolean
 }
 
 /**
@@ -53,7 +52,7 @@ const rangeOf = (tuple: Tuple.Tuple): Tuple.KeyRange => {
   return { begin: begin.subarray(0, MAX_KEY_BYTES + 1), end: end.subarray(0, MAX_KEY_BYTES + 1) }
 }
 
-const parseQuery = Effect.fnUntracedEager(function*(
+export const parseQuery = Effect.fnUntracedEager(function*(
   definition: Definition,
   name: unknown,
   options: FindOptions = {}
@@ -140,38 +139,17 @@ const readEntries = Effect.fnUntraced(function*(tx: Attempt, query: Query) {
   return { items, cursor: last && encodeCursor(query, last) }
 })
 
-const readPage = (query: Query): Effect.Effect<Page<IndexEntry>, IndexNotReady, Transaction> =>
-  withAttempt((tx) =>
-    traced(readEntries(tx, query), "DgenServer.find", () => ({
-      attributes: { server: query.definition.name, index: query.index.name }
-    }))
+/** Reads the page after a cursor. A cursor can come from outside the application, so an invalid one is not a defect. */
+export const readIndexPage = (
+  query: Query,
+  cursor: unknown
+): Effect.Effect<Page<IndexEntry>, IndexNotReady | InvalidOption, Transaction> =>
+  Effect.flatMap(
+    resume(query, cursor),
+    (rest) =>
+      withAttempt((tx) =>
+        traced(readEntries(tx, rest), "DgenServer.find", () => ({
+          attributes: { server: query.definition.name, index: query.index.name }
+        }))
+      )
   )
-
-/** Implements `find`. A cursor can come from outside the application, so an invalid one is not a defect. */
-export const find = (definition: Definition, name: unknown, options: FindOptions | undefined) =>
-  Effect.suspend(() =>
-    Effect.flatMap(
-      dieOnMistake(parseQuery(definition, name, options)),
-      (query) => Effect.flatMap(resume(query, options?.cursor), readPage)
-    )
-  )
-
-/** Streams the items of all pages, and reads each page in its own transaction. */
-export const streamPages = <A, E>(
-  first: string | undefined,
-  read: (cursor: string | undefined) => Effect.Effect<Page<A>, E, Transaction>
-): Stream.Stream<A, E | BackendError, Tenant> =>
-  Stream.paginate(first, (cursor) =>
-    Effect.map(
-      Effect.flatMap(CurrentTenant, (tenant) => transact(tenant, read(cursor))),
-      (page) => [page.items, Option.fromUndefinedOr(page.cursor)] as const
-    ))
-
-/** Implements `findAll`. */
-export const findAll = (definition: Definition, name: unknown, options: FindOptions | undefined) =>
-  Stream.unwrap(Effect.suspend(() =>
-    Effect.map(
-      parseQuery(definition, name, options),
-      (query) => streamPages(options?.cursor, (cursor) => Effect.flatMap(resume(query, cursor), readPage))
-    )
-  ))

@@ -14,8 +14,9 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { type ServerKeys, validateTuid } from "../storage/layout.ts"
+import { type ServerKeys } from "../storage/layout.ts"
 import { ServerList } from "../storage/readyIndex.ts"
+import { validateTuid } from "../storage/tuid.ts"
 import * as Storage from "./storage.ts"
 
 /** Number of servers per read, and between two writes of the position. */

@@ -10,18 +10,22 @@ import { ServerList } from "../storage/readyIndex.ts"
 
 /** The validated options of `list`. */
 export interface ListQuery {
-  readonly prefix: Tuple.Tuple | undefined
+  readonly prefix: Tuple.Tuple
   readonly cursor: string | undefined
   readonly limit: number
+  readonly states: boolean
 }
 
 /** Returns one page of tuids. Uses snapshot reads, so it causes no conflicts. Skips keys that do not decode. */
 export const list = (
   definition: Definition,
   { cursor, limit, prefix }: ListQuery
-): Effect.Effect<Page<Tuple.Tuple>, never, Transaction> =>
+): Effect.Effect<Page<{ readonly tuid: Tuple.Tuple }>, never, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) => {
     const servers = ServerList.in(tx.prefix, [definition.name])
-    const page = servers.page(tx, { ...Ranges.nestedSubtree(prefix ?? [], servers.prefix), cursor, limit })
-    return Effect.map(page, ({ cursor, items }) => ({ items: items.flatMap(({ key }) => key ?? []), cursor }))
+    const page = servers.page(tx, { ...Ranges.nestedSubtree(prefix, servers.prefix), cursor, limit })
+    return Effect.map(page, ({ cursor, items }) => ({
+      items: items.flatMap(({ key }) => key ? { tuid: key[0] } : []),
+      cursor
+    }))
   })

@@ -41,7 +41,7 @@ const encodeDurable = (server: ServerInstance, { payload, tag }: ActionRequest):
     Result.mapError(
       roundTrip(
         getActionJobModels(server.definition).get(tag)!.codec,
-        { tuid: server.tuid, payload } satisfies DurableActionData
+        { tuid: server.keys.tuid, payload } satisfies DurableActionData
       ),
       toInvalidPayload(server, tag)
     ),
@@ -51,9 +51,9 @@ const encodeDurable = (server: ServerInstance, { payload, tag }: ActionRequest):
       )
   )
 
-const continuationOf = ({ definition: { actions, hosted, name }, tuid }: ServerInstance, action: string) => {
+const continuationOf = ({ definition: { actions, hosted, name }, keys }: ServerInstance, action: string) => {
   const tag = actions.get(action)!.durable!.onEnd
-  return tag === undefined ? undefined : { name, hosted, tuid, tag }
+  return tag === undefined ? undefined : { name, hosted, tuid: keys.tuid, tag }
 }
 
 const decodeOrdinary = (server: ServerInstance, request: ActionRequest): Result.Result<ActionRequest, unknown> => {
@@ -115,6 +115,6 @@ export const enqueueDurableActions = (
   )
   return Effect.flatMap(
     Effect.forEach(models, (model) => declareSecrets(tx, model), { discard: true }),
-    () => appendToOutbox(tx, server.definition.name, server.tuid, entries)
+    () => appendToOutbox(tx, server.definition.name, server.keys.tuid, entries)
   )
 }

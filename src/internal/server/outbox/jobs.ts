@@ -11,6 +11,7 @@ import { ANY, tuple } from "../../encoding/redactionMask.ts"
 import * as Jobs from "../../jobs/definition/model.ts"
 import type { Action, Definition } from "../definition/model.ts"
 import { formatTuid } from "../storage/layout.ts"
+import { decodeTuid } from "../storage/tuid.ts"
 import { actionJobType, advanceOutbox, decodeActionTuid, encodeActionData } from "./storage.ts"
 
 /** Retention of finished actions, so that operators can inspect them. */
@@ -23,6 +24,8 @@ const RETENTION = { finished: FINISHED_RETENTION, dead: "Infinity" } as const
 export interface DurableActionData {
   readonly tuid: ReadonlyArray<any>
   readonly payload: unknown
+  /** The tuid that the handler receives. Decoding adds it. */
+  readonly decodedTuid?: unknown
 }
 
 const NO_TUID = { field: "", problem: "the stored action does not identify its server" }
@@ -33,7 +36,7 @@ const NO_SUCCESS = { field: "", problem: "its continuation needs a value, but th
  * The data is `[tuid, payload]`, followed by `true` if the continuation needs the handler's value. A version of the
  * application that cannot supply the value then leaves the action to one that can.
  */
-const dataCodec = ({ durable, payload }: Action): Codec => {
+const dataCodec = (definition: Definition, { durable, payload }: Action): Codec => {
   const codec = payload && getCodec(payload)
   const suffix = durable!.success !== undefined && durable!.onEnd !== undefined ? [true] : []
   return {
@@ -49,7 +52,8 @@ const dataCodec = ({ durable, payload }: Action): Codec => {
       const decoded = codec === undefined
         ? Result.succeed(undefined)
         : codec.decode((data as ReadonlyArray<unknown>)[1])
-      return Result.map(decoded, (payload) => ({ tuid, payload }))
+      const decodedTuid = Result.mapError(decodeTuid(definition, tuid), (problem) => ({ field: "", problem }))
+      return Result.all({ tuid: Result.succeed(tuid), payload: decoded, decodedTuid })
     }
   }
 }
@@ -60,19 +64,27 @@ const resultCodec = ({ decode, encode }: Codec): Codec => ({
   encode: (wrapped) => encode((wrapped as readonly [unknown])[0])
 })
 
-const makeActionJobModel = (name: string, action: Action): Jobs.JobTypeModel => ({
-  ...Jobs.make(actionJobType(name, action.tag), { ...action.durable, data: Schema.Unknown, retention: RETENTION }),
-  codec: dataCodec(action),
+const makeActionJobModel = (definition: Definition, action: Action): Jobs.JobTypeModel => ({
+  ...Jobs.make(actionJobType(definition.name, action.tag), {
+    ...action.durable,
+    data: Schema.Unknown,
+    retention: RETENTION
+  }),
+  codec: dataCodec(definition, action),
   resultCodec: action.durable!.success && resultCodec(getCodec(action.durable!.success)),
   mask: () => tuple(ANY, getMask(action.payload), ANY),
-  onEnded: advanceOutbox(name, action.tag),
-  describeOrigin: ({ tuid }: DurableActionData) => ({ server: name, tuid: formatTuid(tuid), action: action.tag })
+  onEnded: advanceOutbox(definition.name, action.tag),
+  describeOrigin: ({ tuid }: DurableActionData) => ({
+    server: definition.name,
+    tuid: formatTuid(tuid),
+    action: action.tag
+  })
 })
 
 /** Returns the job type of each durable action of a definition, by tag. */
 export const getActionJobModels = memoize((definition: Definition): ReadonlyMap<string, Jobs.JobTypeModel> => {
   const durable = [...definition.actions.values()].filter((action) => action.durable !== undefined)
-  return new Map(durable.map((action) => [action.tag, makeActionJobModel(definition.name, action)]))
+  return new Map(durable.map((action) => [action.tag, makeActionJobModel(definition, action)]))
 })
 
 /** Returns the job type of a tag. If this version does not declare the tag, the type's codec always fails. */

@@ -39,9 +39,9 @@ export const CurrentRequester = Context.Reference<AddressedServer & { readonly t
 const makeJobHandler = (tenant: TenantRuntime, definition: Definition, tag: string, handlers: Handlers) => {
   const handler = handlers.get(tag) as unknown as DurableHandler
   const hasResult = definition.actions.get(tag)!.durable!.success !== undefined
-  return ({ attempt, data: { payload, tuid }, id }: Job<DurableActionData>) =>
+  return ({ attempt, data: { decodedTuid, payload, tuid }, id }: Job<DurableActionData>) =>
     Effect.suspend((): Effect.Effect<unknown, unknown> => {
-      const effect: unknown = handler(payload, { id: String(id), tuid, attempt })
+      const effect: unknown = handler(payload, { id: String(id), tuid: decodedTuid, attempt })
       return Effect.isEffect(effect)
         ? Effect.provideService(effect as Effect.Effect<unknown, unknown>, CurrentRequester, {
           tenant,

@@ -45,7 +45,7 @@ import {
   loadOrInit,
   makeStateNormalizer,
   type ServerInstance,
-  type UnreadableState
+  UnreadableState
 } from "../dispatch/instance.ts"
 import { encodeResultReply, handle, HandlerCrash, type HandlerResult, unchangedResult } from "../dispatch/invoke.ts"
 import type { Limit } from "../dispatch/limit.ts"
@@ -113,6 +113,7 @@ export const applyMessages = (
   source: MessageSource,
   progress: BatchProgress
 ): Effect.Effect<Batch, HandlerCrash | UnreadableState, Transaction> => {
+  if (server.tuid instanceof UnreadableState) return Effect.fail(server.tuid)
   const runner = new PureRunner(server, tx, context)
   const first = source.next(0)!
   progress.logs = runner.logs
@@ -121,7 +122,7 @@ export const applyMessages = (
   progress.isFinishing = false
   progress.isInStateTransfer = stored !== undefined
   progress.runner = runner
-  setCurrentServer(tx, server.definition, server.tuid)
+  setCurrentServer(tx, server.definition, server.keys.tuid)
   const mayUndoInit = stored === undefined &&
     (server.definition.indexes.length > 0 || first.input.key !== undefined || first.input.expiresMillis !== undefined)
   const undoInit = mayUndoInit ? tx.savepoint() : undefined

@@ -13,7 +13,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import type { EventLogDefinition } from "../definition/model.ts"
+import type { Definition } from "../definition/model.ts"
 import { positionOfId } from "../storage/eventEntry.ts"
 import { EventOrder, positionOf } from "../storage/eventLayout.ts"
 import {
@@ -70,11 +70,11 @@ export class ProjectionCursor {
   readonly label: string
   /** The lease that this runner writes. Its owner is unique to the runner. */
   readonly lease: { readonly owner: string; timeoutMillis: number }
-  readonly #schemas: EventLogDefinition
+  readonly #definition: Definition
 
   constructor(
     tenant: TenantRuntime,
-    schemas: EventLogDefinition,
+    definition: Definition,
     keys: ProjectionKeys,
     lease: ProjectionCursor["lease"]
   ) {
@@ -82,7 +82,7 @@ export class ProjectionCursor {
     this.keys = keys
     this.label = formatProjection(keys.events.name, keys.name)
     this.lease = lease
-    this.#schemas = schemas
+    this.#definition = definition
   }
 
   /** Returns the row if this runner has the lease. */
@@ -100,7 +100,7 @@ export class ProjectionCursor {
       if (row === undefined) return "lost"
       const { failure, position } = row
       const size = failure?.isolated.length ? 1 : limit
-      const page = yield* readLogPage(tx, this.keys.events, this.#schemas, position, deletions, size)
+      const page = yield* readLogPage(tx, this.keys.events, this.#definition, position, deletions, size)
       return failure === null && Tuple.equalsBytes(page.end, position)
         ? "idle"
         : { ...page, start: position, epoch: tx.epoch, failure }

@@ -31,7 +31,7 @@ import { deliverAtLeastOnce, deliverInTransaction, type Delivery, type Handler }
 import { Runner } from "./runner.ts"
 import { makeSqlDelivery } from "./sqlDelivery.ts"
 
-type OnDelete = (deletion: ProjectedDeletion) => Effect.Effect<unknown, unknown>
+type OnDelete = (deletion: ProjectedDeletion<unknown>) => Effect.Effect<unknown, unknown>
 
 const RULES = {
   from: Options.optional(Options.oneOf("start", "end")),
@@ -102,7 +102,7 @@ const makeLayer = <E, R>(
     )
     const keys = new ProjectionKeys(tenant.prefix, server, name)
     const lease = { owner: yield* registerRunner(tenant, keys, options), timeoutMillis: options.leaseTimeoutMillis }
-    const cursor = new ProjectionCursor(tenant, events, keys, lease)
+    const cursor = new ProjectionCursor(tenant, definition, keys, lease)
     // The handler belongs neither to the span nor to the server in which its layer was built.
     const context = captureContext(Context.omit(CurrentExecution)(yield* Effect.context<never>()))
     const start = Effect.gen(function*() {

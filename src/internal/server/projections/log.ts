@@ -6,7 +6,8 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import type { EventLogDefinition } from "../definition/model.ts"
+import { InvalidTuid } from "../definition/errors.ts"
+import type { Definition } from "../definition/model.ts"
 import type { ProjectedDeletion, ProjectedEvent } from "../definition/projections.ts"
 import {
   decodeEvent,
@@ -20,6 +21,7 @@ import {
 import { type DefinitionEventKeys, isBelowFloor, type Position, positionKey } from "../storage/eventLayout.ts"
 import { orderRangeAfter, readOrderedEvents } from "../storage/eventLog.ts"
 import { Deletions, type ProjectionKeys, type ProjectionRow } from "../storage/projectionRows.ts"
+import { decodeTuid } from "../storage/tuid.ts"
 
 /** Maximum size of the events in a batch, unless it has only one. A transaction can write ten times as much. */
 const MAX_BATCH_BYTES = 1_000_000
@@ -30,7 +32,7 @@ const MAX_DELETIONS = 64
 /** Consecutive events, or consecutive deletions. */
 export interface LogPage {
   /** The decoded events or deletions. The page ends before the first one that cannot be decoded. */
-  readonly items: ReadonlyArray<ProjectedEvent<unknown> | ProjectedDeletion>
+  readonly items: ReadonlyArray<ProjectedEvent<unknown, unknown> | ProjectedDeletion<unknown>>
   /** The stored form of the items, or of the one that `error` refers to. */
   readonly entries: ReadonlyArray<StoredEvent>
   readonly isDeletion: boolean
@@ -52,14 +54,10 @@ export const readDeletions = (tx: Attempt, { events, name }: ProjectionKeys, lim
     (rows) => rows.flatMap(({ rawKey: key, value }) => value ? [{ key, value }] : []).map(makeOrderRowDecoder(events))
   )
 
-const decodeDeletion = (stored: StoredEvent): Result.Result<ProjectedDeletion, Error> =>
+const decodeDeletion = (stored: StoredEvent): Result.Result<Omit<ProjectedDeletion, "tuid">, Error> =>
   isDamagedOrderRow(stored)
     ? Result.fail(new Error("the stored deletion is damaged"))
-    : Result.succeed({
-      tuid: stored.log.tuid,
-      cursor: encodeCursor(stored),
-      time: DateTime.makeUnsafe(stored.timeMillis)
-    })
+    : Result.succeed({ cursor: encodeCursor(stored), time: DateTime.makeUnsafe(stored.timeMillis) })
 
 const readOrderRows = (tx: Attempt, keys: DefinitionEventKeys, after: Position | undefined, limit: number) => {
   const { begin, end } = orderRangeAfter(keys, after)
@@ -73,7 +71,7 @@ const readOrderRows = (tx: Attempt, keys: DefinitionEventKeys, after: Position |
 export const readLogPage = Effect.fnUntraced(function*(
   tx: Attempt,
   keys: DefinitionEventKeys,
-  schemas: EventLogDefinition,
+  definition: Definition,
   position: Position,
   deletions: ReadonlyArray<StoredEvent>,
   limit: number
@@ -88,8 +86,15 @@ export const readLogPage = Effect.fnUntraced(function*(
     ? deletions.slice(0, limit).filter(({ id }) => next === undefined || Buffer.compare(id, next.id) < 0)
     : read.events
   const decode = (event: StoredEvent) =>
-    Result.map(decodeEvent(schemas, event), (entry) => ({ tuid: event.log.tuid, ...entry }))
-  const decoded = decodePage(stored, isDeletion ? decodeDeletion : decode)
+    Result.flatMap(
+      isDeletion ? decodeDeletion(event) : decodeEvent(definition.events!, event),
+      (entry) =>
+        Result.mapBoth(decodeTuid(definition, event.log.tuid), {
+          onSuccess: (tuid) => ({ tuid, ...entry }),
+          onFailure: (problem) => new InvalidTuid({ server: definition.name, problem })
+        })
+    )
+  const decoded = decodePage(stored, decode)
   const items = Result.getOrElse(decoded, () => [])
   const entries = stored.slice(0, Math.max(1, items.length))
   const isCut = isDeletion || entries.length < stored.length

@@ -22,6 +22,7 @@ import { type DefinitionInfo, InboxKeys } from "./inbox.ts"
 import * as Manifest from "./manifest.ts"
 import { clearQueuedMessage } from "./queuedKeys.ts"
 import { DeadIndex, DefinitionSpace, ServerSpace } from "./spaces.ts"
+import { encodeTuid } from "./tuid.ts"
 
 /** Identifies a server within its tenant. */
 export interface Address {
@@ -190,24 +191,6 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   }
 }
 
-/** Maximum size of a packed tuid, in bytes. The rest of a key is reserved for the names of state entries. */
-const MAX_TUID_BYTES = 9_000
-
-/** Maximum size of a hosted server's packed tuid, in bytes. It is lower because the tuid is also part of index keys. */
-const MAX_HOSTED_TUID_BYTES = 2_000
-
-/** Returns a description of the problem if `tuid` is invalid, otherwise `undefined`. */
-export const validateTuid = (tuid: unknown, hosted = false): string | undefined => {
-  if (!Array.isArray(tuid) || tuid.length === 0) {
-    return "a tuid must be an array of one or more tuple elements, such as [\"cart\", 7]"
-  }
-  const packed = Tuple.packResult(tuid)
-  if (Result.isFailure(packed)) return packed.failure.message
-  const bytes = packed.success.length
-  const limit = hosted ? MAX_HOSTED_TUID_BYTES : MAX_TUID_BYTES
-  return bytes > limit ? `the packed tuid has ${bytes} bytes, and the limit is ${limit}` : undefined
-}
-
 interface PayloadSchemas {
   readonly messages: ReadonlyMap<string, { readonly payload: Schema.Codec<any, any, never, never> | undefined }>
 }
@@ -225,11 +208,10 @@ export const redactPayload = (
   redact(mergeMasks(getMask(messages.get(tag ?? "")?.payload), Manifest.messageMask(manifest, tag)), payload)
 
 /** Returns a reference to a server's queue that works in any tenant. Resolving it throws if the tuid is invalid. */
-export const serverQueueRef = (definition: DefinitionInfo & PayloadSchemas, tuid: Tuple.Tuple): QueueRef =>
+export const serverQueueRef = (definition: DefinitionInfo & PayloadSchemas, tuid: unknown): QueueRef =>
   makeQueueRef((tenantPrefix) => {
-    const problem = validateTuid(tuid, definition.hosted)
-    if (problem !== undefined) throw new TypeError(`invalid tuid: ${problem}`)
-    return new ServerKeys(tenantPrefix, tuid, definition)
+    const toError = ({ problem }: { readonly problem: string }) => new TypeError(`invalid tuid: ${problem}`)
+    return new ServerKeys(tenantPrefix, Result.getOrThrowWith(encodeTuid(definition, tuid), toError), definition)
   }, (tx) =>
     Effect.map(tx.get(Manifest.manifestKey(tx.prefix, definition.name), true), (bytes) => {
       const manifest = Manifest.decode(bytes)

@@ -11,7 +11,7 @@ import { recordChange } from "../../tenant/keyWatcher.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CHUNK_BYTES } from "../../transaction/chunks.ts"
 import { type RangeReader, readResumably } from "../../transaction/resumableRead.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
 import { migrate } from "../definition/versions.ts"
 import * as Header from "./header.ts"
@@ -60,7 +60,7 @@ export interface StateReadResult {
   readonly stored: StateCodec.Stored<unknown> | OutdatedState
 }
 
-const decodeError = (reason: StateCodec.StateError["reason"], problem: string) =>
+export const decodeError = (reason: StateCodec.StateError["reason"], problem: string) =>
   new StateCodec.StateError({ operation: "decode", reason, field: "", problem })
 
 /** A smaller state is read at once, unless that has taken too long and it is larger than one row can be. */
@@ -127,6 +127,16 @@ export const readState = (
     return loadResumably(tx, keys, header, { identity, decode: (rows) => decode(rows, toDraft) })
   })
 }
+
+export const readHeader = (keys: ServerKeys) =>
+  withAttempt((tx) => Effect.flatMap(tx.get(keys.header), (bytes) => bytes ? decodeHeader(bytes) : Effect.undefined))
+
+/** Reads the state of a server, or `undefined` if it has none. */
+export const readCurrentState = (definition: Definition, keys: ServerKeys) =>
+  Effect.flatMap(
+    readHeader(keys),
+    (header) => header ? Effect.map(readState(definition, keys, header), (read) => read.state) : Effect.undefined
+  )
 
 const migrateState = (
   { previousVersions, state }: Pick<Definition, "state" | "previousVersions">,

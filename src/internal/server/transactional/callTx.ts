@@ -98,7 +98,7 @@ const runCall = (
 ): Effect.Effect<unknown, unknown> => {
   const { definition } = behaviour
   const caller = Context.get(callerContext, CurrentRunner)
-  const cycle = caller && findCycle(caller, { definition, keys }, call.message.tag)
+  const cycle = caller && findCycle(caller, { definition, keys }, "callTx", call.message.tag)
   if (cycle !== undefined) return Effect.die(cycle)
   const context = caller === undefined ? callerContext : leaveSandbox(tx, caller, callerContext)
   const states = AttemptStates.of(tx)
@@ -149,18 +149,30 @@ const runCall = (
   )
 }
 
-/** Returns the defect for a call to a server whose handler is running (invariant 3). */
-const findCycle = (caller: PureRunner, callee: Recipient, tag: string): TypeError | undefined => {
+/** Returns the defect for a call to a server whose handler is running, or for a read of its state (invariant 3). */
+export const findCycle = (
+  caller: PureRunner,
+  callee: Recipient,
+  operation: string,
+  tag?: string
+): TypeError | undefined => {
   const chain: Array<PureRunner> = []
   for (let runner: PureRunner | undefined = caller; runner !== undefined; runner = runner.caller) {
     chain.unshift(runner)
     const { definition, keys } = runner.server
     if (definition.name !== callee.definition.name) continue
     if (!Tuple.equalsBytes(Tuple.pack(keys.tuid), callee.keys.ref.packed)) continue
-    const steps = [...chain, { server: callee, tag }].map(({ server, tag }) => `${formatServer(server)} "${tag}"`)
+    const steps = [...chain, { server: callee, tag: tag ?? operation }].map(({ server, tag }) =>
+      `${formatServer(server)} "${tag}"`
+    )
+    const remedy = tag === undefined
+      ? "Use the state that the handler receives"
+      : "Return the new state from that handler, or send a cast"
     return new TypeError(
-      `${formatServer(callee)}: callTx forms a cycle, because a handler of this server is already running in the ` +
-        `transaction: ${steps.join(" -> ")}. Return the new state from that handler, or send a cast`
+      `${
+        formatServer(callee)
+      }: ${operation} forms a cycle, because a handler of this server is already running in the ` +
+        `transaction: ${steps.join(" -> ")}. ${remedy}`
     )
   }
   return undefined

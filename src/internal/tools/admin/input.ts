@@ -10,7 +10,7 @@ import { formatValue } from "../../diagnostics/formatValue.ts"
 import { validateFilterOptions } from "../../encoding/filterOptions.ts"
 import * as Options from "../../encoding/options.ts"
 import { validateDefinitionName } from "../../server/definition/compile.ts"
-import { validateTuid } from "../../server/storage/layout.ts"
+import { validateTuid } from "../../server/storage/tuid.ts"
 import { InvalidOption } from "./errors.ts"
 import { parseElement, parseElementArgument } from "./tupleSyntax.ts"
 

@@ -6,7 +6,7 @@
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
-import { validateTuid } from "../../../server/storage/layout.ts"
+import { validateTuid } from "../../../server/storage/tuid.ts"
 import type { MayRead } from "../../admin/operation.ts"
 import { DENIED_ERROR, serverSubject, type Subject } from "../../admin/problem.ts"
 import { parseElement } from "../../admin/tupleSyntax.ts"

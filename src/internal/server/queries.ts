@@ -1,0 +1,130 @@
+/** The methods that list and find the servers of a definition, and read their states (rules A1 and A3). */
+import * as Arr from "effect/Array"
+import * as Effect from "effect/Effect"
+import * as Option from "effect/Option"
+import * as Result from "effect/Result"
+import * as Stream from "effect/Stream"
+import type { Transaction } from "../../Transaction.ts"
+import type * as Tuple from "../../Tuple.ts"
+import { formatValue } from "../diagnostics/formatValue.ts"
+import { dieOnMistake } from "../diagnostics/mistakes.ts"
+import type { Page } from "../encoding/page.ts"
+import { allReads } from "../runtime/eager.ts"
+import { logWarning } from "../telemetry/logging.ts"
+import { CurrentTenant } from "../tenant/service.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import { transact } from "../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../transaction/service.ts"
+import { type InvalidOption, InvalidTuid } from "./definition/errors.ts"
+import type { Definition } from "./definition/model.ts"
+import type { FindOptions } from "./definition/queries.ts"
+import { parseQuery, readIndexPage } from "./indexes/find.ts"
+import { list } from "./lifecycle/list.ts"
+import * as Header from "./storage/header.ts"
+import { ServerKeys } from "./storage/layout.ts"
+import { decodeTuid, encodeTuid } from "./storage/tuid.ts"
+import { readStates } from "./transactional/stateTx.ts"
+import { checkListOptions } from "./validation.ts"
+
+/** Maximum size of the states of a page, unless it has only one. It is the same as for a page of a projection. */
+const MAX_PAGE_BYTES = 1_000_000
+
+interface Item {
+  readonly tuid: Tuple.Tuple
+}
+
+/** Reads the page of a validated query that follows a cursor. */
+type PageReader = (cursor: string | undefined) => Effect.Effect<Page<unknown>, unknown, Transaction>
+
+/** Returns how many of the first items have states that fit in a page. Only their headers are read, without conflicts. */
+const countFitting = (tx: Attempt, definition: Definition, items: ReadonlyArray<Item>) =>
+  Effect.map(
+    allReads(items.map(({ tuid }) => tx.get(new ServerKeys(tx.prefix, tuid, definition).header, true))),
+    (headers) => {
+      let bytes = tx.pageSize(MAX_PAGE_BYTES)
+      return Math.max(
+        1,
+        Arr.takeWhile(headers, (header) => (bytes -= Header.tryDecode(header)?.stateSize ?? 0) >= 0).length
+      )
+    }
+  )
+
+/** Reads a page, decodes its tuids, and adds the states if the query asks for them. */
+const readPage = Effect.fnUntraced(function*<Query extends { readonly limit: number; readonly states: boolean }>(
+  definition: Definition,
+  operation: string,
+  query: Query,
+  read: (query: Query) => Effect.Effect<Page<Item>, unknown, Transaction>
+) {
+  let page = yield* read(query)
+  if (query.states) {
+    const limit = yield* countFitting(yield* CurrentAttempt, definition, page.items)
+    // The attempt has cached the rows, so reading the shorter page only computes its cursor.
+    if (limit < page.items.length) page = yield* read({ ...query, limit })
+  }
+  const problems: Array<string> = []
+  const decoded = page.items.flatMap((item) => {
+    const tuid = decodeTuid(definition, item.tuid)
+    if (Result.isFailure(tuid)) problems.push(tuid.failure)
+    return Result.isSuccess(tuid) ? { stored: item.tuid, item: { ...item, tuid: tuid.success } } : []
+  })
+  if (problems.length > 0) {
+    const remedy = "Change the tuid schema so that it accepts them, or delete them with Admin.servers.kill"
+    yield* logWarning(
+      `${definition.name}: ${operation} left out ${problems.length} of its servers. ${remedy}`,
+      problems[0]
+    )
+  }
+  const states = query.states
+    ? yield* readStates(definition, decoded.map(({ stored }) => stored), operation)
+    : undefined
+  const items = decoded.map(({ item }, index) => states ? { ...item, state: states[index] } : item)
+  return { items: states || operation === "find" ? items : items.map(({ tuid }) => tuid), cursor: page.cursor }
+})
+
+/** Reads one page in the current transaction. */
+const onePage = (reader: Effect.Effect<PageReader, InvalidOption>, options: FindOptions | undefined) =>
+  Effect.flatMap(dieOnMistake(reader), (read) => read(options?.cursor))
+
+/** Streams the items of all pages, and reads each page in its own transaction. */
+const allPages = (reader: Effect.Effect<PageReader, InvalidOption>, options: FindOptions | undefined) =>
+  Stream.unwrap(Effect.map(reader, (read) =>
+    Stream.paginate(options?.cursor, (cursor) =>
+      Effect.map(
+        Effect.flatMap(CurrentTenant, (tenant) => transact(tenant, read(cursor))),
+        (page) => [page.items, Option.fromUndefinedOr(page.cursor)] as const
+      ))))
+
+export const makeQueryMethods = (definition: Definition) => {
+  const listReader = (options: unknown) =>
+    Effect.map(
+      checkListOptions(definition, options),
+      (query): PageReader => (cursor) =>
+        readPage(definition, "list", { ...query, cursor }, (query) => list(definition, query))
+    )
+  const indexReader = (index: unknown, options: FindOptions | undefined) =>
+    Effect.map(
+      Effect.suspend(() => parseQuery(definition, index, options)),
+      (query): PageReader => (cursor) => readPage(definition, "find", query, (query) => readIndexPage(query, cursor))
+    )
+  const statesTx = (tuids: unknown, operation: string) =>
+    Effect.suspend(() => {
+      const stored = Array.isArray(tuids)
+        ? Result.all(Array.from(tuids, (tuid) => encodeTuid(definition, tuid)))
+        : Result.fail(
+          new InvalidTuid({
+            server: definition.name,
+            problem: `statesTx takes an array of tuids, not ${formatValue(tuids)}`
+          })
+        )
+      return Result.isFailure(stored) ? Effect.die(stored.failure) : readStates(definition, stored.success, operation)
+    })
+  return {
+    list: (options?: FindOptions) => onePage(listReader(options), options),
+    listAll: (options?: FindOptions) => allPages(listReader(options), options),
+    find: (index: unknown, options?: FindOptions) => onePage(indexReader(index, options), options),
+    findAll: (index: unknown, options?: FindOptions) => allPages(indexReader(index, options), options),
+    stateTx: (tuid: unknown) => Effect.map(statesTx([tuid], "stateTx"), ([state]) => state),
+    statesTx: (tuids: unknown) => statesTx(tuids, "statesTx")
+  }
+}

@@ -1,0 +1,135 @@
+/**
+ * Converts between the tuids of application code and the tuples in keys (rule A1). Only the code that receives a tuid
+ * from the application, or gives it one, uses this module. Everything else works with the stored form.
+ *
+ * A tuple decodes only if the result encodes to the same tuple, because a decoded tuid must address the server that it
+ * came from. A value encodes only if the result decodes, so a process cannot create a server that it cannot run.
+ */
+import { memoize } from "effect/Function"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import * as SchemaAST from "effect/SchemaAST"
+import * as Tuple from "../../../Tuple.ts"
+import { formatTuid } from "../../diagnostics/formatTuid.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
+import { catchProblems, type CodecProblem } from "../../encoding/codec.ts"
+import { hasSecret } from "../../encoding/redaction.ts"
+import { InvalidTuid } from "../definition/errors.ts"
+import type { AnyCodec, Definition } from "../definition/model.ts"
+
+type Addressing = Pick<Definition, "name" | "hosted" | "tuid">
+
+/** Maximum size of a packed tuid, in bytes. The rest of a key is reserved for the names of state entries. */
+const MAX_TUID_BYTES = 9_000
+
+/** Maximum size of a hosted server's packed tuid, in bytes. It is lower because the tuid is also part of index keys. */
+const MAX_HOSTED_TUID_BYTES = 2_000
+
+/** Returns a description of the problem if `tuid` is not a valid stored tuid, otherwise `undefined`. */
+export const validateTuid = (tuid: unknown, hosted = false): string | undefined => {
+  if (!Array.isArray(tuid) || tuid.length === 0) {
+    return "a tuid must be an array of one or more tuple elements, such as [\"cart\", 7]"
+  }
+  const packed = Tuple.packResult(tuid)
+  if (Result.isFailure(packed)) return packed.failure.message
+  const bytes = packed.success.length
+  const limit = hosted ? MAX_HOSTED_TUID_BYTES : MAX_TUID_BYTES
+  return bytes > limit ? `the packed tuid has ${bytes} bytes, and the limit is ${limit}` : undefined
+}
+
+const alternatives = (ast: SchemaAST.AST | undefined): ReadonlyArray<SchemaAST.AST> =>
+  ast === undefined ? [] : ast._tag === "Union" ? ast.types.flatMap(alternatives) : [ast]
+
+/** A key does not tell a small bigint from the equal number, and unpacks as the number. */
+const restoreBigInts = (ast: SchemaAST.AST | undefined, element: Tuple.Element): Tuple.Element => {
+  for (const type of alternatives(ast)) {
+    if (type._tag === "Arrays" && Array.isArray(element)) {
+      return element.map((inner, index) => restoreBigInts(type.elements[index] ?? type.rest[0], inner))
+    }
+    const isBigInt = type._tag === "BigInt" || type._tag === "Literal" && typeof type.literal === "bigint"
+    if (isBigInt && Number.isInteger(element)) return BigInt(element as number)
+  }
+  return element
+}
+
+const describe = ({ field, problem }: CodecProblem): string => field === "" ? problem : `at index ${field}: ${problem}`
+
+const getTuidCodec = memoize((schema: AnyCodec) => {
+  const encoded = SchemaAST.toEncoded(schema.ast)
+  const encode = catchProblems(schema, Schema.encodeUnknownResult(schema))
+  const decode = catchProblems(schema, Schema.decodeUnknownResult(schema))
+  const isSame = (stored: Tuple.Tuple, again: unknown) =>
+    validateTuid(again) === undefined && Tuple.compare(stored, again as Tuple.Tuple) === 0
+  return {
+    encode: (value: unknown) => Result.mapError(encode(value), describe),
+    decode: (stored: Tuple.Tuple): Result.Result<unknown, string> =>
+      Result.filterOrFail(
+        Result.mapError(decode(restoreBigInts(encoded, Tuple.unpack(Tuple.pack(stored)))), describe),
+        (value) => isSame(stored, Result.getOrUndefined(encode(value))),
+        () => `the schema decodes ${formatTuid(stored)} to a value that encodes to another tuple`
+      )
+  }
+})
+
+const encodeWith = (schema: AnyCodec | undefined, value: unknown, hosted: boolean) => {
+  const codec = schema && getTuidCodec(schema)
+  return Result.flatMap(codec?.encode(value) ?? Result.succeed(value), (stored): Result.Result<Tuple.Tuple, string> => {
+    const problem = validateTuid(stored, hosted) ?? (codec && failureOf(codec.decode(stored as Tuple.Tuple)))
+    return problem === undefined ? Result.succeed(stored as Tuple.Tuple) : Result.fail(problem)
+  })
+}
+
+const failureOf = (result: Result.Result<unknown, string>) => Result.isFailure(result) ? result.failure : undefined
+
+/** Validates a tuid of the application, and returns its stored form. */
+export const encodeTuid = (
+  { hosted, name, tuid }: Addressing,
+  value: unknown
+): Result.Result<Tuple.Tuple, InvalidTuid> =>
+  Result.mapError(encodeWith(tuid, value, hosted), (problem) => new InvalidTuid({ server: name, problem }))
+
+/** Like `encodeTuid`, for the first elements of a tuid. Fails with a description of the problem. */
+export const encodePrefix = (schema: AnyCodec | undefined, prefix: unknown): Result.Result<Tuple.Tuple, string> => {
+  if (schema === undefined || !Array.isArray(prefix)) return encodeWith(undefined, prefix, false)
+  const { elements, rest } = schema.ast as SchemaAST.Arrays
+  const types = prefix.flatMap((_, index) => elements[index] ?? rest[0] ?? [])
+  return encodeWith(Schema.Tuple(types.map((ast) => Schema.make<AnyCodec>(ast))), prefix, false)
+}
+
+/** Returns the tuid that the application sees for a stored one. Fails with a description of the problem. */
+export const decodeTuid = ({ tuid }: Pick<Definition, "tuid">, stored: Tuple.Tuple): Result.Result<unknown, string> =>
+  tuid === undefined ? Result.succeed(stored) : Result.mapError(
+    getTuidCodec(tuid).decode(stored),
+    (problem) => `the tuid ${formatTuid(stored)} does not match the tuid schema: ${problem}`
+  )
+
+/** Effect's own declarations, such as `Schema.Date`, have an id. Only one of them describes a tuple element. */
+const isOtherBuiltIn = ({ _tag, annotations }: SchemaAST.AST): boolean => {
+  const id = (annotations?.["representation"] as { readonly id?: string } | undefined)?.id
+  return _tag === "Declaration" && id?.startsWith("effect/") === true && id !== "effect/schema/Uint8Array"
+}
+
+/** Returns whether an encoded schema has values that are certainly not tuple elements. */
+const isUnpackable = (ast: SchemaAST.AST): boolean =>
+  alternatives(ast).some((type) =>
+    type._tag === "Arrays"
+      ? [...type.elements, ...type.rest].some(isUnpackable)
+      : ["Objects", "Symbol", "UniqueSymbol", "Undefined", "Void"].includes(type._tag) || isOtherBuiltIn(type)
+  )
+
+/** Throws a `TypeError` if the `tuid` option of a definition is invalid. */
+export const checkTuidSchema = ({ name, tuid }: Definition): void => {
+  if (tuid === undefined) return
+  const ast = Schema.isSchema(tuid) ? tuid.ast : undefined
+  const problem =
+    ast?._tag !== "Arrays" || ast.encoding !== undefined || ast.elements.length === 0 || ast.rest.length > 1
+      ? `must be a Schema.Tuple of one or more elements, such as Schema.Tuple([Schema.String]), not ${
+        formatValue(tuid)
+      }`
+      : hasSecret(tuid)
+      ? "must have no redacted element, because logs and tools show tuids. Use an id that is not secret"
+      : isUnpackable(SchemaAST.toEncoded(ast))
+      ? "must encode each element as a string, number, bigint, boolean, null, Uint8Array or an array of those"
+      : undefined
+  if (problem !== undefined) throw new TypeError(`${name}: tuid ${problem}`)
+}

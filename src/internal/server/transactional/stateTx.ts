@@ -1,0 +1,47 @@
+/**
+ * Reads the states of servers in the caller's transaction (rule A3).
+ *
+ * Owner: the caller's transaction attempt.
+ *
+ * 1. The headers and the states are read in one exclusive section, so a concurrent `callTx` of the same transaction cannot
+ *    change a state after its header was read. The prefetch precedes the section, so that concurrent readers share it.
+ * 2. The states are decoded for this reader and enter no cache, because application code may modify them.
+ */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import type { StateError } from "../../../StateCodec.ts"
+import type { Transaction } from "../../../Transaction.ts"
+import type * as Tuple from "../../../Tuple.ts"
+import { exclusiveSection } from "../../transaction/exclusiveSection.ts"
+import { withAttempt } from "../../transaction/service.ts"
+import type { Definition } from "../definition/model.ts"
+import { calleeStateErrors } from "../dispatch/backpressure.ts"
+import { firstStateRows } from "../dispatch/instance.ts"
+import { CurrentRunner } from "../dispatch/purity.ts"
+import { ServerKeys } from "../storage/layout.ts"
+import { readCurrentState, withServerIdentity } from "../storage/state.ts"
+import { findCycle } from "./callTx.ts"
+
+/** Returns the state of each server, or `undefined` for a server that has none. The tuids are in their stored form. */
+export const readStates = (
+  definition: Definition,
+  tuids: ReadonlyArray<Tuple.Tuple>,
+  operation: string
+): Effect.Effect<Array<unknown>, StateError, Transaction> =>
+  withAttempt((tx, context) => {
+    const servers = tuids.map((tuid) => ({ definition, keys: new ServerKeys(tx.prefix, tuid, definition) }))
+    const caller = Context.get(context, CurrentRunner)
+    const [cycle] = servers.flatMap((server) => caller && findCycle(caller, server, operation) || [])
+    if (cycle !== undefined) return Effect.die(cycle)
+    const section = Effect.forEach(
+      servers,
+      (server) => withServerIdentity(server, readCurrentState(definition, server.keys)),
+      { concurrency: "unbounded" }
+    )
+    return tx.prefetch(() => servers.flatMap(({ keys }) => [keys.header, firstStateRows(keys)])).pipe(
+      Effect.andThen(
+        exclusiveSection(tx, caller?.scheduler ?? tx.scheduler!, context as Context.Context<Transaction>, section)
+      ),
+      Effect.tapError((error) => Effect.sync(() => calleeStateErrors.add(error)))
+    )
+  })
