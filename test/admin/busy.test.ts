@@ -5,7 +5,7 @@ import { Effect, Layer, Stream } from "effect"
 import { Admin, SqliteBackend, Tenant } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
 import * as path from "node:path"
-import { run } from "../../src/internal/tools/cli/command.ts"
+import { run } from "../cli/run.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { Journal } from "./busyServer.ts"
 

@@ -3,10 +3,10 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
-import { run } from "../../src/internal/tools/cli/command.ts"
 import { serveAndSignIn, test, tuidParam } from "../dashboard/support.ts"
 import { accounts } from "../suites/host/accounts.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { run } from "./run.ts"
 
 const filename = path.join(temporaryFolder(), "addresses.db")
 

@@ -3,9 +3,9 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
-import { run } from "../../src/internal/tools/cli/command.ts"
 import { chats, eventRows, numbered } from "../suites/events/support.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { run } from "./run.ts"
 
 const { append, read, texts } = chats()
 

@@ -3,10 +3,10 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
-import { run } from "../../src/internal/tools/cli/command.ts"
 import { Current, Unindexed } from "../suites/indexes/users.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { until } from "../support/until.ts"
+import { run } from "./run.ts"
 
 const cli = (...args: ReadonlyArray<string>) => run([...args, "--tenant", "app"], { write: () => true })
 

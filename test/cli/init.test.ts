@@ -3,8 +3,8 @@ import { assert, it } from "@effect/vitest"
 import { Effect } from "effect"
 import * as fs from "node:fs"
 import * as path from "node:path"
-import { run } from "../../src/internal/tools/cli/command.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { run } from "./run.ts"
 
 const root = temporaryFolder()
 

@@ -3,9 +3,9 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
-import { run } from "../../src/internal/tools/cli/command.ts"
 import { deadLetters, failing, queued, startDesk } from "../suites/server/desk.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { run } from "./run.ts"
 
 it.live("the CLI leads with a failing message's error, and retries, dead-letters or removes the message", () => {
   const filename = path.join(temporaryFolder(), "messages.db")

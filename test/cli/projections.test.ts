@@ -3,7 +3,6 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Schedule } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
-import { run as runCli } from "../../src/internal/tools/cli/command.ts"
 import {
   appendToList,
   Brief,
@@ -17,6 +16,7 @@ import {
 } from "../suites/projections/feed.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { until } from "../support/until.ts"
+import { run as runCli } from "./run.ts"
 
 let filename = ""
 

@@ -3,8 +3,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { DgenServer, SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
-import { run } from "../../src/internal/tools/cli/command.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { run } from "./run.ts"
 
 class Book extends DgenServer.Service<Book>()("Book", {
   state: Schema.Struct({ title: Schema.String, pages: Schema.Array(Schema.String) }),

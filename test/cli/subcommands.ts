@@ -1,5 +1,5 @@
 import { Effect } from "effect"
-import { run } from "../../src/internal/tools/cli/command.ts"
+import { run } from "./run.ts"
 
 /** Returns the subcommands that the help of a command lists. Without words, these are the nouns and other commands. */
 export const subcommandsOf = (...words: ReadonlyArray<string>) =>

@@ -5,11 +5,11 @@ import { Admin, DgenServer, DgenWorkflow, Jobs, SqliteBackend, Tenant } from "ef
 import { Workflow } from "effect/workflow"
 import * as fs from "node:fs"
 import * as path from "node:path"
-import { run } from "../../src/internal/tools/cli/command.ts"
 import { exitCodeFor } from "../../src/internal/tools/cli/errors.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { SLOW } from "../support/tier.ts"
 import { until } from "../support/until.ts"
+import { run } from "./run.ts"
 import { subcommandsOf } from "./subcommands.ts"
 
 const guide = fs.readFileSync(path.join(import.meta.dirname, "../../docs/operations/troubleshooting.md"), "utf8")

@@ -5,10 +5,10 @@ import { SqliteBackend } from "effect-dgen"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
-import { run } from "../../src/internal/tools/cli/command.ts"
 import { exitCodeFor } from "../../src/internal/tools/cli/errors.ts"
 import { allRows, populate } from "../suites/admin/populated.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { run } from "./run.ts"
 
 const runFailing = (args: ReadonlyArray<string>) =>
   Effect.map(

@@ -5,11 +5,11 @@ import { DgenPersistence, DgenWorkflow, SqliteBackend, Tenant } from "effect-dge
 import { KeyValueStore, PersistedQueue, Persistence } from "effect/persistence"
 import { DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import * as path from "node:path"
-import { run as runCli } from "../../src/internal/tools/cli/command.ts"
 import { exitCodeFor } from "../../src/internal/tools/cli/errors.ts"
 import { type Body, define, Gate, openGate, step, untilResult } from "../suites/workflows/support.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { until, untilTrue } from "../support/until.ts"
+import { run as runCli } from "./run.ts"
 
 const Flow = define("Flow")
 

@@ -3,7 +3,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { Admin, PostgresBackend, Tenant } from "effect-dgen"
-import { run } from "../../src/internal/tools/cli/command.ts"
+import { run } from "../cli/run.ts"
 import { Cart, paymentGateway, seedJobs, seedStuckCarts, test, until } from "../dashboard/support.ts"
 import { allRows, populate } from "../suites/admin/populated.ts"
 import { backends, layer, server } from "./support.ts"

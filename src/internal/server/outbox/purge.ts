@@ -13,11 +13,14 @@ import { actionJobScope, clearOutbox, countWaiting, readStoredTags } from "./sto
 export const readJobScopes = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<JobScope>> =>
   Effect.map(readStoredTags(tx, name), (tags) => tags.map((tag) => actionJobScope(tx, name, tag)))
 
-/** Returns the key prefixes that are followed by the tuid of each server that has a durable action. */
-export const outboxTuidPrefixes = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<Uint8Array>> =>
+/**
+ * Returns the key prefixes that are followed by the tuid of each server that has an open durable action, or a job in
+ * `index`.
+ */
+export const outboxTuidPrefixes = (tx: Attempt, name: string, index = Requesters) =>
   Effect.map(
     readJobScopes(tx, name),
-    (jobScopes) => [Heads.in(tx.prefix, [name]).prefix, ...jobScopes.map(({ keys }) => Requesters.prefixOf(keys))]
+    (jobScopes) => [Heads.in(tx.prefix, [name]).prefix, ...jobScopes.map(({ keys }) => index.prefixOf(keys))]
   )
 
 /** Deletes the last waiting actions, so that the rest is still a valid outbox. Returns whether none is left. */

@@ -10,8 +10,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackLeading } from "../../encoding/tuple/reader.ts"
 import { DeadActions, JobType } from "../../jobs/definition/layout.ts"
-import { Heads } from "../../server/outbox/layout.ts"
-import { actionJobScope, readStoredTags } from "../../server/outbox/storage.ts"
+import { outboxTuidPrefixes } from "../../server/outbox/purge.ts"
 import { eventsPrefix, getEventLogKeys } from "../../server/storage/eventLayout.ts"
 import { readLog } from "../../server/storage/eventLog.ts"
 import { type Address, serversPrefix } from "../../server/storage/layout.ts"
@@ -127,7 +126,7 @@ export const requireServer = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void, NameNotFound | AddressNotFound> {
   const servers = Tuple.pack([name], serversPrefix(tx.prefix))
   if (yield* isStored(tx, tuid, servers)) return
-  for (const prefix of yield* actionPrefixes(tx, name)) if (yield* isStored(tx, tuid, prefix)) return
+  for (const prefix of yield* outboxTuidPrefixes(tx, name, DeadActions)) if (yield* isStored(tx, tuid, prefix)) return
   const log = yield* Effect.orDie(readLog(tx, getEventLogKeys(tx.prefix, name, tuid), { after: undefined, limit: 0 }))
   if (log.hasMore || log.trimmed !== undefined) return
   yield* requireDefinition(tx, name)
@@ -139,10 +138,3 @@ export const requireServer = Effect.fnUntraced(function*(
     canCreate
   })
 })
-
-/** Returns the key prefixes that are followed by the tuid of each server that has an open or a dead durable action. */
-export const actionPrefixes = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<Uint8Array>> =>
-  Effect.map(readStoredTags(tx, name), (tags) => [
-    Heads.in(tx.prefix, [name]).prefix,
-    ...tags.map((tag) => DeadActions.prefixOf(actionJobScope(tx, name, tag).keys))
-  ])

@@ -12,13 +12,15 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
+import { DeadActions } from "../../jobs/definition/layout.ts"
 import { IndexProblems, readCatalog } from "../../server/indexes/storage.ts"
+import { outboxTuidPrefixes } from "../../server/outbox/purge.ts"
 import { type Address, firstServer, serversPrefix } from "../../server/storage/layout.ts"
 import { LoadFailures } from "../../server/storage/loadFailure.ts"
 import { decodeIndexTuid, getIndexKeys, shardPrefixes } from "../../server/storage/readyIndex.ts"
 import { DeadIndex } from "../../server/storage/spaces.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { actionPrefixes, definitionsPrefix, readManifest } from "./lookup.ts"
+import { definitionsPrefix, readManifest } from "./lookup.ts"
 
 /** The addresses that one step of a scan found, and the key at which the scan continues. */
 export interface AddressBatch {
@@ -121,7 +123,7 @@ export const scanStuckCandidates: AddressScan = Effect.fnUntraced(function*(tx, 
     ? [DeadIndex.prefixOf(indexes), LoadFailures.prefixOf(indexes), ...shardPrefixes(indexes)].map(read)
     : [scanAddresses(tx, range, prefix, limit)]
   const problems = (yield* readCatalog(tx, name, true)).map(({ id }) => IndexProblems.in(tx.prefix, [name, id]).prefix)
-  const others = [...yield* actionPrefixes(tx, name), ...problems].map(read)
+  const others = [...yield* outboxTuidPrefixes(tx, name, DeadActions), ...problems].map(read)
   const parts = yield* Effect.all([...sources, ...others], { concurrency: "unbounded" })
   // All sources have been read up to this position.
   const complete = parts.reduce((position, { next }) => min(position, next ?? position), range.end)

@@ -113,11 +113,3 @@ export const runTo = (args: ReadonlyArray<string>, output: Output): Effect.Effec
       CliOutput.layer(CliOutput.defaultFormatter({ colors: output.out.isTTY === true }))
     ))
   )
-
-/** Runs a command and returns its standard output. Progress and notes are written to `err`. */
-export const run = (args: ReadonlyArray<string>, err: Output["err"]): Effect.Effect<string, CommandError> =>
-  Effect.suspend(() => {
-    const chunks: Array<string> = []
-    const out = { write: (text: string) => chunks.push(text) }
-    return Effect.map(runTo(args, { out, err }), () => chunks.join(""))
-  })

@@ -145,28 +145,30 @@ export const writeRows = <A>(
 export const writeNote = (text: string): Effect.Effect<void, never, Output> =>
   Effect.map(CurrentOutput, ({ err }) => void err.write(`${escapeLine(text)}\n`))
 
-/** Creates a one-line progress indicator. It is shown only if stderr is a terminal. */
-export const progress: Effect.Effect<
-  { readonly show: (text: string) => void; readonly end: Effect.Effect<void> },
-  never,
-  Output
-> = Effect.map(CurrentOutput, ({ err }) => {
+/**
+ * Creates a one-line progress indicator, which is shown only on a terminal. `show` skips a text that follows the last
+ * one too soon, unless it `isRequired`. `end` erases the line, and `keep` leaves it on the screen.
+ */
+export const makeProgressLine = (stream: OutputStream) => {
   let lastDrawnAt = -Infinity
   let isOpen = false
-  return {
-    show: (text) => {
-      const now = performance.now()
-      if (err.isTTY !== true || now - lastDrawnAt < REDRAW_INTERVAL_MILLIS) return
-      lastDrawnAt = now
-      isOpen = true
-      err.write(`\r${truncate(escapeLine(text), (err.columns ?? 80) - 1)}\u001b[K`)
-    },
-    end: Effect.sync(() => {
-      if (isOpen) err.write("\r\u001b[K")
+  const close = (text: string) =>
+    Effect.sync(() => {
+      if (isOpen) stream.write(text)
       isOpen = false
     })
+  const show = (text: string, isRequired = false): void => {
+    const now = performance.now()
+    if (stream.isTTY !== true || !isRequired && now - lastDrawnAt < REDRAW_INTERVAL_MILLIS) return
+    lastDrawnAt = now
+    isOpen = true
+    stream.write(`\r${truncate(escapeLine(text), (stream.columns ?? 80) - 1)}\u001b[K`)
   }
-})
+  return { show, end: close("\r\u001b[K"), keep: close("\n") }
+}
+
+/** A progress indicator on stderr. */
+export const progress = Effect.map(CurrentOutput, ({ err }) => makeProgressLine(err))
 
 /** Minimum interval between progress redraws, in milliseconds. */
 const REDRAW_INTERVAL_MILLIS = 100

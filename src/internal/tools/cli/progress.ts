@@ -1,11 +1,9 @@
 /** Progress display for `copy`: a bar that is redrawn in place on a terminal, and otherwise one line per 10%. */
 import * as Effect from "effect/Effect"
 import type { CopyProgress } from "./copy.ts"
+import { makeProgressLine, type OutputStream } from "./output.ts"
 
 const BAR_CELLS = 30
-
-/** Minimum interval between progress redraws, in milliseconds. */
-const REDRAW_INTERVAL_MILLIS = 100
 
 const titles = {
   counting: "counting",
@@ -29,36 +27,17 @@ const formatProgress = ({ bytes, phase, rows, totalRows }: CopyProgress): string
 }
 
 /** Creates a progress display that writes to a stream. */
-export const make = (stream: {
-  readonly isTTY?: boolean | undefined
-  readonly write: (text: string) => unknown
-}): { readonly show: (progress: CopyProgress) => Effect.Effect<void>; readonly end: Effect.Effect<void> } => {
-  let lastDrawnAt = -Infinity
+export const make = (stream: OutputStream) => {
+  const line = makeProgressLine(stream)
   let last = ""
-  let isLineOpen = false
-  const drawBar = (progress: CopyProgress) => {
-    const isNewPhase = progress.phase !== last
-    const isComplete = progress.rows === progress.totalRows
-    const now = performance.now()
-    if (!isNewPhase && !isComplete && now - lastDrawnAt < REDRAW_INTERVAL_MILLIS) return
-    lastDrawnAt = now
-    if (isNewPhase && isLineOpen) stream.write("\n")
-    last = progress.phase
-    isLineOpen = true
-    stream.write(`\r${formatProgress(progress)}\u001b[K`)
-  }
-  const printLine = (progress: CopyProgress) => {
-    const tenth = progress.totalRows === undefined ? 0 : Math.floor((progress.rows / progress.totalRows) * 10)
-    const step = `${progress.phase} ${tenth}`
-    if (step === last) return
+  const show = Effect.fnUntraced(function*(progress: CopyProgress) {
+    const { phase, rows, totalRows } = progress
+    const step = stream.isTTY === true ? phase : `${phase} ${Math.floor(rows / (totalRows ?? Infinity) * 10)}`
+    const isNewStep = step !== last
     last = step
-    stream.write(`${formatProgress(progress)}\n`)
-  }
-  return {
-    show: (progress) => Effect.sync(() => stream.isTTY === true ? drawBar(progress) : printLine(progress)),
-    end: Effect.sync(() => {
-      if (isLineOpen) stream.write("\n")
-      isLineOpen = false
-    })
-  }
+    if (isNewStep) yield* line.keep
+    if (stream.isTTY === true) line.show(formatProgress(progress), isNewStep || rows === totalRows)
+    else if (isNewStep) stream.write(`${formatProgress(progress)}\n`)
+  })
+  return { show, end: line.keep }
 }
