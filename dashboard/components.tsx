@@ -2,7 +2,7 @@
 import type { ComponentChildren } from "preact"
 import { useEffect, useId, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks"
 import type { Polled, RequestFailed } from "./api.ts"
-import { absoluteTime, age, exact, number, preview, relative } from "./format.ts"
+import { absoluteTime, age, boundedCount, exact, preview, relative } from "./format.ts"
 
 export const Page = (props: {
   readonly title: string
@@ -98,12 +98,15 @@ export const Tile = (props: {
   readonly tone?: Tone
   readonly note?: string | undefined
   readonly href?: string
+  /** When the value was read. */
+  readonly age?: ComponentChildren
 }) => {
   const body = (
     <>
       <span class="tile-label">{props.label}</span>
       <span class="tile-value">{props.value}</span>
       <span class="tile-note">{props.note ?? "\u00a0"}</span>
+      {props.age === undefined ? null : <span class="tile-note">{props.age}</span>}
     </>
   )
   const name = `tile ${props.tone ?? "plain"}`
@@ -112,13 +115,21 @@ export const Tile = (props: {
   )
 }
 
+/** The age of a figure. It keeps advancing if no further response arrives. */
+export const ReadAt = (props: { readonly at: number; readonly now: number }) =>
+  <>
+    as of <Countdown {...props} />
+  </>
+
 /** A count. Zero is dimmed. */
-export const Count = (props: { readonly value: number; readonly tone?: Tone }) =>
-  props.value === 0
-    ? <span class="zero">0</span>
+export const Count = (props: { readonly value: number; readonly tone?: Tone; readonly isAtLeast?: boolean }) => {
+  const text = boundedCount({ count: props.value, isAtLeast: props.isAtLeast === true })
+  return props.value === 0
+    ? <span class="zero">{text}</span>
     : props.tone === undefined
-    ? <span title={exact(props.value)}>{number(props.value)}</span>
-    : <Badge tone={props.tone}>{number(props.value)}</Badge>
+    ? <span title={exact(props.value)}>{text}</span>
+    : <Badge tone={props.tone}>{text}</Badge>
+}
 
 /** The placeholder for a missing value. */
 export const None = () => <span class="zero">–</span>

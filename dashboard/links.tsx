@@ -30,6 +30,8 @@ export const ProcessLink = ({ process }: { readonly process: ProcessRef }) => (
 /** Returns the kind of a subject, its name, the name of what contains it, and the URL of its page. */
 export const describeSubject = (subject: Subject): { kind: string; name: string; owner?: string; url: string } => {
   switch (subject._tag) {
+    case "Store":
+      return { kind: "store", name: "store", url: routeUrl("processes") }
     case "Server": {
       const [definition, tuid] = [subject.definition, subject.tuid.text]
       return { kind: "server", owner: definition, name: tuid, url: routeUrl("server", { definition, tuid }) }

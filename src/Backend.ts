@@ -289,6 +289,32 @@ export interface Timeline {
 }
 
 /**
+ * Something outside the library that keeps the store from reclaiming space.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface StoreProblem {
+  readonly description: string
+  readonly remedy: string
+  /** For how many milliseconds the problem has existed, if the store knows. */
+  readonly ageMillis: number | undefined
+}
+
+/**
+ * An optional capability of drivers, for the admin tools. Neither operation belongs to a transaction, and both read a
+ * bounded amount.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Inspection {
+  /** Returns the bytes of the keys and values in each range. The size of a large range may be an estimate. */
+  readonly sizes: (ranges: ReadonlyArray<KeyRange>) => Effect.Effect<ReadonlyArray<number>, BackendError>
+  readonly problems: (olderThanMillis: number) => Effect.Effect<ReadonlyArray<StoreProblem>, BackendError>
+}
+
+/**
  * The service through which the library accesses a store.
  *
  * @since 0.1.0
@@ -322,4 +348,5 @@ export class Backend extends Context.Service<Backend, {
    * is copied from another store. Absent if the store does not allow its versions to be set.
    */
   readonly advanceVersion?: ((version: bigint) => Effect.Effect<void>) | undefined
+  readonly inspection?: Inspection | undefined
 }>()("effect-dgen/Backend") {}

@@ -89,6 +89,12 @@ export interface Options<R = never> {
   readonly listen?: { readonly url: string | Redacted.Redacted } | undefined
   /** Whether the layer creates missing tables. If `false`, the layer fails when they are missing. Default: `true`. */
   readonly migrate?: boolean | undefined
+  /**
+   * Opens the store only for inspection with `Admin`, which also works on a standby and for a role with only `SELECT`.
+   * Writes and watches fail with `ReadOnly`. Reads see what a SQL query sees: they can include a commit that is not durable
+   * yet, and miss one of `transactWith` that no process has applied yet. Default: `false`.
+   */
+  readonly readOnly?: boolean | undefined
 }
 
 const parseOptions = <R>(options: Options<R>): Effect.Effect<PostgresSettings<R>, BackendError> =>
@@ -104,14 +110,15 @@ const parseOptions = <R>(options: Options<R>): Effect.Effect<PostgresSettings<R>
  * Returns the SQL script that creates a store in `schema` (default `"effect_dgen"`). Use it if the application's role
  * may not create tables: run the script once as a privileged role, and build the layer with `migrate: false`.
  *
- * The script is atomic and does not modify an existing store. Throws a `BackendError` if the schema name is invalid.
+ * The script is atomic. In an existing store it only renews the SQL views and the comments. Throws a `BackendError` if the
+ * schema name is invalid.
  *
  * @since 0.1.0
  * @category migrations
  */
 export const sql = (schema: string = DEFAULT_SCHEMA): string => {
   const problem = validateSchemaName(schema)
-  if (problem === undefined) return `${creationScript(schema)};\n`
+  if (problem === undefined) return `${creationScript(schema, true)};\n`
   throw backendError("InvalidArgument", `PostgresBackend.sql: ${problem}`)
 }
 
@@ -135,7 +142,7 @@ export const vacuum = <R = never>(
  * - `ClientMissing`: the package `pg` is not installed.
  * - `InvalidArgument`: an option is invalid, the password or a certificate is rejected, the database does not exist,
  *   the role lacks privileges, or the server is older than PostgreSQL 14.
- * - `ReadOnly`: the server is a standby.
+ * - `ReadOnly`: the server is a standby or the role may only read, and `readOnly` is not set.
  * - `FormatMismatch`: the store has a different format version.
  * - `Unavailable`: the server is not responding, or the password effect keeps failing.
  *

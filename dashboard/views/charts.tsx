@@ -3,6 +3,7 @@ import { useState } from "preact/hooks"
 import type { ActivityField, ActivityPage } from "../../src/internal/tools/dashboard/pages/activity.ts"
 import { queryPath, usePolled } from "../api.ts"
 import { Chart } from "../chart.tsx"
+import { ReadAt } from "../components.tsx"
 import { age, number, shortAge } from "../format.ts"
 
 /** Processes store their activity at this interval. */
@@ -103,7 +104,13 @@ export const Charts = () => {
             {label}
           </button>
         ))}
-        <span class="muted">{failed?.message ?? "The latest interval is incomplete."}</span>
+        <span class="muted">
+          {failed?.message ?? "The latest interval is incomplete."} {data && (
+            <>
+              Charts <ReadAt at={data.now} now={data.now} />.
+            </>
+          )}
+        </span>
       </div>
       <div class="charts">
         {data === undefined ? null : CHARTS.map((spec) => <ActivityChart key={spec.title} page={data} spec={spec} />)}

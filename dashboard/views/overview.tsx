@@ -1,7 +1,7 @@
 // The overview: the tenant's problems, then its totals, charts, definitions and job types.
-import type { Overview as Data } from "../../src/internal/tools/dashboard/api/types.ts"
+import type { Overview as Data } from "../../src/internal/tools/dashboard/pages/overview.ts"
 import { usePolled } from "../api.ts"
-import { Age, Card, Count, Loaded, None, Page, Table, Tile } from "../components.tsx"
+import { Age, Card, Count, Loaded, None, Page, ReadAt, Table, Tile } from "../components.tsx"
 import { age, boundedCount, number, plural, rate } from "../format.ts"
 import { routeUrl } from "../route.ts"
 import { Charts } from "./charts.tsx"
@@ -15,9 +15,8 @@ const OLD_MESSAGE_MILLIS = 60_000
 
 export const Overview = () => {
   const polled = usePolled<Data>("overview")
-  const { data } = polled
   return (
-    <Page title="Overview" subtitle={data === undefined ? "Activity and health of this tenant" : formatSubtitle(data)}>
+    <Page title="Overview" subtitle="Activity and health of this tenant">
       <TenantProblems />
       <Loaded polled={polled}>
         {(data) => (
@@ -26,7 +25,7 @@ export const Overview = () => {
             <Charts />
             <Definitions data={data} />
             {data.jobs.length === 0 ? null : (
-              <Card title="Jobs">
+              <Card title="Jobs" note={<ReadAt at={data.jobsAt} now={data.now} />}>
                 <JobTypes types={data.jobs} />
               </Card>
             )}
@@ -37,48 +36,52 @@ export const Overview = () => {
   )
 }
 
-const formatSubtitle = ({ isComplete, scanned }: Data) =>
-  isComplete
-    ? `Statistics cover ${plural(scanned, "server")} and refresh continuously`
-    : `Scan in progress: statistics cover ${plural(scanned, "server")} so far`
-
 const Tiles = ({ data }: { readonly data: Data }) => {
   const { definitions, jobs, now } = data
   const oldest = Math.min(...definitions.map(({ oldestAt }) => oldestAt ?? Infinity))
-  const oldestMillis = oldest === Infinity ? undefined : now - oldest
+  const oldestMillis = oldest === Infinity ? undefined : Math.max(0, data.definitionsAt - oldest)
   const dead = sum(definitions.map((row) => row.dead))
   const locked = sum(definitions.map((row) => row.locked))
   const deadJobs = sum(jobs.map((row) => row.counts.dead))
-  // Until the first scan completes, a total is a lower bound.
-  const total = (count: number) => boundedCount({ count, isAtLeast: !data.isComplete })
-  const note = (text: string) => data.isComplete ? text : "in scanned servers"
+  const isComplete = !data.hasMoreDefinitions && definitions.every((row) => row.isComplete)
+  const total = (count: number) => boundedCount({ count, isAtLeast: !isComplete })
+  const note = (text: string) => isComplete ? text : "in the servers that were read"
+  const readAt = <ReadAt at={data.definitionsAt} now={now} />
   return (
     <ul class="tiles" aria-label="Summary">
       <Tile
         label="Servers"
-        value={total(data.scanned)}
+        age={readAt}
+        value={boundedCount({
+          count: sum(definitions.map((row) => row.servers.count)),
+          isAtLeast: data.hasMoreDefinitions || definitions.some((row) => row.servers.isAtLeast)
+        })}
         note={plural(definitions.length, "definition")}
         href={routeUrl("servers")}
       />
       <Tile
         label="Queued messages"
+        age={readAt}
         value={total(sum(definitions.map((row) => row.waiting)))}
         note={note("in all queues")}
       />
       <Tile
         label="Oldest message"
+        age={readAt}
         value={oldestMillis === undefined ? "none" : age(oldestMillis)}
         tone={oldestMillis !== undefined && oldestMillis > OLD_MESSAGE_MILLIS ? "warn" : "plain"}
         note={note(oldestMillis === undefined ? "nothing is queued" : "since it was sent")}
       />
       <Tile
         label="Locked"
+        age={readAt}
         value={total(locked)}
         tone={locked > 0 ? "busy" : "plain"}
         note={note("by locked handlers")}
       />
       <Tile
         label="Dead letters"
+        age={readAt}
         value={total(dead)}
         tone={dead > 0 ? "bad" : "plain"}
         note={note(dead > 0 ? "need attention" : "none")}
@@ -86,7 +89,11 @@ const Tiles = ({ data }: { readonly data: Data }) => {
       />
       <Tile
         label="Jobs"
-        value={number(sum(jobs.map((row) => row.counts.pending + row.counts.running)))}
+        age={<ReadAt at={data.jobsAt} now={now} />}
+        value={boundedCount({
+          count: sum(jobs.map((row) => row.counts.pending + row.counts.running)),
+          isAtLeast: data.hasMoreJobs
+        })}
         tone={deadJobs > 0 ? "bad" : "plain"}
         note={deadJobs > 0 ? `and ${number(deadJobs)} dead` : "pending or running"}
         href={routeUrl("jobs")}
@@ -96,7 +103,7 @@ const Tiles = ({ data }: { readonly data: Data }) => {
 }
 
 const Definitions = ({ data }: { readonly data: Data }) => (
-  <Card title="Definitions" note={data.isComplete ? undefined : "scanned servers only"}>
+  <Card title="Definitions" note={<ReadAt at={data.definitionsAt} now={data.now} />}>
     <Table
       label="Definitions"
       empty="No servers yet."
@@ -119,10 +126,10 @@ const Definitions = ({ data }: { readonly data: Data }) => (
           row.hosted === true ? boundedCount(row.ready) : <None key="ready" />,
           row.notificationsPerSecond === undefined ? <None key="notifications" /> : rate(row.notificationsPerSecond),
           row.hosted === true ? <Count key="hosts" value={row.hosts} /> : <None key="hosts" />,
-          <Count key="waiting" value={row.waiting} />,
-          <Age key="oldest" at={row.oldestAt} now={data.now} />,
-          <Count key="locked" value={row.locked} tone="busy" />,
-          <Count key="dead" value={row.dead} tone="bad" />
+          <Count key="waiting" value={row.waiting} isAtLeast={!row.isComplete} />,
+          <Age key="oldest" at={row.oldestAt} now={data.definitionsAt} />,
+          <Count key="locked" value={row.locked} isAtLeast={!row.isComplete} tone="busy" />,
+          <Count key="dead" value={row.dead} isAtLeast={!row.isComplete} tone="bad" />
         ]
       }))}
     />

@@ -1,7 +1,7 @@
 // The first card of the overview: what is wrong in the tenant.
 import type { ProblemsPage, TenantProblem } from "../../src/internal/tools/dashboard/pages/overview.ts"
 import { usePolled } from "../api.ts"
-import { Card, Loaded, RelativeTime } from "../components.tsx"
+import { Card, Countdown, Loaded, RelativeTime } from "../components.tsx"
 import { exact, plural } from "../format.ts"
 import { describeSubject, SubjectLink } from "../links.tsx"
 import { ErrorLine, ProblemBadge } from "../problems.tsx"
@@ -34,7 +34,7 @@ export const TenantProblems = () => {
         ? (
           <>
             {exact(subjects.length)}
-            {data.isTruncated ? " or more" : ""}, checked <RelativeTime at={data.checkedAt} now={data.now} />
+            {data.isTruncated ? " or more" : ""}, checked <Countdown at={data.checkedAt} now={data.now} />
           </>
         )
         : undefined}
@@ -48,7 +48,7 @@ export const TenantProblems = () => {
             ? (
               <p class="empty good">
                 None found{isTruncated ? " in the part of the tenant that could be searched" : ""}, checked{" "}
-                <RelativeTime at={checkedAt} now={now} />.
+                <Countdown at={checkedAt} now={now} />.
               </p>
             )
             : <div class="problems">{groups.map(([key, group]) => <Group key={key} group={group} now={now} />)}</div>}

@@ -109,7 +109,7 @@ const trackDriver = (driver: Backend.DriverTransaction, owner = Fiber.getCurrent
 })
 
 const trackBackend = (backend: Backend.Backend["Service"]): Backend.Backend["Service"] => {
-  const { advanceVersion, directory: { exists, list, open, remove } } = backend
+  const { advanceVersion, directory: { exists, list, open, remove }, inspection } = backend
   return {
     ...backend,
     begin: suspendEager(() => Effect.mapEager(evaluateEager(track(backend.begin)), (driver) => trackDriver(driver))),
@@ -118,6 +118,10 @@ const trackBackend = (backend: Backend.Backend["Service"]): Backend.Backend["Ser
       remove: (path) => track(remove(path)),
       exists: exists && ((path) => track(exists(path))),
       list: list && ((path) => track(list(path)))
+    },
+    inspection: inspection && {
+      sizes: (ranges) => track(inspection.sizes(ranges)),
+      problems: (olderThanMillis) => track(inspection.problems(olderThanMillis))
     },
     advanceVersion: advanceVersion && ((version) => Effect.orDie(track(advanceVersion(version))))
   }

@@ -190,3 +190,6 @@ export const rejectOption = (problem: string): never => {
 
 export const multipleDirectoriesError = (): BackendError.BackendError =>
   invalidArgumentError("the transaction reads keys from several directories. Use one transaction per directory")
+
+export const readOnlyLayerError = (): BackendError.BackendError =>
+  backendError("ReadOnly", "the store was opened only for reading. Connect to the primary, as a role that may write")

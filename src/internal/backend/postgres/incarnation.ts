@@ -12,6 +12,8 @@
  * 4. A failed check changes nothing, so the backend layer continues when its store is back.
  * 5. Some restores leave the incarnation's row valid, such as that of a virtual machine with its memory. If a partition's
  *    version goes back, `current` becomes an id that PostgreSQL refuses, and the next `verify` starts a new incarnation.
+ * 6. A read-only layer has no incarnation, because starting one is a write and a standby cannot read its table. Its queries
+ *    name none, so PostgreSQL reports no versions and no pending commits to it.
  */
 import { randomUUID } from "node:crypto"
 import type { BackendError } from "../../../BackendError.ts"
@@ -22,6 +24,7 @@ import type { Connection, Row } from "./connection.ts"
 import { isMissingObject, unavailable } from "./errors.ts"
 import { IS_FENCED_SQL } from "./incarnationFunctions.ts"
 import * as Literals from "./literals.ts"
+import type { PostgresSettings } from "./settings.ts"
 import { VersionCache } from "./versionCache.ts"
 
 const foreignDatabase = (problem: string): BackendError =>
@@ -38,17 +41,20 @@ export class IncarnationTracker {
   readonly versionCache = new VersionCache()
   readonly timeline = new StoreTimeline()
   readonly storeId: string
+  readonly isReadOnly: boolean
   readonly #schema: string
   /** The id of the latest incarnation in which a version went back (invariant 5). */
   #ended: string | null = null
 
-  constructor(schema: string, storeId: string) {
+  constructor({ readOnly, schema }: Pick<PostgresSettings, "readOnly" | "schema">, storeId: string) {
+    this.isReadOnly = readOnly
     this.#schema = schema
     this.storeId = storeId
   }
 
   /** Checks the server and the store behind a connection, in one round trip, and adopts the store's incarnation. */
   async verify(connection: Connection): Promise<void> {
+    if (this.isReadOnly) return
     const known = this.current
     const id = await this.#open(connection)
     // If another check has finished in the meantime, its result may be the newer one.

@@ -9,7 +9,7 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
-import { Backend } from "../../../Backend.ts"
+import { Backend, type Inspection } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import { CLOSE_TIMEOUT_MILLIS } from "../shared/closing.ts"
 import * as Directory from "../shared/directory.ts"
@@ -22,6 +22,7 @@ import { DurabilityWaits } from "./durability.ts"
 import { ConnectionLost, incarnationEndedError, toBackendError } from "./errors.ts"
 import { GroupCommitter } from "./groupCommit.ts"
 import { IncarnationTracker } from "./incarnation.ts"
+import { PostgresInspection } from "./inspection.ts"
 import { internalsByBackend } from "./internals.ts"
 import { NotificationListener } from "./listener.ts"
 import * as Literals from "./literals.ts"
@@ -47,10 +48,7 @@ const prepareOnce = async (connect: Connect, settings: PostgresSettings<unknown>
   // Several hosts can be checked at once.
   const trackers = new Map<Connection, IncarnationTracker>()
   const connection = await connect(async (candidate) => {
-    const tracker = new IncarnationTracker(
-      settings.schema,
-      await openStore(candidate, settings.schema, settings.migrate)
-    )
+    const tracker = new IncarnationTracker(settings, await openStore(candidate, settings))
     await tracker.verify(candidate)
     trackers.set(candidate, tracker)
   }, signal)
@@ -81,6 +79,7 @@ const prepare = async (
 
 interface LayerResources {
   readonly context: PostgresContext
+  readonly inspection: Inspection
   readonly close: () => Promise<void>
 }
 
@@ -134,6 +133,7 @@ const makeResources = (
   const { commits: commitPool, reads: readPool } = pool
   const summaries = new SummaryCodec(storeId)
   const durability = new DurabilityWaits(schema, commitPool, incarnations)
+  const inspection = new PostgresInspection(schema, pool, log)
   const committer = new GroupCommitter({
     pool: commitPool,
     schema,
@@ -145,6 +145,7 @@ const makeResources = (
     onCommit: (partition, event) => {
       watches.of(partition)?.record(event)
       pool.recordCommit()
+      inspection.onCommit()
     }
   })
   const pendingCommits = new PendingCommits({
@@ -192,6 +193,7 @@ const makeResources = (
   }
   return {
     context,
+    inspection,
     close: async () => {
       context.isClosed = true
       watches.close(closedError())
@@ -224,7 +226,7 @@ export const make = <R>(
       try: (signal) => prepare(connect, settings, signal),
       catch: (cause) => toBackendError(cause, "connect")
     })
-    const { context } = yield* Effect.acquireRelease(
+    const { context, inspection } = yield* Effect.acquireRelease(
       Effect.sync(() => makeResources(connect, connectListener, settings, incarnations, log)),
       ({ close }) => Effect.promise(close)
     )
@@ -233,7 +235,7 @@ export const make = <R>(
     const backend = Backend.of({
       name: "postgres",
       processId: globalThis.crypto.getRandomValues(new Uint8Array(16)),
-      commitCanBeUnknown: true,
+      commitCanBeUnknown: !settings.readOnly,
       isRemote: true,
       begin: beginTransaction,
       directory: Directory.make(beginTransaction, (prefixes) =>
@@ -246,6 +248,7 @@ export const make = <R>(
         )),
       notifier: yield* acquireLocalNotifier(storeId),
       timeline,
+      inspection,
       advanceVersion: (version) => {
         const sequence = `${context.schema}.version`
         const text = `SELECT setval($1, GREATEST(last_value, $2)) FROM ${sequence}`

@@ -10,6 +10,7 @@ import { rejectOption } from "./errors.ts"
 import { IS_FENCED_SQL } from "./incarnationFunctions.ts"
 import * as Literals from "./literals.ts"
 import { creationScript, storeExistsSql } from "./schema.ts"
+import type { PostgresSettings } from "./settings.ts"
 
 /** PostgreSQL 14, in the format of `server_version_num`. */
 const MIN_SERVER_VERSION = 140_000
@@ -22,7 +23,7 @@ export const requirePrimary = async (connection: Connection): Promise<void> => {
   throw backendError("ReadOnly", `PostgresBackend.layer: ${problem}. Connect to a writable primary`)
 }
 
-/** Rejects an outdated PostgreSQL server, a standby or a read-only server. Returns whether the schema contains a store. */
+/** Rejects an outdated PostgreSQL server. Returns whether the schema contains a store. */
 const checkServer = async (connection: Connection, schema: string): Promise<boolean> => {
   const [row] = await connection.query(
     `SELECT current_setting('server_version_num')::int, current_setting('server_version'), ${storeExistsSql(schema)}`
@@ -31,12 +32,15 @@ const checkServer = async (connection: Connection, schema: string): Promise<bool
   if (Number(versionNumber) < MIN_SERVER_VERSION) {
     return rejectOption(`the server runs PostgreSQL ${version}, but version 14 or newer is required`)
   }
-  await requirePrimary(connection)
   return exists === "t"
 }
 
-const readStoreId = async (connection: Connection, schema: string): Promise<string> => {
-  const [row] = await connection.query(`SELECT format, store::text FROM ${Literals.identifier(schema)}.meta`)
+const readStoreId = async (connection: Connection, schema: string, mustWrite: boolean): Promise<string> => {
+  const meta = `${Literals.identifier(schema)}.meta`
+  const mayWrite = `has_table_privilege(to_regclass(${
+    Literals.text(`${Literals.identifier(schema)}.data`)
+  }), 'INSERT, UPDATE, DELETE')`
+  const [row] = await connection.query(`SELECT format, store::text, ${mayWrite} FROM ${meta}`)
   if (row === undefined) {
     return rejectOption(
       `schema ${schema} has a table "meta" that effect-dgen did not create. Choose another schema`
@@ -44,7 +48,11 @@ const readStoreId = async (connection: Connection, schema: string): Promise<stri
   }
   const format = Number(row[0])
   if (format !== FORMAT_VERSION) throw formatMismatch(`The store in schema ${schema}`, format)
-  return row[1]!
+  if (!mustWrite || row[2] !== "f") return row[1]!
+  throw backendError(
+    "ReadOnly",
+    `PostgresBackend.layer: the role may only read the store in schema ${schema}. Grant it more, or set readOnly`
+  )
 }
 
 /** Returns the names of the schemas that contain a store, the most similar to `schema` first. */
@@ -57,10 +65,15 @@ const closestStores = async (connection: Connection, schema: string): Promise<Re
   return closestNames(schema, rows.map(([name]) => name!))
 }
 
-/** Checks the store in a schema and returns its id. Creates a missing store if `mayCreate` is true. */
-export const openStore = async (connection: Connection, schema: string, mayCreate: boolean): Promise<string> => {
-  if (!await checkServer(connection, schema)) {
-    if (!mayCreate) {
+/** Checks the store in a schema and returns its id. Creates a missing store if `migrate` is true. */
+export const openStore = async (
+  connection: Connection,
+  { migrate, readOnly, schema }: Pick<PostgresSettings, "migrate" | "readOnly" | "schema">
+): Promise<string> => {
+  const exists = await checkServer(connection, schema)
+  if (!readOnly) await requirePrimary(connection)
+  if (!exists) {
+    if (!migrate) {
       return rejectOption(
         `there is no store in schema ${schema}, and migrate is false. Correct the schema name, or run the output of ` +
           `npx effect-dgen sql as a role that can create tables${
@@ -71,5 +84,5 @@ export const openStore = async (connection: Connection, schema: string, mayCreat
     // Under another isolation level the script would not see a store that was created while it waited for its lock.
     await connection.query("BEGIN ISOLATION LEVEL READ COMMITTED", creationScript(schema), "COMMIT")
   }
-  return readStoreId(connection, schema)
+  return readStoreId(connection, schema, !readOnly)
 }

@@ -18,6 +18,7 @@ import { pendingStatements } from "./pendingFunctions.ts"
 import { readStatements } from "./readFunctions.ts"
 import { stagedCommitStatements } from "./stagedCommit.ts"
 import { stagedWritesStatements } from "./stagedWrites.ts"
+import { VIEW_NAMES, viewStatements } from "./views.ts"
 
 /** Key of the advisory lock that is held while a store is created. The value is arbitrary. */
 const CREATION_LOCK = 0x6566_6667_656e_0001n
@@ -61,17 +62,23 @@ export const storeExistsSql = (schema: string): string =>
   `WHERE n.nspname = ${Literals.text(schema)} AND c.relname = 'meta')`
 
 /**
- * Builds a single statement that creates a store in a schema. The statement does nothing if a store of any format
- * already exists. An advisory lock serializes processes that start at the same time. The statement checks for the
- * schema first, because even `CREATE SCHEMA IF NOT EXISTS` requires the privilege to create schemas.
+ * Builds a single statement that creates a store in a schema. If a store already exists, the statement does nothing, except
+ * that `replacesViews` renews the views of a store of this format. An advisory lock serializes processes that start at the
+ * same time. The statement checks for the schema first, because even `CREATE SCHEMA IF NOT EXISTS` requires the privilege
+ * to create schemas.
  */
-export const creationScript = (schema: string): string => {
+export const creationScript = (schema: string, replacesViews = false): string => {
   const s = Literals.identifier(schema)
   const statements = [
     `PERFORM pg_advisory_xact_lock(${CREATION_LOCK})`,
-    `IF ${storeExistsSql(schema)} THEN RETURN; END IF`,
-    `IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = ${Literals.text(schema)}) THEN ` +
+    `IF ${storeExistsSql(schema)} THEN ` +
+    (replacesViews
+      ? `IF NOT EXISTS (SELECT FROM ${s}.meta WHERE format = ${FORMAT_VERSION}) THEN RETURN; END IF`
+      : "RETURN"),
+    `ELSE IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = ${Literals.text(schema)}) THEN ` +
     `CREATE SCHEMA IF NOT EXISTS ${s}; END IF`,
+    // These fail if the application has a view of the same name, which would otherwise be replaced.
+    ...VIEW_NAMES.map((name) => `CREATE VIEW ${s}.${name} AS SELECT`),
     ...tableStatements(s),
     ...incarnationStatements(s),
     ...readStatements(s),
@@ -82,7 +89,9 @@ export const creationScript = (schema: string): string => {
     ...pendingStatements(s),
     ...stagedWritesStatements(s),
     ...stagedCommitStatements(s),
-    `INSERT INTO ${s}.meta (format, store) VALUES (${FORMAT_VERSION}, gen_random_uuid())`
+    `INSERT INTO ${s}.meta (format, store) VALUES (${FORMAT_VERSION}, gen_random_uuid())`,
+    "END IF",
+    ...viewStatements(s)
   ]
   return `DO $create$ BEGIN\n\n${statements.map((statement) => `${statement.trim()};\n\n`).join("")}END $create$`
 }

@@ -26,6 +26,7 @@ export interface PostgresSettings<R = never> {
   readonly maxConnections: number
   readonly connectTimeoutMillis: number
   readonly migrate: boolean
+  readonly readOnly: boolean
 }
 
 /** Default name of the schema that contains the store. */
@@ -53,7 +54,8 @@ const OPTION_NAMES = [
   "maxConnections",
   "connectTimeout",
   "listen",
-  "migrate"
+  "migrate",
+  "readOnly"
 ] as const
 
 type Options = { readonly [Name in typeof OPTION_NAMES[number]]?: unknown }
@@ -77,6 +79,9 @@ const textOption = (name: string, value: unknown, expected = "a string"): string
   value === undefined || (typeof value === "string" && !value.includes("\0"))
     ? value || undefined
     : rejectOption(`${name} must be ${expected}`)
+
+const booleanOption = (name: string, value: unknown): boolean =>
+  typeof value === "boolean" ? value : rejectOption(`${name} must be a boolean`)
 
 /** Returns what the URL and the options beside it set. */
 const toSource = <R>(options: Options): TargetSource<R> => {
@@ -138,13 +143,14 @@ export const toSettings = <R>(options: Options): PostgresSettings<R> => {
       `maxConnections must be an integer from ${MIN_CONNECTIONS} to ${MAX_CONNECTIONS}, not ${String(maxConnections)}`
     )
   }
-  const migrate = options.migrate ?? true
+  const readOnly = booleanOption("readOnly", options.readOnly ?? false)
   return {
     connection: resolveTarget(source),
     listen: options.listen === undefined ? undefined : toListenTarget(source, options.listen, schema),
     schema,
     maxConnections,
     connectTimeoutMillis: toConnectTimeoutMillis(options.connectTimeout, source.parameters),
-    migrate: typeof migrate === "boolean" ? migrate : rejectOption("migrate must be a boolean")
+    migrate: booleanOption("migrate", options.migrate ?? true) && !readOnly,
+    readOnly
   }
 }

@@ -190,7 +190,7 @@ export class Snapshot {
         requests = this.#pendingReads.splice(0)
         const hints = this.#hints(requests)
         const isFirst = this.version === undefined
-        const incarnation = this.#isDurable ? null : this.incarnation
+        const incarnation = this.#isDurable || this.#manager.incarnations.isReadOnly ? null : this.incarnation
         const values = [bytea(this.#partition), incarnation, ...readArguments(requests, hints)]
         const read = { text: this.#manager.readSql, values }
         const knownVersion = this.#manager.incarnations.versionCache.highest(this.#partition)

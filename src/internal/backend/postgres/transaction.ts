@@ -32,6 +32,7 @@ import {
   conflictError,
   incarnationEndedError,
   multipleDirectoriesError,
+  readOnlyLayerError,
   toAttemptError,
   toBackendError,
   transactionTimeoutError
@@ -143,6 +144,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
       if (this.#version !== undefined) return Effect.succeed(this.#version)
       // The version arrives with the response to the snapshot's first read.
       if (this.#partition !== undefined) return Effect.map(this.#read(undefined, undefined), () => this.#version!)
+      if (this.#context.incarnations.isReadOnly) return Effect.succeed(0n)
       this.#hasReadVersion = true
       return Effect.callback<bigint, BackendError>((resume) => {
         this.#readGlobalVersion().then(
@@ -172,6 +174,9 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     return suspendEager(() => {
       const failure = this.#failure()
       if (failure !== undefined) return Effect.fail(failure)
+      if (this.#context.incarnations.isReadOnly && request.mutations.length + request.watches.length > 0) {
+        return Effect.fail(readOnlyLayerError())
+      }
       if (this.#needsValidation(request)) {
         return Effect.flatMap(this.#read(undefined, undefined), () => this.commit(request))
       }

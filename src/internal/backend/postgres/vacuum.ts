@@ -8,7 +8,7 @@ import { makeDriverLog } from "../shared/driverLog.ts"
 import { Connector } from "./connector.ts"
 import { invalidArgumentError, toBackendError } from "./errors.ts"
 import * as Literals from "./literals.ts"
-import { openStore } from "./openChecks.ts"
+import { openStore, requirePrimary } from "./openChecks.ts"
 import { importPg, load } from "./pgModule.ts"
 import type { PostgresSettings } from "./settings.ts"
 
@@ -30,7 +30,10 @@ export const vacuum = Effect.fnUntraced(function*<R>(
   const connector = new Connector({ pg, target, timeoutMillis, context: yield* Effect.context<R>(), log })
   yield* Effect.tryPromise({
     try: async (signal) => {
-      const connection = await connector.connect((candidate) => openStore(candidate, schema, false), signal)
+      const connection = await connector.connect(async (candidate) => {
+        await requirePrimary(candidate)
+        await openStore(candidate, { schema, migrate: false, readOnly: true })
+      }, signal)
       signal.addEventListener("abort", () => void connection.end())
       connection.timeoutSeconds = Infinity
       try {

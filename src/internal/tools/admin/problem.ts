@@ -79,12 +79,13 @@ export interface Problem<out Tag extends string = StuckReason> {
 }
 
 /**
- * An object in a tenant: the subject of a problem, or a result of a search.
+ * An object in a tenant, or the store that contains it: the subject of a problem, or a result of a search.
  *
  * @since 0.1.0
  * @category models
  */
 export type Subject =
+  | { readonly _tag: "Store" }
   | { readonly _tag: "Server"; readonly definition: string; readonly tuid: Tuid }
   | { readonly _tag: "Definition"; readonly definition: string }
   | { readonly _tag: "Index"; readonly definition: string; readonly name: string; readonly version: number }
@@ -109,6 +110,8 @@ export const DENIED_ERROR = "the error is about an object that you may not read"
 /** Names a subject for display, such as `Cart ["ada"]`. */
 export const formatSubject = (subject: Subject): string => {
   switch (subject._tag) {
+    case "Store":
+      return "the store"
     case "Server":
       return `${subject.definition} ${subject.tuid.text}`
     case "Definition":

@@ -239,8 +239,11 @@ const decodeRows = (keys: ServerKeys, headerBytes: Uint8Array | undefined, item:
   return { damage, head, header: header && Result.getOrUndefined(header) }
 }
 
+/** `candidates` selects the servers that can be stuck, which include all that have messages, a lock or dead letters. */
+type Filter = Pick<ServerListOptions, "definition" | "stuck"> & { readonly candidates?: boolean }
+
 export const readServerPage = Effect.fnUntraced(function*(
-  options: ServerListOptions & Readonly<Record<"limit" | "scanLimit" | "olderThan", number>>
+  options: ServerListOptions & Filter & Readonly<Record<"limit" | "scanLimit" | "olderThan", number>>
 ): Effect.fn.Return<ScanPage<ServerRow>, InvalidOption | NameNotFound, Transaction> {
   const { definition: server, prefix = [], stuck } = options
   const tx = yield* CurrentAttempt
@@ -259,7 +262,7 @@ export const readServerPage = Effect.fnUntraced(function*(
   ) {
     if ((yield* Clock.currentTimeMillis) > deadline) break
     const limit = Math.min(READ_CONCURRENCY, options.limit - items.length, options.scanLimit - scanned)
-    const batch: AddressBatch = yield* (stuck ? scanStuckCandidates : scanAddresses)(
+    const batch: AddressBatch = yield* (stuck || options.candidates ? scanStuckCandidates : scanAddresses)(
       tx,
       { begin: position, end: range.end },
       prefix,
@@ -284,8 +287,6 @@ export const readServerPage = Effect.fnUntraced(function*(
 
 /** Reads the servers for a scan over several transactions. */
 export const serverPageReader = (
-  { olderThan = DEFAULT_OLDER_THAN_MILLIS, ...filter }: Pick<ServerListOptions, "definition" | "stuck"> & {
-    readonly olderThan?: number
-  } = {}
+  { olderThan = DEFAULT_OLDER_THAN_MILLIS, ...filter }: Filter & { readonly olderThan?: number } = {}
 ): PageReader<ServerRow, InvalidOption | NameNotFound> =>
 (limit, cursor, scanLimit) => readServerPage({ ...filter, olderThan, limit, cursor, scanLimit })

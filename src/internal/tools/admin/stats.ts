@@ -63,6 +63,8 @@ export interface DefinitionRow {
   readonly nextAlarmAt: DateTime.Utc | undefined
   /** The number of live processes that host the definition. */
   readonly hosts: number
+  /** The size of its servers, indexes, events and waiting durable actions, measured like `Stats.sizeBytes`. */
+  readonly sizeBytes: number | undefined
 }
 
 /**
@@ -74,6 +76,11 @@ export interface DefinitionRow {
 export interface Stats {
   /** When the statistics were read. */
   readonly at: DateTime.Utc
+  /**
+   * The bytes of the tenant's keys and values, without the store's overhead. Above 2,000 keys it is an estimate from a
+   * sample. `undefined` on stores other than PostgreSQL.
+   */
+  readonly sizeBytes: number | undefined
   readonly definitions: ReadonlyArray<DefinitionRow>
   /** The cursor for the remaining definitions, or `undefined` if there are none. */
   readonly cursor: string | undefined
@@ -101,7 +108,7 @@ const readDefinitionRow = Effect.fnUntraced(function*(
   tx: Attempt,
   name: string,
   hosts: ReadonlyArray<ReadonlyArray<string>>
-): Effect.fn.Return<DefinitionRow> {
+): Effect.fn.Return<Omit<DefinitionRow, "sizeBytes">> {
   const indexes = getIndexKeys(tx.prefix, name)
   const [manifest, servers, ready, alarms, watchKeys, [firstAlarm]] = yield* Effect.all([
     readManifest(tx, name),
@@ -123,23 +130,45 @@ const readDefinitionRow = Effect.fnUntraced(function*(
   }
 })
 
+/** Reads a page of the definitions, without their sizes. */
+export const readDefinitions = Effect.fnUntraced(function*(start?: string) {
+  const tx = yield* CurrentAttempt
+  const [hosts, { cursor, items }] = yield* Effect.all([
+    Effect.flatMap(readRegistry(tx), (registry) => readHosts(tx, registry)),
+    DefinitionSpace.children(tx, [], { cursor: start, limit: MAX_DEFINITIONS })
+  ], { concurrency: "unbounded" })
+  const names = items.flatMap(({ key }) => key ?? [])
+  return {
+    items: yield* Effect.forEach(names, (name) => readDefinitionRow(tx, name, hosts), { concurrency: 8 }),
+    cursor
+  }
+})
+
+/** The first element of each key space in which a definition's name follows. */
+const DEFINITION_SPACES = ["a", "d", "e", "s"]
+
 export const stats = Effect.fnUntraced(function*(
   input?: { readonly cursor?: string | undefined }
 ): Effect.fn.Return<Stats, InvalidOption, Transaction> {
   const options = yield* Input.decodeCall({ options: { cursor: Input.cursor } }, [input])
   const tx = yield* CurrentAttempt
   yield* Pagination.validateCursor(options.cursor)
-  const [hosts, { cursor, items }] = yield* Effect.all([
-    Effect.flatMap(readRegistry(tx), (registry) => readHosts(tx, registry)),
-    DefinitionSpace.children(tx, [], { cursor: options.cursor, limit: MAX_DEFINITIONS })
-  ], { concurrency: "unbounded" })
+  const { cursor, items } = yield* readDefinitions(options.cursor)
+  const paths = items.flatMap(({ name }) => DEFINITION_SPACES.map((space) => [1, space, name]))
+  const ranges = [...paths, []].map((path) => Tuple.range(path, tx.prefix))
+  // If the store is unavailable, the transaction's own reads report that.
+  const sizes = yield* Effect.orElseSucceed(
+    tx.keyspace.backend.inspection?.sizes(ranges) ?? Effect.undefined,
+    () => undefined
+  )
+  const { length } = DEFINITION_SPACES
   return {
     at: toDateTime(tx.timeMillis),
-    definitions: yield* Effect.forEach(
-      items.flatMap(({ key }) => key ?? []),
-      (name) => readDefinitionRow(tx, name, hosts),
-      { concurrency: 8 }
-    ),
+    sizeBytes: sizes?.at(-1),
+    definitions: items.map((row, n) => ({
+      ...row,
+      sizeBytes: sizes?.slice(n * length, (n + 1) * length).reduce((sum, bytes) => sum + bytes)
+    })),
     cursor
   }
 })

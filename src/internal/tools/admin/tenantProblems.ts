@@ -16,7 +16,7 @@ import * as Listing from "../../jobs/operations/list.ts"
 import { decodeRow } from "../../jobs/storage/row.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { Alarms } from "../../server/storage/alarmIndex.ts"
-import { CurrentTenant, type Tenant } from "../../tenant/service.ts"
+import { CurrentTenant, type Tenant, type TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
@@ -42,6 +42,8 @@ import { readStopCause, STOP_REMEDIES } from "./workflowDetail.ts"
 /**
  * A problem anywhere in a tenant. A server has the tags of `StuckReason`. The other subjects have these:
  *
+ * - `blockedVacuum`: on PostgreSQL, a session, a prepared transaction, a standby or a replication slot has kept vacuum from
+ *   removing dead rows for longer than `olderThan`. Every 100 later transactions also count as a second.
  * - `noHost`: a definition has overdue timers, and no live process hosts it.
  * - `blockedBackfill`: an index is not ready, because some servers cannot be indexed or no live host declares its version.
  * - `failingProjection`: the latest batch of a projection has failed.
@@ -59,6 +61,7 @@ import { readStopCause, STOP_REMEDIES } from "./workflowDetail.ts"
 export interface TenantProblem extends
   Problem<
     | StuckReason
+    | "blockedVacuum"
     | "blockedBackfill"
     | "failingProjection"
     | "laggingProjection"
@@ -323,6 +326,18 @@ const jobTypeProblems = Effect.fnUntraced(function*(row: JobTypeRow, context: Co
   return problems
 })
 
+const storeProblems = ({ backend }: TenantRuntime, olderThanMillis: number, nowMillis: number) =>
+  Effect.map(
+    backend.inspection?.problems(olderThanMillis) ?? Effect.succeed([]),
+    (problems) =>
+      problems.map(({ ageMillis, ...texts }): TenantProblem => ({
+        _tag: "blockedVacuum",
+        subject: { _tag: "Store" },
+        startedAt: ageMillis === undefined ? undefined : toDateTime(nowMillis - ageMillis),
+        ...texts
+      }))
+  )
+
 /** Adapts a list, so that a scan counts the problems that `find` derives from its rows. */
 const problemReader = <Row, E>(
   list: (
@@ -397,6 +412,7 @@ export const findProblems = Effect.fnUntraced(function*(
     return problems.slice(0, limit)
   })
   const found = yield* Effect.all([
+    Effect.flatMap(storeProblems(tenant, olderThan, nowMillis), Effect.filter(({ subject }) => mayRead(subject))),
     ...definitions.names.map(ofDefinition),
     collect(
       problemReader(projectionOperations.list.call, (row) => Effect.succeed(projectionProblems(row, context))),

@@ -10,6 +10,7 @@ import { confirm, CurrentOutput, progress, write, writeJson, writeLine } from ".
 import * as Progress from "./progress.ts"
 import {
   buildBackend,
+  openStore,
   parseStore,
   parseTenantPath,
   requireExistingTenant,
@@ -82,7 +83,7 @@ const vacuumCommand = Command.make(
   Effect.fnUntraced(function*(options) {
     const store = yield* selectedStore({ store: options.store, tenant: undefined })
     // Opening the store rejects an unrelated database before anything is changed.
-    yield* Effect.scoped(buildBackend(store))
+    yield* Effect.scoped(openStore({ store: options.store, tenant: undefined }))
     const bar = yield* progress
     const result = yield* Effect.ensuring(vacuum(store, bar.show), bar.end)
     if (options.json) return yield* writeJson(result)

@@ -22,6 +22,7 @@ import { isPathName } from "../../tenant/layout.ts"
 import { NameNotFound } from "../admin/errors.ts"
 import { requireTenant } from "../admin/tenants.ts"
 import { failUsage, type UsageError } from "./errors.ts"
+import { type Output, writeNote } from "./output.ts"
 
 /** Environment variables that provide the defaults for `--store` and `--tenant`. */
 export const STORE_VARIABLE = "EFFECT_DGEN_STORE"
@@ -156,11 +157,20 @@ export const selectedStore = ({ store }: TenantSelection): Effect.Effect<StoreSp
 export const buildBackend = (store: StoreSpec): Effect.Effect<Backend["Service"], BackendError, Scope.Scope> =>
   Effect.map(Layer.build(store.layer), (context) => Context.get(context, Backend))
 
-/** Opens the store named by `--store` or `EFFECT_DGEN_STORE`. */
+/** Opens the store named by `--store` or `EFFECT_DGEN_STORE`, only for reading if PostgreSQL allows no more. */
 export const openStore = (
   selection: TenantSelection
-): Effect.Effect<Backend["Service"], BackendError | UsageError, Scope.Scope> =>
-  Effect.flatMap(selectedStore(selection), buildBackend)
+): Effect.Effect<Backend["Service"], BackendError | UsageError, Scope.Scope | Output> =>
+  Effect.flatMap(selectedStore(selection), (store) =>
+    Effect.catchIf(
+      buildBackend(store),
+      ({ reason }) => reason._tag === "ReadOnly" && store.postgres !== undefined,
+      () =>
+        Effect.andThen(
+          writeNote("The server or the role is read-only, so the store is opened only for reading."),
+          buildBackend({ ...store, layer: PostgresBackend.layer({ ...store.postgres, readOnly: true }) })
+        )
+    ))
 
 /** Fails unless the tenant exists. The error shows paths in the syntax of `--tenant`. */
 export const requireExistingTenant = (
@@ -182,7 +192,7 @@ export const withFormattedPaths = ({ kind, missing, suggestions = [] }: NameNotF
 export const inTenant = <A, E, R>(
   selection: TenantSelection,
   use: Effect.Effect<A, E, R>
-): Effect.Effect<A, E | BackendError | UsageError | NameNotFound, Exclude<R, Tenant.Tenant>> =>
+): Effect.Effect<A, E | BackendError | UsageError | NameNotFound, Exclude<R, Tenant.Tenant> | Output> =>
   Effect.scoped(Effect.gen(function*() {
     const path = yield* parseTenantPath(
       "tenant",

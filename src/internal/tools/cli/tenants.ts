@@ -37,6 +37,7 @@ const definitionColumns: ReadonlyArray<Column<Admin.DefinitionRow>> = [
   ["DEFINITION", ({ name }) => name],
   ["KIND", ({ manifest }) => manifest === undefined ? "?" : manifest.hosted ? "hosted" : "started"],
   ["SERVERS", ({ servers }) => formatCount(servers)],
+  ["BYTES", ({ sizeBytes }) => sizeBytes?.toLocaleString("en") ?? "?"],
   ["READY", ({ ready }) => formatCount(ready)],
   ["ALARMS", ({ alarms }) => formatCount(alarms)],
   ["NEXT", ({ nextAlarmAt }) => formatTime(nextAlarmAt)],
@@ -56,7 +57,7 @@ const stats = Command.make(
   "stats",
   Arguments.tenantFlags,
   Effect.fnUntraced(function*(options) {
-    const { at, definitions, problems, types } = yield* inTenant(
+    const { at, definitions, problems, sizeBytes, types } = yield* inTenant(
       options,
       Effect.gen(function*() {
         const { items } = yield* Tenant.transact(Admin.jobs.types({ limit: 1_000 }))
@@ -73,8 +74,9 @@ const stats = Command.make(
         return { ...first, definitions, types: items, problems }
       })
     )
-    if (options.json) return yield* writeJson({ at, definitions, types, problems })
+    if (options.json) return yield* writeJson({ at, sizeBytes, definitions, types, problems })
     yield* writeLine(formatTime(at))
+    if (sizeBytes !== undefined) yield* writeLine(`size: ${sizeBytes.toLocaleString("en")} bytes`)
     if (definitions.length > 0) yield* write("\n")
     yield* writeRows(definitions, definitionColumns, false)
     if (types.length > 0) yield* write("\n")

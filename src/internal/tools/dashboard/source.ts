@@ -11,10 +11,9 @@ import { readJobServers } from "../admin/jobs.ts"
 import { makeCursorCipher } from "./api/cursors.ts"
 import { sanitizeErrors } from "./api/errors.ts"
 import { redactErrors } from "./api/errorTexts.ts"
+import * as Samples from "./api/samples.ts"
 import { mayOpen } from "./api/subjects.ts"
-import * as ProblemCache from "./problemCache.ts"
 import type { DashboardSource } from "./routes.ts"
-import * as Sampler from "./sampler.ts"
 import { withoutDeniedJobs } from "./suggestions.ts"
 
 export interface SourceOptions {
@@ -26,20 +25,17 @@ export interface SourceOptions {
   readonly cursorSecret?: Redacted.Redacted<string> | undefined
 }
 
-/** Creates the data source for the current tenant. Its sampler stops when the scope closes. */
+/** Creates the data source for the current tenant. Its shared reads stop when the scope closes. */
 export const make = Effect.fnUntraced(function*(
   options: SourceOptions
 ): Effect.fn.Return<DashboardSource, never, Tenant | Scope.Scope> {
   const tenant = yield* CurrentTenant
-  const sampler = yield* Sampler.make
-  const problems = yield* ProblemCache.make
+  const samples = yield* Samples.make
   const context = {
-    problems: problems.get,
+    samples,
     jobServers: (type: Tuple.Element, id: Tuple.Element) => transact(tenant, readJobServers(type, id)),
     values: options.values,
-    cursors: makeCursorCipher(options.cursorSecret && Redacted.value(options.cursorSecret)),
-    overview: sampler.overview,
-    definitionNames: sampler.names
+    cursors: makeCursorCipher(options.cursorSecret && Redacted.value(options.cursorSecret))
   }
   return {
     tenant: tenant.path,
@@ -51,7 +47,7 @@ export const make = Effect.fnUntraced(function*(
         Effect.flatMap((body) => redactErrors(body, (subject) => mayOpen(request, subject))),
         Effect.catch((error) => Effect.flip(withoutDeniedJobs(request, plan.subject, error)))
       )
-      return plan.subject.isWrite ? Effect.ensuring(result, problems.invalidate) : result
+      return plan.subject.isWrite ? Effect.ensuring(result, samples.invalidate) : result
     }
   }
 })

@@ -11,12 +11,13 @@ import type * as Admin from "../../../../Admin.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import { validateTuid } from "../../../server/storage/tuid.ts"
-import type { Failure, MayRead } from "../../admin/operation.ts"
+import type { Failure } from "../../admin/operation.ts"
 import { parseElement } from "../../admin/tupleSyntax.ts"
 import { RequestError, type Subject } from "./authorization.ts"
 import type { CursorCipher } from "./cursors.ts"
 import type { DashboardFailure } from "./errors.ts"
-import type { Overview, QueryOperation } from "./types.ts"
+import type { Samples } from "./samples.ts"
+import type { QueryOperation } from "./types.ts"
 
 /** The objects that an operation reads or changes. An omitted field does not narrow the operation. */
 export type Target = Partial<Omit<Subject, "operation" | "isWrite">>
@@ -26,12 +27,7 @@ export interface RunContext {
   /** Whether to show values that have no redaction mask. */
   readonly values: boolean
   readonly cursors: CursorCipher
-  /** The latest statistics of the whole tenant. */
-  readonly overview: (mayRead: MayRead) => Effect.Effect<Overview, DashboardFailure, Tenant>
-  /** The result of the latest search for problems in the whole tenant. */
-  readonly problems: Effect.Effect<Admin.ProblemReport, DashboardFailure, Tenant>
-  /** The names of all definitions in the latest statistics. */
-  readonly definitionNames: Effect.Effect<ReadonlyArray<string>>
+  readonly samples: Samples
   /** Looks up the servers to which a job belongs. */
   readonly jobServers: (
     type: Tuple.Element,

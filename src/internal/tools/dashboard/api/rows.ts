@@ -10,6 +10,7 @@ export const MAX_SUBJECTS = 25
 
 /** The problems in which something is slow or waiting, and nothing has failed. */
 const WARNINGS: ReadonlySet<string> = new Set([
+  "blockedVacuum",
   "oldMessage",
   "longLock",
   "paused",

@@ -10,6 +10,8 @@ export const mayOpen = (context: RunContext, subject: Admin.Subject | NamedJob):
   Effect.gen(function*() {
     const { mayRead } = context
     switch (subject._tag) {
+      case "Store":
+        return yield* mayRead("processes.list", {})
       case "Server":
         return yield* mayRead(
           "servers.get",

@@ -81,35 +81,3 @@ export interface ServerRow {
 }
 
 export type JobState = "pending" | "running" | "finished" | "dead"
-
-/** A count. With `isAtLeast`, it is a lower bound. */
-export interface Count {
-  readonly count: number
-  readonly isAtLeast: boolean
-}
-
-export interface DefinitionRow {
-  readonly name: string
-  readonly hosted: boolean | undefined
-  readonly servers: Count
-  /** Number of hosted servers with pending work. */
-  readonly ready: Count
-  readonly hosts: number
-  /** Recent rate at which hosted servers were marked ready. Absent if the definition is not hosted. */
-  readonly notificationsPerSecond: number | undefined
-  /** Number of servers scanned. The following fields cover only those servers. */
-  readonly scanned: number
-  readonly waiting: number
-  readonly locked: number
-  readonly dead: number
-  readonly oldestAt: number | undefined
-}
-
-export interface Overview {
-  readonly now: number
-  readonly definitions: ReadonlyArray<DefinitionRow>
-  /** Number of servers scanned. `isComplete` says whether the scan covered all servers. */
-  readonly scanned: number
-  readonly isComplete: boolean
-  readonly jobs: ReadonlyArray<Admin.JobTypeRow>
-}

@@ -38,7 +38,7 @@ const parsePrefix = (text: string | undefined): Tuple.Tuple | undefined => {
 
 const readPage = Effect.fnUntraced(function*({ cursor, definition, prefix, stuck }: Params, context: RunContext) {
   // A requester may be authorized for one definition only.
-  const names = definition === undefined ? yield* context.definitionNames : []
+  const names = definition === undefined ? (yield* context.samples.names).names : []
   const definitions = yield* Effect.filter(names, (definition) => mayOpen(context, { _tag: "Definition", definition }))
   const { list } = serverOperations
   const input = yield* Input.decodeCall(list, [{ definition, prefix: parsePrefix(prefix), stuck: stuck === "1" }])

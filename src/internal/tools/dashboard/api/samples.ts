@@ -1,0 +1,63 @@
+/**
+ * Shares the reads behind the overview among all viewers.
+ *
+ * Owner: the scope of the dashboard. A read runs in a fiber of that scope, so a request that times out does not
+ * interrupt it.
+ *
+ * 1. Only a request starts a read. Requests that arrive during a read wait for its result.
+ * 2. A result is reused for long enough that reading takes a fiftieth of the elapsed time, but for at most 30 seconds. The
+ *    faster of the last two reads counts, so one stall of the store delays nothing. A failure is not reused.
+ * 3. A request that follows `invalidate` receives the results of reads that started afterwards.
+ */
+import * as Clock from "effect/Clock"
+import * as Deferred from "effect/Deferred"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Admin from "../../../../Admin.ts"
+import { type Tenant, transact } from "../../../../Tenant.ts"
+import { withAttempt } from "../../../transaction/service.ts"
+import { readDefinitionNames } from "../../admin/serverScan.ts"
+import type { DashboardFailure } from "./errors.ts"
+import { MAX_SUBJECTS } from "./rows.ts"
+import { readDefinitionTotals, readJobTypes } from "./totals.ts"
+
+const MIN_PAUSE_MILLIS = 2_000
+const MAX_PAUSE_MILLIS = 30_000
+const PAUSE_FACTOR = 50
+
+/** Maximum number of definitions that the list of servers offers as a filter. */
+const MAX_NAMES = 200
+
+/** A result, and the time at which its read began. */
+type Sample<A> = A & { readonly sampledAt: number }
+
+export const make = Effect.map(Effect.scope, (scope) => {
+  let generation = 0
+  const share = <A extends object>(read: Effect.Effect<A, DashboardFailure, Tenant>) => {
+    let latest: { result: Deferred.Deferred<Sample<A>, DashboardFailure>; generation: number; expiresAt: number }
+    let previousMillis = 0
+    const run = Effect.fnUntraced(function*(entry: typeof latest, sampledAt: number) {
+      const exit = yield* Effect.exit(Effect.map(read, (value) => ({ ...value, sampledAt })))
+      const now = yield* Clock.currentTimeMillis
+      const pause = Math.max(MIN_PAUSE_MILLIS, PAUSE_FACTOR * Math.min(previousMillis, now - sampledAt))
+      previousMillis = now - sampledAt
+      entry.expiresAt = Exit.isSuccess(exit) ? now + Math.min(MAX_PAUSE_MILLIS, pause) : now
+      yield* Deferred.done(entry.result, exit)
+    })
+    const current = Effect.flatMap(Clock.currentTimeMillis, (now) => {
+      if (latest?.generation === generation && now < latest.expiresAt) return Effect.succeed(latest)
+      latest = { result: Deferred.makeUnsafe(), generation, expiresAt: Infinity }
+      return Effect.as(Effect.forkIn(run(latest, now), scope), latest)
+    })
+    return Effect.flatMap(Effect.uninterruptible(current), ({ result }) => Deferred.await(result))
+  }
+  return {
+    problems: share(Admin.tenants.problems({ limit: MAX_SUBJECTS })),
+    jobTypes: share(readJobTypes()),
+    definitions: share(readDefinitionTotals(undefined, new Map())),
+    names: share(transact(withAttempt((tx) => readDefinitionNames(tx, MAX_NAMES)))),
+    invalidate: Effect.sync(() => void generation++)
+  }
+})
+
+export type Samples = Effect.Success<typeof make>

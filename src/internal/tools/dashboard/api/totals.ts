@@ -1,0 +1,105 @@
+/**
+ * Reads the totals of the overview. Jobs are counted by their counters, and servers by the keys of an index. A backlog is
+ * the sum over the servers that can have one (`admin/serverScan.ts`), so an idle hosted server is never read. A figure whose
+ * read reaches a limit is a lower bound.
+ */
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import * as Admin from "../../../../Admin.ts"
+import { transact } from "../../../../Tenant.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import * as Cursor from "../../../encoding/cursor.ts"
+import { ServerList } from "../../../server/storage/readyIndex.ts"
+import { withAttempt } from "../../../transaction/service.ts"
+import { adaptively, collect } from "../../admin/pages.ts"
+import type { PageReader } from "../../admin/scan.ts"
+import { serverPageReader } from "../../admin/serverList.ts"
+import { readDefinitions } from "../../admin/stats.ts"
+import { MAX_JOB_TYPES } from "./rows.ts"
+
+/** Time for all definitions together. After it, each reads one more page. */
+const TIME_LIMIT_MILLIS = 3_000
+
+/** Maximum numbers of index keys, and of servers, in one transaction. */
+const KEYS_PER_PAGE = 10_000
+const SERVERS_PER_PAGE = 50
+
+/** Maximum number of servers that are read for the backlog of one definition. */
+const MAX_SERVERS = 10_000
+
+export interface DefinitionTotals extends Pick<Admin.DefinitionRow, "name" | "servers" | "ready" | "hosts"> {
+  readonly hosted: boolean | undefined
+  /** The rate at which hosted servers were marked ready since the previous read. */
+  readonly notificationsPerSecond: number | undefined
+  /** Whether the following fields cover all servers. */
+  readonly isComplete: boolean
+  readonly waiting: number
+  readonly locked: number
+  readonly dead: number
+  readonly oldestAt: number | undefined
+}
+
+/** The previous count of each definition's notifications, and its time. */
+type Readings = Map<string, readonly [count: number, millis: number]>
+
+export const readJobTypes = (cursor?: string) => transact(Admin.jobs.types({ limit: MAX_JOB_TYPES, cursor }))
+
+const serverCounter = (definition: string): PageReader<never, never> => (limit, cursor) =>
+  withAttempt((tx) => {
+    const { prefix } = ServerList.in(tx.prefix, [definition])
+    const { begin, end } = Cursor.narrow(Tuple.range([], prefix), prefix, cursor)
+    return Effect.map(tx.getRange(begin, end, { limit: limit + 1, snapshot: true }), (rows) => ({
+      items: [],
+      scanned: Math.min(limit, rows.length),
+      cursor: rows[limit] && Cursor.encode(rows[limit].key, prefix)
+    }))
+  })
+
+const readTotals = Effect.fnUntraced(function*(
+  { hosts, manifest, name, ready, servers }: Omit<Admin.DefinitionRow, "sizeBytes">,
+  timeLimitMillis: number
+) {
+  const bounds = { limit: Infinity, scanLimit: Infinity, timeLimitMillis, cursor: undefined }
+  const candidates = adaptively(SERVERS_PER_PAGE, serverPageReader({ definition: name, candidates: true }))
+  const [counted, page] = yield* Effect.all([
+    servers.isAtLeast ? collect(adaptively(KEYS_PER_PAGE, serverCounter(name)), bounds) : Effect.undefined,
+    // The definition may have been deleted meanwhile, or have a damaged name.
+    Effect.catchTag(
+      collect(candidates, { ...bounds, scanLimit: MAX_SERVERS }),
+      ["InvalidOption", "NameNotFound"],
+      () => Effect.succeed({ items: [], cursor: undefined })
+    )
+  ], { concurrency: 2 })
+  const items: ReadonlyArray<Admin.ServerRow> = page.items
+  const sum = (count: (row: Admin.ServerRow) => number) => items.reduce((total, row) => total + count(row), 0)
+  const oldestAt = Math.min(...items.map((row) => row.oldestAt?.epochMilliseconds ?? Infinity))
+  return {
+    name,
+    hosted: manifest?.hosted,
+    servers: counted === undefined ? servers : { count: counted.scanned, isAtLeast: counted.cursor !== undefined },
+    ready,
+    hosts,
+    isComplete: page.cursor === undefined,
+    waiting: sum((row) => row.queueLength),
+    locked: sum((row) => row.lock === undefined ? 0 : 1),
+    dead: sum((row) => row.deadLetters),
+    oldestAt: oldestAt === Infinity ? undefined : oldestAt
+  }
+})
+
+/** Reads a page of the definitions, and replaces `readings`. */
+export const readDefinitionTotals = Effect.fnUntraced(function*(start: string | undefined, readings: Readings) {
+  const { cursor, items } = yield* transact(readDefinitions(start))
+  const readAt = yield* Clock.currentTimeMillis
+  const previous = new Map(readings)
+  readings.clear()
+  const totals = Effect.fnUntraced(function*(row: typeof items[number]) {
+    const [count, millis] = previous.get(row.name) ?? [Infinity, 0]
+    readings.set(row.name, [row.notifications, readAt])
+    const rate = 1_000 * (row.notifications - count) / (readAt - millis)
+    const others = yield* readTotals(row, readAt + TIME_LIMIT_MILLIS - (yield* Clock.currentTimeMillis))
+    const notificationsPerSecond = others.hosted === true && rate >= 0 && rate < Infinity ? rate : undefined
+    return { ...others, notificationsPerSecond } as DefinitionTotals
+  })
+  return { items: yield* Effect.forEach(items, totals, { concurrency: 4 }), cursor }
+})
