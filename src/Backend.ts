@@ -315,6 +315,24 @@ export interface Inspection {
 }
 
 /**
+ * An optional capability of drivers whose watches fire on every write of a key, even on the clear of a key that does not
+ * exist. The library then signals waiters by such a clear, which stores no row. Otherwise it increments a counter. Either
+ * all backends of a store have this capability, or none has.
+ *
+ * `readVersion` is the version of a snapshot of the current epoch that has read `key`. Both functions may report a write
+ * that did not happen.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Signals {
+  /** Arms a watch that fires on the first write of its key after `readVersion`. It cannot be lost. */
+  readonly watch: (request: WatchRequest, readVersion: bigint) => void
+  /** Returns whether `key` has been written after `readVersion`. */
+  readonly wasWritten: (key: Uint8Array, readVersion: bigint) => Effect.Effect<boolean, BackendError>
+}
+
+/**
  * The service through which the library accesses a store.
  *
  * @since 0.1.0
@@ -338,6 +356,7 @@ export class Backend extends Context.Service<Backend, {
    * have a limit, or none has.
    */
   readonly maxWatches?: number | undefined
+  readonly signals?: Signals | undefined
   readonly begin: Effect.Effect<DriverTransaction, BackendError>
   readonly directory: Directory
   /** The in-process notifier, shared by all layers on the same store. */

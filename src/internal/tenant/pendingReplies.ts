@@ -27,7 +27,6 @@ import type * as Scope from "effect/Scope"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { packValue, unpackValue } from "../encoding/codec.ts"
-import * as Counters from "../encoding/counters.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
 import { backgroundLoop, whenRequested } from "../runtime/backgroundLoop.ts"
 import type { Attempt } from "../transaction/attempt.ts"
@@ -37,7 +36,7 @@ import { readAfter } from "../transaction/logCursor.ts"
 import { transact, type TransactionTarget } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 import { exemptFromComparison } from "../transaction/strictMode.ts"
-import { signalKey } from "../transaction/watch.ts"
+import { sendSignal } from "../transaction/watch.ts"
 import { type WatchLoop, withWatchLoop } from "../transaction/watchLoop.ts"
 import { Process, Replies, ReplyWatch } from "./processTables.ts"
 
@@ -72,8 +71,7 @@ const replyLogKeys = (tenantPrefix: Uint8Array, instance: Uint8Array) => {
 const appendEntry = (tx: Attempt, instance: Uint8Array, replies: ReadonlyArray<AddressedReply>): void => {
   const { log, watchKey } = replyLogKeys(tx.prefix, instance)
   Chunks.append(tx, log, packValue(replies))
-  tx.add(watchKey, Counters.PLUS_ONE)
-  signalKey(tx.keyspace, tx, watchKey)
+  sendSignal(tx, watchKey)
 }
 
 const bufferedReplies = commitBuffer<BufferedReply>((tx, replies) => {

@@ -13,23 +13,27 @@
  * 3. A wake-up is only a hint. When the store fails, all listeners are woken and see the failure in their own reads.
  * 4. When the watch fires, the listeners that observed its value are woken before the key is read again. Their next reads
  *    can then share the round trip that renews the watch.
+ * 5. On a backend with `signals` the key has no value, and there is no polling fiber. Each listener arms a watch at the
+ *    read version of its observation, which costs no query.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
+import type { WatchRequest } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { backgroundLoop } from "../runtime/backgroundLoop.ts"
 import type { Attempt } from "./attempt.ts"
 import { transact, type TransactionTarget } from "./retryLoop.ts"
-import { CurrentAttempt } from "./service.ts"
+import { CurrentAttempt, withAttempt } from "./service.ts"
 import { type WatchLoop, withWatchLoop } from "./watchLoop.ts"
 
 interface Listener {
   readonly observed: ObservedValue
-  readonly wake: () => void
+  /** Only invariant 5 arms it. */
+  readonly request: WatchRequest
 }
 
 /** The value of the watched key, as a listener read it. */
@@ -37,6 +41,8 @@ export interface ObservedValue {
   readonly value: string
   /** Number of `wakeAll` calls before the read began. */
   readonly wakeCount: number
+  /** The read version, if the backend has `signals`. */
+  readonly version?: bigint
 }
 
 /** Includes the epoch of the store's timeline, because a counter repeats its values after the store has lost commits. */
@@ -65,12 +71,30 @@ export class SharedWatch {
   beginRead(): (tx: Attempt) => Effect.Effect<ObservedValue> {
     const wakeCount = this.#wakeCount
     return (tx) =>
-      Effect.mapEager(tx.get(this.#key, true), (value) => ({ value: valueToString(value, tx.epoch), wakeCount }))
+      Effect.flatMapEager(tx.get(this.#key, true), (value) =>
+        this.#target.backend.signals === undefined
+          ? Effect.succeed({ value: valueToString(value, tx.epoch), wakeCount })
+          // The read has brought the snapshot's version. `tx.readVersion` may have been cached before there was a snapshot.
+          : Effect.map(Effect.orDie(tx.driver.readVersion), (version) => ({
+            value: valueToString(undefined, tx.epoch),
+            wakeCount,
+            version
+          })))
   }
 
-  /** Returns whether the key still has the observed value. */
-  isUnchanged(tx: Attempt, observed: ObservedValue): Effect.Effect<boolean> {
-    return Effect.map(this.beginRead()(tx), ({ value }) => value === observed.value)
+  /**
+   * Returns whether the key is unchanged since an observation. It uses its own connection, so call it outside a
+   * transaction. A backend with `signals` can report a change wrongly, so the listeners then make new observations.
+   */
+  isUnchanged(observed: ObservedValue): Effect.Effect<boolean, BackendError> {
+    const { signals } = this.#target.backend
+    if (signals === undefined) {
+      return Effect.map(transact(this.#target, withAttempt(this.beginRead())), ({ value }) => value === observed.value)
+    }
+    return Effect.map(signals.wasWritten(this.#key, observed.version!), (wasWritten) => {
+      if (wasWritten) this.#wakeIf((other) => other.version === observed.version)
+      return !wasWritten && this.#isOfThisEpoch(observed)
+    })
   }
 
   /** Completes when the key may no longer have the observed value. */
@@ -80,11 +104,19 @@ export class SharedWatch {
       Effect.callback<void>((resume) => {
         // A `wakeAll` happened after the caller's read began (invariant 1).
         if (this.#wakeCount !== observed.wakeCount) return resume(Effect.void)
-        const listener: Listener = { observed, wake: () => resume(Effect.void) }
+        const fire = () => {
+          this.#removeListener(listener)
+          resume(Effect.void)
+        }
+        const listener: Listener = { observed, request: { key: this.#key, fire, fail: fire, onCancel: undefined } }
         this.#listeners.add(listener)
         this.#stopListening ??= this.#target.backend.notifier.listen(Bytes.toLatin1(this.#key), () => this.wakeAll())
         this.#hasListeners.openUnsafe()
         if (this.#armed !== undefined && this.#armed.value !== observed.value) this.#armed.poll()
+        if (observed.version !== undefined) {
+          if (this.#isOfThisEpoch(observed)) this.#target.backend.signals!.watch(listener.request, observed.version)
+          else fire()
+        }
         return Effect.sync(() => this.#removeListener(listener))
       })
     )
@@ -99,17 +131,19 @@ export class SharedWatch {
   // --- internal ---
 
   /** Wakes the listeners whose observed value is outdated. Returns whether there were any. */
-  #wakeIf(isOutdated: (value: string) => boolean): boolean {
-    const outdated = Array.from(this.#listeners).filter(({ observed }) => isOutdated(observed.value))
-    for (const listener of outdated) {
-      this.#removeListener(listener)
-      listener.wake()
-    }
+  #wakeIf(isOutdated: (observed: ObservedValue) => boolean): boolean {
+    const outdated = Array.from(this.#listeners).filter(({ observed }) => isOutdated(observed))
+    for (const { request } of outdated) request.fire()
     return outdated.length > 0
+  }
+
+  #isOfThisEpoch({ value }: ObservedValue): boolean {
+    return value === valueToString(undefined, this.#target.backend.timeline.epoch)
   }
 
   #removeListener(listener: Listener): void {
     this.#listeners.delete(listener)
+    listener.request.onCancel?.()
     if (this.#listeners.size > 0) return
     this.#hasListeners.closeUnsafe()
     this.#stopListening?.()
@@ -118,7 +152,7 @@ export class SharedWatch {
 
   get #start(): Effect.Effect<void> {
     return Effect.suspend(() => {
-      if (this.#fiber !== undefined) return Effect.void
+      if (this.#fiber !== undefined || this.#target.backend.signals !== undefined) return Effect.void
       return Effect.map(Effect.forkIn(this.#run, this.#scope), (fiber) => {
         this.#fiber = fiber
       })
@@ -132,7 +166,7 @@ export class SharedWatch {
         Effect.sync(() => {
           const oldValue = loop.hasFired(this.#key) ? this.#armed?.value : undefined
           this.#armed = undefined
-          hasWoken = this.#wakeIf((value) => value === oldValue)
+          hasWoken = this.#wakeIf(({ value }) => value === oldValue)
           if (Exit.isFailure(exit)) this.wakeAll()
         }))
       const step = Effect.suspend(() => hasWoken ? poll : Effect.andThen(this.#hasListeners.await, poll))
@@ -148,7 +182,7 @@ export class SharedWatch {
     })
     return Effect.map(transact(this.#target, read), ({ value }) => {
       this.#armed = { value, poll: () => loop.wake() }
-      this.#wakeIf((observed) => observed !== value)
+      this.#wakeIf((observed) => observed.value !== value)
     })
   }
 }

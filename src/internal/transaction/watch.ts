@@ -5,6 +5,7 @@ import * as Exit from "effect/Exit"
 import type { WatchRequest } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
+import * as Counters from "../encoding/counters.ts"
 import type { Attempt, Keyspace } from "./attempt.ts"
 
 /**
@@ -48,6 +49,13 @@ export const signalKey = (target: Pick<Keyspace, "backend">, tx: Attempt, key: U
   const keyString = Bytes.toLatin1(key)
   tx.isAwaited = true
   tx.onPreCommitted.push(() => target.backend.notifier.notify(keyString))
+}
+
+/** Fires the watches of a watch key whose value nobody needs. If the backend allows it, no row is stored (rule G5). */
+export const sendSignal = (tx: Attempt, key: Uint8Array): void => {
+  if (tx.keyspace.backend.signals === undefined) tx.add(key, Counters.PLUS_ONE)
+  else tx.clear(key)
+  signalKey(tx.keyspace, tx, key)
 }
 
 /**

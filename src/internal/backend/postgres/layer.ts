@@ -237,6 +237,14 @@ export const make = <R>(
       processId: globalThis.crypto.getRandomValues(new Uint8Array(16)),
       commitCanBeUnknown: !settings.readOnly,
       isRemote: true,
+      signals: {
+        watch: (request, readVersion) => context.watches.arm(request, readVersion),
+        wasWritten: (key, readVersion) =>
+          Effect.tryPromise({
+            try: () => context.watches.wasWritten(key, readVersion),
+            catch: (cause) => toBackendError(cause, "read")
+          })
+      },
       begin: beginTransaction,
       directory: Directory.make(beginTransaction, (prefixes) =>
         Effect.promise(() =>
@@ -250,11 +258,8 @@ export const make = <R>(
       timeline,
       inspection,
       advanceVersion: (version) => {
-        const sequence = `${context.schema}.version`
-        const text = `SELECT setval($1, GREATEST(last_value, $2)) FROM ${sequence}`
-        return Effect.promise(async () =>
-          void await context.readPool.execute([{ text, values: [sequence, String(version)] }])
-        )
+        const statement = { text: `SELECT ${context.schema}.advance_version($1)`, values: [String(version)] }
+        return Effect.promise(async () => void await context.readPool.execute([statement]))
       }
     })
     internalsByBackend.set(backend, { context, storeId })

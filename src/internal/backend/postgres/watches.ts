@@ -85,7 +85,7 @@ interface ArmedWatch {
 const isLater = (version: bigint, watch: ArmedWatch): boolean =>
   version > watch.baseVersion && version !== watch.ownVersion
 
-const includes = (summary: WriteSummary | undefined, { hash, key }: ArmedWatch): boolean =>
+const includes = (summary: WriteSummary | undefined, { hash, key }: Pick<ArmedWatch, "hash" | "key">): boolean =>
   summary === undefined || summary.keyHashes.includes(hash) ||
   summary.ranges.some(([begin, end]) => begin <= key && key < end)
 
@@ -303,6 +303,13 @@ export class WatchRegistry {
       this.#options.listener.subscribe(partition)
     }
     watches.arm(request, baseVersion, ownVersion)
+  }
+
+  /** Returns whether a commit after `version` may have written a key. */
+  async wasWritten(key: Uint8Array, version: bigint): Promise<boolean> {
+    const { events } = await this.#options.readChanges(partitionOf(key), version)
+    const text = Bytes.toLatin1(key)
+    return events?.some(({ summary }) => includes(summary, { key: text, hash: hashKey(text) })) ?? true
   }
 
   /** Returns the watches of a partition, or `undefined` if it has had none lately. */

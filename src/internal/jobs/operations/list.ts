@@ -24,7 +24,7 @@ import {
   withJobScope
 } from "../definition/model.ts"
 import { BatchBudget } from "../storage/batchLimits.ts"
-import { indexesOf, isCurrentIndexKey, isWaiting, readEnded, tryLoad } from "../storage/indexes.ts"
+import { indexesOf, isCurrentIndexKey, isWaiting, prefetchData, readEnded, tryLoad } from "../storage/indexes.ts"
 import { removeEnded } from "../storage/removal.ts"
 import { JobRows, readData, type StoredJobRow } from "../storage/row.ts"
 
@@ -226,6 +226,7 @@ export const readPage = (
       const { keys, tx } = jobScope
       const limit = tx.pageSize(options.limit)
       const entries = yield* readIndexEntries(jobScope, options, limit)
+      yield* prefetchData(jobScope, () => entries.slice(0, limit).flatMap(({ id }) => id === undefined ? [] : [id]))
       const rows: Array<StoredJob> = []
       let bytes = 0
       let index = 0

@@ -313,12 +313,12 @@ const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronS
     state = last = result
     return Effect.andThen(Effect.forEach(result.logEntries, log, { discard: true }), waitForWork(result))
   })
-  const isIdle = withAttempt((tx) =>
-    last === undefined || last.isCatchingUp || last.wakeAtMillis <= tx.timeMillis
+  const isIdle = Effect.flatMap(Clock.currentTimeMillis, (now) =>
+    last === undefined || last.isCatchingUp || last.wakeAtMillis <= now
       ? Effect.succeed(false)
-      : watch.isUnchanged(tx, last.observed)
+      : watch.isUnchanged(last.observed)
   )
-  const check = Effect.map(transact(runtime.tenant, isIdle), (is) => is ? [] : [`${label} is due`])
+  const check = Effect.map(isIdle, (is) => is ? [] : [`${label} is due`])
   const loop = backgroundLoop({ component: "jobs", name: label }, iteration)
   return Effect.andThen(addIdleCheck(runtime.tenant, check), Effect.forkScoped(loop))
 }

@@ -1,7 +1,7 @@
 /**
  * Buffers heartbeat writes and watch key notifications until the transaction commits. Heartbeats are deferred because a
  * versionstamped key or value cannot be read back in the same transaction (rule R4). Notifications are deferred so that
- * each watch key is incremented once, however many jobs changed.
+ * each watch key is written once, however many jobs changed.
  *
  * Owner: one transaction attempt, which discards the buffer when it ends.
  *
@@ -13,9 +13,8 @@
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import * as Counters from "../../encoding/counters.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { signalKey } from "../../transaction/watch.ts"
+import { sendSignal } from "../../transaction/watch.ts"
 import { Heartbeats, type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
 
 interface LeaseUpdate {
@@ -122,10 +121,7 @@ export class DeferredWrites {
       tx.setVersionstampedKey(heartbeats.pack([stamp]), heartbeats.prefix.length, Heartbeats.value.encode([lease.id]))
       tx.setVersionstampedValue(lease.key, stamp, 0)
     }
-    for (const watchKey of this.#watchKeys) {
-      tx.add(watchKey, Counters.PLUS_ONE)
-      signalKey(tx.keyspace, tx, watchKey)
-    }
+    for (const watchKey of this.#watchKeys) sendSignal(tx, watchKey)
   }
 }
 

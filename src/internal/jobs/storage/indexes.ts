@@ -20,6 +20,7 @@ import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
+import { allReads } from "../../runtime/eager.ts"
 import type * as Table from "../../table/table.ts"
 import { recordChange } from "../../tenant/keyWatcher.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -41,7 +42,7 @@ import {
 } from "../definition/layout.ts"
 import { compareClaimOrder, type JobScope } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
-import { decodeRow, JobRows, type StoredJobRow, writeRow } from "./row.ts"
+import { chunkKeys, decodeRow, JobRows, sizeOf, type StoredJobRow, writeRow } from "./row.ts"
 
 /**
  * Loads a job's row, and its lease key if it is running. Returns `"unreadable"` for a damaged row, so that bulk
@@ -70,6 +71,25 @@ export const prefetchRows = (
   areRunning: boolean
 ): Effect.Effect<void> =>
   tx.prefetch(() => ids().flatMap((id) => areRunning ? [keys.job(id), keys.lease(id)] : [keys.job(id)]))
+
+/** Maximum size of the data that `prefetchData` reads, in bytes. */
+const MAX_PREFETCHED_BYTES = 1_000_000
+
+/** Prefetches the rows of jobs, and then the chunks of the first jobs. */
+export const prefetchData = (jobScope: JobScope, ids: () => ReadonlyArray<Tuple.Element>): Effect.Effect<void> => {
+  const { keys, tx } = jobScope
+  if (!tx.keyspace.backend.isRemote) return Effect.void
+  const all = ids()
+  return Effect.flatMap(allReads(all.map((id) => tx.getCommitted(keys.job(id)))), (rows) => {
+    let bytesLeft = tx.pageSize(MAX_PREFETCHED_BYTES)
+    return tx.prefetch(() =>
+      rows.flatMap((bytes, index) => {
+        const body = bytes && decodeRow(bytes)?.body
+        return body === undefined || (bytesLeft -= sizeOf(body)) < 0 ? [] : chunkKeys(keys, all[index]!, body)
+      })
+    )
+  })
+}
 
 /** Loads the row of a job that the caller asked for by id. A damaged row is a defect. */
 export const load = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<StoredJobRow | undefined> =>

@@ -9,10 +9,12 @@ import * as Tuple from "../../../Tuple.ts"
 import { escapeSurrogates, prefixOf } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
+import { allReads } from "../../runtime/eager.ts"
 import * as Table from "../../table/table.ts"
 import * as Value from "../../table/value.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import * as Chunks from "../../transaction/chunks.ts"
 import { type ContinuationTarget, decodeTarget, encodeTarget } from "../definition/continuation.ts"
 import { type DependentsId, ID, JOB_ROWS, type JobKeys, JobType, type State, STATES } from "../definition/layout.ts"
 import { ID_LIMIT_BYTES } from "../definition/model.ts"
@@ -21,10 +23,10 @@ import { ID_LIMIT_BYTES } from "../definition/model.ts"
 const FORMAT = 1
 
 /**
- * Maximum size of inline data, in bytes. It leaves space below the value size limit for the other fields, mainly the
- * last error.
+ * Maximum size of inline data, in bytes. Every change of state writes the row again, so larger data is kept out of it
+ * (rule G5).
  */
-export const MAX_INLINE_BYTES = 60_000
+export const MAX_INLINE_BYTES = 1_000
 
 /** Maximum length of a stored error, in characters. It is enough for a stack trace. */
 const MAX_ERROR_LENGTH = 4_000
@@ -112,7 +114,9 @@ export const makeBody = (data: Uint8Array, next?: Uint8Array): JobBody => ({
   bytes: next === undefined ? data : Bytes.concat(data, next)
 })
 
-const isInline = (body: JobBody): boolean => body.dataBytes + Math.max(0, body.nextBytes) <= MAX_INLINE_BYTES
+export const sizeOf = (body: JobBody): number => body.dataBytes + Math.max(0, body.nextBytes)
+
+const isInline = (body: JobBody): boolean => sizeOf(body) <= MAX_INLINE_BYTES
 
 const isNumber = (value: unknown): value is number => typeof value === "number" && !Number.isNaN(value)
 
@@ -301,8 +305,18 @@ export const JobRows = Table.make(JobType, JOB_ROWS, {
 export const JobChunks = Table.make(JobType, "chunk", {
   key: [ID],
   value: Value.chunked(Value.bytes),
-  about: "Data that is too large for the job row."
+  about: "Data of more than 1,000 bytes."
 })
+
+/**
+ * Returns the keys of a job's chunks. Reading and clearing them one by one needs no range, on which a caller-managed
+ * transaction may not be able to depend.
+ */
+export const chunkKeys = (keys: JobKeys, id: Tuple.Element, body: JobBody): ReadonlyArray<Uint8Array> => {
+  if (isInline(body)) return []
+  const [key, count] = [JobChunks.of(keys).pack([id]), Chunks.countChunks(sizeOf(body))]
+  return Array.from({ length: count }, (_, index) => Chunks.chunkKey(key, index + 1, count))
+}
 
 /** Returns the concurrency key of a damaged row, if that field can still be decoded. */
 export const salvageConcurrencyKey = (bytes: Uint8Array): Tuple.Element | undefined => {
@@ -331,7 +345,7 @@ export const writeRow = (
   before: StoredJobRow | undefined,
   after: StoredJobRow | undefined
 ): void => {
-  if (before !== undefined && before.body !== after?.body && !isInline(before.body)) JobChunks.of(keys).clear(tx, [id])
+  if (before !== undefined && before.body !== after?.body) for (const key of chunkKeys(keys, id, before.body)) tx.clear(key)
   if (after === undefined) return tx.clear(keys.job(id))
   tx.set(keys.job(id), encodeRow(after))
   if (before?.body !== after.body && !isInline(after.body)) JobChunks.of(keys).set(tx, [id], after.body.bytes!)
@@ -356,5 +370,7 @@ export const readData = (
     next: nextBytes === -1 ? undefined : Bytes.readonlySlice(combined, dataBytes, dataBytes + nextBytes)
   })
   if (bytes !== undefined) return Effect.succeed(split(bytes))
-  return Effect.map(JobChunks.of(keys).get(tx, [id]), (stored) => split(stored ?? new Uint8Array(0)))
+  // The chunks change only together with the row, so they need no read conflict of their own.
+  const chunks = allReads(chunkKeys(keys, id, row.body).map((key) => tx.get(key, true)))
+  return Effect.map(chunks, (all) => split(Bytes.concatAll(all.every(isBytes) ? all : [])))
 }

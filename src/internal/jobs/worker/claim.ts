@@ -57,7 +57,7 @@ import { startMaintenance } from "../maintenance/rescuer.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { sumTransitions } from "../operations/list.ts"
 import { parseTimeOption, release } from "../operations/operations.ts"
-import { clearOrphan, isCurrentIndexKey, prefetchRows, tryLoad, unpark, writeJob } from "../storage/indexes.ts"
+import { clearOrphan, isCurrentIndexKey, prefetchData, tryLoad, unpark, writeJob } from "../storage/indexes.ts"
 import { type Job, makeJob } from "../storage/job.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import * as Rates from "../storage/rateLimits.ts"
@@ -291,7 +291,7 @@ const scanQueue = Effect.fnUntraced(function*(
       const remaining = limit - scan.jobs.length
       yield* cursor.fill(pageRows(runtime, remaining + scan.declined.size))
       const ids = () => cursor.upcoming(remaining, isUnreserved).map(({ position }) => position.id)
-      yield* prefetchRows(jobScope, ids, false)
+      yield* prefetchData(jobScope, ids)
     }
     // When their priority is exhausted, go back to the bypassed candidates.
     const next = cursor.shift()

@@ -1,8 +1,8 @@
 /** The idle check of a worker (`tenant/idleChecks.ts`). */
+import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import { formatElement } from "../../diagnostics/formatElement.ts"
 import type { IdleCheck } from "../../tenant/idleChecks.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
@@ -23,17 +23,16 @@ export const checkWorker = (
   { keys, tenant, type }: JobTypeRuntime,
   status: () => WorkerStatus
 ): IdleCheck => {
-  const describe = Effect.fnUntraced(function*(tx: Attempt) {
+  const readUnresolved = transact(tenant, withAttempt((tx) => hasUnresolvedOutcomes({ keys, tx })))
+  const describe = Effect.gen(function*() {
     const { lastScan, leased } = status()
     const running = Array.from(leased, ({ job }) => `the job ${formatElement(job.id)} is running`)
     if (running.length > 0) return running
-    const isWaiting = lastScan !== undefined && lastScan.nextDueAt > tx.timeMillis &&
-      (yield* lastScan.watch.isUnchanged(tx, lastScan.observed))
-    if (!isWaiting) return ["the worker has not yet claimed the due jobs"]
-    return (yield* hasUnresolvedOutcomes({ keys, tx })) ? ["the dependents of an ended job are being updated"] : []
+    // Resolving an outcome can make a job claimable, so the watch key is checked afterwards.
+    if (yield* readUnresolved) return ["the dependents of an ended job are being updated"]
+    const isWaiting = lastScan !== undefined && lastScan.nextDueAt > (yield* Clock.currentTimeMillis) &&
+      (yield* lastScan.watch.isUnchanged(lastScan.observed))
+    return isWaiting ? [] : ["the worker has not yet claimed the due jobs"]
   })
-  return Effect.map(
-    transact(tenant, withAttempt(describe)),
-    (lines) => lines.map((line) => `jobs of type ${formatElement(type)}: ${line}`)
-  )
+  return Effect.map(describe, (lines) => lines.map((line) => `jobs of type ${formatElement(type)}: ${line}`))
 }

@@ -26,7 +26,7 @@ import * as Key from "../../table/key.ts"
 import * as Table from "../../table/table.ts"
 import * as Value from "../../table/value.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { signalKey } from "../../transaction/watch.ts"
+import { sendSignal, signalKey } from "../../transaction/watch.ts"
 import { type IndexVersion, makeIndexVersion } from "../definition/indexes.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import { getIndexKeys, ServerList } from "../storage/readyIndex.ts"
@@ -164,9 +164,7 @@ export class ServerEntries {
   }
 
   #wakeHosts(): void {
-    const watch = IndexWatchKey.prefixOf(this.layout)
-    this.#tx.set(watch, this.#tx.attemptId)
-    signalKey(this.#tx.keyspace, this.#tx, watch)
+    sendSignal(this.#tx, IndexWatchKey.prefixOf(this.layout))
   }
 }
 

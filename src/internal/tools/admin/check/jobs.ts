@@ -7,7 +7,7 @@ import { elementToMapKey, genericJobScope, getJobKeys, type JobScope } from "../
 import { counts } from "../../../jobs/operations/list.ts"
 import { indexesOf, indexKey, isCurrentIndexKey } from "../../../jobs/storage/indexes.ts"
 import { Dependents, DependentsIds, hasEnded, ParentData, Parents } from "../../../jobs/storage/parents.ts"
-import { JobChunks, JobRows, type StoredJobRow } from "../../../jobs/storage/row.ts"
+import { JobChunks, JobRows, sizeOf, type StoredJobRow } from "../../../jobs/storage/row.ts"
 import { decode as decodeManifest, manifestKey } from "../../../server/storage/manifest.ts"
 import { isIntact, type Table } from "../../../table/table.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
@@ -59,7 +59,7 @@ export const JOB_RULES = [
       const { body, onEnd, requester, state } = row
       if (body.bytes === undefined) {
         const chunks = yield* JobChunks.of(keys).read(tx, [id], true)
-        const isComplete = chunks?.value?.length === body.dataBytes + Math.max(0, body.nextBytes)
+        const isComplete = chunks?.value?.length === sizeOf(body)
         if (!isComplete) report("chunks", `${name} has missing data chunks`)
       }
       if (requester !== undefined) {
