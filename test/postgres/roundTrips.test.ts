@@ -1,7 +1,7 @@
 // @module-tag slow
 /** The number of queries that an operation sends to PostgreSQL, counted in the `pg` client. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Layer, Schema } from "effect"
+import { Deferred, Effect, Layer, Schema } from "effect"
 import { Admin, DgenServer, Jobs, PostgresBackend, Tenant } from "effect-dgen"
 import { Client } from "pg"
 import { afterAll } from "vitest"
@@ -127,6 +127,25 @@ describe("round trips to PostgreSQL", () => {
       // The tenant's background fibers read too.
       assert.isAtMost(sent.reads, 110)
     }).pipe(Effect.provide(tenant())))
+
+  it.live("claiming and listing 50 jobs whose data is outside their rows takes a few reads", () =>
+    Effect.gen(function*() {
+      yield* freezeTime
+      const Mails = Jobs.make("mails", { data: Schema.String })
+      const text = "a".repeat(2_000)
+      yield* Tenant.transact(Effect.forEach(Array(50).keys(), (id) => Mails.add(id, text)))
+      sent.reads = 0
+      assert.lengthOf((yield* Tenant.transact(Mails.list({ limit: 50 }))).items, 50)
+      assert.isBelow(sent.reads, 10)
+      const claimed = yield* Deferred.make<readonly [jobs: number, reads: number]>()
+      yield* Layer.build(Mails.layerBatchWorker(
+        (jobs) => Effect.andThen(Deferred.succeed(claimed, [jobs.length, sent.reads]), Effect.never),
+        { maxJobs: 50, shutdownGrace: 0 }
+      ))
+      const [jobs, reads] = yield* Deferred.await(claimed)
+      assert.strictEqual(jobs, 50)
+      assert.isBelow(reads, 35)
+    }).pipe(Effect.scoped, Effect.provide(tenant())))
 
   it.live("concurrent calls share their round trips to PostgreSQL", () =>
     Effect.gen(function*() {
