@@ -37,6 +37,8 @@ const recordWriters = (schema: string) => `
     INSERT INTO ${schema}.writers VALUES (pg_current_xact_id()) ON CONFLICT DO NOTHING;
     RETURN NULL;
   END $$;
+  CREATE TRIGGER record_writer AFTER INSERT OR UPDATE OR DELETE ON ${schema}.hot_values
+    FOR EACH ROW EXECUTE FUNCTION ${schema}.record_writer();
   CREATE TRIGGER record_writer AFTER INSERT OR UPDATE OR DELETE ON ${schema}.data
     FOR EACH ROW EXECUTE FUNCTION ${schema}.record_writer()`
 
