@@ -317,7 +317,7 @@ export interface Inspection {
 /**
  * An optional capability of drivers whose watches fire on every write of a key, even on the clear of a key that does not
  * exist. The library then signals waiters by such a clear, which stores no row. Otherwise it increments a counter. Either
- * all backends of a store have this capability, or none has.
+ * all backends that write or watch a store have this capability, or none has.
  *
  * `readVersion` is the version of a snapshot of the current epoch that has read `key`. Both functions may report a write
  * that did not happen.

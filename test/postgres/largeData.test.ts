@@ -26,7 +26,10 @@ const BYTES = 50_000
 const randomText = (length: number) => randomBytes(length).toString("base64").slice(0, length)
 
 const Mail = Jobs.make("mail", { data: Schema.String, retry: Schedule.spaced(0) })
-const Flow = Workflow.make("Flow", { payload: { n: Schema.Int, text: Schema.String }, idempotencyKey: ({ n }) => `${n}` })
+const Flow = Workflow.make("Flow", {
+  payload: { n: Schema.Int, text: Schema.String },
+  idempotencyKey: ({ n }) => `${n}`
+})
 
 class Sender extends DgenServer.Service<Sender>()("Sender", {
   hosted: true,
@@ -85,7 +88,10 @@ describe("large payloads on PostgreSQL", () => {
       for (const [name, operation] of Object.entries(yield* startOperations)) {
         const walBytes = (length: number) =>
           Effect.map(
-            measureCosts(server, Effect.replicateEffect(Effect.suspend(() => operation(next++, randomText(length))), 5)),
+            measureCosts(
+              server,
+              Effect.replicateEffect(Effect.suspend(() => operation(next++, randomText(length))), 5)
+            ),
             ({ all }) => all.walBytes / 5
           )
         const [small, large] = [yield* walBytes(10), yield* walBytes(BYTES)]

@@ -14,7 +14,10 @@ import { tenantLayer } from "./userClient.ts"
 /** A waiter, and a sender whose signals reach it only through the store, as those of another process do. */
 const setUp = Effect.gen(function*() {
   const schema = freshSchema()
-  const start = Effect.flatMap(Layer.build(Layer.fresh(tenantLayer(schema))), (all) => Effect.provide(CurrentTenant, all))
+  const start = Effect.flatMap(
+    Layer.build(Layer.fresh(tenantLayer(schema))),
+    (all) => Effect.provide(CurrentTenant, all)
+  )
   const [waiter, other] = [yield* start, yield* start]
   const notifier = { ...other.backend.notifier, notify: () => {} }
   const sender = { ...other, backend: { ...other.backend, notifier } }
@@ -39,19 +42,22 @@ describe("signals on PostgreSQL", () => {
       assert.isEmpty(yield* run(`SELECT FROM ${schema}.data WHERE position('signal'::bytea IN key) > 0`))
     }))
 
-  it.live.each([0, 300])("a signal between a read and its wait is not lost after %d further commits", (count) =>
-    Effect.gen(function*() {
-      const { forgetCommits, observe, send, watch } = yield* setUp
-      // The first round has to poll the conflict log. The second finds the commits that notifications have reported.
-      for (let round = 0; round < 2; round++) {
-        const observed = yield* observe
-        yield* send("signal")
-        yield* Effect.replicateEffect(send("other"), count)
-        if (count > 0) yield* Effect.andThen(forgetCommits, send("other"))
-        assert.isFalse(yield* watch.isUnchanged(observed))
-        yield* watch.awaitChange(observed)
-      }
-    }))
+  it.live.each([0, 300])(
+    "a signal between a read and its wait is not lost after %d further commits",
+    (count) =>
+      Effect.gen(function*() {
+        const { forgetCommits, observe, send, watch } = yield* setUp
+        // The first round has to poll the conflict log. The second finds the commits that notifications have reported.
+        for (let round = 0; round < 2; round++) {
+          const observed = yield* observe
+          yield* send("signal")
+          yield* Effect.replicateEffect(send("other"), count)
+          if (count > 0) yield* Effect.andThen(forgetCommits, send("other"))
+          assert.isFalse(yield* watch.isUnchanged(observed))
+          yield* watch.awaitChange(observed)
+        }
+      })
+  )
 
   it.live("other commits leave a signal unchanged, and a waiter whose read is too old to tell is woken", () =>
     Effect.gen(function*() {

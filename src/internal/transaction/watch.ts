@@ -51,7 +51,7 @@ export const signalKey = (target: Pick<Keyspace, "backend">, tx: Attempt, key: U
   tx.onPreCommitted.push(() => target.backend.notifier.notify(keyString))
 }
 
-/** Fires the watches of a watch key whose value nobody needs. If the backend allows it, no row is stored (rule G5). */
+/** Fires the watches of a watch key whose value is never used. If the backend allows it, no row is stored (rule G5). */
 export const sendSignal = (tx: Attempt, key: Uint8Array): void => {
   if (tx.keyspace.backend.signals === undefined) tx.add(key, Counters.PLUS_ONE)
   else tx.clear(key)

@@ -237,7 +237,7 @@ export const make = <R>(
       processId: globalThis.crypto.getRandomValues(new Uint8Array(16)),
       commitCanBeUnknown: !settings.readOnly,
       isRemote: true,
-      signals: {
+      signals: settings.readOnly ? undefined : {
         watch: (request, readVersion) => context.watches.arm(request, readVersion),
         wasWritten: (key, readVersion) =>
           Effect.tryPromise({
@@ -259,7 +259,9 @@ export const make = <R>(
       inspection,
       advanceVersion: (version) => {
         const statement = { text: `SELECT ${context.schema}.advance_version($1)`, values: [String(version)] }
-        return Effect.promise(async () => void await context.readPool.execute([statement]))
+        return Effect.promise(async () =>
+          void await context.readPool.execute([statement])
+        )
       }
     })
     internalsByBackend.set(backend, { context, storeId })

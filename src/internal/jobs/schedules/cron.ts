@@ -313,10 +313,12 @@ const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronS
     state = last = result
     return Effect.andThen(Effect.forEach(result.logEntries, log, { discard: true }), waitForWork(result))
   })
-  const isIdle = Effect.flatMap(Clock.currentTimeMillis, (now) =>
-    last === undefined || last.isCatchingUp || last.wakeAtMillis <= now
-      ? Effect.succeed(false)
-      : watch.isUnchanged(last.observed)
+  const isIdle = Effect.flatMap(
+    Clock.currentTimeMillis,
+    (now) =>
+      last === undefined || last.isCatchingUp || last.wakeAtMillis <= now
+        ? Effect.succeed(false)
+        : watch.isUnchanged(last.observed)
   )
   const check = Effect.map(isIdle, (is) => is ? [] : [`${label} is due`])
   const loop = backgroundLoop({ component: "jobs", name: label }, iteration)

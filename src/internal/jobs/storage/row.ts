@@ -345,7 +345,9 @@ export const writeRow = (
   before: StoredJobRow | undefined,
   after: StoredJobRow | undefined
 ): void => {
-  if (before !== undefined && before.body !== after?.body) for (const key of chunkKeys(keys, id, before.body)) tx.clear(key)
+  if (before !== undefined && before.body !== after?.body) {
+    for (const key of chunkKeys(keys, id, before.body)) tx.clear(key)
+  }
   if (after === undefined) return tx.clear(keys.job(id))
   tx.set(keys.job(id), encodeRow(after))
   if (before?.body !== after.body && !isInline(after.body)) JobChunks.of(keys).set(tx, [id], after.body.bytes!)
