@@ -70,7 +70,7 @@ describe("layerActions", () => {
     const layer = Shop.layerActions({ ...handlers, Charge: () => Effect.fail("declined"), Wake: () => mail })
     expect<Layer.Services<typeof layer>>().type.toBe<Effect.Services<typeof mail>>()
     expect<Layer.Error<typeof layer>>().type.toBe<never>()
-    // @ts-expect-error Type 'string' is not assignable to type 'never'
+    // @ts-expect-error the action Tell can fail with an error without a _tag
     Shop.layerActions({ ...handlers, Tell: () => Effect.fail("declined") })
     // @ts-expect-error Property 'Wake' is missing in type
     Shop.layerActions({ Charge: handlers.Charge, Note: handlers.Note, Tell: handlers.Tell })

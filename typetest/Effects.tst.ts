@@ -66,7 +66,7 @@ describe("layerActions", () => {
       Announce: ({ total }) => total > 1 ? Effect.succeed(DgenServer.halt) : Effect.void,
       Beep: () => Effect.succeed(DgenServer.halt)
     })
-    // @ts-expect-error Type 'Overflow' is not assignable to type 'never'
+    // @ts-expect-error the action Announce can fail with Overflow
     Counter.layerActions({ Announce: () => Effect.fail(new Overflow({ max: 1 })), Beep: () => Effect.void })
     // @ts-expect-error Type 'number' is not assignable to type 'void | HaltActions'
     Counter.layerActions({ Announce: () => Effect.succeed(1), Beep: () => Effect.void })
@@ -159,22 +159,22 @@ describe("layerLocked", () => {
   })
 
   it("a locked handler cannot return lock", () => {
-    // @ts-expect-error Type 'Lock<{ readonly count: number; }, "count">' is
+    // @ts-expect-error the handler of Import returns lock, but a locked handler already holds the lock
     Counter.layerLocked({ Sync, Import: (_, state) => DgenServer.lock(state) })
-    // @ts-expect-error Type 'Lock<{ readonly count: number; }, "count">' is
+    // @ts-expect-error the handler of Import returns lock, but a locked handler already holds the lock
     Counter.layerLocked({ Sync, Import: (_, state) => Effect.as(download, DgenServer.lock(state)) })
     // @ts-expect-error Type 'Lock<{ readonly count: number; }, "count">' is
     Counter.layerLocked({ Sync, Import: () => DgenServer.update((fresh) => DgenServer.lock(fresh)) })
   })
 
   it("a locked handler cannot return an undeclared reply, state, error or action", () => {
-    // @ts-expect-error Type 'string' is not assignable to type 'number'
+    // @ts-expect-error the handler of Import replies with a value of the wrong type
     Counter.layerLocked({ Sync, Import: (_, state) => DgenServer.reply("1", state) })
-    // @ts-expect-error Type 'string' is not assignable to type 'number'
+    // @ts-expect-error the handler of Import returns a state whose property count is missing or of the wrong type
     Counter.layerLocked({ Sync, Import: () => DgenServer.reply(1, { count: "1" }) })
-    // @ts-expect-error Type 'string' is not assignable to type 'number'
+    // @ts-expect-error the handler of Import replies with a value of the wrong type
     Counter.layerLocked({ Sync, Import: () => DgenServer.update((fresh) => DgenServer.reply("1", fresh)) })
-    // @ts-expect-error Type 'string' is not assignable to type 'number'
+    // @ts-expect-error the handler of Import returns a state whose property count is missing or of the wrong type
     Counter.layerLocked({ Sync, Import: () => DgenServer.update(() => DgenServer.reply(1, { count: "1" })) })
     // @ts-expect-error the handler of Import can fail with an error without a _tag
     Counter.layerLocked({ Sync, Import: () => Effect.fail("overflow") })
@@ -196,7 +196,7 @@ describe("layerLocked", () => {
   })
 
   it("the locked handler of a cast cannot reply", () => {
-    // @ts-expect-error 'Reply<
+    // @ts-expect-error the handler of Sync returns reply, but only a call can reply
     Counter.layerLocked({ Import: (_, state) => DgenServer.noReply(state), Sync: (_, s) => DgenServer.reply(1, s) })
   })
 

@@ -273,13 +273,13 @@ describe("init", () => {
   })
 
   it("init must return the declared state type", () => {
-    // @ts-expect-error Type 'string' is not assignable to type 'number'
+    // @ts-expect-error init returns a state whose property count is missing or of the wrong type
     Counter.behaviour({ handlers, init: Effect.succeed({ count: "0" }) })
-    // @ts-expect-error Type 'string' is not assignable to type 'number'
+    // @ts-expect-error init returns a state whose property count is missing or of the wrong type
     Counter.behaviour({ handlers, init: () => Effect.succeed({ count: "0" }) })
-    // @ts-expect-error Type 'string' is not assignable to type 'number'
+    // @ts-expect-error init returns a state whose property count is missing or of the wrong type
     Counter.behaviour({ handlers, init: Effect.succeed(DgenServer.at(["cart"], { count: "0" })) })
-    // @ts-expect-error 'count' does not exist in type 'Init<
+    // @ts-expect-error init is not an Effect
     Counter.behaviour({ handlers, init: { count: 0 } })
   })
 })

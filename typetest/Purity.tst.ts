@@ -11,11 +11,11 @@ const scoped = Effect.addFinalizer(() => Effect.void)
 
 describe("call handlers", () => {
   it("a call handler cannot require an HTTP client", () => {
+    // @ts-expect-error the handler of Value requires a service
     Counter.behaviour({
       init,
       handlers: {
         ...handlers,
-        // @ts-expect-error a transaction body may require only Transaction: it can run many times
         Value: Effect.fnUntraced(function*(_, state) {
           const http = yield* HttpClient
           return DgenServer.reply(yield* http.get("https://example.org"), state)
@@ -110,15 +110,15 @@ describe("handlers that return lock", () => {
 
 describe("init", () => {
   it("init cannot require services", () => {
-    // @ts-expect-error a transaction body may require only Transaction: it can run many times
+    // @ts-expect-error init requires a service, but it runs in a transaction and can run many times
     Counter.behaviour({ handlers, init: Effect.map(download, (count) => ({ count })) })
-    // @ts-expect-error a transaction body may require only Transaction: it can run many times
+    // @ts-expect-error init requires a service, but it runs in a transaction and can run many times
     Counter.behaviour({ handlers, init: () => Effect.map(download, (count) => ({ count })) })
-    // @ts-expect-error a transaction body may require only Transaction: it can run many times
+    // @ts-expect-error init requires a service, but it runs in a transaction and can run many times
     Counter.behaviour({ handlers, init: Effect.as(scoped, { count: 0 }) })
-    // @ts-expect-error a transaction body may require only Transaction: it can run many times
+    // @ts-expect-error init uses a client or Tenant.transact inside its transaction
     Counter.behaviour({ handlers, init: Effect.as(Other, { count: 0 }) })
-    // @ts-expect-error a transaction body may require only Transaction: it can run many times
+    // @ts-expect-error init requires a service, but it runs in a transaction and can run many times
     Counter.behaviour({ handlers, init: ({ tuid }) => Effect.as(download, DgenServer.at(tuid, { count: 0 })) })
   })
 

@@ -46,6 +46,7 @@ class Latch extends DgenServer.Service<Latch>()("Latch", {
 
 describe("From", () => {
   it("a state field declared with fromOf accepts only callers of that call", () => {
+    // @ts-expect-error the handler of Take returns a state whose property waiting
     Latch.behaviour({
       init: Effect.succeed({ waiting: [] }),
       handlers: {
@@ -53,7 +54,6 @@ describe("From", () => {
           expect(from).type.toBe<DgenServer.From<typeof Wait>>()
           return DgenServer.noReply({ ...state, waiting: [...state.waiting, from] })
         },
-        // @ts-expect-error is not assignable to type
         Take: (_, state, { from }) => DgenServer.noReply({ ...state, waiting: [...state.waiting, from] }),
         Open: (_, state, { from }) => {
           expect(from).type.toBe<undefined>()

@@ -51,11 +51,11 @@ describe("an unknown property of the state", () => {
     const either = (fields: { text: string }, s: State) => fields.text ? noReply(s) : noReply({ ...s, titel: "" })
     // @ts-expect-error unknown property titel
     Doc.behaviour({ init, handlers: { ...handlers, Tell: either } })
+    // @ts-expect-error unknown property titel
     Doc.behaviour({
       init,
       handlers: {
         ...handlers,
-        // @ts-expect-error unknown property titel
         Tell: ({ text }, state) => {
           if (text === "") return noReply(terminate)
           if (text === state.title) return noReply(state)
@@ -66,11 +66,11 @@ describe("an unknown property of the state", () => {
   })
 
   it("is an error in a handler that returns an effect", () => {
+    // @ts-expect-error unknown property titel
     Doc.behaviour({
       init,
       handlers: {
         ...handlers,
-        // @ts-expect-error unknown property titel
         Tell: ({ text }, state) =>
           Effect.gen(function*() {
             if (yield* Transaction.get([text])) return noReply(state)
@@ -78,20 +78,20 @@ describe("an unknown property of the state", () => {
           })
       }
     })
+    // @ts-expect-error unknown property titel
     Doc.behaviour({
       init,
       handlers: {
         ...handlers,
-        // @ts-expect-error unknown property titel
         Tell: Effect.fn(function*({ text }, state) {
           yield* Effect.log(text)
           return text === "" ? noReply(state) : noReply({ ...state, titel: text })
         })
       }
     })
+    // @ts-expect-error unknown property titel
     Doc.behaviour({
       init,
-      // @ts-expect-error unknown property titel
       handlers: { ...handlers, Tell: (_, s) => Effect.as(Effect.void, noReply({ ...s, titel: 1 })) }
     })
   })

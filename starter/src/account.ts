@@ -13,6 +13,7 @@ const Amount = Schema.Int.check(Schema.isBetween({ minimum: 1, maximum: 1_000_00
 /** A durable actor per account. It is created by its first message, and handles one message at a time. */
 export class Account extends DgenServer.Service<Account>()("Account", {
   hosted: true,
+  tuid: Schema.Tuple([Schema.String]),
   state: Schema.Struct({ balance: Schema.Int }),
   messages: {
     Deposit: DgenServer.call({ payload: { amount: Amount }, success: Schema.Int }),
@@ -29,7 +30,7 @@ const behaviour = Account.behaviour({
     Deposit: ({ amount }, { balance }) => DgenServer.reply(balance + amount, { balance: balance + amount }),
     Withdraw: Effect.fnUntraced(function*({ amount }, { balance }, { id, tuid }) {
       if (amount > balance) return yield* new InsufficientFunds({ balance })
-      yield* Receipts.add([tuid, id], { account: String(tuid[0]), amount })
+      yield* Receipts.add([tuid, id], { account: tuid[0], amount })
       return DgenServer.reply(balance - amount, { balance: balance - amount })
     })
   }

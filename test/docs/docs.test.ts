@@ -9,6 +9,7 @@ import { afterAll, assert, beforeAll, describe, it } from "vitest"
 import { temporaryFolder } from "../support/temporary.ts"
 import { SLOW } from "../support/tier.ts"
 import { anchorLinks, headingAnchors } from "./anchors.ts"
+import { MISTAKES, MISTAKES_SOURCE } from "./compilerMessages.ts"
 import { type Block, markdown, read, root, sources, suites, withAssertions } from "./documents.ts"
 import {
   documentOf,
@@ -70,28 +71,7 @@ describe("assertions in docstring examples", () => {
   })
 })
 
-const UNDECLARED_FILE = "undeclaredErrors.ts"
-
-const UNDECLARED_BODY = "{ if (state.a) return yield* new OutOfStock(); return DgenServer.reply(undefined, state) }"
-
-const UNDECLARED_HANDLERS = [
-  "(_, state) => state.a ? Effect.fail(new OutOfStock()) : DgenServer.reply(undefined, state)",
-  `(_, state) => Effect.gen(function*() ${UNDECLARED_BODY})`,
-  `Effect.fn("Take")(function*(_, state) ${UNDECLARED_BODY})`,
-  `Effect.fnUntraced(function*(_, state) ${UNDECLARED_BODY})`
-]
-
-const UNDECLARED_ERRORS = `
-import { Data, Effect, Schema } from "effect"
-import { DgenServer } from "effect-dgen"
-class OutOfStock extends Data.TaggedError("OutOfStock") {}
-class Stock extends DgenServer.Service<Stock>()("Stock", {
-  state: Schema.Struct({ a: Schema.Int, b: Schema.Array(Schema.Struct({ c: Schema.String, d: Schema.Boolean })) }),
-  messages: { Take: DgenServer.call() }
-}) {}
-const init = Effect.succeed({ a: 0, b: [] })
-${UNDECLARED_HANDLERS.map((handler) => `Stock.behaviour({ init, handlers: { Take: ${handler} } })`).join("\n")}
-`
+const MISTAKES_FILE = "mistakes.ts"
 
 describe("type checking of code blocks", SLOW, () => {
   let output: string
@@ -113,7 +93,7 @@ describe("type checking of code blocks", SLOW, () => {
     for (const name of programs) write(path.join(folder, "types", `${name}.ts`), programSource(name))
     for (const block of files) write(path.join(folder, "types", documentOf(block), fileName(block)!), block.code)
     for (const block of snippets) write(blockFile(block, "types"), sourceOf(block))
-    write(path.join(folder, "types", UNDECLARED_FILE), UNDECLARED_ERRORS)
+    write(path.join(folder, "types", MISTAKES_FILE), MISTAKES_SOURCE)
     const manifest = createRequire(import.meta.url).resolve("typescript/package.json")
     const { bin } = JSON.parse(fs.readFileSync(manifest, "utf8"))
     const tsc = path.join(path.dirname(manifest), bin.tsc)
@@ -127,18 +107,22 @@ describe("type checking of code blocks", SLOW, () => {
   const blockFileName = (block: Block) => path.basename(blockFile(block, "types"))
 
   it("all TypeScript blocks in the documentation compile, except those marked as invalid", () => {
-    const invalidFiles = [UNDECLARED_FILE, ...rejected.map(blockFileName)]
+    const invalidFiles = [MISTAKES_FILE, ...rejected.map(blockFileName)]
     const unexpected = errors().filter((text) => !invalidFiles.some((file) => text.includes(file)))
     assert.deepStrictEqual(unexpected, [])
   })
 
-  it("the compiler explains a handler's undeclared error in one short line, however the handler is written", () => {
-    const explanations = errors().filter((text) => text.includes(UNDECLARED_FILE))
-    assert.strictEqual(explanations.length, UNDECLARED_HANDLERS.length)
-    for (const text of explanations) {
-      assert.match(text.trim(), /^.*the handler of Take can fail with OutOfStock: catch it, or declare it.*$/)
-      assert.isBelow(text.length - text.indexOf("error TS"), 250)
-    }
+  it("the compiler explains each common mistake of a handler in one short line, however the handler is written", () => {
+    const found = errors().filter((text) => text.includes(MISTAKES_FILE))
+    const expected = Object.entries(MISTAKES).flatMap(([text, statements]) => statements.map(() => text))
+    expected.forEach((explanation, index) => {
+      assert.include(found[index], `${MISTAKES_FILE}(${index + 1},`)
+      const text = found[index]!.slice(found[index]!.indexOf("error TS")).trim()
+      assert.include(text, `"${explanation}`)
+      assert.notMatch(text, /\n|does not exist/)
+      assert.isBelow(text.length, 250, text)
+    })
+    assert.lengthOf(found, expected.length)
   })
 
   it("each block marked as invalid fails to compile with the documented message", () => {

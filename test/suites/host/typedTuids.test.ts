@@ -1,7 +1,18 @@
 /** Tests definitions that declare a `tuid` schema (rule A1). */
 import { assert, describe } from "@effect/vitest"
 import { DateTime, Effect, Exit, Fiber, Layer, Queue, Schema, Stream } from "effect"
-import { Admin, DgenQueue, DgenServer, Jobs, Protocol, Tenant, type Tuple } from "effect-dgen"
+import {
+  Admin,
+  DgenProxy,
+  DgenProxyServer,
+  DgenQueue,
+  DgenServer,
+  Jobs,
+  Protocol,
+  Tenant,
+  type Tuple
+} from "effect-dgen"
+import { RpcTest } from "effect/rpc"
 import { failWithDefect } from "../../support/defects.ts"
 import { captureLogs, fastRestart, inTenant, makeTests, otherTenantLayer, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
@@ -212,6 +223,41 @@ storeSuite((name, backend) => {
       yield* inTenant(yield* otherTenantLayer)(earlier.host)
       assert.deepStrictEqual(yield* until(Effect.sync(() => earlier.seen.waited), Array.isArray), old)
       assert.deepStrictEqual((yield* transact(Untyped.list())).items, [stored, old])
+    })
+
+    gen("a durable action whose tuid does not decode waits for another version", function*() {
+      const logs = captureLogs()
+      const request = Untyped.behaviour({
+        init: Effect.succeed(0),
+        handlers: {
+          ...Object.fromEntries(Object.keys(options.messages).map((tag) => [tag, () => Effect.die(tag)])),
+          Add: () => DgenServer.reply(1, 1, [Untyped.action("Durable")])
+        } as never
+      })
+      yield* transact(request.callTx("Add", { tuid: [42] }))
+      const [typed, earlier] = [makeOrders(), makeOrders(Untyped as never)]
+      yield* Effect.provide(typed.host, logs.layer)
+      yield* until(Effect.sync(() => logs.count("the tuid [42] does not match the tuid schema")), (count) => count > 0)
+      yield* inTenant(yield* otherTenantLayer)(earlier.host)
+      assert.deepStrictEqual(yield* until(Effect.sync(() => earlier.seen.durable), Array.isArray), [42])
+      assert.isEmpty(typed.seen)
+    })
+
+    gen("the proxy encodes the result of toTuid for calls, views and subscriptions", function*() {
+      const group = DgenProxy.toRpcGroup(Order, {
+        messages: ["Add"],
+        views: { total: Schema.Int },
+        tuid: { schema: Schema.String, toTuid: (customer) => [customer as typeof ada, day, 5n, 7] },
+        authorization: "public"
+      })
+      const handlers = yield* Layer.build(DgenProxyServer.layerRpcHandlers(Order, { views: { total: (n) => n } }))
+      const client = yield* Effect.provide(RpcTest.makeClient(group), handlers)
+      yield* makeOrders().host
+      yield* client["Order.Add"]({ tuid: "ada" })
+      const changes = yield* Stream.runCollect(Stream.take(client["Order.totalChanges"]({ tuid: "ada" }), 1))
+      assert.deepStrictEqual([yield* client["Order.total"]({ tuid: "ada" }), changes], [1, [1]])
+      assert.deepStrictEqual((yield* transact(Untyped.list())).items, [stored])
+      assert.instanceOf(yield* Effect.flip(client["Order.Add"]({ tuid: "" })), DgenServer.InvalidTuid)
     })
 
     gen("a projection stops at a tuid that does not decode, and reports it", function*() {

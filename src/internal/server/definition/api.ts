@@ -17,6 +17,7 @@ import type { ContinuationOperations } from "./continuations.ts"
 import type { DurableTag, DurableWorkerOptions } from "./durable.ts"
 import type * as Errors from "./errors.ts"
 import type { EventClient, EventOperations } from "./events.ts"
+import type { ActionMistakes, Explain, HandlerMistakes, Inferring, InitMistakes } from "./explanations.ts"
 import type { UniqueViolation } from "./indexes.ts"
 import type { MessageExpired, MessageRemoved } from "./messageErrors.ts"
 import type * as Model from "./model.ts"
@@ -29,8 +30,6 @@ import type { QueryOperations } from "./queries.ts"
 import type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Requirements } from "./requirements.ts"
 import type { ActionServer, CallTx, HostedMessages } from "./transactional.ts"
 import type { TransactionError } from "./transactionError.ts"
-import type { ExplainErrors } from "./undeclaredErrors.ts"
-import type { ExplainInit, ExplainProperties } from "./unknownProperties.ts"
 
 /**
  * The errors of `cast` and `castAll`. A rejected cast writes nothing.
@@ -408,6 +407,9 @@ export interface Behaviour<Self, E = never> {
   readonly callTx: CallTx<Self>
 }
 
+type InitOf<State, E, Tuid, IsHosted> = IsHosted extends true ? ProtocolTypes.HostedInit<State, E, Tuid>
+  : ProtocolTypes.Init<State, E, Tuid>
+
 /**
  * The class that `DgenServer.Service` returns. It is the service key of the server's handle, and has the static methods
  * that implement, run and address servers of the definition.
@@ -444,19 +446,16 @@ export interface ServiceClass<
    * Creates a behaviour from `init`, which produces the initial state, and one handler per message. Throws a
    * `TypeError` if `init` or a handler is missing.
    */
-  readonly behaviour: <E = never, H extends object = object, I = unknown>(options: {
-    readonly init: ExplainInit<
-      I,
-      State,
-      IsHosted extends true ? ProtocolTypes.HostedInit<State, E, Tuid> : ProtocolTypes.Init<State, E, Tuid>
-    >
-    readonly handlers: ExplainErrors<
-      H,
-      M,
-      TransactionError,
-      ExplainProperties<H, State, ProtocolTypes.Handlers<M, State, Name, Tuid>>
-    >
-  }) => Behaviour<Self, E>
+  readonly behaviour: <E = never, H extends object = object, I = unknown>(
+    this: Explain<
+      | InitMistakes<I, InitOf<State, unknown, Tuid, IsHosted>, State>
+      | HandlerMistakes<H, ProtocolTypes.Handlers<M, State, Name, Tuid>, M, State, Name, true>
+    >,
+    options: {
+      readonly init: Inferring<I, InitOf<State, E, Tuid, IsHosted>>
+      readonly handlers: Inferring<H, ProtocolTypes.Handlers<M, State, Name, Tuid>>
+    }
+  ) => Behaviour<Self, E>
   /** Creates an action request to include in an outcome. */
   readonly action: <T extends keyof A & string>(
     tag: T,
@@ -468,24 +467,20 @@ export interface ServiceClass<
    * context)`, where the context also has `attempt`. A durable action's handler may fail, which counts as a failed
    * attempt.
    */
-  readonly layerActions: <H extends ProtocolTypes.ActionHandlers<A, State, any, Tuid>>(
-    handlers: H & ProtocolTypes.ActionHandlers<A, State, any, Tuid> & ProtocolTypes.NoExtraKeys<H, keyof A>
+  readonly layerActions: <H extends object = ProtocolTypes.ActionHandlers<A, State, any, Tuid>>(
+    this: Explain<ActionMistakes<H, A>>,
+    handlers: Inferring<H, ProtocolTypes.ActionHandlers<A, State, any, Tuid> & ProtocolTypes.NoExtraKeys<H, keyof A>>
   ) => Layer.Layer<ActionsOf<Name>, never, ProtocolTypes.ServicesOf<H>>
   /**
    * Provides the locked handlers, which can require any services. They run outside any transaction, and can run more
    * than once for the same message.
    */
   readonly layerLocked: <H extends object = ProtocolTypes.LockedHandlers<M, State, Name, any, Tuid>>(
-    handlers: ExplainErrors<
+    this: Explain<HandlerMistakes<H, ProtocolTypes.LockedHandlers<M, State, Name, any, Tuid>, M, State, Name, false>>,
+    handlers: Inferring<
       H,
-      M,
-      never,
-      ExplainProperties<
-        H,
-        State,
-        & ProtocolTypes.LockedHandlers<M, State, Name, any, Tuid>
-        & ProtocolTypes.NoExtraKeys<H, ProtocolTypes.LockingTag<M>>
-      >
+      & ProtocolTypes.LockedHandlers<M, State, Name, any, Tuid>
+      & ProtocolTypes.NoExtraKeys<H, ProtocolTypes.LockingTag<M>>
     >
   ) => Layer.Layer<LockedOf<Name>, never, ProtocolTypes.ServicesOf<H>>
   /** Provides an optional handler that is called when a message is dead-lettered. It can require any services. */
