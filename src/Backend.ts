@@ -359,6 +359,11 @@ export class Backend extends Context.Service<Backend, {
   readonly signals?: Signals | undefined
   readonly begin: Effect.Effect<DriverTransaction, BackendError>
   readonly directory: Directory
+  /**
+   * Returns a number that changes when the driver learns of a commit to the directory with this prefix, or `undefined` if
+   * it might not learn of one. It must not contact the store. The library does not poll a tenant whose number is unchanged.
+   */
+  readonly directoryVersion?: ((prefix: Uint8Array) => bigint | number | undefined) | undefined
   /** The in-process notifier, shared by all layers on the same store. */
   readonly notifier: Notifier
   readonly timeline: Timeline

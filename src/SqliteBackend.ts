@@ -186,6 +186,7 @@ export const layer = (options: Options): Layer.Layer<Backend, BackendError> =>
         isRemote: false,
         begin: session.begin,
         directory: Directory.make(session.begin),
+        directoryVersion: store.store.directoryVersion,
         notifier: store.signals,
         timeline: store.store.timeline,
         advanceVersion: (version) => Effect.sync(() => store.store.advance(Number(version)))

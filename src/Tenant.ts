@@ -12,7 +12,6 @@
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
-import { memoize } from "effect/Function"
 import * as Layer from "effect/Layer"
 import * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
@@ -25,7 +24,7 @@ import { CleanupQueue } from "./internal/tenant/cleanupQueue.ts"
 import { EnqueueBatcher } from "./internal/tenant/enqueueBatcher.ts"
 import { KeyWatcher } from "./internal/tenant/keyWatcher.ts"
 import { userPrefix } from "./internal/tenant/layout.ts"
-import { INSTANCE_ID_BYTES } from "./internal/tenant/limits.ts"
+import { makeIdSource } from "./internal/tenant/limits.ts"
 import { CurrentLocalHosts } from "./internal/tenant/localHosts.ts"
 import { CurrentLogTrimmer, LogTrimmer } from "./internal/tenant/logTrimmer.ts"
 import { checkPath } from "./internal/tenant/path.ts"
@@ -43,20 +42,8 @@ import type { Transaction } from "./Transaction.ts"
 
 export { Tenant } from "./internal/tenant/service.ts"
 
-/** The sequence number of the next tenant layer, for each backend's `processId`. */
-const instanceCounter = memoize((_processId: Uint8Array) => ({ next: 0 }))
-
-/**
- * Returns a unique id for a tenant layer. A process can build several layers on one store, and each layer has its own
- * pending replies and commit markers.
- */
-const makeInstanceId = (backend: Backend["Service"]): Uint8Array => {
-  const counter = instanceCounter(backend.processId)
-  const instance = new Uint8Array(INSTANCE_ID_BYTES)
-  instance.set(backend.processId.subarray(0, 16))
-  new DataView(instance.buffer).setUint32(16, counter.next++)
-  return instance
-}
+/** A process can build several layers on one store, and each layer has its own pending replies and commit markers. */
+const makeInstanceId = makeIdSource()
 
 const failInvalidArgument = (message: string): Effect.Effect<never, BackendError> =>
   Effect.fail(backendError("InvalidArgument", message))
@@ -98,7 +85,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     Context.add(CurrentProcessHeartbeat, heartbeat),
     Context.add(CurrentPendingReplies, pendingReplies)
   )
-  const target = { ...keyspace, services, commitMarkers, recovery }
+  const target = { ...keyspace, services, commitMarkers, recovery, writes: { count: 0 } }
   const enqueueBatcher = yield* Scope.provide(EnqueueBatcher.make(target), scope)
   enqueues = enqueueBatcher.awaitTransactions
   const keyWatcher = yield* Scope.provide(KeyWatcher.make(target), scope)

@@ -1,4 +1,5 @@
 /** Limits that several modules share. */
+import { memoize } from "effect/Function"
 
 /** Maximum timeout of a call. A call that is older than this has no waiting caller. */
 export const MAX_CALL_TIMEOUT_MILLIS = 24 * 60 * 60 * 1000
@@ -15,3 +16,14 @@ export const isTime = (millis: unknown): millis is number =>
 
 /** Returns whether an untrusted value is a non-negative safe integer. */
 export const isCount = (value: unknown): value is number => Number.isSafeInteger(value) && (value as number) >= 0
+
+/** Returns a function that makes ids of `INSTANCE_ID_BYTES`: a backend's process id, followed by a sequence number. */
+export const makeIdSource = (): (backend: { readonly processId: Uint8Array }) => Uint8Array => {
+  const counterOf = memoize((_processId: Uint8Array) => ({ next: 0 }))
+  return ({ processId }) => {
+    const id = new Uint8Array(INSTANCE_ID_BYTES)
+    id.set(processId.subarray(0, 16))
+    new DataView(id.buffer).setUint32(16, counterOf(processId).next++)
+    return id
+  }
+}

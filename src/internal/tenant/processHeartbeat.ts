@@ -12,8 +12,8 @@
  *    Other layers delete its keys only when the record is older than `EXPIRY_MILLIS`. This exceeds the maximum call
  *    timeout, so no caller is still waiting for a deleted reply (rule R9).
  * 3. A renewal triggers a sweep for expired layers, at most once per `RENEWAL_MILLIS`: a bounded transaction that resumes
- *    where the previous sweep stopped. Only a layer with roles renews on a timer (`registry.ts`), so an idle client costs
- *    nothing.
+ *    where the previous sweep stopped. No layer renews on a timer. The record of a layer with roles names the heartbeat of
+ *    its backend layer, whose renewals count for it (`backendHeartbeat.ts`).
  * 4. A commit that has started can write its marker after the layer has closed. The layer therefore keeps its record
  *    while a marker is in use, and deletes its keys again when the last one is released. A closed layer creates each
  *    marker again, which writes the record. A deletion that has not counted that marker then conflicts.
@@ -34,6 +34,7 @@ import type { Attempt, Keyspace } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
+import * as Heartbeat from "./backendHeartbeat.ts"
 import { processesPrefix, registryPrefix } from "./layout.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "./limits.ts"
 import { Process, type ProcessRecord, Records, Roles } from "./processTables.ts"
@@ -42,9 +43,6 @@ const RENEWAL_MILLIS = 10 * 60_000
 
 /** Age of a record at which its layer's keys are deleted. The hour allows for clock skew and for `RENEWAL_MILLIS`. */
 const EXPIRY_MILLIS = MAX_CALL_TIMEOUT_MILLIS + 60 * 60_000
-
-/** Age of a record at which its layer's roles are deleted, so that tools no longer list the layer. */
-const ROLE_EXPIRY_MILLIS = 60 * 60_000
 
 const MAX_LAYERS_PER_SWEEP = 100
 
@@ -55,6 +53,19 @@ const MAX_ROLES = 10_000
 const readHostname = (): string => globalThis.process?.getBuiltinModule?.("node:os").hostname() ?? ""
 
 const recordOf = (tenant: Uint8Array, instance: Uint8Array) => Records.in(tenant, [instance])
+
+/** Reads a record, with the time of its own last renewal or that of its heartbeat (invariant 3). */
+const readRecord = (tx: Attempt, instance: Uint8Array): Effect.Effect<ProcessRecord | undefined> =>
+  Effect.flatMap(
+    recordOf(tx.prefix, instance).get(tx, [], true),
+    (record) =>
+      record?.heartbeat === undefined || tx.timeMillis - record.renewedMillis < Heartbeat.RENEWAL_MILLIS
+        ? Effect.succeed(record)
+        : Effect.map(
+          Heartbeat.readRenewal(tx, record.heartbeat),
+          (millis) => ({ ...record, renewedMillis: Math.max(record.renewedMillis, millis) })
+        )
+  )
 
 /** A layer that has roles. Its record is `undefined` if it is missing or damaged. */
 export interface Registered {
@@ -73,7 +84,7 @@ export const readRegistered = Effect.fnUntraced(function*(tx: Attempt, begin?: U
     : groups.length > 1
     ? table.pack([groups.pop()![0]![0]])
     : Ranges.endOf(rows.at(-1)!.rawKey)
-  const records = yield* allReads(groups.map(([key]) => recordOf(tx.prefix, key![0]).get(tx, [], true)))
+  const records = yield* allReads(groups.map(([key]) => readRecord(tx, key![0])))
   const layers = groups.map((keys, index): Registered => ({
     instance: keys[0]![0],
     roles: keys.map(([, role]) => unpackOrEmpty(role)),
@@ -86,7 +97,7 @@ export const readRegistered = Effect.fnUntraced(function*(tx: Attempt, begin?: U
 export const sweepRoles = (tx: Attempt): Effect.Effect<void> =>
   Effect.map(readRegistered(tx), ({ layers }) => {
     for (const { instance, record } of layers) {
-      if (record !== undefined && tx.timeMillis - record.renewedMillis <= ROLE_EXPIRY_MILLIS) continue
+      if (record !== undefined && tx.timeMillis - record.renewedMillis <= Heartbeat.ROLE_EXPIRY_MILLIS) continue
       tx.addReadConflict(Bytes.singleKeyRange(recordOf(tx.prefix, instance).prefix))
       Roles.in(tx.prefix, []).clear(tx, [instance])
     }
@@ -96,7 +107,7 @@ export const sweepRoles = (tx: Attempt): Effect.Effect<void> =>
 const removeIfExpired = (tx: Attempt, instance: Uint8Array): Effect.Effect<void> => {
   const row = recordOf(tx.prefix, instance)
   const { timeMillis } = tx
-  return Effect.map(row.get(tx, [], true), (record) => {
+  return Effect.map(readRecord(tx, instance), (record) => {
     if (record !== undefined && timeMillis - record.renewedMillis <= EXPIRY_MILLIS) return
     tx.addReadConflict(Bytes.singleKeyRange(row.prefix))
     if (record !== undefined) Process.clear(tx, [instance])
@@ -118,6 +129,7 @@ export class ProcessHeartbeat {
   readonly key: Uint8Array
   /** The context in which the tenant layer was built. */
   readonly context: Context.Context<never>
+  readonly shared: Heartbeat.BackendHeartbeat
   /** Whether the layer may have roles in the store. */
   hasRoles = false
   readonly #target: Keyspace & { readonly commitMarkers: undefined }
@@ -135,6 +147,7 @@ export class ProcessHeartbeat {
 
   private constructor(target: Keyspace, instance: Uint8Array, context: Context.Context<never>) {
     this.context = context
+    this.shared = Heartbeat.BackendHeartbeat.of(target.backend, context)
     // The sweep and the deregistration are idempotent, so they need no commit marker. A marker would also leave a key
     // under the prefix that the deregistration deletes.
     this.#target = { ...target, commitMarkers: undefined }
@@ -153,7 +166,9 @@ export class ProcessHeartbeat {
   /** Returns the value of the record. */
   encode(renewedMillis: number): Uint8Array {
     const pid = globalThis.process?.pid ?? 0
-    return Records.value.encode({ hostname: readHostname(), pid, startedMillis: this.#startedMillis, renewedMillis })
+    const record = { hostname: readHostname(), pid, startedMillis: this.#startedMillis, renewedMillis }
+    const isNamed = this.hasRoles && !this.#isClosed
+    return Records.value.encode(isNamed ? { ...record, heartbeat: Bytes.fromLatin1(this.shared.id) } : record)
   }
 
   /** Writes the record, without causing a sweep. */
@@ -176,6 +191,10 @@ export class ProcessHeartbeat {
   onWritten(timeMillis: number, epoch: number): void {
     this.#epoch = epoch
     this.#writtenMillis = timeMillis
+    this.sweepIfDue(timeMillis)
+  }
+
+  sweepIfDue(timeMillis: number): void {
     const isSweeping = this.#sweepFiber !== undefined && this.#sweepFiber.pollUnsafe() === undefined
     if (this.#isClosed || isSweeping || Math.abs(timeMillis - this.#sweptMillis) < RENEWAL_MILLIS) return
     this.#sweptMillis = timeMillis
@@ -214,7 +233,10 @@ export class ProcessHeartbeat {
       if (this.#writtenMillis === -Infinity && !this.hasRoles) return Effect.void
       const stopSweep = this.#sweepFiber === undefined ? Effect.void : Fiber.interrupt(this.#sweepFiber)
       const clear = transact(this.#target, withAttempt((tx) => this.#clear(tx)))
-      return awaitStoreDuringShutdown(this.#target.backend, Effect.ignore(Effect.andThen(stopSweep, clear)))
+      const deletion = Effect.andThen(stopSweep, clear)
+      return this.hasRoles
+        ? this.shared.withdraw(deletion)
+        : awaitStoreDuringShutdown(this.#target.backend, Effect.ignore(deletion))
     })
   }
 

@@ -12,7 +12,9 @@ const RecordSchema = Schema.Struct({
   hostname: Schema.String,
   pid: Schema.Int,
   startedMillis: Time,
-  renewedMillis: Time
+  renewedMillis: Time,
+  /** The id of the heartbeat whose renewals also renew this record. Only a layer with roles has one. */
+  heartbeat: Schema.optionalKey(Schema.Uint8Array)
 })
 
 export type ProcessRecord = typeof RecordSchema.Type
@@ -27,7 +29,13 @@ export const Process = Table.space(Table.Library, "p", [id], "A process")
 export const Records = Table.make(Process, "record", {
   key: [],
   value: Value.schema(RecordSchema),
-  about: "The process record: the host name, the pid, the start time and the time of the last renewal."
+  about: "The process record: the host name, the pid, the start time, the time of the last renewal and the heartbeat id."
+})
+
+export const Heartbeats = Table.make(Table.Library, "heartbeat", {
+  key: [id],
+  value: Value.schema(Schema.Struct({ sequence: Schema.Int, renewedMillis: Time })),
+  about: "The heartbeat of a backend layer. These rows are in the reserved directory, and not in a tenant."
 })
 
 export const CommitMarkers = Table.make(Process, "commit", {

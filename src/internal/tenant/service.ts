@@ -39,6 +39,7 @@ export interface TenantRuntime extends TransactionTarget {
   readonly keyWatcher: KeyWatcher
   readonly heartbeat: ProcessHeartbeat
   readonly recovery: Recovery
+  readonly writes: { count: number }
   /** The scope in which the tenant's background fibers run. It closes with the layer, or when `recovery` stops it. */
   readonly scope: Scope.Scope
 }

@@ -5,7 +5,8 @@
  * Owner: the fiber that runs the sweeper. Every process may run the same one.
  *
  * 1. The next pass starts when the work that the last pass reported is due, when a key that it watched changes, on a
- *    notification of `wakeKey`, or at the next poll. Polls pause under a `TestClock`, but a due time has its own timer.
+ *    notification of `wakeKey`, or at the next poll that `transaction/pollGate.ts` admits. Polls pause under a
+ *    `TestClock`, but a due time has its own timer.
  * 2. A batch that exceeds the store's limits runs again with fewer items.
  * 3. A process whose batch keeps conflicting pauses, and so leaves the work to the process that it conflicts with.
  */
@@ -19,6 +20,7 @@ import { backgroundLoop, cappedBackoff, type RetryOptions } from "../runtime/bac
 import { BatchSize } from "../runtime/batchSize.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { isCausedByTransaction } from "../transaction/failures.ts"
+import { PollGate } from "../transaction/pollGate.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { type Transaction, withAttempt } from "../transaction/service.ts"
 import { type WatchLoop, withWatchLoop } from "../transaction/watchLoop.ts"
@@ -42,14 +44,14 @@ export interface Sweeper extends Omit<RetryOptions, "retry"> {
   readonly pass: (batch: RunBatch, loop: WatchLoop) => Effect.Effect<number, BackendError>
   /** The largest `limit` of a batch. Default: 1. */
   readonly batchSize?: number
-  /** The time between passes that look for work of which the process is not notified. */
+  /** The time between passes that look for work of which the process is not notified. Such passes watch no key. */
   readonly pollMillis?: number
   /** Whether that time varies by a fifth, so that processes do not poll together. */
   readonly isJittered?: boolean
-  /** Returns whether passes can find nothing until the store changes. Only then do polls pause. Default: always. */
+  /** Returns whether passes can find nothing until the store changes. Only then do polls stop. Default: always. */
   readonly isCaughtUp?: () => boolean
-  /** Whether a poll interval precedes the first pass. */
-  readonly startsWithDelay?: boolean
+  /** If it is given, the first pass is a poll after this time. */
+  readonly firstPollMillis?: number
   /** The least time from the start of one pass to the next unless there is a backlog, so that a steady stream of work forms batches. */
   readonly minPauseMillis?: number
   /** A key whose notifications in this process start a pass. */
@@ -77,24 +79,38 @@ export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effe
   withWatchLoop(tenant, (loop) => {
     const { batchSize = 1, isCaughtUp, isJittered, minPauseMillis = 0, pollMillis, wakeKey } = sweeper
     const batch = makeBatchRunner(tenant, batchSize)
-    let skipsPass = sweeper.startsWithDelay === true
-    const step = Effect.gen(function*() {
+    let [isNotified, hasPassed] = [false, false]
+    const gate = new PollGate(tenant)
+    let nextMillis = sweeper.firstPollMillis === undefined ? -Infinity : Infinity
+    let intervalMillis = 0
+    const pass = Effect.gen(function*() {
       const startMillis = yield* Clock.currentTimeMillis
-      const dueAt = skipsPass ? Infinity : yield* sweeper.pass(batch, loop)
-      skipsPass = false
+      const hasRest = isCaughtUp?.() === false
+      const isPoll = pollMillis !== undefined && startMillis < nextMillis && !isNotified
+      if (isPoll && !(intervalMillis > 0 && (hasRest || gate.hasChanged) && gate.isTurn(intervalMillis))) return
+      // A commit during a scan of several passes can lie in the part that the scan has covered.
+      if (!hasRest) gate.mark()
+      isNotified = false
+      hasPassed = true
+      nextMillis = -Infinity
+      const dueAt = yield* sweeper.pass(batch, loop)
       // Under a steady stream, more work becomes due during every pass, so only work that was due before it is a backlog.
-      const nextMillis = dueAt <= startMillis ? dueAt : Math.max(dueAt, startMillis + minPauseMillis)
+      nextMillis = dueAt <= startMillis ? dueAt : Math.max(dueAt, startMillis + minPauseMillis)
+    })
+    const step = Effect.gen(function*() {
+      yield* pass
       const waitMillis = nextMillis - (yield* Clock.currentTimeMillis)
       if (waitMillis <= 0) return loop.wake()
       loop.wakeAfter(Math.ceil(waitMillis))
       if (pollMillis === undefined) return
-      const millis = isJittered ? Math.round(pollMillis * (yield* Random.nextBetween(0.8, 1.2))) : pollMillis
+      intervalMillis = hasPassed ? pollMillis : sweeper.firstPollMillis ?? pollMillis
+      const millis = isJittered ? Math.round(intervalMillis * (yield* Random.nextBetween(0.8, 1.2))) : intervalMillis
       if (isCaughtUp?.() === false) loop.wakeAfter(millis)
       else loop.pollAfter(millis, 0)
     })
     const run = backgroundLoop({ ...sweeper, retry: pollMillis ? POLL_RETRY : undefined }, loop.iterate(step))
     return wakeKey === undefined ? run : Effect.acquireUseRelease(
-      Effect.sync(() => tenant.backend.notifier.listen(Bytes.toLatin1(wakeKey), () => loop.wake())),
+      Effect.sync(() => tenant.backend.notifier.listen(Bytes.toLatin1(wakeKey), () => (isNotified = true, loop.wake()))),
       () => run,
       Effect.sync
     )

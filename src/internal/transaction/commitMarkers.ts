@@ -24,6 +24,7 @@ import * as Schedule from "effect/Schedule"
 import type { CommitRequest } from "../../Backend.ts"
 import { type BackendError, CommitUnknown } from "../../BackendError.ts"
 import * as Tuple from "../../Tuple.ts"
+import { isRemovedError } from "../backend/shared/errors.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { getTestTime } from "../runtime/testTime.ts"
 import { withFinalizer } from "../runtime/withFinalizer.ts"
@@ -117,6 +118,11 @@ interface HeartbeatSource {
   readonly onMarkerReleased: () => void
 }
 
+/** A marker is created only after the layer's recovery, which may have to create the tenant again (`recovery.ts`). */
+interface Target extends Keyspace {
+  readonly recovery?: { readonly await: Effect.Effect<void, BackendError>; recordRemoval(): void } | undefined
+}
+
 /** The commit markers of one tenant layer. */
 export class CommitMarkerPool {
   readonly #free: Array<CommitMarker> = []
@@ -134,7 +140,7 @@ export class CommitMarkerPool {
    * writes it may still reach the store (invariant 3).
    */
   withMarker<A, E>(
-    keyspace: Keyspace,
+    keyspace: Target,
     clock: Clock.Clock,
     use: (marker: CommitMarker) => Effect.Effect<A, E>
   ): Effect.Effect<A, E | BackendError> {
@@ -168,7 +174,7 @@ export class CommitMarkerPool {
 
 /** Writes an empty marker and the layer's heartbeat. Safe to retry: a delayed duplicate conflicts (invariant 1). */
 const createMarker = (
-  { backend }: Keyspace,
+  { backend, recovery }: Target,
   clock: Clock.Clock,
   heartbeat: HeartbeatSource,
   marker: CommitMarker,
@@ -198,13 +204,19 @@ const createMarker = (
   const held = getTestTime(clock)?.holdFor(attempt, true) ?? attempt
   return Effect.retry(
     Effect.tapError(
-      Effect.uninterruptibleMask((restore) => completeWrite(backend, held, restore)),
-      (error) => error.reason._tag === "Unavailable" ? Effect.sleep(CREATE_RETRY_DELAY_MILLIS) : Effect.void
+      Effect.andThen(
+        recovery?.await ?? Effect.void,
+        Effect.uninterruptibleMask((restore) => completeWrite(backend, held, restore))
+      ),
+      (error) => {
+        if (isRemovedError(error)) recovery?.recordRemoval()
+        return error.reason._tag === "Unavailable" ? Effect.sleep(CREATE_RETRY_DELAY_MILLIS) : Effect.void
+      }
     ),
     {
       schedule: Schedule.during(CREATE_BUDGET_MILLIS),
       times: MAX_CREATE_RETRIES,
-      while: (error) => error.isRetryable || error.isMaybeCommitted
+      while: (error) => error.isRetryable || error.isMaybeCommitted || recovery !== undefined && isRemovedError(error)
     }
   )
 }

@@ -10,7 +10,8 @@
  * 1. No transaction attempt of the layer runs in an epoch until the recovery for that epoch has succeeded
  *    (`retryLoop.ts`). The exceptions are the steps, and writes of keys that only this layer uses.
  * 2. A recovery first checks that the tenant's path still has the layer's key prefix. If it does not, the layer stops
- *    for good: its transactions fail with `Closed`.
+ *    for good: its transactions fail with `Closed`. A driver's report that the directory does not exist also starts a
+ *    recovery.
  * 3. A recovery then runs each step in a transaction. If the store fails, the waiting attempts fail with its error, and
  *    the next attempt starts another recovery. Steps are therefore idempotent. A step that fails for any other reason
  *    is logged and skipped.
@@ -66,6 +67,8 @@ export class Recovery implements RecoveryGate {
   #result: Deferred.Deferred<void, BackendError> | undefined
   #fiber: Fiber.Fiber<void> | undefined
   #isStopped = false
+  /** Whether a driver has reported the directory as missing since it was last found. */
+  #isSuspect = false
 
   private constructor(options: RecoveryOptions, context: Context.Context<never>) {
     this.#options = options
@@ -87,7 +90,7 @@ export class Recovery implements RecoveryGate {
   }
 
   get isPending(): boolean {
-    return this.#epoch !== this.#options.target.backend.timeline.epoch
+    return this.#isSuspect || this.#epoch !== this.#options.target.backend.timeline.epoch
   }
 
   /** Whether the layer can run no more transactions (invariant 2). */
@@ -97,6 +100,11 @@ export class Recovery implements RecoveryGate {
 
   get await(): Effect.Effect<void, BackendError> {
     return Effect.suspend(() => this.isPending ? Deferred.await(this.#start()) : Effect.void)
+  }
+
+  recordRemoval(): void {
+    this.#isSuspect = true
+    this.#start()
   }
 
   recordUnknown(attemptId: Uint8Array): void {
@@ -149,7 +157,7 @@ export class Recovery implements RecoveryGate {
       const { epoch } = backend.timeline
       this.#precedesChange = transactionsSoFar(backend)
       if (!equalsBytes(yield* backend.directory.open(path, prefix), prefix)) {
-        const message = `the store has changed, and the tenant ${JSON.stringify(path)} was removed from it or ` +
+        const message = `the tenant ${JSON.stringify(path)} was removed from the store or ` +
           "replaced. Its tenant layer has stopped. Restart the process, or build the layer again"
         this.#stopWith(closedError(message))
         return yield* Effect.andThen(logError(message), Effect.uninterruptible(stop))
@@ -157,6 +165,7 @@ export class Recovery implements RecoveryGate {
       const steps = Array.from(this.#steps)
       yield* Effect.forEach(steps, (step) => this.#runStep(step), { concurrency: STEP_CONCURRENCY, discard: true })
       this.#epoch = epoch
+      this.#isSuspect = false
     }
   }
 

@@ -22,7 +22,7 @@
  *    so a long pause of the process does not by itself end the loop.
  * 6. Before an attempt starts, the fiber yields if the time slice is over, so that timers and sockets are served
  *    (`../runtime/timeSlice.ts`), or if the stack is deep (`../runtime/stackDepth.ts`).
- * 7. After a change of the store, an attempt starts only when its tenant layer has recovered (`recovery.ts`).
+ * 7. After a change of the store or a removal of the tenant, an attempt starts only when its tenant layer has recovered (`recovery.ts`).
  * 8. A transaction that writes and uses contended objects commits only in its turn (`reservation.ts`). Waiting for that
  *    turn does not spend the retry budget, unless the transaction itself backs off. An attempt is deferred if it is not
  *    in its turn, or if its shared commit (`sharedCommit.ts`) refuses it or conflicts. Its own keys may not be the cause, so
@@ -39,6 +39,7 @@ import { type DriverTransaction, TRANSACTION_LIMIT_MILLIS } from "../../Backend.
 import type { BackendError } from "../../BackendError.ts"
 import { equalsBytes } from "../../Tuple.ts"
 import { confirmReads } from "../backend/shared/confirmReads.ts"
+import { isRemovedError } from "../backend/shared/errors.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { completesWithin } from "../runtime/clock.ts"
 import { evaluateEager, isResolved } from "../runtime/eager.ts"
@@ -87,6 +88,8 @@ export interface RecoveryGate {
   /** Whether the store has changed since the last recovery. */
   readonly isPending: boolean
   readonly await: Effect.Effect<void, BackendError>
+  /** Makes a recovery pending, which stops the layer if its tenant was removed. */
+  recordRemoval(): void
   /** Records a transaction that has failed with an unknown result. */
   recordUnknown(attemptId: Uint8Array): void
 }
@@ -96,6 +99,8 @@ export interface TransactionTarget extends Keyspace {
   readonly commitMarkers: CommitMarkerPool | undefined
   /** Absent for the transactions that need not wait for a recovery. */
   readonly recovery?: RecoveryGate | undefined
+  /** Counts the attempts that have written, except those of polls. */
+  readonly writes?: { count: number } | undefined
 }
 
 /** Callbacks and options for a caller that runs a transaction on behalf of a server. */
@@ -269,7 +274,10 @@ const retryOrFail = <A, E>(
   }
   const isExhausted = state.spentMillis > RETRY_BUDGET_MILLIS ||
     (state.unknownCommitError === undefined && attempts >= (observer.maxAttempts ?? Infinity))
-  const retryable = error.isRetryable || (error.isMaybeCommitted && marker !== undefined && inCommit)
+  // The recovery decides, because it creates a directory again that the store has lost.
+  const isRemoval = target.recovery !== undefined && isRemovedError(error)
+  if (isRemoval) target.recovery.recordRemoval()
+  const retryable = error.isRetryable || isRemoval || (error.isMaybeCommitted && marker !== undefined && inCommit)
   if (isExhausted || !retryable) {
     // The marker is not reused, because a failed commit may still reach the store. If an attempt may have been applied,
     // the transaction fails with that attempt's unknown-commit error instead of the latest error.
@@ -324,6 +332,8 @@ const retryInTurn = <A, E>(state: RetryState<A, E>, reservation: Reservation): E
 
 /** Commits an attempt, or makes it conflict if it is not its turn (invariant 8). */
 const commitInTurn = <A, E>(tx: Attempt, value: A, state: RetryState<A, E>): Effect.Effect<AttemptOutcome<A, E>> => {
+  const { observer, target: { writes } } = state
+  if (writes !== undefined && observer.isPoll !== true && tx.hasWrites) writes.count++
   const objects = tx.contendedObjects
   if (objects === undefined || !tx.hasWrites || tx.failure !== undefined) {
     return commitAttempt(tx, value, state)

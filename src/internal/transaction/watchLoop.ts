@@ -8,7 +8,7 @@
  * 1. A key is read and watched in one transaction, so no change is missed (rule R9).
  * 2. A call to `wake` or a local notification that arrives during an iteration skips that iteration's wait.
  * 3. A watch that has not fired stays armed for as long as each iteration names its key. All watches are replaced
- *    after a failed iteration, and at least once per poll interval.
+ *    after a failed iteration, and once per poll interval unless `pollGate.ts` skips the poll.
  * 4. The owner never cancels watches during a commit, which could arm a watch after its cancellation. If the owner is
  *    interrupted during a commit, the retry loop cancels that commit's watches when it ends.
  * 5. A wait needs no additional fiber, and nearby fallback deadlines share a timer (`../runtime/sharedTimers.ts`),
@@ -26,7 +26,8 @@ import { arePollsPaused, setTimeoutAfterWrite } from "../runtime/polling.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../runtime/sharedTimers.ts"
 import { withFinalizer } from "../runtime/withFinalizer.ts"
 import { recordMetricSync } from "../telemetry/metrics.ts"
-import type { Attempt, Keyspace } from "./attempt.ts"
+import type { Attempt } from "./attempt.ts"
+import { PollGate, type PollTarget } from "./pollGate.ts"
 import { transact, type TransactionTarget } from "./retryLoop.ts"
 import { CurrentAttempt, type Transaction } from "./service.ts"
 
@@ -77,7 +78,8 @@ const cancelWatch = (watched: WatchedKey): void => {
 }
 
 export class WatchLoop {
-  readonly #target: Pick<Keyspace, "backend">
+  readonly #target: PollTarget
+  readonly #gate: PollGate
   readonly #context: Context.Context<never>
   readonly #clock: Clock.Clock
   readonly #keys = new Map<string, WatchedKey>()
@@ -91,11 +93,16 @@ export class WatchLoop {
   #pollAtMillis = Infinity
   /** The monotonic time at which they were last replaced. */
   #polledMillis = 0
+  /** Whether the watch that determined that time cannot be lost. */
+  #isReliable = false
+  /** Cancels the timers of the wait in progress. */
+  #cancelTimer: (() => void) | undefined
   /** Ends the wait in progress. */
   #resume: (() => void) | undefined
 
-  constructor(target: Pick<Keyspace, "backend">, context: Context.Context<never>, clock: Clock.Clock) {
+  constructor(target: PollTarget, context: Context.Context<never>, clock: Clock.Clock) {
     this.#target = target
+    this.#gate = new PollGate(target)
     this.#context = context
     this.#clock = clock
   }
@@ -218,6 +225,7 @@ export class WatchLoop {
   #cancelWatches(): void {
     for (const watched of this.#keys.values()) cancelWatch(watched)
     this.#pollAtMillis = Infinity
+    if (this.#keys.size > 0) this.#gate.mark()
   }
 
   #beginIteration(): void {
@@ -241,7 +249,8 @@ export class WatchLoop {
       if (watched.request === undefined) continue
       if (this.#pollAtMillis === Infinity) {
         this.#polledMillis = this.#now()
-        this.#pollAtMillis = this.#polledMillis + pollDelayMillis(keyString, watched.request.isReliable === true)
+        this.#isReliable = watched.request.isReliable === true
+        this.#pollAtMillis = this.#polledMillis + pollDelayMillis(keyString, this.#isReliable)
       }
       isArmed = true
     }
@@ -252,10 +261,11 @@ export class WatchLoop {
       const finish = () => resume(this.#failure === undefined ? Effect.void : Effect.fail(this.#failure))
       if (this.#isWoken) return finish()
       for (const watched of this.#keys.values()) if (watched.hasFired) return finish()
-      const cancelTimer = this.#startTimer()
+      this.#cancelTimer = this.#startTimer()
       const stopWaiting = () => {
         this.#resume = undefined
-        cancelTimer?.()
+        this.#cancelTimer?.()
+        this.#cancelTimer = undefined
       }
       this.#resume = () => {
         stopWaiting()
@@ -271,6 +281,14 @@ export class WatchLoop {
     const startDeadline = () => setSharedTimeout(clock, context, deadlineMillis - this.#now(), EXACT_RESOLUTION, wake)
     const fallbackMillis = this.#pollAtMillis - this.#now()
     const fallBack = () => {
+      const delayMillis = this.#pollAtMillis - this.#polledMillis
+      if (!this.#gate.hasChanged || this.#isReliable && !this.#gate.isTurn(delayMillis)) {
+        this.#polledMillis = this.#now()
+        this.#pollAtMillis = this.#polledMillis + delayMillis
+        this.#cancelTimer?.()
+        this.#cancelTimer = this.#startTimer()
+        return
+      }
       recordMetricSync(fallbacks, 1, context)
       this.#pollAtMillis = -Infinity
       this.wake()
@@ -298,7 +316,7 @@ export class WatchLoop {
 
 /** Runs `use` with a new watch loop, and cancels the loop's watches on every exit. */
 export const withWatchLoop = <A, E, R>(
-  target: Pick<Keyspace, "backend">,
+  target: PollTarget,
   use: (loop: WatchLoop) => Effect.Effect<A, E, R>
 ): Effect.Effect<A, E, R> =>
   withFinalizer((setFinalizer, fiber) => {

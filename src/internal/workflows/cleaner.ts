@@ -16,9 +16,8 @@ import { genericModel, getJobKeys, type JobTypeModel } from "../jobs/definition/
 import { nextRemovalTime, removeExpired } from "../jobs/maintenance/rescuer.ts"
 import { readRetention, writeRetention } from "../jobs/storage/manifest.ts"
 import { listTypeNames } from "../jobs/storage/typeFamilies.ts"
-import { withTenantScope } from "../tenant/lifetime.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
-import { runSweeper } from "../tenant/sweeper.ts"
+import { startSweeper } from "../tenant/sweeper.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
@@ -69,7 +68,6 @@ export const startCleaner = (
     return Math.max(dueAt, (yield* Clock.currentTimeMillis) + limit(MIN_PAUSE_MILLIS))
   })
   const name = "the removal of expired workflow executions"
-  const sweeper = runSweeper(tenant, { component: "jobs", name, pollMillis: limit(MAX_PAUSE_MILLIS), pass: () => pass })
-  const delayed = Effect.interruptible(Effect.delay(sweeper, limit(MIN_PAUSE_MILLIS)))
-  return Effect.asVoid(withTenantScope(tenant, Effect.forkScoped(delayed)))
+  const polls = { firstPollMillis: limit(MIN_PAUSE_MILLIS), pollMillis: limit(MAX_PAUSE_MILLIS) }
+  return startSweeper(tenant, { component: "jobs", name, ...polls, pass: () => pass })
 }

@@ -16,6 +16,8 @@ export class ActiveTransaction implements ReadHistory {
   readVersion: number | undefined
   startedMillis = 0
   stale = false
+  /** The first key that the transaction has read, which names its directory. */
+  firstKey: string | undefined
   /** The transaction's node in the store's list of readers. */
   readerNode: ListNode<ActiveTransaction> | undefined
   readonly observed: Array<ObservedRange> = []

@@ -51,6 +51,7 @@ export const make = (store: OptimisticStore): Effect.Effect<Backend["Service"], 
         isRemote: false,
         begin: session.begin,
         directory: Directory.make(session.begin),
+        directoryVersion: store.directoryVersion,
         notifier: new LocalNotifier(),
         timeline: new StoreTimeline(),
         advanceVersion: (version) => Effect.sync(() => store.advance(Number(version)))

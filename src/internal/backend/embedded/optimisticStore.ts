@@ -18,6 +18,7 @@
  * 5. A large range is cleared as a whole, without reading or retaining its rows. Older snapshots therefore cannot be
  *    served: a read in that range fails with `TransactionTooOld` if its transaction began before the clear was durable.
  * 6. Old values and commits are retained only while an active transaction may need them.
+ * 7. A transaction in a directory that does not exist cannot commit, even if it is read-only (`directories.ts`).
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -26,11 +27,13 @@ import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { trackStackDepth } from "../../runtime/stackDepth.ts"
+import { PREFIX_BYTES } from "../shared/directory.ts"
 import { backendError, closedError } from "../shared/errors.ts"
 import { StoreTimeline } from "../shared/timeline.ts"
 import { ActiveTransaction } from "./activeTransaction.ts"
 import { ALL_KEYS, type ChangeSet, toChangeSet } from "./changeSet.ts"
 import { ConflictLog, toStringRange } from "./conflictLog.ts"
+import { Directories, REMOVALS } from "./directories.ts"
 import {
   containsKey,
   keyRange,
@@ -63,6 +66,11 @@ const conflictError = (writer: "transaction" | "process"): BackendError =>
 const restoredError = (): BackendError =>
   backendError("Conflict", "the database was restored during the transaction. Retry the transaction")
 
+const firstKeyOf = ({ mutations: [mutation], watches: [watch] }: CommitRequest): string => {
+  const key = mutation === undefined ? watch?.key : mutation.op === "clearRange" ? mutation.begin : mutation.key
+  return key === undefined ? "" : Bytes.prefixToLatin1(key, Math.min(key.length, PREFIX_BYTES))
+}
+
 export class OptimisticStore {
   /** The version of the latest pre-committed transaction. */
   version: number
@@ -73,6 +81,7 @@ export class OptimisticStore {
   readonly #versionStore: VersionStore
   readonly #conflictLog = new ConflictLog()
   readonly #watches: WatchRegistry
+  readonly #directories: Directories
   readonly #shared: SharedStore | undefined
   readonly #onPreCommit: () => void
   #sessions = 0
@@ -89,6 +98,7 @@ export class OptimisticStore {
   }) {
     this.version = options.version
     this.#versionStore = new VersionStore(options.base, options.version)
+    this.#directories = new Directories(this.#versionStore.latest)
     this.#shared = options.shared
     this.#onPreCommit = options.onPreCommit
     this.snapshots = new Snapshots(this, this.#versionStore, options.shared !== undefined)
@@ -120,6 +130,10 @@ export class OptimisticStore {
     }
   }
 
+  /** Implements `Backend.directoryVersion`. The commits of other processes are reported only while there are watches. */
+  readonly directoryVersion = (prefix: Uint8Array): number | undefined =>
+    this.#shared !== undefined && this.#watches.isEmpty ? undefined : this.#directories.versionOf(prefix)
+
   #begin(isOpen: () => boolean): Effect.Effect<DriverTransaction, BackendError> {
     return Clock.clockWith((clock) => {
       if (this.closed || !isOpen()) return Effect.fail(closedError())
@@ -134,10 +148,16 @@ export class OptimisticStore {
           transaction.hasReadVersion = true
           return BigInt(this.snapshots.versionOf(transaction))
         }),
-        get: (key) => runRead(() => this.snapshots.get(transaction, Bytes.toLatin1(key))),
+        get: (key) =>
+          runRead(() => {
+            const text = Bytes.toLatin1(key)
+            transaction.firstKey ??= text
+            return this.snapshots.get(transaction, text)
+          }),
         getRange: (begin, end, { limit, reverse }) =>
           runRead(() => {
             const range = { begin: Bytes.toLatin1(begin), end: Bytes.toLatin1(end) }
+            transaction.firstKey ??= range.begin
             const rows = this.snapshots.range(transaction, range, limit, reverse)
             return rows.map(([key, value]): KeyValue => ({ key: Bytes.intern(Bytes.fromLatin1(key), key), value }))
           }),
@@ -173,6 +193,7 @@ export class OptimisticStore {
 
   /** Expires all readers and fires all watches, because the contents of the base store were replaced. */
   onReplaced(): void {
+    this.#directories.clear()
     this.snapshots.expireAll()
     this.#trim()
     this.#watches.fireAll()
@@ -257,8 +278,11 @@ export class OptimisticStore {
     if (isRewind) return this.#rewind()
     const rebase = new Rebase(this.#versionStore, changes, offset)
     try {
+      const removed = this.#directories.recordChanges(changes)
+      if (removed.length > 0) return this.#dropRemoved(removed, changes)
       for (const commit of this.pending) rebase.replay(commit)
     } catch (cause) {
+      this.#directories.clear()
       return this.#dropPending(cause instanceof BaseStoreBusy ? cause.error : cause as BackendError, [ALL_KEYS])
     }
     const missed = this.pending.length === 0 ? changes : [...changes, rebase.revised]
@@ -271,6 +295,15 @@ export class OptimisticStore {
         commit.done(commit.isReadOnly ? invalidatedError() : conflictError("process"))
       }
       if (this.pending.length === 0) this.snapshots.resumeReads()
+    }
+  }
+
+  /** Drops the pending commits, because they may write to a directory that another process has removed (invariant 7). */
+  #dropRemoved(prefixes: ReadonlyArray<string>, changes: ReadonlyArray<ChangeSet>): () => void {
+    const failPending = this.#dropPending(conflictError("process"), changes)
+    return () => {
+      failPending()
+      this.#watches.fireWithin(prefixes)
     }
   }
 
@@ -300,6 +333,7 @@ export class OptimisticStore {
     const isReadOnly = request.mutations.length === 0
     if (isReadOnly && request.watches.length === 0 && transaction.missed.length === 0) this.#assertActive(transaction)
     else this.#prepare(transaction, transaction.readVersion === undefined && request.watches.length > 0)
+    const directory = this.#directories.require(transaction.firstKey ?? firstKeyOf(request))
     if (isReadOnly) return this.#commitReadOnly(transaction, request)
     const reads = request.readConflicts.map(toStringRange)
     if (this.#conflictLog.conflicts(reads, transaction.readVersion ?? this.version)) throw conflictError("transaction")
@@ -307,6 +341,7 @@ export class OptimisticStore {
       transaction.missed.length > 0 &&
       !this.snapshots.isUnchanged(reads.filter((range) => transaction.hasMissed(range)), transaction)
     ) throw conflictError("process")
+    this.#directories.recordCommit(directory)
     return this.#commitWrite(transaction, request, reads, onPreCommitted)
   }
 
@@ -339,11 +374,13 @@ export class OptimisticStore {
     const writeSet = resolveMutations(request, version, this.#versionStore.latest, this.#versionStore.latestRows)
     const expected = this.#readWatchedValues(request, transaction.readVersion ?? this.version)
     const addedTo = this.#findMissedAdds(request, expected)
+    const removed = writeSet.writes.has(REMOVALS) ? this.#directories.forget((key) => writeSet.writes.has(key)) : undefined
     // Nothing below throws, so the pre-commit is atomic.
     this.version = version
     this.#versionStore.addPending(version, writeSet)
     this.snapshots.release(transaction)
     const commit = this.#submit(transaction, request, version, writeSet, reads, expected, onPreCommitted)
+    if (removed !== undefined) this.#watches.fireWithin(removed)
     for (const watch of addedTo) fireWatch(watch)
     return commit
   }

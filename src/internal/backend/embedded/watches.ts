@@ -13,7 +13,7 @@
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { type ChangeSet, intersects } from "./changeSet.ts"
+import { AFTER_ALL_KEYS, type ChangeSet, intersects } from "./changeSet.ts"
 import { keyRange, type OptionalValue, sameValue, type StringRange } from "./pendingCommit.ts"
 import { SortedMap } from "./sortedMap.ts"
 
@@ -96,6 +96,13 @@ export class WatchRegistry {
       }
     }
     this.#recheckSlice(FIRST_SLICE_KEYS)
+  }
+
+  /** Fires the watches in directories that were removed, also those on absent keys. */
+  fireWithin(prefixes: ReadonlyArray<string>): void {
+    for (const [key] of prefixes.flatMap((prefix) => this.#sortedKeys.range(prefix, prefix + AFTER_ALL_KEYS))) {
+      for (const { request } of this.#entries.get(key)?.slice() ?? []) fireWatch(request)
+    }
   }
 
   fireAll(): void {

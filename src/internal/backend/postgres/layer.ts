@@ -28,6 +28,7 @@ import { NotificationListener } from "./listener.ts"
 import * as Literals from "./literals.ts"
 import { openStore, requirePrimary } from "./openChecks.ts"
 import { bytea } from "./parameters.ts"
+import { partitionOf } from "./partitions.ts"
 import { PendingCommits } from "./pendingCommits.ts"
 import { load, type PgModule } from "./pgModule.ts"
 import { ConnectionPool, type Pool } from "./pool.ts"
@@ -254,6 +255,7 @@ export const make = <R>(
               log.warn("could not delete the conflict log of a removed tenant. A later removal deletes it", cause)
           )
         )),
+      directoryVersion: (prefix) => context.watches.of(partitionOf(prefix))?.checkedVersion,
       notifier: yield* acquireLocalNotifier(storeId),
       timeline,
       inspection,

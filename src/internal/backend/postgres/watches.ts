@@ -118,6 +118,11 @@ export class PartitionWatches {
     return this.#needsPoll || this.#isPolling || !this.#isListening ? undefined : this.#position
   }
 
+  /** The newest version that is known. Only while there are watches do the checks find every later one (invariant 5). */
+  get checkedVersion(): bigint | undefined {
+    return this.hasWatches ? this.#position : undefined
+  }
+
   get hasWatches(): boolean {
     return this.#byHash.size > 0
   }

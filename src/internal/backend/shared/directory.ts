@@ -26,7 +26,7 @@ import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 
 const ROOT = Uint8Array.of(0xfe)
-const REMOVALS_KEY = Tuple.pack(["removals"], ROOT)
+export const REMOVALS_KEY = Tuple.pack(["removals"], ROOT)
 
 /**
  * Maximum number of retries. Directories are opened rarely, so more failures than this indicate a problem other than
@@ -46,9 +46,16 @@ const pathKey = (path: ReadonlyArray<string>): Uint8Array => Tuple.pack(["path",
 
 export const USED_PREFIXES = Tuple.pack(["used"], ROOT)
 
-const usedKey = (prefix: Uint8Array): Uint8Array => Bytes.concat(USED_PREFIXES, prefix)
+export const usedKey = (prefix: Uint8Array): Uint8Array => Bytes.concat(USED_PREFIXES, prefix)
 
 export const PREFIX_BYTES = 7
+
+/** The tuple type code with which every prefix begins: a positive integer of six bytes. */
+export const PREFIX_TYPE_CODE = 0x1a
+
+/** Returns the prefix of the directory to which a key belongs, if it can belong to one. */
+export const prefixOf = (key: Uint8Array): Uint8Array | undefined =>
+  key[0] === PREFIX_TYPE_CODE && key.length >= PREFIX_BYTES ? key.subarray(0, PREFIX_BYTES) : undefined
 
 /** Converts at least six unpredictable bytes to a prefix of `PREFIX_BYTES`. */
 export const toPrefix = (bytes: Uint8Array): Uint8Array =>

@@ -1,26 +1,17 @@
 /**
- * Tracks the live hosts of a tenant with heartbeats. Correctness does not depend on the result: if hosts disagree,
- * their transactions conflict, and all guarantees still hold (rules R2, H4).
+ * Tracks the live hosts of a tenant. Correctness does not depend on the result: if hosts disagree, their transactions
+ * conflict, and all guarantees still hold (rules R2, H4).
  *
  * Owner: one instance per tenant layer. Its fiber runs in the layer's scope while the layer has hosts.
  *
- * 1. A layer with hosts has one row, with a sequence number that each heartbeat increments, the
- *    names and checksums of its definitions, and its timeout. A transaction that adds or deletes a row, or changes its
- *    definitions, also changes the membership version, which every layer watches.
- * 2. A peer is live once this layer has seen its row appear or change. The rows of crashed processes therefore have no
- *    effect on a layer that starts later.
- * 3. A layer deletes the row of a peer that stays unchanged for the timeout in that row. Only the time between this
- *    layer's own successful heartbeats counts, and each heartbeat counts for little more than one interval. A store
- *    error restarts the count. A slow or unavailable store, or a pause of this process, therefore expires no peer.
- *    Clocks are never compared across processes.
- * 4. A layer that finds its own row missing writes it again, so a process that was paused rejoins. Until then,
+ * 1. A layer with hosts has one row, with the id of its backend layer's heartbeat, the names and checksums of its
+ *    definitions, and its timeout. Every transaction that writes or deletes a row also changes the membership version,
+ *    which every layer watches. Nothing here is periodic.
+ * 2. A row counts only while its heartbeat is seen to change (`tenant/backendHeartbeat.ts`). Once that has been silent
+ *    for the timeout in the row, this layer ignores the row, and deletes it for the layers that watch other heartbeats.
+ * 3. A layer that finds its own row missing writes it again, so a process that was paused rejoins. Until then,
  *    the process registry shows it as failed.
- * 5. The rows form a ring in key order, and a heartbeat normally reads only the next row. It reads all rows if the
- *    version has changed, if the next row has not, or if a peer is not yet live. Reads therefore grow linearly with
- *    the number of hosts, and hosts that fail together still expire together.
- * 6. A layer without peers writes no heartbeats and only watches the version.
- * 7. Heartbeats are polls (`runtime/polling.ts`). Under a `TestClock`, all layers pause them together, once a layer that
- *    had failed at the time of the last write would have expired.
+ * 4. If a layer fails to leave, its heartbeat takes a new id, so that the row expires and strands no shard (rule H1).
  */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
@@ -28,38 +19,29 @@ import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
 import * as Semaphore from "effect/Semaphore"
 import type { BackendError } from "../../../BackendError.ts"
+import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
-import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
-import { observeSilence, type Silence } from "../../runtime/silence.ts"
 import * as Key from "../../table/key.ts"
 import * as Table from "../../table/table.ts"
 import * as Value from "../../table/value.ts"
+import { type BackendHeartbeat, type HeartbeatUser, readSequence } from "../../tenant/backendHeartbeat.ts"
 import { INSTANCE_ID_BYTES } from "../../tenant/limits.ts"
 import { failedKey } from "../../tenant/registry.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
 import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
 import { MIN_HEARTBEAT_TIMEOUT_MILLIS } from "../definition/model.ts"
-
-const HEARTBEATS_PER_TIMEOUT = 5
-
-/**
- * Delay between a layer's first two heartbeats, in which its peers can notice it and renew their rows. While a peer is
- * not yet live, the delay doubles up to the normal interval.
- */
-const INITIAL_INTERVAL_MILLIS = 200
 
 /** Maximum number of rows to read. This also limits the number of processes that can host one tenant. */
 const MAX_ROWS = 10_000
 
 interface Row {
-  readonly sequence: number
+  readonly heartbeat: string
   readonly timeoutMillis: number
   readonly names: ReadonlyArray<string>
   /** The checksum of each definition in `names` (`delegator.ts`). Checksums are only compared. */
@@ -80,32 +62,16 @@ export interface PeerHost {
   readonly checksum: unknown
 }
 
-interface Peer extends Row {
-  readonly isLive: boolean
-  /** For how long the row has been unchanged (invariant 3). */
-  readonly silence: Silence
-}
-
-/** What a layer knows after a successful heartbeat. */
-interface View {
-  /** The other layers by id, in key order. */
-  readonly peers: ReadonlyMap<string, Peer>
-  /** The membership version that `peers` reflects. `undefined` if the next heartbeat must read all rows. */
-  readonly version: string | undefined
-  /** Whether the heartbeat created this layer's row. */
-  readonly hasJoined: boolean
-}
-
-const INITIAL_VIEW: View = { peers: new Map(), version: undefined, hasJoined: false }
+const isInstanceId = (id: unknown): id is Uint8Array => id instanceof Uint8Array && id.length === INSTANCE_ID_BYTES
 
 const decodeRow = (bytes: Uint8Array): Row | undefined => {
   const data = Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data)) return undefined
-  const [sequence, names, timeoutMillis, checksums] = data
+  const [heartbeat, names, timeoutMillis, checksums] = data
   const isTimeout = Number.isFinite(timeoutMillis) && timeoutMillis >= MIN_HEARTBEAT_TIMEOUT_MILLIS
-  return Number.isSafeInteger(sequence) && Array.isArray(names) && isTimeout
+  return isInstanceId(heartbeat) && Array.isArray(names) && isTimeout
     ? {
-      sequence,
+      heartbeat: Bytes.toLatin1(heartbeat),
       timeoutMillis,
       names: names.filter((name) => typeof name === "string"),
       checksums: [checksums].flat()
@@ -113,14 +79,12 @@ const decodeRow = (bytes: Uint8Array): Row | undefined => {
     : undefined
 }
 
-const encodeRow = (row: Row): Uint8Array => packValue([row.sequence, row.names, row.timeoutMillis, row.checksums])
-
-const instanceId = Key.kind<Uint8Array>((id) => id instanceof Uint8Array && id.length === INSTANCE_ID_BYTES)
+const encodeRow = (row: Row): Uint8Array => packValue([Bytes.fromLatin1(row.heartbeat), row.names, row.timeoutMillis, row.checksums])
 
 export const Members = Table.make(Table.Library, "h", {
-  key: [instanceId("process")],
+  key: [Key.kind<Uint8Array>(isInstanceId)("process")],
   value: Value.custom(encodeRow, decodeRow),
-  about: "The heartbeat of a process that runs hosts, and the definitions that it hosts."
+  about: "A process that runs hosts: the id of its heartbeat, and the definitions that it hosts."
 })
 
 export const MembershipVersion = Table.make(Table.Library, "m", {
@@ -129,23 +93,27 @@ export const MembershipVersion = Table.make(Table.Library, "m", {
   about: "The membership version, which changes when a host joins or leaves."
 })
 
-const hasPendingPeer = (peers: View["peers"]): boolean => [...peers.values()].some((peer) => !peer.isLive)
-
 /** One tenant layer's view of the tenant's live hosts. */
-export class Membership {
+export class Membership implements HeartbeatUser {
   readonly #tenant: TenantRuntime
+  readonly #heartbeat: BackendHeartbeat
   readonly #selfId: string
   readonly #members: Table.Rows<readonly [Uint8Array], Row>
   readonly #versionKey: Uint8Array
   /** This layer's hosts by definition name. */
   readonly #hosts = new Map<string, OwnHost>()
-  /** Serializes heartbeats, each of which derives its view from the previous one. */
+  /** Serializes the transactions, each of which derives its view from the previous one. */
   readonly #lock = Semaphore.makeUnsafe(1)
-  #view = INITIAL_VIEW
+  /** The rows of the other layers by id, in key order. `undefined` until this layer has joined. */
+  #peers: ReadonlyMap<string, Row> | undefined
+  /** The ids of the layers that were live when the hosts were last told. */
+  #live = new Set<string>()
+  #loop: WatchLoop | undefined
   #fiber: Fiber.Fiber<unknown> | undefined
 
   private constructor(tenant: TenantRuntime) {
     this.#tenant = tenant
+    this.#heartbeat = tenant.heartbeat.shared
     this.#selfId = Bytes.toLatin1(tenant.instance)
     this.#members = Members.in(tenant.prefix, [])
     this.#versionKey = MembershipVersion.in(tenant.prefix, []).prefix
@@ -161,36 +129,34 @@ export class Membership {
   join(name: string, host: OwnHost): Effect.Effect<void> {
     return Effect.gen({ self: this }, function*() {
       this.#hosts.set(name, host)
-      // If this heartbeat fails, the loop retries it.
+      const { context } = this.#tenant.heartbeat
+      this.#heartbeat.attach(this, context)
+      // If this transaction fails, the loop retries it.
       yield* this.refresh
-      const options = { component: "hosts", name: "the host heartbeat" } as const
-      const run = withWatchLoop(this.#tenant, (loop) => backgroundLoop(options, loop.iterate(this.#heartbeat(loop))))
-      const fork = Effect.forkIn(
-        Effect.delay(run, Math.min(INITIAL_INTERVAL_MILLIS, this.#intervalMillis)),
-        this.#tenant.scope
-      )
-      yield* this.#lock.withPermit(
-        Effect.suspend(() =>
-          this.#fiber === undefined ? Effect.map(fork, (fiber) => void (this.#fiber = fiber)) : Effect.void
-        )
-      )
+      const run = withWatchLoop(this.#tenant, (loop) => {
+        this.#loop = loop
+        return backgroundLoop({ component: "hosts", name: "the host membership" }, loop.iterate(this.#update(loop)))
+      })
+      if (this.#fiber !== undefined) return this.#loop?.wake()
+      this.#fiber = Fiber.runIn(Effect.runForkWith(context)(Effect.andThen(Effect.yieldNow, run)), this.#tenant.scope)
     })
   }
 
-  /** Deregisters this layer as a host of a definition. Deletes the row if no definitions remain. */
+  /** Deregisters this layer as a host of a definition. Deletes the row if no definitions remain (invariant 4). */
   leave(name: string): Effect.Effect<void> {
     return Effect.suspend(() => {
       this.#hosts.delete(name)
       const fiber = this.#hosts.size === 0 ? this.#fiber : undefined
       if (fiber !== undefined) this.#fiber = undefined
-      const write = Effect.andThen(fiber === undefined ? Effect.void : Fiber.interrupt(fiber), this.#heartbeat())
-      return awaitStoreDuringShutdown(this.#tenant.backend, Effect.ignore(write))
+      const write = Effect.andThen(fiber === undefined ? Effect.void : Fiber.interrupt(fiber), this.#update())
+      const detach = Effect.suspend(() => this.#hosts.size === 0 ? this.#heartbeat.detach(this) : Effect.void)
+      return Effect.ensuring(this.#heartbeat.withdraw(write), detach)
     })
   }
 
-  /** Runs a heartbeat now. Unless it fails, `peerHosts` then includes every host that has joined before. */
+  /** Reads the rows now. Unless that fails, `peerHosts` then includes every host that has joined before. */
   get refresh(): Effect.Effect<void> {
-    return Effect.suspend(() => Effect.ignore(this.#heartbeat()))
+    return Effect.suspend(() => Effect.ignore(this.#update()))
   }
 
   /** Returns the sorted ids of a definition's live hosts, which include this layer's id. */
@@ -200,9 +166,28 @@ export class Membership {
   }
 
   peerHosts(name: string): ReadonlyArray<PeerHost> {
-    return [...this.#view.peers].flatMap(([id, { checksums, isLive, names }]) =>
-      names.includes(name) ? { id, isLive, checksum: checksums[names.indexOf(name)] } : []
+    return [...this.#peers ?? []].flatMap(([id, { checksums, names }]) =>
+      names.includes(name) ? { id, isLive: this.#live.has(id), checksum: checksums[names.indexOf(name)] } : []
     )
+  }
+
+  // --- HeartbeatUser ---
+
+  onNewId(): void {
+    this.#loop?.wake()
+  }
+
+  onPeersRead(): void {
+    if (this.#peers === undefined) return
+    this.#setPeers(this.#peers, false)
+    if (this.#peers?.values().some((row) => this.#isExpired(row))) this.#loop?.wake()
+  }
+
+  ring(): ReadonlyArray<Pick<Row, "heartbeat" | "timeoutMillis">> {
+    if (this.#hosts.size === 0) return []
+    const peers = [...this.#peers ?? []]
+    const others = [...peers.filter(([id]) => id > this.#selfId), ...peers.filter(([id]) => id < this.#selfId)]
+    return [{ heartbeat: this.#heartbeat.id, timeoutMillis: this.#timeoutMillis }, ...others.map(([, row]) => row)]
   }
 
   // --- internal ---
@@ -212,133 +197,88 @@ export class Membership {
     return Math.max(...Array.from(this.#hosts.values(), (host) => host.timeoutMillis))
   }
 
-  /** All layers use the interval of the shortest timeout, so each can detect the failure of any other in time. */
-  get #intervalMillis(): number {
-    const timeouts = Array.from(this.#view.peers.values(), (peer) => peer.timeoutMillis)
-    return Math.min(this.#timeoutMillis, ...timeouts) / HEARTBEATS_PER_TIMEOUT
+  #isExpired({ heartbeat, timeoutMillis }: Row): boolean {
+    return this.#heartbeat.silenceOf(heartbeat) >= timeoutMillis
   }
 
-  /** The time within which the heartbeats detect the failure of any layer. It is the same for all layers. */
-  get #detectionMillis(): number {
-    const timeouts = Array.from(this.#view.peers.values(), (peer) => peer.timeoutMillis)
-    return Math.max(this.#timeoutMillis, ...timeouts) + 2 * this.#intervalMillis
-  }
-
-  /** Runs one heartbeat transaction. If `loop` is given, also sets what the loop waits for afterwards. */
-  #heartbeat(loop?: WatchLoop): Effect.Effect<void, BackendError> {
+  /** Brings this layer's row and its view up to date in one transaction. If `loop` is given, it then waits for a change. */
+  #update(loop?: WatchLoop): Effect.Effect<void, BackendError> {
     const body = withAttempt((tx) => {
       loop?.watch(tx, this.#versionKey)
-      return this.#hosts.size === 0 ? Effect.sync(() => this.#deleteRow(tx)) : this.#renew(tx)
+      return this.#hosts.size === 0 ? Effect.sync(() => this.#deleteRow(tx)) : this.#reconcile(tx)
     })
-    const restartCounts = (error: BackendError) => {
-      if (error.reason._tag === "Conflict") return
-      const peers = new Map(
-        Array.from(this.#view.peers, ([id, peer]) => [id, { ...peer, silence: { ...peer.silence, countedMillis: 0 } }])
-      )
-      this.#view = { ...this.#view, peers }
-    }
-    // A heartbeat is idempotent and needs no commit marker.
-    const run = transact({ ...this.#tenant, commitMarkers: undefined }, body, {
-      isUrgent: true,
-      isPoll: true,
-      onRetry: restartCounts
-    })
-    return this.#lock.withPermit(
-      Effect.map(Effect.tapError(run, (error) => Effect.sync(() => restartCounts(error))), (view) => {
-        this.#setView(view)
-        if (view.peers.size === 0 && view.version !== undefined) return
-        const pending = [...view.peers.values()].filter((peer) => !peer.isLive)
-        const delays = pending.map((peer) => Math.max(INITIAL_INTERVAL_MILLIS, peer.silence.countedMillis))
-        loop?.pollAfter(Math.min(this.#intervalMillis, ...delays), this.#detectionMillis)
-      })
-    )
+    // The transaction is idempotent and needs no commit marker.
+    const run = transact({ ...this.#tenant, commitMarkers: undefined }, body, { isPoll: true })
+    return this.#lock.withPermit(Effect.map(run, (result) => {
+      if (result === undefined) return void (this.#peers = undefined)
+      const { hasJoined, hasWritten, own, peers, sequences } = result
+      for (const [id, { heartbeat, timeoutMillis }] of [[this.#selfId, own] as const, ...peers]) {
+        const isNew = !hasJoined && this.#peers !== undefined && this.#peers.get(id)?.heartbeat !== heartbeat
+        this.#heartbeat.observe(heartbeat, timeoutMillis, isNew, sequences.get(heartbeat))
+      }
+      this.#setPeers(peers, hasJoined)
+      // This layer's write of the version can overwrite a concurrent one, which its watch then misses.
+      if (hasWritten) loop?.wake()
+    }))
   }
 
   /** Deletes this layer's row. The last layer also deletes the version. */
-  #deleteRow(tx: Attempt): View {
+  #deleteRow(tx: Attempt): undefined {
     this.#members.clear(tx, [this.#tenant.instance])
-    if (this.#view.peers.size === 0) tx.clear(this.#versionKey)
+    if (this.#peers?.size === 0) tx.clear(this.#versionKey)
     else tx.set(this.#versionKey, tx.attemptId)
-    return INITIAL_VIEW
   }
 
-  /** Reads the peers, deletes the rows of expired ones and renews this layer's row. */
-  #renew(tx: Attempt): Effect.Effect<View> {
-    const before = this.#view
-    // Hosts can join and leave during the reads. Each then runs its own heartbeat.
-    const [names, timeoutMillis, intervalMillis] = [[...this.#hosts.keys()], this.#timeoutMillis, this.#intervalMillis]
-    const checksums = Array.from(this.#hosts.values(), (host) => host.checksum)
+  /** Reads the rows, deletes the expired ones and writes this layer's row if it differs. */
+  #reconcile(tx: Attempt) {
+    const { instance } = this.#tenant
+    // Hosts can join and leave during the reads. Each then runs its own transaction.
+    const own: Row = {
+      heartbeat: this.#heartbeat.id,
+      names: [...this.#hosts.keys()],
+      timeoutMillis: this.#timeoutMillis,
+      checksums: Array.from(this.#hosts.values(), (host) => host.checksum)
+    }
     return Effect.gen({ self: this }, function*() {
-      const millis = yield* monotonicTimeMillis
-      const { isComplete, own, rows, version } = yield* this.#read(tx)
-      const peers = new Map(isComplete ? [] : before.peers)
-      let isChanged = own?.timeoutMillis !== timeoutMillis ||
-        JSON.stringify([own.names, own.checksums]) !== JSON.stringify([names, checksums])
-      for (const { key: [instance], rawKey: key, value: row } of rows.filter(Table.isIntact)) {
-        const id = Bytes.toLatin1(instance)
-        if (id === this.#selfId) continue
-        const known = before.peers.get(id)
-        const silence = observeSilence(known?.silence, row.sequence, millis, intervalMillis)
-        if (known?.sequence !== row.sequence) {
-          const isLive = known !== undefined || own !== undefined && before !== INITIAL_VIEW
-          peers.set(id, { ...row, isLive, silence })
-        } else if (silence.countedMillis < row.timeoutMillis) {
-          peers.set(id, { ...known, silence })
-        } else {
-          tx.addReadConflict(Bytes.singleKeyRange(key))
-          tx.clear(key)
-          tx.set(failedKey(tx.prefix, instance), new Uint8Array(0))
-          isChanged = true
+      const peers = new Map<string, Row>()
+      let stored: Row | undefined
+      const rows = yield* this.#members.range(tx, { limit: MAX_ROWS, snapshot: true })
+      // The read conflict keeps a late commit from restoring the row of a layer that has left.
+      tx.addReadConflict(Bytes.singleKeyRange(this.#members.pack([instance])))
+      for (const { key: [other], rawKey, value: row } of rows.filter(Table.isIntact)) {
+        const id = Bytes.toLatin1(other)
+        if (id === this.#selfId) stored = row
+        // A row that this layer has not seen before shows that its process has written since it fell silent.
+        else if (this.#peers?.get(id)?.heartbeat !== row.heartbeat || !this.#isExpired(row)) peers.set(id, row)
+        else {
+          tx.addReadConflict(Bytes.singleKeyRange(rawKey))
+          tx.clear(rawKey)
+          tx.set(failedKey(tx.prefix, other), new Uint8Array(0))
         }
       }
-      if (own === undefined) tx.clear(failedKey(tx.prefix, this.#tenant.instance))
-      if (isChanged) tx.set(this.#versionKey, tx.attemptId)
-      if (isChanged || peers.size > 0) {
-        this.#members.set(tx, [this.#tenant.instance], {
-          sequence: (own?.sequence ?? 0) + 1,
-          names,
-          timeoutMillis,
-          checksums
-        })
-      }
-      // This layer's write of the version can overwrite a concurrent one, so the next heartbeat reads all rows.
-      return { peers, version: isChanged ? undefined : version, hasJoined: own === undefined }
+      if (stored === undefined) tx.clear(failedKey(tx.prefix, instance))
+      if (stored === undefined || !equalsBytes(encodeRow(stored), encodeRow(own))) this.#members.set(tx, [instance], own)
+      if (tx.hasWrites) tx.set(this.#versionKey, tx.attemptId)
+      const unknown = Array.from(peers.values(), (row) => row.heartbeat).filter((id) => !this.#heartbeat.knows(id))
+      const sequences = new Map(yield* allReads(unknown.map((id) => Effect.map(readSequence(tx, id), (n) => [id, n] as const))))
+      return { own, peers, sequences, hasJoined: stored === undefined, hasWritten: tx.hasWrites }
     })
   }
 
-  /** Reads this layer's row, the version, and either the next row in the ring or all rows (invariant 5). */
-  #read(tx: Attempt) {
-    return Effect.gen({ self: this }, function*() {
-      const { peers, version: knownVersion } = this.#view
-      const nextId = [...peers.keys()].find((id) => id > this.#selfId) ?? peers.keys().next().value
-      const [own, versionBytes, next] = yield* allReads([
-        // The read conflict makes this layer notice that a peer has deleted its row (invariant 4).
-        this.#members.get(tx, [this.#tenant.instance]),
-        tx.get(this.#versionKey, true),
-        nextId === undefined ? Effect.undefined : this.#members.read(tx, [Bytes.fromLatin1(nextId)], true)
-      ])
-      const version = versionBytes === undefined ? "" : Bytes.toLatin1(versionBytes)
-      const hasNextChanged = (next?.value?.sequence ?? 0) > (peers.get(nextId ?? "")?.sequence ?? Infinity)
-      const isComplete = !hasNextChanged || version !== knownVersion || hasPendingPeer(peers)
-      const rows = isComplete ? yield* this.#members.range(tx, { limit: MAX_ROWS, snapshot: true }) : [next!]
-      return { own, version, isComplete, rows }
-    })
-  }
-
-  #setView(view: View): void {
-    const before = this.#view.peers
-    this.#view = view
+  #setPeers(peers: ReadonlyMap<string, Row>, hasJoined: boolean): void {
+    const [before, wereLive] = [this.#peers, this.#live]
+    this.#peers = peers
+    this.#live = new Set()
     const changedNames = new Set<string>()
-    for (const [id, peer] of before) {
-      const after = view.peers.get(id)
-      if (after === peer) continue
-      for (const name of peer.names) if (after?.names.includes(name) !== true) changedNames.add(name)
+    for (const [id, row] of peers) {
+      if (this.#heartbeat.isLive(row.heartbeat) && !this.#isExpired(row)) this.#live.add(id)
+      const isChanged = (name: string) =>
+        this.#live.has(id) !== wereLive.has(id) || this.#live.has(id) && !before?.get(id)?.names.includes(name)
+      for (const name of row.names) if (isChanged(name)) changedNames.add(name)
     }
-    for (const [id, peer] of view.peers) {
-      const known = before.get(id)
-      if (!peer.isLive || known === peer) continue
-      for (const name of peer.names) if (known?.isLive !== true || !known.names.includes(name)) changedNames.add(name)
+    for (const [id, { names }] of before ?? []) {
+      for (const name of names) if (peers.get(id)?.names.includes(name) !== true) changedNames.add(name)
     }
-    for (const [name, { onChange }] of this.#hosts) if (view.hasJoined || changedNames.has(name)) onChange()
+    for (const [name, { onChange }] of this.#hosts) if (hasJoined || changedNames.has(name)) onChange()
   }
 }

@@ -7,8 +7,8 @@
  * 1. The log is read from a cursor, in the transaction that renews the fired watches (rule R8). A notification
  *    therefore costs one read, however many servers are ready or locked.
  * 2. A scan starts after each event that can hide a notification: the first read of the log, a change of placement, an
- *    empty log entry, a store failure, a change of the store, and a notification that did not fit in the run queue. Another scan every
- *    `SCAN_INTERVAL_MILLIS` finds the work of a host that crashed before its peers could notice it.
+ *    empty log entry, a store failure, a change of the store, and a notification that did not fit in the run queue. A poll
+ *    (`transaction/pollGate.ts`) finds the work of a host that crashed before its peers could notice it.
  * 3. A scan waits while the run queue is full. Until it has finished, notifications activate no further servers, so
  *    that they cannot starve the servers that the scan has not reached (rule H5).
  * 4. If this host will not run a server that only it was notified of, it asks all hosts to scan.
@@ -28,6 +28,7 @@ import * as Table from "../../table/table.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { readAfter } from "../../transaction/logCursor.ts"
+import { PollGate } from "../../transaction/pollGate.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
@@ -119,6 +120,7 @@ export class ReadyWatcher {
   /** Starts the watcher's loops, which end with the scope. */
   get start(): Effect.Effect<void, never, Scope.Scope> {
     const { indexes, tenant } = this.#host
+    const gate = new PollGate(tenant)
     const loop = <E>(name: string, step: Effect.Effect<unknown, E>) =>
       backgroundLoop({ component: "hosts", name: `${indexes.name}: ${name}` }, step)
     const write = (run: (tx: Attempt) => void) => transact(tenant, withAttempt((tx) => Effect.sync(() => run(tx))))
@@ -129,7 +131,10 @@ export class ReadyWatcher {
         ? Effect.void
         : Effect.delay(write((tx) => trimLog(tx, indexes, last)), LOG_RETENTION_MILLIS)
     })
-    const scheduleScan = Effect.andThen(sleepBeforePoll(SCAN_INTERVAL_MILLIS), this.#needsScan.open)
+    const scheduleScan = Effect.map(
+      sleepBeforePoll(SCAN_INTERVAL_MILLIS),
+      () => gate.tryPoll(SCAN_INTERVAL_MILLIS) && this.#needsScan.openUnsafe()
+    )
     const loops = [
       withWatchLoop(tenant, (logLoop) => loop("reading the notification log", this.#followLog(logLoop))),
       loop("scanning for ready servers", whenRequested(this.#needsScan, this.#scan())),

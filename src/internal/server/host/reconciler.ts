@@ -9,8 +9,9 @@
  * 1. A pass normally costs a few reads, regardless of the number of servers, and need not run on time. It reads more in
  *    two cases. If a page of alarms contains a skewed alarm, the pass also reads the next page. If this process's clock
  *    was set back, the pass reads all alarms.
- * 2. The cursor of the server scan is stored and is read with a read conflict. Only one process advances it at a time,
- *    and every server is eventually checked (rule H10).
+ * 2. The scan of the servers continues until it has covered all of them without a commit in the tenant (rule H10). Layers
+ *    that have written since their last pass share a stored cursor. An idle layer keeps its cursor in memory, because
+ *    storing it would be a commit, and would keep the other layers scanning (rule G6).
  * 3. The reconciler only marks servers ready and sets alarms. The host then finds the actual work. Marking a server that has no work
  *    costs one empty batch.
  */
@@ -58,38 +59,46 @@ export const startReconciler = (tenant: TenantRuntime): Effect.Effect<void> =>
 /** The position of the alarm scan, by definition name. */
 type AlarmCursors = Map<string, Uint8Array>
 
+/** The position of the server scan. `isWhole` says that the scan began at the first server. */
+interface Scan {
+  readonly cursor: Uint8Array | undefined
+  readonly isWhole: boolean
+  readonly isAtEnd: boolean
+}
+
 const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect.fn.Return<never> {
   const cursors: AlarmCursors = new Map()
   const hosts = Context.get(tenant.services, CurrentLocalHosts)
-  let previousOffset = yield* clockOffset
-  let isCaughtUp = true
+  const clock = yield* Clock.Clock
+  let previousOffset = clockOffset(clock)
+  const isClockSetBack = () => previousOffset - clockOffset(clock) > MAX_CLOCK_SKEW_MILLIS
+  let scan: Scan = { cursor: undefined, isWhole: false, isAtEnd: true }
+  let writes = tenant.writes.count
   const pass = Effect.gen(function*() {
     const hosted = [...hosts?.keys() ?? []]
-    isCaughtUp = hosted.length === 0
-    if (isCaughtUp) return
-    const offset = yield* clockOffset
-    isCaughtUp = yield* transact(tenant, reconcileServers(new Set(hosted)), { isPoll: true })
-    for (const name of hosted) {
-      yield* reconcileAlarms(tenant, name, cursors, previousOffset - offset > MAX_CLOCK_SKEW_MILLIS)
-    }
+    if (hosted.length === 0) return
+    const [offset, isFullScan, isIdle] = [clockOffset(clock), isClockSetBack(), writes === tenant.writes.count]
+    writes = tenant.writes.count
+    // A pass is idempotent and needs no commit marker.
+    const target = { ...tenant, commitMarkers: undefined }
+    scan = yield* transact(target, reconcileServers(new Set(hosted), scan, isIdle), { isPoll: true })
+    for (const name of hosted) yield* reconcileAlarms(target, name, cursors, isFullScan)
     previousOffset = offset
   })
+  const isScanComplete = () => scan.isAtEnd && (scan.isWhole || scan.cursor === undefined)
   return yield* runSweeper(tenant, {
     component: "hosts",
     name: "the reconciler",
     pollMillis: PASS_INTERVAL_MILLIS,
     isJittered: true,
-    startsWithDelay: true,
-    isCaughtUp: () => isCaughtUp,
+    firstPollMillis: PASS_INTERVAL_MILLIS,
+    isCaughtUp: () => !hosts?.size || isScanComplete() && cursors.size === 0 && !isClockSetBack(),
     pass: () => Effect.as(pass, Infinity)
   })
 })
 
 /** Wall-clock time minus monotonic time. The value changes when the wall clock is adjusted. */
-const clockOffset = Effect.map(
-  Clock.Clock,
-  (clock) => clock.currentTimeMillisUnsafe() - monotonicMillis(clock)
-)
+const clockOffset = (clock: Clock.Clock): number => clock.currentTimeMillisUnsafe() - monotonicMillis(clock)
 
 export const ReconcilerCursor = Table.make(Table.Library, "reconciler", {
   key: [],
@@ -97,24 +106,23 @@ export const ReconcilerCursor = Table.make(Table.Library, "reconciler", {
   about: "The key at which the reconciler's scan of the servers continues."
 })
 
-/**
- * Checks the next `SERVERS_PER_PASS` servers and advances the stored cursor (invariant 2). Returns whether the scan has
- * reached the last server.
- */
+/** Checks the next `SERVERS_PER_PASS` servers (invariant 2). */
 const reconcileServers = Effect.fnUntraced(
-  function*(hosted: ReadonlySet<string>): Effect.fn.Return<boolean, never, Transaction> {
+  function*(hosted: ReadonlySet<string>, scan: Scan, isIdle: boolean): Effect.fn.Return<Scan, never, Transaction> {
     const tx = yield* CurrentAttempt
     const { begin, end } = Tuple.range([], serversPrefix(tx.prefix))
     const stored = ReconcilerCursor.in(tx.prefix, [])
-    let cursor = (yield* stored.get(tx, [])) ?? begin
+    const start = (isIdle ? scan.cursor : undefined) ?? (yield* stored.get(tx, [])) ?? begin
+    let cursor = start
     for (let count = 0; count < SERVERS_PER_PASS; count++) {
       const found = yield* firstServer(tx, { begin: cursor, end })
       cursor = found?.next ?? begin
       if (found === undefined) break
       if (found.address !== undefined && hosted.has(found.address.name)) yield* reconcileServer(tx, found.address)
     }
-    stored.set(tx, [], cursor)
-    return cursor === begin
+    if (!isIdle && !Tuple.equalsBytes(cursor, start)) stored.set(tx, [], cursor)
+    const isWhole = Tuple.equalsBytes(start, begin) || scan.isWhole && !scan.isAtEnd
+    return { cursor, isWhole, isAtEnd: cursor === begin }
   }
 )
 

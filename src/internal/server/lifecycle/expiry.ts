@@ -50,7 +50,7 @@ export const startExpiry = (tenant: TenantRuntime, definition: DefinitionInfo): 
     name: `${name}: the scan for expired rows`,
     batchSize: SERVERS_PER_SCAN,
     pollMillis: SCAN_INTERVAL_MILLIS,
-    startsWithDelay: true,
+    firstPollMillis: SCAN_INTERVAL_MILLIS,
     isCaughtUp: () => cursor === undefined,
     pass: (batch) =>
       Effect.map(batch((tx, limit) => setMissingAlarms(tx, definition, cursor, limit)), (next) => {

@@ -1,13 +1,13 @@
 /** Reads the process registry (`tenant/registry.ts`), and decides which processes are alive. */
-import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import { LIVENESS_MILLIS, ROLE_EXPIRY_MILLIS } from "../../tenant/backendHeartbeat.ts"
 import { registryPrefix } from "../../tenant/layout.ts"
 import { readRegistered } from "../../tenant/processHeartbeat.ts"
 import { type ProcessRecord, Roles } from "../../tenant/processTables.ts"
-import { LIVENESS_MILLIS, pausedRenewals, type Role } from "../../tenant/registry.ts"
+import type { Role } from "../../tenant/registry.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
@@ -80,13 +80,14 @@ export const serverRoles = (name: string): ReadonlyArray<Role> => [["host", name
 /** Reads whole processes, starting at the key `from`. */
 export const readRegistryFrom = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array): Effect.fn.Return<Registry> {
   const { layers, next } = yield* readRegistered(tx, from)
-  const paused = pausedRenewals(yield* Clock.Clock)
   const processes = layers.flatMap(({ instance, record: entry, roles: list }) => {
     const roles = new Map(list.map((role) => [formatElement(role), role]))
     // A peer can mark a layer as failed after that layer has deleted its roles.
     if (entry === undefined || roles.size === 1 && roles.has(FAILED)) return []
     const [id, hostname, { pid }] = [Bytes.toHex(instance), sanitizeText(entry.hostname, 255), entry]
-    const ageMillis = tx.timeMillis - Math.max(entry.renewedMillis, paused.get(id) ?? -Infinity)
+    const ageMillis = tx.timeMillis - entry.renewedMillis
+    // Nothing deletes the roles of an idle tenant.
+    if (ageMillis > ROLE_EXPIRY_MILLIS) return []
     const isAlive = ageMillis < LIVENESS_MILLIS && !roles.has(FAILED)
     const key = Roles.in(tx.prefix, []).pack([instance])
     return [{ key, entry, roles, ref: { id, name: `${hostname}:${pid}`, hostname, pid, isAlive } }]
