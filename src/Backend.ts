@@ -242,7 +242,10 @@ export interface Directory {
    * only if it gets that prefix again. Otherwise nothing is written, and the result is some other prefix.
    */
   readonly open: (path: ReadonlyArray<string>, expected?: Uint8Array) => Effect.Effect<Uint8Array, BackendError>
-  /** Removes a directory, its subdirectories and all their keys. Returns whether the directory existed. */
+  /**
+   * Removes a directory, its subdirectories and all their keys. Returns whether the directory existed. A later transaction
+   * on their keys fails with `Closed`. `Driver.make` adds that check to any driver.
+   */
   readonly remove: (path: ReadonlyArray<string>) => Effect.Effect<boolean, BackendError>
   /**
    * Returns whether a directory exists, without creating it. Only admin tools use `exists` and `list`, and a driver may

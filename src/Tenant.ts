@@ -110,8 +110,8 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
  * Layers with the same path on the same store share their keys. Different paths share no keys, even if one path is a
  * prefix of the other. When the layer's scope closes, its pending calls fail with `ServerStopped`.
  *
- * The layer keeps working if the store loses commits in a restore or a failover. It stops only if it then finds that the
- * tenant was removed or replaced. Its hosts, workers and servers end, and its transactions fail with the reason `Closed`.
+ * The layer keeps working if the store loses commits in a restore or a failover. It stops only if the
+ * tenant is removed or replaced. Its hosts, workers and servers end, and its transactions fail with the reason `Closed`.
  *
  * Fails with `BackendError`. The reason is `InvalidArgument` if the path is invalid, `FormatMismatch` if the tenant has
  * a different format version, or any other failure of the store.
@@ -190,8 +190,9 @@ export const transact = <A, E>(
  * Deletes the tenant at `path` with all its keys, servers and nested tenants, and returns whether it existed. Requires
  * a `Backend`. Fails with `BackendError`.
  *
- * Stop the tenant's servers and workers first. Any that are still running lose their state. A layer that stays open is
- * not connected to a tenant that is later created at the same path, and what it writes is never deleted.
+ * Every layer of a removed tenant stops, in every process: its hosts, workers and servers end, and its transactions fail
+ * with the reason `Closed`. None of them commits after the removal. This also holds if a tenant is created again at the
+ * same path, which needs a new layer.
  *
  * **Example** (Removing a tenant and its nested tenants)
  *

@@ -8,7 +8,7 @@
 import * as Effect from "effect/Effect"
 import { Backend, type Directory, type KeyRange, type Mutation, type Timeline } from "../Backend.ts"
 import * as SharedDirectory from "../internal/backend/shared/directory.ts"
-import { checkOrWriteFormatMarker } from "../internal/backend/shared/formatMarker.ts"
+import { checkOrWriteFormatMarker, requireMarker } from "../internal/backend/shared/formatMarker.ts"
 import { LocalNotifier } from "../internal/backend/shared/localNotifier.ts"
 import { StoreTimeline } from "../internal/backend/shared/timeline.ts"
 import * as Counters from "../internal/encoding/counters.ts"
@@ -44,7 +44,8 @@ const makeDirectory = (begin: Service["begin"]): Directory => {
 
 /**
  * Creates a backend from a driver's transactions. It adds a process id, in-process notifications, and a directory of
- * tenants that checks the format version. The backend uses the whole key space of the store.
+ * tenants that checks the format version. Each commit also reads one key, which shows that its tenant was not removed.
+ * The backend uses the whole key space of the store.
  *
  * Call it each time the layer is built, so that each backend has its own process id.
  *
@@ -76,6 +77,7 @@ const makeDirectory = (begin: Service["begin"]): Directory => {
 export const make = (options: Options): Service =>
   Backend.of({
     ...options,
+    begin: Effect.map(options.begin, requireMarker),
     processId: globalThis.crypto.getRandomValues(new Uint8Array(16)),
     directory: makeDirectory(options.begin),
     notifier: new LocalNotifier(),

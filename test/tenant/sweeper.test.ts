@@ -36,7 +36,7 @@ describe("a sweeper", () => {
 
   it.effect("polls at its interval while it has not caught up", () =>
     Effect.gen(function*() {
-      const options = { pollMillis: 20_000, startsWithDelay: true, isCaughtUp: () => false }
+      const options = { pollMillis: 20_000, firstPollMillis: 20_000, isCaughtUp: () => false }
       assert.deepStrictEqual(yield* passTimes(options, []), [20_000, 40_000, 60_000])
     }))
 

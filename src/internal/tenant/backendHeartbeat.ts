@@ -185,9 +185,10 @@ export class BackendHeartbeat {
       isNew = true
     }
     const peer = this.#peers.get(id)
-    if (hasWritten && peer !== undefined) {
+    if (hasWritten && peer !== undefined && (!peer.isLive || this.silenceOf(id) > 0)) {
       peer.isLive = true
       restartCount(peer)
+      for (const user of this.#users) user.onPeersRead?.()
     }
     if (isNew) this.#loop?.wake()
   }

@@ -141,7 +141,7 @@ class Registration implements HeartbeatUser {
     return Effect.map(tx.get(Bytes.fromLatin1(first)), (stored) => {
       const { heartbeat } = this.#tenant
       const isCurrent = this.#changes === this.#writtenChanges && this.#writtenId === heartbeat.shared.id
-      const isStored = stored !== undefined && this.#roles.values().every((role) => role.isStored)
+      const isStored = stored !== undefined && [...this.#roles.values()].every((role) => role.isStored)
       if (!isStored || !isCurrent) this.#writeAll(tx)
       tx.onCommit.push(() => heartbeat.sweepIfDue(tx.timeMillis))
     })

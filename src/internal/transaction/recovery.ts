@@ -157,7 +157,7 @@ export class Recovery implements RecoveryGate {
       const { epoch } = backend.timeline
       this.#precedesChange = transactionsSoFar(backend)
       if (!equalsBytes(yield* backend.directory.open(path, prefix), prefix)) {
-        const message = `the tenant ${JSON.stringify(path)} was removed from the store or ` +
+        const message = `the store has changed, and the tenant ${JSON.stringify(path)} was removed from it or ` +
           "replaced. Its tenant layer has stopped. Restart the process, or build the layer again"
         this.#stopWith(closedError(message))
         return yield* Effect.andThen(logError(message), Effect.uninterruptible(stop))

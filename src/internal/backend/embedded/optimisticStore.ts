@@ -27,7 +27,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { trackStackDepth } from "../../runtime/stackDepth.ts"
-import { PREFIX_BYTES } from "../shared/directory.ts"
+import { firstKeyOf } from "../shared/directory.ts"
 import { backendError, closedError } from "../shared/errors.ts"
 import { StoreTimeline } from "../shared/timeline.ts"
 import { ActiveTransaction } from "./activeTransaction.ts"
@@ -66,10 +66,7 @@ const conflictError = (writer: "transaction" | "process"): BackendError =>
 const restoredError = (): BackendError =>
   backendError("Conflict", "the database was restored during the transaction. Retry the transaction")
 
-const firstKeyOf = ({ mutations: [mutation], watches: [watch] }: CommitRequest): string => {
-  const key = mutation === undefined ? watch?.key : mutation.op === "clearRange" ? mutation.begin : mutation.key
-  return key === undefined ? "" : Bytes.prefixToLatin1(key, Math.min(key.length, PREFIX_BYTES))
-}
+const NO_KEY = new Uint8Array(0)
 
 export class OptimisticStore {
   /** The version of the latest pre-committed transaction. */
@@ -333,7 +330,7 @@ export class OptimisticStore {
     const isReadOnly = request.mutations.length === 0
     if (isReadOnly && request.watches.length === 0 && transaction.missed.length === 0) this.#assertActive(transaction)
     else this.#prepare(transaction, transaction.readVersion === undefined && request.watches.length > 0)
-    const directory = this.#directories.require(transaction.firstKey ?? firstKeyOf(request))
+    const directory = this.#directories.require(transaction.firstKey ?? Bytes.toLatin1(firstKeyOf(request) ?? NO_KEY))
     if (isReadOnly) return this.#commitReadOnly(transaction, request)
     const reads = request.readConflicts.map(toStringRange)
     if (this.#conflictLog.conflicts(reads, transaction.readVersion ?? this.version)) throw conflictError("transaction")

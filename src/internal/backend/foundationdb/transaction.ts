@@ -18,6 +18,8 @@
  *    therefore adds a read conflict for every speculative read, even for a snapshot read.
  * 8. A transaction belongs to the epoch in which it began (`restoreDetector.ts`). If its commit is acknowledged in a later
  *    one, the result is unknown.
+ * 9. A transaction fails unless its directory has a format marker. The marker is read like a speculative read (invariant
+ *    6), and a commit has a read conflict on it, so no commit follows the removal of its directory.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -33,6 +35,9 @@ import type {
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
+import { firstKeyOf } from "../shared/directory.ts"
+import { removedError } from "../shared/errors.ts"
+import { markerOf } from "../shared/formatMarker.ts"
 import {
   findSpeculativeRead,
   isAssumedEmpty,
@@ -126,9 +131,12 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   readonly #epoch: number
   #startedMillis: number | undefined
   #committed = false
+  /** The prefix of the directory, which is the key of its format marker. */
+  #marker: Uint8Array | undefined
   #speculativeReads: Map<string, SpeculativeRead> | undefined
   /** The validation of the speculative reads, once it has started. */
   #validation: Promise<unknown> | undefined
+  #markerCheck: Promise<unknown> | undefined
   readonly #elapsedMillis = () => this.#startedMillis === undefined ? 0 : performance.now() - this.#startedMillis
 
   constructor(session: FoundationDbSession, transaction: FdbTransaction) {
@@ -155,6 +163,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   }
 
   get(key: Uint8Array): Effect.Effect<Uint8Array | undefined, BackendError> {
+    this.#marker ??= markerOf(key)
     const speculativeRead = findSpeculativeRead(this.#speculativeReads, key)
     if (speculativeRead !== undefined) return Effect.succeed(speculativeRead.value)
     return Effect.map(
@@ -168,15 +177,17 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     end: Uint8Array,
     options: { readonly limit: number; readonly reverse: boolean }
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
+    this.#marker ??= markerOf(begin)
     if (isAssumedEmpty(this.#speculativeReads, { begin, end })) return Effect.succeed([])
     return this.#readRange(begin, end, options.limit, options.reverse, 1, [])
   }
 
   commit(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
+    this.#marker ??= markerOf(firstKeyOf(request))
     return Effect.flatMap(Effect.suspend(() => this.#confirm(request.mutations.length > 0)), (hasWrites) => {
       const usesCachedVersion = hasWrites && request.watches.length === 0 && this.#tryUseCachedVersion()
       const commit = () => hasWrites ? this.#commitWrite(request, usesCachedVersion) : this.#commitReadOnly(request)
-      return this.#speculativeReads === undefined
+      return this.#speculativeReads === undefined && (this.#marker === undefined || this.#markerCheck !== undefined)
         ? commit()
         : Effect.flatMap(this.#read(() => Promise.resolve()), commit)
     })
@@ -198,13 +209,12 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   #validateAndRead<A>(operation: () => Promise<A>): Effect.Effect<A, BackendError> {
     return Effect.suspend(() => {
       this.#startedMillis ??= performance.now()
-      const speculativeReads = this.#speculativeReads
-      if (speculativeReads === undefined) return this.#session.run(operation, "read", this.#elapsedMillis)
       const validateAndRead = () => {
-        this.#validation ??= allAfterSettled(
-          Array.from(speculativeReads.values(), (speculativeRead) => this.#validate(speculativeRead))
-        )
-        return allAfterSettled([this.#validation, Promise.resolve().then(operation)]).then(([, value]) => value as A)
+        const marker = this.#marker
+        this.#markerCheck ??= marker && this.#snapshot.get(marker).then((value) => value ?? Promise.reject(removedError()))
+        this.#validation ??= allAfterSettled(Array.from(this.#speculativeReads?.values() ?? [], (r) => this.#validate(r)))
+        const checks = [this.#markerCheck ?? this.#validation, this.#validation]
+        return allAfterSettled([...checks, Promise.resolve().then(operation)]).then(([, , value]) => value as A)
       }
       return this.#session.run(validateAndRead, "read", this.#elapsedMillis)
     })
@@ -287,6 +297,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
       for (const { begin, end } of [...request.readConflicts, ...speculatedRanges]) {
         transaction.addReadConflictRange(begin, end)
       }
+      if (this.#marker !== undefined) transaction.addReadConflictRange(this.#marker, Bytes.keyAfter(this.#marker))
       for (const mutation of request.mutations) applyMutation(this.#session.fdb, transaction, mutation)
     } catch (cause) {
       return Effect.fail(toBackendError(cause, "read", this.#elapsedMillis()))

@@ -35,6 +35,7 @@ import * as Literals from "./literals.ts"
 import { declarations, names } from "./parameters.ts"
 import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
 import { hasPendingCommits, longKeysBetween, PLANNER_SETTINGS } from "./readFunctions.ts"
+import { PROVES_DIRECTORY, requireDirectory } from "./removedPartitions.ts"
 
 /** Minimum retention of a conflict log row, in seconds: twice the transaction time limit. */
 const LOG_RETENTION_SECONDS = 10
@@ -151,7 +152,8 @@ const validateSpeculativeReads = (s: string): string => `
 
 /**
  * Builds the part of `apply_commit` that locks each partition, applies its pending commits (`pendingFunctions.ts`) and
- * reads its newest conflict log row. An empty log gets an initial row.
+ * reads its newest conflict log row. An empty log gets an initial row. A commit to a removed directory fails. Only a
+ * removal has several partitions, and it conflicts instead.
  *
  * Pending commits are logged as those of a synchronous transaction, so applying them rules out an early release.
  */
@@ -159,14 +161,15 @@ const lockPartitions = (s: string): string => `
   FOR n IN 1..cardinality(a_partitions) LOOP
     IF NOT pg_try_advisory_xact_lock(a_locks[n]) THEN is_contended := pg_advisory_xact_lock(a_locks[n]) IS NOT NULL; END IF;
     LOOP
-      SELECT g.version, g.committed_at, g.oldest_version, is_contended OR NOT g.is_durable,
+      SELECT g.version, g.committed_at, g.oldest_version, ${PROVES_DIRECTORY}, is_contended OR NOT g.is_durable,
           ${hasPendingCommits(s, "a_partitions[n]", "g.version")}
-        INTO newest, newest_time, oldest, is_contended, has_pending
+        INTO newest, newest_time, oldest, has_directory, is_contended, has_pending
         FROM ${s}.conflict_log g WHERE g.partition = a_partitions[n] ORDER BY g.version DESC LIMIT 1;
       EXIT WHEN NOT has_pending;
       a_may_release_early := false;
       EXIT WHEN NOT ${s}.apply_pending(a_incarnation, a_locks[n], a_partitions[n]);
     END LOOP;
+    IF has_directory IS NOT TRUE AND cardinality(a_partitions) = 1 THEN ${requireDirectory(s, "a_partitions[n]")} END IF;
     IF NOT FOUND THEN
       INSERT INTO ${s}.conflict_log (partition, version, committed_at) VALUES (a_partitions[n], 0, clock_timestamp())
         RETURNING version, committed_at, oldest_version INTO newest, newest_time, oldest;
@@ -265,6 +268,7 @@ DECLARE
   request int;
   is_contended boolean := false;
   has_pending boolean;
+  has_directory boolean;
   rejected int[];
   newest bigint;
   newest_time timestamptz;

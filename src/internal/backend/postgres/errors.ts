@@ -8,7 +8,7 @@
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import * as BackendError from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
-import { backendError } from "../shared/errors.ts"
+import { backendError, removedError } from "../shared/errors.ts"
 
 /** The kind of operation that failed. */
 export type PostgresOperation = "connect" | "read" | "commit"
@@ -128,6 +128,9 @@ export const isTooManyConnections = (error: unknown): boolean =>
 export const isWrongPassword = (error: unknown): boolean =>
   /^28P01 |^(?:28000|08P01) .*authentication failed/.test(codeAndMessage(causeOf(error)))
 
+/** The SQLSTATE of a read or a commit in a removed directory (`removedPartitions.ts`). */
+export const REMOVED_CODE = "DG001"
+
 /** Converts any thrown value to a `BackendError`. */
 export const toBackendError = (cause: unknown, operation: PostgresOperation): BackendError.BackendError => {
   if (BackendError.isBackendError(cause)) return cause
@@ -144,6 +147,7 @@ export const toBackendError = (cause: unknown, operation: PostgresOperation): Ba
     : undefined
   const hint = misconfiguration?.[1] ?? HINTS[code]
   const message = `PostgreSQL: ${text}${code === "" ? "" : ` (${code})`}${hint === undefined ? "" : `: ${hint}`}`
+  if (code === REMOVED_CODE) return removedError()
   if (code === "25006") return backendError("ReadOnly", message, { cause })
   if (code === "53100") return backendError("DiskFull", message, { cause })
   if (misconfiguration !== undefined || INVALID_ARGUMENT_CODES.has(code)) {

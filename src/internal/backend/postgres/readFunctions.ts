@@ -3,6 +3,7 @@ import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import { entries } from "./hotValues.ts"
 import { declarations } from "./parameters.ts"
 import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
+import { PROVES_DIRECTORY, requireDirectory } from "./removedPartitions.ts"
 import { IDLE_TRANSACTION_LIMIT_MILLIS } from "./sessions.ts"
 
 /**
@@ -153,15 +154,18 @@ DECLARE
   key_count int := COALESCE(cardinality(a_keys), 0);
   idle_limit text;
   is_durable boolean;
+  has_directory boolean;
 BEGIN
   SELECT EXISTS (SELECT FROM ${s}.long_keys), a_incarnation IS NOT NULL AND ${hasPendingCommits(s, "a_partition")}
     INTO has_long_keys, has_pending;
   IF has_pending THEN RETURN QUERY SELECT ${PENDING_ROW}, NULL, NULL; END IF;
   IF ${s}.verify_incarnation(a_incarnation) IS NOT NULL THEN
     idle_limit := set_config('idle_in_transaction_session_timeout', '${IDLE_TRANSACTION_LIMIT_MILLIS}', true);
-    SELECT 0, encode(timestamptz_send(g.committed_at), 'hex'), to_hex(g.version), g.is_durable INTO i, k, v, is_durable
+    SELECT 0, encode(timestamptz_send(g.committed_at), 'hex'), to_hex(g.version), g.is_durable, ${PROVES_DIRECTORY}
+      INTO i, k, v, is_durable, has_directory
       FROM ${s}.conflict_log g WHERE g.partition = a_partition ORDER BY g.version DESC LIMIT 1;
     IF FOUND THEN RETURN NEXT; END IF;
+    IF has_directory IS NOT TRUE THEN ${requireDirectory(s, "a_partition")} END IF;
     IF NOT is_durable THEN
       RETURN QUERY SELECT ${UNCONFIRMED_ROW}, NULL,
         array_to_string(${s}.unconfirmed_reads(a_partition, a_keys, a_begins, a_ends), ',');

@@ -5,10 +5,13 @@
  *    checks some other partitions, whose removal was interrupted or was followed by a late commit.
  * 2. A log is deleted only if its partition has neither a directory nor keys. It then looks as if it had never been used.
  * 3. A backend layer cannot know of every removal, so it forgets any partition that is idle (`IdleMap`).
+ * 4. No read or commit succeeds in a removed directory. Its newest conflict log row is therefore that of the removal,
+ *    which clears a range, unless the log was deleted. Any other row spares the lookup of the directory.
  */
 import * as Bytes from "../../encoding/bytes.ts"
 import { PREFIX_BYTES, USED_PREFIXES } from "../shared/directory.ts"
 import type { Statement } from "./connection.ts"
+import { REMOVED_CODE } from "./errors.ts"
 import { array, bytea } from "./parameters.ts"
 
 /** Number of other partitions that a removal checks. Prefixes are hashes, so those that follow one are a fair sample. */
@@ -34,6 +37,35 @@ export const deleteLogsStatement = (s: string, prefixes: ReadonlyArray<Uint8Arra
   const partitions = prefixes.map((prefix) => Bytes.toLatin1(prefix))
   return { text, values: [array("bytea", partitions), bytea(Bytes.toLatin1(USED_PREFIXES))] }
 }
+
+const usedKey = (partition: string): string => `(decode('${Bytes.toHex(USED_PREFIXES)}', 'hex') || ${partition})`
+
+/** Builds a condition on a conflict log row `g` that shows that its directory exists (invariant 4). */
+export const PROVES_DIRECTORY = "g.version > 0 AND g.begins IS NULL"
+
+/** Builds a statement that raises `REMOVED_CODE` if a partition is a directory that does not exist in the snapshot. */
+export const requireDirectory = (s: string, partition: string): string =>
+  `IF length(${partition}) = ${PREFIX_BYTES} AND NOT EXISTS (SELECT FROM ${s}.data d WHERE d.key = ${usedKey(partition)}) THEN
+      RAISE EXCEPTION 'effect-dgen: the tenant was removed' USING ERRCODE = '${REMOVED_CODE}';
+    END IF;`
+
+/**
+ * Defines `is_removed`, for a caller-managed transaction. If its snapshot is fixed, the directory may have been created or
+ * removed since. An insertion compares with the latest rows, whatever the snapshot, and takes no predicate lock.
+ */
+export const isRemovedFunction = (s: string): string => `
+CREATE FUNCTION ${s}.is_removed(a_partition bytea) RETURNS boolean LANGUAGE plpgsql VOLATILE AS $$
+BEGIN
+  IF current_setting('transaction_isolation') IN ('read committed', 'read uncommitted') THEN
+    ${requireDirectory(s, "a_partition")}
+    RETURN false;
+  END IF;
+  INSERT INTO ${s}.data (key, value) VALUES (${usedKey("a_partition")}, '');
+  RAISE SQLSTATE '${REMOVED_CODE}';
+EXCEPTION
+  WHEN SQLSTATE '${REMOVED_CODE}' THEN RETURN true;
+  WHEN unique_violation THEN RETURN false;
+END $$`
 
 /** A map that deletes its idle entries whenever it has doubled in size, and therefore needs no timer (invariant 3). */
 export class IdleMap<V> extends Map<string, V> {

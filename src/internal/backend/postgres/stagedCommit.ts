@@ -23,6 +23,7 @@ import { notifySql, pollSql } from "./listener.ts"
 import * as Literals from "./literals.ts"
 import { coarseRange, collectWrites, writtenKeys } from "./mutationFunctions.ts"
 import { isPendingIn, PLANNER_SETTINGS } from "./readFunctions.ts"
+import { isRemovedFunction } from "./removedPartitions.ts"
 import { finalizedSetting, QUEUED_SETTING, stagedRowIds } from "./stagedWrites.ts"
 
 /**
@@ -96,6 +97,9 @@ BEGIN
   END LOOP;
   FOR h IN SELECT r.partition, r.lock_id, string_agg(r.summary, ',') summary FROM ${s}.staged_writes r WHERE ${own}
     GROUP BY r.partition, r.lock_id LOOP
+    IF ${s}.is_removed(h.partition) THEN
+      RAISE EXCEPTION 'effect-dgen: the tenant was removed during this transaction' USING ERRCODE = '40001';
+    END IF;
     digests := ARRAY(SELECT DISTINCT unnest(r.reads) FROM ${s}.staged_writes r WHERE ${ownInPartition});
     IF sees_latest THEN
       is_unchanged := NOT EXISTS (SELECT FROM unnest(digests) q WHERE q.digest <> ${s}.range_digest(h.partition, q.b, q.e));
@@ -130,6 +134,7 @@ export const enableTriggerSql = (s: string): string =>
 /** Returns the statements that create the trigger and its functions. */
 export const stagedCommitStatements = (s: string): ReadonlyArray<string> => [
   isUnchangedFunction(s),
+  isRemovedFunction(s),
   triggerFunction(s),
   `CREATE CONSTRAINT TRIGGER commit_staged_writes AFTER INSERT ON ${s}.staged_writes DEFERRABLE INITIALLY DEFERRED ` +
   `FOR EACH ROW WHEN (set_config(${QUEUED_SETTING}, 'true', true) IS NOT NULL) ` +

@@ -76,7 +76,7 @@ END $$`
 
 /** Defines `begin_call`, which takes the call's snapshot and describes the transaction. */
 const beginCallFunction = (s: string): string => `
-CREATE FUNCTION ${s}.begin_call(a_call text) RETURNS json LANGUAGE plpgsql VOLATILE ${PLANNER_SETTINGS} AS $$
+CREATE FUNCTION ${s}.begin_call(a_call text, a_partition text) RETURNS json LANGUAGE plpgsql VOLATILE ${PLANNER_SETTINGS} AS $$
 DECLARE
   snapshot refcursor := '${CURSOR}';
   row_ids tid[] := ${stagedRowIds(s)};
@@ -94,7 +94,7 @@ BEGIN
     'incarnation', (SELECT i.id ${fromValidIncarnation(s)}),
     'isolation', current_setting('transaction_isolation'), 'version', (SELECT last_value::text FROM ${s}.version),
     'userVersions', COALESCE(previous.user_versions, 0), 'bytes', COALESCE(previous.bytes, 0),
-    'previousPartition', encode(previous.partition, 'hex'));
+    'isRemoved', ${s}.is_removed(decode(a_partition, 'hex')), 'previousPartition', encode(previous.partition, 'hex'));
 END $$`
 
 /** Builds the reads of a request, which is a JSON array of `[begin, end, limit, direction]`. */

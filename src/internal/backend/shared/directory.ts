@@ -18,7 +18,7 @@
 import * as Effect from "effect/Effect"
 import * as Schedule from "effect/Schedule"
 import { createHash } from "node:crypto"
-import type { Directory, DriverTransaction, KeyRange, Mutation } from "../../../Backend.ts"
+import type { CommitRequest, Directory, DriverTransaction, KeyRange, Mutation } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
@@ -53,9 +53,9 @@ export const PREFIX_BYTES = 7
 /** The tuple type code with which every prefix begins: a positive integer of six bytes. */
 export const PREFIX_TYPE_CODE = 0x1a
 
-/** Returns the prefix of the directory to which a key belongs, if it can belong to one. */
-export const prefixOf = (key: Uint8Array): Uint8Array | undefined =>
-  key[0] === PREFIX_TYPE_CODE && key.length >= PREFIX_BYTES ? key.subarray(0, PREFIX_BYTES) : undefined
+/** Returns a key that names the directory of a commit whose transaction has read nothing. */
+export const firstKeyOf = ({ mutations: [mutation], watches: [watch] }: CommitRequest): Uint8Array | undefined =>
+  mutation === undefined ? watch?.key : mutation.op === "clearRange" ? mutation.begin : mutation.key
 
 /** Converts at least six unpredictable bytes to a prefix of `PREFIX_BYTES`. */
 export const toPrefix = (bytes: Uint8Array): Uint8Array =>

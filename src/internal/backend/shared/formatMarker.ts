@@ -8,10 +8,38 @@ import * as Effect from "effect/Effect"
 import type { DriverTransaction, KeyValue } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
-import { runDriverTransaction } from "./directory.ts"
+import { firstKeyOf, PREFIX_BYTES, PREFIX_TYPE_CODE, runDriverTransaction } from "./directory.ts"
+import { removedError } from "./errors.ts"
 import { FORMAT_VERSION, formatMismatch } from "./format.ts"
+
+/** Returns the key of the marker that shows that a key's directory exists. The marker itself needs no such check. */
+export const markerOf = (key: Uint8Array | undefined): Uint8Array | undefined =>
+  key?.[0] === PREFIX_TYPE_CODE && key.length > PREFIX_BYTES ? key.subarray(0, PREFIX_BYTES) : undefined
+
+/** Makes the commits of a driver fail if their directory has no marker, and conflict with its removal. */
+export const requireMarker = (driver: DriverTransaction): DriverTransaction => {
+  let marker: Uint8Array | undefined
+  const commit: DriverTransaction["commit"] = (request, onPreCommit) => {
+    const key = marker ?? markerOf(firstKeyOf(request))
+    if (key === undefined) return driver.commit(request, onPreCommit)
+    const { isAwaited, mayHaveSubscribers, mutations, watches, writeConflicts } = request
+    const readConflicts = [...request.readConflicts, Bytes.singleKeyRange(key)]
+    const checked = { isAwaited, mayHaveSubscribers, mutations, readConflicts, watches, writeConflicts }
+    return Effect.flatMap(driver.get(key), (value) => value ? driver.commit(checked, onPreCommit) : Effect.fail(removedError()))
+  }
+  return {
+    readVersion: Effect.suspend(() => driver.readVersion),
+    get: (key) => (marker ??= markerOf(key), driver.get(key)),
+    getRange: (begin, end, options) => (marker ??= markerOf(begin), driver.getRange(begin, end, options)),
+    commit,
+    close: () => driver.close(),
+    markUrgent: driver.markUrgent?.bind(driver),
+    speculativeReads: driver.speculativeReads
+  }
+}
 
 const decodeFormat = (first: KeyValue, prefix: Uint8Array): number | undefined => {
   if (!Tuple.equalsBytes(first.key, prefix)) return undefined

@@ -15,6 +15,7 @@ import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
+import { PollGate } from "../../transaction/pollGate.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
@@ -64,7 +65,10 @@ export class AlarmWatcher {
   get run(): Effect.Effect<never> {
     return withWatchLoop(this.#tenant, (loop) => {
       this.#loop = loop
+      const gate = new PollGate(this.#tenant)
       const step = Effect.flatMap(Clock.currentTimeMillis, (now) => {
+        const isPoll = Math.abs(now - this.#readMillis) >= READ_INTERVAL_MILLIS
+        if (isPoll && !gate.tryPoll(READ_INTERVAL_MILLIS)) this.#readMillis = now
         const pollMillis = READ_INTERVAL_MILLIS - Math.abs(now - this.#readMillis)
         if (this.#dueMillis > now && pollMillis > 0) {
           loop.wakeAfter(this.#dueMillis - now)

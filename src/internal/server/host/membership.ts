@@ -180,7 +180,7 @@ export class Membership implements HeartbeatUser {
   onPeersRead(): void {
     if (this.#peers === undefined) return
     this.#setPeers(this.#peers, false)
-    if (this.#peers?.values().some((row) => this.#isExpired(row))) this.#loop?.wake()
+    if ([...this.#peers?.values() ?? []].some((row) => this.#isExpired(row))) this.#loop?.wake()
   }
 
   ring(): ReadonlyArray<Pick<Row, "heartbeat" | "timeoutMillis">> {

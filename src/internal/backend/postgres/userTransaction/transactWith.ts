@@ -64,20 +64,21 @@ const confirmReads = ({ context }: PostgresInternals, partition: Partition, info
  * layer has to catch up first, the call begins again.
  */
 const beginCall = Effect.fnUntraced(
-  function*(call: UserCall, { recovery }: TenantRuntime, { context, storeId }: PostgresInternals) {
+  function*(call: UserCall, { prefix, recovery }: TenantRuntime, { context, storeId }: PostgresInternals) {
     if (context.isClosed) return yield* closedError()
     const { incarnations, readPool } = context
-    const isCurrent = ({ incarnation }: UserTransactionInfo) =>
-      incarnation === incarnations.current && !recovery.isPending
-    const first = yield* call.begin()
+    const isCurrent = ({ incarnation, isRemoved }: UserTransactionInfo) =>
+      incarnation === incarnations.current && !isRemoved && !recovery.isPending
+    const first = yield* call.begin(partitionOf(prefix))
     if (first.storeId !== storeId) return yield* differentStoreError()
     if (isCurrent(first)) return first
+    if (first.isRemoved && first.incarnation === incarnations.current) recovery.recordRemoval()
     const verify = Effect.tryPromise({
       try: () => readPool.use((connection) => incarnations.verify(connection)),
       catch: (cause) => toBackendError(cause, "connect")
     })
     yield* Effect.timeoutOption(Effect.andThen(verify, recovery.await), LAYER_TIMEOUT_MILLIS)
-    const second = yield* call.begin()
+    const second = yield* call.begin(partitionOf(prefix))
     return isCurrent(second) ? second : yield* incarnationError()
   }
 )

@@ -20,6 +20,8 @@ export interface UserTransactionInfo {
   /** `null` if no incarnation is valid. */
   readonly incarnation: string | null
   readonly isolation: string
+  /** Whether the directory of the call does not exist. */
+  readonly isRemoved: boolean
   /** The latest version that was allocated in any partition. */
   readonly version: string
   /** Number of versionstamp user versions that earlier calls have allocated. */
@@ -95,8 +97,8 @@ export class UserCall {
     this.#internals = internals
   }
 
-  begin(): Effect.Effect<UserTransactionInfo, BackendError> {
-    return this.#run("begin_call", [])
+  begin(partition: Partition): Effect.Effect<UserTransactionInfo, BackendError> {
+    return this.#run("begin_call", [partitionToHex(partition)])
   }
 
   read(partition: Partition, reads: ReadonlyArray<RangeRead>): Effect.Effect<ReadonlyArray<RangeResult>, BackendError> {
