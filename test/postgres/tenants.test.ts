@@ -15,7 +15,7 @@ const tenantOn = (backend: Backend.Backend["Service"], ...path: ReadonlyArray<st
   Layer.provide(Tenant.layer(path), Layer.succeed(Backend.Backend, backend))
 
 describe("removed and lost tenants on PostgreSQL", () => {
-  it.live("removing a tenant deletes its conflict log, and a later removal deletes the rows of a late commit", () =>
+  it.live("removing a tenant deletes its conflict log, and a later removal deletes a log that was left behind", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
       const backend = (yield* backends(1, schema))[0]!
@@ -31,8 +31,9 @@ describe("removed and lost tenants on PostgreSQL", () => {
       const prefix = Buffer.from(yield* backend.directory.open(["closed"])).toString("latin1")
       yield* remove("closed")
       assert.strictEqual(yield* countLogs, 2)
-      yield* writeRaw(backend, put(`${prefix}k`, "late"))
-      yield* writeRaw(backend, { op: "clear", key: Buffer.from(`${prefix}k`, "latin1") })
+      assert.strictEqual((yield* Effect.flip(writeRaw(backend, put(`${prefix}k`, "late")))).reason._tag, "Closed")
+      const partition = `decode('${Buffer.from(prefix, "latin1").toString("hex")}', 'hex')`
+      yield* run(`INSERT INTO ${schema}.conflict_log (partition, version, committed_at) VALUES (${partition}, 0, now())`)
       assert.strictEqual(yield* countLogs, 3)
       yield* Effect.provide(Effect.andThen(write(1), remove("open")), tenantOn(backend, "open"))
       assert.strictEqual(yield* countLogs, 2)

@@ -5,7 +5,7 @@ import { DgenServer, Jobs, PostgresBackend, Tenant, Transaction, Tuple } from "e
 import { MAX_BACKLOG } from "../../src/internal/backend/postgres/pendingCommits.ts"
 import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
 import { until } from "../support/until.ts"
-import { freshSchema, run as runAsAdmin, untilRows } from "./support.ts"
+import { freshSchema, run as runAsAdmin, server, untilRows } from "./support.ts"
 import { client, get, ISOLATION_LEVELS, live, record, set, start, stored, tenantLayer } from "./userClient.ts"
 
 const { transactWith } = PostgresBackend
@@ -32,6 +32,26 @@ const address = { tuid: ["inbox"] }
 describe.each(ISOLATION_LEVELS)("transactWith at %s", (level) => {
   /** Begins a transaction and takes its snapshot. */
   const BEGIN = `BEGIN ISOLATION LEVEL ${level}; SELECT 1`
+
+  live(`nothing commits to a tenant that another process has removed, at ${level}`, (schema) =>
+    Effect.gen(function*() {
+      const [before, after] = yield* Effect.all([client, client])
+      yield* Effect.all([before.run(BEGIN), after.run(BEGIN)])
+      yield* transactWith(before.pg, set("early", 1))
+      yield* Effect.provide(Tenant.remove(["app"]), PostgresBackend.layer({ url: server.url, schema }))
+      assert.strictEqual((yield* Effect.flip(transactWith(after.pg, set("late", 1)))).reason._tag, "Closed")
+      assert.strictEqual(yield* before.code("COMMIT"), "40001")
+    }))
+
+  live(`a tenant that is created after the snapshot can be used at ${level}`, (schema) =>
+    Effect.gen(function*() {
+      const connection = yield* client
+      yield* connection.run(BEGIN)
+      const created = yield* Layer.build(Layer.fresh(tenantLayer(schema, "new")))
+      yield* Effect.provide(transactWith(connection.pg, set("first", 1)), created)
+      yield* connection.run("COMMIT")
+      assert.strictEqual(yield* Effect.provide(stored("first"), created), 1)
+    }))
 
   live(`concurrent transactions that send, add and set timers all commit at ${level}`, () =>
     Effect.gen(function*() {

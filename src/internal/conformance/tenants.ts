@@ -8,7 +8,7 @@ import assert from "node:assert/strict"
 import * as Tenant from "../../Tenant.ts"
 import * as Transaction from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
-import { bytes, failureReason, group, uniqueName } from "./harness.ts"
+import { bytes, failureReason, group, OtherProcess, uniqueName } from "./harness.ts"
 
 /** Increments a one-byte counter with a read and a write, and returns the new value. */
 const increment = (key: Tuple.Tuple) =>
@@ -108,6 +108,19 @@ export const tenants = group("tenants", (test) => {
       assert.deepStrictEqual(yield* inTenant([root, "b"], Tenant.transact(Transaction.get(["n"]))), bytes(1))
       assert.ok(yield* Tenant.remove([root]))
       assert.strictEqual(yield* inTenant([root, "b"], Tenant.transact(Transaction.get(["n"]))), undefined)
+    })
+  )
+  test(
+    "a layer whose tenant another process has removed fails with Closed, also if the tenant is created again",
+    Effect.gen(function*() {
+      const { path } = yield* Tenant.Tenant
+      const [writer, reader, remover] = yield* Effect.replicateEffect(yield* OtherProcess, 3)
+      const write = Effect.provide(Tenant.transact(Transaction.set(["n"], bytes(9))), writer!)
+      yield* write
+      yield* Effect.provide(Effect.andThen(Tenant.remove(path), inTenant(path, Effect.void)), remover!)
+      assert.strictEqual(yield* failureReason(write), "Closed")
+      assert.strictEqual(yield* failureReason(Effect.provide(Tenant.transact(Transaction.get(["n"])), reader!)), "Closed")
+      assert.strictEqual(yield* inTenant(path, Tenant.transact(increment(["n"]))), 1)
     })
   )
   test(

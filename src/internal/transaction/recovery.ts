@@ -54,6 +54,8 @@ export interface RecoveryOptions {
 const closedError = (message: string) => backendError("Closed", message)
 
 export class Recovery implements RecoveryGate {
+  /** Set when the layer stops because its tenant is gone. Calls then fail with it, and not with `ServerStopped`. */
+  removal: BackendError | undefined
   /** Returns whether a transaction id is one of this process from before the latest change of the store. */
   #precedesChange: (transactionId: Uint8Array) => boolean = () => false
   /** The ids of the latest transactions that have failed with an unknown result, oldest first. */
@@ -96,6 +98,11 @@ export class Recovery implements RecoveryGate {
   /** Whether the layer can run no more transactions (invariant 2). */
   get isStopped(): boolean {
     return this.#isStopped && this.isPending
+  }
+
+  /** Whether a transaction has found the tenant missing, as opposed to a recovery after a restore. */
+  get wasRemoved(): boolean {
+    return this.#isSuspect && this.removal !== undefined
   }
 
   get await(): Effect.Effect<void, BackendError> {
@@ -159,7 +166,7 @@ export class Recovery implements RecoveryGate {
       if (!equalsBytes(yield* backend.directory.open(path, prefix), prefix)) {
         const message = `the store has changed, and the tenant ${JSON.stringify(path)} was removed from it or ` +
           "replaced. Its tenant layer has stopped. Restart the process, or build the layer again"
-        this.#stopWith(closedError(message))
+        this.#stopWith(this.removal = closedError(message))
         return yield* Effect.andThen(logError(message), Effect.uninterruptible(stop))
       }
       const steps = Array.from(this.#steps)

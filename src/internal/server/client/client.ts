@@ -149,10 +149,10 @@ export const clearWaitingMarker = (
 export const awaitReply = (
   target: ClientTarget,
   call: Pick<RegisteredCall, "reply">
-): Effect.Effect<Uint8Array, ServerStopped> =>
+): Effect.Effect<Uint8Array, ServerStopped | BackendError> =>
   Effect.mapError(
     call.reply,
-    () => new ServerStopped({ ...serverIdentity(target), reason: "the scope of this process's tenant layer closed" })
+    () => target.tenant.recovery.wasRemoved ? target.tenant.recovery.removal! : new ServerStopped({ ...serverIdentity(target), reason: "the scope of this process's tenant layer closed" })
   )
 
 /** Sends a call through the queue. It is not rejected while a direct call of this process may be its original. */

@@ -35,7 +35,6 @@ import {
   type InvalidPayload,
   type PayloadTooLarge,
   ServerKilled,
-  type ServerStopped
 } from "../definition/errors.ts"
 import type { Client, Handle, MessageKind } from "../definition/model.ts"
 import { isEnded, type ServerInstance, stopKilled, toStopError } from "../dispatch/instance.ts"
@@ -72,8 +71,8 @@ const toDirectMessage = (
 const failIfEnded = <A, E>(
   server: ServerInstance,
   effect: Effect.Effect<A, E>
-): Effect.Effect<A, E | ServerStopped | ServerKilled> =>
-  Effect.suspend((): Effect.Effect<A, E | ServerStopped | ServerKilled> =>
+): Effect.Effect<A, E | ReturnType<typeof toStopError>> =>
+  Effect.suspend((): Effect.Effect<A, E | ReturnType<typeof toStopError>> =>
     isEnded(server)
       ? Effect.flatMap(Deferred.await(server.ended), (end) => Effect.fail(toStopError(server, end)))
       : effect
@@ -89,7 +88,7 @@ const raceWithEarlyReply = <E>(
   { message }: CheckedMessage,
   call: Clients.RegisteredCall,
   effect: Effect.Effect<Uint8Array, E>
-): Effect.Effect<Uint8Array, E | ServerStopped> => {
+): Effect.Effect<Uint8Array, unknown> => {
   if (!message.locks) return effect
   const earlyReply = Effect.filterOrElse(
     Clients.awaitReply(server, call),

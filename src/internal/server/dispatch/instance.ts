@@ -22,6 +22,7 @@ import * as StateCodec from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { suspendEager } from "../../runtime/eager.ts"
 import type { LinkedList } from "../../runtime/linkedList.ts"
@@ -201,10 +202,10 @@ export const reportUnreadable = (server: ServerInstance, failure: UnreadableStat
 export const isEnded = (server: ServerInstance): boolean => Deferred.isDoneUnsafe(server.ended)
 
 /** Returns the error for operations on a stopped handle. */
-export const toStopError = (server: ServerInstance, info: StopInfo): ServerStopped | ServerKilled =>
+export const toStopError = (server: ServerInstance, info: StopInfo): ServerStopped | ServerKilled | BackendError =>
   info.killed
     ? new ServerKilled(serverIdentity(server))
-    : new ServerStopped({ ...serverIdentity(server), reason: info.reason })
+    : server.tenant.recovery.removal ?? new ServerStopped({ ...serverIdentity(server), reason: info.reason })
 
 /** The failure for a stored state that cannot be read or migrated. It stops the server. */
 export class UnreadableState {
