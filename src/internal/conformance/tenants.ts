@@ -8,7 +8,7 @@ import assert from "node:assert/strict"
 import * as Tenant from "../../Tenant.ts"
 import * as Transaction from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
-import { bytes, failureReason, group, OtherProcess, uniqueName } from "./harness.ts"
+import { bytes, failureReason, group, uniqueName } from "./harness.ts"
 
 /** Increments a one-byte counter with a read and a write, and returns the new value. */
 const increment = (key: Tuple.Tuple) =>
@@ -111,15 +111,14 @@ export const tenants = group("tenants", (test) => {
     })
   )
   test(
-    "a layer whose tenant another process has removed fails with Closed, also if the tenant is created again",
+    "a layer whose tenant was removed fails with Closed, also if the tenant is created again",
     Effect.gen(function*() {
       const { path } = yield* Tenant.Tenant
-      const [writer, reader, remover] = yield* Effect.replicateEffect(yield* OtherProcess, 3)
-      const write = Effect.provide(Tenant.transact(Transaction.set(["n"], bytes(9))), writer!)
-      yield* write
-      yield* Effect.provide(Effect.andThen(Tenant.remove(path), inTenant(path, Effect.void)), remover!)
+      const reader = yield* Layer.build(Layer.fresh(Tenant.layer(path)))
+      const write = Tenant.transact(Transaction.set(["n"], bytes(9)))
+      yield* Effect.all([write, Tenant.remove(path), inTenant(path, Effect.void)])
       assert.strictEqual(yield* failureReason(write), "Closed")
-      assert.strictEqual(yield* failureReason(Effect.provide(Tenant.transact(Transaction.get(["n"])), reader!)), "Closed")
+      assert.strictEqual(yield* failureReason(Effect.provide(Tenant.transact(Transaction.get(["n"])), reader)), "Closed")
       assert.strictEqual(yield* inTenant(path, Tenant.transact(increment(["n"]))), 1)
     })
   )

@@ -84,7 +84,7 @@ export class CommitMarker {
   readAppliedAttempt(tx: Attempt, attemptId: Uint8Array): Effect.Effect<number, never> {
     return Effect.map(tx.get(this.key), (value) => {
       if (value === undefined) {
-        if (tx.epoch !== this.epoch && !this.hasUnknownCommit) return 0
+        if (!this.hasUnknownCommit) return 0
         tx.fail(
           new CommitUnknown({
             message:

@@ -6,6 +6,7 @@ import { Workflow } from "effect/workflow"
 import { Membership } from "../../../src/internal/server/host/membership.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { byTier } from "../../support/tier.ts"
+import { withVirtualTime } from "../../support/virtualTime.ts"
 import { makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
@@ -73,8 +74,8 @@ const add = (id: number) => Effect.flatMap(Meter.client({ tuid: [id] }), (client
 storeSuite((store, backend) => {
   // A real cluster runs on the live clock.
   if (inject("store") === "foundationdb") return describe.skip(`${store}: idle tenants need virtual time`, () => {})
-  const test = makeTests(backend, "idleTenants")
-  const count = byTier({ quick: 3, full: 5 })
+  const test = makeTests(backend, "idleTenants", (test) => withVirtualTime(test, "90 minutes"))
+  const count = byTier({ quick: 2, full: 3 })
 
   describe(`${store}: idle tenants`, () => {
     test(

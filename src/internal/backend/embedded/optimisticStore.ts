@@ -330,15 +330,18 @@ export class OptimisticStore {
     const isReadOnly = request.mutations.length === 0
     if (isReadOnly && request.watches.length === 0 && transaction.missed.length === 0) this.#assertActive(transaction)
     else this.#prepare(transaction, transaction.readVersion === undefined && request.watches.length > 0)
-    const directory = this.#directories.require(transaction.firstKey ?? Bytes.toLatin1(firstKeyOf(request) ?? NO_KEY))
-    if (isReadOnly) return this.#commitReadOnly(transaction, request)
+    const key = transaction.firstKey ?? Bytes.toLatin1(firstKeyOf(request) ?? NO_KEY)
+    if (isReadOnly) {
+      this.#directories.require(key)
+      return this.#commitReadOnly(transaction, request)
+    }
     const reads = request.readConflicts.map(toStringRange)
     if (this.#conflictLog.conflicts(reads, transaction.readVersion ?? this.version)) throw conflictError("transaction")
     if (
       transaction.missed.length > 0 &&
       !this.snapshots.isUnchanged(reads.filter((range) => transaction.hasMissed(range)), transaction)
     ) throw conflictError("process")
-    this.#directories.recordCommit(directory)
+    this.#directories.recordCommit(this.#directories.require(key))
     return this.#commitWrite(transaction, request, reads, onPreCommitted)
   }
 

@@ -18,7 +18,7 @@
  *    therefore adds a read conflict for every speculative read, even for a snapshot read.
  * 8. A transaction belongs to the epoch in which it began (`restoreDetector.ts`). If its commit is acknowledged in a later
  *    one, the result is unknown.
- * 9. A transaction fails unless its directory has a format marker. The marker is read like a speculative read (invariant
+ * 9. A transaction cannot commit, even if it is read-only, unless its directory has a format marker. The marker is read like a speculative read (invariant
  *    6), and a commit has a read conflict on it, so no commit follows the removal of its directory.
  */
 import * as Effect from "effect/Effect"
@@ -137,6 +137,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   /** The validation of the speculative reads, once it has started. */
   #validation: Promise<unknown> | undefined
   #markerCheck: Promise<unknown> | undefined
+  #isRemoved: boolean | undefined
   readonly #elapsedMillis = () => this.#startedMillis === undefined ? 0 : performance.now() - this.#startedMillis
 
   constructor(session: FoundationDbSession, transaction: FdbTransaction) {
@@ -186,8 +187,8 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     this.#marker ??= markerOf(firstKeyOf(request))
     return Effect.flatMap(Effect.suspend(() => this.#confirm(request.mutations.length > 0)), (hasWrites) => {
       const usesCachedVersion = hasWrites && request.watches.length === 0 && this.#tryUseCachedVersion()
-      const commit = () => hasWrites ? this.#commitWrite(request, usesCachedVersion) : this.#commitReadOnly(request)
-      return this.#speculativeReads === undefined && (this.#marker === undefined || this.#markerCheck !== undefined)
+      const commit = () => this.#isRemoved ? Effect.fail(removedError()) : hasWrites ? this.#commitWrite(request, usesCachedVersion) : this.#commitReadOnly(request)
+      return this.#speculativeReads === undefined && (this.#marker === undefined || this.#isRemoved !== undefined)
         ? commit()
         : Effect.flatMap(this.#read(() => Promise.resolve()), commit)
     })
@@ -211,7 +212,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
       this.#startedMillis ??= performance.now()
       const validateAndRead = () => {
         const marker = this.#marker
-        this.#markerCheck ??= marker && this.#snapshot.get(marker).then((value) => value ?? Promise.reject(removedError()))
+        this.#markerCheck ??= marker && this.#snapshot.get(marker).then((value) => this.#isRemoved = value === undefined)
         this.#validation ??= allAfterSettled(Array.from(this.#speculativeReads?.values() ?? [], (r) => this.#validate(r)))
         const checks = [this.#markerCheck ?? this.#validation, this.#validation]
         return allAfterSettled([...checks, Promise.resolve().then(operation)]).then(([, , value]) => value as A)

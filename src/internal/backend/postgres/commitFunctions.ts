@@ -31,11 +31,12 @@ import {
   notifyPartitions
 } from "./durabilityFunctions.ts"
 import { declareDataIndex, deleteHotValues, entries, recentHotRow, upsert } from "./hotValues.ts"
+import { REMOVED_CODE } from "./errors.ts"
 import * as Literals from "./literals.ts"
 import { declarations, names } from "./parameters.ts"
 import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
 import { hasPendingCommits, longKeysBetween, PLANNER_SETTINGS } from "./readFunctions.ts"
-import { PROVES_DIRECTORY, requireDirectory } from "./removedPartitions.ts"
+import { isMissingDirectory, PROVES_DIRECTORY } from "./removedPartitions.ts"
 
 /** Minimum retention of a conflict log row, in seconds: twice the transaction time limit. */
 const LOG_RETENTION_SECONDS = 10
@@ -169,7 +170,11 @@ const lockPartitions = (s: string): string => `
       a_may_release_early := false;
       EXIT WHEN NOT ${s}.apply_pending(a_incarnation, a_locks[n], a_partitions[n]);
     END LOOP;
-    IF has_directory IS NOT TRUE AND cardinality(a_partitions) = 1 THEN ${requireDirectory(s, "a_partitions[n]")} END IF;
+    IF has_directory IS NOT TRUE AND cardinality(a_partitions) = 1 THEN
+      IF ${isMissingDirectory(s, "a_partitions[n]")} THEN
+        RAISE EXCEPTION 'effect-dgen: the tenant was removed' USING ERRCODE = '${REMOVED_CODE}';
+      END IF;
+    END IF;
     IF NOT FOUND THEN
       INSERT INTO ${s}.conflict_log (partition, version, committed_at) VALUES (a_partitions[n], 0, clock_timestamp())
         RETURNING version, committed_at, oldest_version INTO newest, newest_time, oldest;

@@ -3,7 +3,7 @@ import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import { entries } from "./hotValues.ts"
 import { declarations } from "./parameters.ts"
 import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
-import { PROVES_DIRECTORY, requireDirectory } from "./removedPartitions.ts"
+import { isMissingDirectory, PROVES_DIRECTORY } from "./removedPartitions.ts"
 import { IDLE_TRANSACTION_LIMIT_MILLIS } from "./sessions.ts"
 
 /**
@@ -27,6 +27,9 @@ const MAX_UNCONFIRMED_ROWS = 64
 
 /** The value of column `i` in the row of `read` that lists the reads of data that may not be durable. */
 export const UNCONFIRMED_ROW = -1
+
+/** The value of column `i` in the row of `read` that reports a removed directory (`removedPartitions.ts`). */
+export const REMOVED_ROW = -3
 
 /**
  * The reads of one call of `read`. A NULL limit means no limit. `directions` is 1 for a forward read and -1 for a
@@ -165,7 +168,9 @@ BEGIN
       INTO i, k, v, is_durable, has_directory
       FROM ${s}.conflict_log g WHERE g.partition = a_partition ORDER BY g.version DESC LIMIT 1;
     IF FOUND THEN RETURN NEXT; END IF;
-    IF has_directory IS NOT TRUE THEN ${requireDirectory(s, "a_partition")} END IF;
+    IF has_directory IS NOT TRUE THEN
+      RETURN QUERY SELECT ${REMOVED_ROW}, NULL, NULL WHERE ${isMissingDirectory(s, "a_partition")};
+    END IF;
     IF NOT is_durable THEN
       RETURN QUERY SELECT ${UNCONFIRMED_ROW}, NULL,
         array_to_string(${s}.unconfirmed_reads(a_partition, a_keys, a_begins, a_ends), ',');

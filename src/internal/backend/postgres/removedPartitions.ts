@@ -5,7 +5,7 @@
  *    checks some other partitions, whose removal was interrupted or was followed by a late commit.
  * 2. A log is deleted only if its partition has neither a directory nor keys. It then looks as if it had never been used.
  * 3. A backend layer cannot know of every removal, so it forgets any partition that is idle (`IdleMap`).
- * 4. No read or commit succeeds in a removed directory. Its newest conflict log row is therefore that of the removal,
+ * 4. No commit succeeds in a removed directory. Its newest conflict log row is therefore that of the removal,
  *    which clears a range, unless the log was deleted. Any other row spares the lookup of the directory.
  */
 import * as Bytes from "../../encoding/bytes.ts"
@@ -43,11 +43,9 @@ const usedKey = (partition: string): string => `(decode('${Bytes.toHex(USED_PREF
 /** Builds a condition on a conflict log row `g` that shows that its directory exists (invariant 4). */
 export const PROVES_DIRECTORY = "g.version > 0 AND g.begins IS NULL"
 
-/** Builds a statement that raises `REMOVED_CODE` if a partition is a directory that does not exist in the snapshot. */
-export const requireDirectory = (s: string, partition: string): string =>
-  `IF length(${partition}) = ${PREFIX_BYTES} AND NOT EXISTS (SELECT FROM ${s}.data d WHERE d.key = ${usedKey(partition)}) THEN
-      RAISE EXCEPTION 'effect-dgen: the tenant was removed' USING ERRCODE = '${REMOVED_CODE}';
-    END IF;`
+/** Builds a condition that is true if a partition is a directory that does not exist in the snapshot. */
+export const isMissingDirectory = (s: string, partition: string): string =>
+  `length(${partition}) = ${PREFIX_BYTES} AND NOT EXISTS (SELECT FROM ${s}.data d WHERE d.key = ${usedKey(partition)})`
 
 /**
  * Defines `is_removed`, for a caller-managed transaction. If its snapshot is fixed, the directory may have been created or
@@ -57,8 +55,7 @@ export const isRemovedFunction = (s: string): string => `
 CREATE FUNCTION ${s}.is_removed(a_partition bytea) RETURNS boolean LANGUAGE plpgsql VOLATILE AS $$
 BEGIN
   IF current_setting('transaction_isolation') IN ('read committed', 'read uncommitted') THEN
-    ${requireDirectory(s, "a_partition")}
-    RETURN false;
+    RETURN ${isMissingDirectory(s, "a_partition")};
   END IF;
   INSERT INTO ${s}.data (key, value) VALUES (${usedKey("a_partition")}, '');
   RAISE SQLSTATE '${REMOVED_CODE}';

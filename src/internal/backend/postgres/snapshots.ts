@@ -30,7 +30,7 @@ import { bytea, emptyArguments, placeholders, toParameters } from "./parameters.
 import type { Partition } from "./partitions.ts"
 import type { PendingCommits } from "./pendingCommits.ts"
 import type { Pool } from "./pool.ts"
-import { PENDING_ROW, READ_SIGNATURE, SLOW_READ_MICROS, UNCONFIRMED_ROW } from "./readFunctions.ts"
+import { PENDING_ROW, READ_SIGNATURE, REMOVED_ROW, SLOW_READ_MICROS, UNCONFIRMED_ROW } from "./readFunctions.ts"
 import { type CommitId, type ScanHint, ScanHints } from "./scanHints.ts"
 
 const BEGIN: Statement = { text: "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY", values: [] }
@@ -135,6 +135,8 @@ export class Snapshot {
   /** Set when the first response arrives (invariant 3). */
   version: bigint | undefined
   joinedCount = 0
+  /** Whether the partition is a directory that was removed. */
+  isRemoved = false
   readonly incarnation: string
   readonly #manager: SnapshotManager
   readonly #partition: Partition
@@ -257,6 +259,7 @@ export class Snapshot {
     for (const [index, key, value] of rows) {
       const request = order[Number(index) - 1]
       if (Number(index) === UNCONFIRMED_ROW) unconfirmed = new Set(value?.split(",").map((n) => order[Number(n) - 1]))
+      else if (Number(index) === REMOVED_ROW) this.isRemoved = true
       else if (request === undefined) this.#commitId = { version: BigInt(`0x${value}`), time: fromHex(key!) }
       else {
         const found = rowsByRequest.get(request)!

@@ -24,7 +24,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { suspendEager } from "../../runtime/eager.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
 import type { DriverLog } from "../shared/driverLog.ts"
-import { closedError } from "../shared/errors.ts"
+import { closedError, removedError } from "../shared/errors.ts"
 import { findSpeculativeRead, isAssumedEmpty, type SpeculativeRead } from "../shared/speculation.ts"
 import type { CommitInput } from "./commitGroup.ts"
 import type { DurabilityWaits } from "./durability.ts"
@@ -180,6 +180,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
       if (this.#needsValidation(request)) {
         return Effect.flatMap(this.#read(undefined, undefined), () => this.commit(request))
       }
+      if (this.#snapshot?.isRemoved === true) return Effect.fail(removedError())
       if (request.mutations.length > 0) return this.#commitWrite(request)
       return Effect.flatMapEager(this.#confirmReads(), () => this.#commitReadOnly(request))
     })
@@ -283,6 +284,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
       : Effect.succeed(this.#version)
     return Effect.flatMap(version, (baseVersion) => {
       if (this.incarnation !== this.#context.incarnations.current) return Effect.fail(incarnationEndedError())
+      if (this.#snapshot!.isRemoved) return Effect.fail(removedError())
       for (const watch of watches) this.#context.watches.arm(watch, baseVersion)
       return Effect.succeed(emptyVersionstamp)
     })

@@ -21,7 +21,6 @@ import { logWarning } from "../../telemetry/logging.ts"
 import { awaitDuringShutdown } from "../../transaction/storeWaits.ts"
 import { type CancelSignal, withCancellation } from "../client/cancellation.ts"
 import { isInsideServer } from "../client/reentrancy.ts"
-import type { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import { type ServerInstance, stop, toStopError } from "../dispatch/instance.ts"
 
 /** Stops a handle and waits for its in-flight work (invariants 3, 4). */
@@ -38,7 +37,7 @@ export const shutDown = (server: ServerInstance, reason: string): Effect.Effect<
  * Returns a cancel signal that fires when the handle stops (invariant 1). For a hosted server it fires when the host
  * stops.
  */
-export const onServerEnd = (server: ServerInstance): CancelSignal<ServerStopped | ServerKilled> => (cancel) => {
+export const onServerEnd = (server: ServerInstance): CancelSignal<ReturnType<typeof toStopError>> => (cancel) => {
   const owner = server.host ?? server
   const listener = () =>
     cancel(Effect.flatMap(Deferred.await(owner.ended), (end) => Effect.as(Effect.yieldNow, toStopError(server, end))))
