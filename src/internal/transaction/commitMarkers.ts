@@ -15,7 +15,7 @@
  *    (invariant 2), so a transaction that was reported as not applied is never applied later.
  * 4. A marker that is older than `MARKER_REFRESH_MILLIS` is recreated before its next use. This interval is much
  *    shorter than the time after which a marker expires. So is a marker of an earlier epoch, whose creation the store
- *    may have lost.
+ *    may have lost. The markers of a layer with roles do not age, so that its polls cause no commit (rule G6).
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -111,6 +111,8 @@ interface HeartbeatSource {
   readonly key: Uint8Array
   readonly encode: (timeMillis: number) => Uint8Array
   readonly onWritten: (timeMillis: number, epoch: number) => void
+  /** Whether the heartbeat of the backend layer keeps the markers from expiring (invariant 4). */
+  readonly hasRoles: boolean
   /** Whether the layer has closed, which deletes its markers. */
   readonly isClosed: boolean
   /** A marker is released when no commit can write it any more. */
@@ -149,7 +151,7 @@ export class CommitMarkerPool {
       const marker = this.#free.pop() ?? new CommitMarker(Tuple.pack([this.#nextIndex++], this.#prefix))
       const { epoch } = keyspace.backend.timeline
       const isFresh = () =>
-        now - marker.writtenMillis < MARKER_REFRESH_MILLIS && marker.epoch === epoch && !this.#heartbeat.isClosed
+        now - marker.writtenMillis < (this.#heartbeat.hasRoles ? Infinity : MARKER_REFRESH_MILLIS) && marker.epoch === epoch && !this.#heartbeat.isClosed
       this.#heartbeat.onMarkerAcquired()
       const release = () => {
         marker.interruptedCommit = undefined

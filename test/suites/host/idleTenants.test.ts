@@ -75,7 +75,7 @@ storeSuite((store, backend) => {
   // A real cluster runs on the live clock.
   if (inject("store") === "foundationdb") return describe.skip(`${store}: idle tenants need virtual time`, () => {})
   const test = makeTests(backend, "idleTenants", (test) => withVirtualTime(test, "90 minutes"))
-  const count = byTier({ quick: 2, full: 3 })
+  const count = byTier({ quick: 2, full: 4 })
 
   describe(`${store}: idle tenants`, () => {
     test(
@@ -88,9 +88,10 @@ storeSuite((store, backend) => {
         yield* Effect.sleep("40 minutes")
         const { directoryVersion } = yield* Backend.Backend
         for (const { link, tenants } of replicas) {
-          assert.isAtMost(link.commits, 41)
+          // Transactions that overlap for the first time create a commit marker.
+          assert.isAtMost(link.commits, 45)
           // A heartbeat can read those of its peers. Without `directoryVersion`, the tenants are polled.
-          if (directoryVersion !== undefined) assert.isAtMost(link.readers, 41)
+          if (directoryVersion !== undefined) assert.isAtMost(link.readers, 45)
           const { items } = yield* Effect.provide(Admin.processes.list(), tenants[0]!.context)
           assert.deepStrictEqual(items.map(({ isAlive }) => isAlive), [true, true])
         }
