@@ -304,12 +304,12 @@ describe("the FoundationDB driver", () => {
           const steps = [...script]
           const scriptedCommit: Fake["onCommit"] = (run) => {
             const step = steps.shift()
+            if (readError !== undefined) fake.onRead = () => Promise.reject(readError)
             if (step === "applied") return run().then(() => Promise.reject(fdbError(1021)))
             if (step === "lost") return Promise.reject(fdbError(1021))
             return step === undefined ? run() : Promise.reject(fdbError(step))
           }
           fake.onCommit = scriptedCommit
-          if (readError !== undefined) fake.onRead = () => Promise.reject(readError)
           yield* test(provide(add), provide(value))
         }).pipe(
           Effect.provide(Tenant.layer(["unknown"]).pipe(Layer.provide(fakeLayer(fake))))

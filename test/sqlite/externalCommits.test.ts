@@ -3,10 +3,11 @@
  * file behave like two processes, and a test controls how their steps interleave.
  */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Fiber, type Scope } from "effect"
+import { Deferred, Effect, Fiber, type Scope } from "effect"
 import type { Backend } from "effect-dgen"
 import * as path from "node:path"
 import { vi } from "vitest"
+import * as Directory from "../../src/internal/backend/shared/directory.ts"
 import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
 import { SqliteStore } from "../../src/internal/backend/sqlite/store.ts"
 import { SeededRandom } from "../../src/internal/simulation/random.ts"
@@ -273,3 +274,18 @@ const assertSerializable = ({ committed }: History, finalRows: Rows) => {
     assert.isTrue(hasState, "a read-only transaction saw one recent state")
   }
 }
+
+twoProcesses("a removal by another process refuses the commits in its directory, and fires its watches", function*(local, other) {
+  const prefix = Buffer.from(yield* Directory.make(local.begin).open(["removed"])).toString("latin1")
+  yield* write(local, put(`${prefix}a`, "1"))
+  const fired = Deferred.makeUnsafe<void>()
+  const fire = () => void Deferred.doneUnsafe(fired, Effect.void)
+  const watches = [{ key: bytes(`${prefix}absent`), fire, fail: () => {}, onCancel: undefined }]
+  yield* withDriver(local, (driver) => driver.commit({ mutations: [], readConflicts: [], writeConflicts: [], watches }, () => {}))
+  yield* Directory.make(other.begin).remove(["removed"])
+  // The first write is pending when its process learns of the removal, unless a file event arrives first.
+  const late = Effect.map(Effect.flip(write(local, put(`${prefix}a`, "2"))), ({ reason }) => reason._tag)
+  assert.include(["Conflict", "Closed"], yield* late)
+  assert.strictEqual(yield* late, "Closed")
+  yield* Deferred.await(fired)
+})

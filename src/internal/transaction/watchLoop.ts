@@ -225,7 +225,6 @@ export class WatchLoop {
   #cancelWatches(): void {
     for (const watched of this.#keys.values()) cancelWatch(watched)
     this.#pollAtMillis = Infinity
-    if (this.#keys.size > 0) this.#gate.mark()
   }
 
   #beginIteration(): void {
@@ -289,6 +288,7 @@ export class WatchLoop {
         this.#cancelTimer = this.#startTimer()
         return
       }
+      this.#gate.mark()
       recordMetricSync(fallbacks, 1, context)
       this.#pollAtMillis = -Infinity
       this.wake()

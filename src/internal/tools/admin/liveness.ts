@@ -86,13 +86,13 @@ export const readRegistryFrom = Effect.fnUntraced(function*(tx: Attempt, from: U
     if (entry === undefined || roles.size === 1 && roles.has(FAILED)) return []
     const [id, hostname, { pid }] = [Bytes.toHex(instance), sanitizeText(entry.hostname, 255), entry]
     const ageMillis = tx.timeMillis - entry.renewedMillis
-    // Nothing deletes the roles of an idle tenant.
-    if (ageMillis > ROLE_EXPIRY_MILLIS) return []
     const isAlive = ageMillis < LIVENESS_MILLIS && !roles.has(FAILED)
     const key = Roles.in(tx.prefix, []).pack([instance])
     return [{ key, entry, roles, ref: { id, name: `${hostname}:${pid}`, hostname, pid, isAlive } }]
   })
-  return new Registry(processes, next)
+  // A live process deletes the expired roles only when its tenant has commits.
+  const isRecent = ({ entry }: RegisteredProcess) => tx.timeMillis - entry.renewedMillis <= ROLE_EXPIRY_MILLIS
+  return new Registry(processes.some(({ ref }) => ref.isAlive) ? processes.filter(isRecent) : processes, next)
 })
 
 const CACHE = Symbol("effect-dgen/admin/registry")
