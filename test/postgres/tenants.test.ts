@@ -33,7 +33,9 @@ describe("removed and lost tenants on PostgreSQL", () => {
       assert.strictEqual(yield* countLogs, 2)
       assert.strictEqual((yield* Effect.flip(writeRaw(backend, put(`${prefix}k`, "late")))).reason._tag, "Closed")
       const partition = `decode('${Buffer.from(prefix, "latin1").toString("hex")}', 'hex')`
-      yield* run(`INSERT INTO ${schema}.conflict_log (partition, version, committed_at) VALUES (${partition}, 0, now())`)
+      yield* run(
+        `INSERT INTO ${schema}.conflict_log (partition, version, committed_at) VALUES (${partition}, 0, now())`
+      )
       assert.strictEqual(yield* countLogs, 3)
       yield* Effect.provide(Effect.andThen(write(1), remove("open")), tenantOn(backend, "open"))
       assert.strictEqual(yield* countLogs, 2)

@@ -130,27 +130,35 @@ it.live("timers of many servers that are due at once are enqueued in batches and
       )
     })).pipe(Effect.provide(Logger.layer([]))))
 
-it.live("two replicas of many tenants make under ten requests a second from their start, and fail over in time", () =>
-  run({ seed: 1 }, (world) =>
-    Effect.gen(function*() {
-      const counts = { reads: 0, writes: 0 }
-      const { Idle, layer } = makeHost(2)
-      const tenants = Array.from({ length: 150 }, (_, i) => Tenant.layer([`customer ${i}`]))
-      const hosts = Effect.forEach(tenants, (tenant) => Layer.build(Layer.fresh(Layer.provide(layer, tenant))))
-      const replica = Effect.provideServiceEffect(Effect.andThen(hosts, Effect.never), Backend.Backend, counting(counts))
-      const [, victim] = yield* Effect.forEach(["a", "b"], (name) => world.spawn(name, Effect.scoped(replica)))
-      yield* Effect.sleep("5 seconds")
-      Object.assign(counts, { reads: 0, writes: 0 })
-      yield* Effect.sleep("3 minutes")
-      assert.isAtMost(counts.writes, 5 * 180 + 2)
-      // Each watch of the simulated store is read once more, because it can be lost.
-      assert.isBelow((counts.reads + counts.writes - 4 * tenants.length) / 180, 10)
-      yield* victim!.kill
-      const inEach = <A, E>(effect: Effect.Effect<A, E, Tenant.Tenant>) =>
-        Effect.forEach(tenants.slice(0, 20), (tenant) => Effect.provide(effect, Layer.fresh(tenant)))
-      const clients = Effect.forEach([1, 2, 3, 4], (id) => Idle.client({ tuid: [id] }))
-      yield* inEach(Effect.flatMap(clients, Effect.forEach((client) => client.cast("Add"))))
-      yield* Effect.sleep("3 seconds")
-      const states = yield* inEach(Effect.flatMap(clients, Effect.forEach((client) => client.state)))
-      assert.deepStrictEqual([...new Set(states.flat())], [1])
-    })).pipe(Effect.provide(Logger.layer([]))), SLOW)
+it.live(
+  "two replicas of many tenants make under ten requests a second from their start, and fail over in time",
+  () =>
+    run({ seed: 1 }, (world) =>
+      Effect.gen(function*() {
+        const counts = { reads: 0, writes: 0 }
+        const { Idle, layer } = makeHost(2)
+        const tenants = Array.from({ length: 150 }, (_, i) => Tenant.layer([`customer ${i}`]))
+        const hosts = Effect.forEach(tenants, (tenant) => Layer.build(Layer.fresh(Layer.provide(layer, tenant))))
+        const replica = Effect.provideServiceEffect(
+          Effect.andThen(hosts, Effect.never),
+          Backend.Backend,
+          counting(counts)
+        )
+        const [, victim] = yield* Effect.forEach(["a", "b"], (name) => world.spawn(name, Effect.scoped(replica)))
+        yield* Effect.sleep("5 seconds")
+        Object.assign(counts, { reads: 0, writes: 0 })
+        yield* Effect.sleep("3 minutes")
+        assert.isAtMost(counts.writes, 5 * 180 + 2)
+        // Each watch of the simulated store is read once more, because it can be lost.
+        assert.isBelow((counts.reads + counts.writes - 4 * tenants.length) / 180, 10)
+        yield* victim!.kill
+        const inEach = <A, E>(effect: Effect.Effect<A, E, Tenant.Tenant>) =>
+          Effect.forEach(tenants.slice(0, 20), (tenant) => Effect.provide(effect, Layer.fresh(tenant)))
+        const clients = Effect.forEach([1, 2, 3, 4], (id) => Idle.client({ tuid: [id] }))
+        yield* inEach(Effect.flatMap(clients, Effect.forEach((client) => client.cast("Add"))))
+        yield* Effect.sleep("3 seconds")
+        const states = yield* inEach(Effect.flatMap(clients, Effect.forEach((client) => client.state)))
+        assert.deepStrictEqual([...new Set(states.flat())], [1])
+      })).pipe(Effect.provide(Logger.layer([]))),
+  SLOW
+)

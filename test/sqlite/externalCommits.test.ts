@@ -275,17 +275,23 @@ const assertSerializable = ({ committed }: History, finalRows: Rows) => {
   }
 }
 
-twoProcesses("a removal by another process refuses the commits in its directory, and fires its watches", function*(local, other) {
-  const prefix = Buffer.from(yield* Directory.make(local.begin).open(["removed"])).toString("latin1")
-  yield* write(local, put(`${prefix}a`, "1"))
-  const fired = Deferred.makeUnsafe<void>()
-  const fire = () => void Deferred.doneUnsafe(fired, Effect.void)
-  const watches = [{ key: bytes(`${prefix}absent`), fire, fail: () => {}, onCancel: undefined }]
-  yield* withDriver(local, (driver) => driver.commit({ mutations: [], readConflicts: [], writeConflicts: [], watches }, () => {}))
-  yield* Directory.make(other.begin).remove(["removed"])
-  // The first write is pending when its process learns of the removal, unless a file event arrives first.
-  const late = Effect.map(Effect.flip(write(local, put(`${prefix}a`, "2"))), ({ reason }) => reason._tag)
-  assert.include(["Conflict", "Closed"], yield* late)
-  assert.strictEqual(yield* late, "Closed")
-  yield* Deferred.await(fired)
-})
+twoProcesses(
+  "a removal by another process refuses the commits in its directory, and fires its watches",
+  function*(local, other) {
+    const prefix = Buffer.from(yield* Directory.make(local.begin).open(["removed"])).toString("latin1")
+    yield* write(local, put(`${prefix}a`, "1"))
+    const fired = Deferred.makeUnsafe<void>()
+    const fire = () => void Deferred.doneUnsafe(fired, Effect.void)
+    const watches = [{ key: bytes(`${prefix}absent`), fire, fail: () => {}, onCancel: undefined }]
+    yield* withDriver(
+      local,
+      (driver) => driver.commit({ mutations: [], readConflicts: [], writeConflicts: [], watches }, () => {})
+    )
+    yield* Directory.make(other.begin).remove(["removed"])
+    // The first write is pending when its process learns of the removal, unless a file event arrives first.
+    const late = Effect.map(Effect.flip(write(local, put(`${prefix}a`, "2"))), ({ reason }) => reason._tag)
+    assert.include(["Conflict", "Closed"], yield* late)
+    assert.strictEqual(yield* late, "Closed")
+    yield* Deferred.await(fired)
+  }
+)

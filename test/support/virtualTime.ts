@@ -73,7 +73,10 @@ const START_MILLIS = Date.UTC(2030, 0, 15, 12, 0, 30)
  * timeout fires only if nothing else could happen first. Under continuous load the clock advances with the count of
  * event-loop iterations, by at most two milliseconds during any one backend operation.
  */
-export const withVirtualTime = <A, E, R>(test: Effect.Effect<A, E, R>, hungAfter: `${number} minutes` = HUNG_AFTER): Effect.Effect<A, E, R> =>
+export const withVirtualTime = <A, E, R>(
+  test: Effect.Effect<A, E, R>,
+  hungAfter: `${number} minutes` = HUNG_AFTER
+): Effect.Effect<A, E, R> =>
   Effect.suspend(() => {
     const timeline = new Timeline(START_MILLIS)
     let iterations = 0

@@ -118,7 +118,10 @@ export const tenants = group("tenants", (test) => {
       const write = Tenant.transact(Transaction.set(["n"], bytes(9)))
       yield* Effect.all([write, Tenant.remove(path), inTenant(path, Effect.void)])
       assert.strictEqual(yield* failureReason(write), "Closed")
-      assert.strictEqual(yield* failureReason(Effect.provide(Tenant.transact(Transaction.get(["n"])), reader)), "Closed")
+      assert.strictEqual(
+        yield* failureReason(Effect.provide(Tenant.transact(Transaction.get(["n"])), reader)),
+        "Closed"
+      )
       assert.strictEqual(yield* inTenant(path, Tenant.transact(increment(["n"]))), 1)
     })
   )

@@ -258,7 +258,7 @@ export class BackendHeartbeat {
       onSuccess: () =>
         Effect.sync(() => {
           if (isRenewal) this.#renewedMillis = this.#now()
-          if (isRenewal) for (const user of this.#users) user.onRenewal?.()
+          if (isRenewal) { for (const user of this.#users) user.onRenewal?.() }
           const pending = [...this.#peers].filter(([, peer]) => !peer.isLive)
           const delays = pending.map(([id]) => Math.max(INITIAL_INTERVAL_MILLIS, this.silenceOf(id)))
           const renewalMillis = Math.ceil(this.#renewedMillis + RENEWAL_MILLIS - this.#now())
@@ -286,7 +286,8 @@ export class BackendHeartbeat {
       const sequences = allReads(isSteady ? [] : peers.map(([id]) => readSequence(tx, id)))
       return Effect.zipWith(sequences, isSweep ? sweep(tx) : Effect.void, (read) => ({ millis, read }))
     })
-    const onError = ({ reason }: BackendError) => reason._tag === "Conflict" || peers.forEach(([, p]) => restartCount(p))
+    const onError = ({ reason }: BackendError) =>
+      reason._tag === "Conflict" || peers.forEach(([, p]) => restartCount(p))
     const run = transact(this.#target, body, { isUrgent: true, isPoll: true, onRetry: onError })
     return Effect.map(Effect.tapError(run, (error) => Effect.sync(() => onError(error))), ({ millis, read }) => {
       if (isSweep) this.#sweptMillis = millis
@@ -297,11 +298,13 @@ export class BackendHeartbeat {
           return
         }
         // A watch that has not fired shows that the row has been the same since the last heartbeat.
-        const known = before?.fingerprint === UNREAD && !hasFired.has(id) ? { ...before, fingerprint: sequence } : before
+        const known = before?.fingerprint === UNREAD && !hasFired.has(id)
+          ? { ...before, fingerprint: sequence }
+          : before
         peer.isLive ||= known !== undefined && sequence !== 0 && sequence !== known.fingerprint
         peer.silence = observeSilence(known, sequence, millis, this.#intervalMillis)
       })
-      if (!isSteady) for (const user of this.#users) user.onPeersRead?.()
+      if (!isSteady) { for (const user of this.#users) user.onPeersRead?.() }
     })
   }
 

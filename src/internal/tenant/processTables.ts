@@ -29,7 +29,8 @@ export const Process = Table.space(Table.Library, "p", [id], "A process")
 export const Records = Table.make(Process, "record", {
   key: [],
   value: Value.schema(RecordSchema),
-  about: "The process record: the host name, the pid, the start time, the time of the last renewal and the heartbeat id."
+  about:
+    "The process record: the host name, the pid, the start time, the time of the last renewal and the heartbeat id."
 })
 
 export const Heartbeats = Table.make(Table.Library, "heartbeat", {

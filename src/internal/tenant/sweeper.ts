@@ -110,7 +110,9 @@ export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effe
     })
     const run = backgroundLoop({ ...sweeper, retry: pollMillis ? POLL_RETRY : undefined }, loop.iterate(step))
     return wakeKey === undefined ? run : Effect.acquireUseRelease(
-      Effect.sync(() => tenant.backend.notifier.listen(Bytes.toLatin1(wakeKey), () => (isNotified = true, loop.wake()))),
+      Effect.sync(() =>
+        tenant.backend.notifier.listen(Bytes.toLatin1(wakeKey), () => (isNotified = true, loop.wake()))
+      ),
       () => run,
       Effect.sync
     )

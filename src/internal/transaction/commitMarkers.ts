@@ -151,7 +151,8 @@ export class CommitMarkerPool {
       const marker = this.#free.pop() ?? new CommitMarker(Tuple.pack([this.#nextIndex++], this.#prefix))
       const { epoch } = keyspace.backend.timeline
       const isFresh = () =>
-        now - marker.writtenMillis < (this.#heartbeat.hasRoles ? Infinity : MARKER_REFRESH_MILLIS) && marker.epoch === epoch && !this.#heartbeat.isClosed
+        now - marker.writtenMillis < (this.#heartbeat.hasRoles ? Infinity : MARKER_REFRESH_MILLIS) &&
+        marker.epoch === epoch && !this.#heartbeat.isClosed
       this.#heartbeat.onMarkerAcquired()
       const release = () => {
         marker.interruptedCommit = undefined

@@ -3,7 +3,15 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer, Schema, Stream } from "effect"
 import { BackendError, DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { inTenant, interceptedTenant, makeTests, otherTenantLayer, rowsUnder, type TestServices, until } from "../server/support.ts"
+import {
+  inTenant,
+  interceptedTenant,
+  makeTests,
+  otherTenantLayer,
+  rowsUnder,
+  type TestServices,
+  until
+} from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const messages = {
@@ -20,7 +28,10 @@ class Started extends DgenServer.Service<Started>()("Started", {
 
 const behaviour = Hosted.behaviour({
   init: Effect.succeed(0),
-  handlers: { Add: (_, count) => DgenServer.reply(count + 1, count + 1), Bump: (_, count) => DgenServer.noReply(count + 1) }
+  handlers: {
+    Add: (_, count) => DgenServer.reply(count + 1, count + 1),
+    Bump: (_, count) => DgenServer.noReply(count + 1)
+  }
 })
 
 const started = Started.behaviour({
@@ -35,7 +46,10 @@ const address = { tuid: ["a"] }
 type Operation = Effect.Effect<unknown, unknown, Tenant.Tenant>
 
 const hostedCall = Effect.map(
-  Effect.flatMap(Layer.build(Layer.fresh(Hosted.layerHost(behaviour))), (host) => Effect.provide(Hosted.client(address), host)),
+  Effect.flatMap(
+    Layer.build(Layer.fresh(Hosted.layerHost(behaviour))),
+    (host) => Effect.provide(Hosted.client(address), host)
+  ),
   (client) => client.call("Add")
 )
 
@@ -100,7 +114,9 @@ storeSuite((store, backend) => {
         const hold = Effect.andThen(Deferred.succeed(reached, undefined), Deferred.await(removed))
         const layer = yield* interceptedTenant({
           before: ({ mutations }) =>
-            mutations.some((write) => write.op === "set" && Buffer.from(write.key).includes("late")) ? hold : Effect.void
+            mutations.some((write) => write.op === "set" && Buffer.from(write.key).includes("late"))
+              ? hold
+              : Effect.void
         })
         const body = Effect.andThen(Transaction.get(["other"]), Transaction.set(["late"], Uint8Array.of(1)))
         const write = yield* Effect.forkChild(inTenant(layer)(Tenant.transact(body)))

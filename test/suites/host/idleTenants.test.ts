@@ -56,13 +56,20 @@ const startReplica = Effect.fnUntraced(function*<E>(count: number, layer: Layer.
     }
   })
   const backend = Layer.succeed(Backend.Backend, { ...store, begin })
-  const tenants = yield* Effect.forEach(Array.range(1, count), Effect.fnUntraced(function*(n) {
-    const scope = yield* Scope.fork(parent)
-    const all = Layer.provideMerge(layer, Layer.provide(Tenant.layer([...path, `${n}`]), backend))
-    const context = yield* Layer.buildWithScope(Layer.fresh(all), scope)
-    const membership = Membership.of(Context.get(context, CurrentTenant))
-    return { context, close: Scope.close(scope, Exit.void), hosts: () => membership.liveHosts("Meter").hostIds.length }
-  }))
+  const tenants = yield* Effect.forEach(
+    Array.range(1, count),
+    Effect.fnUntraced(function*(n) {
+      const scope = yield* Scope.fork(parent)
+      const all = Layer.provideMerge(layer, Layer.provide(Tenant.layer([...path, `${n}`]), backend))
+      const context = yield* Layer.buildWithScope(Layer.fresh(all), scope)
+      const membership = Membership.of(Context.get(context, CurrentTenant))
+      return {
+        context,
+        close: Scope.close(scope, Exit.void),
+        hosts: () => membership.liveHosts("Meter").hostIds.length
+      }
+    })
+  )
   return { link, tenants }
 })
 
@@ -82,7 +89,9 @@ storeSuite((store, backend) => {
       "two idle replicas commit only their two heartbeats and poll no tenant, whatever their tenants run",
       Effect.gen(function*() {
         const replicas = yield* Effect.replicateEffect(startReplica(count, everything), 2)
-        for (const { context } of replicas[0]!.tenants) yield* Effect.provide(Effect.forEach(Array.range(1, 12), add), context)
+        for (const { context } of replicas[0]!.tenants) {
+          yield* Effect.provide(Effect.forEach(Array.range(1, 12), add), context)
+        }
         yield* Effect.sleep("40 minutes")
         for (const { link } of replicas) link.commits = link.readers = 0
         yield* Effect.sleep("40 minutes")
@@ -134,7 +143,10 @@ storeSuite((store, backend) => {
         leaver!.link.isRefusing = false
         yield* untilHosts(other!.tenants.slice(0, 1), 1)
         yield* untilHosts(other!.tenants.slice(1), 2)
-        const processes = Effect.map(Admin.processes.list(), ({ items }) => items.filter(({ isAlive }) => isAlive).length)
+        const processes = Effect.map(
+          Admin.processes.list(),
+          ({ items }) => items.filter(({ isAlive }) => isAlive).length
+        )
         yield* until(Effect.provide(processes, other!.tenants[0]!.context), (alive) => alive === 1)
       })
     )

@@ -143,10 +143,9 @@ storeSuite((store, backend) => {
       "a projection commits once per batch, and neither it nor a standby writes while idle",
       Effect.gen(function*() {
         let commits = 0
-        const { prefix } = yield* CurrentTenant
-        // The process renews its record once per minute, whatever it runs.
+        // The process renews its heartbeat once per minute, whatever it runs.
         const isRenewal = (mutation: Backend.Mutation) =>
-          mutation.op === "set" && unpackOrEmpty(mutation.key, prefix).at(-1) === "record"
+          mutation.op === "set" && unpackOrEmpty(mutation.key).at(-2) === "heartbeat"
         const process = interceptedTenant({
           after: ({ mutations }) => Effect.sync(() => void (mutations.some(isRenewal) || commits++))
         })

@@ -64,7 +64,9 @@ export class Directories {
         else for (const [other, entry] of this.#entries) if (other < end && other >= prefix) this.recordCommit(entry)
       }
     }
-    return intersects(sets, { begin: REMOVALS, end: `${REMOVALS}\0` }) ? this.forget((key) => this.#read(key) === undefined) : []
+    return intersects(sets, { begin: REMOVALS, end: `${REMOVALS}\0` })
+      ? this.forget((key) => this.#read(key) === undefined)
+      : []
   }
 
   /** Forgets the directories whose keys in the directory table are deleted, and returns their prefixes (invariant 1). */

@@ -374,7 +374,9 @@ export class OptimisticStore {
     const writeSet = resolveMutations(request, version, this.#versionStore.latest, this.#versionStore.latestRows)
     const expected = this.#readWatchedValues(request, transaction.readVersion ?? this.version)
     const addedTo = this.#findMissedAdds(request, expected)
-    const removed = writeSet.writes.has(REMOVALS) ? this.#directories.forget((key) => writeSet.writes.has(key)) : undefined
+    const removed = writeSet.writes.has(REMOVALS)
+      ? this.#directories.forget((key) => writeSet.writes.has(key))
+      : undefined
     // Nothing below throws, so the pre-commit is atomic.
     this.version = version
     this.#versionStore.addPending(version, writeSet)

@@ -187,7 +187,12 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     this.#marker ??= markerOf(firstKeyOf(request))
     return Effect.flatMap(Effect.suspend(() => this.#confirm(request.mutations.length > 0)), (hasWrites) => {
       const usesCachedVersion = hasWrites && request.watches.length === 0 && this.#tryUseCachedVersion()
-      const commit = () => this.#isRemoved ? Effect.fail(removedError()) : hasWrites ? this.#commitWrite(request, usesCachedVersion) : this.#commitReadOnly(request)
+      const commit = () =>
+        this.#isRemoved
+          ? Effect.fail(removedError())
+          : hasWrites
+          ? this.#commitWrite(request, usesCachedVersion)
+          : this.#commitReadOnly(request)
       return this.#speculativeReads === undefined && (this.#marker === undefined || this.#isRemoved !== undefined)
         ? commit()
         : Effect.flatMap(this.#read(() => Promise.resolve()), commit)
@@ -212,8 +217,11 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
       this.#startedMillis ??= performance.now()
       const validateAndRead = () => {
         const marker = this.#marker
-        this.#markerCheck ??= marker && this.#snapshot.get(marker).then((value) => this.#isRemoved = value === undefined)
-        this.#validation ??= allAfterSettled(Array.from(this.#speculativeReads?.values() ?? [], (r) => this.#validate(r)))
+        this.#markerCheck ??= marker &&
+          this.#snapshot.get(marker).then((value) => this.#isRemoved = value === undefined)
+        this.#validation ??= allAfterSettled(
+          Array.from(this.#speculativeReads?.values() ?? [], (r) => this.#validate(r))
+        )
         const checks = [this.#markerCheck ?? this.#validation, this.#validation]
         return allAfterSettled([...checks, Promise.resolve().then(operation)]).then(([, , value]) => value as A)
       }

@@ -30,8 +30,8 @@ import {
   MAKE_SYNCHRONOUS,
   notifyPartitions
 } from "./durabilityFunctions.ts"
-import { declareDataIndex, deleteHotValues, entries, recentHotRow, upsert } from "./hotValues.ts"
 import { REMOVED_CODE } from "./errors.ts"
+import { declareDataIndex, deleteHotValues, entries, recentHotRow, upsert } from "./hotValues.ts"
 import * as Literals from "./literals.ts"
 import { declarations, names } from "./parameters.ts"
 import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"

@@ -255,7 +255,8 @@ export const make = <R>(
               log.warn("could not delete the conflict log of a removed tenant. A later removal deletes it", cause)
           )
         )),
-      directoryVersion: (prefix) => context.watches.of(partitionOf(prefix))?.checkedVersion,
+      directoryVersion: (prefix) =>
+        context.watches.of(partitionOf(prefix))?.checkedVersion,
       notifier: yield* acquireLocalNotifier(storeId),
       timeline,
       inspection,

@@ -28,7 +28,10 @@ export const requireMarker = (driver: DriverTransaction): DriverTransaction => {
     const { isAwaited, mayHaveSubscribers, mutations, watches, writeConflicts } = request
     const readConflicts = [...request.readConflicts, Bytes.singleKeyRange(key)]
     const checked = { isAwaited, mayHaveSubscribers, mutations, readConflicts, watches, writeConflicts }
-    return Effect.flatMap(driver.get(key), (value) => value ? driver.commit(checked, onPreCommit) : Effect.fail(removedError()))
+    return Effect.flatMap(
+      driver.get(key),
+      (value) => value ? driver.commit(checked, onPreCommit) : Effect.fail(removedError())
+    )
   }
   return {
     readVersion: Effect.suspend(() => driver.readVersion),

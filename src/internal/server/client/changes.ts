@@ -57,11 +57,21 @@ const countSubscription = ({ definition, tenant }: ClientTarget) => {
   return Effect.acquireRelease(count(1), () => count(-1))
 }
 
+/** The removal of a tenant deletes the state, so a subscriber that has one learns of that before it fails (rule L1). */
+const endWithRemoval = (target: ClientTarget) => {
+  let latest: unknown
+  const states = Stream.map(Feed.stream(target.tenant, stateSource(target)), (state) => latest = state)
+  return Stream.catch(states, (error) => {
+    const isDeleted = latest !== undefined && target.tenant.recovery.removal !== undefined
+    return Stream.concat(isDeleted ? Stream.succeed(undefined) : Stream.empty, Stream.fail(error))
+  })
+}
+
 /** Returns the stream of a server's states. */
 export const changes = (target: ClientTarget): Stream.Stream<unknown, StateError | BackendError> =>
   Stream.unwrap(forbidInHandler(
     "changes",
-    Effect.suspend(() => Effect.as(countSubscription(target), Feed.stream(target.tenant, stateSource(target))))
+    Effect.suspend(() => Effect.as(countSubscription(target), endWithRemoval(target)))
   ))
 
 export interface StateInPeriod {

@@ -152,7 +152,10 @@ export const awaitReply = (
 ): Effect.Effect<Uint8Array, ServerStopped | BackendError> =>
   Effect.mapError(
     call.reply,
-    () => target.tenant.recovery.wasRemoved ? target.tenant.recovery.removal! : new ServerStopped({ ...serverIdentity(target), reason: "the scope of this process's tenant layer closed" })
+    () =>
+      target.tenant.recovery.wasRemoved
+        ? target.tenant.recovery.removal!
+        : new ServerStopped({ ...serverIdentity(target), reason: "the scope of this process's tenant layer closed" })
   )
 
 /** Sends a call through the queue. It is not rejected while a direct call of this process may be its original. */

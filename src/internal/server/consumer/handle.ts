@@ -30,12 +30,7 @@ import {
   roundTripPayload
 } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
-import {
-  CallTimeout,
-  type InvalidPayload,
-  type PayloadTooLarge,
-  ServerKilled,
-} from "../definition/errors.ts"
+import { CallTimeout, type InvalidPayload, type PayloadTooLarge, ServerKilled } from "../definition/errors.ts"
 import type { Client, Handle, MessageKind } from "../definition/model.ts"
 import { isEnded, type ServerInstance, stopKilled, toStopError } from "../dispatch/instance.ts"
 import { makeEventClient } from "../events/client.ts"

@@ -79,7 +79,8 @@ const decodeRow = (bytes: Uint8Array): Row | undefined => {
     : undefined
 }
 
-const encodeRow = (row: Row): Uint8Array => packValue([Bytes.fromLatin1(row.heartbeat), row.names, row.timeoutMillis, row.checksums])
+const encodeRow = (row: Row): Uint8Array =>
+  packValue([Bytes.fromLatin1(row.heartbeat), row.names, row.timeoutMillis, row.checksums])
 
 export const Members = Table.make(Table.Library, "h", {
   key: [Key.kind<Uint8Array>(isInstanceId)("process")],
@@ -257,10 +258,14 @@ export class Membership implements HeartbeatUser {
         }
       }
       if (stored === undefined) tx.clear(failedKey(tx.prefix, instance))
-      if (stored === undefined || !equalsBytes(encodeRow(stored), encodeRow(own))) this.#members.set(tx, [instance], own)
+      if (stored === undefined || !equalsBytes(encodeRow(stored), encodeRow(own))) {
+        this.#members.set(tx, [instance], own)
+      }
       if (tx.hasWrites) tx.set(this.#versionKey, tx.attemptId)
       const unknown = Array.from(peers.values(), (row) => row.heartbeat).filter((id) => !this.#heartbeat.knows(id))
-      const sequences = new Map(yield* allReads(unknown.map((id) => Effect.map(readSequence(tx, id), (n) => [id, n] as const))))
+      const sequences = new Map(
+        yield* allReads(unknown.map((id) => Effect.map(readSequence(tx, id), (n) => [id, n] as const)))
+      )
       return { own, peers, sequences, hasJoined: stored === undefined, hasWritten: tx.hasWrites }
     })
   }

@@ -128,7 +128,8 @@ export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: un
   const keys = yield* Clients.makeServerKeys(definition, tenant, tuid)
   const client = Clients.makeQueuedClient({ definition, tenant, keys })
   const stopped = () =>
-    tenant.recovery.removal ?? new ServerStopped({ ...serverIdentity({ definition, keys }), reason: "the host's scope closed" })
+    tenant.recovery.removal ??
+      new ServerStopped({ ...serverIdentity({ definition, keys }), reason: "the host's scope closed" })
   const withPinnedServer = <A extends ReadonlyArray<any>, B>(
     use: (handle: Handle) => (...args: A) => Effect.Effect<B, any>
   ) =>
