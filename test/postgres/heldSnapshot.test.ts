@@ -24,7 +24,7 @@ const connect = Effect.gen(function*() {
 })
 
 describe("a held snapshot on PostgreSQL", () => {
-  // Without hot keys, each of these counts makes a commit at least three times as expensive.
+  // Dead versions cost in proportion to their number, so a few hundred operations show whether commits visit them.
   for (
     const [name, count] of [
       ["jobs", 400],

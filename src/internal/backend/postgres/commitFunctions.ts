@@ -31,7 +31,7 @@ import {
   notifyPartitions
 } from "./durabilityFunctions.ts"
 import { REMOVED_CODE } from "./errors.ts"
-import { declareDataIndex, deleteHotValues, entries, recentHotRow, upsert } from "./hotValues.ts"
+import { declareDataIndex, deleteHotValues, entries, ofRecentHotRow, upsert } from "./hotValues.ts"
 import * as Literals from "./literals.ts"
 import { declarations, names } from "./parameters.ts"
 import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
@@ -46,6 +46,9 @@ const LOG_RETENTION_SECONDS = 10
  * under the lock, so an early release would gain little in return for its second transaction.
  */
 const SLOW_FLUSH_MILLIS = 0.5
+
+/** A speculative read first looks for a hot key whose generation began within this many versions. */
+const RECENT_VERSIONS = 10_000
 
 /** The result of a request. A wrong speculative read counts as a conflict. */
 export const Status = { applied: 0, conflict: 1, tooOld: 2 } as const
@@ -146,7 +149,9 @@ const validateSpeculativeReads = (s: string): string => `
     SELECT array_agg(q.i) INTO rejected
       FROM (SELECT unnest(a_speculative_requests) i, unnest(a_speculative_begins) b,
         unnest(a_speculative_ends) e, unnest(a_speculative_values) v) q
-      WHERE q.v IS DISTINCT FROM (SELECT d.value FROM ${entries(s)} d WHERE d.key >= q.b AND d.key < q.e LIMIT 1)
+      WHERE q.v IS DISTINCT FROM COALESCE(
+          CASE WHEN q.v IS NOT NULL THEN ${ofRecentHotRow(s, "value", "q.b", `a_min_version - ${RECENT_VERSIONS}`)} END,
+          (SELECT d.value FROM ${entries(s)} d WHERE d.key >= q.b AND d.key < q.e LIMIT 1))
         OR EXISTS (SELECT FROM ${s}.long_keys) AND EXISTS (SELECT FROM ${s}.long_keys d WHERE d.prefix >= q.b AND d.prefix <= q.e)
         OR ${hasPendingCommits(s, "a_read_partition")};
   END IF;`
@@ -224,12 +229,14 @@ const applyWrites = (s: string): string => {
   const deletes = `deleted AS (DELETE FROM ${s}.data d
     WHERE d.key = ANY (ARRAY(SELECT w.k FROM w WHERE w.v IS NULL AND w.hot_row IS NULL)) ${deleteHotValues(s)}),`
   const write = (rows: string, isAdd: boolean) => `
-    WITH w AS (SELECT w.k, w.v, ${recentHotRow(s, "w.k", "oldest")} hot_row FROM (${rows}) w), ${isAdd ? "" : deletes}
+    WITH w AS (SELECT w.k, w.v, ${ofRecentHotRow(s, "ctid", "w.k", "oldest")} hot_row FROM (${rows}) w), ${
+    isAdd ? "" : deletes
+  }
       upserted AS (${upsert(s, `w.v IS NOT NULL AND w.hot_row IS NULL AND ${isShort}`, isAdd)})
     SELECT written_keys || array_agg(w.k), hot_keys || ARRAY(SELECT hot_key FROM upserted WHERE hot_key IS NOT NULL),
         tombstones || array_agg(w.k) FILTER (WHERE w.v IS NULL AND w.hot_row IS NOT NULL)
       INTO written_keys, hot_keys, tombstones FROM w
-      WHERE CASE WHEN w.hot_row IS NOT NULL THEN ${s}.write_hot(w.k, w.hot_row, w.v, ${isAdd}, commit_version)
+      WHERE CASE WHEN w.hot_row IS NOT NULL THEN ${s}.write_hot(w.k, w.hot_row, w.v, ${isAdd}, oldest, commit_version)
         WHEN ${isShort} THEN true ELSE ${s}.write_long_key(w.k, w.v, ${isAdd}) END;`
   return `
   IF a_clear_requests IS NOT NULL THEN

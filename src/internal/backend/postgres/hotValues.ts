@@ -2,7 +2,8 @@
  * Hot keys, whose cost does not grow while an old snapshot keeps PostgreSQL from removing their dead versions (rule G5,
  * `docs/decisions/0074-hot-keys.md`). Every access to a row of `data` visits all of its versions. A key that has several
  * therefore becomes hot: its row is never written again, and its value moves to `hot_values`. The index of that table
- * orders a key's versions by generation, so a lookup finds the newest first.
+ * orders a key's versions by generation, so a lookup finds the newest first. A generation is named by the version of its
+ * first commit.
  *
  * Owner: the commit that holds the lock of the key's partition.
  *
@@ -10,7 +11,7 @@
  *    changes both, so this holds in every snapshot. Which keys are hot affects only the cost.
  * 2. A NULL in `hot_values` is a tombstone: the key does not exist. Without it, a key that is repeatedly cleared and set
  *    would leave dead rows in `data`. Every read of a value goes through `entries`, which hides tombstones.
- * 3. The conflict log row of a commit lists its tombstones. Trimming that row deletes those that were not written since.
+ * 3. The conflict log row of a commit lists its tombstones. Trimming that row deletes those whose generation is as old.
  * 4. Every write of a hot key updates or deletes its row in `hot_values`.
  */
 import * as Literals from "./literals.ts"
@@ -18,8 +19,8 @@ import * as Literals from "./literals.ts"
 /** A key becomes hot when a write has to visit this many of its index entries. */
 const HOT_INDEX_ENTRIES = 3
 
-/** The number of commit versions in a generation. Updates within a generation need no new index entry. */
-const GENERATION_VERSIONS = 16
+/** The number of writes in a generation. A write within a generation needs no new index entry if its page has room. */
+const GENERATION_WRITES = 16
 
 /** Holds the count of `visitedEntries` before the row that an upsert is writing. */
 const VISITED_SETTING = "'effect_dgen.visited'"
@@ -35,11 +36,11 @@ export const entries = (s: string): string =>
     WHERE COALESCE(d.value, h.value) IS NOT NULL)`
 
 /**
- * Builds the address of a key's row in `hot_values`, or NULL unless the row was written since a version. A write that finds
+ * Builds a column of a key's row in `hot_values`, or NULL unless its generation began since a version. A caller that finds
  * it need not visit `data`. The limit skips the dead rows of a key that is no longer hot.
  */
-export const recentHotRow = (s: string, key: string, since: string): string =>
-  `(SELECT h.ctid ${fromHotRow(s, key, `h.generation >= ${since} / ${GENERATION_VERSIONS}`)})`
+export const ofRecentHotRow = (s: string, column: string, key: string, since: string): string =>
+  `(SELECT h.${column} ${fromHotRow(s, key, `h.generation >= ${since}`)})`
 
 /** The declaration of the variable that `upsert` needs. */
 export const declareDataIndex = (s: string): string =>
@@ -55,7 +56,7 @@ export const upsert = (s: string, condition: string, isAdd: boolean): string => 
   return `INSERT INTO ${s}.data AS d (key, value) SELECT w.k, w.v FROM w
       WHERE CASE WHEN ${condition} THEN set_config(${VISITED_SETTING}, ${visitedEntries}::text, true) IS NOT NULL END
     ON CONFLICT (key) DO UPDATE SET value = ${isAdd ? `${s}.add_bytes(d.value, excluded.value)` : "excluded.value"}
-      WHERE CASE WHEN d.value IS NULL THEN NOT ${s}.write_hot(d.key, NULL, excluded.value, ${isAdd}, commit_version) ELSE true END
+      WHERE CASE WHEN d.value IS NULL THEN NOT ${s}.write_hot(d.key, NULL, excluded.value, ${isAdd}, oldest, commit_version) ELSE true END
     RETURNING CASE WHEN ${visitedEntries} - current_setting(${VISITED_SETTING})::bigint >= ${HOT_INDEX_ENTRIES}
       THEN d.key END hot_key`
 }
@@ -66,15 +67,19 @@ CREATE FUNCTION ${s}.make_hot(a_key bytea, a_version bigint) RETURNS void LANGUA
 BEGIN
   WITH old AS (SELECT d.ctid, d.value FROM ${s}.data d WHERE d.key = a_key AND d.value IS NOT NULL),
     moved AS (UPDATE ${s}.data d SET value = NULL WHERE d.ctid = (SELECT ctid FROM old))
-  INSERT INTO ${s}.hot_values (key, generation, value) SELECT a_key, a_version / ${GENERATION_VERSIONS}, value FROM old;
+  INSERT INTO ${s}.hot_values (key, generation, writes, value) SELECT a_key, a_version, 1, value FROM old;
 END $$`
 
-/** Defines `write_hot`, which sets a hot key, adds to it, or gives it a tombstone. `a_row` saves the lookup. */
+/**
+ * Defines `write_hot`, which sets a hot key, adds to it, or gives it a tombstone. `a_row` saves the lookup. A generation
+ * also ends halfway to `a_oldest`, the start of the conflict log, so that a key in use stays recent.
+ */
 const writeHotFunction = (s: string): string => `
-CREATE FUNCTION ${s}.write_hot(a_key bytea, a_row tid, a_value bytea, a_is_add boolean, a_version bigint)
-RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE FUNCTION ${s}.write_hot(a_key bytea, a_row tid, a_value bytea, a_is_add boolean, a_oldest bigint,
+  a_version bigint) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
-  UPDATE ${s}.hot_values u SET generation = a_version / ${GENERATION_VERSIONS},
+  UPDATE ${s}.hot_values u SET writes = (u.writes + 1) % ${GENERATION_WRITES},
+      generation = CASE WHEN u.writes = 0 OR u.generation < (a_oldest + a_version) / 2 THEN a_version ELSE u.generation END,
       value = CASE WHEN a_is_add THEN ${s}.add_bytes(COALESCE(u.value, ''), a_value) ELSE a_value END
     WHERE u.ctid = COALESCE(a_row, (SELECT h.ctid ${fromHotRow(s, "a_key")}));
   RETURN true;
@@ -91,12 +96,12 @@ END $$`
 export const deleteHotValues = (s: string): string =>
   `RETURNING CASE WHEN d.value IS NULL THEN ${s}.delete_hot(d.key) END`
 
-/** Defines `delete_tombstones`, which deletes those of some keys that are no newer than a version (invariant 3). */
+/** Defines `delete_tombstones`, which deletes those of some keys whose generation is no newer than a version (invariant 3). */
 const deleteTombstonesFunction = (s: string): string => `
 CREATE FUNCTION ${s}.delete_tombstones(a_keys bytea[], a_version bigint) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
   WITH deleted AS (DELETE FROM ${s}.data d WHERE d.key = ANY (a_keys) AND (SELECT h.value IS NULL
-      AND h.generation <= a_version / ${GENERATION_VERSIONS} ${fromHotRow(s, "d.key", "d.value IS NULL")})
+      AND h.generation <= a_version ${fromHotRow(s, "d.key", "d.value IS NULL")})
     ${deleteHotValues(s)}) SELECT count(*) INTO a_version FROM deleted;
 END $$`
 

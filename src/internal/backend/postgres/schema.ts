@@ -36,8 +36,8 @@ const tableStatements = (s: string): ReadonlyArray<string> => [
   `CREATE TABLE ${s}.meta (format int NOT NULL, store uuid PRIMARY KEY)`,
   `CREATE SEQUENCE ${s}.version`,
   `CREATE TABLE ${s}.data (key bytea PRIMARY KEY, value bytea) WITH (fillfactor = 80, ${AUTOVACUUM_SETTINGS})`,
-  `CREATE TABLE ${s}.hot_values (generation bigint, key bytea, value bytea, PRIMARY KEY (key, generation)) ` +
-  `WITH (fillfactor = 50, ${AUTOVACUUM_SETTINGS})`,
+  `CREATE TABLE ${s}.hot_values (generation bigint, writes smallint NOT NULL, key bytea, value bytea, PRIMARY KEY (key, generation)) ` +
+  `WITH (fillfactor = 25, ${AUTOVACUUM_SETTINGS})`,
   `CREATE TABLE ${s}.long_keys (prefix bytea NOT NULL, digest bytea NOT NULL, key bytea NOT NULL, ` +
   "value bytea NOT NULL, PRIMARY KEY (prefix, digest))",
   `CREATE TABLE ${s}.conflict_log (partition bytea NOT NULL, version bigint NOT NULL, ` +
