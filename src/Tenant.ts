@@ -10,14 +10,20 @@
  * @since 0.1.0
  */
 import * as Context from "effect/Context"
+import * as DateTime from "effect/DateTime"
+import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Layer from "effect/Layer"
+import type * as Option from "effect/Option"
+import * as Result from "effect/Result"
 import * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
 import type { BackendError } from "./BackendError.ts"
 import { backendError } from "./internal/backend/shared/errors.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
+import { InvalidOption } from "./internal/diagnostics/invalidOption.ts"
+import * as Options from "./internal/encoding/options.ts"
 import { captureContext } from "./internal/telemetry/userContext.ts"
 import { ActivityRecorder, CurrentActivityRecorder } from "./internal/tenant/activityRecorder.ts"
 import { CleanupQueue } from "./internal/tenant/cleanupQueue.ts"
@@ -31,6 +37,7 @@ import { checkPath } from "./internal/tenant/path.ts"
 import { CurrentPendingReplies, PendingReplies } from "./internal/tenant/pendingReplies.ts"
 import { CurrentProcessHeartbeat, ProcessHeartbeat } from "./internal/tenant/processHeartbeat.ts"
 import { CommitMarkers } from "./internal/tenant/processTables.ts"
+import * as ShortRun from "./internal/tenant/runUntilIdle.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "./internal/tenant/service.ts"
 import { CurrentTenantStarter, makeTenantStarter } from "./internal/tenant/tasks.ts"
 import { CommitMarkerPool } from "./internal/transaction/commitMarkers.ts"
@@ -185,6 +192,60 @@ export const transact = <A, E>(
       ? dieIfInHandler(fiber, "Tenant.transact") ?? transactIn(fiber, tenant, effect, { runsUserCode: true })
       : failInvalidArgument(`Tenant.transact: a transaction must be an Effect, not ${formatValue(effect)}`)
   })
+
+const RUN_RULES = { timeoutMillis: Options.optional(Options.finiteDuration(1), 30_000) }
+
+/**
+ * Runs whatever is due for the hosts, started servers, workers, schedules, workflows and projections of the current tenant
+ * layer, and returns the time of the next due work. It is meant for a short-lived process that a scheduler starts. Build
+ * those layers first, with `Layer.provideMerge`. During the call, each host runs every server, wherever it is placed.
+ *
+ * The result covers timers, delayed jobs, retries, schedules and the sleeps of workflows. It also covers the expiry of the
+ * locks and leases of other processes: the call stores what it has seen of a lease, and a call at the returned time, in
+ * any process, takes the work over unless the owner has shown that it is alive. The result is `None` if nothing is pending.
+ *
+ * When `timeout` has elapsed (default: 30 seconds), the result is the current time, and the work continues until its layer
+ * closes. Under `TestClock`, the timeout is real time. Fails with `BackendError` if the store is failing at that point, and
+ * with `InvalidOption` if `timeout` is not a finite, positive duration.
+ *
+ * **Example** (Running the due jobs)
+ *
+ * ```ts import.meta.vitest
+ * import { DateTime, Effect, Layer, Option, Schema } from "effect"
+ * import { Jobs, MemoryBackend, Tenant } from "effect-dgen"
+ *
+ * const Emails = Jobs.make("emails", { data: Schema.String })
+ * const sent: Array<string> = []
+ * const Worker = Emails.layerWorker((job) => Effect.sync(() => void sent.push(job.data)))
+ *
+ * const program = Effect.gen(function*() {
+ *   yield* Tenant.transact(Emails.add("welcome", "ada@example.org"))
+ *   yield* Tenant.transact(Emails.add("reminder", "bob@example.org", { scheduledAt: "2100-01-01" }))
+ *   const next = yield* Tenant.runUntilIdle({ timeout: "10 seconds" })
+ *   return [sent, DateTime.formatIsoDate(Option.getOrThrow(next))]
+ * })
+ *
+ * const Store = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
+ * await Effect.runPromise(Effect.provide(program, Layer.provideMerge(Worker, Store)))
+ * // => [["ada@example.org"], "2100-01-01"]
+ * ```
+ *
+ * @since 0.1.0
+ * @category running
+ */
+export const runUntilIdle = (
+  options?: { readonly timeout?: Duration.Input | undefined }
+): Effect.Effect<Option.Option<DateTime.Utc>, InvalidOption | BackendError, Tenant> =>
+  Effect.withFiber((fiber): Effect.Effect<Option.Option<DateTime.Utc>, InvalidOption | BackendError> =>
+    dieIfInHandler(fiber, "Tenant.runUntilIdle") ?? Result.match(Options.parse(RUN_RULES, options), {
+      onFailure: (problem) => Effect.fail(new InvalidOption(problem)),
+      onSuccess: ({ timeoutMillis }) =>
+        Effect.map(
+          ShortRun.runUntilIdle(Context.getUnsafe(fiber.context, CurrentTenant), timeoutMillis),
+          (millis) => DateTime.make(Math.ceil(millis))
+        )
+    })
+  )
 
 /**
  * Deletes the tenant at `path` with all its keys, servers and nested tenants, and returns whether it existed. Requires

@@ -5,9 +5,11 @@
  * @since 0.1.0
  */
 import * as Context from "effect/Context"
+import * as DateTime from "effect/DateTime"
 import type * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import * as ManagedRuntime from "effect/ManagedRuntime"
+import * as Option from "effect/Option"
 import type * as Schema from "effect/Schema"
 import type * as Stream from "effect/Stream"
 import type * as Workflow from "effect/workflow/Workflow"
@@ -44,6 +46,8 @@ export interface Runtime<R = Tenant.Tenant> extends AsyncDisposable {
   ) => WorkflowClient<P["~type.make.in"], S["Type"], E["Type"]>
   /** Runs a transaction effect, such as `Orders.find(...)`, with `Tenant.transact`. */
   readonly transact: <A, E>(effect: Effect.Effect<A, E, Transaction>, options?: Abortable) => Promise<A>
+  /** Runs `Tenant.runUntilIdle`, and returns the time of the next due work, if there is any. */
+  readonly runUntilIdle: (options?: Parameters<typeof Tenant.runUntilIdle>[0] & Abortable) => Promise<Date | undefined>
   /** Runs any effect that needs only the layer's services. */
   readonly run: <A, E>(effect: Effect.Effect<A, E, R>, options?: Abortable) => Promise<A>
   /** Iterates over any stream that needs only the layer's services, such as `Orders.listAll()`. */
@@ -107,6 +111,8 @@ export const make = async <R, E>(
     jobs: (type) => Clients.makeJobsClient(runner, type),
     workflow: (workflow) => Clients.makeWorkflowClient(runner, context, workflow) as never,
     transact: (effect, options) => runner.run(Tenant.transact(effect), options),
+    runUntilIdle: async (options) =>
+      Option.getOrUndefined(Option.map(await runner.run(Tenant.runUntilIdle(options), options), DateTime.toDateUtc)),
     dispose: runtime.dispose,
     [Symbol.asyncDispose]: runtime.dispose
   }

@@ -5,7 +5,7 @@
  * @since 0.1.0
  */
 import * as Clock from "effect/Clock"
-import * as Duration from "effect/Duration"
+import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import * as Result from "effect/Result"
@@ -15,7 +15,7 @@ import type { Backend } from "../Backend.ts"
 import type { BackendError } from "../BackendError.ts"
 import { InvalidOption } from "../internal/diagnostics/invalidOption.ts"
 import * as Options from "../internal/encoding/options.ts"
-import { getIdleChecks } from "../internal/tenant/idleChecks.ts"
+import { getIdleChecks, IDLE_ROUNDS, sleepLive } from "../internal/tenant/idleChecks.ts"
 import { CurrentTenant, type TenantRuntime } from "../internal/tenant/service.ts"
 import { observeWrites } from "../internal/transaction/storeWaits.ts"
 import { StrictMode } from "../internal/transaction/strictMode.ts"
@@ -113,9 +113,6 @@ const RULES = {
 /** The pause between two rounds of checks doubles up to this time while nothing changes. */
 const MAX_PAUSE_MILLIS = 16
 
-/** Work can pass from one component to another that was just checked, so one idle round proves nothing. */
-const IDLE_ROUNDS = 2
-
 /** Runs all checks of a tenant. A check that cannot read the store counts as busy. */
 const findWork = (tenant: TenantRuntime): Effect.Effect<ReadonlyArray<string>> =>
   Effect.map(
@@ -187,15 +184,11 @@ export const awaitIdle: (options?: AwaitIdleOptions) => Effect.Effect<void, NotI
     const tenant = yield* CurrentTenant
     const clock: Clock.Clock & Partial<TestClock.TestClock> = yield* Clock.Clock
     const limitMillis = clock.currentTimeMillisUnsafe() + advanceMillis
-    const sleep = (millis: number) => {
-      const delay = Effect.sleep(Duration.millis(millis))
-      return clock.withLive?.(delay) ?? delay
-    }
     let busy: ReadonlyArray<string> = ["the store has not responded"]
     const wait = Effect.gen(function*() {
       for (let idleRounds = 0, pauseMillis = 1; idleRounds < IDLE_ROUNDS;) {
         const hasWritten = observeTenant(tenant)
-        yield* sleep(pauseMillis)
+        yield* sleepLive(clock, pauseMillis)
         const work = yield* findWork(tenant)
         idleRounds = work.length === 0 && !hasWritten() ? idleRounds + 1 : 0
         busy = work.length > 0 ? work : ["transactions keep writing to the store"]
@@ -203,6 +196,9 @@ export const awaitIdle: (options?: AwaitIdleOptions) => Effect.Effect<void, NotI
         pauseMillis = isStalled ? Math.min(MAX_PAUSE_MILLIS, 2 * pauseMillis) : 1
       }
     })
-    yield* Effect.raceFirst(wait, Effect.flatMap(sleep(timeoutMillis), () => new NotIdle({ busy, timeoutMillis })))
+    yield* Effect.raceFirst(
+      wait,
+      Effect.flatMap(sleepLive(clock, timeoutMillis), () => new NotIdle({ busy, timeoutMillis }))
+    )
   }
 )

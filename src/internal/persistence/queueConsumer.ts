@@ -33,13 +33,13 @@ import { loadLeased } from "../jobs/storage/indexes.ts"
 import { getFencingToken, type Job } from "../jobs/storage/job.ts"
 import { failAttempt } from "../jobs/storage/stateMachine.ts"
 import { awaitClaimable, claimJobs, type ClaimResult, transactClaim } from "../jobs/worker/claim.ts"
-import { checkWorker } from "../jobs/worker/idleCheck.ts"
+import { checkWorker, dueOfWorker } from "../jobs/worker/idleCheck.ts"
 import { type LeasedJob, LeaseManager } from "../jobs/worker/leases.ts"
 import { backgroundLoop, cappedBackoff } from "../runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../runtime/clock.ts"
 import { WaitGroup } from "../runtime/waitGroup.ts"
 import { logWarning } from "../telemetry/logging.ts"
-import { addIdleCheck } from "../tenant/idleChecks.ts"
+import { addIdleCheck, NOW } from "../tenant/idleChecks.ts"
 import { withTenantScope } from "../tenant/lifetime.ts"
 import { isConflict, isStoreFailure } from "../transaction/failures.ts"
 import { transact } from "../transaction/retryLoop.ts"
@@ -173,10 +173,9 @@ export class QueueConsumer {
     runtime.setDefaultModel(this.#model)
     yield* runtime.registerWorker(this.#model)
     yield* startMaintenance(runtime)
-    yield* addIdleCheck(
-      runtime.tenant,
-      Effect.suspend(() => this.#takers.size + this.#leases.size === 0 ? Effect.succeed([]) : check)
-    )
+    const idleCheck = Effect.suspend(() => this.#takers.size + this.#leases.size === 0 ? Effect.succeed([]) : check)
+    const dueMillis = () => this.#takers.size === 0 ? Infinity : this.#lastScan?.nextDueAt ?? NOW
+    yield* addIdleCheck(runtime.tenant, idleCheck, dueOfWorker(runtime, idleCheck, dueMillis))
     yield* Effect.forkScoped(this.#leases.heartbeatLoop)
     yield* Effect.forkScoped(backgroundLoop(this.#leases.retryOptions("claiming jobs"), step))
     // Finalizers run in reverse order, so the loops are still running during this one.

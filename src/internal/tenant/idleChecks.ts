@@ -1,13 +1,16 @@
 /**
- * The registry through which background components tell `DgenTest.awaitIdle` what they still have to do. Checks run only
- * while a test waits, so they may read the store.
+ * The registry through which background components tell `DgenTest.awaitIdle` and `Tenant.runUntilIdle` what they still
+ * have to do. Checks run only while one of those waits, so they may read the store.
  *
  * Owner: a check belongs to the scope of its component. All layers of one tenant on one store in this process share
  * their checks.
  */
+import type * as Clock from "effect/Clock"
+import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import type * as Scope from "effect/Scope"
+import type { TestClock } from "effect/testing/TestClock"
 import type { Notifier } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import { equalsBytes } from "../../Tuple.ts"
@@ -19,17 +22,35 @@ import type { TenantRuntime } from "./service.ts"
  */
 export type IdleCheck = Effect.Effect<ReadonlyArray<string>, BackendError>
 
+/**
+ * Returns the time at which a component next has work: a past time while it has some, and `Infinity` if it has none. It also
+ * does what a short-lived process cannot leave to others (rule A5). `run` is the scope of the `runUntilIdle` that asks.
+ */
+export type DueCheck = (run: Scope.Scope) => Effect.Effect<number, BackendError>
+
+/** The due time of work that is in progress. */
+export const NOW = -Infinity
+
+/** The due check of a component that has nothing to do until `dueMillis`, unless its idle check finds work. */
+export const dueUnlessBusy = (check: IdleCheck, dueMillis: () => number): DueCheck => () =>
+  Effect.map(check, (lines) => lines.length > 0 ? NOW : dueMillis())
+
 interface Registration {
   readonly tenant: TenantRuntime
   readonly check: IdleCheck
+  readonly due: DueCheck
 }
 
 const registrationsOf = memoize((_store: Notifier) => new Set<Registration>())
 
-/** Makes tests wait for a component, until the scope closes. */
-export const addIdleCheck = (tenant: TenantRuntime, check: IdleCheck): Effect.Effect<void, never, Scope.Scope> => {
+/** Registers a component until the scope closes. */
+export const addIdleCheck = (
+  tenant: TenantRuntime,
+  check: IdleCheck,
+  due = dueUnlessBusy(check, () => Infinity)
+): Effect.Effect<void, never, Scope.Scope> => {
   const registrations = registrationsOf(tenant.backend.notifier)
-  const registration = { tenant, check }
+  const registration = { tenant, check, due }
   return Effect.acquireRelease(
     Effect.sync(() => void registrations.add(registration)),
     () => Effect.sync(() => registrations.delete(registration))
@@ -41,3 +62,12 @@ export const getIdleChecks = ({ backend, prefix }: TenantRuntime): ReadonlyArray
   [...registrationsOf(backend.notifier)].filter(({ tenant }) =>
     equalsBytes(tenant.prefix, prefix) && !tenant.recovery.isStopped
   )
+
+/** Work can pass from one component to another that was just checked, so one idle round proves nothing. */
+export const IDLE_ROUNDS = 2
+
+/** Sleeps in real time, also under a `TestClock`. */
+export const sleepLive = (clock: Clock.Clock & Partial<TestClock>, millis: number): Effect.Effect<void> => {
+  const delay = Effect.sleep(Duration.millis(millis))
+  return clock.withLive?.(delay) ?? delay
+}

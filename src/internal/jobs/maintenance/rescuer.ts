@@ -26,22 +26,27 @@
  * 8. The checkpoints are dropped after a failure of the store, during which owners could not renew their leases, and
  *    after a change of the store, which can bring replaced heartbeat keys back. If the store refuses a batch, they are
  *    dropped only when it accepts writes again.
+ * 9. A short-lived process outlives no checkpoint. `runUntilIdle` therefore stores one, with a wall-clock time, for its
+ *    next call in any process (rule A5). This is the only exception to invariant 1, and the loop never reads that row.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
+import { constVoid } from "effect/Function"
 import * as Random from "effect/Random"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
+import { MAX_CLOCK_SKEW_MILLIS } from "../../recurrence/missed.ts"
 import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { ChangeTimer, monotonicTimeMillis, sleepUntil } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
+import { NOW } from "../../tenant/idleChecks.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { requestTask } from "../../tenant/tasks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { transactReportingFailures } from "../../transaction/retryLoop.ts"
+import { transact, transactReportingFailures } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { Heartbeats, type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
 import { type JobScope, type JobTypeModel, loopOptions, retryDelay } from "../definition/model.ts"
@@ -190,7 +195,8 @@ const processEntries = Effect.fnUntraced(function*(
 })
 
 const rescueBatch =
-  (runtime: JobTypeRuntime, state: RescuerState, upTo: Uint8Array): SweepBatch => (jobScope, limit, skip) => {
+  (runtime: JobTypeRuntime, state: Pick<RescuerState, "epoch">, upTo: Uint8Array): SweepBatch =>
+  (jobScope, limit, skip) => {
     const { keys, model, tx } = jobScope
     if (tx.epoch !== state.epoch) {
       // The write changes nothing. It makes the batch fail until the store accepts writes (invariant 8).
@@ -233,15 +239,73 @@ const cleanBatch = (runtime: JobTypeRuntime, state: EndedState): SweepBatch => (
   )
 }
 
+const sweep = ({ keys, tenant }: JobTypeRuntime, model: JobTypeModel, batch: SweepBatch, onStoreFailure = constVoid) =>
+  runBatches(
+    tenant,
+    { ...loopOptions(model.type, "a maintenance batch"), onStoreFailure },
+    { skip: 0 },
+    (tx, { skip }, limit) => batch({ model, tx, keys }, limit, skip)
+  )
+
 /** Removes the finished jobs whose retention has ended, for a type whose loop this process does not run. */
 export const removeExpired = (tenant: TenantRuntime, model: JobTypeModel): Effect.Effect<void> =>
-  Effect.scoped(Effect.flatMap(retainTypeRuntime(tenant, model), (runtime) =>
-    runBatches(
+  Effect.scoped(
+    Effect.flatMap(
+      retainTypeRuntime(tenant, model),
+      (runtime) => sweep(runtime, model, cleanBatch(runtime, "finished"))
+    )
+  )
+
+/**
+ * Returns the stored checkpoint and its expiry. It is replaced if it covers no running job, if the lease timeout has changed
+ * since, if its time is in the future, or if it is `spent` (invariant 9).
+ */
+const updateCheckpoint = Effect.fnUntraced(function*(jobScope: JobScope, spent: Uint8Array | undefined) {
+  const { keys, tx } = jobScope
+  const [heartbeats, checkpoints] = [Heartbeats.of(keys), Settings.StoredCheckpoint.of(keys)]
+  const [stored, [oldest], [newest], change = new Uint8Array(), { leaseTimeoutMillis }] = yield* allReads([
+    checkpoints.read(tx, []),
+    heartbeats.range(tx, { limit: 1, snapshot: true }),
+    heartbeats.range(tx, { limit: 1, reverse: true, snapshot: true }),
+    Settings.TimeoutChange.of(keys).get(tx, [], true),
+    Settings.read(jobScope)
+  ])
+  if (oldest === undefined) return void (stored && checkpoints.clear(tx, []))
+  const later = (stamp: Uint8Array) => Tuple.compareBytes(stamp, change) < 0 ? change : stamp
+  let checkpoint = stored?.value
+  if (
+    checkpoint === undefined || Tuple.compareBytes(checkpoint.stamp, later(oldest.key![0])) < 0 ||
+    checkpoint.seenAtMillis > tx.timeMillis + MAX_CLOCK_SKEW_MILLIS ||
+    spent && Tuple.equalsBytes(spent, checkpoint.stamp)
+  ) checkpoints.set(tx, [], checkpoint = { stamp: later(newest!.key![0]).slice(), seenAtMillis: tx.timeMillis })
+  const propagationMillis = Tuple.compareBytes(oldest.key![0], change) < 0 ? TIMEOUT_PROPAGATION_MILLIS : 0
+  const expiryMillis = checkpoint.seenAtMillis + propagationMillis + leaseTimeoutMillis
+  return { stamp: checkpoint.stamp, epoch: tx.epoch, expiryMillis, isExpired: expiryMillis <= tx.timeMillis }
+})
+
+/** Does the loop's due work for `runUntilIdle`, and returns the time at which the next lease expires (invariant 9). */
+export const maintainOnce = Effect.fnUntraced(function*(runtime: JobTypeRuntime, model: JobTypeModel) {
+  const { keys, tenant } = runtime
+  const update = (spent?: Uint8Array) =>
+    transact(
       tenant,
-      loopOptions(model.type, "a maintenance batch"),
-      { skip: 0 },
-      (tx, { skip }, limit) => cleanBatch(runtime, "finished")({ model, tx, keys: runtime.keys }, limit, skip)
-    )))
+      withAttempt((tx) =>
+        allReads([
+          updateCheckpoint({ model, tx, keys }, spent),
+          ...ENDED_STATES.map((state) =>
+            Effect.map(nextRemovalTime(tx, keys, model, state), (millis) => millis < tx.timeMillis)
+          )
+        ])
+      )
+    )
+  const [checkpoint, ...hasExpired] = yield* update()
+  for (const state of ENDED_STATES.filter((_, index) => hasExpired[index])) {
+    yield* sweep(runtime, model, cleanBatch(runtime, state))
+  }
+  if (!checkpoint?.isExpired) return checkpoint?.expiryMillis ?? Infinity
+  yield* sweep(runtime, model, rescueBatch(runtime, checkpoint, checkpoint.stamp))
+  return yield* Effect.as(update(checkpoint.stamp), NOW)
+})
 
 /** Runs one iteration and then waits until the next is due. Returns whether the loop is still needed. */
 const runIteration = Effect.fnUntraced(function*(
@@ -251,15 +315,8 @@ const runIteration = Effect.fnUntraced(function*(
   const stayedUnused = runtime.trackUsage()
   // The whole iteration uses this model, even if the active model changes meanwhile.
   const model = runtime.activeModel
-  const { keys, tenant } = runtime
+  const { tenant } = runtime
   const onStoreFailure = () => state.epoch = undefined
-  const sweep = (runBatch: SweepBatch) =>
-    runBatches(
-      tenant,
-      { ...loopOptions(model.type, "a maintenance batch"), onStoreFailure },
-      { skip: 0 },
-      (tx, { skip }, limit) => runBatch({ model, tx, keys }, limit, skip)
-    )
   const status = yield* transactReportingFailures(tenant, readStatus(runtime, model), onStoreFailure)
   const { leaseTimeoutMillis, newestStamp, nextRemovalAt, observedChanged, observedRevoked, timeoutChangeStamp } =
     status
@@ -278,11 +335,14 @@ const runIteration = Effect.fnUntraced(function*(
   let expiredCount = 0
   while (expiredCount < checkpoints.length && expiresAt(checkpoints[expiredCount]!) <= monotonicNow) expiredCount++
   if (expiredCount > 0) {
-    yield* sweep(rescueBatch(runtime, state, checkpoints[expiredCount - 1]!.stamp))
+    yield* sweep(runtime, model, rescueBatch(runtime, state, checkpoints[expiredCount - 1]!.stamp), onStoreFailure)
     checkpoints.splice(0, expiredCount)
   }
   if (nextRemovalAt <= now) {
-    yield* Effect.forEach(ENDED_STATES, (endedState) => sweep(cleanBatch(runtime, endedState)))
+    yield* Effect.forEach(
+      ENDED_STATES,
+      (endedState) => sweep(runtime, model, cleanBatch(runtime, endedState), onStoreFailure)
+    )
   }
   // No job is running, so no lease can expire until a job changes.
   if (newestStamp === undefined && nextRemovalAt > now) {

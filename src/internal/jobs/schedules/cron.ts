@@ -35,7 +35,7 @@ import { catchUpStart, occurrencesBetween } from "../../recurrence/occurrences.t
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { sleepUntil } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
-import { addIdleCheck } from "../../tenant/idleChecks.ts"
+import { addIdleCheck, dueUnlessBusy } from "../../tenant/idleChecks.ts"
 import { withTenantScope } from "../../tenant/lifetime.ts"
 import { claimName } from "../../tenant/names.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -61,6 +61,12 @@ const MIN_HEARTBEAT_INTERVAL_MILLIS = 60_000
  * Number of heartbeat intervals without a heartbeat after which even a running process treats the schedule as stopped.
  */
 const MAX_MISSED_HEARTBEATS = 2
+
+/**
+ * The part of the catch-up window after which a short run is due. The stored heartbeat can be a quarter of the window old.
+ * A window spans two occurrences, so a fraction above a half adds no run to a regular schedule.
+ */
+const RUN_AGAIN_FRACTION = 0.6
 
 const heartbeatInterval = ({ catchUpWindowMillis }: CronSchedule): number =>
   Math.max(
@@ -91,6 +97,8 @@ interface LogEntry {
 interface IterationResult extends SchedulerState {
   /** The time of the next occurrence or heartbeat, whichever is earlier. */
   readonly wakeAtMillis: number
+  /** The next occurrence, or an earlier time by which some process must run the schedule so that it does not restart. */
+  readonly dueMillis?: number
   readonly logEntries: ReadonlyArray<LogEntry>
   readonly observed: ObservedValue
 }
@@ -142,7 +150,7 @@ const resolveStart = (
 
 const effectiveCatchUpWindow = (
   { catchUpWindowMillis, recurrence }: CronSchedule,
-  { watermarkMillis }: Row
+  { watermarkMillis }: Pick<Row, "watermarkMillis">
 ): number => {
   const first = recurrence.next(watermarkMillis)
   const second = first === undefined ? undefined : recurrence.next(first)
@@ -264,6 +272,9 @@ const runIteration = Effect.fnUntraced(
       isCatchingUp: due.hasMore,
       epoch,
       wakeAtMillis,
+      dueMillis: isPaused || nextMillis === undefined
+        ? Infinity
+        : Math.min(nextMillis, now + effectiveCatchUpWindow(schedule, due) * RUN_AGAIN_FRACTION),
       logEntries,
       observed
     }
@@ -322,7 +333,10 @@ const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronS
   )
   const check = Effect.map(isIdle, (is) => is ? [] : [`${label} is due`])
   const loop = backgroundLoop({ component: "jobs", name: label }, iteration)
-  return Effect.andThen(addIdleCheck(runtime.tenant, check), Effect.forkScoped(loop))
+  // The timers of a process that was frozen can have stood still.
+  const wake = Effect.map(Clock.currentTimeMillis, (now) => (last?.wakeAtMillis ?? Infinity) <= now && watch.wakeAll())
+  const due = dueUnlessBusy(Effect.andThen(wake, check), () => last?.dueMillis ?? Infinity)
+  return Effect.andThen(addIdleCheck(runtime.tenant, check, due), Effect.forkScoped(loop))
 }
 
 export const layerCron = (

@@ -35,6 +35,12 @@ export const TimeoutChange = Table.make(JobType, "timeout-changed", {
   about: "The versionstamp of the last change of the lease timeout."
 })
 
+export const StoredCheckpoint = Table.make(JobType, "checkpoint", {
+  key: [],
+  value: Value.fields({ stamp: Schema.Uint8Array, seenAtMillis: Schema.Finite }),
+  about: "The newest heartbeat that `runUntilIdle` has seen, and when. It exists if that call has left jobs running."
+})
+
 const isLeaseTimeout = (millis: unknown): millis is number =>
   Number.isFinite(millis) && (millis as number) >= MIN_LEASE_TIMEOUT_MILLIS
 

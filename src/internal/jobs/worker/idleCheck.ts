@@ -1,10 +1,11 @@
-/** The idle check of a worker (`tenant/idleChecks.ts`). */
+/** The idle check and the due check of a worker (`tenant/idleChecks.ts`). */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import { formatElement } from "../../diagnostics/formatElement.ts"
-import type { IdleCheck } from "../../tenant/idleChecks.ts"
+import { type DueCheck, dueUnlessBusy, type IdleCheck } from "../../tenant/idleChecks.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
+import { maintainOnce } from "../maintenance/rescuer.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { hasUnresolvedOutcomes } from "../storage/dependents.ts"
 import type { ClaimResult } from "./claim.ts"
@@ -36,3 +37,8 @@ export const checkWorker = (
   })
   return Effect.map(describe, (lines) => lines.map((line) => `jobs of type ${formatElement(type)}: ${line}`))
 }
+
+/** The next work of a worker is the job that its latest scan found to be due next, or the expiry of a lease. */
+export const dueOfWorker =
+  (runtime: JobTypeRuntime, check: IdleCheck, nextJobMillis: () => number): DueCheck => (run) =>
+    Effect.zipWith(maintainOnce(runtime, runtime.activeModel), dueUnlessBusy(check, nextJobMillis)(run), Math.min)

@@ -189,7 +189,7 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
   yield* runtime.registerWorker(workerModel)
   yield* startMaintenance(runtime)
   yield* worker.register
-  yield* addIdleCheck(runtime.tenant, worker.idleCheck)
+  yield* addIdleCheck(runtime.tenant, worker.idleCheck, worker.dueCheck)
   for (const loop of worker.loops) yield* Effect.forkScoped(loop)
   // Finalizers run in reverse order, so the loops keep running until the drain has finished.
   yield* Effect.addFinalizer(() => worker.drain(config.graceMillis))

@@ -43,7 +43,7 @@ import { WaitGroup } from "../../runtime/waitGroup.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
-import type { IdleCheck } from "../../tenant/idleChecks.ts"
+import { type DueCheck, type IdleCheck, NOW } from "../../tenant/idleChecks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { isStoreFailure } from "../../transaction/failures.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
@@ -64,7 +64,7 @@ import {
   releaseIfStoreFailed,
   toHandlerOutcome
 } from "./completer.ts"
-import { checkWorker } from "./idleCheck.ts"
+import { checkWorker, dueOfWorker } from "./idleCheck.ts"
 import { estimateRewriteBytes, type LeasedJob, type LeaseLoss, LeaseManager } from "./leases.ts"
 import { getPoisonIsolator, type IsolationMember, type PoisonIsolator } from "./poisonIsolation.ts"
 import { PrefetchController } from "./prefetch.ts"
@@ -231,6 +231,15 @@ export class Worker<E> implements IsolationMember {
 
   get idleCheck(): IdleCheck {
     return checkWorker(this.#runtime, () => ({ leased: this.#leases.jobs, lastScan: this.#lastScan }))
+  }
+
+  get dueCheck(): DueCheck {
+    const due = dueOfWorker(this.#runtime, this.idleCheck, () => this.#lastScan?.nextDueAt ?? NOW)
+    return (run) => {
+      // The timers of a process that was frozen can have stood still.
+      if ((this.#lastScan?.nextDueAt ?? Infinity) <= this.#clock.currentTimeMillisUnsafe()) this.wake()
+      return due(run)
+    }
   }
 
   wake(): void {

@@ -1,7 +1,9 @@
 /** Describes the unfinished work of a server, for the idle checks of consumers and hosts (`tenant/idleChecks.ts`). */
+import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Queue from "../../queue/queue.ts"
-import type { IdleCheck } from "../../tenant/idleChecks.ts"
+import { allReads } from "../../runtime/eager.ts"
+import { type DueCheck, type IdleCheck, NOW } from "../../tenant/idleChecks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
@@ -35,4 +37,37 @@ export const checkStartedServer = (server: ServerInstance): IdleCheck =>
       transact(tenant, withAttempt((tx) => describeStoredWork(tx, keys, name))),
       (stored) => stored.length > 0 ? stored : running
     )
+  })
+
+/** The times until which servers wait before they try a failed message or an unreadable state again. */
+export const retryTimes = new WeakMap<ServerInstance, number>()
+
+/** A short run waits for a retry within this time. Each new process starts a restart schedule with its shortest delay. */
+const MAX_AWAITED_RETRY_MILLIS = 1_000
+
+export const recordRetry = (server: ServerInstance, nowMillis: number, delayMillis: number): void => {
+  if (delayMillis > MAX_AWAITED_RETRY_MILLIS) retryTimes.set(server, nowMillis + delayMillis)
+}
+
+/** Returns whether a handler or an action is running. A consumer that waits is in flight too. */
+export const isRunning = (server: ServerInstance, nowMillis: number): boolean =>
+  server.inFlight.count > Number(server.isConsumerIdle || (retryTimes.get(server) ?? NOW) > nowMillis)
+
+/** Returns the time at which a server next has stored work. Messages that wait for a lock are due when it expires. */
+export const readDueMillis = (tx: Attempt, keys: ServerKeys, lockTimeoutMillis: number, server?: ServerInstance) =>
+  Effect.map(
+    allReads([tx.get(keys.header, true), Queue.peek(tx, keys, 1), readFirstTimer(tx, keys)]),
+    ([header, [head], timer]) => {
+      const lock = tryDecode(header)?.lock
+      const queueMillis = lock !== undefined ? lock.millis + lockTimeoutMillis : head === undefined ? Infinity : NOW
+      return Math.max(Math.min(queueMillis, timer?.due ?? Infinity), (server && retryTimes.get(server)) ?? NOW)
+    }
+  )
+
+export const dueOfStartedServer = (server: ServerInstance): DueCheck => () =>
+  Effect.flatMap(Clock.currentTimeMillis, (nowMillis) => {
+    const { keys, options, tenant } = server
+    if (isRunning(server, nowMillis)) return Effect.succeed(NOW)
+    if (!options.consume || isEnded(server)) return Effect.succeed(Infinity)
+    return transact(tenant, withAttempt((tx) => readDueMillis(tx, keys, options.lockTimeoutMillis, server)))
   })

@@ -44,7 +44,7 @@ import { addToList, decodeHeader, readState, withServerIdentity, writeHeader } f
 import { checkGrowth } from "../storage/stateSize.ts"
 import { consume } from "./consumer.ts"
 import * as ServerHandle from "./handle.ts"
-import { checkStartedServer } from "./pendingWork.ts"
+import { checkStartedServer, dueOfStartedServer } from "./pendingWork.ts"
 import { shutDown } from "./shutdown.ts"
 
 /**
@@ -202,7 +202,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
     )
   )
   yield* Scope.provide(tenant.recovery.addStep(restoreServer(server)), scope)
-  yield* Scope.provide(addIdleCheck(tenant, checkStartedServer(server)), scope)
+  yield* Scope.provide(addIdleCheck(tenant, checkStartedServer(server), dueOfStartedServer(server)), scope)
   if (hasUnboundedLocks(server)) {
     yield* logWarning(
       `${server.name}: some messages lock, but lockTimeout is not set. If a process crashes while it holds the lock, ` +

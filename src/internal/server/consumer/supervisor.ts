@@ -44,6 +44,7 @@ import type { AcquiredLock } from "../pipeline/model.ts"
 import type { BatchResult, ConsumerState } from "./consumerState.ts"
 import { type DelayEnd, endOfItemDelay, endOfRequeuedDelay } from "./delayEnd.ts"
 import { runLocked } from "./lockedHandler.ts"
+import { recordRetry, retryTimes } from "./pendingWork.ts"
 import { failedItem, handleTurnFailure, runTurn } from "./turn.ts"
 
 const DEFAULT_RESTART = cappedBackoff("50 millis", "30 seconds")
@@ -231,7 +232,12 @@ export class Supervisor {
       watchPermits.withPermitsIfAvailable(1)(watch),
       Option.match({ onSome: Effect.succeed, onNone: () => awaitNotifications })
     )
-    const wait = () => Effect.raceFirst(Effect.as(delay.run, undefined), end)
+    const wait = () =>
+      withFinalizer((setFinalizer, fiber) => {
+        recordRetry(this.#server, fiber.getRef(Clock.Clock).currentTimeMillisUnsafe(), delay.millis)
+        setFinalizer(() => void retryTimes.delete(this.#server))
+        return Effect.raceFirst(Effect.as(delay.run, undefined), end)
+      })
     const ended = Effect.filterOrElse(read(begin), (reason) => reason !== undefined, wait)
     return Effect.map(ended, (reason) => reason === "removed" ? this.#reset() : undefined)
   }

@@ -21,6 +21,7 @@
  * 7. A turn that needs another version of the application is declined, and the server is delegated to other hosts
  *    (`delegator.ts`). A server that is delegated to this host gets turns wherever it is placed. Only the last host
  *    that declines records an unreadable state. A delegate that declines counts no delivery attempt.
+ * 8. During `runUntilIdle`, this host places every server on itself, because its peers may be dead or frozen (rule A5).
  */
 import type * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -29,7 +30,7 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import * as Result from "effect/Result"
-import type * as Scope from "effect/Scope"
+import * as Scope from "effect/Scope"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
@@ -44,6 +45,7 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import type { BatchResult } from "../consumer/consumerState.ts"
 import * as ServerHandle from "../consumer/handle.ts"
+import { recordRetry } from "../consumer/pendingWork.ts"
 import type { TurnError } from "../consumer/supervisor.ts"
 import type { Behaviour } from "../definition/model.ts"
 import { type HostServices, reportUnreadable, type ServerInstance, signalShutdown } from "../dispatch/instance.ts"
@@ -90,6 +92,8 @@ export class Host implements LocalHost {
   readonly #hostServices: HostServices
   readonly #clock: Clock.Clock
   readonly #closing = Latch.makeUnsafe(false)
+  /** The scopes of the calls of `runUntilIdle` in progress (invariant 8). */
+  readonly #shortRuns = new Set<Scope.Scope>()
   #isClosed = false
 
   constructor(config: HostConfig) {
@@ -204,7 +208,7 @@ export class Host implements LocalHost {
    */
   #onMembershipChange(): void {
     const { hostIds, selfId } = this.#membership.liveHosts(this.#name)
-    this.#watcher.setHosts(selfId, hostIds)
+    this.#watcher.setHosts(selfId, this.#shortRuns.size > 0 ? [selfId] : hostIds)
     this.#activations.passivateIdle((activation) => !this.isPreferred(activation.hash))
     for (const activation of this.#activations.all) {
       if (activation.declined !== undefined && this.isPreferred(activation.hash)) this.#delegator.delegate(activation)
@@ -319,6 +323,7 @@ export class Host implements LocalHost {
       const isNewerState = error.error.reason === "NewerVersion"
       const isLast = this.#delegator.decline(activation, resident, isNewerState)
       const millis = Math.min(WALL_CLOCK_POLL_MILLIS, RETRY_MILLIS * 2 ** activation.declined!.repeats)
+      recordRetry(server, this.#clock.currentTimeMillisUnsafe(), millis)
       // Only a newer state is normal in a deploy. A failed migration must show while old hosts still run its server.
       if (!isLast && (isNewerState || isDelegate)) return Effect.succeed(millis)
       const logged = logError(`${server.name}: cannot read the stored state; retrying with backoff`, error.error)
@@ -361,6 +366,36 @@ export class Host implements LocalHost {
   #releaseSlot(activation: Activation): void {
     this.#runQueue.release(activation)
     this.#startTurns()
+  }
+
+  // --- Short runs ---
+
+  /** Places every server on this host until `run` closes (invariant 8). */
+  placeAll(run: Scope.Scope): Effect.Effect<void> {
+    if (this.#shortRuns.has(run)) return Effect.void
+    const update = (change: "add" | "delete") => {
+      this.#shortRuns[change](run)
+      if (!this.#isClosed) this.#onMembershipChange()
+    }
+    update("add")
+    return Scope.addFinalizer(run, Effect.sync(() => update("delete")))
+  }
+
+  /** Schedules a server with due work. This host may have had no notification, or its timers may have stood still. */
+  resume(packed: Uint8Array, readyMarker: Uint8Array): void {
+    const activation = this.#activations.get(packed)
+    if (activation === undefined || activation.status === "idle" || activation.isAwaitingLock) {
+      if (activation !== undefined) activation.readyMarker = ""
+      this.wake(packed, readyMarker)
+    }
+  }
+
+  findServer(packed: Uint8Array): ServerInstance | undefined {
+    return this.#activations.get(packed)?.resident?.server
+  }
+
+  get lockTimeoutMillis(): number {
+    return this.#config.options.lockTimeoutMillis
   }
 
   // --- Direct messages ---

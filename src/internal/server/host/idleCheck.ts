@@ -1,10 +1,16 @@
-/** The idle check of a host (`tenant/idleChecks.ts`). */
+/** The idle check and the due check of a host (`tenant/idleChecks.ts`). */
+import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import type { IdleCheck } from "../../tenant/idleChecks.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../encoding/bytes.ts"
+import { allReads } from "../../runtime/eager.ts"
+import * as Table from "../../table/table.ts"
+import { type DueCheck, type IdleCheck, NOW } from "../../tenant/idleChecks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { describeStoredWork, RUNNING_WORK } from "../consumer/pendingWork.ts"
+import { describeStoredWork, isRunning, readDueMillis, RUNNING_WORK } from "../consumer/pendingWork.ts"
 import type { Definition } from "../definition/model.ts"
 import { Alarms, dueMillisOf } from "../storage/alarmIndex.ts"
 import { formatTuid, ServerKeys } from "../storage/layout.ts"
@@ -39,4 +45,41 @@ export const checkHost = (host: Host): IdleCheck =>
         !inFlight.isIdle && !stored.some((line) => line.startsWith(`${name}:`))
       ).map(({ name }) => `${name}: ${RUNNING_WORK}`)
     ]
+  )
+
+/** Number of ready servers that one transaction of a due check reads. */
+const PAGE_ROWS = 32
+
+/** Returns the earliest due time of the alarms and of the ready servers from `begin` on. It stops at work that is due. */
+const findDueMillis = (host: Host, begin?: Uint8Array): Effect.Effect<number, BackendError> => {
+  const read = Effect.fnUntraced(function*(tx: Attempt) {
+    const indexes = getIndexKeys(tx.prefix, host.definition.name)
+    const [[alarm], rows] = yield* allReads([
+      Alarms.of(indexes).range(tx, { limit: 1, snapshot: true }),
+      ReadyMarkers.of(indexes).range(tx, { begin, limit: PAGE_ROWS, snapshot: true })
+    ])
+    const alarmMillis = alarm === undefined ? Infinity : dueMillisOf(alarm)
+    if (alarmMillis <= tx.timeMillis) host.wakeAt(0)
+    const times = yield* allReads(
+      rows.filter(Table.isIntact).map(({ key: [, tuid], value }) => {
+        const [keys, packed] = [new ServerKeys(tx.prefix, tuid, host.definition), Tuple.pack(tuid)]
+        return Effect.map(readDueMillis(tx, keys, host.lockTimeoutMillis, host.findServer(packed)), (millis) => {
+          if (millis <= tx.timeMillis) host.resume(packed, value)
+          return millis
+        })
+      })
+    )
+    const millis = Math.min(alarmMillis, ...times)
+    return { millis, last: millis > tx.timeMillis ? rows[PAGE_ROWS - 1] : undefined }
+  })
+  return Effect.flatMap(transact(host.tenant, withAttempt(read)), ({ last, millis }) =>
+    last === undefined
+      ? Effect.succeed(millis)
+      : Effect.map(findDueMillis(host, Bytes.keyAfter(last.rawKey)), (rest) => Math.min(millis, rest)))
+}
+
+export const dueOfHost = (host: Host): DueCheck => (run) =>
+  Effect.flatMap(
+    Effect.andThen(host.placeAll(run), Clock.currentTimeMillis),
+    (now) => host.servers.some((server) => isRunning(server, now)) ? Effect.succeed(NOW) : findDueMillis(host)
   )

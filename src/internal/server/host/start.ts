@@ -36,7 +36,7 @@ import { publishManifest } from "../storage/manifest.ts"
 import { makeTimerClient } from "../timers/client.ts"
 import { ActivationTable } from "./activationTable.ts"
 import { Host } from "./host.ts"
-import { checkHost } from "./idleCheck.ts"
+import { checkHost, dueOfHost } from "./idleCheck.ts"
 import { startReconciler } from "./reconciler.ts"
 
 /** A call runs on the host or on any guest, so they must all have the same handlers. */
@@ -82,7 +82,7 @@ export const startHost = Effect.fnUntraced(
     hosts.set(name, host)
     yield* Scope.addFinalizer(parent, Effect.sync(() => hosts.delete(name)))
     yield* Scope.provide(tenant.recovery.addStep(Effect.andThen(storeManifest, host.forgetWork)), parent)
-    yield* Scope.provide(addIdleCheck(tenant, checkHost(host)), parent)
+    yield* Scope.provide(addIdleCheck(tenant, checkHost(host), dueOfHost(host)), parent)
     yield* startReconciler(tenant)
     yield* Scope.provide(startEventMaintenance(tenant, definition), parent)
     yield* Scope.provide(startBackfills(tenant, definition), parent)

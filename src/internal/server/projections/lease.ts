@@ -12,11 +12,14 @@
  * 4. A runner does not register a projection that was removed. It registers one that the store has lost.
  * 5. A runner that waits after a failure requests a retry when a kill has hidden the failing event. Otherwise it could
  *    wait forever for an event that no status names and no operator can skip.
+ * 6. A short-lived standby outlives no probe. `runUntilIdle` therefore writes the wall-clock time into its probe, and a later
+ *    call, in any process, takes the lease if that probe is older than the timeout and there was no progress (rule A5).
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import { MAX_CLOCK_SKEW_MILLIS } from "../../recurrence/missed.ts"
 import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
@@ -25,7 +28,7 @@ import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { decodeSignal, type ProjectionRow, Projections } from "../storage/projectionRows.ts"
+import { decodeSignal, type ProjectionRow, Projections, TimedProbe } from "../storage/projectionRows.ts"
 import { type ProjectionCursor, register, type Registration } from "./cursor.ts"
 import { readBacklog, readIsolated } from "./log.ts"
 
@@ -129,6 +132,29 @@ export class Lease {
       if (remainingMillis(row, backoff, yield* monotonicTimeMillis) > 0) return false
       return (yield* readBacklog(tx, keys, row.position, 1)).count > 0
     })
+    return transact(tenant, withAttempt(read))
+  }
+
+  /** Returns the time at which this runner may deliver the waiting events. Takes an expired lease (invariant 6). */
+  nextDueMillis(backoff: Backoff | undefined): Effect.Effect<number, BackendError> {
+    const { keys, lease: own, tenant } = this.#cursor
+    const read = (tx: Attempt) =>
+      Effect.gen({ self: this }, function*() {
+        const [stored, signal] = yield* allReads([keys.read(tx, true), tx.get(keys.signal)])
+        const row = stored?.value
+        if (row === undefined || (yield* readBacklog(tx, keys, row.position, 1)).count === 0) return Infinity
+        const { lease, position } = row
+        const retryMillis = tx.timeMillis + remainingMillis(row, backoff, yield* monotonicTimeMillis)
+        if (lease === null || lease.owner === own.owner) return retryMillis
+        let probe = decodeSignal(signal) === "probe" ? TimedProbe.decode(signal!.subarray(1)) : undefined
+        if (
+          probe === undefined || !Tuple.equalsBytes(probe.position, position) ||
+          probe.millis > tx.timeMillis + MAX_CLOCK_SKEW_MILLIS
+        ) keys.notify(tx, "probe", TimedProbe.encode(probe = { millis: tx.timeMillis, position }))
+        const dueMillis = Math.max(retryMillis, probe.millis + lease.timeoutMillis)
+        if (dueMillis <= tx.timeMillis) this.#take(tx, row)
+        return dueMillis
+      })
     return transact(tenant, withAttempt(read))
   }
 

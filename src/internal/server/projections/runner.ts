@@ -143,7 +143,7 @@ export class Runner {
     )
     return Effect.andThen(
       Effect.acquireRelease(Effect.forkDetach(loop), (fiber) => this.#close(fiber)),
-      addIdleCheck(this.#cursor.tenant, idleCheck)
+      addIdleCheck(this.#cursor.tenant, idleCheck, () => this.#lease.nextDueMillis(this.#backoff))
     )
   }
 

@@ -126,6 +126,9 @@ export const readTrimmedPosition = (
 
 export const decodeSignal = (bytes: Uint8Array | undefined): Signal => SIGNALS[bytes?.[0] ?? 0] ?? "change"
 
+/** The content of a probe of `runUntilIdle`: when it was written, and the projection's position at that time. */
+export const TimedProbe = Value.fields({ millis: Schema.Finite, position: PositionOrEmpty })
+
 /** The keys of one projection, and the writes to them. */
 export class ProjectionKeys {
   readonly name: string
@@ -166,8 +169,8 @@ export class ProjectionKeys {
   }
 
   /** Wakes the processes that run the projection. */
-  notify(tx: Attempt, signal: Signal): void {
-    tx.set(this.signal, Bytes.concat(Uint8Array.of(SIGNALS.indexOf(signal)), tx.attemptId))
+  notify(tx: Attempt, signal: Signal, content = tx.attemptId): void {
+    tx.set(this.signal, Bytes.concat(Uint8Array.of(SIGNALS.indexOf(signal)), content))
     notifySubscribers(tx, this.signal)
   }
 
