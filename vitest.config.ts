@@ -83,8 +83,9 @@ const onStore = (store: Store, include: Array<string>, hosted = false): Project 
   include,
   exclude: [
     ...store === "memory" ? [] : STORE_INDEPENDENT,
-    // This suite needs a store that its child processes can open from a file path.
+    // These suites need a store that their child processes can open.
     ...store === "sqlite" || store === "foundationdb" ? [] : suites("host/processes"),
+    ...["sqlite", "postgres", "foundationdb"].includes(store) ? [] : suites("host/oneShot"),
     // These suites declare their own hosted definitions.
     ...hosted ? suites("server/roundTrips", "server/stateVersions") : []
   ],

@@ -193,8 +193,6 @@ export const transact = <A, E>(
       : failInvalidArgument(`Tenant.transact: a transaction must be an Effect, not ${formatValue(effect)}`)
   })
 
-const RUN_RULES = { timeoutMillis: Options.optional(Options.finiteDuration(1), 30_000) }
-
 /**
  * Runs whatever is due for the hosts, started servers, workers, schedules, workflows and projections of the current tenant
  * layer, and returns the time of the next due work. It is meant for a short-lived process that a scheduler starts. Build
@@ -237,14 +235,15 @@ export const runUntilIdle = (
   options?: { readonly timeout?: Duration.Input | undefined }
 ): Effect.Effect<Option.Option<DateTime.Utc>, InvalidOption | BackendError, Tenant> =>
   Effect.withFiber((fiber): Effect.Effect<Option.Option<DateTime.Utc>, InvalidOption | BackendError> =>
-    dieIfInHandler(fiber, "Tenant.runUntilIdle") ?? Result.match(Options.parse(RUN_RULES, options), {
-      onFailure: (problem) => Effect.fail(new InvalidOption(problem)),
-      onSuccess: ({ timeoutMillis }) =>
-        Effect.map(
-          ShortRun.runUntilIdle(Context.getUnsafe(fiber.context, CurrentTenant), timeoutMillis),
-          (millis) => DateTime.make(Math.ceil(millis))
-        )
-    })
+    dieIfInHandler(fiber, "Tenant.runUntilIdle") ??
+      Result.match(Options.parse({ timeoutMillis: Options.optional(Options.finiteDuration(1), 30_000) }, options), {
+        onFailure: (problem) => Effect.fail(new InvalidOption(problem)),
+        onSuccess: ({ timeoutMillis }) =>
+          Effect.map(
+            ShortRun.runUntilIdle(Context.getUnsafe(fiber.context, CurrentTenant), timeoutMillis),
+            (millis) => DateTime.make(Math.ceil(millis))
+          )
+      })
   )
 
 /**

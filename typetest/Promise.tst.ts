@@ -1,6 +1,6 @@
 /** Type tests for `effect-dgen/promise`. */
-import { type Layer, Schema } from "effect"
-import { DgenServer, Jobs, type Tenant } from "effect-dgen"
+import { type DateTime, type Effect, type Layer, type Option, Schema } from "effect"
+import { type BackendError, DgenServer, Jobs, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import { DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
 import { describe, expect, test } from "tstyche"
@@ -57,6 +57,14 @@ describe("the promise client", () => {
     expect(dgen.workflow(Order).execute({ id: "a" }, { signal })).type.toBe<Promise<number>>()
     expect(dgen.workflow(Order).start).type.not.toBeCallableWith({ id: 1 })
     expect(dgen.workflow(Order).succeed).type.not.toBeCallableWith(Paid, { executionId: "a", value: "1" })
+  })
+
+  test("runUntilIdle returns the time of the next due work", () => {
+    expect(dgen.runUntilIdle({ timeout: "5 seconds", signal })).type.toBe<Promise<Date | undefined>>()
+    expect(Tenant.runUntilIdle({ timeout: "5 seconds" })).type.toBe<
+      Effect.Effect<Option.Option<DateTime.Utc>, DgenServer.InvalidOption | BackendError.BackendError, Tenant.Tenant>
+    >()
+    expect(Tenant.runUntilIdle).type.not.toBeCallableWith({ timeout: "soon" })
   })
 
   test("needs a layer with a tenant, and an engine for workflows", async () => {

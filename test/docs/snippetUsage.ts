@@ -7,6 +7,12 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
   "docs/guides/continuations.md": { AgentActions: "await $start(AgentActions)" },
   "docs/guides/actions.md": { requeueDeadActions: "await $run(requeueDeadActions, OrdersHost)" },
   "docs/guides/promises.md": {
+    stockOf: `const take = async (body: string) => (await app.request("/stock/plums", { method: "POST", body })).status
+      const statuses = [await take('{"count":1}'), await take('{"count":11}'), await take("{}")].join()
+      const live = (await app.request("/stock/plums/live")).body!.getReader()
+      await live.read()
+      await live.cancel()
+      if (statuses !== "200,409,400") throw new Error(statuses)`,
     getDgen: `const request = new Request("http://shop/stock/pears", { method: "POST", body: '{"count":11}' })
       const { status } = await POST(request, { params: Promise.resolve({ item: "pears" }) })
       await (await getDgen()).dispose()

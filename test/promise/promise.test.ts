@@ -179,10 +179,12 @@ describe("iterators", () => {
 
 describe("jobs and workflows", () => {
   it("a promise client adds, awaits and removes jobs", async () => {
-    const emails = (await start()).dgen.jobs(Emails)
+    const { dgen } = await start()
+    const emails = dgen.jobs(Emails)
     const options = { signal: new AbortController().signal }
     await emails.add("a", "ada", options)
-    await emails.add("b", "bob", { ...options, delay: "1 hour" })
+    await emails.add("b", "bob", { ...options, scheduledAt: "2100-01-01" })
+    expect(await dgen.runUntilIdle({ ...options, timeout: "1 minute" })).toEqual(new Date("2100-01-01"))
     expect(await emails.awaitEnd("a", options)).toMatchObject({ state: "finished" })
     expect([await emails.getData("a"), await emails.getState("b", options)]).toEqual(["sent to ada", "pending"])
     expect((await emails.list({ ...options, state: "pending" })).items).toHaveLength(1)

@@ -60,7 +60,11 @@ const stores: Record<ProvidedContext["store"], (root: string) => SuiteStore> = {
       await client.connect()
       await client.query(`DROP SCHEMA IF EXISTS ${schema} CASCADE`).finally(() => client.end())
     })
-    return { name: "PostgresBackend", backend: PostgresBackend.layer({ url, schema }) }
+    return {
+      name: "PostgresBackend",
+      backend: PostgresBackend.layer({ url, schema }),
+      location: `${url}${url.includes("?") ? "&" : "?"}schema=${schema}`
+    }
   },
   "foundationdb-fake": () => {
     const { fdb } = makeFake()
