@@ -69,7 +69,9 @@ describe("the promise client", () => {
 
   test("needs a layer with a tenant, and an engine for workflows", async () => {
     expect(DgenPromise.make).type.not.toBeCallableWith({} as Layer.Layer<WorkflowEngine.WorkflowEngine>)
-    expect((await DgenPromise.make({} as Layer.Layer<Tenant.Tenant>)).workflow).type.not.toBeCallableWith(Order)
+    const plain = await DgenPromise.make({} as Layer.Layer<Tenant.Tenant>)
+    // @ts-expect-error The 'this' context of type 'Runtime<Tenant>' is not assignable
+    plain.workflow(Order)
     expect(dgen).type.toBeAssignableTo<DgenPromise.Runtime>()
   })
 })

@@ -33,16 +33,15 @@ export type { Abortable, JobsClient, ServerClient, WorkflowClient } from "../int
  * @since 0.1.0
  * @category models
  */
-export interface Runtime<R = Tenant.Tenant> extends AsyncDisposable {
+export interface Runtime<in R = Tenant.Tenant> extends AsyncDisposable {
   /** Returns the client of a server. If the tuid is invalid, its methods reject with `InvalidTuid`. */
   readonly client: <D extends AnyDefinition>(definition: D, ...address: Parameters<D["client"]>) => ServerClient<D>
   /** Returns the client of a job type. */
   readonly jobs: <A>(type: JobType<A>) => JobsClient<A>
   /** Returns the client of a workflow. The layer must provide `DgenWorkflow.layer`. */
   readonly workflow: <N extends string, P extends Workflow.AnyStructSchema, S extends Schema.Top, E extends Schema.Top>(
-    workflow:
-      & Workflow.Workflow<N, P, S, E>
-      & ([WorkflowEngine] extends [R] ? unknown : "add DgenWorkflow.layer() to the layer, with Layer.provideMerge")
+    this: Runtime<WorkflowEngine>,
+    workflow: Workflow.Workflow<N, P, S, E>
   ) => WorkflowClient<P["~type.make.in"], S["Type"], E["Type"]>
   /** Runs a transaction effect, such as `Orders.find(...)`, with `Tenant.transact`. */
   readonly transact: <A, E>(effect: Effect.Effect<A, E, Transaction>, options?: Abortable) => Promise<A>

@@ -240,8 +240,9 @@ describe("the runtime", () => {
     await expect(counter.state(AbortSignal.abort() as never)).rejects.toThrow("must be given as { signal }")
     await expect(counter.call("Add", 1, 5 as never)).rejects.toThrow(`"options" must be an object`)
     await expect(dgen.workflow(Review).succeed(Approval, {} as never)).rejects.toThrow("a token or an executionId")
-    const plain = await DgenPromise.make(Store)
+    const plain: DgenPromise.Runtime = await DgenPromise.make(Layer.provideMerge(CounterHost, Store))
     onTestFinished(plain.dispose)
-    expect(() => (plain.workflow as any)(Review)).toThrow("Add DgenWorkflow.layer()")
+    // @ts-expect-error The layer has no engine.
+    expect(() => plain.workflow(Review)).toThrow("Add DgenWorkflow.layer()")
   })
 })
