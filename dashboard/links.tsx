@@ -1,5 +1,5 @@
 // Links to the pages of servers, jobs and the other objects of a tenant.
-import type { JobRef, ProcessRef, Subject } from "../src/internal/tools/dashboard/api/types.ts"
+import type { ProcessRef, Subject } from "../src/Admin.ts"
 import { Badge } from "./components.tsx"
 import { routeUrl } from "./route.ts"
 
@@ -12,6 +12,9 @@ export const ServerLink = (props: { readonly definition: string; readonly tuid: 
 /** Names a job type. The type of a durable action is named after its definition and tag, as in `Order.Email`. */
 export const jobTypeName = (type: string): string =>
   type.replace(/^\["effect-dgen\/durable","([^"]*)","([^"]*)"\]$/, "$1.$2")
+
+/** A job's type and id, in the syntax of `Admin.parseElement`. */
+export type JobRef = Readonly<Record<"type" | "id", string>>
 
 export const toJobRef = ({ id, type }: Readonly<Record<keyof JobRef, { readonly text: string }>>): JobRef => ({
   type: type.text,

@@ -1,11 +1,24 @@
 // The parts of a problem that the overview, the server list and a server's page all show.
 import { useContext } from "preact/hooks"
-import type { ProblemKind } from "../src/internal/tools/dashboard/api/types.ts"
 import { Badge, StoredText } from "./components.tsx"
 import { CanWrite } from "./mutationButton.tsx"
 
-export const ProblemBadge = ({ kind }: { readonly kind: ProblemKind }) => (
-  <Badge tone={kind.isError ? "bad" : "warn"}>{kind.label}</Badge>
+/** The problems in which something is slow or waiting, and nothing has failed. */
+const WARNINGS = new Set([
+  "blockedVacuum",
+  "oldMessage",
+  "longLock",
+  "paused",
+  "laggingProjection",
+  "pausedJobs",
+  "overdueJobs"
+])
+
+export const toneOf = (tag: string) => WARNINGS.has(tag) ? "warn" : "bad"
+
+/** Shows the tag of a problem in separate words, such as "dead letters". */
+export const ProblemBadge = ({ tag }: { readonly tag: string }) => (
+  <Badge tone={toneOf(tag)}>{tag.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`)}</Badge>
 )
 
 /** The buttons and pages that replace the CLI commands in a remedy. */

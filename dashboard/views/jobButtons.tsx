@@ -1,5 +1,6 @@
 // The buttons for one job. A durable action is repaired through its job.
-import type { JobRef, JobState } from "../../src/internal/tools/dashboard/api/types.ts"
+import type { JobState } from "../../src/Jobs.ts"
+import type { JobRef } from "../links.tsx"
 import { MutationButton } from "../mutationButton.tsx"
 
 export const JobButtons = ({ job: { id, type }, large = false, name, noun, state }: {

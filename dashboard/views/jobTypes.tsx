@@ -1,5 +1,5 @@
 // The table of job types, with the number of jobs in each state.
-import type { JobState } from "../../src/internal/tools/dashboard/api/types.ts"
+import type { JobState } from "../../src/Jobs.ts"
 import type { Row } from "../api.ts"
 import { Badge, Count, Table, type Tone } from "../components.tsx"
 import { exact } from "../format.ts"

@@ -1,5 +1,6 @@
 // The jobs view: jobs by type and state, with controls to requeue, remove and pause them.
-import type { JobState, Responses } from "../../src/internal/tools/dashboard/api/types.ts"
+import type { Responses } from "../../src/internal/tools/dashboard/api/types.ts"
+import type { JobState } from "../../src/Jobs.ts"
 import { type Row, useOperation } from "../api.ts"
 import { Badge, Card, Loaded, Page, Pager, RelativeTime, Table } from "../components.tsx"
 import { exact } from "../format.ts"

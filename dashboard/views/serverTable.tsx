@@ -1,13 +1,15 @@
 // The table of servers, with a badge for each problem.
-import type { ServerRow } from "../../src/internal/tools/dashboard/api/types.ts"
+import type { Row } from "../api.ts"
 import { Age, Badge, Count, Table } from "../components.tsx"
 import { ProblemBadge } from "../problems.tsx"
 import { routeUrl } from "../route.ts"
 
+type ServerRow = Row<"servers.list">
+
 export const Health = ({ row }: { readonly row: ServerRow }) =>
-  row.problems.length === 0
+  row.stuck.length === 0
     ? <Badge tone="good">healthy</Badge>
-    : <span class="badges">{row.problems.map((kind) => <ProblemBadge key={kind.name} kind={kind} />)}</span>
+    : <span class="badges">{row.stuck.map((tag) => <ProblemBadge key={tag} tag={tag} />)}</span>
 
 export const ServerTable = (props: {
   readonly label: string
@@ -28,16 +30,16 @@ export const ServerTable = (props: {
       { title: "Health" }
     ]}
     rows={props.rows.map((row) => ({
-      key: JSON.stringify([row.definition, row.tuid]),
+      key: JSON.stringify([row.definition, row.tuid.text]),
       cells: [
-        <a key="server" class="mono" href={routeUrl("server", { definition: row.definition, tuid: row.tuid })}>
-          {row.tuid}
+        <a key="server" class="mono" href={routeUrl("server", { definition: row.definition, tuid: row.tuid.text })}>
+          {row.tuid.text}
         </a>,
         row.definition,
-        <Count key="waiting" value={row.waiting} />,
+        <Count key="waiting" value={row.queueLength} />,
         <Age key="oldest" at={row.oldestAt} now={props.page.now} />,
-        <Age key="locked" at={row.lockedAt} now={props.page.now} />,
-        <Count key="dead" value={row.dead} tone="bad" />,
+        <Age key="locked" at={row.lock?.acquiredAt} now={props.page.now} />,
+        <Count key="dead" value={row.deadLetters} tone="bad" />,
         <Health key="state" row={row} />
       ]
     }))}

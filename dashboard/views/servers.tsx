@@ -20,7 +20,7 @@ export const Servers = ({ route: { params } }: ViewProps) => {
       <Search params={search} definitions={definitions.current} />
       <Card
         title={search["stuck"] === "1" ? "Servers that need attention" : "Servers"}
-        note={data === undefined ? undefined : plural(data.rows.length, "server")}
+        note={data === undefined ? undefined : plural(data.items.length, "server")}
       >
         <Loaded polled={polled}>
           {(data) => (
@@ -31,7 +31,7 @@ export const Servers = ({ route: { params } }: ViewProps) => {
                   ? "No servers."
                   : "No matches on this page. The next page may have some."}
                 page={data}
-                rows={data.rows}
+                rows={data.items}
               />
               <Pager
                 first={cursor === undefined ? undefined : routeUrl("servers", search)}

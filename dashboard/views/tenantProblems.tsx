@@ -1,14 +1,16 @@
 // The first card of the overview: what is wrong in the tenant.
-import type { ProblemsPage, TenantProblem } from "../../src/internal/tools/dashboard/pages/overview.ts"
+import type { ProblemsPage } from "../../src/internal/tools/dashboard/pages/overview.ts"
 import { usePolled } from "../api.ts"
 import { Card, Countdown, Loaded, RelativeTime } from "../components.tsx"
 import { exact, plural } from "../format.ts"
 import { describeSubject, SubjectLink } from "../links.tsx"
-import { ErrorLine, ProblemBadge } from "../problems.tsx"
+import { ErrorLine, ProblemBadge, Remedy, toneOf } from "../problems.tsx"
 import { routeUrl } from "../route.ts"
 
 /** Number of similar rows that are shown before the others are collapsed. One cause can stop many servers. */
 const MAX_SIMILAR = 3
+
+type TenantProblem = ProblemsPage["items"][number]
 
 /** The problems of one subject. The first is the cause of the others. */
 type Problems = ReadonlyArray<TenantProblem>
@@ -17,16 +19,16 @@ const groupBy = <A extends object>(items: ReadonlyArray<A>, key: (item: A) => st
   Array.from(Map.groupBy(items, key))
 
 /** Failures that block other work are first. Dead letters and dead jobs block nothing. */
-const rank = ({ kind }: TenantProblem) => !kind.isError ? 1 : kind.name.startsWith("dead") ? 2 : 0
+const rank = ({ _tag }: TenantProblem) => toneOf(_tag) === "warn" ? 1 : _tag.startsWith("dead") ? 2 : 0
 
 const subjectKey = ({ subject }: TenantProblem) => JSON.stringify(subject)
 
 export const TenantProblems = () => {
   const polled = usePolled<ProblemsPage>("problems")
   const { data } = polled
-  const subjects = groupBy(data?.problems ?? [], subjectKey).map(([, problems]) => problems)
+  const subjects = groupBy(data?.items ?? [], subjectKey).map(([, problems]) => problems)
     .toSorted((a, b) => rank(a[0]!) - rank(b[0]!))
-  const groups = groupBy(subjects, ([first]) => `${first!.kind.name} ${describeSubject(first!.subject).owner}`)
+  const groups = groupBy(subjects, ([first]) => `${first!._tag} ${describeSubject(first!.subject).owner}`)
   return (
     <Card
       title="Problems"
@@ -34,7 +36,7 @@ export const TenantProblems = () => {
         ? (
           <>
             {exact(subjects.length)}
-            {data.isTruncated ? " or more" : ""}, checked <Countdown at={data.checkedAt} now={data.now} />
+            {data.isTruncated ? " or more" : ""}, checked <Countdown at={data.at} now={data.now} />
           </>
         )
         : undefined}
@@ -43,12 +45,12 @@ export const TenantProblems = () => {
         : undefined}
     >
       <Loaded polled={polled}>
-        {({ checkedAt, isTruncated, now }) =>
+        {({ at, isTruncated, now }) =>
           subjects.length === 0
             ? (
               <p class="empty good">
                 None found{isTruncated ? " in the part of the tenant that could be searched" : ""}, checked{" "}
-                <Countdown at={checkedAt} now={now} />.
+                <Countdown at={at} now={now} />.
               </p>
             )
             : <div class="problems">{groups.map(([key, group]) => <Group key={key} group={group} now={now} />)}</div>}
@@ -73,12 +75,14 @@ const Group = ({ group, now }: { readonly group: ReadonlyArray<Problems>; readon
 }
 
 const Row = ({ now, problems }: { readonly problems: Problems; readonly now: number }) => {
-  const { description, error, startedAt, subject } = problems[0]!
+  const { description, error, remedy, startedAt, subject } = problems[0]!
   return (
     <div class="problem-row">
-      <span class="badges">{problems.map(({ kind }) => <ProblemBadge key={kind.name} kind={kind} />)}</span>
+      <span class="badges">{problems.map(({ _tag }) => <ProblemBadge key={_tag} tag={_tag} />)}</span>
       <div>
         <SubjectLink subject={subject} /> <span class="muted">{description}</span>
+        {/* The store has no page that could say what to do. */}
+        {subject._tag === "Store" ? <Remedy text={remedy} /> : null}
         {error === undefined ? null : <ErrorLine label="Last error" text={error} />}
       </div>
       <span class="muted">{startedAt === undefined ? null : <RelativeTime at={startedAt} now={now} />}</span>

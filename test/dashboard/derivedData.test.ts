@@ -25,7 +25,7 @@ test(
     for (const text of ["first", "second"]) yield* chat.emit({ text, token: Redacted.make("hunter2") })
     const { query } = yield* serveAndSignIn()
     const { events } = (yield* query(`server?definition=Chat&tuid=${tuidParam("ada")}`)).json
-    assert.deepStrictEqual(events.map(({ event }: any) => JSON.parse(event).text), ["second", "first"])
+    assert.deepStrictEqual(events.items.map(({ event }: any) => event.value.text), ["second", "first"])
     assert.notInclude(JSON.stringify(events), "hunter2")
     const [projection] = (yield* until(query("projections.list"), ({ json }) =>
       json.items[0]?.lastError !== undefined)).json.items

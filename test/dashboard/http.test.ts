@@ -340,14 +340,14 @@ describe("the dashboard's HTTP server", () => {
       const { query } = yield* serveAndSignIn({ values: true })
       const seen = yield* until(
         query(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`),
-        ({ json }) => json?.deadLetters?.length === 1
+        ({ json }) => json?.dead?.items.length === 1
       )
       assert.include(seen.text, "first")
       const locked = yield* until(
         query(`server?definition=Cart&tuid=${tuidParam("cart", 2)}`),
-        ({ json }) => json?.lock !== undefined
+        ({ json }) => json?.server?.lock !== undefined
       )
-      assert.include(locked.json.state, "<redacted>")
+      assert.include(JSON.stringify(locked.json.server.state), "<redacted>")
       assert.notInclude(locked.text, "secret")
     })
   )

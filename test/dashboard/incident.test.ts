@@ -113,7 +113,8 @@ describe("the dashboard's API during an incident", () => {
     Effect.gen(function*() {
       yield* seedIncident
       const { mutate, query } = yield* mount(() => true)
-      const [{ job }] = JSON.parse((yield* query(orderRoute("blocked"))).text).problems
+      const [problem] = JSON.parse((yield* query(orderRoute("blocked"))).text).server.problems
+      const job = { type: problem.job.type.text, id: problem.job.id.text }
       mailer.isUp = true
       assert.strictEqual((yield* mutate({ operation: "jobs.requeue", ...job })).status, 200)
       yield* until(orderDetail("blocked"), ({ pendingActions }) => pendingActions === 0)
@@ -126,7 +127,7 @@ describe("the dashboard's API during an incident", () => {
       yield* seedIncident
       const { mutate, query } = yield* mount(() => true)
       assert.include((yield* query("problems")).text, "crashing")
-      const { id } = JSON.parse((yield* query(orderRoute("poisoned"))).text).failing
+      const { id } = JSON.parse((yield* query(orderRoute("poisoned"))).text).server.failingMessage
       assert.strictEqual((yield* mutate({ operation: "messages.deadLetter", ...POISONED, id })).status, 200)
       assert.notInclude((yield* query("problems")).text, "crashing")
       assert.strictEqual((yield* mutate({ operation: "messages.remove", ...POISONED, id })).status, 404)

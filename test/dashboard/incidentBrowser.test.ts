@@ -39,6 +39,9 @@ describe("an incident in the dashboard", () => {
       const { consoleMessages, page } = yield* openPage()
       yield* browse(async () => {
         await region(page, "Problems").getByText("the bank refused 500 cents").first().waitFor()
+        // Every figure shows its age.
+        await page.locator(".tile time").nth(5).waitFor()
+        await region(page, "Definitions").locator(".note time").waitFor()
         await region(page, "Problems").getByRole("link", { name: "Order [\"poisoned\"]" }).click()
         await heading(page, "[\"poisoned\"]")
         const alert = page.locator("main section").first()

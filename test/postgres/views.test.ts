@@ -1,7 +1,7 @@
 // @module-tag slow
 /** The SQL views, their functions and their page of queries, and the CLI for a role that may only read. */
 import { assert, describe, it } from "@effect/vitest"
-import { type DateTime, Effect, Layer, Logger, Result, Schema } from "effect"
+import { type DateTime, Effect, Fiber, Layer, Logger, Result, Schema } from "effect"
 import { Admin, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { DurableDeferred } from "effect/workflow"
 import * as fs from "node:fs"
@@ -290,6 +290,17 @@ describe("the SQL views", () => {
         assert.strictEqual(hex(Tuple.pack(parsed)), packed[n], `seed ${seed}: ${rows[n].text}`)
       })
       assert.deepStrictEqual(rows.slice(tuples.length), invalid.map(() => ({ text: null })))
+    }))
+
+  test("the documented statements rebuild the indexes while a process commits", () =>
+    Effect.gen(function*() {
+      const statements = fs.readFileSync("docs/operations/postgresql.md", "utf8").match(/^REINDEX .*/gm)!
+      const increment = Tenant.transact(Transaction.add(["n"], 1))
+      let count = 0
+      const writer = yield* Effect.forkChild(Effect.forever(Effect.uninterruptible(Effect.map(increment, () => count++))))
+      for (const text of statements) yield* Effect.andThen(run(text), Effect.map(increment, () => count++))
+      yield* Fiber.interrupt(writer)
+      assert.strictEqual(Number(Buffer.from((yield* Tenant.transact(Transaction.get(["n"])))!).readBigInt64LE()), count)
     }))
 
   test("damaged keys and values fail no view", () =>

@@ -4,17 +4,20 @@ import type { ServerPage } from "../../../src/internal/tools/dashboard/pages/ser
 import { MutationButton } from "../../mutationButton.tsx"
 import { addressOf, ServerName } from "./shared.tsx"
 
-export const CastButton = ({ data }: { readonly data: ServerPage }) => (
-  <MutationButton
-    large
-    verb="Cast"
-    question="Cast a message"
-    body={{ operation: "servers.cast", ...addressOf(data) }}
-    form={(set) => <CastForm tags={data.casts} set={set} />}
-  >
-    The message will be added to the queue of <ServerName data={data} />.
-  </MutationButton>
-)
+export const CastButton = ({ data }: { readonly data: ServerPage }) => {
+  const tags = data.server.manifest?.messages.filter(({ kind }) => kind === "cast").map(({ tag }) => tag) ?? []
+  return tags.length === 0 ? null : (
+    <MutationButton
+      large
+      verb="Cast"
+      question="Cast a message"
+      body={{ operation: "servers.cast", ...addressOf(data) }}
+      form={(set) => <CastForm tags={tags} set={set} />}
+    >
+      The message will be added to the queue of <ServerName data={data} />.
+    </MutationButton>
+  )
+}
 
 const CastForm = ({ set, tags }: {
   readonly tags: ReadonlyArray<string>

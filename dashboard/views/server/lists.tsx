@@ -1,8 +1,9 @@
 // A server's history, timers, events and durable actions.
-import type { HistoryRow, ServerPage } from "../../../src/internal/tools/dashboard/pages/server.ts"
+import type { HistoryRow } from "../../../src/Admin.ts"
+import type { ServerPage } from "../../../src/internal/tools/dashboard/pages/server.ts"
 import { Badge, Card, Count, Countdown, Disclosure, None, RelativeTime, Table, type Tone } from "../../components.tsx"
-import { duration } from "../../format.ts"
-import { jobUrl } from "../../links.tsx"
+import { duration, storedValue } from "../../format.ts"
+import { jobUrl, toJobRef } from "../../links.tsx"
 import { ACTIONS_COLUMN } from "../../mutationButton.tsx"
 import { ErrorLine } from "../../problems.tsx"
 import { JobButtons } from "../jobButtons.tsx"
@@ -31,7 +32,7 @@ const HISTORY_HINT = (
 export const History = (props: SectionProps) => {
   const { history, now } = props.data
   return (
-    <ListCard {...props} list="history" title="History" isEmpty={history.length === 0} empty={HISTORY_HINT}>
+    <ListCard {...props} list="history" title="History" empty={HISTORY_HINT}>
       <Table
         label="History"
         empty="No history."
@@ -43,15 +44,20 @@ export const History = (props: SectionProps) => {
           { title: "Attempts", alignEnd: true },
           { title: "Trace" }
         ]}
-        rows={history.map((row) => ({
+        rows={history.items.map((row) => ({
           // A message that was dead-lettered and requeued has two entries.
-          key: `${row.id} ${row.at} ${row.outcome}`,
+          key: `${row.id} ${row.endedAt} ${row.outcome}`,
           cells: [
-            <Disclosure key="message" title={row.tag} label={`Payload of ${row.tag}`} text={row.payload} />,
+            <Disclosure
+              key="message"
+              title={row.tag}
+              label={`Payload of ${row.tag}`}
+              text={storedValue(row.payload)}
+            />,
             <Badge key="outcome" tone={OUTCOME_TONES[row.outcome]}>
               {row.outcome === "deadLettered" ? "dead-lettered" : row.outcome}
             </Badge>,
-            <RelativeTime key="at" at={row.at} now={now} />,
+            <RelativeTime key="at" at={row.endedAt} now={now} />,
             row.durationMillis === undefined ? <None key="duration" /> : duration(row.durationMillis),
             <Count key="attempts" value={row.attempts} />,
             row.traceId === undefined
@@ -72,20 +78,23 @@ export const Timers = (props: SectionProps) => {
       list="timers"
       title="Timers"
       total={server.timers}
-      isEmpty={timers.length === 0}
       empty="No timers."
     >
       <Table
         label="Timers"
         empty="No timers."
         columns={[{ title: "Timer" }, { title: "Message" }, { title: "Due" }, { title: "Repeats" }]}
-        rows={timers.map((timer) => ({
-          key: timer.id ?? String(timer.at),
+        rows={timers.items.map((timer) => ({
+          key: timer.id ?? String(timer.dueAt),
           cells: [
             <span key="id" class="mono">{timer.id ?? "unreadable"}</span>,
             timer.tag ?? <None key="tag" />,
-            <Countdown key="at" at={timer.at} now={now} />,
-            timer.recurrence || <None key="recurrence" />
+            <Countdown key="at" at={timer.dueAt} now={now} />,
+            timer.recurrence === undefined
+              ? <None key="recurrence" />
+              : "cron" in timer.recurrence
+              ? `${timer.recurrence.cron} ${timer.recurrence.timeZone}`
+              : `every ${timer.recurrence.everyMillis / 1_000} s`
           ]
         }))}
       />
@@ -99,11 +108,11 @@ export const Events = ({ data: { events, now } }: { readonly data: ServerPage })
       label="Latest events"
       empty="No events."
       columns={[{ title: "Event", grows: true }, { title: "Emitted", alignEnd: true }, { title: "Cursor" }]}
-      rows={events.map(({ at, cursor, event }) => ({
+      rows={events.items.map(({ cursor, emittedAt, event }) => ({
         key: cursor,
         cells: [
-          <Disclosure key="event" label={`Event ${cursor}`} text={event} />,
-          <RelativeTime key="at" at={at} now={now} />,
+          <Disclosure key="event" label={`Event ${cursor}`} text={storedValue(event)} />,
+          <RelativeTime key="at" at={emittedAt} now={now} />,
           <span key="cursor" class="mono id" title={cursor}>{cursor}</span>
         ]
       }))}
@@ -118,7 +127,6 @@ export const DurableActions = (props: SectionProps) => {
       {...props}
       list="actions"
       title="Durable actions"
-      isEmpty={actions.length === 0}
       empty="No durable actions."
     >
       <Table
@@ -132,21 +140,21 @@ export const DurableActions = (props: SectionProps) => {
           { title: "Job" },
           ACTIONS_COLUMN
         ]}
-        rows={actions.map(({ at, attempts, error, id, job, payload, state, tag }) => ({
+        rows={actions.items.map(({ attempts, endedAt, error, id, job, payload, scheduledAt, state, tag }) => ({
           key: id,
           cells: [
             <div key="action">
-              <Disclosure title={tag} label={`Payload of ${tag}`} text={payload} />
+              <Disclosure title={tag} label={`Payload of ${tag}`} text={storedValue(payload)} />
               {error === "" ? null : <ErrorLine label={`Error of ${tag}`} text={error} />}
             </div>,
             <Badge key="state" tone={TONES[state]}>{job === undefined ? "waiting" : state}</Badge>,
             <Count key="attempts" value={attempts} />,
-            <Countdown key="at" at={job && at} now={now} />,
+            <Countdown key="at" at={job && (endedAt ?? scheduledAt)} now={now} />,
             job === undefined
               ? <None key="job" />
-              : <a key="job" href={jobUrl(job)} aria-label={`Open the job of ${tag}`}>Open</a>,
+              : <a key="job" href={jobUrl(toJobRef(job))} aria-label={`Open the job of ${tag}`}>Open</a>,
             <span key="actions" class="actions end">
-              {job && <JobButtons job={job} state={state} name={tag} noun="durable action" />}
+              {job && <JobButtons job={toJobRef(job)} state={state} name={tag} noun="durable action" />}
             </span>
           ]
         }))}

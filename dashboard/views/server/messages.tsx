@@ -1,15 +1,17 @@
 // A server's queue and dead letters, with the buttons for one message.
-import type { DeadLetter, Message, ServerPage } from "../../../src/internal/tools/dashboard/pages/server.ts"
+import type { ServerPage } from "../../../src/internal/tools/dashboard/pages/server.ts"
 import { Badge, Count, Countdown, Disclosure, RelativeTime, Table } from "../../components.tsx"
-import { plural } from "../../format.ts"
+import { plural, storedValue } from "../../format.ts"
 import { ACTIONS_COLUMN, MutationButton } from "../../mutationButton.tsx"
 import { ErrorLine } from "../../problems.tsx"
 import { addressOf, ListCard, type SectionProps, ServerName } from "./shared.tsx"
 
+export type Message = ServerPage["queue"]["items"][number]
+
 const nameOf = (message: Message): string => message.tag ?? "unreadable message"
 
 export const Payload = ({ message }: { readonly message: Message }) => (
-  <Disclosure title={nameOf(message)} label={`Payload of ${nameOf(message)}`} text={message.payload} />
+  <Disclosure title={nameOf(message)} label={`Payload of ${nameOf(message)}`} text={storedValue(message.payload)} />
 )
 
 export const MessageButtons = ({ data, isFailing = false, message }: {
@@ -63,14 +65,14 @@ export const MessageButtons = ({ data, isFailing = false, message }: {
 
 export const Queue = (props: SectionProps) => {
   const { data } = props
-  const locked = data.lock?.message
+  const locked = data.server.lockedMessage
   return (
     <ListCard
       {...props}
       list="queue"
       title="Queue"
-      total={data.server.waiting}
-      isEmpty={data.queue.length === 0 && locked === undefined}
+      total={data.server.queueLength}
+      isEmpty={data.queue.items.length === 0 && locked === undefined}
       empty="The queue is empty."
     >
       {locked && (
@@ -92,12 +94,12 @@ export const Queue = (props: SectionProps) => {
           { title: "Expires", alignEnd: true },
           ACTIONS_COLUMN
         ]}
-        rows={data.queue.map((message) => ({
+        rows={data.queue.items.map((message) => ({
           key: message.id,
           cells: [
             <Payload key="message" message={message} />,
             <Count key="attempts" value={message.attempts} tone="bad" />,
-            <RelativeTime key="at" at={message.at} now={data.now} />,
+            <RelativeTime key="at" at={message.sentAt} now={data.now} />,
             <Countdown key="expires" at={message.expiresAt} now={data.now} />,
             <span key="actions" class="actions end">
               <MessageButtons data={data} message={message} />
@@ -110,13 +112,13 @@ export const Queue = (props: SectionProps) => {
 }
 
 /** The buttons for one dead letter, or for all of them. */
-export const DeadLetterButtons = ({ data, letter }: { readonly data: ServerPage; readonly letter?: DeadLetter }) => {
+export const DeadLetterButtons = ({ data, letter }: { readonly data: ServerPage; readonly letter?: Message }) => {
   const body = { ...addressOf(data), id: letter?.id }
   const [suffix, noun] = letter === undefined ? [" all", "all dead letters"] : ["", "this dead letter"]
   const object = letter && nameOf(letter)
   const subject = (
     <>
-      {letter === undefined ? plural(data.server.dead, "dead letter") : <code>{object}</code>} of{" "}
+      {letter === undefined ? plural(data.server.deadLetters, "dead letter") : <code>{object}</code>} of{" "}
       <ServerName data={data} />
     </>
   )
@@ -150,10 +152,9 @@ export const DeadLetters = (props: SectionProps) => {
       {...props}
       list="dead"
       title="Dead letters"
-      total={data.server.dead}
-      isEmpty={data.deadLetters.length === 0}
+      total={data.server.deadLetters}
       empty="No dead letters."
-      actions={data.server.dead > 1 ? <DeadLetterButtons data={data} /> : undefined}
+      actions={data.server.deadLetters > 1 ? <DeadLetterButtons data={data} /> : undefined}
     >
       <Table
         label="Dead letters"
@@ -162,7 +163,7 @@ export const DeadLetters = (props: SectionProps) => {
           title: "Dead-lettered",
           alignEnd: true
         }, ACTIONS_COLUMN]}
-        rows={data.deadLetters.map((letter) => ({
+        rows={data.dead.items.map((letter) => ({
           key: letter.id,
           cells: [
             <div key="message">
@@ -170,7 +171,7 @@ export const DeadLetters = (props: SectionProps) => {
               <ErrorLine label="Cause" text={letter.cause} />
             </div>,
             <Count key="attempts" value={letter.attempts} />,
-            <RelativeTime key="at" at={letter.at} now={data.now} />,
+            <RelativeTime key="at" at={letter.deadLetteredAt} now={data.now} />,
             <span key="actions" class="actions end">
               <DeadLetterButtons data={data} letter={letter} />
             </span>

@@ -1,27 +1,28 @@
 // What is wrong with a server. Each problem comes with its error and with the buttons that repair it.
 import type { ComponentChildren } from "preact"
-import type { Problem } from "../../../src/internal/tools/dashboard/api/types.ts"
-import type { Message, ServerPage } from "../../../src/internal/tools/dashboard/pages/server.ts"
+import type { ServerPage } from "../../../src/internal/tools/dashboard/pages/server.ts"
 import { Alert, Countdown, Fact, Facts, RelativeTime } from "../../components.tsx"
 import { bytes, exact } from "../../format.ts"
-import { jobUrl, ProcessLink } from "../../links.tsx"
+import { jobUrl, ProcessLink, toJobRef } from "../../links.tsx"
 import { MutationButton } from "../../mutationButton.tsx"
-import { ErrorBlock, Remedy } from "../../problems.tsx"
+import { ErrorBlock, Remedy, toneOf } from "../../problems.tsx"
 import { routeUrl } from "../../route.ts"
 import { JobButtons } from "../jobButtons.tsx"
-import { DeadLetterButtons, MessageButtons, Payload } from "./messages.tsx"
+import { DeadLetterButtons, type Message, MessageButtons, Payload } from "./messages.tsx"
 import { addressOf, ServerName } from "./shared.tsx"
+
+type Problem = ServerPage["server"]["problems"][number]
 
 /** The fraction of its limit above which the size of a state is shown as a problem. */
 const LARGE_STATE_FRACTION = 0.5
 
 export const Problems = ({ data }: { readonly data: ServerPage }) => {
-  const { problems, stateSize = 0, stateSizeLimit } = data
+  const { problems, stateSize = 0, stateSizeLimit } = data.server
   // Causes come first. After a cause, the age of the message that it blocks is no news.
-  const shown = problems.filter(({ kind }, index) => index === 0 || kind.name !== "oldMessage")
+  const shown = problems.filter(({ _tag }, index) => index === 0 || _tag !== "oldMessage")
   return (
     <>
-      {shown.map((problem) => <ProblemAlert key={problem.kind.name} data={data} problem={problem} />)}
+      {shown.map((problem) => <ProblemAlert key={problem._tag} data={data} problem={problem} />)}
       {stateSize > stateSizeLimit * LARGE_STATE_FRACTION
         ? <LargeState size={stateSize} limit={stateSizeLimit} />
         : null}
@@ -30,13 +31,15 @@ export const Problems = ({ data }: { readonly data: ServerPage }) => {
 }
 
 const ProblemAlert = ({ data, problem }: { readonly data: ServerPage; readonly problem: Problem }) => {
-  const { description, kind, messageId, remedy, startedAt } = problem
-  const message = messageId !== undefined && messageId === data.failing?.id ? data.failing : undefined
-  const letter = kind.name === "deadLetters" ? data.deadLetters[0] : undefined
+  const { _tag, description, messageId, remedy, startedAt } = problem
+  const message = messageId !== undefined && messageId === data.server.failingMessage?.id
+    ? data.server.failingMessage
+    : undefined
+  const letter = _tag === "deadLetters" ? data.dead.items[0] : undefined
   const error = problem.error ?? letter?.cause
   return (
     <Alert
-      tone={kind.isError ? "bad" : "warn"}
+      tone={toneOf(_tag)}
       title={description}
       note={startedAt === undefined ? undefined : (
         <>
@@ -65,13 +68,13 @@ const FailingMessage = ({ message, now }: { readonly message: Message; readonly 
     <Facts>
       <Fact name="Failed attempts">{exact(message.attempts)}</Fact>
       <Fact name="Last failure">
-        <RelativeTime at={message.failedAt} now={now} />
+        <RelativeTime at={message.lastError?.at} now={now} />
       </Fact>
       <Fact name="Next retry">
         <Countdown at={message.nextRetryAt} now={now} past="due" />
       </Fact>
       <Fact name="Sent">
-        <RelativeTime at={message.at} now={now} />
+        <RelativeTime at={message.sentAt} now={now} />
       </Fact>
     </Facts>
     <Payload message={message} />
@@ -79,15 +82,15 @@ const FailingMessage = ({ message, now }: { readonly message: Message; readonly 
 )
 
 /** Returns the controls for a problem that is not about a message. */
-const repairs = (data: ServerPage, { job, kind }: Problem): ComponentChildren => {
+const repairs = (data: ServerPage, { _tag, job }: Problem): ComponentChildren => {
   if (job !== undefined) {
-    const action = data.actions.find((action) => action.job?.id === job.id)
+    const action = data.actions.items.find((action) => action.job?.id.text === job.id.text)
     return (
       <>
-        <a class="button plain small" href={jobUrl(job)}>Open its job</a>
+        <a class="button plain small" href={jobUrl(toJobRef(job))}>Open its job</a>
         {action && (
           <JobButtons
-            job={job}
+            job={toJobRef(job)}
             state={action.state}
             name={`the ${action.state === "dead" ? "dead" : "blocked"} ${action.tag}`}
             noun="durable action"
@@ -96,14 +99,14 @@ const repairs = (data: ServerPage, { job, kind }: Problem): ComponentChildren =>
       </>
     )
   }
-  if (kind.name === "deadLetters") return <DeadLetterButtons data={data} />
-  if (kind.name === "noHost") return <a class="button plain small" href={routeUrl("processes")}>Show the processes</a>
-  if (kind.name !== "longLock" && kind.name !== "abandonedLock") return null
+  if (_tag === "deadLetters") return <DeadLetterButtons data={data} />
+  if (_tag === "noHost") return <a class="button plain small" href={routeUrl("processes")}>Show the processes</a>
+  if (_tag !== "longLock" && _tag !== "abandonedLock") return null
   return (
     <>
-      {data.lock?.process && (
+      {data.server.lock?.process && (
         <span>
-          Held in <ProcessLink process={data.lock.process} />
+          Held in <ProcessLink process={data.server.lock.process} />
         </span>
       )}
       <UnlockButton data={data} isRepair />

@@ -16,6 +16,10 @@ import { Problems, UnlockButton } from "./problems.tsx"
 import { addressOf, ServerName } from "./shared.tsx"
 import { State } from "./state.tsx"
 
+const NO_MANIFEST_HINT =
+  "Values are hidden, and cast, requeue and unlock are unavailable, because this definition has no manifest in the " +
+  "tenant yet. The application writes the manifest when it starts or hosts a server of this definition."
+
 export const Server = ({ route: { params } }: ViewProps) => {
   const { data: response, failed } = usePolled<ServerPage>(queryPath("server", { ...params, executions: undefined }))
   // Keep showing the previous data while another page of one of the server's lists loads.
@@ -33,22 +37,22 @@ export const Server = ({ route: { params } }: ViewProps) => {
       </Page>
     )
   }
-  const { definition, tuid } = data.server
+  const { definition, hosted, manifest, tuid } = data.server
   return (
     <Page
       key={address}
-      title={tuid}
+      title={tuid.text}
       mono
       subtitle={
         <>
           <a href={routeUrl("servers", { definition })}>{definition}</a>
-          {data.hosted === undefined ? "" : data.hosted ? " · hosted" : " · started"} · <Health row={data.server} />
+          {hosted === undefined ? "" : hosted ? " · hosted" : " · started"} · <Health row={data.server} />
         </>
       }
       actions={<Actions data={data} />}
     >
       <StaleWarning failed={failed} />
-      {data.hint === undefined ? null : <p class="hint" role="note">{data.hint}</p>}
+      {manifest === undefined ? <p class="hint" role="note">{NO_MANIFEST_HINT}</p> : null}
       <Problems data={data} />
       <Summary data={data} />
       <History data={data} params={params} />
@@ -65,8 +69,8 @@ export const Server = ({ route: { params } }: ViewProps) => {
 
 const Actions = ({ data }: { readonly data: ServerPage }) => (
   <>
-    {data.casts.length === 0 ? null : <CastButton data={data} />}
-    {data.lock === undefined ? null : <UnlockButton data={data} />}
+    <CastButton data={data} />
+    {data.server.lock === undefined ? null : <UnlockButton data={data} />}
     <MutationButton
       large
       tone="danger"
@@ -75,23 +79,24 @@ const Actions = ({ data }: { readonly data: ServerPage }) => (
       body={{ operation: "servers.kill", ...addressOf(data) }}
     >
       <ServerName data={data} /> will be permanently deleted, with its state,{" "}
-      {plural(data.server.waiting, "queued message")}, {plural(data.server.dead, "dead letter")} and{" "}
+      {plural(data.server.queueLength, "queued message")}, {plural(data.server.deadLetters, "dead letter")} and{" "}
       {plural(data.server.timers, "timer")}. Waiting calls will fail with an error that says that the server was killed.
     </MutationButton>
   </>
 )
 
 const Summary = ({ data }: { readonly data: ServerPage }) => {
-  const { alarmAt, lock, now, server, stateSize } = data
+  const { now, server } = data
+  const { alarmAt, lock, stateSize } = server
   return (
     <section class="card" aria-label="Summary">
       <Facts>
-        <Fact name="Queued messages">{exact(server.waiting)}</Fact>
+        <Fact name="Queued messages">{exact(server.queueLength)}</Fact>
         <Fact name="Oldest message">
           <Age at={server.oldestAt} now={now} />
         </Fact>
-        <Fact name="Waiting calls">{exact(data.waitingCalls)}</Fact>
-        <Fact name="Idempotency keys">{exact(data.idempotencyKeys)}</Fact>
+        <Fact name="Waiting calls">{exact(server.waitingCalls)}</Fact>
+        <Fact name="Idempotency keys">{exact(server.idempotencyKeys)}</Fact>
         <Fact name="State size">{stateSize === undefined ? "–" : bytes(stateSize)}</Fact>
         {alarmAt === undefined ? null : (
           <Fact name="Next alarm">
@@ -101,7 +106,7 @@ const Summary = ({ data }: { readonly data: ServerPage }) => {
         <Fact name="Lock" wide={lock !== undefined}>
           {lock === undefined ? "free" : (
             <>
-              <Badge tone="busy">held</Badge> by {lock.kind} {lock.tag} for <Age at={lock.at} now={now} />
+              <Badge tone="busy">held</Badge> by {lock.kind} {lock.tag} for <Age at={lock.acquiredAt} now={now} />
               {lock.process && (
                 <>
                   , in the process <ProcessLink process={lock.process} />

@@ -10,10 +10,10 @@ export interface SectionProps {
   readonly params: Route["params"]
 }
 
-export const addressOf = ({ server: { definition, tuid } }: ServerPage) => ({ definition, tuid })
+export const addressOf = ({ server: { definition, tuid } }: ServerPage) => ({ definition, tuid: tuid.text })
 
 export const ServerName = ({ data: { server } }: { readonly data: ServerPage }) => (
-  <code>{server.definition} {server.tuid}</code>
+  <code>{server.definition} {server.tuid.text}</code>
 )
 
 /** The card of one of the server's paginated lists. `children` is shown if the page has rows. */
@@ -22,18 +22,19 @@ export const ListCard = (
     readonly list: ServerList
     readonly title: string
     readonly total?: number
-    readonly isEmpty: boolean
+    /** Default: whether the page has no rows. */
+    readonly isEmpty?: boolean
     readonly empty: ComponentChildren
     readonly actions?: ComponentChildren
     readonly children: ComponentChildren
   }
 ) => {
   const { data, list, params, title, total = 0 } = props
-  const [current, next] = [params[list], data.cursor[list]]
+  const [current, next] = [params[list], data[list].cursor]
   const url = (cursor: string | undefined) => routeUrl("server", { ...params, [list]: cursor })
   return (
     <Card title={title} pageKey={current ?? ""} note={total === 0 ? undefined : exact(total)} actions={props.actions}>
-      {props.isEmpty
+      {props.isEmpty ?? data[list].items.length === 0
         ? <p class="empty">{current === undefined ? props.empty : "None on this page."}</p>
         : props.children}
       <Pager listName={title.toLowerCase()} first={current && url(undefined)} next={next && url(next)} />

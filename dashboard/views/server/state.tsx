@@ -5,7 +5,7 @@ import type { ServerPage } from "../../../src/internal/tools/dashboard/pages/ser
 import type { StateEntry, StatePart } from "../../../src/internal/tools/dashboard/pages/state.ts"
 import { queryPath, usePolled } from "../../api.ts"
 import { Button, Card, Loading, StoredText } from "../../components.tsx"
-import { bytes, plural } from "../../format.ts"
+import { bytes, plural, storedValue } from "../../format.ts"
 import { addressOf } from "./shared.tsx"
 
 /** Each request for a part reads the whole state. Only the root of a small state is therefore polled at the usual rate. */
@@ -17,7 +17,7 @@ const MAX_OPEN_ENTRIES = 10
 
 export const State = ({ data }: { readonly data: ServerPage }) => {
   const [isJson, setJson] = useState(false)
-  const { state, stateSize, stateSizeLimit, stateVersion } = data
+  const { state, stateSize, stateSizeLimit, stateVersion } = data.server
   if (state === undefined) {
     return (
       <Card title="State">
@@ -33,7 +33,7 @@ export const State = ({ data }: { readonly data: ServerPage }) => {
       actions={<Button small onPress={() => setJson(!isJson)}>{isJson ? "Show as a tree" : "Show as JSON"}</Button>}
     >
       {isJson ?
-        <StoredText label="State" text={state} /> :
+        <StoredText label="State" text={storedValue(state)} /> :
         (
           <div class="tree" role="group" aria-label="State" tabIndex={0}>
             <Part address={addressOf(data)} path={[]} isSmall={(stateSize ?? 0) < SMALL_STATE_BYTES} />
@@ -76,7 +76,7 @@ const Entry = ({ address, entry, path }: PartProps & { readonly entry: StateEntr
     case "NotShown":
       return (
         <Leaf name={entry.key}>
-          <span class="muted">{entry.reason}</span>
+          <span class="muted">{storedValue(entry.value)}</span>
         </Leaf>
       )
     case "Large":

@@ -37,17 +37,17 @@ storeSuite((store, backend) => {
 
         const overview = (yield* query("overview")).json
         assert.deepInclude(overview.definitions[0], { name: "Cart", hosted: true, dead: 1, locked: 1 })
-        const { problems } = (yield* query("problems")).json
+        const { items: problems } = (yield* query("problems")).json
         assert.deepStrictEqual(
-          problems.map(({ kind, subject }: any) => [kind.name, (subject.tuid ?? subject.type).text]),
+          problems.map(({ _tag, subject }: any) => [_tag, (subject.tuid ?? subject.type).text]),
           [
             ["deadLetters", "[\"cart\",1]"],
             ["deadJobs", "\"letters\""]
           ]
         )
         assert.deepInclude(overview.jobs[0].counts, { pending: 1, finished: 1, dead: 1 })
-        const { rows } = (yield* query("servers?prefix=%5B%22cart%22")).json
-        assert.deepStrictEqual(rows.map((row: any) => [row.tuid, row.waiting, row.dead]), [
+        const { items: rows } = (yield* query("servers?prefix=%5B%22cart%22")).json
+        assert.deepStrictEqual(rows.map((row: any) => [row.tuid.text, row.queueLength, row.deadLetters]), [
           ["[\"cart\",1]", 0, 1],
           ["[\"cart\",2]", 42, 0]
         ])
@@ -57,21 +57,21 @@ storeSuite((store, backend) => {
           const page: any = (yield* query(
             `server?definition=Cart&tuid=${tuidParam("cart", 2)}&queue=${encodeURIComponent(next ?? "")}`
           )).json
-          seen.push(...page.queue.map(({ payload }: any) => JSON.parse(payload).note))
-          next = page.cursor.queue
+          seen.push(...page.queue.items.map(({ payload }: any) => payload.value.note))
+          next = page.queue.cursor
         } while (next !== undefined)
         assert.deepStrictEqual(seen, ["first", ...Array.from({ length: 40 }, (_, n) => `more ${n}`)])
         const wrong = yield* query(`server?definition=Cart&tuid=${tuidParam("cart", 2)}&queue=none`)
         assert.strictEqual(wrong.status, 400)
-        const { deadLetters } = (yield* query(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`)).json
-        assert.include(deadLetters[0].cause, "the gateway refused first")
+        const { dead } = (yield* query(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`)).json
+        assert.include(dead.items[0].cause, "the gateway refused first")
 
         paymentGateway.isUp = true
         yield* changed({
           operation: "deadLetters.requeue",
           definition: "Cart",
           tuid: "[\"cart\",1]",
-          id: deadLetters[0].id
+          id: dead.items[0].id
         })
         yield* until(
           Effect.flatMap(Cart.client({ tuid: ["cart", 1] }), (cart) => cart.state),

@@ -18,12 +18,14 @@ import { type Tenant, transact } from "../../../../Tenant.ts"
 import { withAttempt } from "../../../transaction/service.ts"
 import { readDefinitionNames } from "../../admin/serverScan.ts"
 import type { DashboardFailure } from "./errors.ts"
-import { MAX_SUBJECTS } from "./rows.ts"
 import { readDefinitionTotals, readJobTypes } from "./totals.ts"
 
 const MIN_PAUSE_MILLIS = 2_000
 const MAX_PAUSE_MILLIS = 30_000
 const PAUSE_FACTOR = 50
+
+/** Maximum number of stuck servers per definition, and of other subjects per kind. */
+export const MAX_SUBJECTS = 25
 
 /** Maximum number of definitions that the list of servers offers as a filter. */
 const MAX_NAMES = 200

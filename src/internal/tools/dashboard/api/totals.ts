@@ -9,13 +9,12 @@ import * as Admin from "../../../../Admin.ts"
 import { transact } from "../../../../Tenant.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Cursor from "../../../encoding/cursor.ts"
-import { ServerList } from "../../../server/storage/readyIndex.ts"
+import { ReadyMarkers, ServerList } from "../../../server/storage/readyIndex.ts"
 import { withAttempt } from "../../../transaction/service.ts"
 import { adaptively, collect } from "../../admin/pages.ts"
 import type { PageReader } from "../../admin/scan.ts"
 import { serverPageReader } from "../../admin/serverList.ts"
 import { readDefinitions } from "../../admin/stats.ts"
-import { MAX_JOB_TYPES } from "./rows.ts"
 
 /** Time for all definitions together. After it, each reads one more page. */
 const TIME_LIMIT_MILLIS = 3_000
@@ -27,26 +26,16 @@ const SERVERS_PER_PAGE = 50
 /** Maximum number of servers that are read for the backlog of one definition. */
 const MAX_SERVERS = 10_000
 
-export interface DefinitionTotals extends Pick<Admin.DefinitionRow, "name" | "servers" | "ready" | "hosts"> {
-  readonly hosted: boolean | undefined
-  /** The rate at which hosted servers were marked ready since the previous read. */
-  readonly notificationsPerSecond: number | undefined
-  /** Whether the following fields cover all servers. */
-  readonly isComplete: boolean
-  readonly waiting: number
-  readonly locked: number
-  readonly dead: number
-  readonly oldestAt: number | undefined
-}
+const MAX_JOB_TYPES = 200
 
 /** The previous count of each definition's notifications, and its time. */
 type Readings = Map<string, readonly [count: number, millis: number]>
 
 export const readJobTypes = (cursor?: string) => transact(Admin.jobs.types({ limit: MAX_JOB_TYPES, cursor }))
 
-const serverCounter = (definition: string): PageReader<never, never> => (limit, cursor) =>
+const keyCounter = (prefixOf: (tenantPrefix: Uint8Array) => Uint8Array): PageReader<never, never> => (limit, cursor) =>
   withAttempt((tx) => {
-    const { prefix } = ServerList.in(tx.prefix, [definition])
+    const prefix = prefixOf(tx.prefix)
     const { begin, end } = Cursor.narrow(Tuple.range([], prefix), prefix, cursor)
     return Effect.map(tx.getRange(begin, end, { limit: limit + 1, snapshot: true }), (rows) => ({
       items: [],
@@ -55,30 +44,35 @@ const serverCounter = (definition: string): PageReader<never, never> => (limit, 
     }))
   })
 
-const readTotals = Effect.fnUntraced(function*(
-  { hosts, manifest, name, ready, servers }: Omit<Admin.DefinitionRow, "sizeBytes">,
-  timeLimitMillis: number
-) {
+const readTotals = Effect.fnUntraced(function*(row: Omit<Admin.DefinitionRow, "sizeBytes">, timeLimitMillis: number) {
+  const { hosts, manifest, name } = row
   const bounds = { limit: Infinity, scanLimit: Infinity, timeLimitMillis, cursor: undefined }
   const candidates = adaptively(SERVERS_PER_PAGE, serverPageReader({ definition: name, candidates: true }))
-  const [counted, page] = yield* Effect.all([
-    servers.isAtLeast ? collect(adaptively(KEYS_PER_PAGE, serverCounter(name)), bounds) : Effect.undefined,
+  const count = (first: Admin.Count, index: typeof ServerList | typeof ReadyMarkers) =>
+    !first.isAtLeast ? Effect.succeed(first) : Effect.map(
+      collect(adaptively(KEYS_PER_PAGE, keyCounter((tenant) => index.in(tenant, [name]).prefix)), bounds),
+      ({ cursor, scanned }) => ({ count: scanned, isAtLeast: cursor !== undefined })
+    )
+  const [servers, ready, page] = yield* Effect.all([
+    count(row.servers, ServerList),
+    count(row.ready, ReadyMarkers),
     // The definition may have been deleted meanwhile, or have a damaged name.
     Effect.catchTag(
       collect(candidates, { ...bounds, scanLimit: MAX_SERVERS }),
       ["InvalidOption", "NameNotFound"],
       () => Effect.succeed({ items: [], cursor: undefined })
     )
-  ], { concurrency: 2 })
+  ], { concurrency: 3 })
   const items: ReadonlyArray<Admin.ServerRow> = page.items
   const sum = (count: (row: Admin.ServerRow) => number) => items.reduce((total, row) => total + count(row), 0)
   const oldestAt = Math.min(...items.map((row) => row.oldestAt?.epochMilliseconds ?? Infinity))
   return {
     name,
     hosted: manifest?.hosted,
-    servers: counted === undefined ? servers : { count: counted.scanned, isAtLeast: counted.cursor !== undefined },
+    servers,
     ready,
     hosts,
+    /** Whether the following fields cover all servers. */
     isComplete: page.cursor === undefined,
     waiting: sum((row) => row.queueLength),
     locked: sum((row) => row.lock === undefined ? 0 : 1),
@@ -99,7 +93,7 @@ export const readDefinitionTotals = Effect.fnUntraced(function*(start: string | 
     const rate = 1_000 * (row.notifications - count) / (readAt - millis)
     const others = yield* readTotals(row, readAt + TIME_LIMIT_MILLIS - (yield* Clock.currentTimeMillis))
     const notificationsPerSecond = others.hosted === true && rate >= 0 && rate < Infinity ? rate : undefined
-    return { ...others, notificationsPerSecond } as DefinitionTotals
+    return { ...others, notificationsPerSecond }
   })
   return { items: yield* Effect.forEach(items, totals, { concurrency: 4 }), cursor }
 })

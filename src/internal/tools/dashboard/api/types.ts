@@ -2,13 +2,11 @@
  * The operations of the dashboard's HTTP API, and the JSON types that several pages share. Each module in `pages`
  * declares its own responses. Every response has a bounded size. The browser code imports only types from the library.
  *
- * Times are milliseconds since the Unix epoch, and ages are computed from the response's `now`. Tuids, job types and
- * job ids are strings in the syntax of `Admin.parseTuid`, which identifies them exactly.
+ * Times are milliseconds since the Unix epoch, and ages are computed from the response's `now`.
  */
 
 import type * as DateTime from "effect/DateTime"
 import type * as Effect from "effect/Effect"
-import type * as Admin from "../../../../Admin.ts"
 import type { DeclaredOperation } from "../../admin/operations.ts"
 
 /** The read operations. `page` loads the HTML page and its assets. */
@@ -39,45 +37,3 @@ export interface About {
   readonly store: string
   readonly readOnly: boolean
 }
-
-/** An object in the tenant that has a page. */
-export type Subject = Admin.Subject
-
-export interface JobRef {
-  readonly type: string
-  readonly id: string
-}
-
-export type ProcessRef = Admin.ProcessRef
-
-export interface ProblemKind {
-  /** The `_tag` of the problem in `Admin`. */
-  readonly name: string
-  readonly label: string
-  /** Whether something has failed. Otherwise something is slow or waiting. */
-  readonly isError: boolean
-}
-
-export interface Problem extends Pick<Admin.Problem, "description" | "remedy" | "error" | "messageId"> {
-  readonly kind: ProblemKind
-  readonly startedAt: number | undefined
-  readonly job: JobRef | undefined
-}
-
-export interface ServerRow {
-  readonly tuid: string
-  readonly definition: string
-  /** Number of queued messages. */
-  readonly waiting: number
-  /** The time at which the oldest queued message was sent, if known. */
-  readonly oldestAt: number | undefined
-  /** Number of failed delivery attempts of the head of the queue. */
-  readonly attempts: number
-  readonly lockedAt: number | undefined
-  readonly dead: number
-  readonly timers: number
-  /** The reasons why the server is stuck. Empty for a healthy server. */
-  readonly problems: ReadonlyArray<ProblemKind>
-}
-
-export type JobState = "pending" | "running" | "finished" | "dead"

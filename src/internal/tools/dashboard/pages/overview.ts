@@ -3,40 +3,21 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { Tenant } from "../../../../Tenant.ts"
 import type { Page } from "../../../encoding/page.ts"
-import type { JobTypeRow } from "../../admin/jobTypes.ts"
 import type { MayRead } from "../../admin/operation.ts"
 import { collect, filterPages } from "../../admin/pages.ts"
 import { DEFAULT_OLDER_THAN_MILLIS } from "../../admin/problem.ts"
 import { redactProblems } from "../../admin/tenantOperations.ts"
 import { findProblems } from "../../admin/tenantProblems.ts"
 import { type Endpoint, query, type RunContext } from "../api/endpoint.ts"
-import { MAX_SUBJECTS, toProblem } from "../api/rows.ts"
+import { MAX_SUBJECTS } from "../api/samples.ts"
 import { mayOpen } from "../api/subjects.ts"
-import { type DefinitionTotals, readDefinitionTotals, readJobTypes } from "../api/totals.ts"
-import type { Problem, Subject } from "../api/types.ts"
+import { readDefinitionTotals, readJobTypes } from "../api/totals.ts"
+import type { Json } from "../api/types.ts"
 
-export interface TenantProblem extends Problem {
-  readonly subject: Subject
-}
-
-export interface ProblemsPage {
-  readonly now: number
-  readonly checkedAt: number
-  readonly problems: ReadonlyArray<TenantProblem>
-  /** Whether the tenant may have more problems. */
-  readonly isTruncated: boolean
-}
+export type ProblemsPage = Json<Effect.Success<ReturnType<typeof readProblems>>>
 
 /** Each list has the time at which its read began, and says whether it is cut off. */
-export interface Overview {
-  readonly now: number
-  readonly definitions: ReadonlyArray<DefinitionTotals>
-  readonly definitionsAt: number
-  readonly hasMoreDefinitions: boolean
-  readonly jobs: ReadonlyArray<JobTypeRow>
-  readonly jobsAt: number
-  readonly hasMoreJobs: boolean
-}
+export type Overview = Json<Effect.Success<ReturnType<typeof readOverview>>>
 
 const readProblems = Effect.fnUntraced(function*(context: RunContext) {
   const mayRead: MayRead = (subject) => mayOpen(context, subject)
@@ -47,13 +28,7 @@ const readProblems = Effect.fnUntraced(function*(context: RunContext) {
     ? yield* findProblems({ limit: MAX_SUBJECTS, olderThan: DEFAULT_OLDER_THAN_MILLIS }, mayRead)
     : { ...shared, items: visible }
   const { at, isTruncated, items } = yield* redactProblems(report, mayRead)
-  const problems = items.map((problem) => ({ ...toProblem(problem), subject: problem.subject }))
-  return {
-    now: yield* Clock.currentTimeMillis,
-    checkedAt: at.epochMilliseconds,
-    problems,
-    isTruncated
-  } satisfies ProblemsPage
+  return { now: yield* Clock.currentTimeMillis, at, items, isTruncated }
 })
 
 /** Time in milliseconds for finding the rows that take the places of denied ones. */
@@ -89,7 +64,7 @@ const readOverview = Effect.fnUntraced(function*(context: RunContext) {
     jobs: jobs.items,
     jobsAt: shared[1].sampledAt,
     hasMoreJobs: jobs.cursor !== undefined
-  } satisfies Overview
+  }
 })
 
 export const endpoints: ReadonlyArray<Endpoint> = [

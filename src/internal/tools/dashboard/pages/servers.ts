@@ -10,20 +10,11 @@ import { filterPages } from "../../admin/pages.ts"
 import { serverOperations } from "../../admin/serverOperations.ts"
 import { type Endpoint, type Params, query, type RunContext } from "../api/endpoint.ts"
 import { readVisiblePage } from "../api/operations.ts"
-import { toServerRow } from "../api/rows.ts"
 import { mayOpen } from "../api/subjects.ts"
-import type { ServerRow } from "../api/types.ts"
+import type { Json } from "../api/types.ts"
 
-export interface ServersPage {
-  readonly now: number
-  readonly rows: ReadonlyArray<ServerRow>
-  /** Cursor of the next page. Absent on the last page. */
-  readonly cursor: string | undefined
-  /** Number of servers scanned for this page. */
-  readonly scanned: number
-  /** The names of all definitions. Empty if the list is filtered by definition. */
-  readonly definitions: ReadonlyArray<string>
-}
+/** A page of servers. `definitions` has the names of all definitions, unless the list is filtered by definition. */
+export type ServersPage = Json<Effect.Success<ReturnType<typeof readPage>>>
 
 const MAX_SERVERS = 50
 
@@ -47,13 +38,7 @@ const readPage = Effect.fnUntraced(function*({ cursor, definition, prefix, stuck
     Operation.disclose(list, input as never, (subject) => mayOpen(context, subject))
   )
   const page = yield* readVisiblePage(source, { limit: MAX_SERVERS, cursor }, context)
-  return {
-    now: yield* Clock.currentTimeMillis,
-    rows: page.items.map(toServerRow),
-    cursor: page.cursor,
-    scanned: page.scanned,
-    definitions
-  } satisfies ServersPage
+  return { ...page, now: yield* Clock.currentTimeMillis, definitions }
 })
 
 export const endpoints: ReadonlyArray<Endpoint> = [

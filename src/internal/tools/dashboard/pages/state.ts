@@ -4,12 +4,11 @@ import * as Schema from "effect/Schema"
 import * as Admin from "../../../../Admin.ts"
 import { transact } from "../../../../Tenant.ts"
 import { badRequest, type Endpoint, parseAddress, query } from "../api/endpoint.ts"
-import { formatValue } from "../api/rows.ts"
 
 /** An entry of an object or an array. `key` is `undefined` for a part that is a single value. */
 export type StateEntry =
   | { readonly _tag: "Shown"; readonly key: string | undefined; readonly value: unknown }
-  | { readonly _tag: "NotShown"; readonly key: string | undefined; readonly reason: string }
+  | { readonly _tag: "NotShown"; readonly key: string | undefined; readonly value: Admin.Value }
   | {
     readonly _tag: "Large"
     readonly key: string
@@ -29,7 +28,7 @@ const decodePath = Schema.decodeUnknownEffect(Schema.fromJsonString(Schema.Array
 const toEntry = (key: string | undefined, value: Admin.Value): StateEntry =>
   value._tag === "Shown"
     ? { _tag: "Shown", key, value: value.value }
-    : { _tag: "NotShown", key, reason: formatValue(value) }
+    : { _tag: "NotShown", key, value }
 
 export const endpoints: ReadonlyArray<Endpoint> = [
   query(
