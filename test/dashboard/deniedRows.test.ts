@@ -320,7 +320,11 @@ describe("dashboard errors that are about a denied object", () => {
       const page = (cursor = "") => Effect.map(read(`${orderRoute("blocked")}&actions=${cursor}`), JSON.parse)
       const first = yield* page()
       const next = yield* page(first.actions.cursor)
-      assert.deepStrictEqual([first.actions.items.length, next.actions.items.length, next.actions.cursor], [25, 2, undefined])
+      assert.deepStrictEqual([first.actions.items.length, next.actions.items.length, next.actions.cursor], [
+        25,
+        2,
+        undefined
+      ])
       const plain = yield* Tenant.transact(Admin.servers.durableActions("Order", ["blocked"], { limit: 25 }))
       assert.include((yield* page(plain.cursor)).message, "The cursor is invalid")
     })

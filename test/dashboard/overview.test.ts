@@ -143,7 +143,11 @@ describe("the dashboard's overview", () => {
       assert.isBelow(store.transactions, 10)
       yield* addToCarts(serverCount)
       yield* advanceSeconds(3)
-      assert.deepInclude((yield* overview).definitions[0], { ready: servers, isComplete: true, waiting: serverCount + 3 })
+      assert.deepInclude((yield* overview).definitions[0], {
+        ready: servers,
+        isComplete: true,
+        waiting: serverCount + 3
+      })
     })
   )
 

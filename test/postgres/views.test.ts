@@ -297,7 +297,9 @@ describe("the SQL views", () => {
       const statements = fs.readFileSync("docs/operations/postgresql.md", "utf8").match(/^REINDEX .*/gm)!
       const increment = Tenant.transact(Transaction.add(["n"], 1))
       let count = 0
-      const writer = yield* Effect.forkChild(Effect.forever(Effect.uninterruptible(Effect.map(increment, () => count++))))
+      const writer = yield* Effect.forkChild(
+        Effect.forever(Effect.uninterruptible(Effect.map(increment, () => count++)))
+      )
       for (const text of statements) yield* Effect.andThen(run(text), Effect.map(increment, () => count++))
       yield* Fiber.interrupt(writer)
       assert.strictEqual(Number(Buffer.from((yield* Tenant.transact(Transaction.get(["n"])))!).readBigInt64LE()), count)

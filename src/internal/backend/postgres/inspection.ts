@@ -19,7 +19,7 @@ const sizesSql = (s: string): string => `
 WITH share AS (SELECT LEAST(1, ${SAMPLE_PAGES} * current_setting('block_size')::float8 / GREATEST(1, pg_relation_size($3))) AS f),
   bounds AS (SELECT ARRAY(SELECT unnest($1::bytea[] || $2::bytea[]) ORDER BY 1) AS keys),
   sample AS MATERIALIZED (SELECT width_bucket(r.key, (SELECT keys FROM bounds)) AS n, sum(${ROW_BYTES}) AS bytes
-    FROM ${s}.data r TABLESAMPLE SYSTEM ((SELECT 100 * f FROM share)) GROUP BY 2)
+    FROM ${s}.data r TABLESAMPLE SYSTEM ((SELECT 100 * f FROM share)) GROUP BY 1)
 SELECT CASE WHEN head.count < ${MAX_EXACT_ROWS} THEN head.bytes ELSE GREATEST(head.bytes,
     (SELECT round(sum(bytes) / (SELECT f FROM share)) FROM sample, bounds WHERE keys[sample.n] >= q.b AND keys[sample.n] < q.e)) END
   FROM unnest($1::bytea[], $2::bytea[]) WITH ORDINALITY q (b, e, n), LATERAL (SELECT count(*), COALESCE(sum(${ROW_BYTES}), 0) AS bytes

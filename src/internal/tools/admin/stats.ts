@@ -156,11 +156,10 @@ export const stats = Effect.fnUntraced(function*(
   const { cursor, items } = yield* readDefinitions(options.cursor)
   const paths = items.flatMap(({ name }) => DEFINITION_SPACES.map((space) => [1, space, name]))
   const ranges = [...paths, []].map((path) => Tuple.range(path, tx.prefix))
-  // If the store is unavailable, the transaction's own reads report that.
-  const sizes = yield* Effect.orElseSucceed(
-    tx.keyspace.backend.inspection?.sizes(ranges) ?? Effect.undefined,
-    () => undefined
-  )
+  const sizes = yield* Effect.catch(tx.keyspace.backend.inspection?.sizes(ranges) ?? Effect.undefined, ({ reason }) => {
+    tx.fail(reason)
+    return Effect.die(tx.failure)
+  })
   const { length } = DEFINITION_SPACES
   return {
     at: toDateTime(tx.timeMillis),
