@@ -45,7 +45,7 @@ const MAX_ENTRY_BYTES = 30_000
 const checksumOf = ({ definition, handlers }: Behaviour): number => {
   const { messages, previousVersions, state, tuid } = definition
   const tags = [...handlers.keys()].sort()
-  const schemas = [state, tuid, ...tags.map((tag) => messages.get(tag)?.payload)]
+  const schemas = [state, ...tuid ? [tuid] : [], ...tags.map((tag) => messages.get(tag)?.payload)]
   const checksums = schemas.map((schema) => schema && descriptionChecksum(describeSchema(schema)))
   return Bytes.hash(JSON.stringify([tags, checksums, previousVersions.map(({ step }) => String(step))]))
 }
