@@ -4,6 +4,7 @@ import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import * as Stream from "effect/Stream"
+import type { StateError } from "../../StateCodec.ts"
 import type { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
 import { formatValue } from "../diagnostics/formatValue.ts"
@@ -16,6 +17,7 @@ import type { Attempt } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../transaction/service.ts"
 import { type InvalidOption, InvalidTuid } from "./definition/errors.ts"
+import type { IndexNotReady } from "./definition/indexes.ts"
 import type { Definition } from "./definition/model.ts"
 import type { FindOptions } from "./definition/queries.ts"
 import { parseQuery, readIndexPage } from "./indexes/find.ts"
@@ -29,12 +31,14 @@ import { checkListOptions } from "./validation.ts"
 /** Maximum size of the states of a page, unless it has only one. It is the same as for a page of a projection. */
 const MAX_PAGE_BYTES = 1_000_000
 
+type QueryError = IndexNotReady | InvalidOption
+
 interface Item {
   readonly tuid: Tuple.Tuple
 }
 
 /** Reads the page of a validated query that follows a cursor. */
-type PageReader = (cursor: string | undefined) => Effect.Effect<Page<unknown>, unknown, Transaction>
+type PageReader = (cursor: string | undefined) => Effect.Effect<Page<unknown>, QueryError | StateError, Transaction>
 
 /** Returns how many of the first items have states that fit in a page. Only their headers are read, without conflicts. */
 const countFitting = (tx: Attempt, definition: Definition, items: ReadonlyArray<Item>) =>
@@ -54,7 +58,7 @@ const readPage = Effect.fnUntraced(function*<Query extends { readonly limit: num
   definition: Definition,
   operation: string,
   query: Query,
-  read: (query: Query) => Effect.Effect<Page<Item>, unknown, Transaction>
+  read: (query: Query) => Effect.Effect<Page<Item>, QueryError, Transaction>
 ) {
   let page = yield* read(query)
   if (query.states) {
