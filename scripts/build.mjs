@@ -30,7 +30,7 @@ const CHUNKS = {
   tenant: /src.(?:Tenant|Transaction|Backend)\.ts$|src.internal.(?:runtime|table|tenant|backend.shared).(?!webCrypto)/,
   userTransaction: /postgres.userTransaction./,
   queue: /src.DgenQueue\.ts$|storage.inbox\.ts$/,
-  client: /src.StateCodec\.ts$|server.client./,
+  client: /src.(?:StateCodec|DgenClient)\.ts$|server.client./,
   jobs: /src.Jobs\.ts$/,
   server: /src.DgenServer\.ts$/
 }

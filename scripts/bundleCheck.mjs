@@ -8,6 +8,8 @@ import * as rolldown from "rolldown"
 import { startServer } from "../test/postgres/throwawayServer.ts"
 import { folder, install, run } from "./packed.mjs"
 
+const manifest = JSON.parse(readFileSync("package.json", "utf8"))
+
 /** Each function returns a minified bundle in one file. It has no other settings, and a warning is a failure. */
 const BUNDLERS = {
   esbuild: async (file, format, external) => {
@@ -90,7 +92,7 @@ export const checkBundles = async (project) => {
   try {
     const onPostgres = application("PostgresBackend", { url: server.url })
     await checkOutput(project, onPostgres, /"pg" is not installed.*build it again/)
-    install(project, `pg@${JSON.parse(readFileSync("package.json", "utf8")).devDependencies.pg}`)
+    install(project, `pg@${manifest.devDependencies.pg}`)
     await checkOutput(project, onPostgres, WORKS)
   } finally {
     server.stop()
@@ -101,6 +103,8 @@ export const checkBundles = async (project) => {
 const MAX_MODULES = {
   "effect-dgen": 160,
   "effect-dgen/DgenServer": 18,
+  "effect-dgen/DgenClient": 12,
+  "effect-dgen/promise": 24,
   "effect-dgen/Jobs": 14,
   "effect-dgen/PostgresBackend": 20,
   "effect-dgen/SqliteBackend": 20,
@@ -114,11 +118,44 @@ registerHooks({ load: (url, context, load) => (count++, load(url, context)) })
 await import(process.argv[1])
 console.log(count)`
 
+/** A function that makes one call on PostgreSQL, with the definition that `define` creates from `options`. */
+const oneCall = (define) =>
+  `import { Effect, Layer, Schema } from "effect"
+import { DgenClient, DgenServer, PostgresBackend, Protocol, Tenant } from "effect-dgen"
+const options = { hosted: true, state: Schema.Int, messages: { Add: Protocol.call({ payload: { by: Schema.Int } }) } }
+const Counter = ${define}("Counter", options)
+const live = Layer.provide(Tenant.layer(["app"]), PostgresBackend.layer({ url: process.env.DATABASE_URL }))
+const call = Effect.flatMap(Counter.client({ tuid: ["a"] }), (counter) => counter.call("Add", { by: 1 }))
+export const handler = () => Effect.runPromise(Effect.provide(call, live))`
+
+const ONLY_EFFECT = `import { Effect, Layer, Schema } from "effect"
+const decode = Schema.decodeUnknownEffect(Schema.Struct({ by: Schema.Int }))
+export const handler = (input) => Effect.runPromise(Effect.provide(decode(input), Layer.empty))`
+
+/** The most kilobytes that `oneCall` may add to the bundle of `ONLY_EFFECT`, without `pg`. They are a tenth above the present sizes. */
+const MAX_KILOBYTES = {
+  "DgenClient.make": { esbuild: 345, rolldown: 440 },
+  "DgenServer.Service()": { esbuild: 730, rolldown: 860 }
+}
+
 /** Checks how much the package adds to a program's start and to its bundle. */
 export const checkCosts = async (project) => {
-  for (const [name, limit] of Object.entries(MAX_MODULES)) {
+  // Each entry point is imported first in a process, which also shows a wrong order among the package's files.
+  for (const path of Object.keys(manifest.exports).filter((path) => path !== "./package.json")) {
+    const name = path.replace(".", "effect-dgen")
+    const limit = MAX_MODULES[name] ?? MAX_MODULES["effect-dgen"]
     const count = Number(run(`importing ${name}`, "node", ["--input-type=module", "-e", COUNT_MODULES, name], project))
-    console.log(`Importing ${name} loads ${count} more modules than importing effect`)
-    assert.ok(count > 0 && count <= limit, `The limit is ${limit} modules`)
+    const report = `Importing ${name} loads ${count} more modules than importing effect`
+    if (name in MAX_MODULES) console.log(report)
+    assert.ok(count > 0 && count <= limit, `${report}. The limit is ${limit}`)
+  }
+  for (const bundler of Object.keys(BUNDLERS)) {
+    const measure = async (source) => Buffer.byteLength(await bundle(project, source, bundler, "esm", ["pg"])) / 1_000
+    const base = await measure(ONLY_EFFECT)
+    for (const [define, limits] of Object.entries(MAX_KILOBYTES)) {
+      const added = Math.round(await measure(oneCall(define)) - base)
+      console.log(`One call with ${define} adds ${added} kB to the ${Math.round(base)} kB of Effect, with ${bundler}`)
+      assert.ok(added <= limits[bundler], `The limit is ${limits[bundler]} kB`)
+    }
   }
 }

@@ -60,6 +60,7 @@ const LAYERS = [
   ["internal/server/indexes", "secondary indexes: entries, queries and the backfill"],
   ["internal/server/dispatch/metrics.ts", "server metrics"],
   ["internal/server/client", "clients: enqueuing messages, delivering and awaiting replies"],
+  ["DgenClient.ts", "public API: clients that only send messages"],
   ["internal/server/events", "event logs: emitting, reading, following and retention"],
   ["internal/server/dispatch", "invoking one handler: purity and actions"],
   ["internal/server/recovery", "delivery attempts, requeuing and breaking locks"],

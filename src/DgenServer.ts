@@ -18,11 +18,10 @@
  *
  * @since 0.1.0
  */
-import type * as Duration from "effect/Duration"
 import type * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import { type ActionEnd, actionEndSchema } from "./internal/jobs/definition/continuation.ts"
-import type { ServiceClass } from "./internal/server/definition/api.ts"
+import type { DefinitionOptions, ServiceClass } from "./internal/server/definition/api.ts"
 import type { CheckActionEnds } from "./internal/server/definition/continuations.ts"
 import type * as DurableTypes from "./internal/server/definition/durable.ts"
 import { From as FromSchema } from "./internal/server/definition/from.ts"
@@ -873,19 +872,3 @@ type OrAnyTuple<Tuid> = Tuid extends ReadonlyArray<unknown> ? Tuid : Tuple.Tuple
 
 /** Checks the `onEnd` of each durable action against the messages. */
 type ActionEndOptions<A, M> = { readonly actions?: NoInfer<CheckActionEnds<A, M>> }
-
-/** The part of a definition that is not in its protocol: everything except the name and the messages. */
-interface DefinitionOptions<S, A, H, E, I extends string, Tuid> {
-  readonly state: S
-  readonly tuid?: ProtocolTypes.TuidSchema<Tuid>
-  readonly actions?: A
-  readonly hosted?: H
-  readonly events?: E
-  readonly eventRetention?: Duration.Input
-  readonly indexes?: { readonly [Name in I]: Indexes.Index<ProtocolTypes.StateType<S>> }
-  readonly history?: number
-  readonly maxTimers?: number
-  readonly maxQueueLength?: number
-  readonly maxIdempotencyKeys?: number
-  readonly idempotencyRetention?: Duration.Input
-}

@@ -83,6 +83,16 @@ export * as BackendError from "./BackendError.ts"
 export * as Dashboard from "./Dashboard.ts"
 
 /**
+ * Clients for programs that only send messages, such as a serverless function.
+ *
+ * A class that extends `DgenServer.Service` has methods that run servers, so a bundle that contains the class also contains
+ * hosts, jobs and projections. A bundle that uses this module instead has none of them.
+ *
+ * @since 0.1.0
+ */
+export * as DgenClient from "./DgenClient.ts"
+
+/**
  * Stores for the interfaces of `effect/persistence`: persisted queues, key-value stores, persisted caches and rate limiters.
  * Each layer requires only a `Tenant`, so these modules work on every backend without Redis or tables of their own.
  *

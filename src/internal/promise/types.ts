@@ -60,7 +60,9 @@ type ClientOf<M, C> =
       tag: T,
       ...args: Protocol.PayloadArgs<Protocol.PayloadOf<M[T]>, [options?: Protocol.SendOptions & Abortable]>
     ) => Promise<void>
-    readonly castLater: <T extends Protocol.CastTag<M>>(
+  }
+  & {
+    readonly [K in keyof C & "castLater"]: <T extends Protocol.CastTag<M>>(
       tag: T,
       ...args: Protocol.TimerArgs<Protocol.PayloadOf<M[T]>, TimerOptions & Abortable>
     ) => Promise<string>

@@ -2,7 +2,6 @@
  * Builds the service class for a definition. Its methods validate their arguments, because untyped callers can pass
  * anything, and then delegate to the runtime.
  */
-import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
@@ -14,23 +13,20 @@ import { formatValue } from "../diagnostics/formatValue.ts"
 import { dieOnMistake } from "../diagnostics/mistakes.ts"
 import { captureContext, withCapturedContext } from "../telemetry/userContext.ts"
 import { CurrentTenant } from "../tenant/service.ts"
-import { dieIfInHandler } from "../transaction/handlerGuard.ts"
 import { withAttempt } from "../transaction/service.ts"
+import { rejectSendOptions, resolveTuidUnchecked, withCallOptions } from "./client/arguments.ts"
 import * as Clients from "./client/client.ts"
 import { makeContinuation } from "./client/continuation.ts"
 import { replyTo } from "./client/deferredReply.ts"
 import { castAllTx, currentServerTuid } from "./client/enqueue.ts"
 import { CurrentExecution } from "./client/reentrancy.ts"
-import { checkSendOptions, SEND_OPTIONS } from "./client/sendOptions.ts"
 import * as Runtime from "./consumer/start.ts"
 import { compileDefinition, compileProtocol, resolveNameAndOptions } from "./definition/compile.ts"
 import { checkActionEnds } from "./definition/continuations.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
-import type { InvalidOption } from "./definition/errors.ts"
 import * as Model from "./definition/model.ts"
 import type { Address, HostOptions, Options } from "./definition/options.ts"
-import { invalidOption } from "./definition/parse.ts"
-import type { CallOptions, Messages, Protocol } from "./definition/protocol.ts"
+import type { Messages, Protocol } from "./definition/protocol.ts"
 import { makeEventClient } from "./events/client.ts"
 import { emitTx } from "./events/emit.ts"
 import { addressOfRead, readEvents } from "./events/read.ts"
@@ -48,13 +44,11 @@ import { cancelTimerTx, castLaterTx, makeTimerClient, splitCastArguments } from 
 import { callTx } from "./transactional/callTx.ts"
 import {
   checkBehaviour,
-  checkCallTimeout,
   checkDurableWorkerOptions,
   checkHandlers,
   checkHostOptions,
   checkStartOptions,
-  resolveTuid,
-  resolveTuidUnchecked
+  resolveTuid
 } from "./validation.ts"
 
 type StartOptions = Options & { readonly tuid: Tuple.Tuple }
@@ -140,7 +134,7 @@ const makeClient = (definition: Model.Definition, tuid: unknown) =>
       Effect.mapEager(Clients.makeServerKeys(definition, tenant, tuid), (keys) => {
         const target = { definition, tenant, keys }
         const client = Object.assign(
-          toPublicClient(definition, Clients.makeQueuedClient(target)),
+          toPublicClient(definition, Clients.make(target)),
           makeTimerClient(target),
           makeEventClient(target)
         )
@@ -334,38 +328,6 @@ const makeBehaviour = (
   }
   return behaviour
 }
-
-const withCallOptions =
-  (definition: Model.Definition, operation: string, run: Model.Client["call"]) =>
-  (tag: string, ...args: ReadonlyArray<unknown>) => {
-    const [payload, options = {}] =
-      definition.messages.get(tag)?.payload !== undefined || args.length !== 1 || !isCallOptions(args[0])
-        ? args
-        : [undefined, args[0]]
-    const timeout = checkCallTimeout(definition.name, options as CallOptions)
-    const checkTerms = (clock: Clock.Clock): Effect.Effect<Model.SendTerms | undefined, InvalidOption> =>
-      operation === "call"
-        ? Effect.fromResult(checkSendOptions(definition.name, options, clock.currentTimeMillisUnsafe()))
-        : rejectSendOptions(definition, options, `is not supported by ${operation}; use call instead`)
-    return Effect.withFiber((fiber) =>
-      dieIfInHandler(fiber, operation) ??
-        Effect.flatMapEager(timeout, (millis) =>
-          Effect.flatMapEager(checkTerms(fiber.getRef(Clock.Clock)), (terms) =>
-            run(tag, payload, millis, terms)))
-    )
-  }
-
-/** Fails if `options` has an option of a queued message, where it would have no effect. */
-const rejectSendOptions = ({ name }: Model.Definition, options: unknown, problem: string) => {
-  const option = SEND_OPTIONS.find((option) => Predicate.isObject(options) && options[option] !== undefined)
-  return option === undefined ? Effect.undefined : invalidOption(name, option, problem)
-}
-
-const CALL_OPTIONS: ReadonlySet<string> = new Set(["timeout", ...SEND_OPTIONS])
-
-/** Returns whether `value` contains only call options. A call without a payload can pass its options first. */
-const isCallOptions = (value: unknown): boolean =>
-  Predicate.isObject(value) && Object.keys(value).every((name) => CALL_OPTIONS.has(name))
 
 const toPublicClient = <A extends Model.Client>(definition: Model.Definition, client: A) => ({
   ...client,

@@ -7,13 +7,9 @@ import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import type * as Tuple from "../../Tuple.ts"
-import { formatValue } from "../diagnostics/formatValue.ts"
 import * as Cursor from "../encoding/cursor.ts"
-import { validateFilterOptions } from "../encoding/filterOptions.ts"
 import * as Rules from "../encoding/options.ts"
-import { durationToMillis } from "../encoding/timeInput.ts"
-import { MAX_CALL_TIMEOUT_MILLIS } from "../tenant/limits.ts"
-import { SEND_OPTIONS } from "./client/sendOptions.ts"
+import { resolveTuidUnchecked } from "./client/arguments.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
 import type { InvalidOption, InvalidTuid } from "./definition/errors.ts"
 import * as Model from "./definition/model.ts"
@@ -22,9 +18,6 @@ import { invalidOption, parseOptions } from "./definition/parse.ts"
 import { PAGE_RULES } from "./indexes/find.ts"
 import { type ListQuery } from "./lifecycle/list.ts"
 import { encodePrefix, encodeTuid } from "./storage/tuid.ts"
-
-/** Default timeout of a call, the same as in Erlang. */
-const DEFAULT_CALL_TIMEOUT = Duration.seconds(5)
 
 /** Maximum `consumeK`. A larger batch would not fit in a transaction's five-second limit. */
 export const CONSUME_K_LIMIT = 1_000
@@ -128,40 +121,12 @@ export const checkBehaviour = (
     ? Effect.void
     : invalidOption(definition.name, "behaviour", `must be created with ${definition.name}.behaviour`)
 
-/** Validates the `timeout` option of a call and returns it in milliseconds. */
-export const checkCallTimeout = (
-  server: string,
-  options: { readonly timeout?: Duration.Input | undefined }
-): Effect.Effect<number, InvalidOption> => {
-  if (!Predicate.isObject(options)) {
-    return invalidOption(server, "timeout", `must be passed in an options object, not as ${formatValue(options)}`)
-  }
-  const { timeout = DEFAULT_CALL_TIMEOUT } = options
-  const millis = durationToMillis(timeout)
-  return millis > 0 && millis <= MAX_CALL_TIMEOUT_MILLIS
-    ? Effect.succeed(millis)
-    : invalidOption(server, "timeout", `must be a positive duration of at most 24 hours, not ${formatValue(timeout)}`)
-}
-
 /** Returns the stored form of the tuid of an address. The default is `[name]`. */
 export const resolveTuid = (
   definition: Model.Definition,
   address: Address | undefined
 ): Effect.Effect<Tuple.Tuple, InvalidTuid> =>
   Effect.fromResult(encodeTuid(definition, resolveTuidUnchecked(definition, address)))
-
-/**
- * Like `resolveTuid`, but without validating or encoding. A malformed address must not select the default server, so this function
- * returns an invalid tuid for it, and the tuid is rejected when it is used. An address is malformed if it is not an
- * object, or if it has no tuid but has an unknown option. For a hosted server, `tuid: undefined` is also malformed.
- */
-export const resolveTuidUnchecked = ({ hosted, name }: Model.Definition, address: Address | undefined): unknown => {
-  if (address === undefined) return [name]
-  if (Predicate.isObject(address) && address.tuid !== undefined) return address.tuid
-  return validateFilterOptions(address, hosted ? SEND_OPTIONS : [...SEND_OPTIONS, "tuid"]) === undefined
-    ? [name]
-    : undefined
-}
 
 /** Throws a `TypeError` unless `handlers` has a function for every tag. */
 export const checkHandlers = (server: string, label: string, tags: Iterable<string>, handlers: unknown): void => {

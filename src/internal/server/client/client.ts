@@ -36,7 +36,7 @@ import {
   ServerStopped,
   type WouldDeadlock
 } from "../definition/errors.ts"
-import type { Client, Definition } from "../definition/model.ts"
+import type { CastInput, Client, Definition } from "../definition/model.ts"
 import { type AddressedServer, serverIdentity, ServerKeys } from "../storage/layout.ts"
 import { readCurrentState, readHeader, withServerIdentity } from "../storage/state.ts"
 import { encodeTuid } from "../storage/tuid.ts"
@@ -248,23 +248,25 @@ export const exists = ({ keys, tenant }: ClientTarget): Effect.Effect<boolean, B
 
 const isLocked = (keys: ServerKeys) => Effect.map(readHeader(keys), (header) => header?.lock !== undefined)
 
+/** Validates casts and enqueues them in one transaction. */
+export const sendCasts = (target: ClientTarget, operation: string, messages: ReadonlyArray<CastInput>) =>
+  forbidInHandler(
+    operation,
+    Effect.flatMap(currentSendMetadata, (metadata): Effect.Effect<void, unknown> => {
+      const items = encodeCasts(target, operation, messages, metadata)
+      return Result.isFailure(items) ? Effect.fail(items.failure) : enqueueCasts(target, items.success)
+    })
+  )
+
 /** Creates a client that sends its calls with `call`. */
-export const make = (target: ClientTarget, call: Client["call"]): Client => {
+export const make = (target: ClientTarget, call = makeQueuedCall(target)): Client => {
   const { definition, keys, tenant } = target
   const run = <A, E>(body: Effect.Effect<A, E, Transaction>): Effect.Effect<A, E | BackendError> =>
     transact(tenant, body)
-  const send = (operation: string, messages: Parameters<Client["castAll"]>[0]) =>
-    forbidInHandler(
-      operation,
-      Effect.flatMap(currentSendMetadata, (metadata): Effect.Effect<void, unknown> => {
-        const items = encodeCasts(target, operation, messages, metadata)
-        return Result.isFailure(items) ? Effect.fail(items.failure) : enqueueCasts(target, items.success)
-      })
-    )
   return {
     call,
-    cast: (tag, ...args) => send("cast", [[tag, args[0], args[1]]]),
-    castAll: (messages) => send("castAll", messages),
+    cast: (tag, ...args) => sendCasts(target, "cast", [[tag, args[0], args[1]]]),
+    castAll: (messages) => sendCasts(target, "castAll", messages),
     result: (key) =>
       Effect.flatMap(
         Effect.fromResult(checkSendOptions(definition.name, { idempotencyKey: key ?? null }, 0)),
@@ -279,23 +281,20 @@ export const make = (target: ClientTarget, call: Client["call"]): Client => {
 }
 
 /**
- * Creates a client that does not run the server. Calls go through the queue, unless this process has a host or a guest of
+ * Creates the `call` of a client that does not run the server. Calls go through the queue, unless this process has a host or a guest of
  * the definition, which may run them inline.
  */
-export const makeQueuedClient = (target: ClientTarget): Client => {
+export const makeQueuedCall = (target: ClientTarget): Client["call"] => {
   const { definition, keys, tenant } = target
   const hosts = definition.hosted ? Context.get(tenant.services, CurrentLocalHosts) : undefined
-  return make(
-    target,
-    (tag, payload, timeoutMillis, terms) =>
-      Effect.suspend(() =>
-        hosts?.get(definition.name)?.call(keys.ref, tag, payload, timeoutMillis, terms) ??
-          (hosts &&
-            localGuests(tenant.services).get(definition.name)?.[0]?.(keys.ref, tag, payload, timeoutMillis, terms)) ??
-          withCancellation(
-            runCall(target, queuedCall, checkMessage(target, ["call"], "call", tag, payload, terms), timeoutMillis),
-            timeoutSignal(target, tag, timeoutMillis)
-          )
-      )
-  )
+  return (tag, payload, timeoutMillis, terms) =>
+    Effect.suspend(() =>
+      hosts?.get(definition.name)?.call(keys.ref, tag, payload, timeoutMillis, terms) ??
+        (hosts &&
+          localGuests(tenant.services).get(definition.name)?.[0]?.(keys.ref, tag, payload, timeoutMillis, terms)) ??
+        withCancellation(
+          runCall(target, queuedCall, checkMessage(target, ["call"], "call", tag, payload, terms), timeoutMillis),
+          timeoutSignal(target, tag, timeoutMillis)
+        )
+    )
 }

@@ -18,7 +18,7 @@ import type { DurableTag, DurableWorkerOptions } from "./durable.ts"
 import type * as Errors from "./errors.ts"
 import type { EventClient, EventOperations } from "./events.ts"
 import type { ActionMistakes, Explain, HandlerMistakes, Inferring, InitMistakes } from "./explanations.ts"
-import type { UniqueViolation } from "./indexes.ts"
+import type { Index, UniqueViolation } from "./indexes.ts"
 import type { MessageExpired, MessageRemoved } from "./messageErrors.ts"
 import type * as Model from "./model.ts"
 import type { Address, AddressArgs, HostedAddress, HostOptions, Options, TimerOptions } from "./options.ts"
@@ -744,4 +744,20 @@ export interface ServiceClass<
   ) => Effect.Effect<void, never, Transaction>
   /** Returns a server's queue, for use with `DgenQueue`. */
   readonly queue: (...address: AddressArgs<NeedsTuid, Tuid>) => DgenQueue
+}
+
+/** The part of a definition that is not in its protocol: everything except the name and the messages. */
+export interface DefinitionOptions<S, A, H, E, I extends string, Tuid> {
+  readonly state: S
+  readonly tuid?: ProtocolTypes.TuidSchema<Tuid>
+  readonly actions?: A
+  readonly hosted?: H
+  readonly events?: E
+  readonly eventRetention?: Duration.Input
+  readonly indexes?: { readonly [Name in I]: Index<ProtocolTypes.StateType<S>> }
+  readonly history?: number
+  readonly maxTimers?: number
+  readonly maxQueueLength?: number
+  readonly maxIdempotencyKeys?: number
+  readonly idempotencyRetention?: Duration.Input
 }

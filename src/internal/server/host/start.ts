@@ -126,7 +126,7 @@ type HostedClient = Client & Pick<Handle, "tuid" | "priorityCall" | "priorityCas
 export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: unknown) {
   const { definition, tenant } = host
   const keys = yield* Clients.makeServerKeys(definition, tenant, tuid)
-  const client = Clients.makeQueuedClient({ definition, tenant, keys })
+  const client = Clients.make({ definition, tenant, keys })
   const stopped = () =>
     tenant.recovery.removal ??
       new ServerStopped({ ...serverIdentity({ definition, keys }), reason: "the host's scope closed" })

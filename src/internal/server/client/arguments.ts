@@ -1,0 +1,80 @@
+/** Validates the address of a client and the options of its calls, because untyped callers can pass anything. */
+import * as Clock from "effect/Clock"
+import * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import { formatValue } from "../../diagnostics/formatValue.ts"
+import { validateFilterOptions } from "../../encoding/filterOptions.ts"
+import { durationToMillis } from "../../encoding/timeInput.ts"
+import { MAX_CALL_TIMEOUT_MILLIS } from "../../tenant/limits.ts"
+import { dieIfInHandler } from "../../transaction/handlerGuard.ts"
+import type { InvalidOption } from "../definition/errors.ts"
+import type * as Model from "../definition/model.ts"
+import type { Address } from "../definition/options.ts"
+import { invalidOption } from "../definition/parse.ts"
+import type { CallOptions } from "../definition/protocol.ts"
+import { checkSendOptions, SEND_OPTIONS } from "./sendOptions.ts"
+
+/**
+ * Returns the tuid of an address, without validating or encoding it. A malformed address must not select the default server, so this function
+ * returns an invalid tuid for it, and the tuid is rejected when it is used. An address is malformed if it is not an
+ * object, or if it has no tuid but has an unknown option. For a hosted server, `tuid: undefined` is also malformed.
+ */
+export const resolveTuidUnchecked = ({ hosted, name }: Model.Definition, address: Address | undefined): unknown => {
+  if (address === undefined) return [name]
+  if (Predicate.isObject(address) && address.tuid !== undefined) return address.tuid
+  return validateFilterOptions(address, hosted ? SEND_OPTIONS : [...SEND_OPTIONS, "tuid"]) === undefined
+    ? [name]
+    : undefined
+}
+
+/** Default timeout of a call, the same as in Erlang. */
+const DEFAULT_CALL_TIMEOUT = Duration.seconds(5)
+
+/** Validates the `timeout` option of a call and returns it in milliseconds. */
+const checkCallTimeout = (
+  server: string,
+  options: { readonly timeout?: Duration.Input | undefined }
+): Effect.Effect<number, InvalidOption> => {
+  if (!Predicate.isObject(options)) {
+    return invalidOption(server, "timeout", `must be passed in an options object, not as ${formatValue(options)}`)
+  }
+  const { timeout = DEFAULT_CALL_TIMEOUT } = options
+  const millis = durationToMillis(timeout)
+  return millis > 0 && millis <= MAX_CALL_TIMEOUT_MILLIS
+    ? Effect.succeed(millis)
+    : invalidOption(server, "timeout", `must be a positive duration of at most 24 hours, not ${formatValue(timeout)}`)
+}
+
+/** Converts a call of the runtime to a public one, which takes options. */
+export const withCallOptions =
+  (definition: Model.Definition, operation: string, run: Model.Client["call"]) =>
+  (tag: string, ...args: ReadonlyArray<unknown>) => {
+    const [payload, options = {}] =
+      definition.messages.get(tag)?.payload !== undefined || args.length !== 1 || !isCallOptions(args[0])
+        ? args
+        : [undefined, args[0]]
+    const timeout = checkCallTimeout(definition.name, options as CallOptions)
+    const checkTerms = (clock: Clock.Clock): Effect.Effect<Model.SendTerms | undefined, InvalidOption> =>
+      operation === "call"
+        ? Effect.fromResult(checkSendOptions(definition.name, options, clock.currentTimeMillisUnsafe()))
+        : rejectSendOptions(definition, options, `is not supported by ${operation}; use call instead`)
+    return Effect.withFiber((fiber) =>
+      dieIfInHandler(fiber, operation) ??
+        Effect.flatMapEager(timeout, (millis) =>
+          Effect.flatMapEager(checkTerms(fiber.getRef(Clock.Clock)), (terms) =>
+            run(tag, payload, millis, terms)))
+    )
+  }
+
+/** Fails if `options` has an option of a queued message, where it would have no effect. */
+export const rejectSendOptions = ({ name }: Model.Definition, options: unknown, problem: string) => {
+  const option = SEND_OPTIONS.find((option) => Predicate.isObject(options) && options[option] !== undefined)
+  return option === undefined ? Effect.undefined : invalidOption(name, option, problem)
+}
+
+const CALL_OPTIONS: ReadonlySet<string> = new Set(["timeout", ...SEND_OPTIONS])
+
+/** Returns whether `value` contains only call options. A call without a payload can pass its options first. */
+const isCallOptions = (value: unknown): boolean =>
+  Predicate.isObject(value) && Object.keys(value).every((name) => CALL_OPTIONS.has(name))
