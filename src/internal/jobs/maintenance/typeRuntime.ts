@@ -52,6 +52,8 @@ export class JobTypeRuntime {
    * doubles after a claim conflicts, and decreases by one after a claim commits without a conflict.
    */
   claimSpread = 0
+  /** Number of jobs that this tenant layer has claimed. */
+  claimCount = 0
   readonly #warnedIds = new Set<string>()
   /** The running workers, in start order. Several can share a model. */
   readonly #workers: Array<{ readonly model: JobTypeModel }> = []

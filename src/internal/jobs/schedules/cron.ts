@@ -19,10 +19,12 @@
  *    occurrences are not affected.
  * 6. A running process does not recreate a row that was removed. The schedule stays inactive until a layer with its
  *    name starts. The exception is a row that disappears together with a change of the store, which has lost it.
+ * 7. A process that finds an occurrence handled by another one checks the next occurrence late (`worker/claimBackoff.ts`).
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as DateTime from "effect/DateTime"
+import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Hash from "effect/Hash"
 import * as Layer from "effect/Layer"
@@ -34,6 +36,7 @@ import { exceedsClockSkew, latestDue, MAX_CLOCK_SKEW_MILLIS } from "../../recurr
 import { catchUpStart, occurrencesBetween } from "../../recurrence/occurrences.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { sleepUntil } from "../../runtime/clock.ts"
+import { allReads } from "../../runtime/eager.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { addIdleCheck, dueUnlessBusy } from "../../tenant/idleChecks.ts"
 import { withTenantScope } from "../../tenant/lifetime.ts"
@@ -47,6 +50,7 @@ import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRunt
 import { addInScope } from "../operations/operations.ts"
 import { tryLoad } from "../storage/indexes.ts"
 import { hasEnded } from "../storage/parents.ts"
+import { ClaimBackoff } from "../worker/claimBackoff.ts"
 import { type CronOptions, type CronSchedule, parseCronOptions } from "./options.ts"
 import { type Row, Schedules } from "./row.ts"
 
@@ -67,6 +71,9 @@ const MAX_MISSED_HEARTBEATS = 2
  * A window spans two occurrences, so a fraction above a half adds no run to a regular schedule.
  */
 const RUN_AGAIN_FRACTION = 0.6
+
+/** Occurrences can be rare, so one loss multiplies the delay by enough to reach its limit on a remote store. */
+const LOSS_FACTOR = 250
 
 const heartbeatInterval = ({ catchUpWindowMillis }: CronSchedule): number =>
   Math.max(
@@ -101,6 +108,8 @@ interface IterationResult extends SchedulerState {
   readonly dueMillis?: number
   readonly logEntries: ReadonlyArray<LogEntry>
   readonly observed: ObservedValue
+  /** Whether this process or another one has handled the latest occurrences, if there were any (invariant 7). */
+  readonly handledBy?: "self" | "other" | undefined
 }
 
 const formatTime = (millis: number): string => DateTime.formatIso(DateTime.makeUnsafe(millis))
@@ -267,7 +276,9 @@ const runIteration = Effect.fnUntraced(
       })
     }
     const wakeAtMillis = Math.min(now + heartbeatInterval(schedule), isPaused ? Infinity : nextMillis ?? Infinity)
+    const wasHandled = !isPaused && from > (state.watermarkMillis ?? Infinity)
     return {
+      handledBy: due.watermarkMillis > from ? "self" as const : wasHandled ? "other" as const : undefined,
       watermarkMillis: due.watermarkMillis,
       isCatchingUp: due.hasMore,
       epoch,
@@ -305,23 +316,26 @@ const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronS
   const label = `jobs of type ${formatElement(model.type)}: the schedule ${formatElement(schedule.name)}`
   let state: SchedulerState = { watermarkMillis: undefined, isCatchingUp: false, epoch: undefined }
   let last: IterationResult | undefined
+  const backoff = new ClaimBackoff(runtime.tenant)
   const log = ({ cause, isError, message }: LogEntry) =>
     (isError === true ? logError : logWarning)(`${label} ${message}`, cause)
   const step = Effect.suspend(() => {
     const observe = watch.beginRead()
     const body = withAttempt((tx) =>
       Effect.flatMap(
-        observe(tx),
-        (observed) => runIteration({ model, tx, keys: runtime.keys }, schedule, state, observed)
+        allReads([observe(tx), tx.prefetch(() => [Schedules.of(runtime.keys).pack([schedule.name])])]),
+        ([observed]) => runIteration({ model, tx, keys: runtime.keys }, schedule, state, observed)
       )
     )
     // Most iterations write only the heartbeat. The worker that claims a new job resumes the polls.
     return transact(runtime.tenant, body, { isPoll: true })
   })
   const waitForWork = ({ isCatchingUp, observed, wakeAtMillis }: IterationResult) =>
-    isCatchingUp ? Effect.void : Effect.raceFirst(sleepUntil(wakeAtMillis), watch.awaitChange(observed))
-  const iteration = Effect.flatMap(step, (result: IterationResult) => {
+    isCatchingUp ? Effect.void : Effect.raceFirst(Effect.andThen(sleepUntil(wakeAtMillis), backoff.wait), watch.awaitChange(observed))
+  const iteration = Effect.flatMap(Effect.timed(step), ([duration, result]: [Duration.Duration, IterationResult]) => {
     state = last = result
+    if (result.handledBy === "other") backoff.recordLoss(Duration.toMillis(duration), LOSS_FACTOR)
+    backoff.recordScan(result.handledBy === "self" ? 1 : 0)
     return Effect.andThen(Effect.forEach(result.logEntries, log, { discard: true }), waitForWork(result))
   })
   const isIdle = Effect.flatMap(

@@ -33,6 +33,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import * as Counters from "../../encoding/counters.ts"
 import { monotonicTimeMillis, sleepUntil } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
@@ -119,6 +120,8 @@ export interface ClaimResult {
   readonly nextDueAt: number
   /** Whether the scan stopped at a limit, so that more jobs may be claimable immediately. */
   readonly hasMore: boolean
+  /** The number of claims that other processes have ever made, plus a constant. */
+  readonly remoteClaims: number
   /** The type's current lease timeout. */
   readonly leaseTimeoutMillis: number
   readonly isPaused: boolean
@@ -326,9 +329,10 @@ export const claimJobs = Effect.fnUntraced(function*(
   const hasFixedDueTime = request.maxScheduledTime !== undefined
   const cursor = new PendingCursor(jobScope, request.maxScheduledTime ?? tx.timeMillis, hasFixedDueTime)
   const { maxRunning, rateLimit } = model
-  const [{ isPaused, leaseTimeoutMillis }, observed, running, changed, allowance] = yield* allReads([
+  const [{ isPaused, leaseTimeoutMillis }, observed, claims, running, changed, allowance] = yield* allReads([
     Settings.read(jobScope),
     runtime.pendingWatch.beginRead()(tx),
+    tx.get(runtime.keys.transition("pending", "running"), true),
     maxRunning === Infinity ? Effect.succeed(0) : countRunning(jobScope),
     maxRunning === Infinity ? Effect.undefined : runtime.changedWatch.beginRead()(tx),
     rateLimit === undefined ? Effect.succeed(UNLIMITED) : Rates.readAllowance(jobScope, rateLimit),
@@ -342,6 +346,7 @@ export const claimJobs = Effect.fnUntraced(function*(
     observed,
     nextDueAt: NEVER,
     hasMore: false,
+    remoteClaims: Counters.decode(claims) - runtime.claimCount,
     leaseTimeoutMillis,
     isPaused,
     suspect: undefined,
@@ -381,6 +386,7 @@ const recordClaims = Effect.fnUntraced(function*(scan: ClaimScan) {
   )
   yield* allReads([...keys.values()].map((key) => Effect.when(unpark(jobScope, key), scan.hasCapacity(key))))
   const { rateLimit, rateLimitPerConcurrencyKey } = jobScope.model
+  jobScope.tx.onCommit.push(() => void (scan.runtime.claimCount += jobs.length))
   yield* countOnCommit(jobScope.tx, jobScope.model.type, "claimed", jobs.length)
   if (rateLimit !== undefined && starts > 0) yield* Rates.recordStarts(jobScope, rateLimit, starts)
   if (rateLimitPerConcurrencyKey !== undefined) {

@@ -1,31 +1,69 @@
 /**
- * Delays the claims of a worker that has lost a claim conflict. Workers that claim at the same time read the same jobs,
- * and all but one waste their transactions. While the losers wait, the winner claims the jobs in larger batches.
+ * Delays the claims of a worker that loses its jobs to other processes, and likewise the iterations of a schedule. Workers
+ * that claim at the same time read the same jobs, and all but one waste their transactions. While the losers wait, the
+ * winner claims the jobs in larger batches.
  *
- * Owner: one instance per worker.
+ * Owner: one instance per worker or schedule.
  *
- * 1. The delay is a multiple of the duration of the conflicting transaction. It roughly doubles with each conflict, up to a
- *    limit, and ends when the worker claims a job. A worker that meets no conflict is never delayed.
- * 2. The delay starts whenever the worker wants to claim, not only after the conflict. Among idle workers, the last
- *    winner therefore claims a new job alone, and the others take over if it is busy or gone.
+ * 1. The delay is a multiple of the duration of the lost transaction. It grows with each loss, up to a limit, and ends when
+ *    the worker claims a job. The worker that claimed last is therefore never delayed, nor is one that works alone.
+ * 2. The delay starts whenever the worker wants to claim, not only after the loss. Among idle workers, the last
+ *    winner therefore claims a new job alone, and the others take over if it is busy, stalled or gone.
+ * 3. A worker whose delay is at the limit is a standby. The delays of a process's standbys end at the same times, so that
+ *    their reads share a round trip. Those times differ between processes, so that standbys rarely conflict.
  */
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import * as Bytes from "../../encoding/bytes.ts"
+import { monotonicMillis } from "../../runtime/clock.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../../runtime/sharedTimers.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 
 /** Maximum delay in milliseconds. */
 const MAX_DELAY_MILLIS = 250
 
+/** The end of a standby's delay is rounded down to a multiple of this (invariant 3). */
+const STANDBY_RESOLUTION_MILLIS = 200
+
 export class ClaimBackoff {
+  readonly #phaseMillis: number
   #delayMillis = 0
   /** The monotonic time at which the current delay ends, if one has started. */
   #untilMillis: number | undefined
 
-  /** Returns the earliest time for the next claim, and starts the delay if necessary (invariant 2). */
-  nextClaimMillis(nowMillis: number): number {
-    return this.#untilMillis ??= nowMillis + this.#delayMillis
+  constructor({ backend }: TenantRuntime) {
+    this.#phaseMillis = Bytes.hash(Bytes.toLatin1(backend.processId)) % STANDBY_RESOLUTION_MILLIS
   }
 
-  /** Records a conflict of a transaction that took `millis`. `random`, from 0 to 1, separates the losers. */
-  recordConflict(millis: number, random: number): void {
-    this.#delayMillis = Math.min(MAX_DELAY_MILLIS, (1.5 + random) * Math.max(this.#delayMillis, millis))
+  get isStandby(): boolean {
+    return this.#delayMillis === MAX_DELAY_MILLIS
+  }
+
+  /** Returns the time that remains until the next claim, and starts the delay if necessary (invariant 2). */
+  remainingMillis(nowMillis: number): number {
+    const resolution = this.isStandby ? STANDBY_RESOLUTION_MILLIS : EXACT_RESOLUTION
+    const endMillis = Math.floor(nowMillis + this.#delayMillis)
+    this.#untilMillis ??= endMillis - (endMillis + this.#phaseMillis) % resolution
+    return this.#untilMillis - nowMillis
+  }
+
+  /** Waits until the next claim may start. */
+  readonly wait: Effect.Effect<void> = Effect.withFiber((fiber) =>
+    Effect.callback((resume) => {
+      const clock = fiber.getRef(Clock.Clock)
+      const millis = this.remainingMillis(monotonicMillis(clock))
+      const end = () => {
+        // A timer can fire slightly early.
+        this.#untilMillis = -Infinity
+        resume(Effect.void)
+      }
+      return millis <= 0 ? end() : Effect.sync(setSharedTimeout(clock, fiber.context, millis, EXACT_RESOLUTION, end))
+    })
+  )
+
+  /** Records a lost transaction that took `millis`, and multiplies the delay by `factor`. */
+  recordLoss(millis: number, factor: number): void {
+    this.#delayMillis = Math.min(MAX_DELAY_MILLIS, factor * Math.max(this.#delayMillis, millis))
     this.#untilMillis = undefined
   }
 

@@ -16,16 +16,21 @@ import type { JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { counts } from "../operations/list.ts"
 import { getJobMetrics, recordJobActivity } from "../storage/metrics.ts"
+import type { ClaimBackoff } from "./claimBackoff.ts"
 import { earliestDueTime } from "./pendingCursor.ts"
 
 /** Minimum interval between samples, in milliseconds. */
 const MIN_SAMPLE_INTERVAL_MILLIS = 1_000
 
+/** Number of further intervals for which a standby pauses. The worker that claims the jobs samples the same queue. */
+const STANDBY_INTERVALS = 14
+
 /** Returns a step that waits until `request` is opened, takes one sample and pauses. */
 export const sampleQueue = (
   runtime: JobTypeRuntime,
   model: JobTypeModel,
-  request: Latch.Latch
+  request: Latch.Latch,
+  backoff: ClaimBackoff
 ): Effect.Effect<void> => {
   const metrics = getJobMetrics(model.type)
   const read = withAttempt((tx) => Effect.zip(counts(model), earliestDueTime({ model, tx, keys: runtime.keys })))
@@ -40,6 +45,10 @@ export const sampleQueue = (
     recordJobActivity(runtime.tenant, model.type, "maxPendingJobs", pending)
     recordJobActivity(runtime.tenant, model.type, "maxJobWaitMillis", ageMillis)
   })
+  const pause = Effect.repeat(Effect.sleep(MIN_SAMPLE_INTERVAL_MILLIS), {
+    while: () => backoff.isStandby,
+    times: STANDBY_INTERVALS
+  })
   // The worker's own loops already log store failures.
-  return whenRequested(request, Effect.andThen(Effect.ignore(sample), Effect.sleep(MIN_SAMPLE_INTERVAL_MILLIS)))
+  return whenRequested(request, Effect.andThen(Effect.ignore(sample), pause))
 }

@@ -21,7 +21,8 @@
  *    and are then interrupted. Jobs that are not completed by then are released without counting the attempt (rule J6).
  * 6. A suspect is a job that may have crashed earlier processes. While any worker of the tenant layer runs a suspect or
  *    waits to run one, no other job is claimed (`poisonIsolation.ts`).
- * 7. An iteration whose claims conflict is retried without them, and the next claim is delayed (`claimBackoff.ts`).
+ * 7. An iteration whose claims conflict is retried without them, and the next claim is delayed (`claimBackoff.ts`). So is
+ *    the next claim of an idle worker that finds no job, if another process has claimed one since the previous scan.
  * 8. A failure of the store does not count as an attempt (rule R3). A job is released if its lease expires while the
  *    store fails to renew it, or if its handler failed with a store error and the store then fails to complete it.
  * 9. A new job can skip the queue (`eagerStart.ts`), but only while the latest scan has left no due job behind. A queued
@@ -72,6 +73,9 @@ import { sampleQueue } from "./queueGauges.ts"
 
 /** Maximum number of jobs that one iteration claims. */
 const MAX_CLAIMS_PER_ITERATION = 200
+
+/** The factor by which the delay of an idle worker grows when another process has taken the job (invariant 7). */
+const IDLE_LOSS_FACTOR = 5
 
 /** Time that an interrupted handler has to run its finalizers before its job is released anyway, in milliseconds. */
 export const INTERRUPT_TIMEOUT_MILLIS = 1_000
@@ -127,7 +131,9 @@ export class Worker<E> implements IsolationMember {
   #activeHandlers = 0
   #isStartingHandlers = false
   readonly #prefetch: PrefetchController
-  readonly #backoff = new ClaimBackoff()
+  readonly #backoff: ClaimBackoff
+  /** The number of claims of other processes at the latest scan. */
+  #remoteClaims = Infinity
   /** Opened when the queue may have changed, so that the gauges are sampled. */
   readonly #needsSample = Latch.makeUnsafe(false)
   readonly #stopping = Latch.makeUnsafe(false)
@@ -162,6 +168,7 @@ export class Worker<E> implements IsolationMember {
     this.#services = services
     this.#metrics = getJobMetrics(model.type)
     this.#clock = Context.get(services, Clock.Clock)
+    this.#backoff = new ClaimBackoff(runtime.tenant)
     this.#isolator = getPoisonIsolator(runtime.tenant)
     // Limit prefetching. A prefetched job counts towards limits that are shared with other processes, so a type with
     // such limits does not prefetch. A prefetched job also loses an attempt if this process crashes, so a type with
@@ -186,7 +193,7 @@ export class Worker<E> implements IsolationMember {
       this.#leases.revocationLoop,
       backgroundLoop(
         this.#leases.retryOptions("sampling the queue"),
-        sampleQueue(this.#runtime, this.#model, this.#needsSample)
+        sampleQueue(this.#runtime, this.#model, this.#needsSample, this.#backoff)
       )
     ]
   }
@@ -298,10 +305,10 @@ export class Worker<E> implements IsolationMember {
       for (const leased of this.#prefetch.removeOverdue(this.#prefetched, this.#now)) this.#abandon(leased)
       const completions = this.#takeCompletions()
       if (completions.length === 0) this.#completionBatchSize.reset()
-      const { untilMillis, request } = this.#nextClaimRequest(completions.length)
-      if (request === undefined) this.#isQueueDrained = false
+      const { isDelayed, request, untilMillis } = this.#nextClaimRequest(completions.length)
+      if (request === undefined && !isDelayed) this.#isQueueDrained = false
       if (completions.length === 0 && request === undefined) {
-        return Effect.succeed(this.#awaitWork(Effect.never, untilMillis))
+        return Effect.succeed(this.#awaitWork(isDelayed ? this.#backoff.wait : Effect.never, untilMillis))
       }
       this.#lastScan = undefined
       let txStartMillis = 0
@@ -311,7 +318,7 @@ export class Worker<E> implements IsolationMember {
         Effect.gen({ self: this }, function*() {
           if (isAfterConflict && hasClaimed && !hasConflicted) {
             hasConflicted = true
-            this.#backoff.recordConflict(this.#now - txStartMillis, yield* Random.next)
+            this.#backoff.recordLoss(this.#now - txStartMillis, yield* Random.nextBetween(1.5, 2.5))
           }
           txStartMillis = yield* monotonicTimeMillis
           yield* completeJobs({ model: this.#model, tx, keys: this.#runtime.keys }, completions)
@@ -335,7 +342,7 @@ export class Worker<E> implements IsolationMember {
           })
           this.#isQueueDrained = this.#capacity.startsEagerly === true && result !== undefined && request!.limit > 0 &&
             !result.hasMore && !result.isPaused && result.suspect === undefined
-          if (result !== undefined) this.#backoff.recordScan(result.jobs.length)
+          if (result !== undefined) this.#recordScan(result, txStartMillis)
           if (request?.suspect !== undefined && result?.isIsolated === false) this.#isolator.onSuspectGone()
           return this.#onIterationCommitted(completions, result, txStartMillis)
         }
@@ -343,30 +350,35 @@ export class Worker<E> implements IsolationMember {
     })
   }
 
+  /** Invariant 7. */
+  #recordScan({ jobs, remoteClaims }: ClaimResult, txStartMillis: number): void {
+    const isLost = this.#usedSlots === 0 && remoteClaims > this.#remoteClaims
+    if (isLost) this.#backoff.recordLoss(this.#now - txStartMillis, IDLE_LOSS_FACTOR)
+    this.#backoff.recordScan(jobs.length)
+    this.#remoteClaims = remoteClaims
+  }
+
   /**
-   * Returns the claim request for an iteration that completes `completing` jobs. If an isolation or a backoff
-   * blocks claiming, `untilMillis` is the time at which to check again.
+   * Returns the claim request for an iteration that completes `completing` jobs. If an isolation blocks claiming,
+   * `untilMillis` is the time at which to check again. `isDelayed` means that only the backoff blocks it.
    */
-  #nextClaimRequest(completing: number): { readonly request: ClaimRequest | undefined; readonly untilMillis: number } {
-    const none = { request: undefined, untilMillis: Infinity }
+  #nextClaimRequest(completing: number): { request?: ClaimRequest; untilMillis?: number; isDelayed?: boolean } {
     // After a failed iteration, complete jobs without claiming. Another failure can then be attributed to the
     // completions.
-    if (this.#stopping.isOpen() || (this.#lastIterationFailed && completing > 0)) return none
+    if (this.#stopping.isOpen() || (this.#lastIterationFailed && completing > 0)) return {}
     const permit = this.#isolator.permit(this, completing, this.#now)
-    if (permit._tag === "Blocked") return { request: undefined, untilMillis: permit.untilMillis }
+    if (permit._tag === "Blocked") return { untilMillis: permit.untilMillis }
     const leaseCount = this.#usedSlots - completing
     const free = Math.max(
       0,
       Math.min(MAX_CLAIMS_PER_ITERATION, this.#capacity.jobs() + this.#prefetch.count - leaseCount)
     )
     // A worker with prefetched jobs sends a request even without free capacity, to learn whether the type was paused.
-    if (free === 0 && (completing === 0 || this.#prefetched.length === 0)) return none
-    const now = this.#now
-    const untilMillis = this.#backoff.nextClaimMillis(now)
-    if (untilMillis > now) return { request: undefined, untilMillis }
+    if (free === 0 && (completing === 0 || this.#prefetched.length === 0)) return {}
+    if (this.#backoff.remainingMillis(this.#now) > 0) return { isDelayed: true }
     const suspect = permit._tag === "SuspectOnly" ? permit.suspect : undefined
     const isBusy = this.#isolator.isBusy(completing)
-    return { request: { limit: free, maxScheduledTime: undefined, isBusy, suspect }, untilMillis: Infinity }
+    return { request: { limit: free, maxScheduledTime: undefined, isBusy, suspect } }
   }
 
   /** Waits for local work, for `event`, for `untilMillis`, or until a prefetched job is overdue (invariant 1). */

@@ -1,6 +1,5 @@
 /**
- * Sleeps until a definition's earliest alarm is due, and fires the due alarms. It also fires the alarms of servers that
- * are placed on other hosts, because enqueuing a timer's message notifies the server's host like any other enqueue.
+ * Sleeps until the earliest alarm of a host's servers is due, and fires the due alarms (rule G6).
  *
  * Owner: one watcher per host. Its loop runs in the host's scope.
  *
@@ -8,25 +7,32 @@
  *    index, and lowers it for each alarm that it is notified of.
  * 2. The index is read when that time has come, and every `READ_INTERVAL_MILLIS`, because the wall clock can be
  *    adjusted. A notification alone causes no read.
+ * 3. The alarms of other hosts' servers are fired only when they are `LATE_MILLIS` overdue. A host that is stalled, or that
+ *    sees another placement, therefore delays no timer that this watcher has read by more than that.
  */
 import * as Array from "effect/Array"
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
+import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { PollGate } from "../../transaction/pollGate.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { withAttempt } from "../../transaction/service.ts"
 import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
 import type { Definition } from "../definition/model.ts"
 import { Alarms, dueMillisOf } from "../storage/alarmIndex.ts"
-import { getIndexKeys, type IndexKeys } from "../storage/readyIndex.ts"
+import { getIndexKeys, hash, type IndexKeys } from "../storage/readyIndex.ts"
 import { fireDueAlarms } from "./dueTimers.ts"
 
 const READ_INTERVAL_MILLIS = 30_000
 
-/** Maximum number of due alarms that one transaction reads. */
+const LATE_MILLIS = 1_000
+
+/** Number of alarms in the first read. It is followed by larger ones only if all of them are due. */
+const FIRST_READ_ALARMS = 16
 const MAX_ALARMS_PER_READ = 1_000
 
 /**
@@ -40,11 +46,13 @@ export class AlarmWatcher {
   readonly #tenant: TenantRuntime
   readonly #definition: Definition
   readonly #indexes: IndexKeys
+  readonly #isPreferred: (tuidHash: number) => boolean
   #dueMillis = 0
   #readMillis = 0
   #loop: WatchLoop | undefined
 
-  constructor(tenant: TenantRuntime, definition: Definition) {
+  constructor(tenant: TenantRuntime, definition: Definition, isPreferred: (tuidHash: number) => boolean) {
+    this.#isPreferred = isPreferred
     this.#tenant = tenant
     this.#definition = definition
     this.#indexes = getIndexKeys(tenant.prefix, definition.name)
@@ -83,27 +91,32 @@ export class AlarmWatcher {
     })
   }
 
-  #fireDue() {
-    return Effect.flatMap(transact(this.#tenant, readAlarms(this.#indexes)), ({ dueKeys, firstMillis }) => {
-      this.wakeAt(firstMillis)
+  /** Fires the due alarms from `begin` on, page by page, and finds the time of the next one (invariants 1, 3). */
+  #fireDue(begin?: Uint8Array): Effect.Effect<void, BackendError> {
+    const read = withAttempt((tx) => {
+      const limit = tx.pageSize(begin === undefined ? FIRST_READ_ALARMS : MAX_ALARMS_PER_READ)
+      const rows = Alarms.of(this.#indexes).range(tx, { begin, limit, snapshot: true })
+      return Effect.map(rows, (rows) => ({ rows, last: rows[limit - 1], now: tx.timeMillis }))
+    })
+    const fire = (keys: ReadonlyArray<Uint8Array>) =>
+      transact(this.#tenant, fireDueAlarms(this.#tenant, this.#definition, this.#indexes, keys))
+    return Effect.flatMap(transact(this.#tenant, read), ({ last, now, rows }) => {
+      const dueKeys: Array<Uint8Array> = []
+      for (const row of rows) {
+        const isOwn = row.key === undefined || this.#isPreferred(hash(Tuple.pack(row.key[1])))
+        const fireMillis = dueMillisOf(row) + (isOwn ? 0 : LATE_MILLIS)
+        if (fireMillis <= now) dueKeys.push(row.rawKey)
+        else this.wakeAt(fireMillis)
+      }
       const batches = Array.chunksOf(dueKeys, ALARMS_PER_TRANSACTION)
-      const fire = (keys: ReadonlyArray<Uint8Array>) =>
-        transact(this.#tenant, fireDueAlarms(this.#tenant, this.#definition, this.#indexes, keys))
-      return Effect.forEach(batches, fire, { concurrency: ALARM_CONCURRENCY, discard: true })
+      const fired = Effect.forEach(batches, fire, { concurrency: ALARM_CONCURRENCY, discard: true })
+      // An alarm of this host can follow a full page.
+      const unreadMillis = last === undefined ? Infinity : dueMillisOf(last)
+      // After a large page with work, the next read starts from the beginning, so that a backlog hides no earlier alarm.
+      const continues = unreadMillis <= now && (begin === undefined || dueKeys.length === 0)
+      if (continues) return Effect.andThen(fired, this.#fireDue(Bytes.keyAfter(last!.rawKey)))
+      this.wakeAt(unreadMillis)
+      return fired
     })
   }
 }
-
-/** Reads the time of the earliest alarm and the keys of the due alarms. */
-const readAlarms = Effect.fnUntraced(function*(indexes: IndexKeys) {
-  const tx = yield* CurrentAttempt
-  const alarms = Alarms.of(indexes)
-  const [first] = yield* alarms.range(tx, { limit: 1, snapshot: true })
-  const firstMillis = first === undefined ? Infinity : dueMillisOf(first)
-  if (first === undefined || firstMillis > tx.timeMillis) return { firstMillis, dueKeys: [] }
-  // A malformed alarm key counts as due but can sort anywhere in the index.
-  const dueEnd = alarms.pack([Math.floor(tx.timeMillis) + 1])
-  const end = Tuple.compareBytes(first.rawKey, dueEnd) < 0 ? dueEnd : undefined
-  const rows = yield* alarms.range(tx, { begin: first.rawKey, end, limit: MAX_ALARMS_PER_READ, snapshot: true })
-  return { firstMillis, dueKeys: rows.filter((row) => dueMillisOf(row) <= tx.timeMillis).map((row) => row.rawKey) }
-})

@@ -5,7 +5,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import { allReads } from "../../runtime/eager.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { lookAheadOnMiss } from "../../transaction/lookAhead.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -20,10 +20,7 @@ import { fireDueTimers } from "../timers/fire.ts"
 /** Number of bytes after which a transaction stops firing timers and only marks the remaining servers ready. */
 const MAX_FIRED_BYTES = 500_000
 
-/**
- * Fires the timers of the given alarms, as many as fit in one transaction, and marks the remaining servers ready.
- * `alarmKeys` must be sorted and non-empty.
- */
+/** Fires the timers of the given alarms, as many as fit in one transaction, and marks the remaining servers ready. */
 export const fireDueAlarms = Effect.fnUntraced(function*(
   tenant: TenantRuntime,
   definition: Behaviour["definition"],
@@ -31,16 +28,16 @@ export const fireDueAlarms = Effect.fnUntraced(function*(
   alarmKeys: ReadonlyArray<Uint8Array>
 ): Effect.fn.Return<void, never, Transaction> {
   const tx = yield* CurrentAttempt
-  // One range read finds the alarms that no other host has fired yet.
-  const readOptions = { limit: 2 * alarmKeys.length, snapshot: true }
-  const rows = yield* tx.getRange(alarmKeys[0]!, Bytes.keyAfter(alarmKeys.at(-1)!), readOptions)
-  const remainingKeys = new Set(rows.map(({ key }) => Bytes.toLatin1(key)))
-  const alarms = alarmKeys.filter((entryKey) => remainingKeys.has(Bytes.toLatin1(entryKey))).map((entryKey) => {
-    tx.addReadConflict(Bytes.singleKeyRange(entryKey))
+  const candidates = alarmKeys.map((entryKey) => {
     const tuid = Alarms.of(indexes).unpack(entryKey)?.[1]
     return { entryKey, keys: tuid && new ServerKeys(tx.prefix, tuid, definition) }
   })
-  yield* tx.prefetch(() => alarms.flatMap(({ keys }) => keys ? [keys.header, keys.alarm] : []))
+  const [entries] = yield* allReads([
+    allReads(alarmKeys.map((entryKey) => tx.get(entryKey))),
+    tx.prefetch(() => candidates.flatMap(({ keys }) => keys ? [keys.header, keys.alarm] : []))
+  ])
+  // A missing alarm was moved, or another host has fired it.
+  const alarms = candidates.filter((_, index) => entries[index] !== undefined)
   for (const { keys } of alarms) if (keys !== undefined) turnGuestsAway(tx, { definition, keys, tenant })
   // The servers would otherwise wait for each other's reads (rule G3).
   if (alarms.length > 1) lookAheadOnMiss(tx, indexes, () => () => fireEach(definition, alarms))

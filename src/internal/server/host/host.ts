@@ -116,7 +116,7 @@ export class Host implements LocalHost {
     this.#activations = new ActivationTable(this.#config, this.#hostServices)
     this.#membership = Membership.of(tenant)
     this.#delegator = new Delegator(this.#config, this.#membership, () => this.#now())
-    this.#alarms = new AlarmWatcher(tenant, behaviour.definition)
+    this.#alarms = new AlarmWatcher(tenant, behaviour.definition, (hash) => this.isPreferred(hash))
     this.#watcher = new ReadyWatcher({
       tenant,
       indexes: getIndexKeys(tenant.prefix, this.#name),
