@@ -40,6 +40,7 @@ import { isInstanceOf, tryOr } from "./internal/diagnostics/formatValue.ts"
 import { getStrictCodec } from "./internal/encoding/codec.ts"
 import { CodecError, Unstorable } from "./internal/encoding/codecError.ts"
 import { isTimeSliceUsedUp } from "./internal/runtime/timeSlice.ts"
+import * as HeapSize from "./internal/state/heapSize.ts"
 import { merge } from "./internal/state/merge.ts"
 import { type Pack, type StateRows, unpack } from "./internal/state/packs.ts"
 import { completeTree, insertRows, type NodeRef, parseRows, toJson } from "./internal/state/read.ts"
@@ -321,6 +322,14 @@ const readRows = (tx: Attempt, prefix: Uint8Array): Effect.Effect<ReadonlyArray<
 }
 
 const shapeOf = (stored: Stored<unknown> | undefined) => stored?.[TypeId] as StoredShape | undefined
+
+/**
+ * Returns the estimated heap bytes in addition to the stored size. Packs hold a second copy of the rows.
+ *
+ * @internal
+ */
+export const heapOverhead = (stored: Stored<unknown>): number =>
+  HeapSize.heapOverhead(shapeOf(stored)!) + (stored.packs.length > 0 ? 2 * stored.size : 0)
 
 const toStored = <A>(shape: StoredShape, packs: ReadonlyArray<Pack>): Stored<A> => ({
   value: shape.value as A,

@@ -85,3 +85,12 @@ it.live("a state stays cached while an action of its server runs", () =>
     stateReads({ idleTimeToLive: "1 second", maxResident: 1 }, [1, 2, 3, 1], "Work"),
     (reads) => assert.strictEqual(reads, 0)
   ))
+
+it.live("the least recently used state is evicted when the cached servers exceed maxCacheBytes", () =>
+  Effect.gen(function*() {
+    assert.strictEqual(yield* stateReads({ maxCacheBytes: 12_000 }, [1, 2, 3, 1, 2, 3, 1]), 2)
+    assert.strictEqual(yield* stateReads({ maxCacheBytes: 12_000 }, [1, 2, 1, 3, 1, 2, 1]), 0)
+  }))
+
+it.live("with a maxCacheBytes of 0, a host reads the state for every message", () =>
+  Effect.map(stateReads({ maxCacheBytes: 0 }, [1, 1, 1, 1]), (reads) => assert.strictEqual(reads, 3)))

@@ -1,19 +1,23 @@
-import type * as Effect from "effect/Effect"
+import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import { withFinalizer } from "./withFinalizer.ts"
 
 /** Counts running work, so that a fiber can wait until there is none. */
 export class WaitGroup {
   #count = 0
-  readonly #idle = Latch.makeUnsafe(true)
+  /** Exists only while a fiber waits, because every cached server has a group. */
+  #idle: Latch.Latch | undefined
 
   /** Each call must be paired with a call of `leave`. */
   enter(): void {
-    if (this.#count++ === 0) this.#idle.closeUnsafe()
+    this.#count++
   }
 
   leave(): void {
-    if (--this.#count === 0) this.#idle.openUnsafe()
+    if (--this.#count > 0) return
+    const idle = this.#idle
+    this.#idle = undefined
+    idle?.openUnsafe()
   }
 
   /** Counts `effect` while it runs. */
@@ -35,6 +39,6 @@ export class WaitGroup {
 
   /** Completes when no work is running. */
   get idle(): Effect.Effect<void> {
-    return this.#idle.await
+    return Effect.suspend(() => this.isIdle ? Effect.void : (this.#idle ??= Latch.makeUnsafe(false)).await)
   }
 }

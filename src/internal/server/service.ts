@@ -212,9 +212,12 @@ const make = (definition: Model.Definition): object => {
           (validated) => Effect.flatMap(effects, (handlers) => startHost(behaviour, handlers, validated))
         )
       ),
-    layerInline: (behaviour: Model.Behaviour) =>
+    layerInline: (behaviour: Model.Behaviour, options?: HostOptions) =>
       Layer.effectDiscard(Effect.flatMap(
-        Effect.andThen(checkBehaviour(definition, behaviour), checkHostOptions(name, GUEST_OPTIONS)),
+        Effect.andThen(
+          checkBehaviour(definition, behaviour),
+          checkHostOptions(name, { ...GUEST_OPTIONS, maxCacheBytes: options?.maxCacheBytes })
+        ),
         (validated) => startGuest(behaviour, validated)
       )),
     hosted: (address?: Address) =>

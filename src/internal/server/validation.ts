@@ -50,6 +50,7 @@ const HOST_RULES = {
   maxActions: optional(integer(1, MAX_HOST_LIMIT), 10_000),
   maxLocked: optional(integer(1, MAX_HOST_LIMIT), 1_000),
   maxResident: optional(integer(0, MAX_HOST_LIMIT), 10_000),
+  maxCacheBytes: optional(integer(0, Number.MAX_SAFE_INTEGER)),
   idleTimeToLiveMillis: optional(positiveDuration, Duration.toMillis("5 minutes")),
   heartbeatTimeoutMillis: optional(Rules.finiteDuration(Model.MIN_HEARTBEAT_TIMEOUT_MILLIS), 2_000)
 }

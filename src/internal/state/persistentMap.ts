@@ -35,6 +35,12 @@ export const get = <A>(map: PersistentMap<A>, id: string): A | undefined => {
   return node?.get(id)
 }
 
+/** Iterates over the values under a node, in no particular order. */
+export function* values<A>(node: Node<A>): Generator<A> {
+  if (Array.isArray(node)) { for (const branch of node) yield* values(branch) }
+  else if (node !== undefined) yield* node.values()
+}
+
 /** Returns a map with the changes that `mutate` makes through `put`. Putting `undefined` deletes an entry. */
 export const update = <A>(
   map: PersistentMap<A>,

@@ -29,7 +29,8 @@ import { type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import type { Behaviour, Definition, Options, SideEffectHandlers } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
-import { isEnded, make, type ServerInstance } from "../dispatch/instance.ts"
+import { CacheEntry } from "../dispatch/cacheBudget.ts"
+import { dropCache, isEnded, make, type ServerInstance } from "../dispatch/instance.ts"
 import { PureRunner } from "../dispatch/purity.ts"
 import { startEventMaintenance } from "../events/maintenance.ts"
 import { IndexWriter } from "../indexes/writer.ts"
@@ -144,9 +145,9 @@ const hasUnboundedLocks = ({ definition, options }: ServerInstance): boolean =>
   options.lockTimeoutMillis === Infinity && [...definition.messages.values()].some((message) => message.locks)
 
 /** Returns the recovery step of a running server (invariant 3). */
-const restoreServer = (server: ServerInstance) =>
+const restoreServer = (server: ServerInstance, options: Options) =>
   withAttempt((tx) => {
-    const { behaviour, context, keys, options, tenant } = server
+    const { behaviour, context, keys, tenant } = server
     const create = Effect.suspend(() => Effect.asVoid(Effect.orDie(initialise(behaviour, options, tenant, keys))))
     return Effect.flatMap(tx.get(keys.header), (header) =>
       header === undefined && options.consume && !isEnded(server)
@@ -189,6 +190,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   const scope = yield* Scope.fork(yield* Scope.Scope)
   const context = yield* Effect.context<never>()
   const server = make({ definition, behaviour, effects, options, tenant, keys, context })
+  server.cacheEntry = new CacheEntry(server, dropCache)
   const shutdown = shutDown(server, "the server's scope closed")
   const worker = options.consume
     ? acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis)
@@ -201,7 +203,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
         Scope.addFinalizer(scope, Effect.all([shutdown, releaseWorker], { concurrency: "unbounded", discard: true }))
     )
   )
-  yield* Scope.provide(tenant.recovery.addStep(restoreServer(server)), scope)
+  yield* Scope.provide(tenant.recovery.addStep(restoreServer(server, options)), scope)
   yield* Scope.provide(addIdleCheck(tenant, checkStartedServer(server), dueOfStartedServer(server)), scope)
   if (hasUnboundedLocks(server)) {
     yield* logWarning(

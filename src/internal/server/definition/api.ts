@@ -568,7 +568,8 @@ export interface ServiceClass<
    *
    * Some process must still run `layerHost`. The hosts handle casts, timers, durable actions and the calls that cannot run
    * inline: for example, those to a busy server, and all calls of a definition with ordinary actions or locked handlers.
-   * A call creates a server only after a host with the same state version has started.
+   * A call creates a server only after a host with the same state version has started. `maxCacheBytes` is the
+   * same option as that of `layerHost`.
    *
    * Requires `hosted: true` and an `init` that has no errors of its own. Fails with `InvalidOption` if the tenant layer has
    * another definition with this name.
@@ -603,8 +604,10 @@ export interface ServiceClass<
    * // => [1, 2]
    * ```
    */
-  readonly layerInline: IsHosted extends true
-    ? (behaviour: Behaviour<Self, TransactionError>) => Layer.Layer<never, Errors.InvalidOption, Tenant>
+  readonly layerInline: IsHosted extends true ? (
+      behaviour: Behaviour<Self, TransactionError>,
+      options?: Pick<HostOptions, "maxCacheBytes">
+    ) => Layer.Layer<never, Errors.InvalidOption, Tenant>
     : `define ${Name} with hosted: true`
   /**
    * Returns a client that uses this process's host, and therefore also has `info`, `priorityCall` and `priorityCast`.

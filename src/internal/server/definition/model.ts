@@ -238,6 +238,7 @@ export interface HostOptions extends Omit<Options, "tuid"> {
   readonly maxActions: number
   readonly maxLocked: number
   readonly maxResident: number
+  readonly maxCacheBytes: number | undefined
   readonly idleTimeToLiveMillis: number
   readonly heartbeatTimeoutMillis: number
 }

@@ -97,6 +97,12 @@ export interface HostOptions extends Omit<Options, "consume" | "reset"> {
   readonly idleTimeToLive?: Duration.Input | undefined
   /** Maximum number of idle servers whose state is cached in memory. Default: 10,000. */
   readonly maxResident?: number | undefined
+  /**
+   * The budget of the whole process for cached states, in estimated bytes of heap. All definitions and tenants share it,
+   * including guests, started servers and `callTx`. The least recently used states are dropped first. If the open layers of a
+   * process have different values, the smallest applies. Default: 128,000,000.
+   */
+  readonly maxCacheBytes?: number | undefined
 }
 
 /**

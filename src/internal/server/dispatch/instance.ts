@@ -43,6 +43,7 @@ import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../stora
 import { addToList, decodeError, decodeHeader, OutdatedState, readState, writeHeader } from "../storage/state.ts"
 import { checkGrowth, writeMigrated } from "../storage/stateSize.ts"
 import { decodeTuid } from "../storage/tuid.ts"
+import { type CacheEntry, ENTRY_BYTES } from "./cacheBudget.ts"
 import { resetGauges } from "./gauges.ts"
 import { LARGE_STATE_BYTES, reportLargeState } from "./largeStates.ts"
 import type { Limit } from "./limit.ts"
@@ -58,7 +59,7 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   readonly name: string
   readonly behaviour: Behaviour
   readonly effects: SideEffectHandlers
-  readonly options: Options
+  readonly options: Omit<Options, "tuid">
   /** The tuid that application code receives, or an `UnreadableState` if `keys.tuid` does not decode. No handler runs then. */
   readonly tuid: unknown
   readonly codec: StateCodec.StateCodec<unknown>
@@ -84,6 +85,8 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   /** Whether the shutdown grace period has begun. */
   isClosing: boolean
   cache: SavedState | undefined
+  /** Accounts for `cache`. A callee has none, because its state moves to `transactional/stateCache.ts`. */
+  cacheEntry: CacheEntry<any> | undefined
   /** True if another process had changed the state when it was last loaded. */
   isCacheContended: boolean
   /** Whether the next load must look for a recorded load failure. `start` has done so for a started server. */
@@ -162,6 +165,7 @@ export const make = (
   graceExpired: Deferred.makeUnsafe<void>(),
   isClosing: false,
   cache: undefined,
+  cacheEntry: undefined,
   isCacheContended: false,
   mayHaveLoadFailure: parts.definition.hosted && parts.isCallee !== true,
   slowEncoding: undefined,
@@ -172,6 +176,7 @@ export const make = (
 
 const end = (server: ServerInstance, info: StopInfo): void => {
   if (!signalShutdown(server, info)) return
+  server.cacheEntry?.remove()
   server.occupancy?.release(server)
   resetGauges(server)
   server.wakeIdle?.()
@@ -265,7 +270,7 @@ const readAndCache = (
   withAttempt((tx) =>
     Effect.mapBoth(readState(server.definition, server.keys, header, "write"), {
       onSuccess: (read) => {
-        if (isLarge && server.options.cache && !tx.hasSpeculated) server.cache = { version: header.version, ...read }
+        if (isLarge && server.options.cache && !tx.hasSpeculated) setCache(server, { version: header.version, ...read })
         return { header, ...read }
       },
       onFailure: (error) => new UnreadableState(error, header.version)
@@ -381,7 +386,7 @@ const writeState = (
 ): Effect.Effect<Stored, StateCodec.StateError | UnreadableState, Transaction> => {
   const { codec, definition, keys } = server
   const written = stored instanceof OutdatedState
-    ? writeMigrated(codec, keys.state, { draft: stored.draft, migrated, state }, [
+    ? writeMigrated(codec, keys.state, { ...stored, migrated, state }, [
       header.stateVersion,
       Header.latestStateVersion(definition)
     ])
@@ -410,11 +415,19 @@ const runInit = (
   )
 }
 
+/** Counts the cached state, and the activation of a hosted server, in the process's budget. That can evict them. */
+export const recordCacheUse = (server: ServerInstance): void => {
+  if (!isEnded(server)) server.cacheEntry?.use(server.cache?.stored, server.isHosted ? ENTRY_BYTES : 0)
+}
+
+const setCache = (server: ServerInstance, saved: SavedState): void => {
+  server.cache = saved
+  recordCacheUse(server)
+}
+
+export const dropCache = (server: ServerInstance): void => void (server.cache = undefined)
+
 const cacheOnPreCommit = (server: ServerInstance, tx: Attempt, saved: SavedState): SavedState => {
-  if (server.options.cache && saved.stored !== undefined) {
-    tx.onPreCommitted.push(() => {
-      server.cache = saved
-    })
-  }
+  if (server.options.cache && saved.stored !== undefined) tx.onPreCommitted.push(() => setCache(server, saved))
   return saved
 }

@@ -11,8 +11,7 @@ import type { ConsumerState } from "../consumer/consumerState.ts"
 import { Supervisor } from "../consumer/supervisor.ts"
 import { makeConsumerState } from "../consumer/turn.ts"
 import type { Behaviour, HostOptions, SideEffectHandlers } from "../definition/model.ts"
-import { type HostServices, make, type ServerInstance } from "../dispatch/instance.ts"
-import { ServerKeys } from "../storage/layout.ts"
+import type { ServerInstance } from "../dispatch/instance.ts"
 import { hash } from "../storage/readyIndex.ts"
 
 export interface HostConfig {
@@ -75,17 +74,19 @@ export interface Activation {
   pinCount: number
   /** Cancels the timer that ends a suspension. */
   cancelTimer: (() => void) | undefined
+  server: ServerInstance | undefined
   resident: ResidentServer | undefined
+  /** Monotonic time at which the activation last became idle. */
+  lastUsedMillis: number
 }
 
-/** The server instance and scheduling state that are cached between turns. */
+/** What a server's turns share. It refers to the latest batch and its messages, so an idle activation has none. */
 export interface ResidentServer {
   readonly server: ServerInstance
   readonly consumer: ConsumerState
   readonly supervisor: Supervisor
   /** Forks a turn. It is created for the first turn and reused. */
   forkTurn: (() => void) | undefined
-  lastUsedMillis: number
 }
 
 export const makeActivation = (packed: Uint8Array, tuid: Tuple.Tuple, status: ActivationStatus): Activation => ({
@@ -102,16 +103,14 @@ export const makeActivation = (packed: Uint8Array, tuid: Tuple.Tuple, status: Ac
   keepMarkerUntilMillis: -Infinity,
   pinCount: 0,
   cancelTimer: undefined,
-  resident: undefined
+  server: undefined,
+  resident: undefined,
+  lastUsedMillis: 0
 })
 
-export const makeResident = (config: HostConfig, host: HostServices | undefined, tuid: Tuple.Tuple): ResidentServer => {
-  const { definition } = config.behaviour
-  const keys = new ServerKeys(config.tenant.prefix, tuid, definition)
-  const server = make({ ...config, definition, options: { ...config.options, tuid }, keys, host, isHosted: true })
-  const consumer = makeConsumerState(server, Context.get(config.context, Clock.Clock).currentTimeMillisUnsafe())
-  const supervisor = new Supervisor(server, consumer)
-  return { server, consumer, supervisor, forkTurn: undefined, lastUsedMillis: 0 }
+export const makeResident = (server: ServerInstance): ResidentServer => {
+  const consumer = makeConsumerState(server, Context.get(server.context, Clock.Clock).currentTimeMillisUnsafe())
+  return { server, consumer, supervisor: new Supervisor(server, consumer), forkTurn: undefined }
 }
 
 /** Records a notification from another process, at the given monotonic time. */
@@ -122,5 +121,4 @@ export const recordRemoteWork = (activation: Activation, nowMillis: number): voi
 }
 
 /** Returns whether the activation has work in progress that prevents its passivation. */
-export const isInUse = ({ pinCount, resident }: Activation): boolean =>
-  pinCount > 0 || resident?.server.inFlight.isIdle === false
+export const isInUse = ({ pinCount, server }: Activation): boolean => pinCount > 0 || server?.inFlight.isIdle === false

@@ -3,9 +3,11 @@
  *
  * Owner: the host, or a `layerInline`, which has no host services and passivates only by number.
  *
- * 1. An idle activation only caches the server's state. It is passivated after `idleTimeToLive`, or when more than
- *    `maxResident` are idle. An activation with an action, a call or a lock in progress is never passivated (rule H4).
+ * 1. An idle activation only caches the server's state. It is passivated after `idleTimeToLive`, when more than
+ *    `maxResident` are idle, or when the process's cache budget evicts it. An activation with an action, a call or a lock in
+ *    progress is never passivated (rule H4), but an eviction drops its state.
  * 2. An instance that has stopped is replaced when it is next needed. Shutdown still waits for its in-flight work.
+ * 3. An idle activation keeps only what an inline call needs, so its size does not depend on its past work (rule G6).
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -17,8 +19,18 @@ import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import type { LocalHost } from "../../tenant/localHosts.ts"
 import { makeGuestCall } from "../consumer/handle.ts"
 import { shutDown } from "../consumer/shutdown.ts"
+import { CacheEntry } from "../dispatch/cacheBudget.ts"
 import { resetGauges } from "../dispatch/gauges.ts"
-import { type HostServices, isEnded, type ServerInstance, stop } from "../dispatch/instance.ts"
+import {
+  dropCache,
+  type HostServices,
+  isEnded,
+  make,
+  recordCacheUse,
+  type ServerInstance,
+  stop
+} from "../dispatch/instance.ts"
+import { ServerKeys } from "../storage/layout.ts"
 import {
   type Activation,
   type HostConfig,
@@ -53,7 +65,7 @@ export class ActivationTable {
 
   /** All instances that may have work in flight. */
   get servers(): ReadonlyArray<ServerInstance> {
-    return [...this.#replaced, ...Array.from(this.all).flatMap(({ resident }) => resident?.server ?? [])]
+    return [...this.#replaced, ...Array.from(this.all).flatMap(({ server }) => server ?? [])]
   }
 
   /** Passivates activations that have been idle for `idleTimeToLive`, and waits until the next one expires. */
@@ -65,10 +77,10 @@ export class ActivationTable {
       let waitMillis = idleTimeToLiveMillis
       for (const activation of this.#idle.values()) {
         if (isInUse(activation)) {
-          activation.resident!.lastUsedMillis = now
+          activation.lastUsedMillis = now
           continue
         }
-        const remainingMillis = activation.resident!.lastUsedMillis + idleTimeToLiveMillis - now
+        const remainingMillis = activation.lastUsedMillis + idleTimeToLiveMillis - now
         if (remainingMillis > 0) {
           waitMillis = remainingMillis
           break
@@ -99,24 +111,40 @@ export class ActivationTable {
   }
 
   getResident(activation: Activation): ResidentServer {
-    const { resident } = activation
-    if (resident !== undefined) {
-      if (!isEnded(resident.server)) return resident
-      this.#replaced = [...this.#replaced, resident.server].filter((server) => !server.inFlight.isIdle)
-    }
-    return activation.resident = makeResident(this.#config, this.#hostServices, activation.tuid)
+    const server = this.#getServer(activation)
+    return activation.resident ??= makeResident(server)
   }
+
+  #getServer(activation: Activation): ServerInstance {
+    if (activation.server !== undefined) {
+      if (!isEnded(activation.server)) return activation.server
+      this.#replaced = [...this.#replaced, activation.server].filter((server) => !server.inFlight.isIdle)
+    }
+    const { behaviour: { definition }, tenant } = this.#config
+    const keys = new ServerKeys(tenant.prefix, activation.tuid, definition)
+    const server = make({ ...this.#config, definition, keys, host: this.#hostServices, isHosted: true })
+    server.cacheEntry = new CacheEntry(activation, this.#evict)
+    activation.resident = undefined
+    return activation.server = server
+  }
+
+  /** Invariant 1. */
+  readonly #evict = (activation: Activation): void =>
+    activation.status === "idle" && !isInUse(activation) ? this.#passivate(activation) : dropCache(activation.server!)
 
   /** Marks an activation idle and keeps its state cached (invariant 1). */
   markIdle(activation: Activation): void {
-    const server = activation.resident?.server
+    const { server } = activation
     activation.status = "idle"
+    activation.resident = undefined
     if (server === undefined || isEnded(server) && !isInUse(activation)) return this.#passivate(activation)
     resetGauges(server)
-    activation.resident!.lastUsedMillis = monotonicMillis(this.#clock)
+    server.keys.trim()
+    activation.lastUsedMillis = monotonicMillis(this.#clock)
     this.#idle.delete(activation.id)
     this.#idle.set(activation.id, activation)
     this.#hasIdle.openUnsafe()
+    recordCacheUse(server)
     // Iteration steps over the map's deleted entries, so it starts only if there is something to passivate.
     if (this.#idle.size <= this.#config.options.maxResident) return
     for (const oldest of this.#idle.values()) {
@@ -129,7 +157,7 @@ export class ActivationTable {
   #passivate(activation: Activation): void {
     this.#idle.delete(activation.id)
     this.#byId.delete(activation.id)
-    if (activation.resident !== undefined) stop(activation.resident.server, "the idle server was passivated")
+    if (activation.server !== undefined) stop(activation.server, "the idle server was passivated")
   }
 
   /** Returns a server's instance, activating it if necessary. The activation is not passivated until `release` is called. */
@@ -141,7 +169,7 @@ export class ActivationTable {
       activation.pinCount--
       if (activation.status === "idle") this.markIdle(activation)
     }
-    return { server: this.getResident(activation).server, release }
+    return { server: this.#getServer(activation), release }
   }
 
   withPinned<A, E>(id: ServerId, use: (server: ServerInstance) => Effect.Effect<A, E>): Effect.Effect<A, E> {

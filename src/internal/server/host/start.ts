@@ -25,6 +25,7 @@ import { registerDefinition } from "../consumer/start.ts"
 import { ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Client, Handle, HostOptions, SideEffectHandlers } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
+import { limitCache } from "../dispatch/cacheBudget.ts"
 import { NO_SIDE_EFFECTS } from "../dispatch/instance.ts"
 import { makeEventClient } from "../events/client.ts"
 import { startEventMaintenance } from "../events/maintenance.ts"
@@ -78,6 +79,7 @@ export const startHost = Effect.fnUntraced(
       withRoles(tenant, [["host", name], ...indexRoles], (store) => transact(tenant, Effect.andThen(register, store))),
       parent
     )
+    yield* Scope.provide(limitCache(options.maxCacheBytes), parent)
     const host = new Host({ tenant, behaviour, effects, options, context })
     hosts.set(name, host)
     yield* Scope.addFinalizer(parent, Effect.sync(() => hosts.delete(name)))
@@ -108,6 +110,7 @@ export const startGuest = Effect.fnUntraced(function*(behaviour: Behaviour, opti
   yield* registerBehaviour(behaviour, tenant)
   const context = guardContext(yield* Effect.context<never>())
   const activations = new ActivationTable({ tenant, behaviour, effects: NO_SIDE_EFFECTS, options, context })
+  yield* withTenantScope(tenant, limitCache(options.maxCacheBytes))
   const guests = localGuests(tenant.services)
   const close = Effect.suspend(() => {
     guests.set(name, guests.get(name)!.filter((call) => call !== activations.callAsGuest))

@@ -23,7 +23,7 @@ export class InboxKeys extends Table.Instance<typeof ServerSpace> {
   readonly tuid: Tuple.Tuple
   readonly #tenantPrefix: Uint8Array
   readonly #definition: DefinitionInfo
-  #ref: ServerRef | undefined
+  protected cachedRef: ServerRef | undefined
 
   /** Throws a `TupleError` if an element of the tuid cannot be packed into a key. */
   constructor(tenantPrefix: Uint8Array, tuid: Tuple.Tuple, definition: DefinitionInfo) {
@@ -52,7 +52,7 @@ export class InboxKeys extends Table.Instance<typeof ServerSpace> {
   /** The server's keys in the indexes of its definition. */
   get ref(): ServerRef {
     const { name } = this.#definition
-    return this.#ref ??= new ServerRef(getIndexKeys(this.#tenantPrefix, name), name, this.tuid)
+    return this.cachedRef ??= new ServerRef(getIndexKeys(this.#tenantPrefix, name), name, this.tuid)
   }
 
   /** Notifies the server's consumers or hosts that it has pending work. */

@@ -102,6 +102,9 @@ export const Backoff = Table.make(DefinitionSpace, "backoff", {
   isHot: true
 })
 
+/** The number of a server's tables that an inline call uses: the header, the state, the queue and the history. */
+const INLINE_CALL_TABLES = 4
+
 const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
   const { begin, end } = Tuple.range([], prefix)
   return { begin: Bytes.intern(begin), end: Bytes.intern(end) }
@@ -169,6 +172,13 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   /** The tuid, formatted for display. */
   get tuidText(): string {
     return this.#tuidText ??= formatTuid(this.tuid)
+  }
+
+  /** Forgets the cached keys if they are more than an inline call uses, because each takes about 250 bytes. */
+  trim(): void {
+    let count = 0
+    for (const prefix of this.tablePrefixes ?? []) if (prefix !== undefined) count++
+    if (count > INLINE_CALL_TABLES) this.tablePrefixes = this.cachedRef = this.#backoff = undefined
   }
 
   /** Deletes the server's alarm, if it has one. */

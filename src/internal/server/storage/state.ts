@@ -47,7 +47,10 @@ type Draft = StateCodec.Stored<unknown> & StateRows
 export class OutdatedState {
   /** The encoded result of the migration, if the state is large and was read in order to be changed. */
   readonly draft: Draft | undefined
-  constructor(draft: Draft | undefined) {
+  /** The stored size before the migration. */
+  readonly size: number
+  constructor(draft: Draft | undefined, size: number) {
+    this.size = size
     this.draft = draft
   }
 }
@@ -113,7 +116,7 @@ export const readState = (
         if (stateVersion === latest) return Effect.succeed<StateReadResult>({ state: stored.value, stored })
         return Effect.fromResult(Result.map(migrateState(definition, stored.value, stateVersion), (value) => {
           const draft = toDraft?.(value)
-          return { state: draft === undefined ? value : draft.value, stored: new OutdatedState(draft) }
+          return { state: draft === undefined ? value : draft.value, stored: new OutdatedState(draft, stored.size) }
         }))
       }
     )

@@ -6,17 +6,17 @@
  * 1. A state is used only if the header has its version (rule R17).
  * 2. All states that one attempt writes have the same version. An attempt therefore keeps only the latest state of each
  *    server, a rollback restores the previous one, and only the final one enters the shared cache.
- * 3. The shared cache holds at most `MAX_CACHED_STATES`, and drops the least recently used half when it is full.
+ * 3. The states of the shared cache count in the process's budget (`dispatch/cacheBudget.ts`).
  */
-import { memoize } from "effect/Function"
+import * as Effect from "effect/Effect"
+import * as Scope from "effect/Scope"
 import { InvalidArgument } from "../../../BackendError.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt, Keyspace } from "../../transaction/attempt.ts"
 import type { Definition } from "../definition/model.ts"
+import { CacheEntry, ENTRY_BYTES } from "../dispatch/cacheBudget.ts"
 import type { SavedState } from "../dispatch/instance.ts"
 import type { ServerKeys } from "../storage/layout.ts"
-
-/** The same as a host's default `maxResident`. */
-const MAX_CACHED_STATES = 10_000
 
 export interface CachedState {
   /** The definition whose schema decoded the state. */
@@ -27,15 +27,48 @@ export interface CachedState {
   readonly isContended: boolean
 }
 
-const getSharedCache = memoize((_services: Keyspace["services"]) => ({
-  recent: new Map<string, CachedState>(),
-  older: new Map<string, CachedState>()
-}))
+const sharedCaches = new WeakMap<Keyspace["services"], SharedCache>()
+
+class SharedCache {
+  readonly #states = new Map<string, { readonly state: CachedState; readonly entry: CacheEntry<string> }>()
+  #isClosed = false
+
+  static of({ scope, services }: TenantRuntime): SharedCache {
+    if (sharedCaches.has(services)) return sharedCaches.get(services)!
+    const cache = new SharedCache()
+    sharedCaches.set(services, cache)
+    Effect.runFork(Scope.addFinalizer(scope, Effect.sync(() => cache.#close())))
+    return cache
+  }
+
+  get(id: string): CachedState | undefined {
+    return this.#states.get(id)?.state
+  }
+
+  set(state: CachedState): void {
+    if (this.#isClosed) return
+    const id = state.keys.prefixString
+    const entry = this.#states.get(id)?.entry ?? new CacheEntry(id, this.delete)
+    this.#states.set(id, { state, entry })
+    state.keys.trim()
+    entry.use(state.saved.stored, ENTRY_BYTES)
+  }
+
+  readonly delete = (id: string): void => {
+    this.#states.get(id)?.entry.remove()
+    this.#states.delete(id)
+  }
+
+  #close(): void {
+    this.#isClosed = true
+    for (const id of this.#states.keys()) this.delete(id)
+  }
+}
 
 const ATTEMPT_STATES = Symbol("effect-dgen/server/attemptStates")
 
 export class AttemptStates {
-  readonly #shared: ReturnType<typeof getSharedCache>
+  readonly #shared: SharedCache
   readonly #states = new Map<string, CachedState>()
   readonly #undoLog: Array<readonly [id: string, previous: CachedState | undefined]> = []
   readonly #callCounts = new Map<string, number>()
@@ -44,7 +77,7 @@ export class AttemptStates {
 
   private constructor(tx: Attempt) {
     this.#earlier = tx.earlier?.getLocal(ATTEMPT_STATES)
-    this.#shared = getSharedCache(tx.keyspace.services)
+    this.#shared = SharedCache.of(tx.keyspace as TenantRuntime)
     tx.addSavepointParticipant(() => {
       const { length } = this.#undoLog
       return () => {
@@ -58,7 +91,7 @@ export class AttemptStates {
       if (tx.scheduler!.isPaused) {
         tx.fail(new InvalidArgument({ message: "the transaction ended during a callTx. Join the fiber that runs it" }))
       }
-      tx.onPreCommitted.push(() => this.#states.forEach((state) => this.#share(state)))
+      tx.onPreCommitted.push(() => this.#states.forEach((state) => this.#shared.set(state)))
     })
   }
 
@@ -69,7 +102,7 @@ export class AttemptStates {
   }
 
   get(definition: Definition, { prefixString: id }: ServerKeys): CachedState | undefined {
-    const state = this.#written(id) ?? this.#shared.recent.get(id) ?? this.#shared.older.get(id)
+    const state = this.#written(id) ?? this.#shared.get(id)
     return state?.definition === definition ? state : undefined
   }
 
@@ -84,8 +117,7 @@ export class AttemptStates {
     const id = keys.prefixString
     this.#states.delete(id)
     this.#earlier?.evict(keys)
-    this.#shared.recent.delete(id)
-    this.#shared.older.delete(id)
+    this.#shared.delete(id)
   }
 
   /** Returns the number of earlier calls to a server in this attempt, including those that were undone. */
@@ -98,12 +130,5 @@ export class AttemptStates {
   /** Returns the latest state of this attempt, or of those that precede it in a shared commit. */
   #written(id: string): CachedState | undefined {
     return this.#states.get(id) ?? (this.#earlier && this.#earlier.#written(id))
-  }
-
-  #share(state: CachedState): void {
-    const shared = this.#shared
-    if (shared.recent.set(state.keys.prefixString, state).size < MAX_CACHED_STATES / 2) return
-    shared.older = shared.recent
-    shared.recent = new Map()
   }
 }
