@@ -116,7 +116,7 @@ const FULL_TIER_ONLY = [
   "postgres/{events,tenants,transactWithIsolation,transactWithSessions,workflowRoundTrips,workflows}",
   // These need many servers, rows or simulated steps.
   "server/{crashingServers,highConcurrency,terminated}",
-  "simulation/{clocks,coverage,jobContention,refusals,timerBacklog,transfers}",
+  "simulation/{clocks,coverage,jobContention,refusals,replicas,timerBacklog,transfers}",
   "sqlite/disk",
   "state/packs"
 ].map((name) => `test/${name}.test.ts`)

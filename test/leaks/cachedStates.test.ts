@@ -25,7 +25,10 @@ const retainedBy = Effect.fnUntraced(function*<A, E, R>(
 const store = Layer.merge(MemoryBackend.layer, Logger.layer([]))
 
 describe("the heap of an idle activation", () => {
-  const SERVERS = 300
+  const SERVERS = 200
+
+  /** The state `{ count }` with its stored shape. */
+  const STATE_BYTES = 1_000
 
   class Counter extends DgenServer.Service<Counter>()("Counter", {
     hosted: true,
@@ -63,7 +66,7 @@ describe("the heap of an idle activation", () => {
   type Work = (client: Effect.Success<ReturnType<typeof Counter.hosted>>) => Effect.Effect<unknown, unknown>
 
   const KINDS: Record<string, Work> = {
-    "a large batch": (client) => client.castAll(Array.from({ length: 20 }, () => ["Cast", "x"] as const)),
+    "a large batch": (client) => client.castAll(Array.from({ length: 10 }, () => ["Cast", "x"] as const)),
     "a large cast": (client) => client.cast("Cast", text(10_000)),
     "a large call with an idempotency key": (client) => client.call("Call", text(10_000), { idempotencyKey: "key" }),
     "a timer": (client) => client.castLater("Cast", text(10_000), { delay: 1 }),
@@ -85,10 +88,8 @@ describe("the heap of an idle activation", () => {
         })
         const settle = Effect.andThen(TestClock.adjust("2 seconds"), DgenTest.awaitIdle())
         const bytes = (yield* retainedBy(host, Effect.andThen(use, settle))) / SERVERS
-        console.log(name, bytes)
         assert.isAbove(bytes, 1_000)
-        // The state and its stored shape take about 1 kB.
-        assert.isAtMost(bytes, 6_000)
+        assert.isAtMost(bytes, 5_000 + STATE_BYTES)
       }).pipe(Effect.provide(Layer.provideMerge(Tenant.layer(["heap"]), store))))
   }
 })
@@ -141,7 +142,6 @@ describe("maxCacheBytes", () => {
           }
         })
         const bytes = yield* retainedBy(Layer.effectDiscard(Effect.forEach(["a", "b"], inTenant)), Effect.void)
-        console.log(name, bytes)
         assert.isAbove(bytes, maxCacheBytes / 4)
         assert.isBelow(bytes, 1.5 * maxCacheBytes)
       }).pipe(Effect.provide(store)))

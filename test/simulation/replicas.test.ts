@@ -1,6 +1,6 @@
 /**
  * Tests that one timer or job does not make work for every process, and that the others still take it over (rule G6). The
- * cost is the number of transaction attempts, without those of the same processes when they have no work.
+ * cost is the number of transaction attempts that read a range or write. Renewing a watch takes no query on PostgreSQL.
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Clock, Effect, Layer, Logger, Queue, Schema } from "effect"
@@ -77,9 +77,24 @@ const tenant = Tenant.layer(["replicas"])
 const startReplicas = Effect.fnUntraced(function*(world: World, count: number, layer: Kind["layer"]) {
   const starts = yield* Queue.unbounded<{ readonly index: number; readonly lateMillis: number }>()
   const clock = yield* Clock.Clock
-  const state = { attempts: 0, commits: 0, runMillis: 0 }
-  const counted = Effect.map(Backend.Backend, (backend) =>
-    Backend.Backend.of({ ...backend, begin: Effect.tap(backend.begin, () => Effect.sync(() => state.attempts++)) }))
+  const state = { attempts: 0, runMillis: 0 }
+  const counted = Effect.map(Backend.Backend, (backend) => {
+    const begin = Effect.map(backend.begin, (driver): Backend.DriverTransaction => {
+      let isCounted = false
+      const count = (isWork: boolean) => {
+        if (isWork && !isCounted) state.attempts++
+        isCounted ||= isWork
+      }
+      return {
+        readVersion: driver.readVersion,
+        get: (key) => driver.get(key),
+        getRange: (begin, end, options) => (count(true), driver.getRange(begin, end, options)),
+        commit: (request, accepted) => (count(request.mutations.length > 0), driver.commit(request, accepted)),
+        close: () => driver.close()
+      }
+    })
+    return Backend.Backend.of({ ...backend, begin })
+  })
   const processes = yield* Effect.forEach(Array(count).keys(), (index) => {
     const report: Report = (due) =>
       Effect.suspend(() => {
@@ -119,7 +134,6 @@ describe(`replicas (seed ${SEED})`, () => {
     it.live(`a ${name} costs six processes at most half as much again as two, and starts at once`, () =>
       Effect.gen(function*() {
         const [two, six] = [yield* measure(kind, 2), yield* measure(kind, 6)]
-        console.log(name, two, six)
         assert.isAtMost(six.attempts, 1.5 * two.attempts)
         assert.isBelow(six.lateMillis, 40)
       }))

@@ -2,14 +2,17 @@
 import * as PersistentMap from "./persistentMap.ts"
 import type { StoredShape } from "./storedShape.ts"
 
-/** The shape of a part and the entry that holds it. The rows of a list item count its id, which the heap has too. */
+/** The shape of a part and the entry that holds it. */
 const PART_BYTES = 170
+
+/** The position of a list item. */
+const ITEM_BYTES = 80
 
 /** The map of a struct's or a list's parts. */
 const MAP_BYTES = 200
 
 /** The ratio of a decoded object or array to its encoded size. */
-const OBJECT_FACTOR = 6
+const OBJECT_FACTOR = 4
 
 /** Number of a struct's, record's or list's parts that are examined. The others are assumed to be like them. */
 const MAX_SAMPLES = 32
@@ -24,7 +27,7 @@ export const heapOverhead = (shape: StoredShape): number => {
   let bytes = 0
   let count = 0
   for (const part of "root" in parts ? PersistentMap.values(parts.root) : parts.values()) {
-    bytes += "shape" in part ? PART_BYTES + heapOverhead(part.shape) : heapOverhead(part)
+    bytes += "shape" in part ? ITEM_BYTES + heapOverhead(part.shape) : heapOverhead(part)
     if (++count === MAX_SAMPLES) break
   }
   return PART_BYTES + MAP_BYTES + (count === 0 ? 0 : bytes / count * parts.size)

@@ -100,7 +100,7 @@ export interface HostOptions extends Omit<Options, "consume" | "reset"> {
   /**
    * The budget of the whole process for cached states, in estimated bytes of heap. All definitions and tenants share it,
    * including guests, started servers and `callTx`. The least recently used states are dropped first. If the open layers of a
-   * process have different values, the smallest applies. Default: 128,000,000.
+   * process have different values, the smallest applies. Default: 256,000,000.
    */
   readonly maxCacheBytes?: number | undefined
 }

@@ -14,7 +14,8 @@ import * as StateCodec from "../../../StateCodec.ts"
 import { LinkedList, type ListNode } from "../../runtime/linkedList.ts"
 import { OutdatedState } from "../storage/state.ts"
 
-const DEFAULT_LIMIT_BYTES = 128_000_000
+/** It leaves room for the largest state, of 8,000,000 stored bytes in small parts. */
+const DEFAULT_LIMIT_BYTES = 256_000_000
 
 /** What an activation, or an entry of the `callTx` cache, takes besides its state. */
 export const ENTRY_BYTES = 5_000

@@ -10,7 +10,7 @@ import { mergeMasks } from "../../encoding/maskVersions.ts"
 import { getMask } from "../../encoding/redaction.ts"
 import { redact } from "../../encoding/redactionMask.ts"
 import * as Envelopes from "../../queue/envelope.ts"
-import { Dequeued, makeQueueRef, type QueueKeys, type QueueRef } from "../../queue/layout.ts"
+import { Dequeued, makeQueueRef, QueueItems, type QueueKeys, type QueueRef } from "../../queue/layout.ts"
 import { clearCountersIfEmpty } from "../../queue/queue.ts"
 import * as Key from "../../table/key.ts"
 import * as Table from "../../table/table.ts"
@@ -102,8 +102,8 @@ export const Backoff = Table.make(DefinitionSpace, "backoff", {
   isHot: true
 })
 
-/** The number of a server's tables that an inline call uses: the header, the state, the queue and the history. */
-const INLINE_CALL_TABLES = 4
+/** The number of a server's tables that an inline call uses: the header and the state. */
+const INLINE_CALL_TABLES = 2
 
 const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
   const { begin, end } = Tuple.range([], prefix)
@@ -118,7 +118,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   #tuidText: string | undefined
 
   get allItems(): Tuple.KeyRange {
-    return this.#allItems ??= internedRange(this.items)
+    return this.#allItems ??= internedRange(Tuple.pack(QueueItems.name, this.prefix))
   }
 
   get header(): Uint8Array {
