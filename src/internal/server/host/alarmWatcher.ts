@@ -7,8 +7,8 @@
  *    index, and lowers it for each alarm that it is notified of.
  * 2. The index is read when that time has come, and every `READ_INTERVAL_MILLIS`, because the wall clock can be
  *    adjusted. A notification alone causes no read.
- * 3. The alarms of other hosts' servers are fired only when they are `LATE_MILLIS` overdue. A host that is stalled, or that
- *    sees another placement, therefore delays no timer that this watcher has read by more than that.
+ * 3. The alarms of other hosts' servers are fired only when they are `LATE_MILLIS` overdue. A host that is stalled, has a
+ *    wrong clock or sees another placement therefore delays no timer that this watcher has read by more than that.
  */
 import * as Array from "effect/Array"
 import * as Clock from "effect/Clock"
@@ -106,7 +106,8 @@ export class AlarmWatcher {
         const isOwn = row.key === undefined || this.#isPreferred(hash(Tuple.pack(row.key[1])))
         const fireMillis = dueMillisOf(row) + (isOwn ? 0 : LATE_MILLIS)
         if (fireMillis <= now) dueKeys.push(row.rawKey)
-        else this.wakeAt(fireMillis)
+        // Only a server's host is notified of its next alarm, which may be late too. The index is therefore read again.
+        if (fireMillis > now || !isOwn) this.wakeAt(fireMillis)
       }
       const batches = Array.chunksOf(dueKeys, ALARMS_PER_TRANSACTION)
       const fired = Effect.forEach(batches, fire, { concurrency: ALARM_CONCURRENCY, discard: true })
