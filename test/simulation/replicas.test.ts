@@ -140,7 +140,7 @@ describe(`replicas (seed ${SEED})`, () => {
   }
 
   for (const fault of ["busy", "stalled", "dead"] as const) {
-    it.live(`another worker starts a job within 300 ms if the worker that claimed the last one is ${fault}`, () =>
+    it.live(`another worker starts a job within 450 ms if the worker that claimed the last one is ${fault}`, () =>
       simulate(Effect.fnUntraced(function*(world) {
         const { processes, starts, state } = yield* startReplicas(world, 3, worker)
         yield* Effect.andThen(sendMany(KINDS.job, 0), Queue.takeN(starts, COUNT))
@@ -151,7 +151,7 @@ describe(`replicas (seed ${SEED})`, () => {
         yield* sendMany(KINDS.job, COUNT + 1, 1)
         const next = yield* Queue.take(starts)
         assert.notStrictEqual(next.index, last.index)
-        assert.isBelow(next.lateMillis, 300)
+        assert.isBelow(next.lateMillis, 450)
       })))
   }
 

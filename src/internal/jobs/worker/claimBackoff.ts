@@ -11,6 +11,7 @@
  *    winner therefore claims a new job alone, and the others take over if it is busy, stalled or gone.
  * 3. A worker whose delay is at the limit is a standby. The delays of a process's standbys end at the same times, so that
  *    their reads share a round trip. Those times differ between processes, so that standbys rarely conflict.
+ * 4. A standby skips the next of those times, so a stream of jobs costs it a read every 400 ms.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -19,7 +20,7 @@ import { monotonicMillis } from "../../runtime/clock.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../runtime/sharedTimers.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 
-/** Maximum delay in milliseconds. */
+/** Maximum delay in milliseconds, apart from invariant 4. */
 const MAX_DELAY_MILLIS = 250
 
 /** The end of a standby's delay is rounded down to a multiple of this (invariant 3). */
@@ -30,6 +31,8 @@ export class ClaimBackoff {
   #delayMillis = 0
   /** The monotonic time at which the current delay ends, if one has started. */
   #untilMillis: number | undefined
+  /** The end of the latest delay that was waited for. */
+  #waitedMillis = -Infinity
 
   constructor({ backend }: TenantRuntime) {
     this.#phaseMillis = Bytes.hash(Bytes.toLatin1(backend.processId)) % STANDBY_RESOLUTION_MILLIS
@@ -42,7 +45,7 @@ export class ClaimBackoff {
   /** Returns the time that remains until the next claim, and starts the delay if necessary (invariant 2). */
   remainingMillis(nowMillis: number): number {
     const resolution = this.isStandby ? STANDBY_RESOLUTION_MILLIS : EXACT_RESOLUTION
-    const endMillis = Math.floor(nowMillis + this.#delayMillis)
+    const endMillis = Math.max(Math.floor(nowMillis + this.#delayMillis), this.isStandby ? this.#waitedMillis + 2 * resolution : -Infinity)
     this.#untilMillis ??= endMillis - (endMillis + this.#phaseMillis) % resolution
     return this.#untilMillis - nowMillis
   }
@@ -53,6 +56,7 @@ export class ClaimBackoff {
       const clock = fiber.getRef(Clock.Clock)
       const millis = this.remainingMillis(monotonicMillis(clock))
       const end = () => {
+        this.#waitedMillis = this.#untilMillis ?? -Infinity
         // A timer can fire slightly early.
         this.#untilMillis = -Infinity
         resume(Effect.void)

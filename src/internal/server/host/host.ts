@@ -391,7 +391,7 @@ export class Host implements LocalHost {
   }
 
   findServer(packed: Uint8Array): ServerInstance | undefined {
-    return this.#activations.get(packed)?.resident?.server
+    return this.#activations.get(packed)?.server
   }
 
   get lockTimeoutMillis(): number {
