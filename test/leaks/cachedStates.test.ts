@@ -82,7 +82,8 @@ describe("the heap of an idle activation", () => {
     it.effect(`an idle activation takes at most 5 kB beyond its state after ${name}`, () =>
       Effect.gen(function*() {
         const use = Effect.forEach(Array(SERVERS).keys(), (id) =>
-          Effect.flatMap(Counter.hosted({ tuid: [id] }), (client) => Effect.andThen(client.call("Call", ""), work(client))), {
+          Effect.flatMap(Counter.hosted({ tuid: [id] }), (client) =>
+            Effect.andThen(client.call("Call", ""), work(client))), {
           concurrency: 50,
           discard: true
         })
@@ -138,7 +139,10 @@ describe("maxCacheBytes", () => {
           yield* Effect.provide(Layer.build(layers), tenant)
           const callTx = (id: number) => Tenant.transact(guest.behaviour.callTx("Fill", undefined, { tuid: [-1 - id] }))
           for (const send of [hosted.call, guest.call, callTx]) {
-            yield* Effect.provide(Effect.forEach(Array(25).keys(), (id) => Effect.orDie<void, unknown, Tenant.Tenant>(send(id))), tenant)
+            yield* Effect.provide(
+              Effect.forEach(Array(25).keys(), (id) => Effect.orDie<void, unknown, Tenant.Tenant>(send(id))),
+              tenant
+            )
           }
         })
         const bytes = yield* retainedBy(Layer.effectDiscard(Effect.forEach(["a", "b"], inTenant)), Effect.void)

@@ -42,7 +42,10 @@ interface Kind {
 }
 
 const host: Kind["layer"] = (report) =>
-  Layer.provide(Cell.layerHost(cell, { heartbeatTimeout: "1 hour" }), Cell.layerActions({ Report: report, Send: report }))
+  Layer.provide(
+    Cell.layerHost(cell, { heartbeatTimeout: "1 hour" }),
+    Cell.layerActions({ Report: report, Send: report })
+  )
 
 const worker: Kind["layer"] = (report) => Mail.layerWorker(({ data }) => report(data), { concurrency: 1 })
 
@@ -115,8 +118,11 @@ const simulate = <A, E>(scenario: (world: World) => Effect.Effect<A, E, Tenant.T
   )
 
 const sendMany = ({ send }: Kind, first: number, count = COUNT) =>
-  Effect.forEach(Array(count).keys(), (index) =>
-    Effect.andThen(Effect.flatMap(Clock.currentTimeMillis, (now) => send(first + index, now)), Effect.sleep(53)))
+  Effect.forEach(
+    Array(count).keys(),
+    (index) =>
+      Effect.andThen(Effect.flatMap(Clock.currentTimeMillis, (now) => send(first + index, now)), Effect.sleep(53))
+  )
 
 const measure = (kind: Kind, replicas: number) =>
   simulate(Effect.fnUntraced(function*(world) {
@@ -147,7 +153,11 @@ describe(`replicas (seed ${SEED})`, () => {
         if (fault === "busy") state.runMillis = 60_000
         yield* sendMany(KINDS.job, COUNT, 1)
         const last = yield* Queue.take(starts)
-        if (fault !== "busy") yield* fault === "dead" ? processes[last.index]!.kill : processes[last.index]!.pause(60_000)
+        if (fault !== "busy") {
+          yield* fault === "dead"
+            ? processes[last.index]!.kill
+            : processes[last.index]!.pause(60_000)
+        }
         yield* sendMany(KINDS.job, COUNT + 1, 1)
         const next = yield* Queue.take(starts)
         assert.notStrictEqual(next.index, last.index)
@@ -185,7 +195,10 @@ describe(`replicas (seed ${SEED})`, () => {
       const { processes, starts } = yield* startReplicas(world, 2, host)
       const now = yield* Clock.currentTimeMillis
       const ids = [...Array(COUNT).keys()]
-      yield* Effect.forEach(ids, (id) => Tenant.transact(Cell.castLaterTx("Note", now, { tuid: [id], at: now + 2_000 })))
+      yield* Effect.forEach(
+        ids,
+        (id) => Tenant.transact(Cell.castLaterTx("Note", now, { tuid: [id], at: now + 2_000 }))
+      )
       yield* processes[0]!.pause(60_000)
       const clients = yield* Effect.forEach(ids, (id) => Cell.client({ tuid: [id] }))
       const countQueuedAt = (millis: number) =>

@@ -331,7 +331,9 @@ const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronS
     return transact(runtime.tenant, body, { isPoll: true })
   })
   const waitForWork = ({ isCatchingUp, observed, wakeAtMillis }: IterationResult) =>
-    isCatchingUp ? Effect.void : Effect.raceFirst(Effect.andThen(sleepUntil(wakeAtMillis), backoff.wait), watch.awaitChange(observed))
+    isCatchingUp
+      ? Effect.void
+      : Effect.raceFirst(Effect.andThen(sleepUntil(wakeAtMillis), backoff.wait), watch.awaitChange(observed))
   const iteration = Effect.flatMap(Effect.timed(step), ([duration, result]: [Duration.Duration, IterationResult]) => {
     state = last = result
     if (result.handledBy === "other") backoff.recordLoss(Duration.toMillis(duration), LOSS_FACTOR)

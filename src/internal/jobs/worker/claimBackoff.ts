@@ -45,7 +45,10 @@ export class ClaimBackoff {
   /** Returns the time that remains until the next claim, and starts the delay if necessary (invariant 2). */
   remainingMillis(nowMillis: number): number {
     const resolution = this.isStandby ? STANDBY_RESOLUTION_MILLIS : EXACT_RESOLUTION
-    const endMillis = Math.max(Math.floor(nowMillis + this.#delayMillis), this.isStandby ? this.#waitedMillis + 2 * resolution : -Infinity)
+    const endMillis = Math.max(
+      Math.floor(nowMillis + this.#delayMillis),
+      this.isStandby ? this.#waitedMillis + 2 * resolution : -Infinity
+    )
     this.#untilMillis ??= endMillis - (endMillis + this.#phaseMillis) % resolution
     return this.#untilMillis - nowMillis
   }

@@ -33,8 +33,10 @@ let totalBytes = 0
 /** From least to most recently used. */
 const entries = new LinkedList<CacheEntry<any>>()
 
+const isOverLimit = (): boolean => totalBytes > limitBytes
+
 const evictExcess = (): void => {
-  while (totalBytes > limitBytes) entries.first!.evict()
+  while (isOverLimit()) entries.first!.evict()
 }
 
 /** Applies a layer's `maxCacheBytes` until the scope closes (invariant 2). */
