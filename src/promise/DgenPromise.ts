@@ -4,6 +4,8 @@
  *
  * @since 0.1.0
  */
+// This module turns effects of any type into promises.
+// @effect-diagnostics asyncFunction:off anyUnknownInErrorContext:off
 import * as Context from "effect/Context"
 import * as DateTime from "effect/DateTime"
 import type * as Effect from "effect/Effect"

@@ -6,6 +6,8 @@
  * 1. An operation starts nothing if its signal is aborted or the runtime is disposed.
  * 2. An iterator has a fiber that closes it. An abort or a disposal therefore releases the stream even if no read is pending.
  */
+// This module turns effects of any type into promises.
+// @effect-diagnostics asyncFunction:off anyUnknownInErrorContext:off
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
