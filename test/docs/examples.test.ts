@@ -46,16 +46,6 @@ describe("examples/counter.ts", () => {
   })
 })
 
-describe("examples/two-processes.ts", () => {
-  it("the two-processes example handles each message exactly once across both consumers", SLOW, async () => {
-    assert.deepStrictEqual(await runExample("two-processes.ts"), [
-      "200 calls from this process, the count is 200",
-      "messages left in the queue: 0",
-      "messages handled by the two consumers: 200"
-    ])
-  })
-})
-
 describe("examples/mails/main.ts", () => {
   it("the mails example sends every email in order when a worker is killed before the first one", SLOW, async () => {
     assert.deepStrictEqual(await runExample(path.join("mails", "main.ts")), [
@@ -70,12 +60,6 @@ describe("examples/mails/main.ts", () => {
   })
 })
 
-describe("examples/workflow/main.ts", () => {
-  it("the workflow example repeats no step after its worker is killed, as documented", SLOW, async () => {
-    assert.deepStrictEqual(await runExample(path.join("workflow", "main.ts")), documentedOutput("saga"))
-  })
-})
-
 /** Expected output of the examples that use a temporary store. */
 const expectedOutput: Readonly<Record<string, ReadonlyArray<string>>> = {
   semaphore: [
@@ -85,24 +69,11 @@ const expectedOutput: Readonly<Record<string, ReadonlyArray<string>>> = {
     "caller 2 has the permit",
     "caller 3 has the permit"
   ],
-  chatRoom: [
-    "  notification: ada: soup?",
-    "  notification: bob: pizza!",
-    "ada edits bob's message: NotAuthor",
-    "m2 bob: pizza!",
-    "m1 ada: soup or salad?"
-  ],
   payment: [
     "before: open, 1750 cents",
     "paid: receipt 1 for 1750 cents",
     "after: paid, 1750 cents",
     "the large order is declined: over the card's limit"
-  ],
-  transfer: [
-    "before: ada 100, bob 0",
-    "ada sends 30: ada 70, bob 30",
-    "ada sends 1000: InsufficientFunds, ada 70, bob 30",
-    "both receive 1: ada 71, bob 31"
   ]
 }
 

@@ -1,0 +1,21 @@
+/** What each process runs. `TICKETS_STORE` is a SQLite file or a PostgreSQL URL. */
+import { Layer } from "effect"
+import { DgenWorkflow, PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
+import { DgenPromise } from "effect-dgen/promise"
+import { FetchHttpClient } from "effect/http"
+import { CheckoutWorker } from "./checkout.ts"
+import { Show, show } from "./show.ts"
+
+const store = process.env["TICKETS_STORE"] ?? ".data/tickets.db"
+
+export const dgen = await DgenPromise.make(
+  Layer.merge(Show.layerHost(show), CheckoutWorker).pipe(
+    // When a process is killed, another one continues its checkouts after this time.
+    Layer.provideMerge(DgenWorkflow.layer({ leaseTimeout: "5 seconds" })),
+    Layer.provideMerge(Tenant.layer(["demo", "tickets"])),
+    Layer.provide([
+      /^postgres(ql)?:/.test(store) ? PostgresBackend.layer({ url: store }) : SqliteBackend.layer({ filename: store }),
+      FetchHttpClient.layer
+    ])
+  )
+)

@@ -1,0 +1,20 @@
+/** One process. It serves the derived API and the Hono routes on one port, until it receives SIGTERM. */
+import { NodeHttpServer } from "@effect/platform-node"
+import { Effect, Layer } from "effect"
+import { HttpEffect, HttpRouter, HttpServer } from "effect/http"
+import { once } from "node:events"
+import { createServer } from "node:http"
+import { ApiLive } from "./api.ts"
+import { dgen } from "./app.ts"
+import { routes } from "./routes.ts"
+
+const HonoLive = HttpRouter.add("*", "/*", HttpEffect.fromWebHandler(async (request) => routes.fetch(request)))
+
+const HttpLive = HttpRouter.serve(Layer.merge(ApiLive, HonoLive), { disableLogger: true, disableListenLog: true }).pipe(
+  Layer.tap(() => HttpServer.addressFormattedWith((url) => Effect.sync(() => process.send?.(url)))),
+  Layer.provide(NodeHttpServer.layer(createServer, { host: "127.0.0.1", port: Number(process.env["PORT"]) }))
+)
+
+const shutdown = once(process, "SIGTERM")
+await dgen.run(Effect.provide(Effect.promise(() => shutdown), HttpLive))
+await dgen.dispose()
