@@ -14,7 +14,8 @@
  *    go first in the next batch, and in every retry (rule T4).
  */
 import * as Cause from "effect/Cause"
-import type * as Context from "effect/Context"
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
@@ -159,7 +160,8 @@ const processItems = Effect.fnUntracedEager(function*(
     return { input: input.success, data: payload, seed: millis, timer, toEnvelope: () => item!.message }
   }
   yield* tx.prefetch(() => keysToPrefetch(server, items.length, envelopeAt))
-  const batch = yield* applyMessages(server, tx, context, header, { kind: "queue", next }, consumer)
+  const waitedMillis = Context.get(context, Clock.Clock).currentTimeMillisUnsafe() - tx.timeMillis
+  const batch = yield* applyMessages(server, tx, context, header, { kind: "queue", next, waitedMillis }, consumer)
   const count = batch.applied.length
   const lastItem = items[count - 1]!
   dequeue(server, tx, items.slice(0, count), envelopeAt)

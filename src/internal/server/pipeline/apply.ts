@@ -12,7 +12,7 @@
  *    source runs a shorter batch at once (`shorterBatchSize`), until the failing message is the first.
  * 4. Unless the application chose the batch size with `consumeK`, a batch behaves like a sequence of single messages:
  *    no handler receives a state that violates the schema, and a queued message with ordinary actions ends the batch.
- *    Such a batch starts no further handler after `MAX_BATCH_MILLIS` or `MAX_BATCH_BYTES`.
+ *    Such a batch starts no further handler after its time limit or `MAX_BATCH_BYTES`.
  * 5. On a remote store, the messages of a batch share round trips (rule G3). When one is about to wait for the store, a
  *    look-ahead applies them all and fetches what they read (`transaction/lookAhead.ts`). It begins with the first
  *    message, so that it also finds keys that derive from the state, and continues after a message that fails. Its
@@ -66,6 +66,12 @@ export const MAX_BATCH_MESSAGES = 1_000
 
 /** Bounds the delay of the first message's reply, and of the servers that wait for their turn (invariant 4). */
 const MAX_BATCH_MILLIS = 20
+
+/**
+ * A slow store or a busy event loop delays the reads and the commit of every batch, so short batches would mostly wait while
+ * the queue grows. The time limit therefore rises to this multiple of the wait for the first reads, up to `MAX_LOOK_AHEAD_MILLIS`.
+ */
+const MILLIS_PER_WAITED_MILLI = 4
 
 /** A tenth of the transaction limit, which leaves room for the next message and for the state (invariant 4). */
 const MAX_BATCH_BYTES = 1_000_000
@@ -141,7 +147,7 @@ export const applyMessages = (
       applied: [],
       normalize: isLookAhead ? (value) => ({ value, size: 0 }) : makeStateNormalizer(server, loaded),
       indexWriter: undefined,
-      limitMillis: isTimed ? MAX_BATCH_MILLIS : isLookAhead ? MAX_LOOK_AHEAD_MILLIS : Infinity,
+      limitMillis: isTimed ? timeLimit(source) : isLookAhead ? MAX_LOOK_AHEAD_MILLIS : Infinity,
       maxCount: Infinity,
       hasLookedAhead: false
     }
@@ -155,6 +161,9 @@ export const applyMessages = (
       : Effect.flatMapEager(loadOrInit(server, tx, runner, stored), run)
   )
 }
+
+const timeLimit = ({ waitedMillis = 0 }: MessageSource) =>
+  Math.min(MAX_LOOK_AHEAD_MILLIS, Math.max(MAX_BATCH_MILLIS, MILLIS_PER_WAITED_MILLI * waitedMillis))
 
 const isAdaptive = ({ options }: ServerInstance, { kind }: MessageSource) => kind !== "queue" || options.isAdaptive
 
@@ -185,7 +194,7 @@ const planLookAheads = (batch: Batch) => {
           tx,
           context,
           loaded,
-          { kind: source.kind, next },
+          { kind: source.kind, next, waitedMillis: source.waitedMillis },
           makeProgress()
         )
         return Effect.map(Effect.orDie(run), (ahead) => {

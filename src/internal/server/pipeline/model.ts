@@ -39,6 +39,8 @@ export interface MessageSource {
   readonly kind: "queue" | "direct" | "lock" | "transaction"
   /** Returns the message at `index`, or `undefined` to end the batch. */
   readonly next: (index: number) => Delivery | undefined
+  /** The time for which the attempt has waited for its first reads. It extends the time limit of the batch. */
+  readonly waitedMillis?: number | undefined
   /** Takes a permit for a message's locked handler or actions. If that fails, the batch fails with `LimitCrash`. */
   readonly tryAcquire?: (index: number, limit: Limit) => boolean
 }
