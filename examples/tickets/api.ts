@@ -29,7 +29,8 @@ export class Api extends HttpApi.make("tickets").add(
     authorization: Login,
     fromRequest: { user: User },
     idempotencyKey: DgenProxy.idempotencyKeyFromHeader(User),
-    timeout: "30 seconds"
+    // When a sale opens, all buyers wait in the queue of one server.
+    timeout: "1 minute"
   }).prefix("/shows")
 ) {}
 

@@ -100,7 +100,7 @@ const buy = Effect.fnUntraced(function*(example: Example, buyer: number, freeBlo
     const isFirst = holds++ === 0
     if (isFirst && buyer % 10 === 0) return undefined
     yield* retry(shows.Buy({ params, payload: { id, card: isFirst && buyer % 10 === 1 ? "stolen" : "good" } }))
-    const order = Effect.map(Effect.delay(orders, "500 millis"), (all) => all.find((order) => order.id === id)!)
+    const order = Effect.map(Effect.delay(orders, "1 second"), (all) => all.find((order) => order.id === id)!)
     return yield* poll(order, ({ status }) => status !== "paying")
   }).pipe(
     Effect.catchIf((error: any) => error._tag === "SeatTaken" || error._tag === "NotHeld", () => Effect.undefined)
@@ -109,7 +109,7 @@ const buy = Effect.fnUntraced(function*(example: Example, buyer: number, freeBlo
 })
 
 const sellOut = Effect.fnUntraced(function*(store: string, count: number) {
-  const example = yield* startExample(store, count, "8 seconds")
+  const example = yield* startExample(store, count, "12 seconds")
   // The buyers share the live map of the first one.
   const { shows } = yield* connect(example, "buyer0")
   let map: Effect.Success<ReturnType<typeof shows.map<"decoded-only">>> = []
