@@ -2,7 +2,7 @@
  * A ticket shop. It runs a fake payment provider and the shop's processes, and restarts a process when it ends.
  *
  * ```sh
- * npm run example:tickets                                        # one process on .data/tickets.db
+ * npm run example:tickets                                          # one process on .data/tickets.db
  * TICKETS_STORE=postgres://localhost/app npm run example:tickets   # three processes
  * ```
  *

@@ -47,7 +47,7 @@ export const show = Show.behaviour({
       return DgenServer.reply(id, [...bookings, { id, user, seats, status: "held" }])
     }),
     Expire: ({ id }, bookings) => DgenServer.noReply(bookings.filter((booking) => booking.id !== id)),
-    // The commit that starts the payment also cancels the expiry, so nobody is charged for a hold that has expired.
+    // The commit that starts the payment also cancels the expiry, so no buyer is charged for a hold that has expired.
     Buy: Effect.fnUntraced(function*({ card, id, user }, bookings, { tuid: [show] }) {
       const index = bookings.findIndex((booking) => booking.id === id)
       const booking = bookings[index]

@@ -143,7 +143,11 @@ const sellOut = Effect.fnUntraced(function*(store: string, count: number) {
   const sold = orders.flatMap(({ seats }) => seats).sort((a, b) => a - b)
   assert.deepStrictEqual(sold, blocks.flatMap(partyAt), "each seat is sold once")
   const charged = yield* Effect.flatMap(HttpClient.get(`${example.provider}/charged`), ({ json }) => json)
-  assert.sameMembers(charged as Array<string>, orders.map(({ id }) => `hamlet/${id}`), "exactly the buyers with seats are charged")
+  assert.sameMembers(
+    charged as Array<string>,
+    orders.map(({ id }) => `hamlet/${id}`),
+    "exactly the buyers with seats are charged"
+  )
   yield* poll(Effect.sync(() => map), (map) => map.filter(({ status }) => status === "sold").length === BUYERS)
   assert.deepStrictEqual(map.filter(({ mine }) => mine).map(({ seats }) => seats), [orders[0]!.seats])
 
@@ -178,9 +182,8 @@ describe("the tickets example", () => {
       const [ada, bob] = [(yield* newPage).page, (yield* newPage).page]
       yield* browse(async () => {
         await Promise.all([ada.goto(`${processes[0]!.url}/?user=ada`), bob.goto(`${processes[0]!.url}/?user=bob`)])
-        const reply = ada.waitForResponse(/hold/)
         await ada.getByTitle("Seat 7", { exact: true }).click()
-        await (await reply).finished()
+        await ada.getByText("hold: done").waitFor()
         await ada.locator(".held.mine").waitFor()
         await ada.getByRole("button", { name: "Buy" }).click()
         await ada.getByText("Seat 7: paid").waitFor()
