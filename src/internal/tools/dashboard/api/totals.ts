@@ -53,15 +53,14 @@ const readTotals = Effect.fnUntraced(function*(row: Omit<Admin.DefinitionRow, "s
       collect(adaptively(KEYS_PER_PAGE, keyCounter((tenant) => index.in(tenant, [name]).prefix)), bounds),
       ({ cursor, scanned }) => ({ count: scanned, isAtLeast: cursor !== undefined })
     )
+  // The definition may have been deleted meanwhile, or have a damaged name.
+  const backlog = collect(candidates, { ...bounds, scanLimit: MAX_SERVERS }).pipe(
+    Effect.catchTag(["InvalidOption", "NameNotFound"], () => Effect.succeed({ items: [], cursor: undefined }))
+  )
   const [servers, ready, page] = yield* Effect.all([
     count(row.servers, ServerList),
     count(row.ready, ReadyMarkers),
-    // The definition may have been deleted meanwhile, or have a damaged name.
-    Effect.catchTag(
-      collect(candidates, { ...bounds, scanLimit: MAX_SERVERS }),
-      ["InvalidOption", "NameNotFound"],
-      () => Effect.succeed({ items: [], cursor: undefined })
-    )
+    backlog
   ], { concurrency: 3 })
   const items: ReadonlyArray<Admin.ServerRow> = page.items
   const sum = (count: (row: Admin.ServerRow) => number) => items.reduce((total, row) => total + count(row), 0)

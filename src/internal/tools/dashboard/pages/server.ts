@@ -27,15 +27,16 @@ const readPage = Effect.fnUntraced(function*({ definition, tuid }: Address, curs
   const display = { values: context.values }
   const mayRead: MayRead = (subject) => mayOpen(context, subject)
   const page = (list: ServerList, limit: number) => ({ ...display, limit, cursor: cursors[list] })
+  // A read without a cursor has none that could expire.
+  const events = Admin.servers.events(definition, tuid, { ...display, limit: MAX_EVENTS, reverse: true }).pipe(
+    Effect.catchTag("CursorExpired", (error) => Effect.die(error))
+  )
   const { server, ...lists } = yield* transact(Effect.all({
     server: Admin.servers.get(definition, tuid, display),
     queue: Admin.servers.queue(definition, tuid, page("queue", MAX_MESSAGES)),
     dead: Admin.deadLetters.list(definition, tuid, page("dead", MAX_MESSAGES)),
     timers: Admin.servers.timers(definition, tuid, page("timers", MAX_TIMERS)),
-    // A read without a cursor has none that could expire.
-    events: Admin.servers.events(definition, tuid, { ...display, limit: MAX_EVENTS, reverse: true }).pipe(
-      Effect.catchTag("CursorExpired", (error) => Effect.die(error))
-    ),
+    events,
     history: Admin.servers.history(definition, tuid, page("history", MAX_HISTORY))
   }))
   // The job of an action can be denied. The rows and cursors of the other lists reveal only the server itself.
