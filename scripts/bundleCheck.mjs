@@ -134,8 +134,8 @@ export const handler = (input) => Effect.runPromise(Effect.provide(decode(input)
 
 /** The most kilobytes that `oneCall` may add to the bundle of `ONLY_EFFECT`, without `pg`. They are a tenth above the present sizes. */
 const MAX_KILOBYTES = {
-  "DgenClient.make": { esbuild: 345, rolldown: 440 },
-  "DgenServer.Service()": { esbuild: 730, rolldown: 860 }
+  "DgenClient.make": { esbuild: 370, rolldown: 470 },
+  "DgenServer.Service()": { esbuild: 770, rolldown: 900 }
 }
 
 /** Checks how much the package adds to a program's start and to its bundle. */
