@@ -55,17 +55,16 @@ const readHostname = (): string => globalThis.process?.getBuiltinModule?.("node:
 const recordOf = (tenant: Uint8Array, instance: Uint8Array) => Records.in(tenant, [instance])
 
 /** Reads a record, with the time of its own last renewal or that of its heartbeat (invariant 3). */
-const readRecord = (tx: Attempt, instance: Uint8Array): Effect.Effect<ProcessRecord | undefined> =>
-  Effect.flatMap(
-    recordOf(tx.prefix, instance).get(tx, [], true),
-    (record) =>
-      record?.heartbeat === undefined || tx.timeMillis - record.renewedMillis < Heartbeat.RENEWAL_MILLIS
-        ? Effect.succeed(record)
-        : Effect.map(
-          Heartbeat.readRenewal(tx, record.heartbeat),
-          (millis) => ({ ...record, renewedMillis: Math.max(record.renewedMillis, millis) })
-        )
-  )
+const readRecord = Effect.fnUntraced(
+  function*(tx: Attempt, instance: Uint8Array): Effect.fn.Return<ProcessRecord | undefined> {
+    const record = yield* recordOf(tx.prefix, instance).get(tx, [], true)
+    if (record?.heartbeat === undefined || tx.timeMillis - record.renewedMillis < Heartbeat.RENEWAL_MILLIS) {
+      return record
+    }
+    const millis = yield* Heartbeat.readRenewal(tx, record.heartbeat)
+    return { ...record, renewedMillis: Math.max(record.renewedMillis, millis) }
+  }
+)
 
 /** A layer that has roles. Its record is `undefined` if it is missing or damaged. */
 export interface Registered {
