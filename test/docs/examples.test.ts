@@ -60,6 +60,12 @@ describe("examples/mails/main.ts", () => {
   })
 })
 
+describe("examples/workflow/main.ts", () => {
+  it("the workflow example repeats no step after its worker is killed, as documented", SLOW, async () => {
+    assert.deepStrictEqual(await runExample(path.join("workflow", "main.ts")), documentedOutput("saga"))
+  })
+})
+
 /** Expected output of the examples that use a temporary store. */
 const expectedOutput: Readonly<Record<string, ReadonlyArray<string>>> = {
   semaphore: [

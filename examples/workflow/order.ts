@@ -1,0 +1,56 @@
+/** An order saga: it reserves stock, charges a card, waits for an approval and for packing, and ships. */
+import { Context, Effect, Layer, Schema } from "effect"
+import { DgenWorkflow, SqliteBackend, Tenant } from "effect-dgen"
+import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
+
+export class Rejected extends Schema.TaggedError<Rejected>()("Rejected", { orderId: Schema.String }) {}
+
+export class Unavailable extends Schema.TaggedError<Unavailable>()("Unavailable", {}) {}
+
+export const Order = Workflow.make("Order", {
+  payload: { orderId: Schema.String },
+  success: Schema.String,
+  error: Schema.Union([Rejected, Unavailable]),
+  idempotencyKey: ({ orderId }) => orderId
+})
+
+export const Approval = DurableDeferred.make("approval", { success: Schema.Boolean })
+
+/** Stands for the warehouse, the payment service and the carrier. */
+export class Services extends Context.Service<Services, {
+  readonly perform: (action: string) => Effect.Effect<void>
+  /** The first version of this workflow had no check of the address. */
+  readonly checkAddress?: (orderId: string) => Effect.Effect<void, Unavailable>
+  /** Lets the example kill the worker between two steps. */
+  readonly afterReserve: Effect.Effect<void>
+}>()("Services") {}
+
+export const OrderWorker = Order.toLayer(Effect.fnUntraced(function*({ orderId }) {
+  const { afterReserve, checkAddress, perform } = yield* Services
+  const step = (name: string) => Activity.make({ name, execute: perform(`${name} for order ${orderId}`) })
+
+  // The second version adds a step. The patch is false for the orders that are already past this point.
+  if (checkAddress && (yield* DgenWorkflow.patched("address check"))) {
+    yield* Activity.make({ name: "check the address", error: Unavailable, execute: checkAddress(orderId) })
+  }
+
+  // If the order fails later, the compensations run in reverse order.
+  yield* Order.withCompensation(step("reserve stock"), () => step("release stock"))
+  yield* afterReserve
+  yield* Order.withCompensation(step("charge the card"), () => step("refund the card"))
+
+  // The execution is suspended here. It needs no process until the approval arrives.
+  if (!(yield* DurableDeferred.await(Approval))) return yield* new Rejected({ orderId })
+
+  // The deadline is stored, so the sleep could as well last for days.
+  yield* DurableClock.sleep({ name: "packing", duration: "1 second", inMemoryThreshold: 0 })
+  yield* step("ship the parcel")
+  return `order ${orderId} is shipped`
+}))
+
+/** The engine on a SQLite file. The short lease makes the second worker take over quickly. */
+export const engineLayer = (filename: string) =>
+  DgenWorkflow.layer({ leaseTimeout: "2 seconds" }).pipe(
+    Layer.provideMerge(Tenant.layer(["orders"])),
+    Layer.provide(SqliteBackend.layer({ filename }))
+  )
