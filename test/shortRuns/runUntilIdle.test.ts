@@ -222,6 +222,19 @@ test("a short run returns the time of a retry instead of waiting for it", (shop)
     )
   }))
 
+test("a short run delivers the events before one that fails, although their batch fails with it", (shop) =>
+  Effect.gen(function*() {
+    const layer = Order.layerProjection("report", (events) =>
+      events.some(({ event }) => event === "bad")
+        ? Effect.fail("refused")
+        : Effect.forEach(events, ({ event }) => shop.record(event)))
+    yield* shop.oneShot(layer, runUntilIdle())
+    yield* shop.request(Effect.flatMap(order(), (client) => Effect.forEach(["a", "b", "c", "bad"], client.emit)))
+    const next = yield* shop.oneShot(layer, runUntilIdle())
+    assert.deepStrictEqual(shop.done, ["a", "b", "c"])
+    assert.isAbove(next!, (yield* Clock.currentTimeMillis) + 500)
+  }))
+
 test("a short run does not wait for a message or a state that only another version can read", (shop) =>
   Effect.gen(function*() {
     const definition = { hosted: true, messages: { Place: DgenServer.cast() } } as const

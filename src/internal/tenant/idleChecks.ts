@@ -31,6 +31,9 @@ export type DueCheck = (run: Scope.Scope) => Effect.Effect<number, BackendError>
 /** The due time of work that is in progress. */
 export const NOW = -Infinity
 
+/** A short run waits for a retry within this time, because the next process would start again with the first delay and a whole batch. */
+export const MAX_AWAITED_RETRY_MILLIS = 1_000
+
 /** The due check of a component that has nothing to do until `dueMillis`, unless its idle check finds work. */
 export const dueUnlessBusy = (check: IdleCheck, dueMillis: () => number): DueCheck => () =>
   Effect.map(check, (lines) => lines.length > 0 ? NOW : dueMillis())

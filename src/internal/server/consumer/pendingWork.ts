@@ -3,7 +3,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Queue from "../../queue/queue.ts"
 import { allReads } from "../../runtime/eager.ts"
-import { type DueCheck, type IdleCheck, NOW } from "../../tenant/idleChecks.ts"
+import { type DueCheck, type IdleCheck, MAX_AWAITED_RETRY_MILLIS, NOW } from "../../tenant/idleChecks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
@@ -41,9 +41,6 @@ export const checkStartedServer = (server: ServerInstance): IdleCheck =>
 
 /** The times until which servers wait before they try a failed message or an unreadable state again. */
 export const retryTimes = new WeakMap<ServerInstance, number>()
-
-/** A short run waits for a retry within this time. Each new process starts a restart schedule with its shortest delay. */
-const MAX_AWAITED_RETRY_MILLIS = 1_000
 
 export const recordRetry = (server: ServerInstance, nowMillis: number, delayMillis: number): void => {
   if (delayMillis > MAX_AWAITED_RETRY_MILLIS) retryTimes.set(server, nowMillis + delayMillis)

@@ -25,6 +25,7 @@ import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { observeSilence, type Silence } from "../../runtime/silence.ts"
 import { logWarning } from "../../telemetry/logging.ts"
+import { MAX_AWAITED_RETRY_MILLIS, NOW } from "../../tenant/idleChecks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
@@ -144,8 +145,9 @@ export class Lease {
         const row = stored?.value
         if (row === undefined || (yield* readBacklog(tx, keys, row.position, 1)).count === 0) return Infinity
         const { lease, position } = row
-        const retryMillis = tx.timeMillis + remainingMillis(row, backoff, yield* monotonicTimeMillis)
-        if (lease === null || lease.owner === own.owner) return retryMillis
+        const delayMillis = remainingMillis(row, backoff, yield* monotonicTimeMillis)
+        const retryMillis = tx.timeMillis + delayMillis
+        if (lease === null || lease.owner === own.owner) return delayMillis > MAX_AWAITED_RETRY_MILLIS ? retryMillis : NOW
         let probe = decodeSignal(signal) === "probe" ? TimedProbe.decode(signal!.subarray(1)) : undefined
         if (
           probe === undefined || !Tuple.equalsBytes(probe.position, position) ||
