@@ -20,8 +20,10 @@
  * @since 0.1.0
  */
 import * as Context from "effect/Context"
+import { WebCrypto } from "effect/crypto/WebCrypto"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
+import * as Base64Url from "effect/encoding/Base64Url"
 import { dual } from "effect/Function"
 import * as HttpApiEndpoint from "effect/http-api/HttpApiEndpoint"
 import * as HttpApiGroup from "effect/http-api/HttpApiGroup"
@@ -417,7 +419,8 @@ const IdempotencyKeyHeaders = Schema.Struct({ "idempotency-key": Schema.optional
 /**
  * Returns an `IdempotencyKeyFn` that reads the `Idempotency-Key` header and scopes it to the caller, so that different
  * users can send the same header value without a collision. A request without the header has no idempotency key. A
- * request is rejected if the header is empty, or if the header and the caller's id together are too long.
+ * request is rejected if the header is empty or too long. The key contains a digest in place of the caller's id, so a shared
+ * server keeps no id of a user who has been erased.
  *
  * @since 0.1.0
  * @category constructors
@@ -426,9 +429,15 @@ export const idempotencyKeyFromHeader =
   <R>(callerId: Effect.Effect<string, never, R>): IdempotencyKeyFn<any, R> => ({ headers }) => {
     const header = headers["idempotency-key"]
     if (header === undefined) return undefined
-    // Concatenation would give `("a", "bc")` and `("ab", "c")` the same key, so the pair is encoded as JSON. An invalid
-    // header yields an empty key, which the server's client rejects.
-    return Effect.map(callerId, (caller) => isString(header) && header !== "" ? JSON.stringify([caller, header]) : "")
+    // An invalid header yields an empty key, which the server's client rejects.
+    if (!isString(header) || header === "") return ""
+    return Effect.gen(function*() {
+      // Concatenation would give `("a", "bc")` and `("ab", "c")` the same digest, so the pair is encoded as JSON.
+      const pair = new TextEncoder().encode(JSON.stringify([yield* callerId, header]))
+      const { subtle } = yield* WebCrypto
+      const digest = yield* Effect.promise(() => subtle.digest("SHA-256", pair))
+      return `${Base64Url.encode(new Uint8Array(digest, 0, 16))} ${header}`
+    })
   }
 
 /**

@@ -3,9 +3,9 @@ import { NodeHttpServer } from "@effect/platform-node"
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Schema, Stream } from "effect"
 import { DgenProxy, DgenProxyServer, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
-import { FetchHttpClient, HttpClient, HttpClientRequest, HttpRouter, HttpServer } from "effect/http"
+import { FetchHttpClient, Headers, HttpClient, HttpClientRequest, HttpRouter, HttpServer } from "effect/http"
 import { HttpApi, HttpApiBuilder, HttpApiClient, OpenApi } from "effect/http-api"
-import { RpcClient, RpcSerialization, RpcServer } from "effect/rpc"
+import { RpcClient, RpcSerialization, RpcServer, RpcTest } from "effect/rpc"
 import { createImpatientServer } from "./serverSentEvents.ts"
 import { Bearer, BearerLive, CurrentUser, RpcBearer, RpcBearerLive, Url } from "./support.ts"
 
@@ -16,6 +16,8 @@ class Signature extends Schema.Class<Signature>("Signature")({
   role: Schema.optionalKey(Schema.String),
   at: Schema.DateFromString
 }) {}
+
+class Refused extends Schema.TaggedError<Refused>()("Refused", { text: Schema.String }) {}
 
 class Wall extends DgenServer.Service<Wall>()("Wall", {
   hosted: true,
@@ -79,7 +81,7 @@ const Routes = Layer.merge(
 const Server = Layer.effect(Url, HttpServer.addressFormattedWith(Effect.succeed)).pipe(
   Layer.merge(HttpRouter.serve(Routes, { disableLogger: true, disableListenLog: true })),
   Layer.provide([NodeHttpServer.layer(createImpatientServer, { port: 0, host: "127.0.0.1" }), WallHost]),
-  Layer.provide(Layer.provide(Tenant.layer(["walls"]), MemoryBackend.layer)),
+  Layer.provideMerge(Layer.provide(Tenant.layer(["walls"]), MemoryBackend.layer)),
   Layer.provideMerge(Layer.mergeAll(FetchHttpClient.layer, RpcSerialization.layerNdjson, Logger.layer([])))
 )
 
@@ -156,6 +158,40 @@ for (const [transport, connect] of Object.entries(CLIENTS)) {
     })
   })
 }
+
+it.effect("the key of idempotencyKeyFromHeader differs between users, and does not contain their ids", () =>
+  Effect.gen(function*() {
+    const keyOf = (user: string, header: string) =>
+      DgenProxy.idempotencyKeyFromHeader(Effect.succeed(user))({
+        tag: "Post",
+        address: tuid,
+        payload: undefined,
+        headers: Headers.fromInput({ "idempotency-key": header })
+      }) as Effect.Effect<string>
+    const keys = yield* Effect.all([keyOf("user-a", "bc"), keyOf("user-ab", "c"), keyOf("user-b", "bc")])
+    assert.strictEqual(new Set(keys).size, 3)
+    assert.strictEqual(yield* keyOf("user-a", "bc"), keys[0])
+    assert.notInclude(keys.join(), "user-")
+  }))
+
+test("a view or an event whose value is an error is not taken for a failed effect", function*() {
+  const ada = yield* CLIENTS.RPC!("ada")
+  yield* ada.send("Post", { text: "hello" })
+  const rpcs = DgenProxy.toRpcGroup(Wall, {
+    tuid: group.tuid,
+    views: { last: Refused },
+    events: Refused,
+    authorization: "public"
+  })
+  const handlers = DgenProxyServer.layerRpcHandlers(Wall, {
+    views: { last: (notes) => new Refused(notes.at(-1)!) },
+    events: (note) => new Refused(note)
+  })
+  const client = yield* Effect.provide(RpcTest.makeClient(rpcs), yield* Layer.build(handlers))
+  assert.strictEqual((yield* client["Wall.last"]({ tuid })).text, "hello")
+  const [first] = yield* Stream.runCollect(Stream.take(client["Wall.events"]({ tuid }), 1))
+  assert.strictEqual(first!.event?.text, "hello")
+})
 
 describe("fromRequest", () => {
   test("a client that sends the fields of fromRequest cannot set them", function*() {

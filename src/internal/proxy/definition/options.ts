@@ -202,6 +202,10 @@ const parseLimits = (options: UntypedProxyOptions, invalid: (problem: string) =>
   }
 }
 
+/** An instance of an error class is an effect too, but one that can only fail. A callback that returns it means the value. */
+export const isComputation = (value: unknown): value is Effect.Effect<any, never, any> =>
+  Effect.isEffect(value) && !(value instanceof Error)
+
 /** Wraps the result of a user's callback in an effect, unless it already is one. A failure becomes a defect. */
 export const asEffect = <A>(value: A | Effect.Effect<A, never, any>): Effect.Effect<A, never, any> =>
-  Effect.isEffect(value) ? Effect.orDie(value) : Effect.succeed(value)
+  isComputation(value) ? Effect.orDie(value) : Effect.succeed(value)

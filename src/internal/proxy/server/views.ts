@@ -18,7 +18,7 @@ import { type StateInPeriod, subscribeInPeriod } from "../../server/client/chang
 import { type AccessPeriod, isIncarnationOver, isPeriodOver } from "../../server/storage/accessPeriod.ts"
 import type * as Feed from "../../tenant/feed.ts"
 import { ServerNotFound } from "../definition/errors.ts"
-import { asEffect, type Exposure } from "../definition/options.ts"
+import { asEffect, type Exposure, isComputation } from "../definition/options.ts"
 import { type IncomingRequest, openClient, sanitizeFailure, type Serving } from "./forward.ts"
 import { type Batch, type Element, END, type OpenReader, toElement } from "./subscriptions.ts"
 
@@ -74,7 +74,7 @@ const compileView = (name: string, project: (state: unknown) => unknown): View =
       const shared = sharedValues(schema).get(state as object)
       if (shared !== undefined) return Effect.succeed(shared)
       const result = project(state)
-      if (Effect.isEffect(result)) return Effect.map(asEffect(result), (value) => encode(schema, value))
+      if (isComputation(result)) return Effect.map(asEffect(result), (value) => encode(schema, value))
       const value = encode(schema, result)
       if (Predicate.isObjectOrArray(state)) sharedValues(schema).set(state, value)
       return Effect.succeed(value)

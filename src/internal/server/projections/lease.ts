@@ -147,7 +147,11 @@ export class Lease {
         const { lease, position } = row
         const delayMillis = remainingMillis(row, backoff, yield* monotonicTimeMillis)
         const retryMillis = tx.timeMillis + delayMillis
-        if (lease === null || lease.owner === own.owner) return delayMillis > MAX_AWAITED_RETRY_MILLIS ? retryMillis : NOW
+        if (lease === null || lease.owner === own.owner) {
+          return delayMillis > MAX_AWAITED_RETRY_MILLIS
+            ? retryMillis
+            : NOW
+        }
         let probe = decodeSignal(signal) === "probe" ? TimedProbe.decode(signal!.subarray(1)) : undefined
         if (
           probe === undefined || !Tuple.equalsBytes(probe.position, position) ||
