@@ -89,6 +89,13 @@ it.live("a problem and a log line name the session, prepared transaction, standb
         yield* run("SELECT pg_create_physical_replication_slot('reports')")
         yield* Effect.promise(() => setSetting(standby, "primary_slot_name", "reports"))
         yield* untilBlocker(/replication slot \(reports\).*pg_drop_replication_slot\('reports'\)/)
+
+        // Some servers hide these views. The other problems must still be listed.
+        yield* run("REVOKE SELECT ON pg_stat_replication FROM PUBLIC")
+        yield* untilBlocker(/replication slot \(reports\)/)
+        yield* run("REVOKE SELECT ON pg_replication_slots FROM PUBLIC")
+        assert.strictEqual(yield* blockers(), "")
+        yield* untilTrue(() => logged.some((line) => line.includes("may not look for what blocks vacuum")))
       }),
       application
     )

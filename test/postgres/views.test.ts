@@ -7,7 +7,7 @@ import { DurableDeferred } from "effect/workflow"
 import * as fs from "node:fs"
 import { VIEW_NAMES } from "../../src/internal/backend/postgres/views.ts"
 import { run as runCli } from "../cli/run.ts"
-import { Cart, cartHostLayer, cast, Letters, seedJobs, seedStuckCarts, until } from "../dashboard/support.ts"
+import { Cart, cartHostLayer, cast, Letters, mountDashboard, seedJobs, seedStuckCarts, until } from "../dashboard/support.ts"
 import { define, Gate, openGate, untilResult } from "../suites/workflows/support.ts"
 import { buildTuple } from "../tuple/arbitrary.ts"
 import { hex } from "../tuple/support.ts"
@@ -271,6 +271,17 @@ describe("the SQL views", () => {
       const refused = yield* Effect.flip(Layer.build(PostgresBackend.layer({ url: as("auditor") })))
       assert.strictEqual(refused.reason._tag, "ReadOnly")
     }))
+
+  test("the dashboard of a store that is opened only for reading is read-only", () =>
+    Effect.gen(function*() {
+      const request = yield* mountDashboard({ path: "/ops", authorize: () => Effect.succeed(true) })
+      const about = yield* request("/ops/api/about")
+      assert.isTrue((yield* Effect.promise((): Promise<any> => about.json())).readOnly)
+      for (const page of ["overview", "problems"]) assert.strictEqual((yield* request(`/ops/api/${page}`)).status, 200)
+    }).pipe(
+      Effect.provide(Layer.fresh(Tenant.layer(["shop"]))),
+      Effect.provide(PostgresBackend.layer({ url: as("auditor"), readOnly: true }))
+    ))
 
   test("decode_tuple formats any tuple so that the CLI parses it, and gives NULL for other bytes", () =>
     Effect.gen(function*() {

@@ -1,9 +1,10 @@
 /** Tests the layers of a tenant that is removed while they run (rule R31). */
 import { assert, describe } from "@effect/vitest"
-import { Deferred, Effect, Fiber, Layer, Schema, Stream } from "effect"
+import { Context, Deferred, Effect, Exit, Fiber, Layer, Schema, Scope, Stream } from "effect"
 import { BackendError, DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import {
+  captureLogs,
   inTenant,
   interceptedTenant,
   makeTests,
@@ -123,6 +124,26 @@ storeSuite((store, backend) => {
         yield* Effect.all([Deferred.await(reached), remove, Deferred.succeed(removed, undefined)])
         yield* assertClosed(Fiber.join(write))
         yield* assertNoRows
+      })
+    )
+
+    test(
+      "a layer whose tenant was removed logs that once, and its errors say so",
+      Effect.gen(function*() {
+        const logs = captureLogs()
+        const { path } = yield* Tenant.Tenant
+        const services = Layer.merge(Hosted.layerHost(behaviour), Mail.layerWorker(() => Effect.void))
+        const context = yield* Layer.build(
+          Layer.fresh(Layer.provide(Layer.provideMerge(services, Tenant.layer(path)), logs.layer))
+        )
+        const client = yield* Effect.provide(Hosted.client(address), context)
+        yield* client.call("Add")
+        yield* remove
+        yield* assertClosed(client.call("Add"))
+        yield* Scope.close(Context.get(context, CurrentTenant).scope, Exit.void)
+        assert.include((yield* Effect.flip(client.cast("Bump"))).message, "was removed")
+        assert.deepStrictEqual(logs.lines.filter((line) => /will be retried.*was removed/s.test(line)), [])
+        assert.strictEqual(logs.count("was removed"), 1)
       })
     )
 
