@@ -312,6 +312,8 @@ export interface StoreProblem {
  * @category models
  */
 export interface Inspection {
+  /** Whether the store was opened only for reading. The dashboard then offers no repairs. */
+  readonly isReadOnly: boolean
   /** Returns the bytes of the keys and values in each range. The size of a large range may be an estimate. */
   readonly sizes: (ranges: ReadonlyArray<KeyRange>) => Effect.Effect<ReadonlyArray<number>, BackendError>
   readonly problems: (olderThanMillis: number) => Effect.Effect<ReadonlyArray<StoreProblem>, BackendError>

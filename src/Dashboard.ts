@@ -71,7 +71,7 @@ export interface Options<E, R> {
   readonly authorize: (access: Access) => Effect.Effect<boolean, E, R>
   /** The URL path of the dashboard. Default: `/dgen`. */
   readonly path?: `/${string}` | undefined
-  /** Rejects all mutations. Default: `false`. */
+  /** Rejects all mutations, as does a store that was opened only for reading. Default: `false`. */
   readonly readOnly?: boolean | undefined
   /**
    * Shows states and messages even if the store has no manifest for their definition. Only the manifest says which
@@ -132,7 +132,7 @@ export const layer = <E = never, R = never>(
     const source = yield* Source.make({ values, store: "", cursorSecret })
     const policy: Authorization.AccessPolicy = {
       hosts: hosts === undefined ? undefined : new Set(hosts.map((host) => host.toLowerCase())),
-      readOnly,
+      readOnly: readOnly || source.isReadOnly,
       authorize: (access) =>
         withCapturedContext(
           Effect.scoped(denyOnFailure(Effect.suspend(() => authorize(access)))),

@@ -189,6 +189,14 @@ describe("the PostgreSQL driver on a server without its store", () => {
 })
 
 describe("a PostgreSQL store in a publication of all tables", () => {
+  it.live("a store into which the rows of another were copied is refused with an explanation", () =>
+    Effect.gen(function*() {
+      const [source, schema] = [freshSchema(), freshSchema()]
+      yield* Effect.scoped(Effect.all([open(source), open(schema)]))
+      yield* run(`INSERT INTO ${schema}.meta SELECT * FROM ${source}.meta`)
+      assert.include((yield* Effect.flip(open(schema))).message, "replicated into another")
+    }))
+
   it.live("new and existing stores work when a publication includes all tables", () =>
     Effect.gen(function*() {
       const existing = yield* open(freshSchema())

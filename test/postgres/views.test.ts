@@ -227,6 +227,7 @@ describe("the SQL views", () => {
 
   test("on a standby, the documented queries find rows and the reading commands work", () =>
     Effect.gen(function*() {
+      yield* run("ALTER ROLE auditor SET default_transaction_isolation = serializable")
       const standby = yield* scopedServer(() => startStandby(server, "asynchronous"))
       const query = yield* sessionOn(as("grafana", standby.url))
       for (const text of QUERIES) assert.isNotEmpty((yield* query(text)).rows, text)

@@ -120,6 +120,7 @@ const trackBackend = (backend: Backend.Backend["Service"]): Backend.Backend["Ser
       list: list && ((path) => track(list(path)))
     },
     inspection: inspection && {
+      isReadOnly: inspection.isReadOnly,
       sizes: (ranges) => track(inspection.sizes(ranges)),
       problems: (olderThanMillis) => track(inspection.problems(olderThanMillis))
     },

@@ -4,7 +4,7 @@
  * Owner: the fiber that runs the loop. The loop ends only when that fiber is interrupted.
  *
  * 1. A typed failure of a step, such as a store error, is logged as a warning. Any other failure is reported as an
- *    internal error. In both cases the step is retried.
+ *    internal error. In both cases the step is retried. One of `finalErrors` is not logged again.
  * 2. Every retry is delayed, so a step that always fails does not occupy a core. A success resets the backoff.
  */
 import * as Cause from "effect/Cause"
@@ -38,8 +38,13 @@ const makePause = (schedule: Schedule.Schedule<unknown, unknown>): Effect.Effect
     (step) => Effect.catchCause(Effect.suspend(() => step(undefined)), () => Effect.sleep(MAX_RETRY_MILLIS))
   )
 
+/** The errors whose source logs them and then interrupts every loop that they can reach (invariant 1). */
+export const finalErrors = new WeakSet<object>()
+
 const report = ({ component, name }: RetryOptions, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
-  Cause.hasFails(cause) && !Cause.hasDies(cause)
+  finalErrors.has(Cause.squash(cause) as object) && !Cause.hasDies(cause)
+    ? Effect.void
+    : Cause.hasFails(cause) && !Cause.hasDies(cause)
     ? logWarning(`${name} failed and will be retried`, cause)
     : reportInternalError(component, `${name} failed unexpectedly and will be retried`, cause)
 

@@ -100,7 +100,7 @@ export class EnqueueBatcher {
     precheck?: Precheck<E>
   ): Effect.Effect<void, BackendError | E> {
     return withFinalizer((setFinalizer): Effect.Effect<void, BackendError | E> => {
-      if (this.#closed) return Effect.fail(closedError())
+      if (this.#closed) return Effect.fail(closedError(this.#target))
       const request: EnqueueRequest = { write, precheck }
       if (this.#busy || this.#isConcurrent) return this.#wait(request, bytes) as Effect.Effect<void, BackendError | E>
       this.#busy = true
@@ -118,7 +118,7 @@ export class EnqueueBatcher {
   /** The caller's fiber can yield before this effect starts, so the effect checks the batcher's state again. */
   #wait(request: EnqueueRequest, bytes: number): Effect.Effect<void, BackendError | Rejection> {
     return Effect.callback((resume) => {
-      if (this.#closed) return resume(Effect.fail(closedError()))
+      if (this.#closed) return resume(Effect.fail(closedError(this.#target)))
       let result: Exit.Exit<void, BackendError | Rejection> | undefined
       const startMillis = monotonicMillis(this.#clock)
       let onDone: (() => void) | undefined
@@ -208,7 +208,7 @@ export class EnqueueBatcher {
 
   #close(): void {
     this.#closed = true
-    for (const waiter of this.#waiters.splice(0)) waiter.done(Exit.fail(closedError()))
+    for (const waiter of this.#waiters.splice(0)) waiter.done(Exit.fail(closedError(this.#target)))
   }
 }
 
@@ -243,7 +243,8 @@ const resultFor = (rejections: Rejections, request: EnqueueRequest): Exit.Exit<v
   return rejection === undefined ? Exit.void : Exit.fail(rejection)
 }
 
-const closedError = (): BackendError => backendError("Closed", "the tenant layer's scope is closed")
+const closedError = ({ recovery }: TransactionTarget): BackendError =>
+  recovery?.removal ?? backendError("Closed", "the tenant layer's scope is closed")
 
 /** Returns whether a failure comes from the store and not from an individual request (invariant 3). */
 const failsWholeBatch = (exit: Exit.Failure<unknown, BackendError>): boolean =>

@@ -27,6 +27,7 @@ import { type BackendError, isBackendError } from "../../BackendError.ts"
 import { equalsBytes } from "../../Tuple.ts"
 import { backendError } from "../backend/shared/errors.ts"
 import * as Bytes from "../encoding/bytes.ts"
+import { finalErrors } from "../runtime/backgroundLoop.ts"
 import { logError } from "../telemetry/logging.ts"
 import { TRANSACTION_ID_BYTES } from "./attempt.ts"
 import { isCausedByTransaction } from "./failures.ts"
@@ -166,7 +167,8 @@ export class Recovery implements RecoveryGate {
       if (!equalsBytes(yield* backend.directory.open(path, prefix), prefix)) {
         const message = `the store has changed, and the tenant ${JSON.stringify(path)} was removed from it or ` +
           "replaced. Its tenant layer has stopped. Restart the process, or build the layer again"
-        this.#stopWith(this.removal = closedError(message))
+        finalErrors.add(this.removal = closedError(message))
+        this.#stopWith(this.removal)
         return yield* Effect.andThen(logError(message), Effect.uninterruptible(stop))
       }
       const steps = Array.from(this.#steps)

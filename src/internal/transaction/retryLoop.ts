@@ -87,6 +87,8 @@ const MAX_BACKOFF_MILLIS = 200
 export interface RecoveryGate {
   /** Whether the store has changed since the last recovery. */
   readonly isPending: boolean
+  /** The error of a layer that has stopped because its tenant is gone. */
+  readonly removal: BackendError | undefined
   readonly await: Effect.Effect<void, BackendError>
   /** Makes a recovery pending, which stops the layer if its tenant was removed. */
   recordRemoval(): void

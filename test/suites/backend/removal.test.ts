@@ -128,7 +128,7 @@ storeSuite((store, backend) => {
     )
 
     test(
-      "a layer whose tenant was removed logs that once, and its errors say so",
+      "a layer whose tenant was removed logs that and no retries, and its errors say so",
       Effect.gen(function*() {
         const logs = captureLogs()
         const { path } = yield* Tenant.Tenant
@@ -140,10 +140,10 @@ storeSuite((store, backend) => {
         yield* client.call("Add")
         yield* remove
         yield* assertClosed(client.call("Add"))
+        yield* until(Effect.sync(() => logs.count("Error the store has changed")), (count) => count === 1)
         yield* Scope.close(Context.get(context, CurrentTenant).scope, Exit.void)
         assert.include((yield* Effect.flip(client.cast("Bump"))).message, "was removed")
         assert.deepStrictEqual(logs.lines.filter((line) => /will be retried.*was removed/s.test(line)), [])
-        assert.strictEqual(logs.count("was removed"), 1)
       })
     )
 

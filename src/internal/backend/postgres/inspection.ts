@@ -4,7 +4,7 @@ import type { Inspection, StoreProblem } from "../../../Backend.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { DriverLog } from "../shared/driverLog.ts"
-import { toBackendError } from "./errors.ts"
+import { toBackendError, toServerError } from "./errors.ts"
 import { array } from "./parameters.ts"
 import type { ConnectionPool } from "./pool.ts"
 import { IDLE_TRANSACTION_LIMIT_MILLIS } from "./sessions.ts"
@@ -35,15 +35,16 @@ const MILLIS_PER_TRANSACTION = 10
  * Lists the ten oldest holders of a transaction id or a snapshot. A snapshot in another database has no effect, but a
  * transaction id has, because every snapshot of the server includes it. Vacuum ignores the snapshots of other vacuums. The
  * last column is true for a running statement and for a session of the application, which are normal while they are young.
+ * Only a physical standby has no database. `pg_stat_replication` would also list the consumers of logical slots.
  */
 const BLOCKERS_SQL = `
 SELECT * FROM (
-  SELECT CASE WHEN r.pid IS NULL THEN 'session' ELSE 'standby' END, a.pid::text,
+  SELECT CASE WHEN a.datid IS NOT NULL THEN 'session' ELSE 'standby' END, a.pid::text,
       concat('pid ', a.pid, ', role ', a.usename, ', application "', a.application_name, '"', ', address ' || host(a.client_addr)),
       COALESCE(a.backend_xid, a.backend_xmin)::text, GREATEST(age(a.backend_xmin), age(a.backend_xid)) AS age,
       1000 * extract(epoch FROM now() - a.xact_start),
-      a.state = 'active' AND r.pid IS NULL OR a.application_name = current_setting('application_name')
-    FROM pg_stat_activity a LEFT JOIN pg_stat_replication r USING (pid)
+      a.state = 'active' AND a.datid IS NOT NULL OR a.application_name = current_setting('application_name')
+    FROM pg_stat_activity a
     WHERE (a.datname = current_database() OR a.datid IS NULL OR a.backend_xid IS NOT NULL) AND a.usesysid IS NOT NULL
       AND a.pid NOT IN (SELECT pid FROM pg_stat_progress_vacuum)
   UNION ALL SELECT 'prepared transaction', quote_literal(gid), concat(quote_literal(gid), ' in database ', database),
@@ -67,6 +68,7 @@ const LOGGED_AGE_MILLIS = 60_000
 
 /** Owner: the backend layer. */
 export class PostgresInspection implements Inspection {
+  readonly isReadOnly: boolean
   readonly #schema: string
   readonly #pool: ConnectionPool
   readonly #log: DriverLog
@@ -74,13 +76,22 @@ export class PostgresInspection implements Inspection {
   #firstSeen = new Map<string, number>()
   #checkedMillis = performance.now()
 
-  constructor(schema: string, pool: ConnectionPool, log: DriverLog) {
+  constructor(schema: string, pool: ConnectionPool, log: DriverLog, isReadOnly: boolean) {
+    this.isReadOnly = isReadOnly
     this.#schema = schema
     this.#pool = pool
     this.#log = log
   }
 
-  readonly problems: Inspection["problems"] = (olderThanMillis) => attempt(() => this.#findBlockers(olderThanMillis))
+  /** A server may hide its system views from the role, which must not hide the tenant's own problems. */
+  readonly problems: Inspection["problems"] = (olderThanMillis) =>
+    attempt(() =>
+      this.#findBlockers(olderThanMillis).catch((cause) => {
+        if (toServerError(cause)?.code !== "42501") throw cause
+        this.#log.warn("the role may not look for what blocks vacuum. Grant it SELECT on this system view", cause)
+        return []
+      })
+    )
 
   /** It uses a connection for commits, because the caller's transaction may hold the only one for reads. */
   readonly sizes: Inspection["sizes"] = (ranges) => {

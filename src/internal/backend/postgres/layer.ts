@@ -134,7 +134,7 @@ const makeResources = (
   const { commits: commitPool, reads: readPool } = pool
   const summaries = new SummaryCodec(storeId)
   const durability = new DurabilityWaits(schema, commitPool, incarnations)
-  const inspection = new PostgresInspection(schema, pool, log)
+  const inspection = new PostgresInspection(schema, pool, log, settings.readOnly)
   const committer = new GroupCommitter({
     pool: commitPool,
     schema,

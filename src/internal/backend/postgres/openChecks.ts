@@ -40,10 +40,17 @@ const readStoreId = async (connection: Connection, schema: string, mustWrite: bo
   const mayWrite = `has_table_privilege(to_regclass(${
     Literals.text(`${Literals.identifier(schema)}.data`)
   }), 'INSERT, UPDATE, DELETE')`
-  const [row] = await connection.query(`SELECT format, store::text, ${mayWrite} FROM ${meta}`)
+  const [row, other] = await connection.query(`SELECT format, store::text, ${mayWrite} FROM ${meta}`)
   if (row === undefined) {
     return rejectOption(
       `schema ${schema} has a table "meta" that effect-dgen did not create. Choose another schema`
+    )
+  }
+  // The id selects the advisory locks, so processes that chose different rows would not exclude each other.
+  if (other !== undefined) {
+    return rejectOption(
+      `the table "meta" in schema ${schema} has several rows, because a store was restored or replicated into another. ` +
+        "Copy it again into tables without rows, such as those from pg_dump --schema-only"
     )
   }
   const format = Number(row[0])

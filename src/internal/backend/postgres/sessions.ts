@@ -27,6 +27,9 @@ const TIMEOUT_SETTINGS = ["statement_timeout", "lock_timeout", "transaction_time
 const SESSION_SETTINGS = {
   ...Object.fromEntries(TIMEOUT_SETTINGS.map((name) => [name, 0])),
   idle_in_transaction_session_timeout: IDLE_TRANSACTION_LIMIT_MILLIS,
+  // A standby inherits the primary's default, but refuses every query under SERIALIZABLE.
+  default_transaction_isolation:
+    "CASE WHEN pg_is_in_recovery() THEN 'read committed' ELSE current_setting('default_transaction_isolation') END",
   // Ends the session of a stopped client, or of a lost connection that a proxy keeps open.
   idle_session_timeout: "COALESCE(NULLIF(current_setting('idle_session_timeout'), '0'), '2min')",
   // Ends a running query whose client has closed the socket.
@@ -62,6 +65,7 @@ export const setUpSession = async (connection: Connection, log: DriverLog): Prom
   const isDirect = `pg_backend_pid()::bigint = ${connection.processId}`
   const [row] = await connection.query(
     "BEGIN",
+    "SET LOCAL transaction_isolation = 'read committed'",
     "SET LOCAL statement_timeout = 0",
     `SELECT CASE WHEN ${isDirect} THEN ${SESSION_ID} END, CASE WHEN NOT ${isDirect} THEN (${SHORT_TIMEOUTS}) END`,
     `DO $$ BEGIN IF ${isDirect} THEN ${SET_ALL} END IF; END $$`,

@@ -52,7 +52,7 @@ export const serve = Effect.fnUntraced(function*(
   const session = Session.make()
   const policy: AccessPolicy = {
     hosts: new Set([host]),
-    readOnly,
+    readOnly: readOnly || source.isReadOnly,
     authorize: ({ request }) => Effect.sync(() => session.isSignedIn(request))
   }
   const routes = HttpRouter.use((router) => add(router, policy, source, { base: "", session }))

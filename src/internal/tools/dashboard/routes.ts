@@ -27,6 +27,8 @@ const QUERY_TIMEOUT_MILLIS = 10_000
 export interface DashboardSource {
   readonly tenant: ReadonlyArray<string>
   readonly store: string
+  /** Whether the store refuses every write. */
+  readonly isReadOnly: boolean
   readonly run: <A>(plan: Plan<A>, mayRead: RunContext["mayRead"]) => Effect.Effect<A, RequestError>
 }
 

@@ -40,6 +40,7 @@ export const make = Effect.fnUntraced(function*(
   return {
     tenant: tenant.path,
     store: options.store,
+    isReadOnly: tenant.backend.inspection?.isReadOnly === true,
     run: (plan, mayRead) => {
       const request = { ...context, mayRead }
       const result = sanitizeErrors(Effect.provideService(plan.run(request), CurrentTenant, tenant)).pipe(
