@@ -7,7 +7,16 @@ import { DurableDeferred } from "effect/workflow"
 import * as fs from "node:fs"
 import { VIEW_NAMES } from "../../src/internal/backend/postgres/views.ts"
 import { run as runCli } from "../cli/run.ts"
-import { Cart, cartHostLayer, cast, Letters, mountDashboard, seedJobs, seedStuckCarts, until } from "../dashboard/support.ts"
+import {
+  Cart,
+  cartHostLayer,
+  cast,
+  Letters,
+  mountDashboard,
+  seedJobs,
+  seedStuckCarts,
+  until
+} from "../dashboard/support.ts"
 import { define, Gate, openGate, untilResult } from "../suites/workflows/support.ts"
 import { buildTuple } from "../tuple/arbitrary.ts"
 import { hex } from "../tuple/support.ts"

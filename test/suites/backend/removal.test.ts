@@ -141,7 +141,7 @@ storeSuite((store, backend) => {
         yield* remove
         yield* assertClosed(client.call("Add"))
         yield* until(Effect.sync(() => logs.count("Error the store has changed")), (count) => count === 1)
-        yield* Scope.close(Context.get(context, CurrentTenant).scope, Exit.void)
+        yield* Scope.close(Context.get(context, CurrentTenant).scope as Scope.Closeable, Exit.void)
         assert.include((yield* Effect.flip(client.cast("Bump"))).message, "was removed")
         assert.deepStrictEqual(logs.lines.filter((line) => /will be retried.*was removed/s.test(line)), [])
       })
