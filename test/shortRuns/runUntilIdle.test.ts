@@ -3,6 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Clock, DateTime, Deferred, Duration, Effect, Layer, Logger, Option, Schema, type Scope, Stream } from "effect"
 import { Admin, Backend, BackendError, DgenServer, DgenWorkflow, Jobs, Tenant, Transaction } from "effect-dgen"
 import { DgenTest, Simulation } from "effect-dgen/testing"
+import { Activity } from "effect/workflow"
 import { byTier } from "../support/tier.ts"
 import { behaviour, Emails, Order, Payment, type Perform, Shipping, tenant, workers } from "./shop.ts"
 
@@ -233,6 +234,18 @@ test("a short run delivers the events before one that fails, although their batc
     const next = yield* shop.oneShot(layer, runUntilIdle())
     assert.deepStrictEqual(shop.done, ["a", "b", "c"])
     assert.isAbove(next!, (yield* Clock.currentTimeMillis) + 500)
+  }))
+
+test("a short run stops an execution that does not fit its code, and one with the fix continues it", (shop) =>
+  Effect.gen(function*() {
+    const pack = Activity.make({ name: "pack", success: Schema.Int, execute: Effect.succeed(1) })
+    const misfit = Layer.provide(Shipping.toLayer(() => Effect.asVoid(pack)), DgenWorkflow.layer())
+    yield* shop.request(ship(HOUR))
+    yield* sleepUntil((yield* shop.cron())!)
+    assert.isUndefined(yield* shop.oneShot(misfit, runUntilIdle()))
+    assert.lengthOf((yield* shop.request(Tenant.transact(Admin.workflows.list({ status: "stopped" })))).items, 1)
+    assert.isUndefined(yield* shop.cron())
+    assert.deepStrictEqual(shop.done, ["activity", "after sleep"])
   }))
 
 test("a short run does not wait for a message or a state that only another version can read", (shop) =>

@@ -35,6 +35,7 @@ import { startWorker } from "../jobs/worker/layer.ts"
 import { cappedBackoff } from "../runtime/backgroundLoop.ts"
 import { allReads } from "../runtime/eager.ts"
 import { logError, logWarning } from "../telemetry/logging.ts"
+import { addIdleCheck, NOW } from "../tenant/idleChecks.ts"
 import { registryPrefix } from "../tenant/layout.ts"
 import { readRegistered } from "../tenant/processHeartbeat.ts"
 import { CurrentTenant, type TenantRuntime } from "../tenant/service.ts"
@@ -393,6 +394,9 @@ export const startRunner = Effect.fnUntraced(function*<E>(
   const stop = Effect.sync(() => (isStopping = true, runner.active.forEach((run) => run.onChange())))
   yield* Effect.forkScoped(Effect.interruptible(Effect.andThen(freshRuns.worker.stopping, stop)))
   yield* Effect.addFinalizer(() => stop)
-  yield* Effect.forkScoped(Effect.interruptible(retryStopped(tenant, workflow._tag)))
+  // A short run must not end before the stopped executions have been woken.
+  const keepDue = addIdleCheck(tenant, Effect.succeed([]), () => Effect.succeed(NOW))
+  const retry = Effect.scoped(Effect.andThen(keepDue, retryStopped(tenant, workflow._tag)))
+  yield* Effect.forkScoped(Effect.interruptible(retry))
   return freshRuns
 })

@@ -41,6 +41,13 @@ export const declineJob = (model: JobTypeModel, id: Tuple.Element, nowMillis: nu
   return isFirst
 }
 
+/**
+ * Returns the time until which a short run waits for the jobs that its handler has declined: they are left, retried and left
+ * again. The next process would decline them for the first time, so none would ever give up.
+ */
+export const awaitsDeclinedUntil = (model: JobTypeModel): number =>
+  Math.max(...declinedByHandler(model).values()) + 3 * HANDLER_LEAVE_MILLIS
+
 /** The time until which each job is left, by the key of its queue entry. */
 const leftJobs = memoize((_runtime: JobTypeRuntime) => memoize((_model: JobTypeModel) => new Map<string, number>()))
 

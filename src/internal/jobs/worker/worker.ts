@@ -65,6 +65,7 @@ import {
   releaseIfStoreFailed,
   toHandlerOutcome
 } from "./completer.ts"
+import { awaitsDeclinedUntil } from "./declinedJobs.ts"
 import { checkWorker, dueOfWorker } from "./idleCheck.ts"
 import { estimateRewriteBytes, type LeasedJob, type LeaseLoss, LeaseManager } from "./leases.ts"
 import { getPoisonIsolator, type IsolationMember, type PoisonIsolator } from "./poisonIsolation.ts"
@@ -241,7 +242,10 @@ export class Worker<E> implements IsolationMember {
   }
 
   get dueCheck(): DueCheck {
-    const due = dueOfWorker(this.#runtime, this.idleCheck, () => this.#lastScan?.nextDueAt ?? NOW)
+    const due = dueOfWorker(this.#runtime, this.idleCheck, () => {
+      const millis = this.#lastScan?.nextDueAt ?? NOW
+      return millis > awaitsDeclinedUntil(this.#model) ? millis : NOW
+    })
     return (run) => {
       // The timers of a process that was frozen can have stood still.
       if ((this.#lastScan?.nextDueAt ?? Infinity) <= this.#clock.currentTimeMillisUnsafe()) this.wake()
