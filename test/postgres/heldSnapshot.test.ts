@@ -31,6 +31,8 @@ describe("a held snapshot on PostgreSQL", () => {
       ["jobs from REPEATABLE READ transactions", 400],
       ["calls to one server", 1_000],
       ["calls to 50 servers", 1_000],
+      ["calls with a history", 400],
+      ["calls that empty a list", 1_000],
       ["casts", 200],
       ["timers", 100],
       ["workflows", 300]

@@ -1,6 +1,6 @@
 /** Workloads whose operations run one after the other, so that each takes the same commits under every schedule. */
 import { Effect, Layer, Queue, Schema } from "effect"
-import { DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant } from "effect-dgen"
+import { DgenServer, DgenWorkflow, Jobs, PostgresBackend, StateCodec, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import type { Client } from "pg"
 
@@ -9,6 +9,22 @@ class Counter extends DgenServer.Service<Counter>()("Counter", {
   state: Schema.Struct({ count: Schema.Int }),
   messages: { Add: DgenServer.call({ success: Schema.Int }), Bump: DgenServer.cast() },
   actions: { Report: Schema.Void }
+}) {}
+
+const Order = Schema.Struct({ id: Schema.String, text: Schema.String })
+
+/** Few rows with this text fit on a page, so few dead rows show in the buffers. */
+const TEXT = "x".repeat(1_500)
+
+class Desk extends DgenServer.Service<Desk>()("Desk", {
+  state: Schema.Struct({ open: StateCodec.components(Schema.Array(Order)) }),
+  messages: { Set: DgenServer.call({ payload: { open: Schema.Array(Order) } }) }
+}) {}
+
+class Audited extends DgenServer.Service<Audited>()("Audited", {
+  state: Schema.Int,
+  history: 5,
+  messages: { Note: DgenServer.call({ payload: { lines: Schema.Array(Schema.String) } }) }
 }) {}
 
 const Mail = Jobs.make("mail", { data: Schema.String, maxRunning: 10 })
@@ -34,6 +50,17 @@ export const startLoads = Effect.fnUntraced(function*(pg: Client) {
   const call = (tuid: number) => Effect.flatMap(client(tuid), (server) => server.call("Add"))
   const untilEnded = <E, R>(start: Effect.Effect<unknown, E, R>) => Effect.andThen(start, Queue.take(ended))
   const hot = yield* client(-1)
+  const desk = yield* Desk.start(
+    Desk.behaviour({
+      init: Effect.succeed({ open: [] }),
+      handlers: { Set: ({ open }) => DgenServer.reply(undefined, { open }) }
+    }),
+    { tuid: ["desk"] }
+  )
+  const audited = yield* Audited.start(
+    Audited.behaviour({ init: Effect.succeed(0), handlers: { Note: (_, n) => DgenServer.reply(undefined, n + 1) } }),
+    { tuid: ["audited"] }
+  )
   const loads: Record<string, (n: number) => Effect.Effect<unknown, unknown, Tenant.Tenant>> = {
     "jobs": (n) => untilEnded(Tenant.transact(Mail.add(n, "hello"))),
     "jobs from REPEATABLE READ transactions": (n) =>
@@ -44,6 +71,8 @@ export const startLoads = Effect.fnUntraced(function*(pg: Client) {
       ])),
     "calls to one server": () => call(-2),
     "calls to 50 servers": (n) => call(n % 50),
+    "calls with a history": () => audited.call("Note", { lines: [TEXT, TEXT, TEXT] }),
+    "calls that empty a list": (n) => desk.call("Set", { open: n % 2 === 0 ? [{ id: String(n), text: TEXT }] : [] }),
     "casts": () => untilEnded(hot.cast("Bump")),
     "timers": () => untilEnded(hot.castLater("Bump", undefined, { id: "same", delay: 0 })),
     "workflows": (n) => Effect.provideContext(Flow.execute({ n }), context)

@@ -218,9 +218,11 @@ describe("StateCodec", () => {
       show("clear", entry("record", "k") + term),
       show("set", entry("record", "m") + term)
     ])
-    update("emptying a list clears one range", (value) => ({ ...value, list: [] }), [
-      show("clearRange", `${entry("list")}\x00`),
-      show("set", `${entry("list")}\x15\x02`)
+    update("emptying a short list clears only its items", (value) => ({ ...value, list: [] }), [
+      show("clearRange", item("w")),
+      show("clearRange", item("x")),
+      show("clearRange", item("y")),
+      show("clearRange", item("z"))
     ])
 
     test(

@@ -51,6 +51,12 @@ import {
 import { preserveUnknownFields } from "./unknownFields.ts"
 import { clearSubtree, type StateWriteSet } from "./writeSet.ts"
 
+/**
+ * Up to this many items are cleared one by one even if none remains. A clear of their whole range would also visit the dead
+ * rows of all earlier items, which PostgreSQL keeps while a snapshot is held (rule G5).
+ */
+const MAX_CLEARED_SINGLY = 100
+
 const onlyChunkKey = (prefix: Uint8Array): Uint8Array => Chunks.chunkKey(Layout.termKey(prefix), 1, 1)
 
 const clearStored = (writes: StateWriteSet, prefix: Uint8Array, shape: StoredShape): void => {
@@ -314,7 +320,7 @@ const writeComponents = (
   let size = previous?.size ?? writes.set(Layout.componentsKey(prefix), EMPTY, path)
   if (previous !== undefined && diff.removed.length + diff.items.length === 0) return previous
   const before: PersistentMap.PersistentMap<ItemShape> = previous?.items ?? PersistentMap.empty
-  if (diff.removed.length > 0 && diff.removed.length === before.size) {
+  if (diff.removed.length > MAX_CLEARED_SINGLY && diff.removed.length === before.size) {
     // All items are removed, and one range clear is cheaper than one per item.
     clearSubtree(writes, prefix)
     return writeComponents(writes, plan, prefix, undefined, undefined, value, path)

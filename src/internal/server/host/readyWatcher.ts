@@ -66,6 +66,8 @@ export class ReadyWatcher {
   #placement: Placement = place("", [""])
   /** The key of the last log entry that was read, or the log's prefix. `undefined` if the position is unknown. */
   #cursor: Uint8Array | undefined
+  /** The end of this host's previous trim. */
+  #trimmed: { readonly last: Uint8Array; readonly epoch: number } | undefined
   #logLoop: WatchLoop | undefined
   /** Whether the current scan has found the run queue full (invariant 3). */
   #isBacklogged = false
@@ -126,10 +128,16 @@ export class ReadyWatcher {
     const write = (run: (tx: Attempt) => void) => transact(tenant, withAttempt((tx) => Effect.sync(() => run(tx))))
     const handOver = write((tx) => requestScan(tx, indexes))
     const trim = Effect.suspend(() => {
-      const last = this.#cursor
+      const [last, trimmed] = [this.#cursor, this.#trimmed]
+      const clear = (tx: Attempt, last: Uint8Array) => {
+        // A store that has changed can have trimmed entries again.
+        const isKnown = trimmed?.epoch === tx.epoch && Tuple.compareBytes(trimmed.last, last) <= 0
+        trimLog(tx, indexes, last, isKnown ? trimmed.last : undefined)
+        tx.onCommit.push(() => this.#trimmed = { last, epoch: tx.epoch })
+      }
       return last === undefined || last === indexes.log
         ? Effect.void
-        : Effect.delay(write((tx) => trimLog(tx, indexes, last)), LOG_RETENTION_MILLIS)
+        : Effect.delay(write((tx) => clear(tx, last)), LOG_RETENTION_MILLIS)
     })
     const scheduleScan = Effect.map(
       sleepBeforePoll(SCAN_INTERVAL_MILLIS),

@@ -63,10 +63,10 @@ const clearLog = (tx: Attempt, log: EventLogKeys): void => {
   notifySubscribers(tx, log.head)
 }
 
-/** Deletes the event rows and bodies of a log up to and including `last`. */
-const clearThrough = (tx: Attempt, log: EventLogKeys, last: Position): void => {
+/** Deletes the event rows and bodies of a log up to and including `last`, and from `first` if that is given. */
+const clearThrough = (tx: Attempt, log: EventLogKeys, last: Position, first?: Position): void => {
   for (const prefix of [log.events, EventBodies.prefixOf(log)]) {
-    tx.clearRange(prefix, Ranges.endOf(positionKey(prefix, last)))
+    tx.clearRange(first ? positionKey(prefix, first) : prefix, Ranges.endOf(positionKey(prefix, last)))
   }
 }
 
@@ -229,17 +229,25 @@ export const trimExpired = Effect.fnUntracedEager(function*(
   }
   const trimmed = { begin: keys.order, end: Bytes.keyAfter(rows[removed - 1]!.key) }
   tx.addReadConflict(trimmed)
-  tx.clearRange(trimmed.begin, trimmed.end)
+  tx.clearRange(rows[0]!.key, trimmed.end)
   tx.set(keys.trimWatch, positionOf(rows[removed - 1]!.key))
   yield* allReads(Array.from(lastByLog, ([log, last]) => trimLog(tx, log, last)))
   return { removed, next: removed < rows.length ? -Infinity : next }
 })
 
-/** Deletes the events of one log up to and including `last` (invariants 2, 3). */
+/**
+ * Deletes the events of one log up to and including `last` (invariants 2, 3). It begins where the previous trim ended, so
+ * that PostgreSQL does not visit the dead rows of that trim again (rule G5).
+ */
 const trimLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys, last: EventId) {
-  clearThrough(tx, log, positionOfId(last))
+  const [previous, hasTerminated] = yield* allReads([
+    LastTrimmed.of(log).get(tx, [], true),
+    Terminated.of(log).has(tx, [])
+  ])
+  const [first, end] = [previous && positionOfId(previous), positionOfId(last)]
+  clearThrough(tx, log, end, first && Tuple.compareBytes(first, end) < 0 ? first : undefined)
   LastTrimmed.of(log).set(tx, [], last)
-  if (!(yield* Terminated.of(log).has(tx, []))) return
+  if (!hasTerminated) return
   const { header } = new ServerKeys(tx.prefix, log.tuid, { name: log.shared.name, hosted: false })
   if ((yield* tx.get(header)) !== undefined) Terminated.of(log).clear(tx, [])
   else if (!(yield* isNeeded(tx, log))) clearLog(tx, log)

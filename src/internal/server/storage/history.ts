@@ -5,8 +5,8 @@
  *
  * 1. A server has entries only if its header has `historyLength`. Every writer has a read conflict on the header, so no
  *    entry outlives the server, and a definition without a history needs no read to find that it must delete one.
- * 2. A writer continues after the last position of its snapshot, and clears the positions that are `historyLength` or
- *    more before its own. It reads without a conflict. Transactions that commit concurrently, which requires that they
+ * 2. A writer continues after the last position of its snapshot, and clears positions that are `historyLength` or
+ *    more before its own (`clearedCount`). It reads without a conflict. Transactions that commit concurrently, which requires that they
  *    leave the state and the queue unchanged, therefore share positions. Readers skip the surplus entries.
  * 3. An entry contains no redacted part of its payload, and has a bounded size.
  * 4. A history makes no read-only transaction conflict with the writers of its callees. Such a transaction records no
@@ -146,7 +146,15 @@ interface Append {
   readonly length: number
   readonly position: number
   readonly entries: ReadonlyArray<NewEntry>
+  readonly isResized: boolean
 }
+
+/**
+ * Returns how many old positions an append clears. Clearing all of them would visit the dead rows of all earlier entries,
+ * which PostgreSQL keeps while a snapshot is held (rule G5). A writer with an old snapshot can fill a position that was
+ * already cleared, so an append that reaches a multiple of a power of two clears twice that many.
+ */
+const clearedCount = (position: number, next: number): number => 2 ** Math.max(4, 32 - Math.clz32(position ^ next))
 
 // The other buffers are written first, so that `hasWrites` includes them.
 const pendingAppends = commitBuffer<Append>((tx, appends) => void tx.beforeCommit.push(() => write(tx, appends)))
@@ -162,7 +170,8 @@ const write = (tx: Attempt, all: ReadonlyArray<Append>): void => {
     const entries = group.flatMap(({ entries }) => entries).slice(-length)
     const next = position + entries.length
     const history = History.of(keys)
-    if (next > length) tx.clearRange(history.prefix, history.pack([next - length]))
+    const first = group.some(({ isResized }) => isResized) ? 0 : next - length - clearedCount(position, next)
+    if (next > length) tx.clearRange(first > 0 ? history.pack([first]) : history.prefix, history.pack([next - length]))
     entries.forEach((entry, index) => {
       const { isTruncated, value: payload } = renderValue(entry.payload, entry.mask, PAYLOAD_LIMITS)
       history.set(tx, [position + index, ...suffix], { ...entry, payload, isTruncated })
@@ -179,11 +188,12 @@ export const appendHistory = (
   tx: Attempt,
   keys: ServerKeys,
   length: number,
-  entries: ReadonlyArray<NewEntry>
+  entries: ReadonlyArray<NewEntry>,
+  isResized = false
 ): Effect.Effect<void> =>
   entries.length === 0 ? Effect.void : Effect.mapEager(
     readPosition(tx, keys),
-    (position) => void pendingAppends(tx).push({ keys, length, position, entries })
+    (position) => void pendingAppends(tx).push({ keys, length, position, entries, isResized })
   )
 
 /**
@@ -199,6 +209,7 @@ export const resizeAndAppend = (
   Effect.flatMapEager(tx.get(keys.header), (bytes) => {
     const header = Header.tryDecode(bytes)
     if (header === undefined || length > 0 && entries.length === 0) return Effect.void
-    if ((header.historyLength ?? 0) !== length) writeHeader(tx, keys, { ...header, historyLength: length || undefined })
-    return length === 0 ? Effect.succeed(clearHistory(tx, keys)) : appendHistory(tx, keys, length, entries)
+    const isResized = (header.historyLength ?? 0) !== length
+    if (isResized) writeHeader(tx, keys, { ...header, historyLength: length || undefined })
+    return length === 0 ? Effect.succeed(clearHistory(tx, keys)) : appendHistory(tx, keys, length, entries, isResized)
   })

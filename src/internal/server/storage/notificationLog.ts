@@ -181,9 +181,12 @@ export const requestDelegations = (tx: Attempt, keys: IndexKeys, requests: Reado
   incrementWatchKey(tx, keys.watchKey("all"), 1)
 }
 
-/** Deletes the entries up to and including the entry with the key `last` (invariant 3). */
-export const trimLog = (tx: Attempt, keys: Pick<IndexKeys, "log">, last: Uint8Array): void => {
-  tx.clearRange(keys.log, last)
+/**
+ * Deletes the entries up to and including the entry with the key `last` (invariant 3). `begin` can be the `last` of an earlier
+ * trim, so that PostgreSQL does not visit the dead rows of that trim again (rule G5).
+ */
+export const trimLog = (tx: Attempt, keys: Pick<IndexKeys, "log">, last: Uint8Array, begin = keys.log): void => {
+  tx.clearRange(begin, last)
   tx.set(last, MISSED_NOTIFICATIONS)
 }
 
