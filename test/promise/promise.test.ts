@@ -1,6 +1,16 @@
 /** Tests `effect-dgen/promise` as its users call it: from async functions, on the live clock. */
 import { Effect, Layer, ManagedRuntime, Schema, Stream } from "effect"
-import { BackendError, DgenServer, DgenWorkflow, Jobs, MemoryBackend, Tenant, Transaction } from "effect-dgen"
+import {
+  BackendError,
+  DgenClient,
+  DgenServer,
+  DgenWorkflow,
+  Jobs,
+  MemoryBackend,
+  Protocol,
+  Tenant,
+  Transaction
+} from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import { DgenTest } from "effect-dgen/testing"
 import { DurableDeferred, Workflow } from "effect/workflow"
@@ -225,6 +235,14 @@ describe("the runtime", () => {
     await dgen[Symbol.asyncDispose]()
     const disposed = new DgenPromise.Interrupted({ disposed: true })
     expect([await hanging, await rejection(counter.state()), isClosed]).toEqual([disposed, disposed, true])
+  })
+
+  it("a protocol has a promise client through DgenClient.make", async () => {
+    const { dgen } = await start()
+    const protocol = Protocol.make("Counter", { messages: { Get: Protocol.call({ success: Schema.Int }) } })
+    expect(() => dgen.client(protocol as never, ...[] as never)).toThrow("DgenClient.make(protocol, options)")
+    const Sender = DgenClient.make(protocol, { hosted: true, state: Schema.Int })
+    expect(await dgen.client(Sender, { tuid: ["a"] }).call("Get", { signal: new AbortController().signal })).toBe(0)
   })
 
   it("bad input is refused with a message that says what is expected", async () => {

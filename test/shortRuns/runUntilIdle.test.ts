@@ -4,6 +4,8 @@ import { Clock, DateTime, Deferred, Duration, Effect, Layer, Logger, Option, Sch
 import { Admin, Backend, BackendError, DgenServer, DgenWorkflow, Jobs, Tenant, Transaction } from "effect-dgen"
 import { DgenTest, Simulation } from "effect-dgen/testing"
 import { Activity } from "effect/workflow"
+import { Members } from "../../src/internal/server/host/membership.ts"
+import { withAttempt } from "../../src/internal/transaction/service.ts"
 import { byTier } from "../support/tier.ts"
 import { behaviour, Emails, Order, Payment, type Perform, Shipping, tenant, workers } from "./shop.ts"
 
@@ -137,6 +139,34 @@ for (const work of ["job", "activity", "projection", "durable action"]) {
       assert.notInclude(shop.done, work)
     }))
 }
+
+test("short runs delete the membership rows of killed hosts after an hour, and keep that of a live host", (shop) =>
+  Effect.gen(function*() {
+    const countRows = shop.request(
+      Tenant.transact(
+        withAttempt((tx) => Effect.map(Members.in(tx.prefix, []).range(tx, { limit: 100 }), (r) => r.length))
+      )
+    )
+    const startHost = Effect.gen(function*() {
+      const started = yield* Deferred.make<void>()
+      const run = Effect.andThen(Deferred.succeed(started, undefined), Effect.never)
+      const host = Order.layerHost(behaviour, { heartbeatTimeout: "1 minute" }).pipe(
+        Layer.provide(Order.layerActions({ Confirm: () => Effect.void }))
+      )
+      return yield* Effect.tap(shop.world.spawn("host", shop.inLayer(host, run)), Deferred.await(started))
+    })
+    for (let run = 0; run < 3; run++) yield* (yield* startHost).kill
+    yield* shop.cron()
+    assert.strictEqual(yield* countRows, 3)
+    yield* Effect.sleep(HOUR + MINUTE)
+    yield* shop.cron()
+    assert.strictEqual(yield* countRows, 0)
+    yield* startHost
+    yield* Effect.sleep(HOUR + MINUTE)
+    yield* shop.cron()
+    assert.strictEqual(yield* countRows, 1)
+    assert.deepStrictEqual(yield* shop.request(Stream.runCollect(Admin.tenants.check())), [])
+  }))
 
 test("a change of the lease timeout restarts the stored checkpoint", (shop) =>
   Effect.gen(function*() {

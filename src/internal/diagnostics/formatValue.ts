@@ -23,9 +23,15 @@ export const tryOr = <A, B>(read: () => A, fallback: B): A | B => {
   }
 }
 
-/** Like `instanceof`, but returns false if the check throws. */
+/**
+ * Like `instanceof`, but returns false if the check throws. Bundles can put several copies of the library in one process, so
+ * schema classes with the same identifier count as one.
+ */
 export const isInstanceOf = <A>(value: unknown, type: abstract new(...args: Array<any>) => A): value is A =>
-  tryOr(() => value instanceof type, false)
+  tryOr(
+    () => value instanceof type || "identifier" in type && (value as any)?.constructor?.identifier === type.identifier,
+    false
+  )
 
 /** Formats any value. A top-level string is sanitized but not quoted. */
 export const formatValue = (value: unknown): string =>

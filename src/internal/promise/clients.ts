@@ -39,7 +39,8 @@ const convert = (
   )
 
 export const makeServerClient = ({ iterate, run }: Runner, definition: any, address: unknown) => {
-  check(Predicate.isFunction(definition?.client), "client", "a class that extends DgenServer.Service", definition)
+  const expected = "a class that extends DgenServer.Service, or the result of DgenClient.make(protocol, options)"
+  check(Predicate.isFunction(definition?.client), "client", expected, definition)
   const { messages } = definition[ProtocolTypeId]
   const client: Effect.Effect<unknown, unknown, any> = Effect.suspend(() => definition.client(address))
   // A message without a payload can take its options first.

@@ -6,6 +6,7 @@ import { isInstanceOf } from "../diagnostics/formatValue.ts"
 import { InvalidData, InvalidId, JobExists, JobNotFound, JobTooLarge } from "../jobs/definition/errors.ts"
 import { declaredErrors, findStatus } from "../proxy/definition/errors.ts"
 import { libraryStatus } from "../proxy/server/sanitizeErrors.ts"
+import { sharedWeakMap } from "../runtime/acrossCopies.ts"
 import { type Protocol, ProtocolTypeId } from "../server/definition/protocol.ts"
 import { Interrupted } from "./runner.ts"
 
@@ -19,8 +20,11 @@ const OTHER_STATUSES: ReadonlyArray<readonly [new(...args: any) => unknown, numb
   [Interrupted, 503]
 ]
 
-/** The status of a declared error is in its schema, which the error does not refer to. */
-const knownStatuses = new WeakMap<object, number | undefined>()
+/**
+ * The status of a declared error is in its schema, which the error does not refer to. The map is shared, because the copy of
+ * the library that asks for a status need not be the one that made the runtime.
+ */
+const knownStatuses = sharedWeakMap<object, number | undefined>("promise/statuses")
 
 /** Records the status of the error with which `effect` fails. */
 export const withStatus = <A, E, R>(effect: Effect.Effect<A, E, R>, status: (error: E) => number | undefined) =>

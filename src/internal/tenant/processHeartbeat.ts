@@ -92,11 +92,18 @@ export const readRegistered = Effect.fnUntraced(function*(tx: Attempt, begin?: U
   return { layers, next }
 })
 
+const hasLostRoles = (tx: Attempt, record: ProcessRecord | undefined): boolean =>
+  record === undefined || tx.timeMillis - record.renewedMillis > Heartbeat.ROLE_EXPIRY_MILLIS
+
+/** Returns whether a layer that has stored a role has since closed or expired. */
+export const isGone = (tx: Attempt, instance: Uint8Array): Effect.Effect<boolean> =>
+  Effect.map(readRecord(tx, instance), (record) => hasLostRoles(tx, record))
+
 /** Deletes the roles of the layers that have expired or have no record. */
 export const sweepRoles = (tx: Attempt): Effect.Effect<void> =>
   Effect.map(readRegistered(tx), ({ layers }) => {
     for (const { instance, record } of layers) {
-      if (record !== undefined && tx.timeMillis - record.renewedMillis <= Heartbeat.ROLE_EXPIRY_MILLIS) continue
+      if (!hasLostRoles(tx, record)) continue
       tx.addReadConflict(Bytes.singleKeyRange(recordOf(tx.prefix, instance).prefix))
       Roles.in(tx.prefix, []).clear(tx, [instance])
     }

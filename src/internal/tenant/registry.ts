@@ -13,11 +13,11 @@
  * 4. The transaction of the first role deletes expired roles, because a process in a crash loop never renews its record.
  */
 import * as Effect from "effect/Effect"
-import { memoize } from "effect/Function"
 import * as Scope from "effect/Scope"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
+import { memoizeAcrossCopies } from "../runtime/acrossCopies.ts"
 import { logDebug } from "../telemetry/logging.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { PollGate, pollingTenants } from "../transaction/pollGate.ts"
@@ -161,7 +161,7 @@ class Registration implements HeartbeatUser {
   }
 }
 
-const registrationOf = memoize((tenant: TenantRuntime) => new Registration(tenant))
+const registrationOf = memoizeAcrossCopies("Registration", (tenant: TenantRuntime) => new Registration(tenant))
 
 type Start<A, E, R> = (storeRoles: Effect.Effect<void, never, Transaction>) => Effect.Effect<A, E, R>
 

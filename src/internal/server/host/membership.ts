@@ -12,16 +12,18 @@
  * 3. A layer that finds its own row missing writes it again, so a process that was paused rejoins. Until then,
  *    the process registry shows it as failed.
  * 4. If a layer fails to leave, its heartbeat takes a new id, so that the row expires and strands no shard (rule H1).
+ * 5. A short-lived host sees no row expire. A layer's first transaction therefore deletes the rows whose process records
+ *    have expired. Later ones do not, so hosts whose clocks disagree cannot keep deleting each other's rows.
  */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
-import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
 import * as Semaphore from "effect/Semaphore"
 import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
+import { memoizeAcrossCopies } from "../../runtime/acrossCopies.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { allReads } from "../../runtime/eager.ts"
 import * as Key from "../../table/key.ts"
@@ -29,6 +31,7 @@ import * as Table from "../../table/table.ts"
 import * as Value from "../../table/value.ts"
 import { type BackendHeartbeat, type HeartbeatUser, readSequence } from "../../tenant/backendHeartbeat.ts"
 import { INSTANCE_ID_BYTES } from "../../tenant/limits.ts"
+import { isGone } from "../../tenant/processHeartbeat.ts"
 import { failedKey } from "../../tenant/registry.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -121,7 +124,7 @@ export class Membership implements HeartbeatUser {
   }
 
   /** Returns the tenant layer's membership, creating it on first use. */
-  static readonly of = memoize((tenant: TenantRuntime): Membership => new Membership(tenant))
+  static readonly of = memoizeAcrossCopies("Membership", (tenant: TenantRuntime): Membership => new Membership(tenant))
 
   /**
    * Registers this layer as a host of a definition. `onChange` is called when the definition's live hosts change, when
@@ -246,16 +249,18 @@ export class Membership implements HeartbeatUser {
       const rows = yield* this.#members.range(tx, { limit: MAX_ROWS, snapshot: true })
       // The read conflict keeps a late commit from restoring the row of a layer that has left.
       tx.addReadConflict(Bytes.singleKeyRange(this.#members.pack([instance])))
-      for (const { key: [other], rawKey, value: row } of rows.filter(Table.isIntact)) {
+      const intact = rows.filter(Table.isIntact)
+      // Invariant 5.
+      const areGone = yield* allReads(this.#peers === undefined ? intact.map(({ key }) => isGone(tx, key[0])) : [])
+      for (const [index, { key: [other], rawKey, value: row }] of intact.entries()) {
         const id = Bytes.toLatin1(other)
         if (id === this.#selfId) stored = row
         // A row that this layer has not seen before shows that its process has written since it fell silent.
-        else if (this.#peers?.get(id)?.heartbeat !== row.heartbeat || !this.#isExpired(row)) peers.set(id, row)
-        else {
+        else if (areGone[index] || this.#peers?.get(id)?.heartbeat === row.heartbeat && this.#isExpired(row)) {
           tx.addReadConflict(Bytes.singleKeyRange(rawKey))
           tx.clear(rawKey)
-          tx.set(failedKey(tx.prefix, other), new Uint8Array(0))
-        }
+          if (!areGone[index]) tx.set(failedKey(tx.prefix, other), new Uint8Array(0))
+        } else peers.set(id, row)
       }
       if (stored === undefined) tx.clear(failedKey(tx.prefix, instance))
       if (stored === undefined || !equalsBytes(encodeRow(stored), encodeRow(own))) {
