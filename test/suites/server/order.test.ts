@@ -174,7 +174,11 @@ storeSuite((name, backend) => {
         yield* sender.cast("Touch")
         const consumers = yield* Effect.forEach(
           [1, 2],
-          () => Effect.flatMap(interceptedTenant(hooks), (tenant) => inTenant(tenant)(start({ consumeK: 2 })))
+          () =>
+            Effect.flatMap(
+              interceptedTenant(hooks),
+              (tenant) => inTenant(tenant)(DgenServer.withoutHost(start({ consumeK: 2 })))
+            )
         )
         yield* Deferred.await(both)
         for (const consumer of consumers) yield* consumer.stop()

@@ -355,6 +355,8 @@ storeSuite((name, backend) => {
       })
       const transfer = inTenant(tenant)(transact(Effect.all([add("a", -1), add("b", 1)])))
       yield* transfer
+      // The layer registers itself in the background.
+      yield* Effect.sleep("1 second")
       Object.assign(counts, { commits: 0, gets: 0, ranges: 0 })
       yield* transfer
       assert.deepStrictEqual(counts, { commits: 1, gets: 2, ranges: 0 })
