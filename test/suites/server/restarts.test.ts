@@ -6,6 +6,7 @@ import { idle } from "../../support/idle.ts"
 import { untilTrue } from "../../support/until.ts"
 import { storeSuite } from "../store.ts"
 import { FailureServer, type Run, startFailureServer, submitMessages } from "./failureServer.ts"
+import { withoutHost } from "./hostable.ts"
 import { LockServer, startLockServer } from "./lockServer.ts"
 import { inTenant, makeTests, otherTenantLayer, until } from "./support.ts"
 
@@ -65,7 +66,7 @@ storeSuite((name, backend) => {
         yield* server.castAll(submitMessages(["a", "crash"]))
         yield* untilTrue(() => delays.count === 1)
         yield* inTenant(yield* otherTenantLayer)(Effect.scoped(Effect.andThen(
-          startFailureServer({ deadLetterThreshold: 2 }),
+          withoutHost(startFailureServer({ deadLetterThreshold: 2 })),
           until(server.queueLength, (length) => length === 0)
         )))
         yield* server.castAll(submitMessages("b"))
