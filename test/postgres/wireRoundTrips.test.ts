@@ -11,7 +11,7 @@ import { Effect, Layer, Schema } from "effect"
 import { Backend, DgenServer, PostgresBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { LocalNotifier } from "../../src/internal/backend/shared/localNotifier.ts"
-import { withoutTimersFrom } from "../support/fallbackTimers.ts"
+import { withoutListenerChecks, withoutTimersFrom } from "../support/fallbackTimers.ts"
 import { freezeTime } from "../support/frozenTime.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { countingProxy } from "./countingProxy.ts"
@@ -20,6 +20,7 @@ import { freshSchema, server, session } from "./support.ts"
 const MAX_ROUND_TRIPS_PER_CALL = 6
 const READY_SERVERS = 500
 const IDLE_TIMER_MILLIS = 100
+const PAUSE_MILLIS = 11
 
 class Counter extends DgenServer.Service<Counter>()("Counter", {
   hosted: true,
@@ -49,7 +50,8 @@ const withOwnNotifier = Layer.effect(
 )
 
 const makeDeployment = Effect.gen(function*() {
-  yield* freezeTime
+  const advance = yield* freezeTime
+  yield* withoutListenerChecks
   // The driver ends the snapshot of a connection that stays idle, which a slow machine would add to the counts.
   yield* withoutTimersFrom(IDLE_TIMER_MILLIS)
   const proxy = yield* countingProxy(server.port)
@@ -95,6 +97,8 @@ const makeDeployment = Effect.gen(function*() {
   const writingCommits = Effect.map(query(`SELECT FROM ${schema}.writers`), ({ rowCount }) => rowCount!)
 
   const count = Effect.fnUntraced(function*<A, E, R>(effect: Effect.Effect<A, E, R>) {
+    // Commits at one instant would be a series, whose notifications a timer sends and every listener answers with a poll.
+    advance(PAUSE_MILLIS)
     const [roundTrips, commits] = [yield* awaitQuiet, yield* writingCommits]
     yield* effect
     return { roundTrips: (yield* awaitQuiet) - roundTrips, commits: (yield* writingCommits) - commits }
