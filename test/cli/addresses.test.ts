@@ -58,9 +58,9 @@ test(
   Effect.gen(function*() {
     const servers = yield* createTwoServers
     const { query, mutate } = yield* serveAndSignIn()
-    assert.deepStrictEqual((yield* query("servers")).json.rows.map((row: any) => row.definition), ["Cart", "Mailbox"])
-    const { state } = (yield* query(`server?definition=Mailbox&tuid=${tuidParam("ada")}`)).json
-    assert.deepStrictEqual(JSON.parse(state), ["Mailbox"])
+    assert.deepStrictEqual((yield* query("servers")).json.items.map((row: any) => row.definition), ["Cart", "Mailbox"])
+    const { state } = (yield* query(`server?definition=Mailbox&tuid=${tuidParam("ada")}`)).json.server
+    assert.deepStrictEqual(state.value, ["Mailbox"])
     assert.strictEqual((yield* mutate({ operation: "servers.kill", tuid: "[\"ada\"]" })).status, 400)
     assert.strictEqual(
       (yield* mutate({ operation: "servers.kill", definition: "Cart", tuid: "[\"ada\"]" })).status,

@@ -55,7 +55,7 @@ describe("effect-dgen dashboard", () => {
       assert.strictEqual((yield* httpRequest(origin, "/api/servers")).status, 401)
       const headers = { authorization: yield* signIn(url) }
       const { json } = yield* httpRequest(origin, "/api/servers", { headers })
-      assert.deepStrictEqual(json.rows.map(({ tuid }: any) => tuid), ["[\"cart\",1]"])
+      assert.deepStrictEqual(json.items.map(({ tuid }: any) => tuid.text), ["[\"cart\",1]"])
       const about = (yield* httpRequest(origin, "/api/about", { headers })).json
       assert.deepStrictEqual(about, { tenant: ["shop"], store: `sqlite:${filename}`, readOnly: true })
       assert.strictEqual(yield* stopWithSignal(dashboard, "SIGINT"), 0)
