@@ -8,7 +8,7 @@ import { type Cause, Context, Effect, Exit, Layer, Scope } from "effect"
 import { DgenServer } from "effect-dgen"
 import { inject } from "vitest"
 
-export * from "effect-dgen/DgenServer"
+export * from "../../../src/DgenServer.ts"
 
 const Unhosted = Context.Reference("test/Unhosted", { defaultValue: () => false })
 
