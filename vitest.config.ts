@@ -4,6 +4,7 @@
  */
 import * as fs from "node:fs"
 import * as path from "node:path"
+import { pathToFileURL } from "node:url"
 import type { ProvidedContext } from "vitest"
 import { defineConfig, type TestProjectInlineConfiguration } from "vitest/config"
 import { parseCLI, type Reporter, type TestModule } from "vitest/node"
@@ -27,6 +28,9 @@ process.env.NODE_OPTIONS = `${process.env.NODE_OPTIONS ?? ""} --conditions=effec
 if (process.versions.node.startsWith("22.")) process.env.NODE_OPTIONS += " --disable-warning=ExperimentalWarning"
 // The compile cache halves the start-up time of those processes.
 process.env.NODE_COMPILE_CACHE ??= path.join(import.meta.dirname, "node_modules", ".cache", "node")
+process.env.NODE_OPTIONS += ` --import=${
+  pathToFileURL(path.join(import.meta.dirname, "test/support/resolutionCache.ts"))
+}`
 
 /** Only the quick tier runs without PostgreSQL. Elsewhere, a test that needs it fails. */
 const hasPostgres = programFolder !== undefined
@@ -184,7 +188,7 @@ export default defineConfig(({ mode }) => {
       // Node.js loads the library itself, so a worker evaluates and optimizes it once, and not once per file.
       server: { deps: { external: [IN_SRC] } },
       // On two cores, a third worker uses the CPU while another waits for the disk or a child process.
-      maxWorkers: fullTier ? 2 : 3,
+      maxWorkers: 3,
       testTimeout: 120_000,
       hookTimeout: 120_000,
       retry: 0,
