@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Tests that a long polling loop costs the same in every round (rule W12). */
 import { assert, describe, it } from "@effect/vitest"
 import { Array, Effect, Layer } from "effect"
@@ -6,12 +7,11 @@ import { TestClock } from "effect/testing"
 import { start, startFlow } from "../suites/workflows/observe.ts"
 import { step } from "../suites/workflows/support.ts"
 import { countWork } from "../support/countWork.ts"
-import { byTier } from "../support/tier.ts"
 
 describe("the cost of a polling loop", () => {
   it.effect("the last hundred rounds of a polling loop cost as much as the first", () =>
     Effect.gen(function*() {
-      const hundreds = byTier({ quick: 2, full: 6 })
+      const hundreds = 6
       const poll = (n: number) => Effect.andThen(step([], `poll ${n}`), Effect.sleep("1 minute"))
       const { counts } = yield* startFlow(Effect.as(Effect.forEach(Array.range(0, 100 * hundreds), poll), ""))
       yield* start()

@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Array, Clock, Deferred, Effect, Latch, Option, Schedule, Schema, Semaphore } from "effect"
 import { Activity, DurableClock, WorkflowEngine } from "effect/workflow"
+import { inject } from "vitest"
 import { until, untilTrue } from "../../support/until.ts"
 import {
   awaitGate,
@@ -253,7 +254,9 @@ workflowSuite("interrupted waits", (test) => {
     "a sleep that has ended": Effect.forever(storedSleep("same name", 10)),
     "Effect.yieldNow": Effect.forever(Effect.yieldNow)
   }
-  for (const [name, spin] of Object.entries(SPINS)) {
+  // Each loop takes seconds to reach its limit, and does not use the store until then. One loop covers the other stores.
+  const spins = Object.entries(SPINS)
+  for (const [name, spin] of inject("fullTier") && inject("store") === "memory" ? spins : spins.slice(0, 1)) {
     test(
       `an endless loop over ${name} stops its execution, lets others run, and can be interrupted`,
       Effect.gen(function*() {
