@@ -65,7 +65,7 @@ export interface Options {
   readonly transactionTimeout?: Duration.Input | undefined
   /**
    * Maximum number of watches on the connection, from 1 to 1,000,000. Default: 100,000. Each started server uses one watch,
-   * and so does each tenant layer with pending calls. Each host uses up to 33.
+   * and so does each tenant layer with pending calls. Each host uses up to 33 to find its work, and a few more.
    */
   readonly maxWatches?: number | undefined
 }
