@@ -305,6 +305,7 @@ class Driver {
 
   #reportBlocked(isBlocked: boolean): Effect.Effect<void> {
     this.#isReportedBlocked = isBlocked
+    this.#lease.revision++
     const message =
       `the function has waited over ${HOLD_TIMEOUT_MILLIS / 1_000} seconds for something that is not an ` +
       "event, such as a promise or a semaphore"

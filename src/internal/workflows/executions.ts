@@ -11,6 +11,8 @@
  * 5. A transaction handles at most `PAGE_ROWS` parents. If an execution finishes with more, its job stays due,
  *    and the next run wakes them.
  * 6. The job is promoted once the execution has been claimed or interrupted (rule W15). `retryAll` queues it as a start again.
+ * 7. `isResumed` stays set until a run ends its job, so a lost run does not lose it. If a client has written the state row
+ *    since that run loaded its history, the request may be newer than the run, and another run follows.
  */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
@@ -150,14 +152,14 @@ const signal = (tx: Attempt, address: Address, state: State | undefined): void =
 }
 
 /** Marks a suspended or stopped execution as running. */
-export const markRunning = (tx: Attempt, address: Address, state: State, change?: Partial<State>): void => {
-  writeState(tx, address, state, { ...change, status: "running", problem: undefined })
+export const markRunning = (tx: Attempt, address: Address, state: State, change?: Partial<State>): State => {
   Chunks.clear(tx, keyOf(tx, address, "waits"))
   Chunks.clear(tx, keyOf(tx, address, "result"))
+  return writeState(tx, address, state, { ...change, status: "running", problem: undefined })
 }
 
 export const wake = (tx: Attempt, address: Address, state: State, change?: Partial<State>, isStart = false) =>
-  Effect.map(setJob(tx, address, "due", state, isStart), () => markRunning(tx, address, state, change))
+  Effect.map(setJob(tx, address, "due", state, isStart), () => void markRunning(tx, address, state, change))
 
 /** Writes the rows of a new execution, whose job the caller adds. */
 export const create = (
@@ -255,7 +257,8 @@ export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Addre
   const interrupt = state?.interrupt === "unsafe" ? "unsafe" : mode
   // The engine can stop an execution before it has delivered an earlier request.
   if (!isUnfinished(state) || (state.interrupt === interrupt && state.status !== "stopped")) return
-  const isResumed = state.isResumed || (mode === "unsafe" && state.status === "stopped")
+  // Together with an unsafe interrupt, the flag gives the execution up, which an earlier `resume` has not asked for.
+  const isResumed = mode === "unsafe" ? state.status === "stopped" : state.isResumed
   const change = { interrupt, interruptedAt: state.interruptedAt ?? { at: tx.timeMillis, ordinal }, isResumed }
   signal(tx, address, state)
   if (state.status !== "running") return yield* wake(tx, address, state, change)
@@ -285,9 +288,10 @@ export const resume = Effect.fnUntraced(function*(tx: Attempt, address: Address)
   const change = { canRunAgain: false, isResumed: true }
   if (state.status !== "running") return yield* Effect.as(wake(tx, address, state, change), true)
   const job = yield* Indexes.load(jobScopeOf(tx, address), address.id)
-  if (job?.state === "running") writeState(tx, address, state, { isResumed: true })
+  writeState(tx, address, state, { isResumed: true })
+  if (job?.state === "running") return true
   // An operator may have removed the job.
-  else if (job?.state !== "pending") yield* setJob(tx, address, "due", state)
+  if (job?.state !== "pending") yield* setJob(tx, address, "due", state)
   // The job waits for a retry or a delay. One that waits for the rate limit of its key keeps its time.
   else if (job.order === undefined && !job.hasSlot) yield* setJob(tx, address, "due", state, !isPromoted(job))
   return true
@@ -301,7 +305,7 @@ export const readToEndRun = (tx: Attempt, address: Address): Effect.Effect<State
     ([state]) => state!
   )
 
-export interface Suspension extends Pick<State, "cachedRun" | "problem"> {
+export interface Suspension extends Pick<State, "cachedRun" | "problem" | "revision"> {
   readonly status: "suspended" | "stopped"
   /** What the execution waits for, or the activities of its lost runs, for tools. */
   readonly waits: ReadonlyArray<Tuple.Tuple>
@@ -317,10 +321,10 @@ export const writeWaits = (tx: Attempt, address: Address, value: ReadonlyArray<T
 
 /** Ends a run that must wait. The caller has found the inbox empty (invariant 2). */
 export const suspend = Effect.fnUntraced(function*(tx: Attempt, address: Address, state: State, run: Suspension) {
-  if (state.isResumed) return yield* setJob(tx, address, "due", state)
+  if (state.isResumed && state.revision !== run.revision) return yield* setJob(tx, address, "due", state)
   const { cachedRun, cause, problem, status, wakeAt } = run
   yield* setJob(tx, address, wakeAt <= tx.timeMillis ? "due" : wakeAt < MAX_TIME_MILLIS ? wakeAt : "none", state)
-  writeState(tx, address, state, { status, cachedRun, problem })
+  writeState(tx, address, state, { status, cachedRun, problem, isResumed: false })
   writeWaits(tx, address, run.waits)
   if (cause !== undefined) writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: cause })
 })
@@ -387,7 +391,7 @@ export const finish = Effect.fnUntraced(function*(
   writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: exit })
   yield* recordMetric(tx, address.workflow, status)
   yield* recordMetric(tx, address.workflow, "durationMillis", Math.max(0, tx.timeMillis - state.startedAt))
-  const ended = { status, cachedRun: undefined, problem: undefined } as const
+  const ended = { status, cachedRun: undefined, problem: undefined, isResumed: false } as const
   return writeState(tx, address, state, canRunAgain ? { ...ended, canRunAgain } : ended)
 })
 

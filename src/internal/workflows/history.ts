@@ -194,14 +194,15 @@ export class History {
     return Effect.gen({ self: this }, function*() {
       const prefix = Layout.keyOf(this.#tenant, this.#address, "history")
       for (let cursor = prefix, first: Layout.State | undefined;;) {
-        const [{ isEnd, values }, inbox] = yield* lease.commit((tx) => {
+        const [{ isEnd, values }, inbox, revision] = yield* lease.commit((tx) => {
           const limit = Math.max(MIN_PAGE_ROWS, tx.pageSize(HISTORY_PAGE_ROWS))
           const page = Effect.map(tx.getRange(cursor, Ranges.endOf(prefix), { limit, snapshot: true }), (rows) => {
             const isEnd = rows.length < limit
             return { isEnd, values: Chunks.assemble(rows, isEnd) }
           })
           return allReads([page, this.#readInbox(tx, true)])
-        }, (tx, read, state) => Effect.as(first === undefined ? this.#begin(tx, state) : Effect.void, read))
+        }, (tx, read, state) => Effect.sync(() => [...read, first === undefined ? this.#begin(tx, state) : 0] as const))
+        if (first === undefined) lease.revision = revision
         first ??= lease.state
         if (first === undefined || Layout.isFinished(first)) return undefined
         for (const value of values) {
@@ -223,14 +224,14 @@ export class History {
     return Arr.takeWhile(this.#staged, (staged) => (bytes += staged.bytes) - staged.bytes < MAX_COMMIT_BYTES).length
   }
 
-  /** Removes from the state row what earlier runs have left there. */
-  #begin(tx: Attempt, state: Layout.State | undefined): Effect.Effect<void> {
-    if (state === undefined || Layout.isFinished(state)) return Effect.void
+  /** Removes from the state row what earlier runs have left there, and returns its revision. */
+  #begin(tx: Attempt, state: Layout.State | undefined): number {
+    if (state === undefined || Layout.isFinished(state)) return 0
     const isWaiting = state.status !== "running"
-    if (!isWaiting && !state.isResumed && (state.cachedRun ?? state.problem) === undefined) return Effect.void
-    const change = { isResumed: false, cachedRun: undefined, problem: undefined }
+    if (!isWaiting && (state.cachedRun ?? state.problem) === undefined) return state.revision
+    const change = { cachedRun: undefined, problem: undefined }
     tx.addReadConflict(Bytes.singleKeyRange(Layout.keyOf(tx, this.#address, "state")))
-    return Effect.sync(() => void (isWaiting ? markRunning : writeState)(tx, this.#address, state, change))
+    return (isWaiting ? markRunning : writeState)(tx, this.#address, state, change).revision
   }
 
   #stageEntry(path: Layout.Path, entry: Layout.Entry, replaces: boolean): void {

@@ -115,7 +115,7 @@ const State = Schema.Struct({
   interrupt: Schema.Literals(["none", "safe", "unsafe"]),
   /** The time and the signal ordinal of the first request for an interrupt. */
   interruptedAt: Schema.optional(Schema.Struct({ at: Schema.Finite, ordinal: Schema.Int })),
-  /** Whether `resume`, or an unsafe interrupt of the stopped execution, was called since the latest run began. */
+  /** Whether `resume`, or an unsafe interrupt of the stopped execution, awaits a replay (`executions.ts`, invariant 7). */
   isResumed: Schema.Boolean,
   /** Identifies the suspended run that a process keeps in memory. Any other run removes it when it begins (rule W12). */
   cachedRun: Schema.optional(Schema.String),

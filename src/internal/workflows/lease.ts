@@ -76,6 +76,8 @@ export class Lease {
   readonly epoch: number
   /** The state that the latest transaction has read. */
   state: State | undefined
+  /** The revision of the state row, if the run has loaded its history and has made every later write itself. */
+  revision = 0
   isLost = false
   readonly #tenant: TenantRuntime
   readonly #address: Address

@@ -320,7 +320,7 @@ export const finishRetry = Effect.fnUntraced(function*(lease: Lease, address: La
   const pages = toPages(address, history, state.cut!)
   for (const page of pages) {
     yield* lease.commit((tx) => Layout.readState(tx, address), (tx, current) => {
-      if (page === pages.at(-1)) Executions.writeState(tx, address, current, { cut: undefined, isResumed: true })
+      if (page === pages.at(-1)) Executions.writeState(tx, address, current, { cut: undefined })
       return page(tx)
     })
   }

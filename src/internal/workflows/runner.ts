@@ -148,6 +148,7 @@ const commitSuspension = Effect.fnUntraced(function*<E>({ cache, tenant }: Runne
     waits: Array.from(Iterable.take(signals, MAX_STORED_WAITS), ({ key }) => fromEventKey(key)),
     wakeAt: suspended?.failed ? Infinity : wakeAt,
     cause: suspended?.cause && (yield* encodeResult(run, Exit.failCause(suspended.cause))),
+    revision: lease.revision,
     cachedRun: isCached ? Bytes.toHex(lease.token) : undefined
   }
   // The end of the function has cancelled its branches, which a repaired function awaits.
@@ -203,7 +204,8 @@ const commitStop = Effect.fnUntraced(function*(
     trackLocalCompletion(tx, lease.token)
     // The next run may be able to deliver a new interrupt.
     const wakeAt = state.interrupt === interrupt ? until : 0
-    return Executions.suspend(tx, address, state, { status: "stopped", waits, wakeAt, cause, problem })
+    const { revision } = lease
+    return Executions.suspend(tx, address, state, { status: "stopped", waits, wakeAt, cause, problem, revision })
   })
   yield* logError(`${problem.message}. The execution is stopped`)
 })
@@ -238,8 +240,7 @@ const assignKey = Effect.fnUntraced(
     const isStart = startedAt === undefined && history.marks.length === 0
     yield* lease.commit((tx) => Executions.readToEndRun(tx, address), (tx, current) => {
       trackLocalCompletion(tx, lease.token)
-      const change = { concurrencyKey, isResumed: state.isResumed || current.isResumed }
-      return Executions.requeueWithKey(tx, address, current, change, isStart)
+      return Executions.requeueWithKey(tx, address, current, { concurrencyKey }, isStart)
     })
     return true
   }
