@@ -5,7 +5,7 @@
  *
  * `npm run simulate -- --seed 4711` runs one seed and prints its history.
  */
-import { Effect, Logger } from "effect"
+import { Cause, Effect, Logger } from "effect"
 import { fork } from "node:child_process"
 import * as os from "node:os"
 import { parseArgs } from "node:util"
@@ -25,7 +25,12 @@ const chosen = scenarios.filter((scenario) => values.scenario === undefined || s
 const command = (scenario: string, seed: number) => `npm run simulate -- --scenario ${scenario} --seed ${seed}`
 
 const runSeed = (scenario: (typeof scenarios)[number], seed: number) =>
-  Effect.runPromise(Effect.result(scenario.run(seed)).pipe(Effect.provide(Logger.layer([]))))
+  scenario.run(seed).pipe(
+    Effect.catchDefect((defect) => Effect.fail(new Error(Cause.pretty(Cause.die(defect))))),
+    Effect.result,
+    Effect.provide(Logger.layer([])),
+    Effect.runPromise
+  )
 
 /** Runs one seed and prints its full history. Returns whether it passed. */
 const replaySeed = async (seed: number): Promise<boolean> => {
@@ -95,6 +100,7 @@ const runAll = async (count: number): Promise<boolean> => {
   for (const { problems, scenario, seed } of failures.slice(0, 5)) {
     console.log(`${scenario}, seed ${seed}: ${problems.join("; ")}\n  ${command(scenario, seed)}`)
   }
+  for (const { scenario, seed } of failures.slice(5)) console.log(`  ${command(scenario, seed)}`)
   if (done < count) console.log(`${count - done} seeds did not run because a worker exited early`)
   return failures.length === 0 && done === count
 }
