@@ -552,7 +552,7 @@ const generated = (name: string, faults: Faults): Scenario =>
   scenario({
     name,
     tenant: Generated.TENANT,
-    faults: { ...faults, latencyMillis: 2 },
+    faults,
     makeObservations: () => undefined,
     check: (_, found: Effect.Success<ReturnType<typeof Generated.program>>) => found.run.problems,
     program: Generated.program
@@ -610,8 +610,8 @@ export const scenarios: ReadonlyArray<Scenario> = [
   guests("guests-rare-faults", rareFaults),
   indexes("indexes", allFaults),
   indexes("indexes-rewind", { ...allFaults, rewind: 0.002 }),
-  generated("generated", allFaults),
-  generated("generated-rare-faults", rareFaults),
+  generated("generated", Generated.FAULTS),
+  generated("generated-rare-faults", { ...Generated.FAULTS, ...rareFaults }),
   jobs("jobs", allFaults, false),
   jobs("jobs-steady", { conflict: 0.05, commitUnknown: 0.03, lostWatch: 0.1, spuriousWatch: 0.1 }, true)
 ]

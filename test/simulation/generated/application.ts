@@ -4,7 +4,7 @@ import { DgenServer, DgenWorkflow, Jobs, Tenant, type Transaction } from "effect
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { computeExecutionId } from "../../../src/internal/workflows/values.ts"
 import { deathNotice, type Handled, isRepaired, type Run, type State } from "./journal.ts"
-import { type Definition, has, type Host, type Server, type Step, type Version } from "./plan.ts"
+import { type Definition, has, type Host, type Sender, type Server, type Step, type Version } from "./plan.ts"
 
 export const HISTORY_LENGTH = 4
 
@@ -45,6 +45,7 @@ const ALL = {
     Urgent: DgenServer.call({ ...id, success: Schema.Int }),
     Transact: DgenServer.call({ ...id, success: Schema.Int, transactional: true }),
     Lock: DgenServer.call({ ...id, success: Schema.Int, locks: true }),
+    LockCast: DgenServer.cast({ ...id, locks: true }),
     JobEnded: DgenServer.cast({ payload: Jobs.Ended(Schema.String) }),
     ActionEnded: DgenServer.cast({ payload: DgenServer.ActionEnded(Schema.String) }),
     Close: DgenServer.cast()
@@ -60,7 +61,8 @@ const omit = <A extends object>(object: A, keys: Partial<Record<keyof A, boolean
 
 const absentMessages = ({ features }: Definition) => ({
   Transact: !features.has("callTx"),
-  Lock: !features.has("locks")
+  Lock: !features.has("locks"),
+  LockCast: !features.has("locks")
 })
 
 export const isIndexed = (definition: Definition, version: Version): boolean =>
@@ -105,15 +107,17 @@ interface Context {
 export class Application {
   readonly run: Run
   readonly version: Version
+  readonly role: Sender["role"]
   readonly #classes: ReadonlyMap<Definition, typeof Actor>
   readonly #behaviours: ReadonlyMap<Definition, DgenServer.Behaviour<Actor>>
   /** The ids of the broken durable actions, jobs, workflows and events. */
   readonly #broken: ReadonlySet<string>
 
-  constructor(run: Run, version: Version) {
+  constructor(run: Run, version: Version, role: Sender["role"] = "host") {
     const { definitions, messages } = run.plan
     this.run = run
     this.version = version
+    this.role = role
     this.#classes = new Map(definitions.map((definition) => [definition, define(definition, version)]))
     this.#behaviours = new Map(definitions.map((definition) => [definition, this.#makeBehaviour(definition)]))
     const steps = [...messages.values()].flatMap(({ steps }) => steps)
@@ -135,9 +139,13 @@ export class Application {
     return this.#behaviours.get(server.definition)!.callTx("Transact", id, { tuid: [server.id] })
   }
 
+  castTagOf(id: string): "Cast" | "LockCast" {
+    return this.run.plan.messages.get(id)!.lock === undefined ? "Cast" : "LockCast"
+  }
+
   #castTx(id: string) {
     const { server } = this.run.plan.messages.get(id)!
-    return this.classOf(server.definition).castTx("Cast", id, { tuid: [server.id] })
+    return this.classOf(server.definition).castTx(this.castTagOf(id), id, { tuid: [server.id] })
   }
 
   #runStep(server: Server, step: Step): Effect.Effect<unknown, DgenServer.TransactionError, Transaction.Transaction> {
@@ -145,12 +153,15 @@ export class Application {
     switch (step.kind) {
       case "cast":
         return run.plan.messages.get(step.next)!.server === server
-          ? Self.castSelfTx("Cast", step.next)
+          ? Self.castSelfTx(this.castTagOf(step.next), step.next)
           : this.#castTx(step.next)
       case "callTx":
         return this.callTx(step.next)
       case "timer":
-        return Self.castLaterSelfTx("Cast", step.next, { delay: step.millis, ...step.isNamed && { id: "named" } }).pipe(
+        return Self.castLaterSelfTx(this.castTagOf(step.next), step.next, {
+          delay: step.millis,
+          ...step.isNamed && { id: "named" }
+        }).pipe(
           Effect.andThen(Clock.currentTimeMillis),
           Effect.flatMap((now) =>
             run.record({ kind: "timer set", id: step.next, dueMillis: now + step.millis, isNamed: step.isNamed })
@@ -187,9 +198,9 @@ export class Application {
     return Effect.gen({ self: this }, function*() {
       const server = this.run.plan.servers[context.tuid[0] as number]!
       const { isBroken = false, steps = [] } = this.run.plan.messages.get(id) ?? {}
-      const [millis, { version }] = [yield* Clock.currentTimeMillis, this]
+      const [millis, { role, version }] = [yield* Clock.currentTimeMillis, this]
       const messageId = context.id
-      yield* this.run.record({ kind: "handled", id, server: server.id, via, state, messageId, version, millis })
+      yield* this.run.record({ kind: "handled", id, server: server.id, via, state, messageId, role, version, millis })
       for (const step of steps) yield* this.#runStep(server, step)
       // The crash comes last, so that the library has writes to undo.
       if (isBroken && !(yield* isRepaired("message", id))) return yield* Effect.die(`${id} is broken`)
@@ -208,12 +219,18 @@ export class Application {
       Effect.map(this.#apply(via, id, state, context), (outcome) => DgenServer.reply(...outcome))
   }
 
-  #makeBehaviour(definition: Definition): DgenServer.Behaviour<Actor> {
-    const cast = (payload: unknown, state: State, context: Context) =>
+  #noReply(via: Handled["via"]) {
+    return (payload: unknown, state: State, context: Context) =>
       Effect.map(
-        this.#apply("queue", idOfPayload(payload), state, context),
+        this.#apply(via, idOfPayload(payload), state, context),
         ([, next, actions]) => DgenServer.noReply(next, actions)
       )
+  }
+
+  #makeBehaviour(definition: Definition): DgenServer.Behaviour<Actor> {
+    const cast = this.#noReply("queue")
+    const lock = (id: string, state: State, { tuid }: Context) =>
+      Effect.as(this.run.record({ kind: "locked", id, server: tuid[0] as number }), DgenServer.lock(state))
     const handlers = {
       Call: this.#reply("queue"),
       Urgent: this.#reply("priority"),
@@ -222,8 +239,8 @@ export class Application {
       Cast: cast,
       JobEnded: cast,
       ActionEnded: cast,
-      Lock: (id: string, state: State, { tuid }: Context) =>
-        Effect.as(this.run.record({ kind: "locked", id, server: tuid[0] as number }), DgenServer.lock(state)),
+      Lock: lock,
+      LockCast: lock,
       Close: () => DgenServer.noReply(DgenServer.terminate)
     }
     return this.classOf(definition).behaviour({
@@ -244,8 +261,11 @@ export class Application {
         Effect.delay(300),
         Effect.as(id)
       )
-    const lock = (id: string, _: State, context: Context) =>
-      Effect.as(sleepUpTo(1_500), DgenServer.update((state: State) => this.#reply("lock")(id, state, context)))
+    const hold = (id: string) => run.hanging.delete(id) ? Effect.never : sleepUpTo(1_500)
+    const Lock = (id: string, _: State, context: Context) =>
+      Effect.as(hold(id), DgenServer.update((state: State) => this.#reply("lock")(id, state, context)))
+    const LockCast = (id: string, _: State, context: Context) =>
+      Effect.as(hold(id), DgenServer.update((state: State) => this.#noReply("lock")(id, state, context)))
     const host = Self.layerHost(this.#behaviours.get(definition)!, {
       ...options,
       ...deadLetters ? { deadLetterThreshold: 2 } : { deadLetterThreshold: 1_000, restart: Schedule.spaced("1 day") },
@@ -264,7 +284,7 @@ export class Application {
       features.has(feature) ? make() : Layer.empty as Layer.Layer<A>
     return Layer.provide(host, [
       when("durable actions", () => Self.layerActions({ Act: act })),
-      when("locks", () => Self.layerLocked({ Lock: lock })),
+      when("locks", () => Self.layerLocked({ Lock, LockCast })),
       when("events", projection)
     ])
   }

@@ -27,14 +27,16 @@ const isSubsequence = <A>(
   })
 }
 
-function* compareWork(model: Model): Generator<string> {
+function* compareWork(run: Run, model: Model): Generator<string> {
+  // An action keeps running when a restore undoes its request.
+  const isDurable = run.isDurableSince(0)
   for (const server of model.servers) {
     for (const id of server.ranActions) {
-      if (!model.due.delete(`action ${id}`)) yield `the action ${id} ran without a request`
+      if (!model.due.delete(`action ${id}`) && isDurable) yield `the action ${id} ran without a request`
     }
     // An action that was running during a purge can end after later ones.
     const keepsOrder = (id: string) => !model.reordered.has(`action ${id}`) && server.epoch === 0
-    if (!isSubsequence([...server.ranActions].filter(keepsOrder), server.requestedActions)) {
+    if (isDurable && !isSubsequence([...server.ranActions].filter(keepsOrder), server.requestedActions)) {
       yield `the actions ${server.requestedActions} ran in the order ${[...server.ranActions]}`
     }
   }
@@ -89,11 +91,18 @@ function* compareServer(run: Run, model: ServerModel, { events, history, state }
   if (!has(server, "subscriptions")) return
   const seen = run.states[server.id]!
   const existing = seen.flatMap((state) => state === undefined || state.ids.length === 0 ? [] : [state])
-  if (!isSubsequence(existing, model.states, isSameState, true) || seen.at(-1)?.ids.join() !== state?.ids.join()) {
+  // The subscriber may have seen commits that a restore has removed from the journal.
+  const isDurable = run.isDurableSince(0)
+  if (
+    isDurable && !isSubsequence(existing, model.states, isSameState, true) ||
+    seen.at(-1)?.ids.join() !== state?.ids.join()
+  ) {
     yield `showed its subscriber the states ${JSON.stringify(seen.map((state) => state?.ids.join()))}`
   }
   const followed = run.followed[server.id]!
-  if (!isSubsequence(events, followed) || !isSubsequence(followed, model.events.map(({ event }) => event))) {
+  if (
+    !isSubsequence(events, followed) || isDurable && !isSubsequence(followed, model.events.map(({ event }) => event))
+  ) {
     yield `showed its follower the events ${followed} instead of ${events}`
   }
 }
@@ -102,7 +111,7 @@ function* compareServer(run: Run, model: ServerModel, { events, history, state }
 export const compare = (run: Run, journal: ReadonlyArray<Entry>, stored: ReadonlyArray<Stored>): Array<string> => {
   const model = new Model(run, journal)
   const atEnd = [
-    ...compareWork(model),
+    ...compareWork(run, model),
     ...compareSends(run, model),
     ...model.servers.flatMap((server, id) =>
       Array.from(compareServer(run, server, stored[id]!), (problem) => `server ${id} ${problem}`)

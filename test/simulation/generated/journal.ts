@@ -5,7 +5,7 @@
  */
 import { Effect } from "effect"
 import { Transaction, Tuple } from "effect-dgen"
-import type { Plan, Send, Version } from "./plan.ts"
+import type { Plan, Send, Sender, Version } from "./plan.ts"
 
 export interface State {
   /** The ids of the messages that this incarnation of the server has handled. */
@@ -23,6 +23,7 @@ export interface Handled {
   readonly state: State
   /** The id that the library gave the message. */
   readonly messageId: string
+  readonly role: Sender["role"]
   readonly version: Version
   readonly millis: number
 }
@@ -68,6 +69,10 @@ export class Run {
   readonly sent = new Map<string, Sent>()
   /** For each server, the number of purges that have begun plus the number that have ended. It is odd during a purge. */
   readonly epochs: Array<number>
+  /** The number of backups plus the number of restores. While it is odd, every commit will be lost. */
+  storeEpoch = 0
+  /** The messages whose locked handler hangs in its next run. */
+  readonly hanging: Set<string>
   /** For each server, the states that its subscriber has received, and the events that its follower has. */
   readonly states: ReadonlyArray<Array<State | undefined>>
   readonly followed: ReadonlyArray<Array<string>>
@@ -79,6 +84,7 @@ export class Run {
   constructor(plan: Plan) {
     this.plan = plan
     this.epochs = plan.servers.map(() => 0)
+    this.hanging = new Set([...plan.messages.values()].flatMap(({ id, lock }) => lock === "hangs" ? [id] : []))
     this.states = plan.servers.map(() => [])
     this.followed = plan.servers.map(() => [])
   }
@@ -86,6 +92,11 @@ export class Run {
   /** A logical clock that all processes share. */
   tick(): number {
     return ++this.#time
+  }
+
+  /** Whether no restore undoes a commit that was made since `storeEpoch` had the given value. */
+  isDurableSince(storeEpoch: number): boolean {
+    return storeEpoch === this.storeEpoch && storeEpoch % 2 === 0
   }
 
   record(entry: Entry): Effect.Effect<void, never, Transaction.Transaction> {

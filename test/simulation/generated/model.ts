@@ -88,14 +88,16 @@ export class Model {
   /** For each definition, the events that its projection has not passed, and the number of unexplained skips. */
   readonly projections: ReadonlyMap<string, { readonly pending: Array<Emitted>; skips: number }>
   readonly #dueMillis = new Map<string, number>()
+  readonly #locked = new Set<string>()
   readonly #run: Run
 
   constructor(run: Run, journal: ReadonlyArray<Entry>) {
     this.#run = run
     this.servers = run.plan.servers.map((server) => new ServerModel(server))
     this.projections = new Map(run.plan.definitions.map(({ name }) => [name, { pending: [], skips: 0 }]))
-    for (const [id, { acknowledged, isRefused, startEpoch }] of run.sent) {
-      const epochs = [startEpoch, acknowledged?.epoch ?? Infinity] as const
+    for (const [id, { acknowledged, hasCopies, isRefused, startEpoch }] of run.sent) {
+      // Another copy can arrive long after the first was acknowledged.
+      const epochs = [startEpoch, hasCopies ? Infinity : acknowledged?.epoch ?? Infinity] as const
       if (!isRefused) this.due.set(id, { server: this.#serverOf(id), epochs, isOptional: acknowledged === undefined })
     }
     journal.forEach((entry, position) => this.#replay(entry, position))
@@ -132,8 +134,7 @@ export class Model {
       case "handled":
         return this.#handle(entry, position)
       case "locked":
-        this.servers[entry.server]!.lockedBy = entry.id
-        return
+        return this.#lock(this.servers[entry.server]!, entry.id)
       case "timer set": {
         const server = this.#serverOf(entry.id)
         if (entry.isNamed) this.#replaceTimer(server, entry.id)
@@ -192,6 +193,15 @@ export class Model {
       case "requeue message":
         return void this.reordered.add(entry.id)
     }
+  }
+
+  #lock(server: ServerModel, id: string): void {
+    // A lock that ends without an outcome moves its message to the tail of the queue.
+    if (this.#locked.has(id)) this.reordered.add(id)
+    this.#locked.add(id)
+    server.lockedBy = id
+    // The handling has begun, so the message no longer belongs to its timer.
+    if (server.namedTimer === id) server.namedTimer = undefined
   }
 
   /** An entry can be repeated or late, because the purger repeats a purge that has failed. */

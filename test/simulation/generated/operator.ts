@@ -1,9 +1,11 @@
-/** The operator, who repairs broken work through `Admin` and purges servers. Each command commits with its journal entry. */
+/** The operator, who repairs broken work, purges servers and restores backups. Each repair commits with its journal entry. */
 import { Effect, Random, Schedule } from "effect"
 import { Admin, Tenant, type Transaction } from "effect-dgen"
+import type { World } from "../../../src/testing/Simulation.ts"
 import { Flow, idOfPayload, Work } from "./application.ts"
 import { deathNotice, repair, type Run } from "./journal.ts"
 import type { Definition, Server } from "./plan.ts"
+import { inTenant, RESTART } from "./processes.ts"
 
 /** Without this option, payloads are hidden until a host has stored the manifest. */
 const SHOWN = { values: true }
@@ -106,15 +108,10 @@ export const repairAll = (run: Run) => Effect.forEach(listCommands(run, 0.5), at
 /** Longer than the delay of a commit whose result is unknown. */
 export const LATE_COMMIT_MILLIS = 3_100
 
-/**
- * Returns a process that runs the purges of a plan, and continues after a crash. A purge runs its own transactions, so
- * the journal has only an entry before it and one after it.
- */
-export const makePurger = (run: Run) => {
-  const remaining = [...run.plan.purges]
+/** A purge runs its own transactions, so the journal has only an entry before it and one after it. */
+const makePurge = (run: Run, { definition, id: server }: Server, afterMillis: number) => {
   let progress: { readonly epoch: number; isPurged: boolean } | undefined
-  const purgeNext = Effect.gen(function*() {
-    const { afterMillis, server: { definition, id: server } } = remaining[0]!
+  return Effect.gen(function*() {
     yield* Effect.sleep(progress === undefined ? afterMillis : LATE_COMMIT_MILLIS)
     const { epoch, isPurged } = progress ??= { epoch: ++run.epochs[server]!, isPurged: false }
     if (!isPurged) {
@@ -123,13 +120,22 @@ export const makePurger = (run: Run) => {
       progress.isPurged = true
     }
     yield* Tenant.transact(run.record({ kind: "purge", server, epoch: epoch + 1 }))
-    run.epochs[server]!++
-    progress = undefined
-    remaining.shift()
-  })
-  return Effect.whileLoop({
-    while: () => remaining.length > 0,
-    body: () => Effect.retry(purgeNext, Schedule.spaced("1 second")),
-    step: () => {}
-  })
+    run.epochs[server] = epoch + 1
+  }).pipe(Effect.retry(Schedule.spaced("1 second")))
 }
+
+/** Runs the incidents in sequence, because a restore during a purge could remove the entry that explains its deletions. */
+export const runIncidents = Effect.fnUntraced(function*(world: World, run: Run) {
+  for (const incident of run.plan.incidents) {
+    if (incident.kind === "purge") {
+      const { afterMillis, server } = incident
+      const purger = yield* world.spawn("purger", inTenant(makePurge(run, server, afterMillis)), RESTART)
+      yield* Effect.flatten(purger.exit)
+    } else {
+      yield* Effect.sleep(incident.afterMillis)
+      run.storeEpoch++
+      yield* Effect.delay(yield* world.backup, incident.ageMillis)
+      run.storeEpoch++
+    }
+  }
+})

@@ -1,4 +1,4 @@
-/** Generates the plan of a run from its seed: the definitions, the messages, the deployment and the purges. */
+/** Generates the plan of a run from its seed: the definitions, the messages, the deployment and the incidents. */
 import { SeededRandom } from "../../../src/internal/simulation/random.ts"
 
 export const FEATURES = [
@@ -57,10 +57,12 @@ export interface Message {
   readonly server: Server
   readonly steps: ReadonlyArray<Step>
   readonly isBroken: boolean
+  /** Set if a locked handler handles the message. With `"hangs"`, its first run never ends. */
+  readonly lock?: "ends" | "hangs" | undefined
 }
 
 export interface Send {
-  readonly way: "call" | "cast" | "lock" | "priority" | "callTx" | "find"
+  readonly way: "call" | "cast" | "priority" | "callTx" | "find"
   readonly message: Message
   /** The number of copies that are sent with an idempotency key, or 0 for one copy without a key. */
   readonly copies: number
@@ -80,13 +82,18 @@ export interface Host {
   readonly options: { readonly consumeK?: number; readonly maxResident?: number }
 }
 
+/** A purge, or the restore of a backup that is `ageMillis` old. It begins `afterMillis` after the previous incident. */
+export type Incident =
+  | { readonly kind: "purge"; readonly afterMillis: number; readonly server: Server }
+  | { readonly kind: "restore"; readonly afterMillis: number; readonly ageMillis: number }
+
 export interface Plan {
   readonly definitions: ReadonlyArray<Definition>
   readonly servers: ReadonlyArray<Server>
   readonly messages: ReadonlyMap<string, Message>
   readonly senders: ReadonlyArray<Sender>
   readonly hosts: ReadonlyArray<Host>
-  readonly purges: ReadonlyArray<{ readonly server: Server; readonly afterMillis: number }>
+  readonly incidents: ReadonlyArray<Incident>
   /** The version of the hosts that remain in the end. */
   readonly version: Version
 }
@@ -104,7 +111,7 @@ class Generator {
   readonly messages = new Map<string, Message>()
   readonly definitions: ReadonlyArray<Definition>
   readonly servers: ReadonlyArray<Server>
-  readonly purges: Plan["purges"]
+  readonly incidents: ReadonlyArray<Incident>
 
   constructor(seed: number) {
     // The simulation numbers its own streams from 0.
@@ -119,7 +126,10 @@ class Generator {
       hasOnDelete: random.chance(0.5)
     }))
     this.servers = [0, 1, 2].map((id) => ({ id, definition: this.definitions[id % this.definitions.length]! }))
-    this.purges = this.times(0, 2, () => ({ server: this.pick(this.servers), afterMillis: random.between(0, 12_000) }))
+    this.incidents = this.times(0, 3, () =>
+      random.chance(0.7)
+        ? { kind: "purge", afterMillis: random.between(0, 12_000), server: this.pick(this.servers) }
+        : { kind: "restore", afterMillis: random.between(0, 6_000), ageMillis: random.between(1, 4_000) })
     for (const server of this.servers) this.add({ id: lastMessageId(server), server, steps: [], isBroken: false })
   }
 
@@ -136,12 +146,14 @@ class Generator {
     return message
   }
 
-  /** Generates a message and all that it causes. Only a queued message is broken or terminates its server. */
+  /** Generates a message and all that it causes. Only a queued message is broken, locks or terminates its server. */
   message(id: string, server: Server, depth: number, isQueued: boolean, extra: ReadonlyArray<Step> = []): Message {
     const count = depth === MAX_DEPTH ? 0 : this.random.between(0, 3 - 2 * depth)
     const steps = Array.from({ length: count }, (_, index) => this.step(`${id}.${index}`, server, depth + 1)).flat()
     if (isQueued && this.random.chance(0.06)) steps.push({ kind: "terminate" })
-    return this.add({ id, server, steps: [...extra, ...steps], isBroken: isQueued && this.random.chance(0.07) })
+    const locks = isQueued && has(server, "locks") && this.random.chance(0.25)
+    const lock = locks ? this.pick(["ends", "ends", "ends", "hangs"]) : undefined
+    return this.add({ id, server, steps: [...extra, ...steps], isBroken: isQueued && this.random.chance(0.07), lock })
   }
 
   /** A handler sends only to its own server and to later ones, so that locks and full queues form no cycle. */
@@ -176,18 +188,17 @@ class Generator {
       "call",
       "cast",
       ...role === "host" ? ["priority"] as const : [],
-      ...has(server, "locks") ? ["lock"] as const : [],
       ...has(server, "callTx") ? ["callTx"] as const : [],
       ...has(server, "indexes") ? ["find"] as const : []
     ])
-    const isQueued = way === "call" || way === "cast" || way === "lock"
+    const isQueued = way === "call" || way === "cast"
     // A cast that violates a unique index would be dead-lettered after every requeue.
     const claims = has(server, "indexes") && (way === "call" || way === "callTx") && this.random.chance(0.6)
     const claim = claims ? [{ kind: "claim", key: this.random.between(0, 2) } as const] : []
     const message = this.message(id, server, 0, isQueued && !claims, claim)
     if (!isQueued || !has(server, "idempotency keys") || this.random.chance(0.4)) return { way, message, copies: 0 }
     // A purge deletes idempotency keys, and the model expects the steps of a message only once.
-    const isPurged = this.purges.some((purge) => purge.server === server)
+    const isPurged = this.incidents.some((incident) => incident.kind === "purge" && incident.server === server)
     return { way, message, copies: isPurged && message.steps.length > 0 ? 1 : this.random.between(2, 3) }
   }
 
@@ -222,6 +233,6 @@ export const generate = (seed: number): Plan => {
   const generator = new Generator(seed)
   const version = generator.pick([1, 2])
   const senders = ["a", "b"].map((name) => generator.sender(name, generator.pick([1, version])))
-  const { definitions, messages, purges, servers } = generator
-  return { definitions, servers, messages, senders, purges, version, hosts: generator.hosts(version === 2) }
+  const { definitions, incidents, messages, servers } = generator
+  return { definitions, servers, messages, senders, incidents, version, hosts: generator.hosts(version === 2) }
 }

@@ -43,12 +43,12 @@ export const find = (application: Application, definition: Definition) =>
 const REFUSALS = new Set(["QueueFull", "UniqueViolation", "Locked", "MessageRemoved"])
 
 const sendOnce = Effect.fnUntraced(function*(application: Application, { copies, message, way }: Send) {
-  const { id, server } = message
+  const { id, lock, server } = message
   const client = yield* application.client(server)
   const key = copies > 0 ? { idempotencyKey: id } : {}
-  if (way === "cast") return yield* client.cast("Cast", id, key)
+  if (way === "cast") return yield* client.cast(application.castTagOf(id), id, key)
   if (way === "callTx") return yield* Tenant.transact(application.callTx(id))
-  if (way !== "priority") return yield* client.call(way === "lock" ? "Lock" : "Call", id, { ...key, timeout: 8_000 })
+  if (way !== "priority") return yield* client.call(lock ? "Lock" : "Call", id, { ...key, timeout: 8_000 })
   // The plan has priority calls only for senders that are hosts.
   const hosted = application.classOf(server.definition).hosted({ tuid: [server.id] })
   return yield* (yield* hosted as Effect.Effect<Effect.Success<typeof hosted>>).priorityCall("Urgent", id)
@@ -58,11 +58,12 @@ const sendOnce = Effect.fnUntraced(function*(application: Application, { copies,
 export const send = Effect.fnUntraced(function*(application: Application, planned: Send) {
   const [{ run }, { copies, message: { id, server }, way }] = [application, planned]
   if (way === "find") return yield* Effect.ignore(find(application, server.definition))
-  const startEpoch = run.epochs[server.id]!
+  const [startEpoch, { storeEpoch }] = [run.epochs[server.id]!, run]
   const sent: Sent = { startTime: run.tick(), startEpoch, way, hasCopies: copies > 1, replies: [] }
   run.sent.set(id, sent)
   const sendCopy = Effect.map(Effect.exit(sendOnce(application, planned)), (exit) => {
     if (Exit.isSuccess(exit)) {
+      if (!run.isDurableSince(storeEpoch)) return void run.reached.add(`${id} may be undone`)
       sent.acknowledged ??= { time: run.tick(), epoch: run.epochs[server.id]! }
       if (exit.value !== undefined) sent.replies.push(exit.value)
       return
@@ -70,14 +71,14 @@ export const send = Effect.fnUntraced(function*(application: Application, planne
     const error = Option.getOrUndefined(Exit.findErrorOption(exit))
     if (error === undefined) run.problems.push(`the sender of ${id} got a defect: ${Cause.pretty(exit.cause)}`)
     else run.reached.add(error._tag)
-    sent.isRefused = copies <= 1 && REFUSALS.has(error?._tag ?? "")
+    sent.isRefused = copies <= 1 && REFUSALS.has(error?._tag ?? "") && run.isDurableSince(storeEpoch)
   })
   yield* Effect.replicateEffect(sendCopy, Math.max(1, copies), { concurrency: 2 })
 })
 
 /** After a crash, a sender continues with its next burst. */
 export const makeSender = (run: Run, { bursts, role, version }: Sender) => {
-  const [application, remaining] = [new Application(run, version), [...bursts]]
+  const [application, remaining] = [new Application(run, version, role), [...bursts]]
   const sendAll = Effect.gen(function*() {
     while (remaining.length > 0) {
       yield* Effect.forEach(remaining.shift()!, (planned) => send(application, planned), { concurrency: "unbounded" })

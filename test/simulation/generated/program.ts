@@ -9,16 +9,19 @@
  */
 import { Effect, Exit, Fiber, Random, Stream } from "effect"
 import { Admin, Tenant, type Transaction } from "effect-dgen"
-import type { Process, World } from "../../../src/testing/Simulation.ts"
+import { allFaults, type Faults, type Process, type World } from "../../../src/testing/Simulation.ts"
 import { Application, Flow, Work } from "./application.ts"
 import { compare, type Stored } from "./compare.ts"
 import { readJournal, Run } from "./journal.ts"
 import { findLeftovers } from "./leftovers.ts"
-import { LATE_COMMIT_MILLIS, makeOperator, makePurger, repairAll } from "./operator.ts"
+import { LATE_COMMIT_MILLIS, makeOperator, repairAll, runIncidents } from "./operator.ts"
 import { type Definition, generate, has, lastMessageId, type Server } from "./plan.ts"
 import { deploy, find, inTenant, makeSender, makeSubscriber, RESTART, send } from "./processes.ts"
 
 export { TENANT } from "./processes.ts"
+
+/** The store also goes back in time, at the restores of the plan. */
+export const FAULTS: Faults = { ...allFaults, latencyMillis: 2 }
 
 const checkConsistency = (run: Run, phase: string) =>
   Stream.runForEach(
@@ -35,12 +38,12 @@ const runWorkload = Effect.fnUntraced(function*(world: World, run: Run) {
   const subscriber = yield* world.spawn("subscriber", makeSubscriber(run), RESTART)
   const finite = yield* Effect.all([
     world.spawn("operator", inTenant(makeOperator(run)), RESTART),
-    world.spawn("purger", inTenant(makePurger(run)), RESTART),
+    world.spawn("incidents", runIncidents(world, run)),
     ...senders.map((sender, index) =>
       world.spawn(`sender ${index}, ${sender.role}, version ${sender.version}`, makeSender(run, sender), RESTART)
     )
   ])
-  yield* Effect.delay(checkConsistency(run, "under load"), (yield* Random.next) * 15_000)
+  yield* Effect.delay(inTenant(checkConsistency(run, "under load")), (yield* Random.next) * 15_000)
   const awaitSuccess = ({ exit, name }: Process) =>
     Effect.map(exit, (ended) => Exit.isSuccess(ended) || run.problems.push(`the process "${name}" failed: ${ended}`))
   // A pause can last a minute, and the other processes would only poll until it ends.
@@ -141,6 +144,7 @@ const settle = Effect.fnUntraced(function*(application: Application) {
   if (!(yield* Effect.delay(drain(run), 100))) return
   yield* Effect.forEach(definitions, (definition) => find(application, definition))
   const stored = yield* Effect.forEach(servers, (server) => readStored(application, server))
+  if (stored.some(({ history }) => history.length > 0)) run.reached.add("history")
   const hasCaughtUp = ({ id }: Server) =>
     run.states[id]!.at(-1)?.ids.join() === stored[id]!.state?.ids.join() &&
     stored[id]!.events.every((event) => run.followed[id]!.includes(event))
@@ -178,7 +182,8 @@ export const program = Effect.fnUntraced(function*(world: World) {
     yield* world.record(`${JSON.stringify(options)} has ${[...features].join(", ")}`)
   }
   const application = new Application(run, run.plan.version)
-  const running = yield* inTenant(Effect.tap(runWorkload(world, run), settle(application)))
+  // This program's backend does not detect a restore, so its tenant layer is built after the last one.
+  const running = yield* Effect.tap(runWorkload(world, run), inTenant(settle(application)))
   const journal = yield* inTenant(Tenant.transact(readJournal))
   for (const entry of journal) yield* world.record(JSON.stringify(entry))
   if (run.problems.length === 0) yield* expire(world, application, running)
