@@ -17,13 +17,13 @@ registerHooks({
 
 // Static imports would be loaded before the hook exists.
 const { Effect, Logger } = await import("effect")
-const { allFaults, run } = await import("../../../src/testing/Simulation.ts")
+const { run } = await import("../../../src/testing/Simulation.ts")
 const { generate } = await import("./plan.ts")
-const { program } = await import("./program.ts")
+const { FAULTS, program } = await import("./program.ts")
 
-for (let seed = 1; seed <= MAX_SEED; seed++) {
+for (const seed of [...bug.seeds, ...Array.from({ length: MAX_SEED }, (_, index) => index + 1)]) {
   if (!generate(seed).definitions.some(({ features }) => bug.features.every((name) => features.has(name)))) continue
-  const simulation = run({ seed, faults: { ...allFaults, latencyMillis: 2 } }, program)
+  const simulation = run({ seed, faults: FAULTS }, program)
   const result = await Effect.runPromise(Effect.provide(Effect.option(simulation), Logger.layer([])))
   const problem = result._tag === "Some" && result.value.value.run.problems.find((text) => bug.problem.test(text))
   if (!problem) continue

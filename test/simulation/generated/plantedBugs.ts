@@ -6,7 +6,9 @@ export interface PlantedBug {
   readonly file: string
   readonly text: string
   readonly replacement: string
-  /** The search runs only the seeds with a definition that has these features. */
+  /** Seeds that have caught the bug. They run first. */
+  readonly seeds: ReadonlyArray<number>
+  /** If none of them still does, a search runs the seeds with a definition that has these features. */
   readonly features: ReadonlyArray<Feature>
   /** The problem that the bug must cause. */
   readonly problem: RegExp
@@ -18,6 +20,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "server/timers/set.ts",
     text: "spec.id ?? Bytes.toHex(generation)",
     replacement: "Bytes.toHex(generation)",
+    seeds: [315, 1111],
     features: ["timers"],
     problem: /happened twice, or although it was not due|cancelling the timer/
   },
@@ -26,6 +29,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "server/idempotency/deduplicate.ts",
     text: "IdempotencyRecords.isLive(record, tx.timeMillis)",
     replacement: "false",
+    seeds: [928, 101],
     features: ["idempotency keys"],
     problem: /happened twice/
   },
@@ -34,6 +38,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "server/indexes/storage.ts",
     text: "this.#tx.clear(this.entryKey(key))",
     replacement: "",
+    seeds: [797, 1594],
     features: ["indexes"],
     problem: /the index has/
   },
@@ -42,6 +47,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "server/lifecycle/terminate.ts",
     text: "if (events !== undefined)",
     replacement: "if (false)",
+    seeds: [1344, 1163],
     features: ["events"],
     problem: /"log".* is left over/
   },
@@ -50,6 +56,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "server/pipeline/history.ts",
     text: "applied.flatMap(",
     replacement: "applied.slice(-1).flatMap(",
+    seeds: [1759, 628],
     features: ["history"],
     problem: /has the history/
   },
@@ -58,6 +65,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "server/outbox/storage.ts",
     text: "{ within: [tuid], limit: 1 }",
     replacement: "{ within: [tuid], limit: 1, reverse: true }",
+    seeds: [1077, 280],
     features: ["durable actions"],
     problem: /ran in the order/
   },
@@ -66,6 +74,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "jobs/storage/continuations.ts",
     text: `if (state === "dead") return`,
     replacement: `if (state === "dead") return Effect.void\nif (false)`,
+    seeds: [124, 783],
     features: ["continuations", "jobs"],
     problem: /"dead .*" arrived/
   },
@@ -74,14 +83,25 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "server/transactional/callTx.ts",
     text: "if (header?.lock !== undefined)",
     replacement: "if (false)",
+    seeds: [579, 1194],
     features: ["callTx", "locks"],
     problem: /without holding its lock/
+  },
+  {
+    name: "a lock that ends without an outcome loses its message",
+    file: "server/recovery/requeue.ts",
+    text: "if (!isCounted || attempts < threshold) {",
+    replacement: "if (!isCounted || attempts < threshold) {\nreturn Effect.undefined",
+    seeds: [227, 429],
+    features: ["locks"],
+    problem: /was lost/
   },
   {
     name: "removing an expired workflow execution leaves its rows",
     file: "workflows/executions.ts",
     text: "export const clearRows = ",
     replacement: "export const clearRows = () => {}\nconst unused = ",
+    seeds: [176, 196],
     features: ["workflows"],
     problem: /"f".* is left over/
   },
@@ -90,6 +110,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "server/client/changes.ts",
     text: "if (header.version === previous?.version)",
     replacement: "if (previous?.value !== undefined)",
+    seeds: [1572, 24],
     features: ["subscriptions"],
     problem: /showed its subscriber/
   },
@@ -98,6 +119,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "server/purge.ts",
     text: "purgeOutbox(tx, name, jobScopes, keys.tuid, tx.pageSize(limit))",
     replacement: "Effect.succeed(true)",
+    seeds: [570, 1124],
     features: ["durable actions", "continuations"],
     problem: /after its server was purged/
   }
