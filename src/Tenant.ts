@@ -252,7 +252,7 @@ export const runUntilIdle = (
 
 /**
  * Deletes the tenant at `path` with all its keys, servers and nested tenants, and returns whether it existed. Requires
- * a `Backend`. Fails with `BackendError`.
+ * a `Backend`. Fails with `BackendError`, and deletes nothing if one of the tenants has another format version.
  *
  * Every layer of a removed tenant stops, in every process: its hosts, workers and servers end, and its transactions fail
  * with the reason `Closed`. None of them commits after the removal. This also holds if a tenant is created again at the

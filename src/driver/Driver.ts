@@ -8,7 +8,7 @@
 import * as Effect from "effect/Effect"
 import { Backend, type Directory, type KeyRange, type Mutation, type Timeline } from "../Backend.ts"
 import * as SharedDirectory from "../internal/backend/shared/directory.ts"
-import { checkOrWriteFormatMarker, requireMarker } from "../internal/backend/shared/formatMarker.ts"
+import { checkOrWriteFormatMarker, guardRemovals, requireMarker } from "../internal/backend/shared/formatMarker.ts"
 import { LocalNotifier } from "../internal/backend/shared/localNotifier.ts"
 import { StoreTimeline } from "../internal/backend/shared/timeline.ts"
 import * as Counters from "../internal/encoding/counters.ts"
@@ -31,7 +31,7 @@ export interface Options
 
 /** A directory whose tenants record the library's format version, and are rejected if they have another one. */
 const makeDirectory = (begin: Service["begin"]): Directory => {
-  const directory = SharedDirectory.make(begin)
+  const directory = SharedDirectory.make(Effect.map(begin, guardRemovals))
   return {
     ...directory,
     open: (path, expected) =>

@@ -1,8 +1,9 @@
 /** Tests `effect-dgen/driver` with a third-party driver. Both files use public exports only. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
-import { DgenServer, Tenant, Tuple } from "effect-dgen"
-import { Conformance } from "effect-dgen/driver"
+import { Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
+import { Conformance, Driver } from "effect-dgen/driver"
+import { markerFence } from "../format/fences.ts"
 import * as ArrayBackend from "./arrayBackend.ts"
 
 const allTests = [...Conformance.tests, ...Conformance.sharedStoreTests]
@@ -44,4 +45,17 @@ describe("a third-party driver", () => {
       const error = yield* Effect.flip(Effect.provide(Effect.void, openTenant(store)))
       assert.strictEqual(error.reason._tag, "FormatMismatch")
     }))
+
+  it.live("a removal that began before the fence of its tenant does not commit", () =>
+    Effect.gen(function*() {
+      const store = yield* Backend.Backend
+      let beforeCommit = Effect.void
+      const begin = Effect.map(store.begin, (driver): Backend.DriverTransaction => ({
+        ...driver,
+        commit: (...args) => Effect.andThen(beforeCommit, () => driver.commit(...args))
+      }))
+      const { directory } = Driver.make({ name: "custom", begin, isRemote: false, commitCanBeUnknown: false })
+      beforeCommit = markerFence(store, yield* directory.open(["app"])).set(-1)
+      assert.strictEqual((yield* Effect.flip(directory.remove(["app"]))).reason._tag, "FormatMismatch")
+    }).pipe(Effect.provide(MemoryBackend.layer)))
 })

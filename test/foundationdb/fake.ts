@@ -41,6 +41,8 @@ export const makeFake = (): Fake => {
   const store = makeStore()
   const { begin } = store.open()
   const directories = Directory.make(begin)
+  /** A removal is a commit of its own here. Its transaction commits first, so that the two do not conflict. */
+  const earlyCommits = new WeakMap<FdbTransaction, () => Promise<void>>()
 
   const transaction = (): FdbTransaction => {
     const driver = Effect.runSync(begin)
@@ -78,6 +80,7 @@ export const makeFake = (): Fake => {
         { mutations, readConflicts: reads, writeConflicts: mutations.flatMap(writeConflictRanges), watches },
         () => {}
       )).then(stamp)
+    let earlyCommit: Promise<void> | undefined
     const self: FdbTransaction = {
       // Non-snapshot reads would add conflict ranges, so the driver must not use them.
       get: () => Promise.reject(fdbError(4100, "unexpected non-snapshot read")),
@@ -153,7 +156,7 @@ export const makeFake = (): Fake => {
       },
       rawCommit: () => {
         fake.calls.push("commit")
-        return fake.onCommit(commit).catch((cause) => {
+        return fake.onCommit(() => earlyCommit ?? commit()).catch((cause) => {
           rejectStamp(fdbError(2020, "Transaction does not have a valid commit version"))
           throw cause
         })
@@ -164,6 +167,7 @@ export const makeFake = (): Fake => {
         driver.close()
       }
     }
+    earlyCommits.set(self, () => earlyCommit = commit())
     return self
   }
 
@@ -180,7 +184,7 @@ export const makeFake = (): Fake => {
       directory: {
         createOrOpen: (_, path) =>
           runOnStore(directories.open(path)).then((prefix) => ({ getSubspace: () => ({ prefix }) })),
-        removeIfExists: (_, path) => runOnStore(directories.remove(path)),
+        removeIfExists: (tx, path) => earlyCommits.get(tx)!().then(() => runOnStore(directories.remove(path))),
         exists: (_, path) => runOnStore(directories.exists!(path)),
         listAll: (_, path) =>
           runOnStore(directories.list!(path)).then((names) => names.map((name) => Buffer.from(name)))

@@ -6,6 +6,7 @@ import { make } from "../../src/internal/backend/foundationdb/layer.ts"
 import { FORMAT_VERSION } from "../../src/internal/backend/shared/format.ts"
 import { copy } from "../../src/internal/tools/cli/copy.ts"
 import { overwrite, rowsUnder } from "../suites/server/support.ts"
+import { outcome } from "../support/driver.ts"
 import { makeFake } from "./fake.ts"
 
 const settings = {
@@ -41,8 +42,10 @@ describe("the format marker on FoundationDB", () => {
         assert.deepStrictEqual([error.reason._tag, error.isRetryable], ["FormatMismatch", false])
         assert.include(error.message, `The tenant ["app"] has ${expectedText}`)
         assert.deepStrictEqual(yield* rowsUnder(key), before)
-        yield* Tenant.remove(["app"])
-        assert.isUndefined(yield* read)
+        // No library can open a tenant without a readable version, so any library may remove it.
+        const expected = expectedText.includes("unknown") ? "success" : "FormatMismatch"
+        assert.strictEqual(yield* outcome(Tenant.remove(["app"])), expected)
+        assert.strictEqual(yield* outcome(read), expected)
       }).pipe(Effect.provide(cluster())))
   }
 

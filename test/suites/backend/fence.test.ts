@@ -4,15 +4,17 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Context, Deferred, Effect, Fiber, Layer, Stream } from "effect"
-import { Backend, BackendError, Tenant, Transaction } from "effect-dgen"
+import { Backend, BackendError, Tenant, Transaction, Tuple } from "effect-dgen"
 import { Driver } from "effect-dgen/driver"
+import { isDeepStrictEqual } from "node:util"
 import { inject } from "vitest"
 import { FORMAT_VERSION } from "../../../src/internal/backend/shared/format.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { run } from "../../cli/run.ts"
 import { markerFence, postgresFence, sqliteFence } from "../../format/fences.ts"
-import { untilTrue } from "../../support/until.ts"
-import { captureLogs, inTenant, interceptedTenant, makeTests, otherTenantLayer } from "../server/support.ts"
+import { retrying } from "../../support/timeline.ts"
+import { until, untilTrue } from "../../support/until.ts"
+import { captureLogs, inTenant, interceptedTenant, makeTests, otherTenantLayer, rowsUnder } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { address, behaviour, Hosted, hostedCall, Mail, PATHS } from "./operations.ts"
 
@@ -76,6 +78,22 @@ storeSuite((name, store, { location, root }) => {
         })
       )
     }
+
+    test(
+      "Tenant.remove refuses a fenced or migrated tenant and its ancestors, and deletes nothing",
+      Effect.gen(function*() {
+        const [fence, { path }] = [yield* makeFence, yield* Tenant.Tenant]
+        yield* increment
+        for (const format of [-NEXT, NEXT]) {
+          yield* fence.set(format)
+          const before = yield* fence.contents
+          for (const removed of [path, path.slice(0, 1)]) {
+            yield* assertRefused(Tenant.remove(removed), `version ${NEXT}`)
+          }
+          assert.deepStrictEqual(yield* fence.contents, before)
+        }
+      })
+    )
 
     test(
       "a transaction that began before the fence does not commit",
@@ -180,6 +198,32 @@ storeSuite((name, store, { location, root }) => {
         yield* Effect.andThen(fence.set(-NEXT), untilTrue(() => recovery.isStopped))
       })
     )
+
+    // These stores are fenced tenant by tenant, and heartbeats are outside the tenants.
+    if (kind === "memory" || kind === "foundationdb-fake") {
+      test(
+        "hosts whose only tenant is fenced end their heartbeats and leave the tenant unchanged",
+        Effect.gen(function*() {
+          const [fence, { path }] = [yield* makeFence, yield* Tenant.Tenant]
+          const shared = yield* Backend.Backend
+          const heartbeats = retrying(Effect.provideService(rowsUnder(Tuple.pack([2 ** 36])), Backend.Backend, shared))
+          const earlier = (yield* heartbeats).length
+          for (const byte of [1, 2]) {
+            const own = { ...shared, processId: new Uint8Array(16).fill(byte) }
+            const host = Layer.fresh(Layer.provide(Hosted.layerHost(behaviour), Tenant.layer(path)))
+            yield* Effect.provideService(Layer.build(host), Backend.Backend, own)
+          }
+          yield* Effect.andThen(until(heartbeats, ({ length }) => length >= earlier + 2), fence.set(-NEXT))
+          const before = yield* fence.contents
+          // A running host writes several heartbeats per second. The row of a stopped one can remain until it is swept.
+          yield* until(
+            Effect.zip(heartbeats, Effect.delay(heartbeats, "1 second")),
+            ([a, b]) => isDeepStrictEqual(a, b)
+          )
+          assert.deepStrictEqual(yield* fence.contents, before)
+        })
+      )
+    }
 
     // The memory store and the fake cluster have no address.
     if (location === "") return

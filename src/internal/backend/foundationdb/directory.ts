@@ -14,11 +14,12 @@ import * as Effect from "effect/Effect"
 import * as Schedule from "effect/Schedule"
 import type { Directory } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
+import { tryOr } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { cappedBackoff } from "../../runtime/backgroundLoop.ts"
 import { MAX_RETRIES, RETRY_BUDGET_MILLIS, toPrefix } from "../shared/directory.ts"
 import { backendError } from "../shared/errors.ts"
-import { checkOrWriteFormatMarker, markerOf } from "../shared/formatMarker.ts"
+import { checkOrWriteFormatMarker, checkRemoval, markerOf } from "../shared/formatMarker.ts"
 import { isFdbError, toBackendError } from "./errors.ts"
 import type { FdbModule, FdbTransaction } from "./fdbModule.ts"
 import type { FoundationDbSession } from "./session.ts"
@@ -80,6 +81,25 @@ const createDirectories = (
   return path.reduce<Promise<unknown>>((parent, _, index) => parent.then(() => create(index + 1)), Promise.resolve())
 }
 
+/** Applies `checkRemoval` to an existing directory and its descendants, with read conflicts on their markers. */
+const checkTree = (
+  fdb: FdbModule,
+  transaction: FdbTransaction,
+  path: ReadonlyArray<string>
+): Promise<BackendError | undefined> => {
+  const own = fdb.directory.createOrOpen(transaction, path).then((directory) => {
+    // A directory partition has no prefix.
+    const prefix = tryOr(() => directory.getSubspace().prefix, undefined)
+    if (prefix === undefined) return undefined
+    transaction.addReadConflictRange(prefix, Buffer.from(Bytes.keyAfter(prefix)))
+    return transaction.snapshot().get(prefix).then(checkRemoval)
+  })
+  const nested = fdb.directory.listAll(transaction, path).then((names) =>
+    Promise.all(names.map((name) => checkTree(fdb, transaction, [...path, Buffer.from(name).toString()])))
+  )
+  return Promise.all([own, nested]).then((errors) => errors.flat().find((error) => error !== undefined))
+}
+
 /** Creates the `Directory` service for a cluster. */
 export const make = (session: FoundationDbSession): Directory => ({
   open: Effect.fnUntraced(function*(path, expected) {
@@ -108,9 +128,19 @@ export const make = (session: FoundationDbSession): Directory => ({
         exists ? session.fdb.directory.listAll(transaction, path) : []
       ).then((names) => names.map((name) => Buffer.from(name).toString()))),
   remove: Effect.fnUntraced(function*(path) {
-    session.restoreDetector.forget(path)
     let found = false
-    const remove = (transaction: FdbTransaction) => session.fdb.directory.removeIfExists(transaction, path)
-    return yield* runTransaction(session, path, (transaction) => remove(transaction).then((was) => found ||= was))
+    const remove = (transaction: FdbTransaction) => {
+      session.restoreDetector.forget(path)
+      return session.fdb.directory.removeIfExists(transaction, path).then((was) => void (found ||= was))
+    }
+    const mismatch = yield* runTransaction(
+      session,
+      path,
+      (transaction) =>
+        session.fdb.directory.exists(transaction, path)
+          .then((exists) => exists ? checkTree(session.fdb, transaction, path) : undefined)
+          .then((error) => error ?? remove(transaction))
+    )
+    return mismatch === undefined ? found : yield* mismatch
   })
 })

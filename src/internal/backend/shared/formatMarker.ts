@@ -28,6 +28,29 @@ const checkFormat = (store: string, marker: Uint8Array | undefined): BackendErro
 export const checkMarker = (marker: Uint8Array | undefined): BackendError | undefined =>
   marker === undefined ? removedError() : checkFormat("The tenant", marker)
 
+/** Returns the error for the removal of a directory with this marker. One without a readable version can be removed. */
+export const checkRemoval = (marker: Uint8Array | undefined): BackendError | undefined =>
+  marker !== undefined && typeof unpackOrEmpty(marker)[0] === "number"
+    ? checkFormat("The tenant, or one nested in it,", marker)
+    : undefined
+
+/** Makes a commit that clears directories fail as `checkRemoval` says, and conflict with a change of their markers. */
+export const guardRemovals = (driver: DriverTransaction): DriverTransaction => ({
+  readVersion: Effect.suspend(() => driver.readVersion),
+  get: (key) => driver.get(key),
+  getRange: (begin, end, options) => driver.getRange(begin, end, options),
+  commit: Effect.fnUntraced(function*(request, onPreCommit) {
+    const readConflicts = [...request.readConflicts]
+    for (const mutation of request.mutations) {
+      if (mutation.op !== "clearRange" || mutation.begin[0] !== PREFIX_TYPE_CODE) continue
+      yield* checkRemoval(yield* driver.get(mutation.begin)) ?? Effect.void
+      readConflicts.push(Bytes.singleKeyRange(mutation.begin))
+    }
+    return yield* driver.commit({ ...request, readConflicts }, onPreCommit)
+  }),
+  close: () => driver.close()
+})
+
 /** Makes the commits of a driver fail as `checkMarker` says, and conflict with a change of the marker. */
 export const requireMarker = (driver: DriverTransaction): DriverTransaction => {
   let marker: Uint8Array | undefined
