@@ -1,102 +1,111 @@
-/**
- * The stored format: `tenant.txt` holds the rows that `scenario.ts` wrote. After an intended change of the format or the
- * scenario, write the file again with `WRITE_FORMAT=1 npm test -- test/format`.
- */
-import { assert, it } from "@effect/vitest"
-import { Effect, Layer, Logger, Random, Stream } from "effect"
-import { Admin, Backend, Tenant, Tuple } from "effect-dgen"
-import { Simulation } from "effect-dgen/testing"
-import { KeyValueStore } from "effect/persistence"
+/** The stored format is frozen (rule U2). `test/README.md` says what to do when one of these tests fails. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Stream } from "effect"
+import { Admin, Backend, MemoryBackend, SqliteBackend, Tenant } from "effect-dgen"
+import { hash } from "node:crypto"
 import * as fs from "node:fs"
-import { overwrite } from "../suites/server/support.ts"
+import * as path from "node:path"
+import { SummaryCodec } from "../../src/internal/backend/postgres/writeSummary.ts"
+import { TABLES } from "../../src/internal/tools/admin/check/catalog.ts"
+import { range, withDriver } from "../support/driver.ts"
+import { temporaryFolder } from "../support/temporary.ts"
+import { SLOW } from "../support/tier.ts"
 import * as Dump from "./dump.ts"
-import * as Scenario from "./scenario.ts"
+import { finish } from "./finish.ts"
+import { fileOf, FORMATS, read, readDumps } from "./fixtures.ts"
+import { clearManyRows, crashedRows, load, runningRows } from "./rows.ts"
+import { PATH } from "./scenario.ts"
+import { expand, postgresSchema, sqliteSchema, withSqlite } from "./sql.ts"
+import { SUMMARY, vectors } from "./vectors.ts"
 
-const FILE = new URL("tenant.txt", import.meta.url)
-const { PATH } = Scenario
+/** Users have stores of a released format, so its digest never changes. A new format adds a line. */
+const DIGESTS: Record<number, string> = {
+  14: "be45580672214b50a721f4db9094c48d4ce917ce5a508b765cc381938f15975c"
+}
 
-/** Runs a program on virtual time and without jitter, so that the stored times do not depend on other transactions. */
-const simulate = <A, E>(program: Effect.Effect<A, E, Backend.Backend>) =>
-  Simulation.run(
-    { seed: 1 },
-    () => Effect.provideService(program, Random.Random, { nextDoubleUnsafe: () => 0.5, nextIntUnsafe: () => 0 })
-  ).pipe(
-    Effect.map(({ value }) => value),
-    Effect.provide(Logger.layer([]))
-  )
+const folder = temporaryFolder()
 
-const writeScenario = Effect.gen(function*() {
-  const backend = { ...yield* Backend.Backend, processId: Uint8Array.from(Dump.PROCESS_ID) }
-  yield* backend.advanceVersion!(BigInt(Dump.FIRST_VERSION))
-  const prefix = yield* backend.directory.open(PATH)
-  const readRows = Effect.acquireUseRelease(
-    backend.begin,
-    (driver) => driver.getRange(prefix, Tuple.strinc(prefix), { limit: 10_000, reverse: false }),
-    (driver) => Effect.sync(() => driver.close())
+const assertSameRows = (
+  ...sides: [written: ReadonlyArray<Backend.KeyValue>, frozen: ReadonlyArray<Backend.KeyValue>]
+) => {
+  const [written, frozen] = sides.map((rows) => Dump.normalize(Dump.format(rows))) as [Array<string>, Array<string>]
+  assert.deepStrictEqual(
+    written.filter((line) => !frozen.includes(line)),
+    frozen.filter((line) => !written.includes(line))
   )
-  const rows = yield* Effect.andThen(Scenario.scenario, readRows).pipe(
-    Effect.scoped,
-    Effect.provide(Layer.provideMerge(Tenant.layer(PATH), Layer.succeed(Backend.Backend, backend)))
-  )
-  return Dump.format(prefix, rows)
+}
+
+/** Whether a process has written these tables before it ends is a race. The scenario of the running process covers them. */
+const BACKGROUND_TABLE = /^(1\/(h|heartbeat|m|p\/registry|r\/hours)|p\/record|r|r\/tenant|d\/(log|watch))$/
+
+const isForeground = ({ key }: Backend.KeyValue) => {
+  const table = Dump.tableOf(key)
+  return table === undefined || !BACKGROUND_TABLE.test(Dump.nameOf(table))
+}
+
+describe("the current format", () => {
+  it("the fixture of the current format has a row of every table", () => {
+    const found = new Set(readDumps().flatMap(Dump.parse).map(({ key }) => Dump.tableOf(key)))
+    assert.deepStrictEqual(TABLES.filter((table) => !found.has(table)).map(Dump.nameOf), [])
+  })
+
+  it.live("a running process writes the keys and bytes of the fixture", () =>
+    Effect.map(runningRows, (rows) => assertSameRows(rows, Dump.parse(read("running.txt")))))
+
+  it.live("processes that crash leave the keys and bytes of the fixture", () =>
+    Effect.map(
+      crashedRows,
+      (rows) => assertSameRows(rows.filter(isForeground), Dump.parse(read("crashed.txt")).filter(isForeground))
+    ))
+
+  it("hashes, notifications and rare variants of values are those of the fixture", () => {
+    assert.strictEqual(vectors, read("vectors.txt"))
+    assert.deepStrictEqual(new SummaryCodec("store").decode(read("postgresSummary.txt")), SUMMARY)
+  })
+
+  it("a new PostgreSQL store gets the tables and functions of the fixture", () =>
+    assert.strictEqual(postgresSchema(), read("postgresSchema.sql")))
+
+  it.live("a new SQLite store has the header and the tables of the fixture", () =>
+    Effect.gen(function*() {
+      const filename = path.join(folder, "new.db")
+      yield* Effect.provide(clearManyRows, SqliteBackend.layer({ filename }))
+      assert.strictEqual(withSqlite(filename, sqliteSchema).trim(), read("sqlite.sql").split("\n\n")[0])
+    }))
+
+  it.live("the consistency check reports how many servers, rows of definitions and rows of jobs it has checked", () =>
+    Effect.gen(function*() {
+      const [dump, reports] = [read("running.txt"), [] as Array<Admin.CheckProgress>]
+      yield* load([dump])
+      const check = Admin.tenants.check({ onProgress: (progress) => void reports.push(progress) })
+      yield* Effect.provide(Stream.runDrain(check), Tenant.layer(PATH))
+      assert.deepStrictEqual(reports.at(-1), {
+        servers: new Set(dump.match(/^%15%01%02s%00.*?%05.*?(%00|%01)%00%02/gm)).size,
+        definitions: dump.match(/^%15%01%02[ade]%00/gm)!.length,
+        jobs: dump.match(/^%15%01%02j%00/gm)!.length
+      })
+    }).pipe(Effect.provide(MemoryBackend.layer)))
 })
 
-/** Runs a program in a tenant that has the committed rows. */
-const inLoadedTenant = <A, E>(program: Effect.Effect<A, E, Tenant.Tenant>) =>
-  simulate(Effect.gen(function*() {
-    const backend = yield* Backend.Backend
-    yield* backend.advanceVersion!(BigInt(Dump.FIRST_VERSION * 2))
-    const rows = Dump.parse(yield* backend.directory.open(PATH), fs.readFileSync(FILE, "latin1"))
-    yield* overwrite(rows.map((row) => ({ op: "set", ...row })))
-    yield* Effect.sleep("5 minutes")
-    return yield* Effect.provide(program, Tenant.layer(PATH))
-  }))
+describe.each(FORMATS)("format %i", (format) => {
+  it("the fixture of a released format exists and has not been rewritten", () => {
+    const files = fs.readdirSync(fileOf("", format)).sort().map((name) => read(name, format))
+    assert.strictEqual(hash("sha256", files.join("")), DIGESTS[format], "Restore the files, and raise FORMAT_VERSION")
+  })
 
-const assertConsistent = Effect.suspend(() =>
-  Effect.map(Stream.runCollect(Admin.tenants.check()), (findings) => assert.deepStrictEqual(findings, []))
-)
+  it.live("a new process finishes the work in the rows of a released format", () =>
+    finish(MemoryBackend.layer, load(readDumps(format))))
 
-it.live("every feature writes the keys and bytes of the committed tenant", () =>
-  Effect.map(simulate(writeScenario), (dump) => {
-    if (process.env.WRITE_FORMAT !== undefined) fs.writeFileSync(FILE, dump)
-    assert.deepStrictEqual(Dump.normalize(dump), Dump.normalize(fs.readFileSync(FILE, "latin1")))
-  }))
-
-it.live("the consistency check reports how many servers, rows of definitions and rows of jobs it has checked", () =>
-  inLoadedTenant(Effect.gen(function*() {
-    const reports: Array<Admin.CheckProgress> = []
-    yield* Stream.runDrain(Admin.tenants.check({ onProgress: (progress) => void reports.push(progress) }))
-    const count = (keys: RegExp) => fs.readFileSync(FILE, "latin1").match(keys)!.length
-    assert.deepStrictEqual(reports.at(-1), {
-      servers: new Set(fs.readFileSync(FILE, "latin1").match(/^%15%01%02s%00.*?%05.*?(%00|%01)%00%02/gm)).size,
-      definitions: count(/^%15%01%02[ade]%00/gm),
-      jobs: count(/^%15%01%02j%00/gm)
-    })
-  })))
-
-it.live("the committed tenant is consistent, and a new process finishes its work", () =>
-  inLoadedTenant(Effect.scoped(Effect.gen(function*() {
-    yield* assertConsistent
-    const [emails, jobs] = [[], []] as [Array<string>, Array<string>]
-    const record = (list: Array<string>, text: string) => Effect.sync(() => void list.push(text.slice(0, 8)))
-    yield* Layer.build(Layer.mergeAll(
-      Scenario.orderHost((subject) => record(emails, subject)),
-      Scenario.Emails.layerWorker(({ data }) => record(jobs, data)),
-      Scenario.Reports.layerWorker(({ data }) => record(jobs, data))
-    ))
-    const counter = yield* Scenario.Counter.start(Scenario.counterBehaviour, { tuid: ["views", 1] })
-    yield* Effect.gen(function*() {
-      yield* Effect.sleep("62 minutes")
-      assert.strictEqual(yield* Scenario.Checkout.execute({ n: 2 }), 20)
-      assert.strictEqual(yield* (yield* Scenario.openQueue).take(Effect.succeed), 42)
-      assert.strictEqual(yield* (yield* KeyValueStore.KeyValueStore).get("greeting"), "hello")
-    }).pipe(Effect.provide([Scenario.workflowWorkers, Scenario.stores]))
-
-    const ada = yield* Scenario.order("ada")
-    assert.strictEqual(yield* counter.state, 3)
-    assert.deepStrictEqual((yield* ada.state)?.lines, ["tea", "large ended", "reminder"])
-    assert.strictEqual(yield* ada.call("Echo", 100_000, { idempotencyKey: "long" }), Scenario.LARGE)
-    assert.deepStrictEqual(emails, ["receipt", "survey", "xxxxxxxx"])
-    assert.sameMembers(jobs, ["xxxxxxxx", "summary", "hello", "hello", "again", "second", "third"])
-    yield* assertConsistent
-  }))))
+  it.live("a new process finishes the work in a SQLite store of a released format", () => {
+    const filename = path.join(folder, `${format}.db`)
+    withSqlite(filename, (db) => db.exec(expand(read("sqlite.sql", format), "x'")))
+    const cleared = Effect.flatMap(
+      Backend.Backend,
+      (backend) => withDriver(backend, (driver) => range(driver, "a", "b"))
+    )
+    return finish(
+      SqliteBackend.layer({ filename }),
+      Effect.map(cleared, (rows) => assert.deepStrictEqual(rows, [["az", "staged"]]))
+    )
+  }, SLOW)
+})

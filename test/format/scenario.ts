@@ -1,4 +1,4 @@
-/** A scenario that leaves a tenant with rows of every feature. It must run in a simulation, on virtual time. */
+/** A scenario that leaves a tenant with rows of every feature, while its process runs. It must run in a simulation, on virtual time. */
 import { Duration, Effect, Layer, Option, Redacted, Schedule, Schema } from "effect"
 import { DgenPersistence, DgenQueue, DgenServer, DgenWorkflow, Jobs, Tenant, Transaction } from "effect-dgen"
 import { KeyValueStore, PersistedQueue, Persistence, RateLimiter } from "effect/persistence"
@@ -12,7 +12,7 @@ export const PATH = ["format"]
 export const LARGE = "x".repeat(100_000)
 
 /** Lets all processes finish what they can do at the current time. */
-const settle = Effect.sleep("1 second")
+export const settle = Effect.sleep("1 second")
 
 // --- servers ---
 
@@ -52,8 +52,11 @@ const orderBehaviour = Order.behaviour({
   }
 })
 
-export const orderHost = (sendEmail: (subject: string) => Effect.Effect<void, string>) =>
-  Order.layerHost(orderBehaviour, { deadLetterThreshold: 1, lockTimeout: "1 hour", shutdownGrace: 0 }).pipe(
+export const orderHost = (
+  sendEmail: (subject: string) => Effect.Effect<void, string>,
+  lockTimeout: Duration.Input = "1 hour"
+) =>
+  Order.layerHost(orderBehaviour, { deadLetterThreshold: 1, lockTimeout, shutdownGrace: 0 }).pipe(
     Layer.provide([Order.layerLocked({ Audit: () => Effect.never }), Order.layerActions({ Email: sendEmail })])
   )
 
@@ -75,12 +78,12 @@ const hostedServers = Effect.gen(function*() {
   yield* Effect.forkScoped(ada.call("Defer", undefined, { idempotencyKey: "open", timeout: "1 hour" }))
   yield* ada.castLater("Add", "reminder", { delay: "1 hour", id: "once" })
   yield* ada.castLater("Add", "daily", { cron: "0 3 * * *", id: "daily" })
-  yield* Effect.andThen(ada.emit("placed"), ada.emit(LARGE))
+  yield* Effect.all([ada.emit("placed"), settle, ada.emit(LARGE)])
   yield* (yield* order("blocked")).cast("Confirm", ["sent", "receipt", "survey", LARGE])
   const closed = yield* order("closed")
   yield* Effect.andThen(closed.emit("closing"), closed.cast("Close"))
   const killed = yield* order("killed")
-  yield* Effect.andThen(killed.emit("erased"), killed.kill)
+  yield* Effect.all([killed.emit("erased"), settle, killed.kill])
   const locked = yield* order("locked")
   yield* locked.cast("Audit")
   yield* settle
@@ -139,7 +142,7 @@ const Prompts = Jobs.make("prompts", {
   rateLimitPerConcurrencyKey: rate
 })
 
-const accept = <A>(type: Jobs.JobType<A>) => Effect.map(type.accept(), Option.getOrThrow)
+export const accept = <A>(type: Jobs.JobType<A>) => Effect.map(type.accept(), Option.getOrThrow)
 
 const jobs = Effect.gen(function*() {
   yield* transact(Effect.all([Emails.setLeaseTimeout("1 hour"), Reports.setLeaseTimeout("1 hour")]))
@@ -171,7 +174,7 @@ const jobs = Effect.gen(function*() {
 
 // --- workflows and persistence ---
 
-const workflow = { payload: { n: Schema.Int }, idempotencyKey: ({ n }: { readonly n: number }) => String(n) }
+export const workflow = { payload: { n: Schema.Int }, idempotencyKey: ({ n }: { readonly n: number }) => String(n) }
 
 export const Checkout = Workflow.make("Checkout", { ...workflow, success: Schema.Int })
   .annotate(DgenWorkflow.Limits, { concurrencyKey: () => "shop", priority: 5 })
@@ -187,18 +190,23 @@ const pickup = DurableDeferred.raceAll({
   ]
 })
 
-export const workflowWorkers = Layer.merge(
-  Checkout.toLayer(Effect.fnUntraced(function*({ n }) {
-    const price = yield* Activity.make({ name: "price", success: Schema.Int, execute: Effect.succeed(n * 10) })
-    if (n > 1) yield* Shipment.execute({ n })
-    return price
-  })),
-  Shipment.toLayer(() => pickup)
-).pipe(Layer.provideMerge(DgenWorkflow.layer()))
+const checkoutWorker = Checkout.toLayer(Effect.fnUntraced(function*({ n }) {
+  const price = yield* Activity.make({ name: "price", success: Schema.Int, execute: Effect.succeed(n * 10) })
+  if (n > 1) yield* Shipment.execute({ n })
+  return price
+}))
+
+const shipmentWorker = Shipment.toLayer(() => pickup)
+
+export const workflowWorkers = Layer.merge(checkoutWorker, shipmentWorker).pipe(
+  Layer.provideMerge(DgenWorkflow.layer())
+)
 
 const workflows = Effect.gen(function*() {
-  yield* Layer.build(workflowWorkers)
+  const engine = yield* Layer.build(Layer.provideMerge(checkoutWorker, DgenWorkflow.layer()))
   for (const n of [1, 2]) yield* Effect.andThen(transact(DgenWorkflow.startTx(Checkout, { n })), settle)
+  // The child runs only now, so that it does not race with the suspension of its parent.
+  yield* Effect.andThen(Effect.provide(Layer.build(shipmentWorker), engine), settle)
 })
 
 export const stores = Layer.mergeAll(
