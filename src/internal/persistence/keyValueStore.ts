@@ -8,10 +8,11 @@ import * as KeyValueStore from "effect/persistence/KeyValueStore"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
+import { readAllPages } from "../encoding/page.ts"
 import { isIntact } from "../table/table.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
-import { transact } from "../transaction/retryLoop.ts"
+import { runTransaction, transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 import {
   decodeText,
@@ -77,28 +78,18 @@ const write = (tx: Attempt, key: string, stored: Stored): void => {
 }
 
 /** Runs one transaction per page of the keys with a prefix, and returns the results of `use`. */
-const mapPages = Effect.fnUntraced(function*<A>(
-  tenant: TenantRuntime,
-  prefix: string,
-  use: (keys: ReadonlyArray<string>, tx: Attempt) => A
-): Effect.fn.Return<ReadonlyArray<A>, BackendError> {
-  const range = headRange(tenant.prefix, Keys, prefix)
-  const results: Array<A> = []
-  const readPage = (cursor: string | undefined) =>
-    withAttempt((tx) =>
-      Effect.map(Keys.in(tx.prefix, []).page(tx, { ...range, cursor, limit: PAGE_KEYS }), (page) => {
-        const keys = page.items.filter(isIntact).map(({ key: [head], value }) => unescapeHead(head) + value)
-        return [use(keys.filter((key) => key.startsWith(prefix)), tx), page.cursor] as const
-      })
+const mapPages = <A>(tenant: TenantRuntime, prefix: string, use: (keys: ReadonlyArray<string>, tx: Attempt) => A) =>
+  readAllPages((cursor) => {
+    const range = headRange(tenant.prefix, Keys, prefix)
+    return runTransaction(
+      tenant,
+      (tx) =>
+        Effect.map(Keys.in(tx.prefix, []).page(tx, { ...range, cursor, limit: PAGE_KEYS }), (page) => {
+          const keys = page.items.filter(isIntact).map(({ key: [head], value }) => unescapeHead(head) + value)
+          return { items: [use(keys.filter((key) => key.startsWith(prefix)), tx)], cursor: page.cursor }
+        })
     )
-  let cursor: string | undefined
-  do {
-    const [result, next] = yield* transact(tenant, readPage(cursor))
-    results.push(result)
-    cursor = next
-  } while (cursor !== undefined)
-  return results
-})
+  })
 
 const clearPrefix = (tenant: TenantRuntime, prefix: string): Effect.Effect<void, BackendError> =>
   prefix.length > HEAD_LENGTH

@@ -1,13 +1,11 @@
 /** Lists job types. The library derives families of types from names, such as those of workflows and persisted queues. */
 import * as Effect from "effect/Effect"
-import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import type { Page } from "../../encoding/page.ts"
+import { type Page, readAllPages } from "../../encoding/page.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { transact } from "../../transaction/retryLoop.ts"
-import { withAttempt } from "../../transaction/service.ts"
+import { runTransaction } from "../../transaction/retryLoop.ts"
 import { JobType } from "../definition/layout.ts"
 
 /** Maximum number of types that one transaction lists. Each takes a round trip. */
@@ -41,16 +39,5 @@ export const readTypeNames = Effect.fnUntraced(function*(
 })
 
 /** Returns all names of a family, even those that this process has never used. A name can be a digest. */
-export const listTypeNames = Effect.fnUntraced(function*(
-  tenant: TenantRuntime,
-  family: string
-): Effect.fn.Return<ReadonlyArray<Tuple.Element>, BackendError> {
-  const names: Array<Tuple.Element> = []
-  let cursor: string | undefined
-  do {
-    const page = yield* transact(tenant, withAttempt((tx) => readTypeNames(tx, family, PAGE_TYPES, cursor)))
-    names.push(...page.items)
-    cursor = page.cursor
-  } while (cursor !== undefined)
-  return names
-})
+export const listTypeNames = (tenant: TenantRuntime, family: string) =>
+  readAllPages((cursor) => runTransaction(tenant, (tx) => readTypeNames(tx, family, PAGE_TYPES, cursor)))

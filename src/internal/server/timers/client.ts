@@ -6,6 +6,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
+import { readAllPages } from "../../encoding/page.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { runTransaction, transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
@@ -83,16 +84,12 @@ const PAGE_ROWS = 500
 
 /** Lists all timers of a server in order of due time, reading one page per transaction. */
 const listTimers = ({ keys, tenant }: ClientTarget): Effect.Effect<ReadonlyArray<unknown>, BackendError> =>
-  Effect.gen(function*() {
-    const timers: Array<unknown> = []
-    let cursor: string | undefined
-    do {
-      const page = yield* runTransaction(tenant, (tx) => Timers.of(keys).page(tx, { cursor, limit: PAGE_ROWS }))
-      timers.push(...page.items.map(toTimerRow).flatMap(toTimerInfo))
-      cursor = page.cursor
-    } while (cursor !== undefined)
-    return timers
-  })
+  readAllPages((cursor) =>
+    Effect.map(
+      runTransaction(tenant, (tx) => Timers.of(keys).page(tx, { cursor, limit: PAGE_ROWS })),
+      (page) => ({ items: page.items.map(toTimerRow).flatMap(toTimerInfo), cursor: page.cursor })
+    )
+  )
 
 /** Returns the timer methods of a client. */
 export const makeTimerClient = (target: ClientTarget) => {
