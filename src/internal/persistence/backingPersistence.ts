@@ -9,8 +9,7 @@ import { splitIntoBatches } from "../encoding/batches.ts"
 import { allReads } from "../runtime/eager.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
-import { transact } from "../transaction/retryLoop.ts"
-import { withAttempt } from "../transaction/service.ts"
+import { runTransaction } from "../transaction/retryLoop.ts"
 import { type EntryId, MAX_BATCH_ENTRIES, readEntry, readEntryStart, writeEntry } from "./entries.ts"
 import { decodeText, digestOf, Entries, type Entry, formatName, nameToElement, validateSize } from "./layout.ts"
 
@@ -49,7 +48,7 @@ export const makeBackingStore = (tenant: TenantRuntime, storeId: string): Backin
       cause
     })
   const run = <A>(operation: string, body: (tx: Attempt) => Effect.Effect<A>) =>
-    Effect.mapError(transact(tenant, withAttempt(body)), (error) => failure(operation, error.message, error))
+    Effect.mapError(runTransaction(tenant, body), (error) => failure(operation, error.message, error))
 
   const get = (key: string) =>
     Effect.map(run("reading", (tx) => Effect.map(readEntry(tx, idOf(key)), (entry) => unlessExpired(tx, entry))), parse)

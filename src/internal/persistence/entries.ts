@@ -19,8 +19,7 @@ import { acquireShared } from "../tenant/sharedResources.ts"
 import { startSweeper } from "../tenant/sweeper.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "../transaction/chunks.ts"
-import { transact } from "../transaction/retryLoop.ts"
-import { withAttempt } from "../transaction/service.ts"
+import { runTransaction } from "../transaction/retryLoop.ts"
 import { Entries, type Entry, Expiries } from "./layout.ts"
 
 /** Maximum number of entries in one transaction. It reads up to one chunk of each. */
@@ -102,7 +101,7 @@ export const startCleaner = (tenant: TenantRuntime): Effect.Effect<void, never, 
   })
   const start = Effect.andThen(
     sweeper,
-    addIdleCheck(tenant, transact(tenant, withAttempt(describeOverdue)))
+    addIdleCheck(tenant, runTransaction(tenant, describeOverdue))
   )
   return acquireShared(tenant, "expired entries", withTenantScope(tenant, start))
 }

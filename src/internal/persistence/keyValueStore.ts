@@ -12,8 +12,7 @@ import { readAllPages } from "../encoding/page.ts"
 import { isIntact } from "../table/table.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
-import { runTransaction, transact } from "../transaction/retryLoop.ts"
-import { withAttempt } from "../transaction/service.ts"
+import { runTransaction } from "../transaction/retryLoop.ts"
 import {
   decodeText,
   digestOf,
@@ -94,17 +93,13 @@ const mapPages = <A>(tenant: TenantRuntime, prefix: string, use: (keys: Readonly
 const clearPrefix = (tenant: TenantRuntime, prefix: string): Effect.Effect<void, BackendError> =>
   prefix.length > HEAD_LENGTH
     ? Effect.asVoid(mapPages(tenant, prefix, (keys, tx) => keys.forEach((key) => write(tx, key, undefined))))
-    : transact(
-      tenant,
-      withAttempt((tx) =>
-        Effect.sync(() => {
-          for (const table of [Keys, Values]) {
-            const { begin, end } = headRange(tx.prefix, table, prefix)
-            tx.clearRange(begin, end)
-          }
-        })
-      )
-    )
+    : runTransaction(tenant, (tx) =>
+      Effect.sync(() => {
+        for (const table of [Keys, Values]) {
+          const { begin, end } = headRange(tx.prefix, table, prefix)
+          tx.clearRange(begin, end)
+        }
+      }))
 
 const operation = <A>(method: string, key: string | undefined, effect: Effect.Effect<A, Problem>) =>
   Effect.mapError(effect, (problem) =>
@@ -118,7 +113,7 @@ const operation = <A>(method: string, key: string | undefined, effect: Effect.Ef
     }))
 
 export const makeKeyValueStore = (tenant: TenantRuntime): KeyValueStore.KeyValueStore => {
-  const run = <A>(body: (tx: Attempt) => Effect.Effect<A>) => transact(tenant, withAttempt(body))
+  const run = <A>(body: (tx: Attempt) => Effect.Effect<A>) => runTransaction(tenant, body)
   const update = makeUpdater<Stored>(tenant, { read, write: (tx, key, _, after) => write(tx, key, after) })
   const put = (key: string, stored: Stored) => run((tx) => Effect.sync(() => write(tx, key, stored)))
   const keys = Keys.in(tenant.prefix, [])

@@ -26,8 +26,7 @@ import type { Attempt } from "../transaction/attempt.ts"
 import { Contention } from "../transaction/contention.ts"
 import { isStoreFailure } from "../transaction/failures.ts"
 import { forbidInHandler } from "../transaction/handlerGuard.ts"
-import { transact } from "../transaction/retryLoop.ts"
-import { withAttempt } from "../transaction/service.ts"
+import { runTransaction } from "../transaction/retryLoop.ts"
 
 /** Maximum number of updates in one transaction. */
 const MAX_BATCH_UPDATES = 100
@@ -81,7 +80,7 @@ export const makeUpdater = <S>(tenant: TenantRuntime, storage: Storage<S>): Upda
     const contention = new Contention()
     const run = Effect.fnUntraced(function*(batch: ReadonlyArray<Update<S>>) {
       const lastArrival = arrivals
-      const exit = yield* Effect.exit(transact(tenant, withAttempt((tx) => apply(tx, key, batch)), { contention }))
+      const exit = yield* Effect.exit(runTransaction(tenant, (tx) => apply(tx, key, batch), { contention }))
       if (Exit.isSuccess(exit)) {
         coalescer.putBack(batch.slice(exit.value.length).filter(({ result }) => !Deferred.isDoneUnsafe(result)))
         return exit.value.forEach((result, index) => end(coalescer, batch[index]!, result))

@@ -45,7 +45,7 @@ import { NOW } from "../../tenant/idleChecks.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { requestTask } from "../../tenant/tasks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { transact, transactReportingFailures } from "../../transaction/retryLoop.ts"
+import { runTransaction, transactReportingFailures } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { Heartbeats, type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
 import { type JobScope, type JobTypeModel, loopOptions } from "../definition/model.ts"
@@ -274,17 +274,13 @@ const updateCheckpoint = Effect.fnUntraced(function*(jobScope: JobScope, spent: 
 export const maintainOnce = Effect.fnUntraced(function*(runtime: JobTypeRuntime, model: JobTypeModel) {
   const { keys, tenant } = runtime
   const update = (spent?: Uint8Array) =>
-    transact(
-      tenant,
-      withAttempt((tx) =>
-        allReads([
-          updateCheckpoint({ model, tx, keys }, spent),
-          ...ENDED_STATES.map((state) =>
-            Effect.map(nextRemovalTime(tx, keys, model, state), (millis) => millis < tx.timeMillis)
-          )
-        ])
-      )
-    )
+    runTransaction(tenant, (tx) =>
+      allReads([
+        updateCheckpoint({ model, tx, keys }, spent),
+        ...ENDED_STATES.map((state) =>
+          Effect.map(nextRemovalTime(tx, keys, model, state), (millis) => millis < tx.timeMillis)
+        )
+      ]))
   const [checkpoint, ...hasExpired] = yield* update()
   for (const state of ENDED_STATES.filter((_, index) => hasExpired[index])) {
     yield* sweep(runtime, model, cleanBatch(runtime, state))

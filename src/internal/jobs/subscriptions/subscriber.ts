@@ -19,8 +19,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Feed from "../../tenant/feed.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
-import { transact } from "../../transaction/retryLoop.ts"
-import { withAttempt } from "../../transaction/service.ts"
+import { runTransaction } from "../../transaction/retryLoop.ts"
 import { damagedRowError, JobNotFound } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
 import { getJobKeys, type JobTypeModel } from "../definition/model.ts"
@@ -85,9 +84,9 @@ export class JobSubscriber {
   ): Effect.Effect<JobSubscriber, JobNotFound | BackendError, Scope.Scope> {
     return Effect.gen(function*() {
       const source = jobSource(tenant, model, id)
-      const initial = yield* transact(
+      const initial = yield* runTransaction(
         tenant,
-        withAttempt((tx) => Effect.flatMap(tx.get(source.key, true), (bytes) => source.load(tx, bytes, undefined)))
+        (tx) => Effect.flatMap(tx.get(source.key, true), (bytes) => source.load(tx, bytes, undefined))
       )
       if (initial === DAMAGED) return yield* Effect.die(damagedRowError(model.type, id))
       if (initial === REMOVED) return yield* new JobNotFound({ type: model.type, id })

@@ -3,8 +3,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import { formatElement } from "../../diagnostics/formatElement.ts"
 import { type DueCheck, dueUnlessBusy, type IdleCheck } from "../../tenant/idleChecks.ts"
-import { transact } from "../../transaction/retryLoop.ts"
-import { withAttempt } from "../../transaction/service.ts"
+import { runTransaction } from "../../transaction/retryLoop.ts"
 import { maintainOnce } from "../maintenance/rescuer.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { hasUnresolvedOutcomes } from "../storage/dependents.ts"
@@ -24,7 +23,7 @@ export const checkWorker = (
   { keys, tenant, type }: JobTypeRuntime,
   status: () => WorkerStatus
 ): IdleCheck => {
-  const readUnresolved = transact(tenant, withAttempt((tx) => hasUnresolvedOutcomes({ keys, tx })))
+  const readUnresolved = runTransaction(tenant, (tx) => hasUnresolvedOutcomes({ keys, tx }))
   const describe = Effect.gen(function*() {
     const { lastScan, leased } = status()
     const running = Array.from(leased, ({ job }) => `the job ${formatElement(job.id)} is running`)

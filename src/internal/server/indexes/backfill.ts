@@ -32,7 +32,7 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { isStoreFailure } from "../../transaction/failures.ts"
 import { runTransaction, transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
 import type { IndexVersion } from "../definition/indexes.ts"
 import type { Definition } from "../definition/model.ts"
@@ -215,9 +215,8 @@ class Backfill {
 
   /** Returns the servers that the index does not cover. One transaction reads all their headers. */
   #unindexed(tuids: ReadonlyArray<Tuple.Tuple>): Effect.Effect<ReadonlyArray<Tuple.Tuple>, BackendError> {
-    const read = withAttempt((tx) => allReads(tuids.map((tuid) => tx.get(this.#keysOf(tuid).header, true))))
     return Effect.map(
-      transact(this.#tenant, read),
+      runTransaction(this.#tenant, (tx) => allReads(tuids.map((tuid) => tx.get(this.#keysOf(tuid).header, true)))),
       (headers) => tuids.filter((_, i) => Header.tryDecode(headers[i])?.indexes?.includes(this.#index.id) !== true)
     )
   }
