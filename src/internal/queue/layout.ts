@@ -8,7 +8,7 @@ import { ServerSpace } from "../server/storage/spaces.ts"
 import * as Key from "../table/key.ts"
 import * as Table from "../table/table.ts"
 import * as Value from "../table/value.ts"
-import { isCount, isTime } from "../tenant/limits.ts"
+import { isCount } from "../tenant/limits.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import * as Envelopes from "./envelope.ts"
 import { decodeHeader } from "./itemHeader.ts"
@@ -42,7 +42,7 @@ export const Dequeued = Table.make(ServerSpace, "pop", {
 const DeadLetter = Value.fields(
   {
     attempts: Schema.declare(isCount),
-    millis: Schema.declare(isTime),
+    millis: Value.Time,
     cause: Schema.String,
     message: Schema.Uint8Array
   },

@@ -5,6 +5,7 @@ import * as Schema from "effect/Schema"
 import * as Tuple from "../../Tuple.ts"
 import { packValue, unpackValue } from "../encoding/codec.ts"
 import * as Counters from "../encoding/counters.ts"
+import { isTime } from "../tenant/limits.ts"
 import * as Key from "./key.ts"
 
 export interface Codec<A> {
@@ -54,6 +55,9 @@ export const schema = <S extends Schema.Top>(valueSchema: S): Codec<S["Type"]> =
     return isValid(value) ? value : undefined
   })
 }
+
+/** The schema of a stored timestamp in milliseconds. */
+export const Time = Schema.declare(isTime)
 
 /** The values of a codec. */
 export type Of<C> = C extends Codec<infer A> ? A : never

@@ -4,15 +4,13 @@ import type * as Tuple from "../../Tuple.ts"
 import * as Key from "../table/key.ts"
 import * as Table from "../table/table.ts"
 import * as Value from "../table/value.ts"
-import { INSTANCE_ID_BYTES, isTime } from "./limits.ts"
-
-const Time = Schema.declare(isTime)
+import { INSTANCE_ID_BYTES } from "./limits.ts"
 
 const RecordSchema = Schema.Struct({
   hostname: Schema.String,
   pid: Schema.Int,
-  startedMillis: Time,
-  renewedMillis: Time,
+  startedMillis: Value.Time,
+  renewedMillis: Value.Time,
   /** The id of the heartbeat whose renewals also renew this record. Only a layer with roles has one. */
   heartbeat: Schema.optionalKey(Schema.Uint8Array)
 })
@@ -35,7 +33,7 @@ export const Records = Table.make(Process, "record", {
 
 export const Heartbeats = Table.make(Table.Library, "heartbeat", {
   key: [id],
-  value: Value.schema(Schema.Struct({ sequence: Schema.Int, renewedMillis: Time })),
+  value: Value.schema(Schema.Struct({ sequence: Schema.Int, renewedMillis: Value.Time })),
   about: "The heartbeat of a backend layer. These rows are in the reserved directory, and not in a tenant."
 })
 

@@ -6,10 +6,7 @@ import * as Schema from "effect/Schema"
 import * as Key from "../../table/key.ts"
 import * as Table from "../../table/table.ts"
 import * as Value from "../../table/value.ts"
-import { isTime } from "../../tenant/limits.ts"
 import { JobType } from "../definition/layout.ts"
-
-const Time = Schema.declare(isTime)
 
 export const Schedules = Table.make(JobType, "cron", {
   key: [Key.string("name")],
@@ -22,16 +19,16 @@ export const Schedules = Table.make(JobType, "cron", {
     expression: Schema.String,
     timeZone: Schema.String,
     /** All occurrences up to this time have been handled. */
-    watermarkMillis: Time,
+    watermarkMillis: Value.Time,
     /** The last handled occurrence. It is `undefined` before the first. */
-    lastMillis: Schema.UndefinedOr(Time),
+    lastMillis: Schema.UndefinedOr(Value.Time),
     /** The first occurrence after `watermarkMillis`, once a process that runs the schedule has computed it. */
-    nextMillis: Schema.UndefinedOr(Time),
+    nextMillis: Schema.UndefinedOr(Value.Time),
     /** The last heartbeat of a process that runs the schedule. It is written at least every 12 hours. */
-    heartbeatMillis: Time,
+    heartbeatMillis: Value.Time,
     isPaused: Schema.Boolean,
     /** The runs that an operator requested. Each entry is the time that will be part of the id of the run's job. */
-    requestedRuns: Schema.Array(Time)
+    requestedRuns: Schema.Array(Value.Time)
   }, { format: 1 }),
   about: "Schedules."
 })

@@ -15,7 +15,6 @@ import * as Key from "../../table/key.ts"
 import * as Table from "../../table/table.ts"
 import * as Value from "../../table/value.ts"
 import { logDebug } from "../../telemetry/logging.ts"
-import { isTime } from "../../tenant/limits.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -33,13 +32,11 @@ const MAX_ERROR_CHARS = 4_000
 /** The next failure writes the record again, so its transaction does not wait for an unavailable store. */
 const MAX_ATTEMPTS = 5
 
-const Time = Schema.declare(isTime)
-
 const LoadFailure = Schema.Struct({
   version: Schema.String,
   error: Schema.String,
-  firstMillis: Time,
-  latestMillis: Time
+  firstMillis: Value.Time,
+  latestMillis: Value.Time
 })
 
 export type LoadFailure = typeof LoadFailure.Type

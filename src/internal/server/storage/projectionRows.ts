@@ -21,7 +21,6 @@ import * as Table from "../../table/table.ts"
 import * as Value from "../../table/value.ts"
 import { notifySubscribers } from "../../tenant/keyWatcher.ts"
 import { isPathName } from "../../tenant/layout.ts"
-import { isTime } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { encodeRows } from "./eventEntry.ts"
 import {
@@ -52,7 +51,7 @@ const ProjectionRow = Schema.Struct({
   failure: Schema.NullOr(
     Schema.Struct({
       message: Schema.String,
-      timeMillis: Schema.declare(isTime),
+      timeMillis: Value.Time,
       attempts: Schema.Int,
       /** The position of the event or deletion that has failed alone, if one has. It is the next one after `position`. */
       isolated: PositionOrEmpty,
