@@ -54,9 +54,8 @@ export class EventsExpired
   })
 {
   override get message(): string {
-    return `${
-      formatProjection(this.definition, this.projection)
-    } was not reset, because retention has deleted events ` +
+    const label = formatProjection(this.definition, this.projection)
+    return `${label} was not reset, because retention has deleted events ` +
       "that it has consumed. To rebuild it from the remaining events, pass --force or { force: true }"
   }
 }
@@ -75,9 +74,8 @@ export class EventNotFailing
   })
 {
   override get message(): string {
-    return `${
-      formatProjection(this.definition, this.projection)
-    } is not failing at this event, so nothing was skipped. ` +
+    const label = formatProjection(this.definition, this.projection)
+    return `${label} is not failing at this event, so nothing was skipped. ` +
       "Run `projections get` to see its failing event"
   }
 }

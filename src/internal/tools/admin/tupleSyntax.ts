@@ -88,50 +88,43 @@ const MAX_INPUT_CHARS = 100_000
 class ParseError extends Error {}
 
 /** A recursive-descent parser for one element. */
-class ElementParser {
-  #offset = 0
-  readonly #text: string
+const parseText = (input: string): Tuple.Element => {
+  let offset = 0
 
-  constructor(text: string) {
-    this.#text = text
-  }
-
-  parse(): Tuple.Element {
-    const element = this.#element(this.#nextToken(), 0)
-    if (this.#offset < this.#text.length) throw new ParseError(`unexpected input at character ${this.#offset + 1}`)
-    return element
-  }
-
-  #nextToken(): RegExpExecArray {
-    TOKEN.lastIndex = this.#offset
-    const token = TOKEN.exec(this.#text)
-    if (token === null) throw new ParseError(`invalid syntax at character ${this.#offset + 1}`)
-    this.#offset = TOKEN.lastIndex
+  const nextToken = (): RegExpExecArray => {
+    TOKEN.lastIndex = offset
+    const token = TOKEN.exec(input)
+    if (token === null) throw new ParseError(`invalid syntax at character ${offset + 1}`)
+    offset = TOKEN.lastIndex
     return token
   }
 
-  #element(token: RegExpExecArray, depth: number): Tuple.Element {
+  const readElement = (token: RegExpExecArray, depth: number): Tuple.Element => {
     const [, text, bytes, kind, inner, literal, punctuation] = token
     if (text !== undefined) return JSON.parse(text)
     if (bytes !== undefined) return Bytes.fromHex(bytes)
     if (kind !== undefined) return parseTypedLiteral(kind, inner!)
     if (literal !== undefined) return parseLiteral(literal)
-    if (punctuation !== "[" || depth >= MAX_DEPTH) throw new ParseError(`unexpected token at character ${this.#offset}`)
-    return this.#items(depth)
+    if (punctuation !== "[" || depth >= MAX_DEPTH) throw new ParseError(`unexpected token at character ${offset}`)
+    return readItems(depth)
   }
 
-  #items(depth: number): Tuple.Tuple {
+  const readItems = (depth: number): Tuple.Tuple => {
     const items: Array<Tuple.Element> = []
-    let token = this.#nextToken()
+    let token = nextToken()
     if (token[6] === "]") return items
     for (;;) {
-      items.push(this.#element(token, depth + 1))
-      const [, , , , , , punctuation] = this.#nextToken()
+      items.push(readElement(token, depth + 1))
+      const [, , , , , , punctuation] = nextToken()
       if (punctuation === "]") return items
-      if (punctuation !== ",") throw new ParseError(`expected a comma at character ${this.#offset}`)
-      token = this.#nextToken()
+      if (punctuation !== ",") throw new ParseError(`expected a comma at character ${offset}`)
+      token = nextToken()
     }
   }
+
+  const element = readElement(nextToken(), 0)
+  if (offset < input.length) throw new ParseError(`unexpected input at character ${offset + 1}`)
+  return element
 }
 
 const parseLiteral = (text: string): Tuple.Element => {
@@ -163,7 +156,7 @@ export const parseElement = (text: string): Result.Result<Tuple.Element, string>
   Result.try({
     try: () => {
       if (typeof text !== "string" || text.length > MAX_INPUT_CHARS) throw new ParseError("the input is too long")
-      return new ElementParser(text).parse()
+      return parseText(text)
     },
     catch: (thrown) => thrown instanceof ParseError ? thrown.message : "invalid syntax"
   })

@@ -12,6 +12,7 @@ import type { Backend, DriverTransaction, KeyRange, KeyValue } from "../../../Ba
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { confirmReads } from "../../backend/shared/confirmReads.ts"
+import { splitIntoBatches } from "../../encoding/batches.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { cappedBackoff } from "../../runtime/backgroundLoop.ts"
@@ -65,15 +66,9 @@ export const isEmpty = (backend: Backend["Service"], prefix: Uint8Array): Effect
   return Effect.map(readDurably(backend, readFirstRows), (fetched) => fetched.flat().length === 0)
 }
 
-export const totalBytes = (rows: ReadonlyArray<KeyValue>): number =>
-  rows.reduce((total, row) => total + row.key.length + row.value.length, 0)
+const rowBytes = ({ key, value }: KeyValue): number => key.length + value.length
 
-/** Returns the leading rows that fit in one batch, and at least one row. */
-const takeBatch = (rows: ReadonlyArray<KeyValue>): ReadonlyArray<KeyValue> => {
-  let bytes = 0
-  const index = rows.findIndex((row) => (bytes += row.key.length + row.value.length) > BATCH_BYTES)
-  return index === -1 ? rows : rows.slice(0, Math.max(1, index))
-}
+export const totalBytes = (rows: ReadonlyArray<KeyValue>): number => rows.reduce((sum, row) => sum + rowBytes(row), 0)
 
 /** Calls `use` with each batch of rows in the key range `(after, upTo]`. All keys omit the tenant prefix. */
 export const forEachBatch = <E>(
@@ -96,8 +91,8 @@ export const forEachBatch = <E>(
           backend,
           (driver) => driver.getRange(from, end, { limit: requested = Math.ceil(requested / 10), reverse: false })
         )
-        const rows = takeBatch(fetched)
-        if (rows.length === 0) break
+        const [rows] = splitIntoBatches(fetched, rowBytes, { maxBytes: BATCH_BYTES, maxItems: Infinity })
+        if (rows === undefined) break
         yield* use(rows.map((row) => ({ key: row.key.subarray(prefix.length), value: row.value })))
         if (rows.length === fetched.length && fetched.length < requested) break
         begin = Bytes.keyAfter(rows[rows.length - 1]!.key)
