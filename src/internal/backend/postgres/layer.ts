@@ -8,7 +8,7 @@
  *    limited time, and then closes its connections.
  */
 import * as Effect from "effect/Effect"
-import { Backend, type Inspection } from "../../../Backend.ts"
+import { Backend } from "../../../Backend.ts"
 import { CLOSE_TIMEOUT_MILLIS } from "../shared/closing.ts"
 import * as Directory from "../shared/directory.ts"
 import { type DriverLog, makeDriverLog } from "../shared/driverLog.ts"
@@ -72,12 +72,6 @@ const prepare = async (connect: Connect, settings: PostgresSettings<unknown>, si
   }
 }
 
-interface LayerResources {
-  readonly context: PostgresContext
-  readonly inspection: Inspection
-  readonly close: () => Promise<void>
-}
-
 const makeChangeReader = (
   readPool: Pool,
   schema: string,
@@ -114,7 +108,7 @@ const makeResources = (
   settings: PostgresSettings<unknown>,
   incarnations: IncarnationTracker,
   log: DriverLog
-): LayerResources => {
+) => {
   const { storeId, versionCache } = incarnations
   const schema = Literals.identifier(settings.schema)
   const pool = new ConnectionPool({

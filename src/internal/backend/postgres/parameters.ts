@@ -64,9 +64,9 @@ export const emptyArguments = <S extends ArraySignature>(signature: S): ArrayArg
 export const toParameters = <S extends ArraySignature>(signature: S, args: ArrayArguments<S>): Array<Parameter> =>
   Object.keys(signature).map((name) => array(signature[name]!, args[name]!))
 
-/** Returns the SQL declarations of the parameters. Each name starts with `prefix`. */
-export const declarations = (signature: ArraySignature, prefix = "a_"): string =>
-  Object.entries(signature).map(([name, type]) => `${prefix}${name} ${type}[]`).join(", ")
+/** Returns the SQL declarations of the parameters. Each name starts with `a_`. */
+export const declarations = (signature: ArraySignature): string =>
+  Object.entries(signature).map(([name, type]) => `a_${name} ${type}[]`).join(", ")
 
 export const names = (signature: ArraySignature, prefix = "a_"): string =>
   Object.keys(signature).map((name) => prefix + name).join(", ")

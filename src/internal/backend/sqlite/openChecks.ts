@@ -42,14 +42,6 @@ const PAGE_BYTES = 2_048
 /** Size of the SQLite file header. A shorter file is not a database. */
 const HEADER_BYTES = 100n
 
-/** Header fields of the main database file, ignoring the WAL. */
-interface DatabaseHeader {
-  readonly applicationId: number
-  readonly format: number
-  /** The expected file size: page count times page size. */
-  readonly bytes: number
-}
-
 export const statIfExists = (file: string) => fs.statSync(file, { bigint: true, throwIfNoEntry: false })
 
 export const pragma = (db: DatabaseSync, name: string): number =>
@@ -65,9 +57,11 @@ export const withImmutableConnection = <A>(filename: string, read: (db: Database
   }
 }
 
-export const readHeader = (db: DatabaseSync): DatabaseHeader => ({
+/** Reads header fields of the main database file, ignoring the WAL. */
+export const readHeader = (db: DatabaseSync) => ({
   applicationId: pragma(db, "application_id"),
   format: pragma(db, "user_version"),
+  /** The expected file size: page count times page size. */
   bytes: pragma(db, "page_count") * pragma(db, "page_size")
 })
 
