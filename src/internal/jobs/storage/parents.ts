@@ -155,4 +155,5 @@ export const readResult = Effect.fnUntraced(
   }
 )
 
+/** Returns whether a job stays in this state until it is resubmitted, requeued or removed. */
 export const hasEnded = (state: State): state is "finished" | "dead" => state === "finished" || state === "dead"

@@ -9,6 +9,7 @@ import { withinWait } from "../../transaction/storeWaits.ts"
 import type { UndecodableData } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
 import { decodeData } from "../definition/model.ts"
+import { hasEnded } from "../storage/parents.ts"
 import type { JobSnapshot, JobSubscriber } from "./subscriber.ts"
 
 /**
@@ -39,9 +40,6 @@ export const toChange = (
     ? Result.succeed({ type: model.type, id, state: value.state, data: undefined })
     : Result.map(decodeData(model, id, value.data), (data) => ({ type: model.type, id, state: value.state, data }))
 
-/** Returns whether a job stays in this state until it is resubmitted, requeued or removed. */
-const isTerminal = (state: State | "removed"): boolean => state === "finished" || state === "dead"
-
 /**
  * Returns whether a subscriber has a change to deliver. Without `state`, any new version counts.
  *
@@ -54,7 +52,7 @@ const hasUndeliveredChange = (
 ): boolean =>
   state === undefined || latest.value.state === "removed"
     ? latest.version !== deliveredVersion
-    : (latest.value.state === state || (isTerminal(latest.value.state) && state !== "removed")) &&
+    : (latest.value.state === state || (hasEnded(latest.value.state) && state !== "removed")) &&
       latest.version !== stateWaitVersion
 
 /**

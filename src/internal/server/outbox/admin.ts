@@ -135,12 +135,11 @@ export const counts = Effect.fnUntraced(
   function*(service: unknown): Effect.fn.Return<DurableCounts, InvalidOption, Transaction> {
     const name = yield* resolveName(service)
     const tx = yield* CurrentAttempt
-    const models = (yield* readJobScopes(tx, name)).map(({ model }) => model)
+    const scopes = yield* readJobScopes(tx, name)
     const waiting = (yield* WaitingCount.in(tx.prefix, [name]).get(tx, [], true)) ?? 0
     const sums = { pending: waiting, running: 0, finished: 0, dead: 0 }
-    for (
-      const tagCounts of yield* Effect.forEach(models, (model) => Listing.counts(model), { concurrency: "unbounded" })
-    ) {
+    const byTag = yield* Effect.forEach(scopes, ({ model }) => Listing.counts(model), { concurrency: "unbounded" })
+    for (const tagCounts of byTag) {
       for (const state of STATES) sums[state] += tagCounts[state]
     }
     return sums
