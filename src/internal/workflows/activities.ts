@@ -192,8 +192,15 @@ export const recordOffers = (context: Context.Context<never>, isResumed: boolean
     // A resume adds the element of a `DurableQueue` again, in case an operator has removed it.
     const isRepeated = queue.startsWith(DURABLE_QUEUE_PREFIX) && recorded && (isResumed || recorded.isRetried) &&
       history.get(["deferred", `${queue}/${id}`]) === undefined
+    // The function sees the recorded exit, so it would not retry a failure.
+    const repeat = (failures: number): Effect.Effect<unknown> =>
+      Effect.catch(offer, (error) =>
+        Effect.andThen(
+          logWarning(`${formatAddress(address)}: ${subject.name} failed and will be retried`, error),
+          Effect.delay(repeat(failures + 1), backoffMillis(failures))
+        ))
     return calls.perform(frame.call, path, Values.orDefectExit(exit)).pipe(
-      Effect.tap(isRepeated ? services.outside(Effect.ignore(offer)) : Effect.void),
+      Effect.tap(isRepeated ? services.outside(repeat(0)) : Effect.void),
       Effect.flatMap((stored) => decodeStored(subject, OFFER_SCHEMAS, stored)),
       Effect.flatMap((exit) => exit as Exit.Exit<string, PersistedQueueError>)
     )

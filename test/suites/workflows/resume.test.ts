@@ -63,6 +63,26 @@ workflowSuite("resume", (test) => {
     )
   }
 
+  test(
+    "a resume adds a removed DurableQueue element again although the queue fails at first",
+    Effect.gen(function*() {
+      let failuresLeft = 0
+      const failure = Effect.fail(new PersistedQueue.PersistedQueueError({ message: "down" }))
+      const flaky = PersistedQueue.layer.pipe(
+        Layer.updateService(PersistedQueue.PersistedQueueStore, (store) => ({
+          ...store,
+          offer: (options) => Effect.suspend(() => failuresLeft-- > 0 ? failure : store.offer(options))
+        })),
+        Layer.provide(DgenPersistence.layerPersistedQueue)
+      )
+      yield* startProcess(Layer.provide(Flow.toLayer((payload) => DurableQueue.process(Mail, payload)), flaky))
+      yield* Effect.all([start(), untilStatus("suspended"), removeElements])
+      failuresLeft = 2
+      yield* Effect.all([resume, untilStatus("suspended")])
+      assert.strictEqual(yield* removeElements, 1)
+    })
+  )
+
   const trip = (log: Array<string>, added: Body = Effect.succeed("")) =>
     inOrder(undoable(log, "car"), added, undoable(log, "hotel"), awaitGate)
   const untilEnded = Effect.map(until(detailOf(), ({ status }) => status !== "running"), ({ status }) => status)
