@@ -1,6 +1,6 @@
 /** Tests the order and timing of claims, and concurrency limits. */
 import { assert } from "@effect/vitest"
-import { Clock, Deferred, Duration, Effect, Fiber, Option, Schedule } from "effect"
+import { Clock, Deferred, Duration, Effect, Fiber, Option, Schedule, Schema } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { idle } from "../../support/idle.ts"
@@ -379,6 +379,20 @@ jobsSuite("claim order, concurrency limits and timing", ({ live, timed }) => {
       yield* transact(Keyed.resubmit("d", { scheduledAt: 1 }))
       assert.strictEqual((yield* acceptNow(Keyed))!.id, "d")
       assert.strictEqual(Option.getOrThrow(yield* Keyed.accept()).attempt, 2)
+    })
+  )
+
+  live(
+    "a parked job does not wait for the undecodable jobs before it",
+    Effect.gen(function*() {
+      const Old = Jobs.make("keyed", { data: Schema.Int, maxRunningPerConcurrencyKey: 1 })
+      const New = Jobs.make("keyed", { data: Schema.Union([Schema.Int, Schema.String]) })
+      yield* inOtherProcess(transact(
+        Effect.forEach([0, "new", "new", 0], (data, id) => New.add(id, data, { concurrencyKey: 5, scheduledAt: 1 }))
+      ))
+      const [first] = yield* drain(Old)
+      yield* transact(Old.finish(first!))
+      assert.strictEqual(Option.getOrUndefined(yield* Old.accept({ timeout: "1 minute" }))?.id, 3)
     })
   )
 })

@@ -211,8 +211,7 @@ export const postponeUndecodable = (
   }
   const delay = undecodableDelayMillis(model, waited)
   const scheduledAt = Math.min(timeMillis + delay, 1_000 * (1 + Math.floor((timeMillis + fraction * delay) / 1_000)))
-  writeJob(jobScope, id, row, { ...row, scheduledAt, order: undefined, undecodableSince: since, error })
-  return Effect.void
+  return writeJobAndUnpark(jobScope, id, row, { ...row, scheduledAt, order: undefined, undecodableSince: since, error })
 }
 
 /** Returns a running job to its previous position in the queue, without counting the attempt. */
