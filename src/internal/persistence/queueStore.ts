@@ -21,7 +21,7 @@ import * as Model from "../jobs/definition/model.ts"
 import { addInScope } from "../jobs/operations/operations.ts"
 import { load, prefetchRows, readEnded, tryLoad } from "../jobs/storage/indexes.ts"
 import { hasEnded } from "../jobs/storage/parents.ts"
-import { removeEnded } from "../jobs/storage/removal.ts"
+import { eraseJob, removeEnded } from "../jobs/storage/removal.ts"
 import { listTypeNames } from "../jobs/storage/typeFamilies.ts"
 import { allReads } from "../runtime/eager.ts"
 import { captureContext } from "../telemetry/userContext.ts"
@@ -29,7 +29,7 @@ import { CurrentTenant, type TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { forbidInHandler } from "../transaction/handlerGuard.ts"
 import { transact } from "../transaction/retryLoop.ts"
-import { DURABLE_QUEUE_PREFIX, isFinished, readEntry, readState } from "../workflows/layout.ts"
+import { DURABLE_QUEUE_PREFIX, isFinished, offerOf, readEntry, readState } from "../workflows/layout.ts"
 import { formatName, nameToElement, QUEUE_TYPE_PREFIX, queueJobType } from "./layout.ts"
 import { QueueConsumer } from "./queueConsumer.ts"
 
@@ -55,19 +55,21 @@ const failure = (operation: string, cause: { readonly message: string }) =>
 const decodeDurableElement = Schema.decodeUnknownOption(Schema.Struct({ token: TokenParsed.FromString }))
 
 /**
- * Returns whether an unfinished execution has the result of an element of a `DurableQueue`, or `undefined` if there is no
- * such execution. Every replay offers the element again. A worker stores the result before it completes the element, so a
- * completed element without a result belongs to an earlier execution with the same id (rule W5).
+ * Reads what an unfinished execution knows of its element of a `DurableQueue`. Returns `undefined` if there is no such
+ * execution. An element belongs to an earlier execution with the same id (rule W5) if it is older than an execution that has not
+ * offered it. So does a completed element without a result, because a worker stores the result first.
  */
-const readHasResult = Effect.fnUntraced(function*(tx: Attempt, element: unknown) {
+const readExecution = Effect.fnUntraced(function*(tx: Attempt, element: unknown) {
   const token = Option.getOrUndefined(decodeDurableElement(element))?.token
   if (token === undefined) return undefined
   const address = { workflow: token.workflowName, id: token.executionId }
-  const [state, result] = yield* allReads([
+  const [state, offer, result] = yield* allReads([
     readState(tx, address),
+    readEntry(tx, address, "history", offerOf(token.deferredName)),
     readEntry(tx, address, "history", ["deferred", token.deferredName])
   ])
-  return state === undefined || isFinished(state) ? undefined : result !== undefined
+  if (state === undefined || isFinished(state)) return undefined
+  return { startedAt: state.startedAt, hasOffered: offer !== undefined, hasResult: result !== undefined }
 })
 
 const offer = (model: Model.JobTypeModel, { deduplicate, delay, element, id, name }: Parameters<Store["offer"]>[0]) =>
@@ -76,11 +78,11 @@ const offer = (model: Model.JobTypeModel, { deduplicate, delay, element, id, nam
       const jobId = nameToElement(id)
       const isDurable = name.startsWith(DURABLE_QUEUE_PREFIX)
       const row = deduplicate === "untilExecuted" || isDurable ? yield* load(jobScope, jobId) : undefined
-      const isOpen = row !== undefined && row.state !== "finished"
-      const hasResult = isDurable && !isOpen ? yield* readHasResult(jobScope.tx, element) : undefined
-      if (hasResult === true) return
+      const execution = isDurable ? yield* readExecution(jobScope.tx, element) : undefined
+      if (execution?.hasResult) return
+      if (row && execution?.hasOffered === false && row.addedAt < execution.startedAt) yield* eraseJob(jobScope, jobId)
       const isReleased = row !== undefined &&
-        (deduplicate === "untilExecuted" ? hasEnded(row.state) : hasResult === false)
+        (deduplicate === "untilExecuted" ? hasEnded(row.state) : execution !== undefined && row.state === "finished")
       const ifExists = isReleased ? "resubmit" : "ignore"
       const scheduledAt = delay &&
         Math.min(Model.MAX_TIME_MILLIS, Math.ceil(jobScope.tx.timeMillis + Duration.toMillis(delay)))

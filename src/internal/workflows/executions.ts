@@ -40,6 +40,7 @@ import * as Chunks from "../transaction/chunks.ts"
 import {
   type Address,
   decodeState,
+  DURABLE_QUEUE_PREFIX,
   type Entry,
   fitToKey,
   isFinished,
@@ -240,6 +241,8 @@ export const writeOnce = Effect.fnUntraced(function*(
     readOrdinal(tx, address)
   ])
   if (existing !== undefined || state?.status === "succeeded" || state?.status === "interrupted") return existing
+  // The result of a queue element cannot precede its execution, so that execution was removed.
+  if (state === undefined && String(path[1]).startsWith(DURABLE_QUEUE_PREFIX)) return undefined
   // The first run reads the whole history.
   if (state === undefined) yield* (signal(tx, address, state), setJob(tx, address, "finished", state))
   else if (!isOwn) yield* addToInbox(tx, address, state, path, ordinal)

@@ -265,7 +265,8 @@ export class History {
     const child = { workflow: path[1], id: path[2] }
     const reads = allReads([own, Layout.readState(tx, child), Layout.readEntry(tx, child, "result")])
     return Effect.map(reads, ([copy, state, result]) => {
-      if (copy?.value !== undefined) return copy
+      // Without an entry, the child is that of an earlier execution with this id.
+      if (copy === undefined || copy.value !== undefined) return copy
       // A child that has been resumed ends again.
       if (state !== undefined) return Layout.isFinished(state) ? result : undefined
       return { at: tx.timeMillis, value: defectExit(Layout.missingExecution(child)) }

@@ -31,6 +31,9 @@ export const workflowsPrefix = (tenantPrefix: Uint8Array): Uint8Array => Workflo
 /** Effect gives the queue and the deferreds of a `DurableQueue` names with this prefix. */
 export const DURABLE_QUEUE_PREFIX = "DurableQueue/"
 
+/** Returns the path of the first offer of a `DurableQueue` element, given the name of its result. */
+export const offerOf = (result: string): Path => ["value", `offer/${result}#1`]
+
 /** Effect gives the deferred or the activity of a `DurableClock` a name with this prefix. */
 export const SLEEP_PREFIX = "DurableClock/"
 

@@ -97,8 +97,6 @@ const isTimer = (key: string): boolean => key.startsWith(`["deferred","${Layout.
 
 const isQueueResult = (key: string): boolean => key.startsWith(`["deferred","${Layout.DURABLE_QUEUE_PREFIX}`)
 
-const offerOf = (result: string): Layout.Path => ["value", `offer/${result}#1`]
-
 const causeOf = (entry: Layout.Entry | undefined) =>
   (entry?.value as Extract<StoredExit, { readonly _tag: "Failure" }> | undefined)?.cause
 
@@ -261,7 +259,7 @@ const awaitChildAgain = Effect.fnUntraced(function*(tx: Attempt, parent: Layout.
  * the queue ignores an offer until then.
  */
 const offerAgain = (tx: Attempt, address: Layout.Address, name: string, offer: Layout.Entry | undefined) => {
-  const [job, key] = [toQueueJob(name), Layout.keyOf(tx, address, "history", offerOf(name))]
+  const [job, key] = [toQueueJob(name), Layout.keyOf(tx, address, "history", Layout.offerOf(name))]
   if (offer !== undefined) Layout.writeEntry(tx, key, { ...offer, isRetried: true })
   return job === undefined ? Effect.void : eraseJob(genericJobScope(tx, job.type), job.id)
 }
@@ -289,7 +287,7 @@ const toPages = (address: Layout.Address, history: Recorded, cut: number): Reado
     if (path[0] === "child") return [(tx) => awaitChildAgain(tx, address, path)]
     const clear: Write = (tx) => Effect.sync(() => Chunks.clear(tx, Layout.keyOf(tx, address, "history", path)))
     if (!isQueueResult(key)) return isDiscarded(key) ? [clear] : []
-    const [name, offerKey] = [path[1] as string, Layout.toEventKey(offerOf(path[1] as string))]
+    const [name, offerKey] = [path[1] as string, Layout.toEventKey(Layout.offerOf(path[1] as string))]
     const offer = isDiscarded(offerKey) ? undefined : history.entries.get(offerKey)
     return [(tx) => Effect.andThen(clear(tx), offerAgain(tx, address, name, offer))]
   })
