@@ -142,6 +142,13 @@ describe("PostgresBackend.layer", () => {
     () => ({ url: url.replace("postgres@", "reader@"), schema: freshSchema() }),
     () => run("CREATE ROLE reader SUPERUSER LOGIN; ALTER ROLE reader SET default_transaction_read_only = on")
   )
+  testBuildFailure(
+    "the PostgreSQL layer explains a store whose tables have no rows",
+    "InvalidArgument",
+    "schema-only dump",
+    () => ({ url, schema: freshSchema() }),
+    (schema) => run(`${PostgresBackend.sql(schema)} TRUNCATE ${schema}.meta`)
+  )
   it.live("the PostgreSQL layer says what to install when the pg package is missing", () =>
     Effect.gen(function*() {
       const missing = Object.assign(new Error("Cannot find package 'pg' imported from here"), {

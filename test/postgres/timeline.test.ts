@@ -170,6 +170,14 @@ describe("the PostgreSQL driver on a server without its store", () => {
       assert.strictEqual(yield* retrying(read(backend, "key")), "ours")
     }))
 
+  it.live("a read of a PostgreSQL store that lacks a table names that table", () =>
+    Effect.gen(function*() {
+      const schema = freshSchema()
+      const backend = yield* open(schema)
+      yield* run(`DROP TABLE ${schema}.hot_values CASCADE`)
+      assert.include((yield* Effect.flip(read(backend, "key"))).message, "hot_values")
+    }))
+
   it.live("a primary that is made read-only serves no reads or writes until it is writable again", () =>
     Effect.gen(function*() {
       const backend = yield* open(freshSchema())

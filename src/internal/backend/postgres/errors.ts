@@ -158,7 +158,14 @@ export const tryRead = <A>(run: () => Promise<A>): Effect.Effect<A, BackendError
  * check finds the cause.
  */
 export const toAttemptError = (cause: unknown, operation: PostgresOperation): BackendError.BackendError =>
-  isWrongServer(cause) ? incarnationEndedError() : toBackendError(cause, operation)
+  isMissingObject(cause)
+    ? unavailable(
+      `a part of the store is missing: ${formatThrownMessage(cause)}. Restore the store, or wait for its restore`,
+      cause
+    )
+    : isWrongServer(cause)
+    ? incarnationEndedError()
+    : toBackendError(cause, operation)
 
 /** Creates a retryable error for an operation that had no effect. */
 export const unavailable = (message: string, cause?: unknown): BackendError.BackendError =>

@@ -41,7 +41,10 @@ const readStoreId = async (connection: Connection, schema: string, mustWrite: bo
   const mayWrite = `has_table_privilege(to_regclass(${data}), 'INSERT, UPDATE, DELETE')`
   const [row, other] = await connection.query(`SELECT format, store::text, ${mayWrite} FROM ${meta}`)
   if (row === undefined) {
-    return rejectOption(`schema ${schema} has a table "meta" that effect-dgen did not create. Choose another schema`)
+    return rejectOption(
+      `the table "meta" in schema ${schema} is empty, as after a schema-only dump, a TRUNCATE or an unfinished restore. ` +
+        "Restore the store's rows, or use a new schema for an empty store"
+    )
   }
   // The id selects the advisory locks, so processes that chose different rows would not exclude each other.
   if (other !== undefined) {
