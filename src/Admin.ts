@@ -498,7 +498,7 @@ export const deadLetters: {
     id: string
   ) => Effect.Effect<void, ServerLookupError | DeadLetterNotFound, Transaction>
 
-  /** Permanently deletes all dead letters of a server and returns their number. Runs its own transaction. */
+  /** Permanently deletes all dead letters of a server and returns their number. Runs its own transactions. */
   readonly removeAll: (
     definition: string,
     tuid: Tuple.Tuple

@@ -23,6 +23,7 @@ import { formatThrownMessage } from "./internal/diagnostics/formatError.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
 import type { Page } from "./internal/encoding/page.ts"
 import * as DeadLetters from "./internal/queue/deadLetters.ts"
+import { discardDeadLetter, discardDeadLetters, releaseTimer } from "./internal/queue/discard.ts"
 import * as Envelopes from "./internal/queue/envelope.ts"
 import { formatStamp } from "./internal/queue/ids.ts"
 import {
@@ -188,7 +189,9 @@ export const consume = (
         attempts,
         bytes: new Uint8Array(message)
       }))
-      return items.length === 0 ? Effect.succeed(consumed) : Effect.as(keys.afterConsume(tx), consumed)
+      if (items.length === 0) return Effect.succeed(consumed)
+      const released = allReads(items.map(({ message }) => releaseTimer(tx, keys, message)))
+      return Effect.as(Effect.flatMap(released, () => keys.afterConsume(tx)), consumed)
     })
   })
 
@@ -407,16 +410,16 @@ export const remove = (
 ): Effect.Effect<void, DeadLetterNotFound, Transaction> =>
   withQueue(
     queue,
-    (tx, keys) => Effect.flatMap(DeadLetters.remove(tx, keys, id), (row) => requireFound(row !== undefined, id))
+    (tx, keys) => Effect.flatMap(discardDeadLetter(tx, keys, id), (isFound) => requireFound(isFound, id))
   )
 
 /**
  * Permanently deletes all dead letters and returns their number. The items in the queue are not affected.
  *
- * The operation runs its own transaction. Fails with `BackendError`.
+ * The operation runs its own transactions. Fails with `BackendError`.
  *
  * @since 0.1.0
  * @category dead letters
  */
 export const removeAll = (queue: DgenQueue): Effect.Effect<number, BackendError, Tenant> =>
-  transact(Effect.tap(deadLetterCount(queue), () => writeToQueue(queue, DeadLetters.purge)))
+  discardDeadLetters((body) => transact(withQueue(queue, body)))

@@ -14,6 +14,7 @@ import { equalsBytes } from "../../Tuple.ts"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Counters from "../encoding/counters.ts"
+import { releaseTimer } from "../queue/discard.ts"
 import * as Envelopes from "../queue/envelope.ts"
 import { formatStamp } from "../queue/ids.ts"
 import { isFailing } from "../queue/itemHeader.ts"
@@ -27,7 +28,6 @@ import { abandonMessage, clearLock, clearLockedMessage, writeDeadLetter } from "
 import * as Header from "./storage/header.ts"
 import type { ServerKeys } from "./storage/layout.ts"
 import { recordUnhandled } from "./storage/unhandledHistory.ts"
-import { acceptTimerMessage } from "./timers/fire.ts"
 
 /** A queued message, or the message that holds the lock. */
 export type FoundMessage =
@@ -116,9 +116,7 @@ export const deadLetterMessage = Effect.fnUntraced(function*(tx: Attempt, keys: 
 
 export const removeMessage = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, found: FoundMessage) {
   const id = yield* detach(tx, keys, found)
-  const timer = Envelopes.tryDecode(found.message)?.timer
-  // This deletes the id record of a timer that fires no more. A repeating timer continues.
-  if (timer !== undefined) yield* acceptTimerMessage(tx, keys, timer)
+  yield* releaseTimer(tx, keys, found.message)
   yield* abandonMessage(tx, keys, { id, message: found.message }, Replies.removed)
   yield* recordUnhandled(tx, keys, { ...found, id }, "removed")
 })

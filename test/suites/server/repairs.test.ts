@@ -1,7 +1,7 @@
 /** Tests the stored error of a failing message, and an operator's changes to a message (rule P3). */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Fiber } from "effect"
-import { Admin, DgenQueue, Tenant } from "effect-dgen"
+import { Effect, Fiber, Schedule, Schema } from "effect"
+import { Admin, DgenQueue, DgenServer, Tenant } from "effect-dgen"
 import { idle } from "../../support/idle.ts"
 import { storeSuite } from "../store.ts"
 import {
@@ -17,6 +17,10 @@ import {
   TUID
 } from "./desk.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, scan, until } from "./support.ts"
+
+class Alarm
+  extends DgenServer.Service<Alarm>()("Alarm", { state: Schema.Null, messages: { Ring: DgenServer.cast() } })
+{}
 
 const WAIT = { timeout: "1 minute" } as const
 
@@ -166,6 +170,47 @@ storeSuite((name, backend) => {
         control.isFixed = true
         yield* operate("remove", id)
         yield* until(server.state, (state) => state!.items.length === 1)
+        yield* assertConsistent
+      })
+    )
+    for (const operation of ["remove", "removeAll"] as const) {
+      test(
+        `a timer can be set again with ifExists ignore after ${operation} has deleted its dead letter`,
+        Effect.gen(function*() {
+          const { server } = yield* startElsewhere()
+          const setTimer = (id: string) => server.castLater("Put", id, { delay: 1, id: "timer", ifExists: "ignore" })
+          yield* setTimer("crash")
+          yield* operate("deadLetter", (yield* failing()).id)
+          const [letter] = yield* deadLetters
+          if (operation === "removeAll") assert.strictEqual(yield* Admin.deadLetters.removeAll("Desk", TUID), 1)
+          else yield* Tenant.transact(Admin.deadLetters.remove("Desk", TUID, letter!.id))
+          yield* setTimer("next")
+          yield* until(server.state, (state) => state?.items.length === 1)
+          yield* assertConsistent
+        })
+      )
+    }
+    test(
+      "consuming the messages of fired timers and removing several pages of their dead letters leaves no timer id",
+      Effect.gen(function*() {
+        const queue = Alarm.queue({ tuid: TUID })
+        const behaviour = Alarm.behaviour({
+          init: Effect.succeed(null),
+          handlers: { Ring: () => Effect.die("broken") }
+        })
+        const options = { deadLetterThreshold: 1, restart: Schedule.spaced(1), tuid: TUID }
+        yield* Tenant.transact(Effect.replicateEffect(Alarm.castLaterTx("Ring", { delay: 1, tuid: TUID }), 102))
+        yield* Effect.scoped(
+          Effect.andThen(
+            Alarm.start(behaviour, options),
+            until(Tenant.transact(DgenQueue.deadLetterCount(queue)), (count) => count === 102)
+          )
+        )
+        const { items } = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
+        yield* Tenant.transact(DgenQueue.requeue(queue, items[0]!.id))
+        yield* Tenant.transact(DgenQueue.consume(queue, 1))
+        assert.strictEqual(yield* DgenQueue.removeAll(queue), 101)
+        assert.deepStrictEqual((yield* scan(TUID)).filter(([kind]) => kind === "timerId"), [])
         yield* assertConsistent
       })
     )

@@ -158,7 +158,8 @@ export type TuidPrefix<Tuid> = Tuid extends readonly [infer First, ...infer Rest
  *
  * `ifExists` applies if a timer with this `id` is pending, or has fired and its message has not been handled yet.
  * `"replace"` (the default) replaces that timer and discards its message. `"ignore"` changes nothing, even if the
- * message or the schedule differs. Use it for a timer that is set at every start.
+ * message or the schedule differs. Use it for a timer that is set at every start. A dead letter counts as an
+ * unhandled message until it is removed.
  *
  * @since 0.1.0
  * @category models

@@ -283,21 +283,3 @@ const updateAlarm = (tx: Attempt, keys: ServerKeys, alarmMillis: number | undefi
   const due = dueMillis === Infinity ? undefined : dueMillis
   if (alarmMillis !== due) moveAlarm(tx, keys, alarmMillis, due)
 }
-
-/**
- * Returns whether a timer's message is still valid, which means that the timer has not been set again or cancelled
- * since it fired (rule T3). Deletes the id record if the timer has fired for the last time.
- */
-export const acceptTimerMessage = (
-  tx: Attempt,
-  keys: ServerKeys,
-  { id, generation, isDetached }: NonNullable<Envelopes.Envelope["timer"]>
-): Effect.Effect<boolean> => {
-  // The message passed this check earlier, then acquired the lock and was requeued. It stays valid.
-  if (isDetached) return Effect.succeed(true)
-  return Effect.map(TimerIds.of(keys).get(tx, [id]), (idRecord) => {
-    if (idRecord === undefined || !Tuple.equalsBytes(idRecord.generation, generation)) return false
-    if (idRecord.position === undefined) TimerIds.of(keys).clear(tx, [id])
-    return true
-  })
-}

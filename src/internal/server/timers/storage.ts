@@ -9,9 +9,8 @@
  *    the message is handled.
  */
 import * as Predicate from "effect/Predicate"
-import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import { packValue, unpackValue } from "../../encoding/codec.ts"
+import type { TimerPosition } from "../../queue/timerIds.ts"
 import type { CronSource } from "../../recurrence/cronExpression.ts"
 import type { MissedPolicy } from "../../recurrence/missed.ts"
 import * as Key from "../../table/key.ts"
@@ -23,19 +22,14 @@ import type { ServerKeys } from "../storage/layout.ts"
 import { ServerSpace } from "../storage/spaces.ts"
 import * as TimerMessages from "../storage/timerMessages.ts"
 
+export { TimerIds } from "../../queue/timerIds.ts"
+
 const FORMAT = 1
 
 /** The stored schedule of a repeating timer. */
 export type TimerRecurrence =
   & ({ readonly every: number; readonly first: number } | CronSource)
   & { readonly missed: MissedPolicy }
-
-/** The sort position of a timer among its server's timers (invariant 1). */
-export interface TimerPosition {
-  readonly due: number
-  readonly version: number | bigint
-  readonly index: number
-}
 
 export interface StoredTimer extends TimerPosition {
   readonly id: string
@@ -104,34 +98,3 @@ export const toTimerRow = ({ chunkKeys, key, value }: Table.Row<TimerKey, Value.
   const [due = -Infinity, version = 0, index = 0] = key ?? []
   return { timer: value && isTime(due) ? { due, version, index, ...value } : undefined, due, keys: chunkKeys! }
 }
-
-/** The record stored under a timer's id. `position` is `undefined` once the timer has fired for the last time. */
-export interface TimerIdRecord {
-  readonly generation: Uint8Array
-  readonly position: TimerPosition | undefined
-}
-
-const encodeIdRecord = ({ generation, position }: TimerIdRecord): Uint8Array =>
-  packValue([
-    FORMAT,
-    generation,
-    // A 64-bit version does not fit in a number.
-    position === undefined ? null : [position.due, String(position.version), position.index]
-  ])
-
-const decodeIdRecord = (bytes: Uint8Array): TimerIdRecord | undefined => {
-  const data = Result.getOrUndefined(unpackValue(bytes))
-  if (!Array.isArray(data) || data[0] !== FORMAT || !(data[1] instanceof Uint8Array)) return undefined
-  const [, generation, position] = data as [unknown, Uint8Array, unknown]
-  if (!Array.isArray(position)) return { generation, position: undefined }
-  const [due, version, index] = position as Array<unknown>
-  const isValid = isTime(due) && typeof index === "number" && typeof version === "string" && /^\d{1,20}$/.test(version)
-  return { generation, position: isValid ? { due, version: BigInt(version), index } : undefined }
-}
-
-/** A missing or damaged id record means that there is no timer. */
-export const TimerIds = Table.make(ServerSpace, "timerId", {
-  key: [Key.string("id")],
-  value: Value.custom(encodeIdRecord, decodeIdRecord),
-  about: "The id record of a timer: its generation and its position."
-})

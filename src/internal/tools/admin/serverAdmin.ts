@@ -14,8 +14,8 @@ import { formatValue } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { descriptionChecksum } from "../../encoding/schemaDescription.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
+import { discardDeadLetter, discardDeadLetters } from "../../queue/discard.ts"
 import * as Envelopes from "../../queue/envelope.ts"
-import { DeadLetterCount } from "../../queue/layout.ts"
 import * as Queue from "../../queue/queue.ts"
 import { MAX_MESSAGE_BYTES, transactionSendMetadata } from "../../server/client/enqueue.ts"
 import { checkSendOptions } from "../../server/client/sendOptions.ts"
@@ -86,18 +86,11 @@ export const requeueAllDeadLetters = Effect.fnUntraced(function*(server: Input.S
 
 export const removeDeadLetter = Effect.fnUntraced(function*(input: ServerItem) {
   const { keys, tx } = yield* findServer(input)
-  if ((yield* DeadLetters.remove(tx, keys, input.id)) === undefined) {
-    return yield* deadLetterNotFound(tx, keys, input.id)
-  }
+  if (!(yield* discardDeadLetter(tx, keys, input.id))) return yield* deadLetterNotFound(tx, keys, input.id)
 })
 
 export const removeAllDeadLetters = (server: Input.Server) =>
-  runTransaction(Effect.fnUntraced(function*(tx) {
-    const { keys } = yield* findServer(server)
-    const count = yield* Queue.count(tx, DeadLetterCount.prefixOf(keys))
-    DeadLetters.purge(tx, keys)
-    return yield* Effect.as(Queue.dieIfAborted(tx), count)
-  }))
+  discardDeadLetters((body) => runTransaction((tx) => Effect.flatMap(findServer(server), ({ keys }) => body(tx, keys))))
 
 /**
  * Returns the lock of a server, or `None` if it is not locked. Unlike the other queries, this is not a snapshot read.

@@ -1,0 +1,62 @@
+/**
+ * Deletes messages that will never be handled. The id record of a fired timer lasts as long as its message, also as a dead
+ * letter. If it lasted longer, `ifExists: "ignore"` would never set that timer again.
+ */
+import * as Effect from "effect/Effect"
+import * as Bytes from "../encoding/bytes.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import * as DeadLetters from "./deadLetters.ts"
+import * as Envelopes from "./envelope.ts"
+import { DeadLetterCount, type QueueKeys } from "./layout.ts"
+import * as Queue from "./queue.ts"
+import { acceptTimerMessage, TimerIds } from "./timerIds.ts"
+
+const PAGE_LETTERS = 100
+
+/** Deletes the id record of the message's timer, if that timer fires no more. A repeating timer continues. */
+export const releaseTimer = (tx: Attempt, keys: QueueKeys, message: Uint8Array): Effect.Effect<unknown> => {
+  const timer = Envelopes.tryDecode(message)?.timer
+  return timer === undefined ? Effect.void : acceptTimerMessage(tx, keys, timer)
+}
+
+/** Deletes a dead letter, and returns whether it existed. */
+export const discardDeadLetter = (tx: Attempt, keys: QueueKeys, id: string): Effect.Effect<boolean> =>
+  Effect.flatMap(
+    DeadLetters.remove(tx, keys, id),
+    (row) => row === undefined ? Effect.succeed(false) : Effect.as(releaseTimer(tx, keys, row.message), true)
+  )
+
+interface Progress {
+  readonly count: number
+  readonly cursor: string | undefined
+}
+
+/** Deletes the dead letters of timers in one page. The last page deletes all dead letters. */
+const discardPage = Effect.fnUntraced(function*(tx: Attempt, keys: QueueKeys, from: string | undefined) {
+  const counter = DeadLetterCount.prefixOf(keys)
+  if (yield* TimerIds.of(keys).has(tx, [], true)) {
+    const { cursor, items } = yield* DeadLetters.page(tx, keys, { limit: PAGE_LETTERS, cursor: from })
+    if (cursor !== undefined) {
+      const fired = items.filter(({ message }) => Envelopes.tryDecode(message)?.timer !== undefined)
+      return { count: (yield* Effect.filter(fired, ({ id }) => discardDeadLetter(tx, keys, id))).length, cursor }
+    }
+    // The page is a snapshot read, and no dead letter may be added or requeued unseen.
+    tx.addReadConflict(Bytes.singleKeyRange(counter))
+    for (const { message } of items) yield* releaseTimer(tx, keys, message)
+  }
+  const count = yield* Queue.count(tx, counter)
+  DeadLetters.purge(tx, keys)
+  return { count, cursor: undefined }
+})
+
+/** Deletes all dead letters, and returns their number. `transact` runs one transaction on their queue. */
+export const discardDeadLetters = Effect.fnUntraced(function*<E, R>(
+  transact: (body: (tx: Attempt, keys: QueueKeys) => Effect.Effect<Progress>) => Effect.Effect<Progress, E, R>
+) {
+  for (let total = 0, from: string | undefined;;) {
+    const { count, cursor }: Progress = yield* transact((tx, keys) => discardPage(tx, keys, from))
+    total += count
+    if (cursor === undefined) return total
+    from = cursor
+  }
+})
