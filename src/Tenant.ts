@@ -20,6 +20,7 @@ import * as Result from "effect/Result"
 import * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
 import type { BackendError } from "./BackendError.ts"
+import { retryIdempotent } from "./internal/backend/shared/directory.ts"
 import { backendError } from "./internal/backend/shared/errors.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
 import { InvalidOption } from "./internal/diagnostics/invalidOption.ts"
@@ -29,7 +30,7 @@ import { ActivityRecorder, CurrentActivityRecorder } from "./internal/tenant/act
 import { CleanupQueue } from "./internal/tenant/cleanupQueue.ts"
 import { EnqueueBatcher } from "./internal/tenant/enqueueBatcher.ts"
 import { KeyWatcher } from "./internal/tenant/keyWatcher.ts"
-import { userPrefix } from "./internal/tenant/layout.ts"
+import { copyKey, userPrefix } from "./internal/tenant/layout.ts"
 import { makeIdSource } from "./internal/tenant/limits.ts"
 import { CurrentLocalHosts } from "./internal/tenant/localHosts.ts"
 import { CurrentLogTrimmer, LogTrimmer } from "./internal/tenant/logTrimmer.ts"
@@ -59,11 +60,24 @@ const closedWithScope = <A extends { close(): Effect.Effect<unknown> }>(part: A)
 const failInvalidArgument = (message: string): Effect.Effect<never, BackendError> =>
   Effect.fail(backendError("InvalidArgument", message))
 
+/** Returns whether `effect-dgen copy` has begun to fill a tenant and has not verified it. It cannot fill a memory store. */
+const isUnfinishedCopy = ({ begin, name }: Backend["Service"], prefix: Uint8Array) =>
+  name === "memory" ? Effect.succeed(false) : retryIdempotent(Effect.acquireUseRelease(
+    begin,
+    (driver) => Effect.map(driver.get(copyKey(prefix)), (checkpoint) => checkpoint !== undefined),
+    (driver) => Effect.sync(() => driver.close())
+  ))
+
 const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
   yield* checkPath("Tenant.layer", path)
   const backend = yield* Backend
   const { epoch } = backend.timeline
   const prefix = yield* backend.directory.open(path)
+  if (yield* isUnfinishedCopy(backend, prefix)) {
+    return yield* failInvalidArgument(
+      `Tenant.layer: ${JSON.stringify(path)} is an unfinished copy. Run effect-dgen copy again to finish it`
+    )
+  }
   const instance = makeInstanceId(backend)
   const keyspace = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
   const context = yield* Effect.context<never>()
@@ -124,8 +138,8 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
  * tenant is removed or replaced. Its hosts, workers and servers end, and its transactions fail with the reason `Closed`.
  * It stops in the same way, with the reason `FormatMismatch`, when a newer library begins to migrate the store.
  *
- * Fails with `BackendError`. The reason is `InvalidArgument` if the path is invalid, `FormatMismatch` if the tenant has
- * a different format version, or any other failure of the store.
+ * Fails with `BackendError`. The reason is `InvalidArgument` if the path is invalid or names an unfinished copy,
+ * `FormatMismatch` if the tenant has a different format version, or any other failure of the store.
  *
  * **Example** (Two tenants in one store)
  *

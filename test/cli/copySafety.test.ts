@@ -30,8 +30,9 @@ const storeWith = Effect.fnUntraced(function*(...tenants: ReadonlyArray<string>)
     return found
   })
   for (const tenant of tenants) yield* put(tenant, tenant)
+  const open = (tenant: string) => provided(Layer.build(Layer.fresh(Tenant.layer([tenant]))))
   const endpoint = (tenant: string) => ({ backend, path: tenant.split("/"), name: tenant })
-  return { filename, url: `sqlite:${filename}`, transact, put, contents, at: endpoint }
+  return { filename, url: `sqlite:${filename}`, open, transact, put, contents, at: endpoint }
 })
 
 /** Runs the copy command. `answer` is the input for the confirmation prompt; omit it to run without a terminal. */
@@ -125,7 +126,9 @@ describe("effect-dgen copy", () => {
   it.live("copy verifies the target against the source's contents from before the copy", () =>
     Effect.gen(function*() {
       const [from, to] = [yield* storeWith("app"), yield* storeWith()]
-      const empty = Effect.forEach([from, to], (store) => store.transact("app", Transaction.clearRange([])))
+      const clear = Effect.orDie(Tenant.transact(Transaction.clearRange([])))
+      const running = [yield* from.open("app"), yield* to.open("app")]
+      const empty = Effect.forEach(running, (tenant) => Effect.provide(clear, tenant))
       assert.match(
         yield* failureMessage(copy(from.at("app"), to.at("app"), afterFirstBatch(empty))),
         /another process wrote/
@@ -136,12 +139,24 @@ describe("effect-dgen copy", () => {
     Effect.gen(function*() {
       for (const changed of ["source", "target"]) {
         const [from, to] = [yield* storeWith("app"), yield* storeWith()]
+        const running = yield* to.open("app")
+        const contents = Effect.provide(Tenant.transact(Transaction.getRange([])), running)
         yield* Effect.exit(copy(from.at("app"), to.at("app"), afterFirstBatch(Effect.interrupt)))
-        yield* (changed === "source" ? from : to).put("app", "later")
-        const before = yield* to.contents
+        if (changed === "source") yield* from.put("app", "later")
+        else yield* Effect.provide(Tenant.transact(Transaction.set(["later"], Uint8Array.of(1))), running)
+        const before = yield* contents
         assert.match(yield* failureMessage(copy(from.at("app"), to.at("app"), defaultOptions)), /cannot be resumed/)
-        assert.deepStrictEqual(yield* to.contents, before)
+        assert.deepStrictEqual(yield* contents, before)
       }
+    }))
+
+  it.live("a tenant layer refuses an unfinished copy until the copy is resumed", () =>
+    Effect.gen(function*() {
+      const [from, to] = [yield* storeWith("app"), yield* storeWith()]
+      yield* Effect.exit(copy(from.at("app"), to.at("app"), afterFirstBatch(Effect.interrupt)))
+      assert.match(String(yield* Effect.exit(to.put("app", "later"))), /unfinished copy/)
+      yield* copy(from.at("app"), to.at("app"), defaultOptions)
+      assert.deepStrictEqual(yield* to.contents, { app: ["app"] })
     }))
 
   it.live("copy rejects a source that is itself an unfinished copy", () =>
