@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
 import { Tenant } from "effect-dgen"
+import { TimerIds } from "../../src/internal/queue/timerIds.ts"
 import { alarmKey, moveAlarm } from "../../src/internal/server/storage/alarmIndex.ts"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import * as Rows from "../../src/internal/server/timers/storage.ts"
@@ -62,7 +63,7 @@ const moveTimerAhead = (millis: number) =>
     const keys = yield* serverKeys(makeTuid(1))
     yield* Tenant.transact(Effect.gen(function*() {
       const tx = yield* CurrentAttempt
-      const ids = Rows.TimerIds.of(keys)
+      const ids = TimerIds.of(keys)
       const record = (yield* ids.get(tx, ["often"]))!
       const rows = yield* tx.getRange(
         Rows.Timers.prefixOf(keys),

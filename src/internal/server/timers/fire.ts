@@ -17,6 +17,7 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
+import { TimerIds } from "../../queue/timerIds.ts"
 import { exceedsClockSkew, latestDue } from "../../recurrence/missed.ts"
 import type { RecurrenceRule } from "../../recurrence/occurrences.ts"
 import { allReads } from "../../runtime/eager.ts"
@@ -30,7 +31,7 @@ import { sweepExpired } from "../storage/markerExpiry.ts"
 import * as TimerMessages from "../storage/timerMessages.ts"
 import { toOccurrences } from "./options.ts"
 import * as TimerStorage from "./storage.ts"
-import { type StoredTimer, TimerCount, TimerIds, Timers } from "./storage.ts"
+import { type StoredTimer, TimerCount, Timers } from "./storage.ts"
 
 /** Maximum number of timers, and of message bytes, per transaction. The limits leave space for the batch's state. */
 const MAX_TIMERS_PER_TRANSACTION = 500

@@ -11,6 +11,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Queue from "../../queue/queue.ts"
+import { TimerIds } from "../../queue/timerIds.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -25,7 +26,7 @@ import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
 import { readFirstTimer } from "./fire.ts"
 import type { TimerSpec } from "./options.ts"
 import * as TimerStorage from "./storage.ts"
-import { TimerCount, TimerIds } from "./storage.ts"
+import { TimerCount } from "./storage.ts"
 
 /**
  * Maximum size of the message of a repeating timer. The transaction that fires it writes the message twice, after the

@@ -22,8 +22,6 @@ import type { ServerKeys } from "../storage/layout.ts"
 import { ServerSpace } from "../storage/spaces.ts"
 import * as TimerMessages from "../storage/timerMessages.ts"
 
-export { TimerIds } from "../../queue/timerIds.ts"
-
 const FORMAT = 1
 
 /** The stored schedule of a repeating timer. */

@@ -8,6 +8,7 @@ import * as JobRow from "../../../jobs/storage/row.ts"
 import * as JobSettings from "../../../jobs/storage/settings.ts"
 import * as Persistence from "../../../persistence/layout.ts"
 import * as Queue from "../../../queue/layout.ts"
+import * as TimerIds from "../../../queue/timerIds.ts"
 import * as Membership from "../../../server/host/membership.ts"
 import * as Reconciler from "../../../server/host/reconciler.ts"
 import * as Indexes from "../../../server/indexes/storage.ts"
@@ -58,6 +59,7 @@ export const TABLES = tablesOf([
   Idempotency,
   QueuedKeys,
   Timers,
+  TimerIds,
   TimerMessages,
   ReadyIndex,
   NotificationLog,
