@@ -110,8 +110,8 @@ const parseOptions = <R>(options: Options<R>): Effect.Effect<PostgresSettings<R>
  * Returns the SQL script that creates a store in `schema` (default `"effect_dgen"`). Use it if the application's role
  * may not create tables: run the script once as a privileged role, and build the layer with `migrate: false`.
  *
- * The script is atomic. In an existing store it only renews the SQL views and the comments. Throws a `BackendError` if the
- * schema name is invalid.
+ * The script is atomic. In an existing store it only renews the SQL views and the comments, and it raises an error if that
+ * store has another format version. This function throws a `BackendError` if the schema name is invalid.
  *
  * @since 0.1.0
  * @category migrations

@@ -103,7 +103,7 @@ describe("PostgresBackend.layer", () => {
           `SELECT m.*, (SELECT count(*) FROM pg_proc WHERE pronamespace = '${schema}'::regnamespace) FROM ${schema}.meta m`
         )
         const before = yield* contents
-        yield* run(PostgresBackend.sql(schema))
+        assert.include(String(yield* Effect.exit(run(PostgresBackend.sql(schema)))), `has format version ${format},`)
         for (const migrate of [true, false]) {
           const [tag, message] = yield* buildFailure({ url, schema, migrate })
           assert.strictEqual(tag, "FormatMismatch")

@@ -63,9 +63,9 @@ export const storeExistsSql = (schema: string): string =>
 
 /**
  * Builds a single statement that creates a store in a schema. If a store already exists, the statement does nothing, except
- * that `replacesViews` renews the views of a store of this format. An advisory lock serializes processes that start at the
- * same time. The statement checks for the schema first, because even `CREATE SCHEMA IF NOT EXISTS` requires the privilege
- * to create schemas.
+ * that `replacesViews` renews its views, or fails if it has another format. An advisory lock serializes processes that start
+ * at the same time. The statement checks for the schema first, because even `CREATE SCHEMA IF NOT EXISTS` requires the
+ * privilege to create schemas.
  */
 export const creationScript = (schema: string, replacesViews = false): string => {
   const s = Literals.identifier(schema)
@@ -73,7 +73,11 @@ export const creationScript = (schema: string, replacesViews = false): string =>
     `PERFORM pg_advisory_xact_lock(${CREATION_LOCK})`,
     `IF ${storeExistsSql(schema)} THEN ` +
     (replacesViews
-      ? `IF NOT EXISTS (SELECT FROM ${s}.meta WHERE format = ${FORMAT_VERSION}) THEN RETURN; END IF`
+      ? `IF NOT EXISTS (SELECT FROM ${s}.meta WHERE format = ${FORMAT_VERSION}) THEN ` +
+        `RAISE 'The store in schema % has format version %, but this script requires format version ${FORMAT_VERSION}. ` +
+        `It was not changed', ${
+          Literals.text(schema)
+        }, coalesce((SELECT min(format)::text FROM ${s}.meta), 'unknown'); END IF`
       : "RETURN"),
     `ELSE IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = ${Literals.text(schema)}) THEN ` +
     `CREATE SCHEMA IF NOT EXISTS ${s}; END IF`,
