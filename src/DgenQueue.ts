@@ -23,7 +23,7 @@ import { formatThrownMessage } from "./internal/diagnostics/formatError.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
 import type { Page } from "./internal/encoding/page.ts"
 import * as DeadLetters from "./internal/queue/deadLetters.ts"
-import { discardDeadLetter, discardDeadLetters, releaseTimer } from "./internal/queue/discard.ts"
+import { discardDeadLetter, discardDeadLetters, discardQueue, releaseTimer } from "./internal/queue/discard.ts"
 import * as Envelopes from "./internal/queue/envelope.ts"
 import { formatStamp } from "./internal/queue/ids.ts"
 import {
@@ -132,16 +132,6 @@ const failInvalidArgument = (tx: Attempt, problem: string, operation = ""): Effe
   return Effect.die(tx.failure)
 }
 
-/** Runs a write-only operation on a queue. Stops the transaction attempt if a write has failed. */
-const writeToQueue = (
-  queue: DgenQueue,
-  use: (tx: Attempt, keys: QueueKeys) => void
-): Effect.Effect<void, never, Transaction> =>
-  withQueue(queue, (tx, keys) => {
-    use(tx, keys)
-    return tx.failure === undefined ? Effect.void : Effect.die(tx.failure)
-  })
-
 /** Returns an error message if `limit` is invalid. */
 const validateLimit = (limit: unknown): string | undefined =>
   Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= MAX_LIMIT
@@ -223,7 +213,7 @@ export const watchPush = (queue: DgenQueue): Effect.Effect<Watch, never, Transac
  * @since 0.1.0
  * @category deleting
  */
-const delete_ = (queue: DgenQueue): Effect.Effect<void, never, Transaction> => writeToQueue(queue, Queue.remove)
+const delete_ = (queue: DgenQueue): Effect.Effect<void, never, Transaction> => withQueue(queue, discardQueue)
 
 export { delete_ as delete }
 

@@ -26,6 +26,23 @@ export const discardDeadLetter = (tx: Attempt, keys: QueueKeys, id: string): Eff
     (row) => row === undefined ? Effect.succeed(false) : Effect.as(releaseTimer(tx, keys, row.message), true)
   )
 
+/** Deletes all items and dead letters, and the id records of all timers that fire no more. */
+export const discardQueue = Effect.fnUntraced(function*(tx: Attempt, keys: QueueKeys) {
+  const rows = yield* TimerIds.of(keys).range(tx)
+  // Adjacent records are cleared as one range, so that a long backlog fits in the transaction.
+  let begin: Uint8Array | undefined
+  for (const { rawKey, value } of rows) {
+    if (value?.position === undefined) begin ??= rawKey
+    else if (begin !== undefined) {
+      tx.clearRange(begin, rawKey)
+      begin = undefined
+    }
+  }
+  if (begin !== undefined) tx.clearRange(begin, TimerIds.of(keys).bounds().end)
+  Queue.remove(tx, keys)
+  if (tx.failure !== undefined) return yield* Effect.die(tx.failure)
+})
+
 interface Progress {
   readonly count: number
   readonly cursor: string | undefined
@@ -43,7 +60,7 @@ const discardPage = Effect.fnUntraced(function*(tx: Attempt, keys: QueueKeys, fr
     // The page is a snapshot read, and no dead letter may be added or requeued unseen.
     tx.addReadConflict(Bytes.singleKeyRange(counter))
     for (const { message } of items) yield* releaseTimer(tx, keys, message)
-  }
+  } else tx.addReadConflict(TimerIds.of(keys).bounds())
   const count = yield* Queue.count(tx, counter)
   DeadLetters.purge(tx, keys)
   return { count, cursor: undefined }

@@ -173,23 +173,54 @@ storeSuite((name, backend) => {
         yield* assertConsistent
       })
     )
-    for (const operation of ["remove", "removeAll"] as const) {
+    for (const operation of ["remove", "removeAll", "delete"] as const) {
       test(
         `a timer can be set again with ifExists ignore after ${operation} has deleted its dead letter`,
         Effect.gen(function*() {
           const { server } = yield* startElsewhere()
           const setTimer = (id: string) => server.castLater("Put", id, { delay: 1, id: "timer", ifExists: "ignore" })
+          yield* server.castLater("Put", "later", { delay: "1 day", id: "upcoming" })
           yield* setTimer("crash")
           yield* operate("deadLetter", (yield* failing()).id)
           const [letter] = yield* deadLetters
           if (operation === "removeAll") assert.strictEqual(yield* Admin.deadLetters.removeAll("Desk", TUID), 1)
+          else if (operation === "delete") yield* Tenant.transact(DgenQueue.delete(Desk.queue({ tuid: TUID })))
           else yield* Tenant.transact(Admin.deadLetters.remove("Desk", TUID, letter!.id))
+          assert.lengthOf((yield* scan(TUID)).filter(([kind]) => kind === "timerId"), 1)
           yield* setTimer("next")
           yield* until(server.state, (state) => state?.items.length === 1)
           yield* assertConsistent
         })
       )
     }
+    test(
+      "deleting a queue frees the id of a timer whose message is queued",
+      Effect.gen(function*() {
+        const { server } = yield* startElsewhere()
+        yield* Effect.andThen(server.castLater("Put", "crash", { delay: 1 }), failing())
+        yield* Tenant.transact(DgenQueue.delete(Desk.queue({ tuid: TUID })))
+        assert.deepStrictEqual((yield* scan(TUID)).filter(([kind]) => kind === "timerId"), [])
+      })
+    )
+    test(
+      "removeAll frees the id of a server's first timer, whose message becomes a dead letter during the removal",
+      Effect.gen(function*() {
+        const { server } = yield* startElsewhere()
+        const addLetter = server.castLater("Put", "crash", { delay: 1 }).pipe(
+          Effect.andThen(failing()),
+          Effect.flatMap(({ id }) => operate("deadLetter", id))
+        )
+        const once = yield* Effect.cached(Effect.asVoid(Effect.orDie(inTenant(yield* otherTenantLayer)(addLetter))))
+        const tenant = yield* interceptedTenant({
+          before: ({ mutations }) =>
+            mutations.some((write) => "key" in write && Buffer.from(write.key).includes("deadCount"))
+              ? once
+              : Effect.void
+        })
+        const count = yield* inTenant(tenant)(Admin.deadLetters.removeAll("Desk", TUID))
+        assert.deepStrictEqual([count, (yield* scan(TUID)).filter(([kind]) => kind === "timerId")], [1, []])
+      })
+    )
     test(
       "consuming the messages of fired timers and removing several pages of their dead letters leaves no timer id",
       Effect.gen(function*() {
