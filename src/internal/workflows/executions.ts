@@ -272,12 +272,24 @@ export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Addre
   if (mode === "unsafe") deferredWrites(tx).notify(keys.revokedWatchKey)
 })
 
+/** Returns whether `parent` has started `child`. A link outlives its parent, whose id a new execution may have taken. */
+export const isParentOf = (tx: Attempt, parent: Address, child: Address, snapshot = false): Effect.Effect<boolean> => {
+  const key = keyOf(tx, parent, "history", ["child", child.workflow, child.id])
+  return Effect.mapEager(tx.getRange(key, Ranges.endOf(key), { limit: 1, snapshot }), (rows) => rows.length > 0)
+}
+
+const readParentState = (tx: Attempt, parent: Address, child: Address): Effect.Effect<State | undefined> =>
+  Effect.map(
+    allReads([readState(tx, parent), isParentOf(tx, parent, child)]),
+    ([state, isParent]) => isParent ? state : undefined
+  )
+
 /** Interrupts the child of an interrupted parent, unless it has another parent that is neither finished nor interrupted. */
 export const interruptChild = Effect.fnUntraced(function*(tx: Attempt, child: Address) {
   let from: Uint8Array | undefined
   do {
     const { next, parents } = yield* readParents(tx, child, from)
-    const states = yield* allReads(parents.map((parent) => readState(tx, parent)))
+    const states = yield* allReads(parents.map((parent) => readParentState(tx, parent, child)))
     if (states.some((state) => state?.interrupt === "none" && !isFinished(state))) return
     from = next
   } while (from !== undefined)
@@ -422,7 +434,7 @@ export const expire = Effect.fnUntraced(function*(
 ): Effect.fn.Return<"remove" | "keep" | "again"> {
   const [state, { next, parents }] = yield* allReads([readState(tx, address), readParents(tx, address)])
   if (state !== undefined && !isFinished(state)) return "keep"
-  const states = yield* allReads(parents.map((parent) => readState(tx, parent)))
+  const states = yield* allReads(parents.map((parent) => readParentState(tx, parent, address)))
   const ended = parents.filter((_, index) => !needsResult(states[index], state))
   if (next !== undefined || ended.length < parents.length) {
     // A shared child may never be without an unfinished parent, so the other links must not accumulate.

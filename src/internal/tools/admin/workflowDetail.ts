@@ -24,7 +24,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import * as Chunks from "../../transaction/chunks.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { readActivities } from "../../workflows/activityReports.ts"
-import { jobScopeOf, jobTypeOf } from "../../workflows/executions.ts"
+import { isParentOf, jobScopeOf, jobTypeOf } from "../../workflows/executions.ts"
 import {
   type Address,
   decodeEntry,
@@ -331,7 +331,9 @@ const readWaits = Effect.fnUntraced(function*(reader: Reader) {
 const readParents = Effect.fnUntraced(function*({ address: { id, workflow }, tx }: Reader) {
   const options = { within: [fitToKey(id) as string], limit: MAX_PARENTS, snapshot: true } as const
   const rows = yield* Parents.in(tx.prefix, [workflow]).range(tx, options)
-  return yield* List.readExecutionRows(tx, rows.flatMap(({ key }) => key ? [{ workflow: key[1], id: key[2] }] : []))
+  const linked = rows.flatMap(({ key }) => key ? [{ workflow: key[1], id: key[2] }] : [])
+  const isParent = yield* allReads(linked.map((parent) => isParentOf(tx, parent, { workflow, id }, true)))
+  return yield* List.readExecutionRows(tx, linked.filter((_, index) => isParent[index]))
 })
 
 // --- problems ---
