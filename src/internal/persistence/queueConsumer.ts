@@ -30,7 +30,6 @@ import { startMaintenance } from "../jobs/maintenance/rescuer.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../jobs/maintenance/typeRuntime.ts"
 import * as Operations from "../jobs/operations/operations.ts"
 import { loadLeased } from "../jobs/storage/indexes.ts"
-import type { Job } from "../jobs/storage/job.ts"
 import { failAttempt } from "../jobs/storage/stateMachine.ts"
 import { awaitClaimable, claimJobs, type ClaimResult, transactClaim } from "../jobs/worker/claim.ts"
 import { checkWorker, dueOfWorker } from "../jobs/worker/idleCheck.ts"
@@ -56,8 +55,13 @@ type RetryDelay = (attempts: number) => Effect.Effect<Duration.Duration>
 /** A transaction effect that ends a job attempt. */
 type Settlement = Effect.Effect<unknown, Operations.LeaseError | InvalidData, Transaction>
 
+interface Taken {
+  readonly leased: LeasedJob
+  readonly addedAt: number
+}
+
 interface Taker {
-  readonly result: Deferred.Deferred<LeasedJob, PersistedQueueError>
+  readonly result: Deferred.Deferred<Taken, PersistedQueueError>
   /** Set before `result` completes, so that an interrupted taker knows whether it has a job. */
   leased: LeasedJob | undefined
 }
@@ -123,7 +127,7 @@ export class QueueConsumer {
   }
 
   /** Waits for a job, and settles it when the scope closes. */
-  take(retryDelay: RetryDelay): Effect.Effect<Job<any>, PersistedQueueError, Scope.Scope> {
+  take(retryDelay: RetryDelay): Effect.Effect<Taken, PersistedQueueError, Scope.Scope> {
     return Effect.uninterruptibleMask((restore) => {
       if (this.#isClosed) return Effect.fail(this.#closedError)
       const settle = (leased: LeasedJob, exit: Exit.Exit<unknown, unknown>) =>
@@ -139,10 +143,7 @@ export class QueueConsumer {
         this.#removeTaker(taker)
         return taker.leased === undefined ? Effect.void : settle(taker.leased, Exit.interrupt())
       })
-      return Effect.flatMap(
-        wait,
-        (leased) => Effect.as(Effect.addFinalizer((exit) => settle(leased, exit)), leased.job)
-      )
+      return Effect.tap(wait, ({ leased }) => Effect.addFinalizer((exit) => settle(leased, exit)))
     })
   }
 
@@ -205,7 +206,7 @@ export class QueueConsumer {
       } else {
         this.#removeTaker(taker)
         taker.leased = leased
-        Deferred.doneUnsafe(taker.result, Exit.succeed(leased))
+        Deferred.doneUnsafe(taker.result, Exit.succeed({ leased, addedAt: result.rows[index]!.addedAt }))
       }
     }
     yield* Effect.all(settlements, { concurrency: "unbounded", discard: true })

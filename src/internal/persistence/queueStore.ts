@@ -29,7 +29,8 @@ import { CurrentTenant, type TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { forbidInHandler } from "../transaction/handlerGuard.ts"
 import { transact } from "../transaction/retryLoop.ts"
-import { DURABLE_QUEUE_PREFIX, isFinished, offerOf, readEntry, readState } from "../workflows/layout.ts"
+import { DURABLE_QUEUE_PREFIX, isFinished, readEntry, readState } from "../workflows/layout.ts"
+import { readHasOffered, takenElements } from "../workflows/queueElements.ts"
 import { formatName, nameToElement, QUEUE_TYPE_PREFIX, queueJobType } from "./layout.ts"
 import { QueueConsumer } from "./queueConsumer.ts"
 
@@ -55,21 +56,20 @@ const failure = (operation: string, cause: { readonly message: string }) =>
 const decodeDurableElement = Schema.decodeUnknownOption(Schema.Struct({ token: TokenParsed.FromString }))
 
 /**
- * Reads what an unfinished execution knows of its element of a `DurableQueue`. Returns `undefined` if there is no such
- * execution. An element belongs to an earlier execution with the same id (rule W5) if it is older than an execution that has not
- * offered it. So does a completed element without a result, because a worker stores the result first.
+ * Reads what an execution knows of its element of a `DurableQueue` (`../workflows/queueElements.ts`). Returns `undefined` if
+ * there is no such execution. A worker stores the result first, so a completed element without one must run again.
  */
 const readExecution = Effect.fnUntraced(function*(tx: Attempt, element: unknown) {
   const token = Option.getOrUndefined(decodeDurableElement(element))?.token
   if (token === undefined) return undefined
   const address = { workflow: token.workflowName, id: token.executionId }
-  const [state, offer, result] = yield* allReads([
+  const [state, hasOffered, result] = yield* allReads([
     readState(tx, address),
-    readEntry(tx, address, "history", offerOf(token.deferredName)),
+    readHasOffered(tx, address, token.deferredName),
     readEntry(tx, address, "history", ["deferred", token.deferredName])
   ])
-  if (state === undefined || isFinished(state)) return undefined
-  return { startedAt: state.startedAt, hasOffered: offer !== undefined, hasResult: result !== undefined }
+  return state &&
+    { startedAt: state.startedAt, isOpen: !isFinished(state), hasOffered, hasResult: result !== undefined }
 })
 
 const offer = (model: Model.JobTypeModel, { deduplicate, delay, element, id, name }: Parameters<Store["offer"]>[0]) =>
@@ -80,13 +80,15 @@ const offer = (model: Model.JobTypeModel, { deduplicate, delay, element, id, nam
       const row = deduplicate === "untilExecuted" || isDurable ? yield* load(jobScope, jobId) : undefined
       const execution = isDurable ? yield* readExecution(jobScope.tx, element) : undefined
       if (execution?.hasResult) return
-      if (row && execution?.hasOffered === false && row.addedAt < execution.startedAt) yield* eraseJob(jobScope, jobId)
+      if (row && execution?.hasOffered === false && row.addedAt !== execution.startedAt) {
+        yield* eraseJob(jobScope, jobId)
+      }
       const isReleased = row !== undefined &&
-        (deduplicate === "untilExecuted" ? hasEnded(row.state) : execution !== undefined && row.state === "finished")
+        (deduplicate === "untilExecuted" ? hasEnded(row.state) : execution?.isOpen && row.state === "finished")
       const ifExists = isReleased ? "resubmit" : "ignore"
       const scheduledAt = delay &&
         Math.min(Model.MAX_TIME_MILLIS, Math.ceil(jobScope.tx.timeMillis + Duration.toMillis(delay)))
-      yield* addInScope(jobScope, jobId, { id, element }, { ifExists, scheduledAt }, context)
+      yield* addInScope(jobScope, jobId, { id, element }, { ifExists, scheduledAt }, context, execution?.startedAt)
     }))
 
 /** Removes the jobs that entered `state` at or before `cutoffMillis`. Damaged jobs are skipped. */
@@ -142,8 +144,11 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
         return yield* new PersistedQueueError({ message })
       }
       const consumer = yield* RcMap.get(consumers, { name, maxAttempts })
-      const job = yield* consumer.take(retryDelay)
+      const { addedAt, leased: { job } } = yield* consumer.take(retryDelay)
       const { element, id } = job.data as typeof Data.Type
+      if (name.startsWith(DURABLE_QUEUE_PREFIX)) {
+        takenElements.set(yield* Effect.fiber, { tenant, name: `${name}/${id}`, addedAt })
+      }
       return { id, attempts: job.attempt, element }
     }, (take) => forbidInHandler("PersistedQueue.take", take)),
     cleanup: Effect.fnUntraced(function*({ failedTimeToLive = Duration.infinity, timeToLive }) {

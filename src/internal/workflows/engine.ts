@@ -44,6 +44,7 @@ import * as Layout from "./layout.ts"
 import { type Address, isFinished, keyOf, readEntry, readState, type State } from "./layout.ts"
 import { persist } from "./lease.ts"
 import { queueingOf } from "./limits.ts"
+import { acceptsResult, takenElements } from "./queueElements.ts"
 import { CurrentFrame, type Frame, withFrame } from "./run.ts"
 import { RunCache } from "./runCache.ts"
 import { type Settings, startRunner } from "./runner.ts"
@@ -318,10 +319,13 @@ const deferredDone = Effect.fnUntraced(function*(
   const frame = ownFrame(engine, yield* withFrame(Effect.succeed), address)
   const checked = yield* Effect.result(Values.toDeferredExit(address, deferredName, yield* CurrentDeferred, exit))
   const stored = checked._tag === "Success" ? checked.success : Values.defectExit(checked.failure)
-  const write = (tx: Attempt) =>
+  const store = (tx: Attempt) =>
     Effect.map(Executions.writeOnce(tx, address, path, stored, frame !== undefined), (entry) => {
       if (frame !== undefined) tx.onCommit.push(() => frame.run.history.remember(path, entry!))
     })
+  const taken = takenElements.get(yield* Effect.fiber)
+  const write = (tx: Attempt) =>
+    taken?.name === deferredName ? Effect.asVoid(Effect.when(store(tx), acceptsResult(tx, address, taken))) : store(tx)
   const [kind, bytes] = [`signal/${deferredName}`, packValue(stored).length]
   frame?.run.loop.note(Layout.toEventKey(path), frame.call?.wait.key)
   // An activity completes a deferred of its own execution under the lease too.

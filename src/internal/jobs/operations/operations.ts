@@ -184,7 +184,8 @@ export const addInScope = Effect.fnUntracedEager(function*(
   id: Tuple.Element,
   data: unknown,
   input: AddOptions | undefined,
-  context: Context.Context<never>
+  context: Context.Context<never>,
+  addedAt?: number
 ): Effect.fn.Return<AddResult, AddError> {
   const { model } = jobScope
   const now = jobScope.tx.timeMillis
@@ -205,7 +206,7 @@ export const addInScope = Effect.fnUntracedEager(function*(
       concurrencyKey,
       trace,
       scheduledAt: scheduledAt ?? now,
-      addedAt: now,
+      addedAt: addedAt ?? now,
       order,
       onEnd
     })
