@@ -1,6 +1,6 @@
 /** Checks that a host finds every ready server, and that a notification costs the same however many are ready. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Layer, type Scope } from "effect"
+import { Effect, Exit, Layer, Scope } from "effect"
 import { Backend, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import * as Bytes from "../../src/internal/encoding/bytes.ts"
 import { place } from "../../src/internal/server/host/placement.ts"
@@ -163,6 +163,20 @@ describe("the ready watcher", () => {
       yield* settle
       assert.deepStrictEqual([...second.host.accepted], [1])
     }))
+
+  for (const event of ["loses the server", "stops"]) {
+    test(`a host that has refused a local notification hands it over when it ${event}`, () =>
+      Effect.gen(function*() {
+        const [second, scope] = [yield* startWatcher(), yield* Scope.fork(yield* Effect.scope)]
+        const { watcher } = yield* Scope.provide(startWatcher(0), scope)
+        yield* write((tx) => tx.set(refOf(tx, 1).readyKey, Uint8Array.of(1)))
+        watcher.notify(Tuple.pack([1]), "marker", false)
+        if (event === "stops") yield* Scope.close(scope, Exit.void)
+        else watcher.setHosts("a", ["b"])
+        yield* settle
+        assert.deepStrictEqual([...second.host.accepted], [1])
+      }))
+  }
 })
 
 describe("placement", () => {

@@ -144,6 +144,11 @@ export class Attempt {
   /** Hooks that run when the commit is known to be durable. Used to deliver replies. */
   readonly onCommit: Array<() => void> = []
   /**
+   * Hooks that run if a transaction with a commit marker ends with an unknown result. A transaction that they start sees the
+   * writes if those are ever applied. They must not throw, and a rollback to a savepoint does not remove them.
+   */
+  readonly onUnknownResult: Array<() => void> = []
+  /**
    * Hooks that run when the attempt ends, regardless of the outcome. A rollback to a savepoint does not remove them.
    */
   readonly onEnd: Array<() => void> = []

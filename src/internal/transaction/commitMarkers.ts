@@ -50,6 +50,8 @@ export class CommitMarker {
   hasUnknownCommit = false
   /** The commit of an interrupted transaction, which owns the marker until it ends (invariant 3). */
   interruptedCommit: Fiber.Fiber<unknown> | undefined
+  /** The hooks of all attempts of the transaction that owns the marker. */
+  readonly onUnknownResult: Array<() => void> = []
 
   constructor(key: Uint8Array) {
     this.key = Bytes.intern(key)
@@ -59,6 +61,7 @@ export class CommitMarker {
   write(tx: Attempt): void {
     tx.addReadConflict(Bytes.singleKeyRange(this.key))
     tx.set(this.key, tx.attemptId)
+    this.onUnknownResult.push(...tx.onUnknownResult)
     // A retry reads the marker.
     tx.reads.log.push(this.key)
   }
@@ -147,7 +150,11 @@ export class CommitMarkerPool {
       this.#heartbeat.onMarkerAcquired()
       const release = () => {
         marker.interruptedCommit = undefined
-        if (marker.hasUnknownCommit) return void this.#inDoubt.push(marker)
+        const hooks = marker.onUnknownResult.splice(0)
+        if (marker.hasUnknownCommit) {
+          this.#inDoubt.push(marker)
+          return hooks.forEach((hook) => hook())
+        }
         if (isFresh()) this.#free.push(marker)
         this.#heartbeat.onMarkerReleased()
       }

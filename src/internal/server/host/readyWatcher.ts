@@ -11,7 +11,8 @@
  *    (`transaction/pollGate.ts`) finds the work of a host that crashed before its peers could notice it.
  * 3. A scan waits while the run queue is full. Until it has finished, notifications activate no further servers, so
  *    that they cannot starve the servers that the scan has not reached (rule H5).
- * 4. If this host will not run a server that only it was notified of, it asks all hosts to scan.
+ * 4. If this host will not run a server that only it was notified of, it asks all hosts to scan. That includes a
+ *    server that it has left to a scan of its own, and a commit that ends after the loops.
  * 5. No scan finds a delegation (`delegator.ts`). The host therefore takes its position in the log before its peers can
  *    know of it.
  */
@@ -71,6 +72,10 @@ export class ReadyWatcher {
   #logLoop: WatchLoop | undefined
   /** Whether the current scan has found the run queue full (invariant 3). */
   #isBacklogged = false
+  /** Whether a local notification was left to a scan since the last change of placement (invariant 4). */
+  #hasRefusedLocal = false
+  /** Set when the loops have ended (invariant 4). */
+  #forkHandOver: (() => void) | undefined
   readonly #hasCapacity = Latch.makeUnsafe(true)
   readonly #needsScan = Latch.makeUnsafe(false)
   readonly #needsTrim = Latch.makeUnsafe(false)
@@ -88,6 +93,8 @@ export class ReadyWatcher {
   setHosts(selfId: string, hostIds: ReadonlyArray<string>): void {
     this.#selfId = selfId
     this.#placement = place(selfId, hostIds)
+    if (this.#hasRefusedLocal) this.handOver()
+    this.#hasRefusedLocal = false
     this.#logLoop?.wake()
     if (this.#cursor !== undefined) this.#requestScan()
   }
@@ -98,9 +105,12 @@ export class ReadyWatcher {
     this.#logLoop?.wake()
   }
 
-  /** Offers a server to the host, or leaves it to a scan (invariants 2, 3). */
+  /** Offers a server to the host, or leaves it to a scan (invariants 2 to 4). */
   notify(packedTuid: Uint8Array, readyMarker: string, isRemote: boolean): void {
-    if (!this.#host.offer(packedTuid, readyMarker, isRemote, !this.#isBacklogged)) this.#needsScan.openUnsafe()
+    if (this.#host.offer(packedTuid, readyMarker, isRemote, !this.#isBacklogged)) return
+    if (!this.isPreferred(hash(packedTuid))) return this.handOver()
+    this.#hasRefusedLocal ||= !isRemote
+    this.#needsScan.openUnsafe()
   }
 
   /** Resumes a scan that found the run queue full. */
@@ -110,7 +120,7 @@ export class ReadyWatcher {
 
   /** Asks all hosts to scan (invariant 4). */
   handOver(): void {
-    this.#needsHandOver.openUnsafe()
+    if (this.#needsHandOver.openUnsafe()) this.#forkHandOver?.()
   }
 
   /** Takes a position at the end of the log (invariant 5). After a failure, the loop that follows the log does so. */
@@ -151,12 +161,18 @@ export class ReadyWatcher {
       loop("notifying other hosts", whenRequested(this.#needsHandOver, handOver))
     ]
     const lastHandOver = Effect.suspend(() =>
-      this.#needsHandOver.isOpen()
+      this.#needsHandOver.closeUnsafe()
         ? awaitStoreDuringShutdown(tenant.backend, Effect.ignore(handOver))
         : Effect.void
     )
+    const stop = Effect.withFiber(({ context }) => {
+      if (this.#hasRefusedLocal) this.handOver()
+      // The yield lets the notifications of one commit share a request.
+      this.#forkHandOver = () => void Effect.runForkWith(context)(Effect.andThen(Effect.yieldNow, lastHandOver))
+      return lastHandOver
+    })
     return Effect.andThen(
-      Effect.addFinalizer(() => lastHandOver),
+      Effect.addFinalizer(() => stop),
       Effect.forEach(loops, (run) => Effect.forkScoped(run), { discard: true })
     )
   }

@@ -4,7 +4,8 @@
  * index are the durable record of pending work.
  *
  * 1. A notification is either delivered to a host in the sender's process when the commit becomes visible, or is
- *    appended to the log by that commit. The same commit changes a watch key that the server's host watches.
+ *    appended to the log by that commit. The same commit changes a watch key that the server's host watches. A transaction
+ *    that ends with an unknown result also delivers its notifications, because a needless one costs only an empty turn.
  * 2. An empty entry tells its reader that notifications may have been missed, so that it must scan the indexes.
  * 3. Trimming replaces the oldest entries with one empty entry, under the key of the last of them. Exactly the readers
  *    that have not reached that key see the empty entry.
@@ -151,12 +152,14 @@ const send = (tx: Attempt, keys: IndexKeys, notifications: ReadonlyArray<Notific
   if (remote.length > 0) appendNotifications(tx, keys, remote)
   if (host === undefined || local.length === 0) return
   tx.add(keys.watchKey("local"), Counters.encode(local.length))
-  tx.onPreCommitted.push(() => {
+  const deliver = () => {
     for (const { alarmMillis, server } of local) {
       if (alarmMillis === undefined) host.wake(server.packed, tx.attemptId)
       else host.wakeAt(alarmMillis)
     }
-  })
+  }
+  tx.onPreCommitted.push(deliver)
+  tx.onUnknownResult.push(deliver)
 }
 
 const pendingNotifications = commitBuffer<Notification>((tx, notifications) => {
