@@ -114,6 +114,23 @@ const inOrder = (deliveries: Array<Delivery>) => (): Delivery => deliveries.shif
 const onTenant = (backend: Service, path: string) =>
   Effect.provide(Layer.fresh(Tenant.layer([path])).pipe(Layer.provide(Layer.succeed(Backend.Backend, backend))))
 
+/** Delivers the first commits of a key that contains `word` as listed. */
+const deliverAt = (late: LateBackend, word: string, ...deliveries: Array<Delivery>) => {
+  late.delivery = ({ mutations }) =>
+    mutations.some((each) => "key" in each && Buffer.from(each.key).includes(word))
+      ? deliveries.shift() ?? "acknowledged"
+      : "acknowledged"
+  return deliveries
+}
+
+const pay = Tenant.transact(Transaction.set(["paid"], Uint8Array.of(1)))
+const check = Tenant.transact(Transaction.get(["paid"]))
+const giveUp = Effect.fnUntraced(function*(late: LateBackend) {
+  yield* check
+  late.delivery = inOrder(["late", "full"])
+  assert.strictEqual((yield* Effect.flip(pay)).reason._tag, "CommitUnknown")
+})
+
 describe("late commits", () => {
   itVirtual(
     "a late deletion of a closed layer's keys spares the record and the marker of a later transaction",
@@ -218,8 +235,6 @@ describe("late commits", () => {
       () =>
         Effect.gen(function*() {
           const late = yield* makeLateBackend
-          const pay = Tenant.transact(Transaction.set(["paid"], Uint8Array.of(1)))
-          const check = Tenant.transact(Transaction.get(["paid"]))
           yield* Effect.gen(function*() {
             yield* check
             let commits = 0
@@ -238,15 +253,42 @@ describe("late commits", () => {
     )
   }
 
-  describe("after a transaction has given up with an unknown result", () => {
-    const pay = Tenant.transact(Transaction.set(["paid"], Uint8Array.of(1)))
-    const check = Tenant.transact(Transaction.get(["paid"]))
-    const giveUp = Effect.fnUntraced(function*(late: LateBackend) {
-      yield* check
-      late.delivery = inOrder(["late", "full"])
-      assert.strictEqual((yield* Effect.flip(pay)).reason._tag, "CommitUnknown")
-    })
+  for (const cause of ["the creation of a marker", "the deletion of a marker"] as const) {
+    itVirtual(
+      `a transaction that never ran does not report the unknown result of ${cause}`,
+      () =>
+        Effect.gen(function*() {
+          const late = yield* makeLateBackend
+          yield* Effect.gen(function*() {
+            if (cause === "the deletion of a marker") yield* giveUp(late)
+            late.delivery = () => "unacknowledged"
+            assert.strictEqual((yield* Effect.flip(pay)).reason._tag, "Unavailable")
+            late.delivery = inOrder([])
+            assert.isUndefined(yield* check)
+          }).pipe(onTenant(late.backend, "unknown"))
+        })
+    )
+  }
 
+  itVirtual("a transaction does not report the unknown result of a recovery", () =>
+    Effect.gen(function*() {
+      const [late, timeline] = [yield* makeLateBackend, new StoreTimeline()]
+      yield* Effect.gen(function*() {
+        yield* (yield* CurrentTenant).recovery.addStep(
+          Effect.delay(Transaction.set(["restored"], Uint8Array.of(1)), 100)
+        )
+        yield* check
+        late.isDown = true
+        const payment = yield* Effect.forkChild(pay, { startImmediately: true })
+        const deliveries = deliverAt(late, "restored", "late", "full")
+        late.isDown = false
+        timeline.advance()
+        yield* Fiber.join(payment)
+        assert.deepStrictEqual([deliveries, yield* check], [[], Uint8Array.of(1)])
+      }).pipe(onTenant({ ...late.backend, timeline }, "recovery"))
+    }))
+
+  describe("after a transaction has given up with an unknown result", () => {
     itVirtual("the layer recovers from a failover", () =>
       Effect.gen(function*() {
         const [late, timeline] = [yield* makeLateBackend, new StoreTimeline()]
@@ -346,15 +388,6 @@ describe("late commits", () => {
 
 describe("a workflow's late commit", () => {
   const Flow = define("Flow")
-
-  /** Delivers the first commits of a key that contains `word` as listed. */
-  const deliverAt = (late: LateBackend, word: string, ...deliveries: Array<Delivery>) => {
-    late.delivery = ({ mutations }) =>
-      mutations.some((each) => "key" in each && Buffer.from(each.key).includes(word))
-        ? deliveries.shift() ?? "acknowledged"
-        : "acknowledged"
-    return deliveries
-  }
 
   const withFlow = (body: Body) =>
     Effect.provide(Layer.provideMerge(Flow.toLayer(() => body), DgenWorkflow.layer(UNCACHED)))

@@ -32,6 +32,7 @@ import * as Bytes from "../encoding/bytes.ts"
 import { getTestTime } from "../runtime/testTime.ts"
 import { withFinalizer } from "../runtime/withFinalizer.ts"
 import { type Attempt, type Keyspace, TRANSACTION_ID_BYTES } from "./attempt.ts"
+import { toWaiterError } from "./failures.ts"
 import { completeWrite } from "./storeWaits.ts"
 
 /** Age at which a marker is created again. This is far below the time after which a process record expires. */
@@ -220,5 +221,5 @@ const commitWithRetries = (
   return retryIdempotent(
     Effect.tapError(run, (error) => Effect.sync(() => isRemovedError(error) && recovery?.recordRefusal())),
     (error) => recovery !== undefined && isRemovedError(error)
-  )
+  ).pipe(Effect.mapError(toWaiterError))
 }

@@ -3,6 +3,7 @@
  * or job that the transaction handles (rule R3).
  */
 import { BackendError, InvalidArgument, isBackendError, type Reason } from "../../BackendError.ts"
+import { backendError } from "../backend/shared/errors.ts"
 
 const LIMIT_REASONS: ReadonlySet<Reason["_tag"]> = new Set([
   "KeyTooLarge",
@@ -23,6 +24,12 @@ export const rejection = (reason: Reason): BackendError => {
   if (reason._tag === "InvalidArgument") rejections.add(error)
   return error
 }
+
+/** Converts the error of a commit for a transaction that only waited for it, and whose own result is therefore known. */
+export const toWaiterError = (error: BackendError): BackendError =>
+  error.isMaybeCommitted
+    ? backendError("Unavailable", "the store does not acknowledge commits", { cause: error })
+    : error
 
 /** The reason for a key that cannot be encoded. */
 export class UnencodableKey extends InvalidArgument {}

@@ -31,7 +31,7 @@ import { addScoped } from "../runtime/addScoped.ts"
 import { finalErrors } from "../runtime/backgroundLoop.ts"
 import { logError } from "../telemetry/logging.ts"
 import { TRANSACTION_ID_BYTES } from "./attempt.ts"
-import { isCausedByTransaction, isFormatMismatch } from "./failures.ts"
+import { isCausedByTransaction, isFormatMismatch, toWaiterError } from "./failures.ts"
 import { type RecoveryGate, transact, transactionsSoFar, type TransactionTarget } from "./retryLoop.ts"
 import type { Transaction } from "./service.ts"
 
@@ -146,7 +146,7 @@ export class Recovery implements RecoveryGate {
     this.#fiber = Effect.runForkWith(this.#context)(Effect.map(Effect.exit(run), (exit) => {
       if (this.#isStopped) return
       this.#result = undefined
-      Deferred.doneUnsafe(result, exit)
+      Deferred.doneUnsafe(result, Exit.mapError(exit, toWaiterError))
     }))
     return result
   }
