@@ -9,6 +9,7 @@ import { DurableClock, DurableDeferred } from "effect/workflow"
 import { StoreTimeline } from "../../src/internal/backend/shared/timeline.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { copy } from "../../src/internal/tools/cli/copy.ts"
+import { withAttempt } from "../../src/internal/transaction/service.ts"
 import {
   type Body,
   define,
@@ -253,6 +254,33 @@ describe("late commits", () => {
     )
   }
 
+  for (const deliveries of [["slow"], ["late", "slow"]] as const) {
+    itVirtual(
+      `an interrupted transaction is not applied after the next one, if its commits are ${deliveries.join(" and ")}`,
+      () =>
+        Effect.gen(function*() {
+          const late = yield* makeLateBackend
+          yield* Effect.gen(function*() {
+            yield* check
+            late.delivery = inOrder([...deliveries])
+            yield* Effect.flip(Effect.timeout(pay, "1 second"))
+            const [found] = yield* Effect.all([check, Effect.delay(late.arrive, "1 second")], { concurrency: 2 })
+            assert.deepStrictEqual([found, yield* check], [Uint8Array.of(1), Uint8Array.of(1)])
+          }).pipe(onTenant(late.backend, "interrupted"))
+        })
+    )
+  }
+
+  itVirtual("an interrupted transaction that only read does not delay the next one", () =>
+    Effect.gen(function*() {
+      const { backend } = yield* makeLateBackend
+      const stall = withAttempt((tx) => Effect.sync(() => Object.assign(tx.driver, { commit: () => Effect.never })))
+      yield* Effect.flip(Effect.timeout(Tenant.transact(stall), "1 second")).pipe(
+        Effect.andThen(Effect.timeout(pay, "1 second")),
+        onTenant(backend, "reader")
+      )
+    }))
+
   for (const cause of ["the creation of a marker", "the deletion of a marker"] as const) {
     itVirtual(
       `a transaction that never ran does not report the unknown result of ${cause}`,
@@ -416,6 +444,8 @@ describe("a workflow's late commit", () => {
     () =>
       Effect.gen(function*() {
         const late = yield* makeLateBackend
+        // With commit markers, the second charge would wait for the first.
+        const backend = { ...late.backend, commitCanBeUnknown: false }
         const deliveries = deliverAt(late, "charged", "slow")
         const charge = DgenWorkflow.activityTx({
           name: "charge",
@@ -430,7 +460,7 @@ describe("a workflow's late commit", () => {
         yield* Effect.gen(function*() {
           assert.strictEqual(yield* Effect.flip(Flow.execute({ n: 1 })), "the offer has expired")
           assert.strictEqual(yield* Tenant.transact(readCounter("charged")), 0)
-        }).pipe(withFlow(pay), onTenant(late.backend, "cancelled"))
+        }).pipe(withFlow(pay), onTenant(backend, "cancelled"))
       })
   )
 

@@ -19,6 +19,9 @@
  *    The delayed commit has then been applied or will conflict, so it cannot follow a transaction that has found it
  *    missing. The marker is never reused, so a delayed deletion is harmless. The deletion does not wait for the layer's
  *    recovery, because the recovery's own transactions wait for the deletion.
+ * 6. If an interrupted transaction leaves a write in flight, that commit ends before another transaction gets a marker.
+ *    A deletion would not stop it, because it may not have its read version yet. The commit itself waits only for the
+ *    store and for transactions that have their markers.
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -49,7 +52,7 @@ export class CommitMarker {
   epoch = 0
   /** Whether a commit had an unknown result and the marker has not been written since (invariant 3). */
   hasUnknownCommit = false
-  /** The commit of an interrupted transaction, which owns the marker until it ends (invariant 3). */
+  /** The commit of an interrupted transaction, if it writes. It owns the marker until it ends (invariants 3 and 6). */
   interruptedCommit: Fiber.Fiber<unknown> | undefined
   /** The hooks of all attempts of the transaction that owns the marker. */
   readonly onUnknownResult: Array<() => void> = []
@@ -120,6 +123,8 @@ export class CommitMarkerPool {
   /** The markers whose transactions have ended with an unknown result, and the latest fiber that deletes them (invariant 5). */
   readonly #inDoubt: Array<CommitMarker> = []
   #deletion: Fiber.Fiber<void, BackendError> | undefined
+  /** Invariant 6. */
+  readonly #interruptedCommits = new Set<Fiber.Fiber<unknown>>()
   readonly #prefix: Uint8Array
   readonly #heartbeat: HeartbeatSource
   #nextIndex = 0
@@ -139,6 +144,12 @@ export class CommitMarkerPool {
     use: (marker: CommitMarker) => Effect.Effect<A, E>
   ): Effect.Effect<A, E | BackendError> {
     return withFinalizer((setFinalizer): Effect.Effect<A, E | BackendError> => {
+      if (this.#interruptedCommits.size > 0) {
+        return Effect.flatMap(
+          Fiber.awaitAll([...this.#interruptedCommits]),
+          () => this.withMarker(keyspace, clock, use)
+        )
+      }
       if (this.#inDoubt.length > 0) {
         return Effect.flatMap(this.#deleteInDoubt(keyspace, clock), () => this.withMarker(keyspace, clock, use))
       }
@@ -160,8 +171,13 @@ export class CommitMarkerPool {
         this.#heartbeat.onMarkerReleased()
       }
       setFinalizer(() => {
-        if (marker.interruptedCommit === undefined) release()
-        else marker.interruptedCommit.addObserver(release)
+        const commit = marker.interruptedCommit
+        if (commit === undefined) return void release()
+        this.#interruptedCommits.add(commit)
+        commit.addObserver(() => {
+          this.#interruptedCommits.delete(commit)
+          release()
+        })
         return undefined
       })
       if (isFresh()) return use(marker)

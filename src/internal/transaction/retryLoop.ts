@@ -411,7 +411,7 @@ const runWithDriver = <A, E>(
     () => {
       state.hasSpeculated = tx.hasSpeculated
       if (state.interruptedCommit === undefined) tx.close()
-      else closeAfterCommit(tx, marker, state.interruptedCommit)
+      else closeAfterCommit(tx, tx.hasWrites || marker?.hasUnknownCommit ? marker : undefined, state.interruptedCommit)
       return undefined
     }
   )
@@ -427,7 +427,10 @@ const finishCommit = <A, E>(
     ? commit
     : completeWrite(state.target.backend, commit, restore, (fiber) => state.interruptedCommit = fiber)
 
-/** Ends the attempt of an interrupted fiber when its commit has ended. No fiber will await its watches. */
+/**
+ * Ends the attempt of an interrupted fiber when its commit has ended. No fiber will await its watches.
+ * `marker` is absent if the commit cannot write it.
+ */
 const closeAfterCommit = <A, E>(
   tx: Attempt,
   marker: CommitMarker | undefined,
