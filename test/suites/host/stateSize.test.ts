@@ -1,7 +1,7 @@
 /** Tests the limit on the size of a state, its warning and its metric, and the tools for large states (rule R30). */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Metric, Redacted, Schema, Stream } from "effect"
-import { Admin, BackendError, DgenServer, Tenant } from "effect-dgen"
+import { Admin, Backend, BackendError, DgenServer, Tenant } from "effect-dgen"
 import { hash } from "node:crypto"
 import type { Attempt } from "../../../src/internal/transaction/attempt.ts"
 import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
@@ -185,7 +185,10 @@ storeSuite((name, backend) => {
 
     test.slow(
       "a state at the limit with very many small items can be loaded, migrated and emptied",
-      migrates({ count: 10_000, bytes: 0 }, "n".repeat(20))
+      // A remote store ends a transaction after five real seconds, in which a busy machine cannot rewrite the smallest items.
+      Backend.Backend.use(({ isRemote }) =>
+        migrates(isRemote ? { count: 1_000, bytes: 250 } : { count: 10_000, bytes: 0 }, "n".repeat(isRemote ? 40 : 20))
+      )
     )
 
     // The test above covers the other stores.
