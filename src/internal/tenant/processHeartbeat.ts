@@ -4,7 +4,7 @@
  * its own key prefix, and deletes them when its scope closes. If its process crashes, its record expires and another
  * layer of the tenant deletes the keys.
  *
- * Owner: the tenant layer. The sweep fiber is interrupted when the layer's scope closes.
+ * Owner: the tenant layer. The sweep fiber ends when the layer's scope closes.
  *
  * 1. Every commit marker and role is accompanied by the layer's record, written in the same commit or an earlier one. A
  *    reply can be written after the layer has closed. The next sweep writes a record for it.
@@ -26,6 +26,7 @@ import type * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../encoding/unpackOrEmpty.ts"
+import { completesWithin } from "../runtime/clock.ts"
 import { allReads } from "../runtime/eager.ts"
 import { optionalReference } from "../runtime/optionalReference.ts"
 import { logDebug } from "../telemetry/logging.ts"
@@ -43,6 +44,9 @@ const RENEWAL_MILLIS = 10 * 60_000
 const EXPIRY_MILLIS = MAX_CALL_TIMEOUT_MILLIS + 60 * 60_000
 
 const MAX_LAYERS_PER_SWEEP = 100
+
+/** Time for which a closing layer waits for its sweep. Without it, layers that serve one request would never finish one. */
+const SWEEP_GRACE_MILLIS = 1_000
 
 /** Maximum number of roles in one read. */
 const MAX_ROLES = 10_000
@@ -223,7 +227,10 @@ export class ProcessHeartbeat {
     return Effect.suspend(() => {
       this.#isClosed = true
       if (this.#writtenMillis === -Infinity && !this.hasRoles) return Effect.void
-      const stopSweep = this.#sweepFiber === undefined ? Effect.void : Fiber.interrupt(this.#sweepFiber)
+      const sweep = this.#sweepFiber
+      const stopSweep = sweep === undefined || sweep.pollUnsafe() !== undefined
+        ? Effect.void
+        : Effect.ensuring(completesWithin(Fiber.await(sweep), SWEEP_GRACE_MILLIS), Fiber.interrupt(sweep))
       const clear = runTransaction(this.#target, (tx) => this.#clear(tx))
       const deletion = Effect.andThen(stopSweep, clear)
       return this.hasRoles
