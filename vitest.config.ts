@@ -187,8 +187,9 @@ export default defineConfig(({ mode }) => {
       fsModuleCache: true,
       // Node.js loads the library itself, so a worker evaluates and optimizes it once, and not once per file.
       server: { deps: { external: [IN_SRC] } },
-      // On two cores, a third worker uses the CPU while another waits for the disk or a child process.
-      maxWorkers: 3,
+      // On two cores, a third worker uses the CPU while another waits for the disk or a child process. The full tier
+      // has tests that must stay within the time limit of a real transaction, so each of its workers gets a core.
+      maxWorkers: fullTier ? 2 : 3,
       testTimeout: 120_000,
       hookTimeout: 120_000,
       retry: 0,
