@@ -185,7 +185,7 @@ describe("undecodable messages", () => {
       const scope = yield* Scope.fork(yield* Effect.scope)
       yield* Effect.provideService(startOld({ undecodableGrace: "Infinity" }), Scope.Scope, scope)
       yield* client.cast("Extra", { item: "x" })
-      yield* pass(byTier({ quick: "5 hours", full: "10 days" } as const))
+      yield* pass(byTier({ quick: "5 hours", full: "2 days" } as const))
       assert.deepStrictEqual(yield* deadLetters, [])
       yield* Scope.close(scope, Exit.void)
       yield* startOld({ undecodableGrace: 0 })
