@@ -118,18 +118,22 @@ const system: Project = {
   exclude: ["test/suites/**"]
 }
 
-/** Files of the `unit` project that the quick tier leaves out. Cheaper tests cover the same features. */
+/** Files that the quick tier leaves out. Cheaper tests cover the same features. */
 const FULL_TIER_ONLY = [
   // Each of these starts its own PostgreSQL server.
-  "postgres/{events,tenants,transactWithIsolation,transactWithSessions,workflowRoundTrips,workflows}",
+  "postgres/{adapters,callTx,events,tenants,transactWithIsolation,transactWithSessions,workflowRoundTrips,workflows}",
   // These need many servers, rows or simulated steps.
   "server/{crashingServers,highConcurrency,terminated}",
-  "simulation/{clocks,coverage,jobContention,refusals,replicas,timerBacklog,transfers}",
-  "sqlite/disk",
-  "state/packs"
+  "simulation/{clocks,coverage,delegation,failover,guests,jobContention,refusals,replicas,timerBacklog,transfers}",
+  "dashboard/{deniedRows,overview}",
+  "sqlite/{checkpointPolicy,clearing,disk}",
+  "state/packs",
+  // These repeat a workflow for many crashes, deploys or combinations.
+  "suites/workflows/{divergence,retryCombinations}",
+  "workflows/generated/generated"
 ].map((name) => `test/${name}.test.ts`)
 
-/** Memory runs every suite. The other projects repeat the suites in which they differ most from memory. */
+/** Memory runs nearly every suite. The other projects repeat the suites in which they differ most from memory. */
 const QUICK_TIER = [
   unit,
   onStore("memory", suites("**/*")),

@@ -10,7 +10,7 @@ import { format, generate, generateDeploy, leaf, nodesOf, type Program, sequence
 import { type Fault, observe, type Scenario } from "./run.ts"
 
 const FULL_TIER_SEEDS = 24
-const range = process.env.WORKFLOW_SEEDS ?? `1-${byTier({ quick: 1, full: FULL_TIER_SEEDS })}`
+const range = process.env.WORKFLOW_SEEDS ?? `1-${byTier({ quick: 2, full: FULL_TIER_SEEDS })}`
 const [from, to = from] = range.split("-").map(Number)
 const seeds = Array.range(from!, to!)
 
