@@ -1,6 +1,6 @@
 /** Tests running processes whose store is restored from a backup. `rewind.ts` has the randomized workload. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Fiber, Layer, Logger, Option, Schema, type Scope } from "effect"
+import { Effect, Fiber, Layer, Logger, Option, Schedule, Schema, type Scope } from "effect"
 import { Admin, Backend, DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { manifestKey } from "../../src/internal/server/storage/manifest.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
@@ -89,6 +89,37 @@ describe("tenants after a restore", () => {
 })
 
 describe("servers after a restore", () => {
+  for (const tag of ["Crash", "CrashLocked"] as const) {
+    tenantTest(
+      `a restart delay ends if a restore loses the record of its failure (${tag})`,
+      (world) =>
+        Effect.gen(function*() {
+          class Fragile extends DgenServer.Service<Fragile>()("Fragile", {
+            hosted: true,
+            state: Schema.Int,
+            messages: { Crash: DgenServer.cast(), CrashLocked: DgenServer.cast({ locks: true }) }
+          }) {}
+          const behaviour = Fragile.behaviour({
+            init: Effect.succeed(0),
+            handlers: { Crash: () => Effect.die("broken"), CrashLocked: (_, n) => DgenServer.lock(n) }
+          })
+          const host = Fragile.layerHost(behaviour, {
+            restart: Schedule.spaced("1 day"),
+            deadLetterThreshold: 9,
+            lockTimeout: "1 minute"
+          })
+          yield* (yield* Fragile.client({ tuid: [1] })).castAll([[tag]])
+          const restoreQueued = yield* world.backup
+          const locked = Fragile.layerLocked({ CrashLocked: () => Effect.delay(Effect.die("broken"), 200) })
+          yield* Layer.build(Layer.provide(host, locked))
+          const restoreLocked = yield* Effect.delay(world.backup, 100)
+          yield* Effect.delay(tag === "Crash" ? restoreQueued : restoreLocked, "1 second")
+          const { attempts } = yield* Effect.delay(Tenant.transact(Admin.servers.get("Fragile", [1])), "1 second")
+          assert.isAbove(attempts, 0)
+        })
+    )
+  }
+
   tenantTest(
     "a host handles the messages and timers that a restore brings back, without waiting for a scan",
     (world) =>

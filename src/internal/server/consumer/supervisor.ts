@@ -16,6 +16,8 @@
  *    keeps them from locking at the same time repeatedly.
  * 7. An operator's retry ends the delay, but does not reset the schedule (`delayEnd.ts`).
  * 8. The delay ends when the message that failed expires, so that the next turn drops it.
+ * 9. The delay ends when the store's epoch changes. The store may have lost the record of the failure, without which no
+ *    operator would see why the server waits.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -100,6 +102,8 @@ export class Supervisor {
   /** The highest delivery attempt whose locked handler has crashed since the reset (invariant 5). */
   #lockedAttempt = 0
   #lastDelayMillis = 0
+  /** The store's epoch when the latest turn failed (invariant 9). */
+  #epoch = 0
   /** Exists during a delay that has no watch. */
   #notified: Latch.Latch | undefined
 
@@ -143,6 +147,7 @@ export class Supervisor {
   /** Records a failed turn and waits until the next turn may start. */
   recover(cause: Cause.Cause<TurnError>, exhaustion: Exhaustion): Effect.Effect<void> {
     const error = Cause.squash(cause)
+    this.#epoch = this.#server.tenant.backend.timeline.epoch
     if (error instanceof LockedHandlerCrash) {
       return this.#untilStopped(this.#recoverLocked(error, exhaustion), undefined)
     }
@@ -213,7 +218,7 @@ export class Supervisor {
     return { ...early, run: Effect.raceFirst(delay.run, early.run) }
   }
 
-  /** Runs a delay unless, and only until, its end condition holds (invariants 3, 7). */
+  /** Runs a delay unless, and only until, its end condition holds (invariants 3, 7, 9). */
   #delayUntil(delay: Delay, { begin, check, key }: DelayEnd): Effect.Effect<void> {
     const { isHosted, tenant } = this.#server
     const read = (body: DelayEnd["check"]) => Effect.orElseSucceed(runTransaction(tenant, body), () => undefined)
@@ -234,8 +239,17 @@ export class Supervisor {
     const wait = () =>
       withFinalizer((setFinalizer, fiber) => {
         recordRetry(this.#server, fiber.getRef(Clock.Clock).currentTimeMillisUnsafe(), delay.millis)
-        setFinalizer(() => void retryTimes.delete(this.#server))
-        return Effect.raceFirst(Effect.as(delay.run, undefined), end)
+        const { timeline } = tenant.backend
+        const newEpoch = Latch.makeUnsafe(timeline.epoch !== this.#epoch)
+        const stopListening = timeline.listen(() => newEpoch.openUnsafe())
+        setFinalizer(() => {
+          stopListening()
+          retryTimes.delete(this.#server)
+          return undefined
+        })
+        // The driver starts an epoch in the middle of its own work, so the next turn must not begin synchronously.
+        const elapsed = Effect.raceFirst(delay.run, newEpoch.whenOpen(Effect.yieldNow))
+        return Effect.raceFirst(Effect.as(elapsed, undefined), end)
       })
     const ended = Effect.filterOrElse(read(begin), (reason) => reason !== undefined, wait)
     return Effect.map(ended, (reason) => reason === "removed" ? this.#reset() : undefined)
