@@ -199,5 +199,24 @@ storeSuite((name, backend) => {
         assert.isUndefined(yield* server.state)
       })
     )
+
+    live(
+      "a kill that outlasts an outage is still one commit",
+      Effect.gen(function*() {
+        const reason = new BackendError.Unavailable({ message: "injected by a test" })
+        const keys = yield* serverKeys(["FailureServer"])
+        let commits = 0
+        const tenant = yield* interceptedTenant({
+          before: ({ mutations }) =>
+            mutations.some((write) => write.op === "clearRange" && Buffer.compare(write.begin, keys.prefix) === 0) &&
+              ++commits <= 20
+              ? Effect.fail(new BackendError.BackendError({ reason }))
+              : Effect.void
+        })
+        const server = yield* inTenant(tenant)(startFailureServer())
+        yield* server.kill
+        assert.deepStrictEqual([commits, yield* server.state], [21, undefined])
+      })
+    )
   })
 })

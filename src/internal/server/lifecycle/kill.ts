@@ -11,7 +11,7 @@
  * 3. The waiting markers are read with a read conflict. A concurrent call either gets `ServerKilled` too, or waits for
  *    the next incarnation.
  * 4. Each new call writes a waiting marker, so a steady stream of calls could make the kill conflict forever. After
- *    `MAX_ATTEMPTS` failures, the kill therefore takes two transactions. The first reads only index keys. It
+ *    `MAX_ATTEMPTS` conflicts, the kill therefore takes two transactions. The first reads only index keys. It
  *    deletes all of the server's keys except the alarm and the waiting markers, so new callers find no server. The
  *    second is the commit of invariant 1, which deletes the remaining keys.
  */
@@ -91,10 +91,12 @@ export const removeAll = <A>(
   return Effect.catchTag(
     transact(tenant, deletion, { maxAttempts: MAX_ATTEMPTS }),
     "BackendError",
-    (error) =>
-      error.isRetryable
-        ? Effect.andThen(transact(tenant, Effect.forEach(servers, blindDelete)), transact(tenant, deletion))
-        : Effect.fail(error)
+    (error) => {
+      if (!error.isRetryable) return Effect.fail(error)
+      // A blind deletion only helps against conflicts, so the kill stays atomic after other failures.
+      if (error.reason._tag !== "Conflict") return transact(tenant, deletion)
+      return Effect.andThen(transact(tenant, Effect.forEach(servers, blindDelete)), transact(tenant, deletion))
+    }
   )
 }
 
