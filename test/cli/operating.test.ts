@@ -12,7 +12,7 @@ import { exitCodeFor } from "../../src/internal/tools/cli/errors.ts"
 import { escapeLine, formatTable } from "../../src/internal/tools/cli/output.ts"
 import { until } from "../suites/server/support.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { byTier, SLOW } from "../support/tier.ts"
+import { SLOW } from "../support/tier.ts"
 
 const folder = temporaryFolder()
 const filename = path.join(folder, "app.db")
@@ -44,7 +44,7 @@ const spawnCli = (args: ReadonlyArray<string>, options: { env?: Record<string, s
   })
 
 /** Runs a command in this process, which saves half a second of start-up. */
-const inProcess = Effect.fnUntraced(function*(args: ReadonlyArray<string>) {
+const run = Effect.fnUntraced(function*(args: ReadonlyArray<string>) {
   const texts = { out: "", err: "" }
   const stream = (name: "out" | "err") => ({ write: (text: string) => texts[name] += text })
   return yield* Effect.match(runTo(args, { out: stream("out"), err: stream("err") }), {
@@ -52,8 +52,6 @@ const inProcess = Effect.fnUntraced(function*(args: ReadonlyArray<string>) {
     onFailure: (error): CliResult => ({ code: exitCodeFor(error), out: texts.out, err: texts.err + error.message })
   })
 })
-
-const run = byTier({ quick: inProcess, full: spawnCli })
 
 const payload = { text: Schema.String, pin: Schema.optionalKey(Schema.Redacted(Schema.String)) }
 

@@ -11,6 +11,7 @@ import * as os from "node:os"
 import * as path from "node:path"
 import { promisify } from "node:util"
 import { Client } from "pg"
+import { fastestFolder, MEMORY_FOLDER } from "../support/fastestFolder.ts"
 import { program } from "./programs.ts"
 
 /** User and group id of the server when the tests run as root, because PostgreSQL does not run as root. */
@@ -19,19 +20,6 @@ const UNPRIVILEGED_ID = 65_534
 export const asUser = process.getuid?.() === 0 ? { uid: UNPRIVILEGED_ID, gid: UNPRIVILEGED_ID } : {}
 
 const WAIT_TIMEOUT_MILLIS = 60_000
-
-/** A tmpfs that holds the data if it has enough free space, which makes syncs cheap. */
-const MEMORY_FOLDER = "/dev/shm"
-const MIN_FREE_MEMORY_BYTES = 2 ** 31
-
-const rootFolder = (): string => {
-  try {
-    const { bavail, bsize } = fs.statfsSync(MEMORY_FOLDER)
-    return bavail * bsize > MIN_FREE_MEMORY_BYTES ? MEMORY_FOLDER : os.tmpdir()
-  } catch {
-    return os.tmpdir()
-  }
-}
 
 export const freePort = (): Promise<number> =>
   new Promise((resolve) => {
@@ -113,7 +101,7 @@ const baseBackup = (port: number, to: string) =>
  */
 export const startServer = (
   settings: ReadonlyArray<string> = [],
-  parentFolder = rootFolder(),
+  parentFolder = fastestFolder(),
   variables: NodeJS.ProcessEnv = {}
 ): Promise<Server> =>
   startOn(
@@ -131,7 +119,7 @@ export const startStandby = async (
   primary: Server,
   replication: "synchronous" | "asynchronous" = "synchronous"
 ): Promise<Standby> => {
-  const standby = await startOn([], rootFolder(), async (data) => {
+  const standby = await startOn([], fastestFolder(), async (data) => {
     await baseBackup(primary.port, data)
     await runAsUser("touch", path.join(data, "standby.signal"))
   })

@@ -11,6 +11,7 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
+import { fastestFolder } from "../support/fastestFolder.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { type DiskEvent, parseTrace, RecordedDisk } from "./recordedDisk.ts"
 import { keyAt } from "./support.ts"
@@ -82,7 +83,7 @@ const survivalModels: Record<string, () => (change: number, changes: number, isT
   }
 }
 
-const recoveredPath = path.join(folder, "after.db")
+const recoveredPath = path.join(temporaryFolder(fastestFolder()), "after.db")
 
 /**
  * Reconstructs the files after a power loss under a loss model, verifies the database, and returns its number of keys.
@@ -107,16 +108,16 @@ const recoverKeyCount = (disk: RecordedDisk, filename: string, model: keyof type
   return rows.length
 }
 
+/** The expected number of crash points besides the truncations. Each run has another seed, and so other points. */
+const CRASH_POINTS = 100
+
 /** Picks random positions in the trace at which to simulate a power loss, favouring truncations and syncs. */
 const pickCrashPoints = (events: ReadonlyArray<DiskEvent>): ReadonlySet<number> => {
   const first = events.findIndex(({ _tag }) => _tag === "Acknowledged")
-  const crashPoints = new Set<number>()
-  events.forEach((event, i) => {
-    if (i >= first && random() < (event._tag === "Truncate" ? 1 : event._tag === "Write" ? 0.005 : 0.25)) {
-      crashPoints.add(i)
-    }
-  })
-  return crashPoints
+  const weights = events.map(({ _tag }, i): number => i < first ? 0 : _tag === "Write" ? 1 : 50)
+  const total = weights.reduce((sum, weight) => sum + weight)
+  const isPicked = (i: number) => events[i]!._tag === "Truncate" || random() < CRASH_POINTS * weights[i]! / total
+  return new Set([...events.keys()].slice(first).filter(isPicked))
 }
 
 describe("SqliteBackend after a power loss", () => {

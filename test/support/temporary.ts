@@ -4,8 +4,8 @@ import * as os from "node:os"
 import * as path from "node:path"
 import { afterAll } from "vitest"
 
-export const temporaryFolder = (): string => {
-  const folder = fs.mkdtempSync(path.join(os.tmpdir(), "effect-dgen-"))
+export const temporaryFolder = (parent = os.tmpdir()): string => {
+  const folder = fs.mkdtempSync(path.join(parent, "effect-dgen-"))
   afterAll(() => fs.rmSync(folder, { recursive: true, force: true }))
   return folder
 }

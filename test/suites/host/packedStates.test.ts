@@ -5,7 +5,7 @@ import { Admin, Backend, DgenServer, StateCodec, Tenant, type Transaction, Tuple
 import { pack, unpack } from "../../../src/internal/state/packs.ts"
 import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { STRINGS } from "../../support/strings.ts"
-import { byTier } from "../../support/tier.ts"
+import { byStore, byTier } from "../../support/tier.ts"
 import { inTenant, makeTests, otherTenantLayer, serverKeys } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
@@ -145,7 +145,7 @@ storeSuite((name, backend) => {
   const test = makeTests(backend, "packed")
 
   describe(`${name}: packed states`, () => {
-    for (let run = 1; run <= byTier({ quick: 2, full: 8 }); run++) {
+    for (let run = 1; run <= byTier({ quick: 2, full: byStore({ full: 8, reduced: 3 }) }); run++) {
       test(
         `random changes, rollbacks, merges, restarts and migrations lose no data (${run})`,
         Effect.gen(function*() {

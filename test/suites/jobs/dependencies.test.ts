@@ -4,6 +4,7 @@ import { Effect, Latch, Layer, Option, Schema } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { failWithDefect } from "../../support/defects.ts"
+import { byStore } from "../../support/tier.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, type Harness, inOtherProcess, openLayer, pass, untyped } from "./support.ts"
@@ -299,7 +300,7 @@ const limitTests = ({ live }: Harness) => {
     "a failure propagates through a long dependency chain, and each error has a bounded length",
     Effect.gen(function*() {
       const { Parts: Parents } = definitions("line")
-      const LENGTH = 2_500
+      const LENGTH = byStore({ full: 2_500, reduced: 600 })
       for (const from of range(LENGTH / 100)) {
         yield* transact(Effect.forEach(range(100), (i) => {
           const id = 100 * from + i

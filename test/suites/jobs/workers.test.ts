@@ -11,6 +11,7 @@ import { acquireTypeRuntime } from "../../../src/internal/jobs/maintenance/typeR
 import { claimJobs, transactClaim } from "../../../src/internal/jobs/worker/claim.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
+import { byStore } from "../../support/tier.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, inOtherProcess, openLayer, SHORT_LEASE } from "./support.ts"
 
@@ -362,9 +363,10 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   live.slow(
-    "20,000 jobs with expired leases are rescued in bounded batches, and 1,000 live leases are unaffected",
+    "thousands of jobs with expired leases are rescued in bounded batches, and 1,000 live leases are unaffected",
     Effect.gen(function*() {
-      // The timeout is longer than claiming 20,000 jobs takes on a busy machine.
+      const expired = byStore({ full: 20_000, reduced: 3_000 })
+      // The timeout is longer than claiming these jobs takes on a busy machine.
       const options = { data: Data, leaseTimeout: "20 seconds" } as const
       const Mass = Jobs.make("mass", options)
       const add = (from: number, count: number) =>
@@ -386,20 +388,20 @@ jobsSuite("workers", ({ live, timed }) => {
       const close = yield* openLayer(Mass.layerWorker(() => handler, { concurrency: 1_000, shutdownGrace: 0 }))
       yield* Deferred.await(allRun)
       // These jobs are claimed and never get a heartbeat.
-      yield* add(1_000, 20_000)
+      yield* add(1_000, expired)
       const model = Model.make("mass", options)
       const runtime = yield* acquireTypeRuntime(model)
       const request = { limit: 500, maxScheduledTime: undefined }
       const dead = yield* Effect.replicateEffect(
         transactClaim(runtime, (tx, claimed) => claimJobs(runtime, model, tx, request, claimed), () => {}),
-        40
+        expired / request.limit
       )
-      assert.strictEqual(dead.flatMap(({ jobs }) => jobs).length, 20_000)
+      assert.strictEqual(dead.flatMap(({ jobs }) => jobs).length, expired)
       const last = yield* Mass.subscribe(dead.at(-1)!.jobs.at(-1)!.id)
       yield* Jobs.wait(last, { state: "pending" })
       // On a slow store, the first jobs were claimed again before the last ones were claimed.
       yield* Effect.repeat(Effect.delay(transact(Mass.counts), 500), { while: (counts) => counts.running > 1_000 })
-      assert.deepStrictEqual(yield* transact(Mass.counts), { pending: 20_000, running: 1_000, finished: 0, dead: 0 })
+      assert.deepStrictEqual(yield* transact(Mass.counts), { pending: expired, running: 1_000, finished: 0, dead: 0 })
       const { items } = yield* transact(Mass.list({ state: "running", limit: 1_000 }))
       assert.isTrue(items.every((job) => (job.id as number) < 1_000 && job.attempts === 1))
       yield* close

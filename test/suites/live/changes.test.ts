@@ -3,6 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { type Context, Deferred, Effect, Exit, Fiber, Latch, Layer, Queue, Schema, Scope, Stream } from "effect"
 import { Admin, Backend, BackendError, DgenServer, Tenant, Tuple } from "effect-dgen"
 import { idle } from "../../support/idle.ts"
+import { byStore } from "../../support/tier.ts"
 import { untilTrue } from "../../support/until.ts"
 import {
   conflict,
@@ -439,12 +440,13 @@ storeSuite((name, backend) => {
     )
 
     test.slow(
-      "50,000 subscriptions to different servers see their changes, within FoundationDB's limit of watches",
+      "over 10,000 subscriptions to different servers see their changes, within FoundationDB's limit of watches",
       Effect.gen(function*() {
         const { maxWatches } = yield* Backend.Backend
         const { armed, tenant } = yield* observedTenant({ maxWatches: maxWatches && 10_000 })
-        const counts = yield* followMany(tenant, range(50_000))
-        const changed = range(100).map((n) => n * 499)
+        const servers = byStore({ full: 50_000, reduced: 12_000 })
+        const counts = yield* followMany(tenant, range(servers))
+        const changed = range(100).map((n) => n * (servers / 100 - 1))
         yield* Effect.forEach(changed, (n) => add(n), { concurrency: 10 })
         yield* untilTrue(() => changed.every((n) => counts.get(n) === 1))
         assert.lengthOf([...counts.values()].filter((count) => count !== undefined), changed.length)

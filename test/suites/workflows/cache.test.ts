@@ -9,7 +9,7 @@ import { PersistedQueue } from "effect/persistence"
 import { DurableQueue, Workflow } from "effect/workflow"
 import { setFlagsFromString } from "node:v8"
 import { runInNewContext } from "node:vm"
-import { byTier } from "../../support/tier.ts"
+import { byStore, byTier } from "../../support/tier.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { captureLogs } from "../server/support.ts"
 import {
@@ -283,7 +283,9 @@ workflowSuite("costs", (test) => {
     "the commits and offers of DurableQueue elements grow linearly",
     (options) =>
       Effect.gen(function*() {
-        const count = options.maxCachedRuns === 0 ? 30 : byTier({ quick: 60, full: 400 })
+        const count = options.maxCachedRuns === 0
+          ? 30
+          : byTier({ quick: 60, full: byStore({ full: 400, reduced: 100 }) })
         const Tasks = DurableQueue.make({
           name: "tasks",
           payload: { n: Schema.Int },
