@@ -1,7 +1,7 @@
 /** Tests that a server's guarantees hold when the store fails at a critical moment, or under concurrent writes. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Schema, Scope } from "effect"
-import { BackendError, Jobs, Tenant } from "effect-dgen"
+import { Backend, BackendError, Jobs, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { type Run, startFailureServer, submitMessages } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
@@ -200,23 +200,39 @@ storeSuite((name, backend) => {
       })
     )
 
-    live(
-      "a kill that outlasts an outage is still one commit",
-      Effect.gen(function*() {
-        const reason = new BackendError.Unavailable({ message: "injected by a test" })
-        const keys = yield* serverKeys(["FailureServer"])
-        let commits = 0
-        const tenant = yield* interceptedTenant({
-          before: ({ mutations }) =>
-            mutations.some((write) => write.op === "clearRange" && Buffer.compare(write.begin, keys.prefix) === 0) &&
-              ++commits <= 20
-              ? Effect.fail(new BackendError.BackendError({ reason }))
-              : Effect.void
+    const outage = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "injected" }) })
+    const unknown = new BackendError.BackendError({ reason: new BackendError.CommitUnknown({ message: "injected" }) })
+    const kills: Array<[title: string, isSplit: boolean, fault: (n: number) => BackendError.BackendError | false]> = [
+      ["a kill that outlasts an outage is still one commit", false, (n) => n <= 20 && outage],
+      [
+        "a kill that conflicts once after an outage is one commit",
+        false,
+        (n) => n < 16 ? outage : n === 16 && conflict
+      ],
+      ["a kill that always conflicts completes despite an outage", true, (n) => n === 16 ? outage : conflict],
+      ["a kill that always conflicts completes despite an unknown commit", true, (n) => n === 1 ? unknown : conflict]
+    ]
+    for (const [title, expectsSplit, fault] of kills) {
+      live(
+        title,
+        Effect.gen(function*() {
+          const keys = yield* serverKeys(["FailureServer"])
+          let [commits, isSplit] = [0, false]
+          const tenant = yield* interceptedTenant({
+            before: ({ mutations }) => {
+              const clear = mutations.filter((write) => write.op === "clearRange")
+                .find(({ begin }) => Buffer.compare(begin, keys.prefix) === 0)
+              if (clear === undefined) return Effect.void
+              isSplit ||= Buffer.compare(clear.end, keys.alarm) === 0
+              const error = !isSplit && fault(++commits)
+              return error ? Effect.fail(error) : Effect.void
+            }
+          }).pipe(Effect.updateService(Backend.Backend, (store) => ({ ...store, commitCanBeUnknown: true })))
+          const server = yield* inTenant(tenant)(startFailureServer())
+          yield* server.kill
+          assert.deepStrictEqual([isSplit, yield* server.state], [expectsSplit, undefined])
         })
-        const server = yield* inTenant(tenant)(startFailureServer())
-        yield* server.kill
-        assert.deepStrictEqual([commits, yield* server.state], [21, undefined])
-      })
-    )
+      )
+    }
   })
 })

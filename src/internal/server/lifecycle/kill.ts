@@ -11,9 +11,10 @@
  * 3. The waiting markers are read with a read conflict. A concurrent call either gets `ServerKilled` too, or waits for
  *    the next incarnation.
  * 4. Each new call writes a waiting marker, so a steady stream of calls could make the kill conflict forever. After
- *    `MAX_ATTEMPTS` conflicts, the kill therefore takes two transactions. The first reads only index keys. It
+ *    `MAX_CONFLICTS` conflicts, the kill therefore takes two transactions. The first reads only index keys. It
  *    deletes all of the server's keys except the alarm and the waiting markers, so new callers find no server. The
- *    second is the commit of invariant 1, which deletes the remaining keys.
+ *    second is the commit of invariant 1, which deletes the remaining keys. Until then the server stays in its
+ *    definition's list, so that a purge finds it after a crash and the projections still receive its deletion.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
@@ -26,6 +27,7 @@ import { logWarning } from "../../telemetry/logging.ts"
 import { recordChange } from "../../tenant/keyWatcher.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { isConflict } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
@@ -51,10 +53,10 @@ interface KillTarget {
 const PAGE_SIZE = 1_000
 
 /**
- * Maximum number of transaction attempts before the kill falls back to `blindDelete` (invariant 4). A few concurrent
+ * Maximum number of conflicts before the kill falls back to `blindDelete` (invariant 4). A few concurrent
  * callers are unlikely to cause this many conflicts in a row, and each attempt takes only milliseconds.
  */
-const MAX_ATTEMPTS = 16
+const MAX_CONFLICTS = 16
 
 /** Deletes a server that runs in this process, and stops its handle. */
 export const kill = (server: ServerInstance): Effect.Effect<void, BackendError> =>
@@ -86,19 +88,19 @@ export const removeAll = <A>(
   tenant: TenantRuntime,
   servers: ReadonlyArray<KillTarget>,
   body: Effect.Effect<A, never, Transaction>
-): Effect.Effect<readonly [ReadonlyArray<KillTarget>, A], BackendError> => {
-  const deletion = Effect.zip(Effect.filter(servers, deleteServer, { concurrency: "unbounded" }), body)
-  return Effect.catchTag(
-    transact(tenant, deletion, { maxAttempts: MAX_ATTEMPTS }),
-    "BackendError",
-    (error) => {
-      if (!error.isRetryable) return Effect.fail(error)
-      // A blind deletion only helps against conflicts, so the kill stays atomic after other failures.
-      if (error.reason._tag !== "Conflict") return transact(tenant, deletion)
-      return Effect.andThen(transact(tenant, Effect.forEach(servers, blindDelete)), transact(tenant, deletion))
-    }
-  )
-}
+): Effect.Effect<readonly [ReadonlyArray<KillTarget>, A], BackendError> =>
+  Effect.gen(function*() {
+    const deletion = Effect.zip(Effect.filter(servers, deleteServer, { concurrency: "unbounded" }), body)
+    let conflicts = 0
+    // `maxAttempts` would also count outages, and has no effect after a commit with an unknown result.
+    const atomic = transact(tenant, Effect.when(deletion, Effect.sync(() => conflicts < MAX_CONFLICTS)), {
+      onRetry: (error) => void (isConflict(error) && conflicts++)
+    })
+    const result = yield* Effect.catchIf(atomic, isConflict, () => Effect.succeedNone)
+    if (result._tag === "Some") return result.value
+    yield* transact(tenant, Effect.forEach(servers, blindDelete))
+    return yield* transact(tenant, deletion)
+  })
 
 /**
  * Deletes all keys of a server except its alarm and its waiting markers, which `deleteServer` must read. Only a change of
