@@ -23,3 +23,21 @@ it.live("a layer that closes after one write deletes the keys of crashed process
     const { items } = yield* Tenant.transact(withAttempt((tx) => Process.children(tx, [], { limit: 100 })))
     assert.lengthOf(items, 0)
   }).pipe(Effect.provide(Layer.provideMerge(Tenant.layer(["short"]), MemoryBackend.layer)), withVirtualTime))
+
+it.live("a slow sweep does not use up the time in which a closing layer deletes its own keys", () =>
+  Effect.gen(function*() {
+    const store = yield* Backend.Backend
+    const begin = Effect.map(store.begin, (driver): Backend.DriverTransaction => ({
+      readVersion: driver.readVersion,
+      get: (key) => driver.get(key),
+      getRange: (begin, end, options) => Effect.delay(driver.getRange(begin, end, options), 1_200),
+      commit: (request, onPreCommitted) => driver.commit(request, onPreCommitted),
+      close: () => driver.close()
+    }))
+    yield* Tenant.transact(Transaction.set(["key"], new Uint8Array(1))).pipe(
+      Effect.provide(Layer.fresh(Tenant.layer(["short"]))),
+      Effect.provideService(Backend.Backend, { ...store, begin, commitCanBeUnknown: true })
+    )
+    const { items } = yield* Tenant.transact(withAttempt((tx) => Process.children(tx, [], { limit: 100 })))
+    assert.lengthOf(items, 0)
+  }).pipe(Effect.provide(Layer.provideMerge(Tenant.layer(["short"]), MemoryBackend.layer)), withVirtualTime))

@@ -22,6 +22,7 @@ import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
+import type { BackendError } from "../../BackendError.ts"
 import type * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
@@ -228,11 +229,14 @@ export class ProcessHeartbeat {
       this.#isClosed = true
       if (this.#writtenMillis === -Infinity && !this.hasRoles) return Effect.void
       const sweep = this.#sweepFiber
-      const stopSweep = sweep === undefined || sweep.pollUnsafe() !== undefined
-        ? Effect.void
-        : Effect.ensuring(completesWithin(Fiber.await(sweep), SWEEP_GRACE_MILLIS), Fiber.interrupt(sweep))
       const clear = runTransaction(this.#target, (tx) => this.#clear(tx))
-      const deletion = Effect.andThen(stopSweep, clear)
+      // The deletion does not wait for the sweep, because a shutdown has little time for the store.
+      const deletion: Effect.Effect<unknown, BackendError> = sweep === undefined || sweep.pollUnsafe() !== undefined
+        ? clear
+        : Effect.ensuring(
+          Effect.zip(clear, completesWithin(Fiber.await(sweep), SWEEP_GRACE_MILLIS), { concurrent: true }),
+          Fiber.interrupt(sweep)
+        )
       return this.hasRoles
         ? this.shared.withdraw(deletion)
         : awaitStoreDuringShutdown(this.#target.backend, Effect.ignore(deletion))
