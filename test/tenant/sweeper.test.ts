@@ -1,10 +1,11 @@
 /** Tests when a sweeper runs its passes, and how it sizes its batches. */
 import { assert, describe, it } from "@effect/vitest"
 import { Clock, Effect, Layer, Logger } from "effect"
-import { MemoryBackend, Tenant, Transaction } from "effect-dgen"
+import { BackendError, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { makeBatchRunner, startSweeper, type Sweeper } from "../../src/internal/tenant/sweeper.ts"
+import { withVirtualTime } from "../support/virtualTime.ts"
 
 const services = Layer.merge(Tenant.layer(["sweeper"]).pipe(Layer.provide(MemoryBackend.layer)), Logger.layer([]))
 
@@ -49,4 +50,17 @@ describe("a sweeper", () => {
       )
       assert.strictEqual(count, 100)
     }).pipe(Effect.provide(services)))
+
+  it.live("fails if even a batch of one item takes too long", () =>
+    Effect.gen(function*() {
+      const limits = new Set<number>()
+      const batch = makeBatchRunner(yield* CurrentTenant, 4)((tx, limit) =>
+        Effect.sync(() => {
+          limits.add(limit)
+          tx.fail(new BackendError.TransactionTooOld({ message: "too slow" }))
+        })
+      )
+      const { reason } = yield* Effect.timeout(Effect.flip(batch), "1 minute")
+      assert.deepStrictEqual([reason._tag, [...limits]], ["TransactionTooOld", [4, 2, 1]])
+    }).pipe(Effect.provide(services), withVirtualTime))
 })

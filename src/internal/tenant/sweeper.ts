@@ -7,7 +7,7 @@
  * 1. The next pass starts when the work that the last pass reported is due, when a key that it watched changes, on a
  *    notification of `wakeKey`, or at the next poll that `transaction/pollGate.ts` admits. Polls pause under a
  *    `TestClock`, but a due time has its own timer.
- * 2. A batch that exceeds the store's limits runs again with fewer items.
+ * 2. A batch that exceeds the store's limits runs again with fewer items. It fails if one item exceeds them.
  * 3. A process whose batch keeps conflicting pauses, and so leaves the work to the process that it conflicts with.
  */
 import * as Clock from "effect/Clock"
@@ -68,7 +68,7 @@ export const makeBatchRunner = (tenant: TenantRuntime, maxItems: number): RunBat
         isCausedByTransaction
       ),
       // Another process's range clear can also make this transaction's snapshot too old.
-      ({ reason }) => reason._tag === "Conflict" || reason._tag === "TransactionTooOld",
+      ({ reason }) => reason._tag === "Conflict" || reason._tag === "TransactionTooOld" && size.limit > 1,
       () => (size.shrink(), Effect.delay(batch(step), CONTENTION_PAUSE_MILLIS))
     )
   return batch
