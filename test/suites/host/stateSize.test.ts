@@ -15,6 +15,7 @@ import {
   makeTests,
   otherTenantLayer,
   serverKeys,
+  touches,
   until
 } from "../server/support.ts"
 
@@ -81,7 +82,7 @@ const assertConsistent = Effect.map(
 )
 
 /** Hosts a later version, in which every item has other keys and a note. */
-const hostMigrated = (note: string) => {
+const hostMigrated = (note: string, tenant = otherTenantLayer) => {
   class Next extends DgenServer.Service<Next>()("List", {
     state: DgenServer.versions(V1).to(V2, ({ items }) => ({ lines: items.map((item) => ({ ...item, note })) })),
     hosted: true,
@@ -96,7 +97,7 @@ const hostMigrated = (note: string) => {
     }
   })
   return Effect.flatMap(
-    otherTenantLayer,
+    tenant,
     (other) =>
       inTenant(other)(
         Effect.andThen(Layer.build(Next.layerHost(next, { deadLetterThreshold: 1 })), Next.client({ tuid }))
@@ -254,6 +255,29 @@ storeSuite((name, backend) => {
         yield* next.cast("Drop", 1)
         const stuck = yield* until(detail, ({ problems }) => JSON.stringify(problems).includes("more data than fits"))
         assert.deepInclude(stuck, { queueLength: 1, attempts: 0, deadLetters: 0, stateVersion: 1 })
+      })
+    )
+
+    test(
+      "a migration that always outlasts its transaction is reported, and no attempt is counted",
+      Effect.gen(function*() {
+        yield* Tenant.transact(behaviour.callTx("Grow", { count: 20, bytes: 100_000 }, { tuid }))
+        const { header } = yield* serverKeys(tuid, "List")
+        const reason = new BackendError.TransactionTooOld({ message: "too slow" })
+        const expire = Effect.delay(Effect.fail(new BackendError.BackendError({ reason })), "6 seconds")
+        let isSlow = true
+        const slow = interceptedTenant({
+          before: ({ mutations }) => isSlow && mutations.some(touches(header)) ? expire : Effect.void
+        })
+        const { layer, lines } = captureLogs()
+        const next = yield* Effect.provide(hostMigrated("n", slow), layer)
+        yield* next.castAll([["Drop", 1], ["Drop", 1]])
+        const stuck = yield* Effect.delay(detail, "40 seconds")
+        assert.deepInclude(stuck, { queueLength: 2, attempts: 0, deadLetters: 0, stateVersion: 1 })
+        assert.include(JSON.stringify(stuck.problems), "too slow")
+        assert.match(lines.join("\n"), /^Error List .* crashed/m)
+        isSlow = false
+        assert.deepInclude(yield* drained, { stateVersion: 2, deadLetters: 0 })
       })
     )
 
