@@ -11,6 +11,7 @@ import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { StateError } from "../../StateCodec.ts"
 import { formatElement } from "../diagnostics/formatElement.ts"
 import { hasSecret } from "../encoding/redaction.ts"
+import { retryUntilSuccess } from "../runtime/backgroundLoop.ts"
 import { findPause, type Pause } from "../server/dispatch/backpressure.ts"
 import { logWarning } from "../telemetry/logging.ts"
 import type { Call } from "./calls.ts"
@@ -192,15 +193,11 @@ export const recordOffers = (context: Context.Context<never>, isResumed: boolean
     // A resume adds the element of a `DurableQueue` again, in case an operator has removed it.
     const isRepeated = queue.startsWith(DURABLE_QUEUE_PREFIX) && recorded && (isResumed || recorded.isRetried) &&
       history.get(["deferred", `${queue}/${id}`]) === undefined
-    // The function sees the recorded exit, so it would not retry a failure.
-    const repeat = (failures: number): Effect.Effect<unknown> =>
-      Effect.catch(offer, (error) =>
-        Effect.andThen(
-          logWarning(`${formatAddress(address)}: ${subject.name} failed and will be retried`, error),
-          Effect.delay(repeat(failures + 1), backoffMillis(failures))
-        ))
+    // The function sees only the recorded exit, so it would not retry a failure. A retry would not cure a defect.
+    const name = `${formatAddress(address)}: ${subject.name}`
+    const attempt = Effect.catchDefect(offer, (defect) => logWarning(`${name} cannot be repeated`, Cause.die(defect)))
     return calls.perform(frame.call, path, Values.orDefectExit(exit)).pipe(
-      Effect.tap(isRepeated ? services.outside(repeat(0)) : Effect.void),
+      Effect.tap(isRepeated ? services.outside(retryUntilSuccess({ component: "jobs", name }, attempt)) : Effect.void),
       Effect.flatMap((stored) => decodeStored(subject, OFFER_SCHEMAS, stored)),
       Effect.flatMap((exit) => exit as Exit.Exit<string, PersistedQueueError>)
     )

@@ -83,6 +83,24 @@ workflowSuite("resume", (test) => {
     })
   )
 
+  test(
+    "a defect of the offer that a resume repeats neither ends nor blocks the execution",
+    Effect.gen(function*() {
+      let offers = 0
+      const broken = PersistedQueue.layer.pipe(
+        Layer.updateService(PersistedQueue.PersistedQueueStore, (store) => ({
+          ...store,
+          offer: (options) => Effect.suspend(() => offers++ > 0 ? Effect.die("broken") : store.offer(options))
+        })),
+        Layer.provide(DgenPersistence.layerPersistedQueue)
+      )
+      yield* startProcess(Layer.provide(Flow.toLayer((payload) => DurableQueue.process(Mail, payload)), broken))
+      yield* Effect.all([start(), untilStatus("suspended"), resume])
+      const { status } = yield* until(detailOf(), ({ status }) => status !== "running")
+      assert.deepStrictEqual([status, offers], ["suspended", 2])
+    })
+  )
+
   const trip = (log: Array<string>, added: Body = Effect.succeed("")) =>
     inOrder(undoable(log, "car"), added, undoable(log, "hotel"), awaitGate)
   const untilEnded = Effect.map(until(detailOf(), ({ status }) => status !== "running"), ({ status }) => status)
