@@ -210,6 +210,9 @@ export const watchPush = (queue: DgenQueue): Effect.Effect<Watch, never, Transac
 /**
  * Deletes all items, dead letters and counters of the queue.
  *
+ * It frees the ids of the timers whose messages it deletes. To find them, it reads one row for each of the server's timers
+ * that has an id, and that read counts towards the time limit of the transaction.
+ *
  * @since 0.1.0
  * @category deleting
  */
