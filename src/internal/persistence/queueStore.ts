@@ -29,8 +29,9 @@ import { CurrentTenant, type TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { forbidInHandler } from "../transaction/handlerGuard.ts"
 import { transact } from "../transaction/retryLoop.ts"
-import { DURABLE_QUEUE_PREFIX, isFinished, readEntry, readState } from "../workflows/layout.ts"
+import { DURABLE_QUEUE_PREFIX, formatAddress, isFinished, readEntry, readState } from "../workflows/layout.ts"
 import { readHasOffered, takenElements } from "../workflows/queueElements.ts"
+import { CurrentFrame, type Run } from "../workflows/run.ts"
 import { formatName, nameToElement, QUEUE_TYPE_PREFIX, queueJobType } from "./layout.ts"
 import { QueueConsumer } from "./queueConsumer.ts"
 
@@ -58,8 +59,9 @@ const decodeDurableElement = Schema.decodeUnknownOption(Schema.Struct({ token: T
 /**
  * Reads what an execution knows of its element of a `DurableQueue` (`../workflows/queueElements.ts`). Returns `undefined` if
  * there is no such execution. A worker stores the result first, so a completed element without one must run again.
+ * Dies if the execution of the offering `run` is not stored here, because a later one could take the element for its own.
  */
-const readExecution = Effect.fnUntraced(function*(tx: Attempt, element: unknown) {
+const readExecution = Effect.fnUntraced(function*(tx: Attempt, element: unknown, run: Run | undefined) {
   const token = Option.getOrUndefined(decodeDurableElement(element))?.token
   if (token === undefined) return undefined
   const address = { workflow: token.workflowName, id: token.executionId }
@@ -68,17 +70,26 @@ const readExecution = Effect.fnUntraced(function*(tx: Attempt, element: unknown)
     readHasOffered(tx, address, token.deferredName),
     readEntry(tx, address, "history", ["deferred", token.deferredName])
   ])
+  const own = run?.address.id === address.id ? run.lease.state : undefined
+  if (own !== undefined && own.startedAt !== state?.startedAt) {
+    const problem = "was removed, or its DurableQueue does not have the same tenant as DgenWorkflow.layer"
+    return yield* Effect.die(new Error(`${formatAddress(address)} ${problem}`))
+  }
   return state &&
     { startedAt: state.startedAt, isOpen: !isFinished(state), hasOffered, hasResult: result !== undefined }
 })
 
-const offer = (model: Model.JobTypeModel, { deduplicate, delay, element, id, name }: Parameters<Store["offer"]>[0]) =>
+const offer = (
+  model: Model.JobTypeModel,
+  { deduplicate, delay, element, id, name }: Parameters<Store["offer"]>[0],
+  run: Run | undefined
+) =>
   Model.withJobScope(model, (jobScope, context) =>
     Effect.gen(function*() {
       const jobId = nameToElement(id)
       const isDurable = name.startsWith(DURABLE_QUEUE_PREFIX)
       const row = deduplicate === "untilExecuted" || isDurable ? yield* load(jobScope, jobId) : undefined
-      const execution = isDurable ? yield* readExecution(jobScope.tx, element) : undefined
+      const execution = isDurable ? yield* readExecution(jobScope.tx, element, run) : undefined
       if (execution?.hasResult) return
       if (row && execution?.hasOffered === false && row.addedAt !== execution.startedAt) {
         yield* eraseJob(jobScope, jobId)
@@ -132,12 +143,15 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
   })
   return PersistedQueueStore.of({
     offer: (options) =>
-      Effect.catch(transact(tenant, offer(modelOf(template, options.name), options)), (cause) => {
-        const error = failure(`PersistedQueue ${formatName(options.name)}: offer`, cause)
-        // A `DurableQueue` would retry the failure forever.
-        const isFinal = cause._tag === "JobTooLarge" && options.name.startsWith(DURABLE_QUEUE_PREFIX)
-        return isFinal ? Effect.die(error) : Effect.fail(error)
-      }),
+      CurrentFrame.pipe(
+        Effect.flatMap((frame) => transact(tenant, offer(modelOf(template, options.name), options, frame?.run))),
+        Effect.catch((cause) => {
+          const error = failure(`PersistedQueue ${formatName(options.name)}: offer`, cause)
+          // A `DurableQueue` would retry the failure forever.
+          const isFinal = cause._tag === "JobTooLarge" && options.name.startsWith(DURABLE_QUEUE_PREFIX)
+          return isFinal ? Effect.die(error) : Effect.fail(error)
+        })
+      ),
     take: Effect.fnUntraced(function*({ maxAttempts, name, retryDelay }) {
       if (!(maxAttempts >= 1)) {
         const message = `PersistedQueue ${formatName(name)}: maxAttempts must be at least 1, not ${maxAttempts}`

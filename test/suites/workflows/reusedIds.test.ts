@@ -1,7 +1,7 @@
 /** Tests that an execution inherits nothing from a removed or expired execution with the same id. */
 import { assert } from "@effect/vitest"
 import { Clock, Effect, Latch, Layer, Schema } from "effect"
-import { Admin, DgenPersistence, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
+import { Admin, DgenPersistence, DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableQueue } from "effect/workflow"
 import { makeClock } from "../../../src/internal/runtime/clock.ts"
@@ -18,7 +18,7 @@ import {
   untilStatus,
   untilWaiting
 } from "./observe.ts"
-import { countRows, openGate, startProcess, UNCACHED, workflowSuite } from "./support.ts"
+import { countRows, defectOf, openGate, startProcess, UNCACHED, workflowSuite } from "./support.ts"
 
 const Mails = DurableQueue.make({
   name: "mails",
@@ -118,6 +118,40 @@ workflowSuite("reused ids", (test) => {
       })
     )
   }
+
+  test(
+    "a late offer of a removed execution does not become the element of a new one",
+    Effect.gen(function*() {
+      const [began, released, ended] = [yield* Latch.make(), yield* Latch.make(), yield* Latch.make()]
+      const hold = Effect.andThen(began.open, released.await)
+      const slow = PersistedQueue.layer.pipe(
+        Layer.updateService(PersistedQueue.PersistedQueueStore, (store) => ({
+          ...store,
+          offer: (options) =>
+            hold.pipe(Effect.andThen(store.offer(options)), Effect.ensuring(ended.open), Effect.uninterruptible)
+        })),
+        Layer.provide(DgenPersistence.layerPersistedQueue)
+      )
+      let runs = 0
+      const send = (to: string) => DurableQueue.process(Mails, { to })
+      const flow = Flow.toLayer(() => runs++ === 0 ? send("old") : Effect.andThen(awaitGate, send("new")))
+      yield* Effect.all([startProcess(Layer.provide(flow, slow)), start(), began.await, remove, startSkewed(-600_000)])
+      yield* Effect.all([released.open, ended.await, startMailer])
+      assert.strictEqual(yield* finish(), "new")
+    })
+  )
+
+  test(
+    "an offer to a queue in another tenant is a defect",
+    Effect.gen(function*() {
+      const other = Layer.fresh(Layer.provide(Tenant.layer(["other"]), MemoryBackend.layer))
+      const queues = PersistedQueue.layer.pipe(Layer.provide(DgenPersistence.layerPersistedQueue), Layer.provide(other))
+      const flow = Flow.toLayer(() => DurableQueue.process(Mails, { to: "other" }))
+      const mailer = DurableQueue.worker(Mails, ({ to }) => Effect.succeed(to))
+      yield* startProcess(Layer.provide(Layer.merge(flow, mailer), queues))
+      assert.include(yield* defectOf(Flow.execute({ n: 1 })), "the same tenant")
+    })
+  )
 
   test(
     "the result of a queue element is not stored after its execution was removed",
