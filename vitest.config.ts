@@ -98,6 +98,8 @@ const onStore = (store: Store, include: Array<string>, hosted = false): Project 
     ...hosted ? suites("server/roundTrips", "server/stateVersions") : []
   ],
   isolate: false,
+  // A real cluster needs the live clock, on which some tests sleep for two minutes.
+  ...store === "foundationdb" ? { testTimeout: 300_000 } : {},
   globalSetup: GLOBAL_SETUP[store] ?? []
 })
 

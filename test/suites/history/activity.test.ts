@@ -161,7 +161,7 @@ storeSuite((store, backend) =>
         const tenant = yield* interceptedTenant({
           after: ({ mutations }) => Effect.sync(() => void (commits += Number(mutations.some(isActivity))))
         })
-        yield* Effect.repeat(Effect.andThen(inTenant(tenant)(add), Effect.sleep("1 second")), { times: 59 })
+        yield* Effect.repeat(inTenant(tenant)(add), { schedule: Schedule.fixed("1 second"), times: 59 })
         yield* Effect.sleep("50 seconds")
         assert.strictEqual(commits, 4)
         assert.strictEqual((yield* totals()).messages, 60)
