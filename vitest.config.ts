@@ -124,6 +124,9 @@ const system: Project = {
 const FULL_TIER_ONLY = [
   // Each of these starts its own PostgreSQL server.
   "postgres/{adapters,callTx,events,tenants,transactWithIsolation,transactWithSessions,workflowRoundTrips,workflows}",
+  // These start processes.
+  "cli/dashboard",
+  "docs/examples",
   // These need many servers, rows or simulated steps.
   "server/{crashingServers,highConcurrency,terminated}",
   "simulation/{clocks,coverage,delegation,failover,guests,jobContention,refusals,replicas,timerBacklog,transfers}",
@@ -131,7 +134,7 @@ const FULL_TIER_ONLY = [
   "sqlite/{checkpointPolicy,clearing,disk}",
   "state/packs",
   // These repeat a workflow for many crashes, deploys or combinations.
-  "suites/workflows/{divergence,retryCombinations}",
+  "suites/workflows/{divergence,patches,retryCombinations}",
   "workflows/generated/generated"
 ].map((name) => `test/${name}.test.ts`)
 
@@ -143,7 +146,7 @@ const QUICK_TIER = [
   onStore(
     "sqlite",
     suites(
-      "backend/*",
+      "backend/{backend,clearing,removal,validation}",
       "events/log",
       "host/placement",
       "jobs/lifecycle",

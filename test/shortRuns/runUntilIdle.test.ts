@@ -363,7 +363,7 @@ test("a short run fails if the store is failing at its timeout", () =>
     )
   }))
 
-for (let seed = 1; seed <= byTier({ quick: 2, full: 20 }); seed++) {
+for (let seed = 1; seed <= byTier({ quick: 1, full: 20 }); seed++) {
   it.live(`short runs that crash and meet faults finish all work, and handle each message once (seed ${seed})`, () =>
     Simulation.run(
       { seed, faults: { ...Simulation.allFaults, death: 0.004 } },

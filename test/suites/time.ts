@@ -1,4 +1,4 @@
-import { inject } from "vitest"
+import { inject, it } from "vitest"
 import { withVirtualTime } from "../support/virtualTime.ts"
 
 /**
@@ -9,3 +9,7 @@ export const hasRemoteWatches = (): boolean => inject("store") === "foundationdb
 
 /** Runs a test in virtual time, unless the virtual clock could run ahead of a watch notification in transit. */
 export const withSuiteTime: typeof withVirtualTime = (test) => hasRemoteWatches() ? test : withVirtualTime(test)
+
+/** Makes a function that declares tests skip them where virtual time is not available. */
+export const virtualOnly = <Rest extends Array<unknown>>(test: (title: string, ...rest: Rest) => void): typeof test =>
+  hasRemoteWatches() ? (title) => it.skip(`${title} (skipped: it needs virtual time)`, () => {}) : test

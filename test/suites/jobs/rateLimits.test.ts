@@ -5,7 +5,7 @@ import { Jobs, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { idle } from "../../support/idle.ts"
-import { hasRemoteWatches } from "../time.ts"
+import { virtualOnly } from "../time.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, inOtherProcess, openLayer, pass } from "./support.ts"
 
@@ -46,7 +46,7 @@ const untilFinished = (type: Jobs.JobType<any>, count: number) =>
 
 jobsSuite("rate limits", ({ live, timed: byClock }) => {
   // Advancing the clock while a watch notification is in flight would expire leases.
-  const timed: typeof byClock = (...test) => hasRemoteWatches() ? undefined : byClock(...test)
+  const timed = virtualOnly(byClock)
   timed(
     "rateLimit bounds the job starts per window across all processes",
     100_000,

@@ -27,7 +27,7 @@ import { until } from "../../support/until.ts"
 import { allKeys, harness } from "../jobs/support.ts"
 import { inTenant, interceptedTenant, otherTenantLayer } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
-import { hasRemoteWatches } from "../time.ts"
+import { hasRemoteWatches, virtualOnly } from "../time.ts"
 
 type StoreLayer = Layer.Layer<PersistedQueue.PersistedQueueStore, never, Tenant.Tenant>
 
@@ -110,7 +110,7 @@ storeSuite((name, backend) => {
 
   describe(`PersistedQueue on ${name}`, () => {
     // These tests wait for leases and timeouts, which needs virtual time.
-    const virtual: (...test: Parameters<typeof live>) => void = hasRemoteWatches() ? () => {} : live
+    const virtual = virtualOnly(live)
 
     virtual(
       "exits, attempts, delays, de-duplication and cleanup have the same effects as in Effect's in-memory queue",

@@ -11,7 +11,7 @@ import { byTier } from "../../support/tier.ts"
 import { harness, pass } from "../jobs/support.ts"
 import { inTenant, interceptedTenant, otherTenantLayer, overwrite } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
-import { hasRemoteWatches } from "../time.ts"
+import { virtualOnly } from "../time.ts"
 
 const START = 1_700_000_000_000
 const UNBOUNDED = { concurrency: "unbounded" } as const
@@ -66,7 +66,7 @@ const range = (length: number) => Array.from({ length }, (_, index) => index) as
 
 storeSuite((name, backend) => {
   const { live, timed } = harness(backend)
-  const virtual: (...test: Parameters<typeof live>) => void = hasRemoteWatches() ? () => {} : live
+  const virtual = virtualOnly(live)
 
   describe(`KeyValueStore on ${name}`, () => {
     live(

@@ -57,7 +57,7 @@ workflowSuite("cached runs", (test) => {
     )
   }
 
-  test(
+  test.slow(
     "a process keeps no more than maxCachedRuns suspended runs in memory, and all executions finish",
     Effect.gen(function*() {
       const numbers = Array.range(1, 60)

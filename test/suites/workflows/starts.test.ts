@@ -226,7 +226,7 @@ workflowSuite("starts", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "a child wakes hundreds of parents in several commits, and expires with them",
     Effect.gen(function*() {
       const workers = Layer.merge(

@@ -21,14 +21,19 @@ const assertConsistent = Effect.map(
 )
 
 /** Declares a suite. Each test has an engine that runs no workflows, and ends with the consistency check. */
-export const workflowSuite = (area: string, define: (test: (title: string, body: Test) => void) => void): void =>
+export const workflowSuite = (
+  area: string,
+  define: (test: DeclareTest & { readonly slow: DeclareTest }) => void
+): void =>
   storeSuite((name, backend) => {
     const { live } = harness(backend)
+    const withEngine = (test: typeof live.slow): DeclareTest => (title, body) =>
+      test(title, Effect.andThen(body, assertConsistent).pipe(Effect.provide(DgenWorkflow.layer()), withLocalDigest))
     describe(`workflows on ${name}: ${area}`, () =>
-      define((title, body) =>
-        live(title, Effect.andThen(body, assertConsistent).pipe(Effect.provide(DgenWorkflow.layer()), withLocalDigest))
-      ))
+      define(Object.assign(withEngine(live), { slow: withEngine(live.slow) })))
   })
+
+type DeclareTest = (title: string, body: Test) => void
 
 /** Defines a workflow whose payload is a number. */
 export const define = (name: string) =>

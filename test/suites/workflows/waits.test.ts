@@ -256,8 +256,8 @@ workflowSuite("interrupted waits", (test) => {
   }
   // Each loop takes seconds to reach its limit, and does not use the store until then. One loop covers the other stores.
   const spins = Object.entries(SPINS)
-  for (const [name, spin] of inject("fullTier") && inject("store") === "memory" ? spins : spins.slice(0, 1)) {
-    test(
+  for (const [name, spin] of inject("store") === "memory" ? spins : spins.slice(0, 1)) {
+    test.slow(
       `an endless loop over ${name} stops its execution, lets others run, and can be interrupted`,
       Effect.gen(function*() {
         const log: Array<string> = []
