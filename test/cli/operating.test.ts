@@ -95,7 +95,7 @@ const parseJsonLines = (result: CliResult): ReadonlyArray<any> => {
 const assertSanitized = ({ err, out }: CliResult) => {
   // oxlint-disable-next-line no-control-regex
   assert.notMatch(out + err, /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u202e]/)
-  assert.notInclude(out + err, "1234")
+  assert.notInclude(out + err, "pin-1234")
 }
 
 /** Starts an application that hosts carts on the store while the CLI runs. */
@@ -132,8 +132,11 @@ describe("the CLI on a store in use", () => {
             ({ items }) => items[0]
           ))
         const seven = yield* cart(7)
-        yield* seven.cast("Add", { text: "\u001b]0;pwned\u0007 'x'; DROP TABLE data; --", pin: Redacted.make("1234") })
-        yield* seven.cast("Fail", { text: "y".repeat(200_000), pin: Redacted.make("1234") })
+        yield* seven.cast("Add", {
+          text: "\u001b]0;pwned\u0007 'x'; DROP TABLE data; --",
+          pin: Redacted.make("pin-1234")
+        })
+        yield* seven.cast("Fail", { text: "y".repeat(200_000), pin: Redacted.make("pin-1234") })
         yield* (yield* cart(8)).cast("Work", { text: "w" })
         yield* until(row(7), (found) => found?.deadLetters === 1 && found.queueLength === 0)
         yield* until(row(8), (found) => found?.lock !== undefined)
@@ -219,7 +222,7 @@ describe("the CLI on a store in use", () => {
         yield* inApplication(
           Effect.forEach(
             ["a", "b", "c"],
-            (id) => Tenant.transact(Mail.add(id, { to: "\u001b[1mx", code: Redacted.make("1234") }))
+            (id) => Tenant.transact(Mail.add(id, { to: "\u001b[1mx", code: Redacted.make("pin-1234") }))
           )
         )
         const failingWorker = Mail.layerWorker(() => Effect.die(new Error("send failed\nsecond line")))
@@ -258,7 +261,7 @@ describe("the CLI on a store in use", () => {
         assert.strictEqual((yield* runCommand("jobs", "resume", "mail")).out, "Resumed \"mail\".\n")
         const cron = Mail.layerCron("nightly", {
           cron: "0 3 * * *",
-          data: () => ({ to: "all", code: Redacted.make("1234") })
+          data: () => ({ to: "all", code: Redacted.make("pin-1234") })
         })
         const scheduleStored = Effect.andThen(
           Layer.build(cron),
@@ -316,7 +319,7 @@ describe("the CLI on a store in use", () => {
           Effect.forEach(Array.from({ length: 20 }, (_, i) => i), (i) =>
             Tenant.transact(Effect.forEach(
               Array.from({ length: 100 }, (_, n) => i * 100 + n),
-              (n) => Mail.add(n, { to: "x".repeat(200), code: Redacted.make("1234") })
+              (n) => Mail.add(n, { to: "x".repeat(200), code: Redacted.make("pin-1234") })
             ))),
           context
         )
@@ -439,7 +442,7 @@ describe("terminal output", () => {
             Tenant.layer(path).pipe(Layer.provide(SqliteBackend.layer({ filename })))
           ))
           yield* Effect.provideContext(
-            Tenant.transact(Mail.add("a", { to: "x", code: Redacted.make("1234") })),
+            Tenant.transact(Mail.add("a", { to: "x", code: Redacted.make("pin-1234") })),
             context
           )
           const { stream, texts } = terminal(40)

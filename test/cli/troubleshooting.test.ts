@@ -56,7 +56,7 @@ const application = (filename: string) =>
 
 /** Causes the problems, and returns the values of the guide's placeholders. */
 const causeProblems = Effect.gen(function*() {
-  const cart = yield* Cart.client({ tuid: ["ada"] })
+  const cart = yield* Cart.client({ tuid: ["ann"] })
   yield* cart.cast("Add", { sku: "ink" })
   yield* cart.castLater("Add", { sku: "ink" }, { delay: "1 day", id: "reminder" })
   yield* Effect.andThen(cart.cast("Crash"), cart.cast("Crash"))
@@ -67,7 +67,7 @@ const causeProblems = Effect.gen(function*() {
       until(Admin.tenants.problems(), ({ items }) => items.some(({ _tag }) => _tag === tag)),
       ({ items }) => items.find(({ _tag }) => _tag === tag)!
     )
-  yield* Tenant.transact(Admin.messages.deadLetter("Cart", ["ada"], (yield* find("crashing")).messageId!))
+  yield* Tenant.transact(Admin.messages.deadLetter("Cart", ["ann"], (yield* find("crashing")).messageId!))
   const [{ messageId }, { job }] = yield* Effect.forEach(
     ["crashing", "blockedActions", "deadJobs", "stoppedExecution"],
     find
@@ -76,11 +76,11 @@ const causeProblems = Effect.gen(function*() {
   )
   return {
     DEFINITION: "Cart",
-    TUID: "[\"ada\"]",
-    TEXT: "ada",
+    TUID: "[\"ann\"]",
+    TEXT: "ann",
     TAG: "Add",
     MESSAGE_ID: messageId!,
-    DEAD_LETTER_ID: (yield* Tenant.transact(Admin.deadLetters.list("Cart", ["ada"]))).items[0]!.id,
+    DEAD_LETTER_ID: (yield* Tenant.transact(Admin.deadLetters.list("Cart", ["ann"]))).items[0]!.id,
     TIMER_ID: "reminder",
     TYPE: "mail",
     JOB_ID: "welcome",
@@ -105,7 +105,7 @@ it.live("the CLI shows a tenant's problems, processes and durable actions, and f
   return Effect.gen(function*() {
     const { ACTION_ID, ACTION_TYPE } = yield* causeProblems
     const problems = yield* cli(filename, "tenants", "problems")
-    assert.match(problems, /^Cart \["ada"\]\n {2}crashing for \w+: The message "Crash" .*\n {4}.*out of ink\n/)
+    assert.match(problems, /^Cart \["ann"\]\n {2}crashing for \w+: The message "Crash" .*\n {4}.*out of ink\n/)
     assert.match(problems, /blockedActions .*"Send" has failed.*\n.*no route.*\n {4}Job: '\["effect-dgen\/durable"/)
     assert.match(problems, /jobs of type "mail"\n {2}deadJobs .*\n.*mailbox full/)
     const lines = (yield* cli(filename, "tenants", "problems", "--json")).trim().split("\n").map((line) =>
@@ -113,16 +113,16 @@ it.live("the CLI shows a tenant's problems, processes and durable actions, and f
     )
     assert.deepStrictEqual(lines.at(-1), { problems: 5, isTruncated: false })
     assert.include(yield* cli(filename, "tenants", "stats"), "problems: 5")
-    assert.match(yield* cli(filename, "servers", "get", "Cart", "ada"), /stuck +crashing, blockedActions, deadLetters/)
+    assert.match(yield* cli(filename, "servers", "get", "Cart", "ann"), /stuck +crashing, blockedActions, deadLetters/)
     assert.match(yield* cli(filename, "processes", "list"), new RegExp(`:${process.pid} +alive.*\n +hosts +Cart\n`))
     assert.match(
-      yield* cli(filename, "servers", "durable-actions", "Cart", "ada"),
-      /\["ada"\] +Send +pending +1 .*no route/
+      yield* cli(filename, "servers", "durable-actions", "Cart", "ann"),
+      /\["ann"\] +Send +pending +1 .*no route/
     )
-    assert.match(yield* cli(filename, "jobs", "list", ACTION_TYPE!), /Cart \["ada"\] +pending/)
-    assert.match(yield* cli(filename, "jobs", "get", ACTION_TYPE!, ACTION_ID!), /action +Send of Cart \["ada"\]/)
+    assert.match(yield* cli(filename, "jobs", "list", ACTION_TYPE!), /Cart \["ann"\] +pending/)
+    assert.match(yield* cli(filename, "jobs", "get", ACTION_TYPE!, ACTION_ID!), /action +Send of Cart \["ann"\]/)
     assert.match(yield* cli(filename, "jobs", "list", "mail", "--state", "dead"), /mailbox full/)
-    assert.strictEqual(yield* cli(filename, "tenants", "search", "ad"), "Cart [\"ada\"]\n")
+    assert.strictEqual(yield* cli(filename, "tenants", "search", "an"), "Cart [\"ann\"]\n")
     assert.strictEqual(exitCodeFor(yield* Effect.flip(cli(filename, "tenants", "search", "zoe"))), 3)
   }).pipe(application(filename))
 })

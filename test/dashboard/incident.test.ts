@@ -74,7 +74,7 @@ describe("the dashboard's API during an incident", () => {
       assert.strictEqual((yield* part("blocked", "[]")).status, 401)
       assert.include((yield* part("poisoned", "[\"customer\"]")).text, "Ada Lovelace")
       for (const path of ["[]", "[\"customer\"]", "[\"customer\",\"card\"]"]) {
-        assert.notInclude((yield* part("poisoned", path)).text, "4111")
+        assert.notInclude((yield* part("poisoned", path)).text, "pin-4111")
       }
       for (const path of ["customer", "[1]", "{}"]) assert.strictEqual((yield* part("poisoned", path)).status, 400)
     })

@@ -32,7 +32,11 @@ export const bank = { isUp: false }
 export const mailer = { isUp: false }
 
 const behaviour = Order.behaviour({
-  init: Effect.succeed({ customer: { name: "Ada Lovelace", card: Redacted.make("4111") }, lines: [], isPaid: false }),
+  init: Effect.succeed({
+    customer: { name: "Ada Lovelace", card: Redacted.make("pin-4111") },
+    lines: [],
+    isPaid: false
+  }),
   handlers: {
     Add: ({ count, product }, state) => {
       const added = Array.from(

@@ -98,7 +98,7 @@ describe("event logs over HTTP", () => {
       yield* (yield* client).kill
       const failure = yield* next
       assert.include(failure, "CursorExpired")
-      assert.notInclude(failure, "ada")
+      assert.notMatch(failure, /\bada\b/)
       assert.strictEqual(
         yield* getBody(`/events/own?cursor=${cursor}`),
         `410 {"_tag":"CursorExpired","server":"Chat","tuid":"own"}`

@@ -68,7 +68,7 @@ storeSuite((store, backend) =>
         yield* Tenant.transact(addTx(1))
         const client = yield* Till.client(at)
         yield* client.cast("Put", 2)
-        yield* Effect.ignore(client.call("Pay", { text: "", card: Redacted.make("4111") }, { timeout: "1 second" }))
+        yield* Effect.ignore(client.call("Pay", { text: "", card: Redacted.make("pin-4111") }, { timeout: "1 second" }))
         yield* client.cast("Put", 3, { timeToLive: "1 second" })
         const [put, pay] = (yield* Tenant.transact(Admin.servers.queue("Till", at.tuid))).items
         yield* Tenant.transact(Admin.messages.deadLetter("Till", at.tuid, put!.id))
@@ -84,7 +84,7 @@ storeSuite((store, backend) =>
           "Flaky 9 deadLettered 3",
           "Hold 0 deadLettered 3"
         ])
-        for (const { value } of yield* rows) assert.notInclude(Buffer.from(value).toString(), "4111")
+        for (const { value } of yield* rows) assert.notInclude(Buffer.from(value).toString(), "pin-4111")
         assert.deepStrictEqual(yield* findings, [])
       })
     )
@@ -211,9 +211,9 @@ storeSuite((store, backend) =>
       "the history stores no redacted value, and shortens a large payload",
       Effect.gen(function*() {
         const client = yield* till(5).host()
-        yield* client.call("Pay", { text: "é".repeat(300_000), card: Redacted.make("4111-secret") })
+        yield* client.call("Pay", { text: "é".repeat(300_000), card: Redacted.make("pin-4111") })
         const [row] = yield* rows
-        assert.notInclude(Buffer.from(row!.value).toString(), "4111")
+        assert.notInclude(Buffer.from(row!.value).toString(), "pin-4111")
         assert.isBelow(row!.value.length, 2_000)
         const [{ payload }] = (yield* historyPage({ values: true })).items as [Admin.HistoryRow]
         assert.deepNestedInclude(payload, { isTruncated: true, "value.card": "<redacted>" })

@@ -217,13 +217,13 @@ storeSuite((name, backend) => {
         init: Effect.succeed([]),
         handlers: { Put: (entry) => (received.push(entry), DgenServer.reply(entry, [entry])) }
       })
-      const entry = { at: new Date(5), pin: Redacted.make("4711"), extra: true }
+      const entry = { at: new Date(5), pin: Redacted.make("pin-4711"), extra: true }
       const reply = yield* transact(safe.callTx("Put", entry, at("a")))
       assert.deepStrictEqual([Object.keys(received[0]!), reply.at], [["at", "pin"], new Date(5)])
       assert.strictEqual(new Set([entry, received[0], reply]).size, 3)
       const shown = JSON.stringify(yield* transact(Admin.servers.get("Safe", ["a"], { values: true })))
       assert.include(shown, "1970")
-      assert.notInclude(shown, "4711")
+      assert.notInclude(shown, "pin-4711")
     })
 
     gen("callTx migrates an older state, and fails with StateError on a newer one", function*() {

@@ -269,7 +269,7 @@ workflowSuite("interrupts", (test) => {
     Effect.gen(function*() {
       const fields = { card: Schema.Redacted(Schema.String) }
       class Declined extends Schema.TaggedError<Declined>()("Declined", fields) {}
-      const card = Redacted.make("4111")
+      const card = Redacted.make("pin-4111")
       const error = Schema.Union([Declined, Schema.Struct(fields)])
       const exits = [Exit.fail({ card }), Exit.fail(new Declined({ card })), Exit.die("no reader")]
       yield* startProcess(
@@ -280,7 +280,7 @@ workflowSuite("interrupts", (test) => {
       for (const [n, pattern] of [/card.*redacted/, /Declined/, /no reader/].entries()) {
         const { result } = yield* untilStatus(yield* Flow.execute({ n }, { discard: true }), "stopped")
         assert.match(result!.defect!, pattern)
-        assert.notInclude(result!.defect, "4111")
+        assert.notInclude(result!.defect, "pin-4111")
       }
     })
   )
