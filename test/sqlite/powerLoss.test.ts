@@ -151,7 +151,7 @@ describe("SqliteBackend after a power loss", () => {
       )
       assert.isAbove(walRestarts.length, 1)
       assert.isAbove(withLoss, 50)
-      console.log(`opened ${opened} disk states at ${crashPoints.size} crash points`)
+      console.log(`opened ${opened} disk states at ${crashPoints.size} crash points, ${withLoss} with unsynced changes`)
     },
     300_000
   )

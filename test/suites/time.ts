@@ -12,4 +12,4 @@ export const withSuiteTime: typeof withVirtualTime = (test) => hasRemoteWatches(
 
 /** Makes a function that declares tests skip them where virtual time is not available. */
 export const virtualOnly = <Rest extends Array<unknown>>(test: (title: string, ...rest: Rest) => void): typeof test =>
-  hasRemoteWatches() ? (title) => it.skip(`${title} (skipped: it needs virtual time)`, () => {}) : test
+  hasRemoteWatches() ? (...[title]) => it.skip(`${title} (skipped: it needs virtual time)`, () => {}) : test

@@ -285,7 +285,7 @@ workflowSuite("costs", (test) => {
       Effect.gen(function*() {
         const count = options.maxCachedRuns === 0
           ? 30
-          : byTier({ quick: 60, full: byStore({ full: 400, reduced: 100 }) })
+          : byTier({ quick: 60, full: byStore({ full: 400, reduced: 120 }) })
         const Tasks = DurableQueue.make({
           name: "tasks",
           payload: { n: Schema.Int },
