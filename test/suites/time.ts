@@ -13,3 +13,9 @@ export const withSuiteTime: typeof withVirtualTime = (test) => hasRemoteWatches(
 /** Makes a function that declares tests skip them where virtual time is not available. */
 export const virtualOnly = <Rest extends Array<unknown>>(test: (title: string, ...rest: Rest) => void): typeof test =>
   hasRemoteWatches() ? (...[title]) => it.skip(`${title} (skipped: it needs virtual time)`, () => {}) : test
+
+/**
+ * Returns a timeout, in milliseconds, that must not expire while the store works. Virtual time waits for the store, but on
+ * the live clock the timeout must outlast a stall.
+ */
+export const outlastingStore = (virtualMillis: number): number => hasRemoteWatches() ? 3_000 : virtualMillis

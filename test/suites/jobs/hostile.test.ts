@@ -149,7 +149,7 @@ jobsSuite("corrupt data", ({ live }) => {
     Effect.gen(function*() {
       for (const value of [packValue(["soon", false]), packValue([-1, false]), packValue([[], 1]), packValue(7)]) {
         yield* put((keys) => StoredSettings.prefixOf(keys), value)
-        assert.strictEqual(Duration.toMillis(yield* transact(Work.getLeaseTimeout)), Duration.toMillis(SHORT_LEASE))
+        assert.strictEqual(Duration.toMillis(yield* transact(Work.getLeaseTimeout)), SHORT_LEASE)
         assert.isFalse(yield* transact(Work.isPaused))
       }
     })

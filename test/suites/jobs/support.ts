@@ -11,7 +11,7 @@ import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { tracked } from "../../support/idle.ts"
 import { setClock } from "../../support/setClock.ts"
 import { withManualTime } from "../../support/virtualTime.ts"
-import { hasRemoteWatches, withSuiteTime } from "../time.ts"
+import { outlastingStore, withSuiteTime } from "../time.ts"
 
 export type BackendLayer = Layer.Layer<Backend.Backend, BackendError.BackendError>
 type Services = Tenant.Tenant | Backend.Backend | Scope.Scope
@@ -19,8 +19,8 @@ type Services = Tenant.Tenant | Backend.Backend | Scope.Scope
 export const Data = Schema.Struct({ url: Schema.String, done: Schema.Number })
 export const data = (done: number) => ({ url: "a.png", done })
 
-/** A lease that expires only if its heartbeats stop. On the live clock, it must outlast a stall of the store. */
-export const SHORT_LEASE = hasRemoteWatches() ? "3 seconds" : "300 millis"
+/** A lease that expires only if its heartbeats stop. */
+export const SHORT_LEASE = outlastingStore(300)
 
 export { setClock }
 

@@ -3,6 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Context, Deferred, Effect, Exit, Fiber, Layer, Ref, Schema, Scope } from "effect"
 import { type Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
+import { outlastingStore } from "../time.ts"
 import * as DgenServer from "./hostable.ts"
 import {
   captureLogs,
@@ -255,7 +256,7 @@ storeSuite((name, backend) => {
           const { lines, start } = makeFixture()
           const server = yield* inTenant(tenant)(start())
           const call = yield* Effect.forkChild(
-            (server[operation] as typeof server.call)("Do", { item: "a" }, { timeout: "20 millis" })
+            (server[operation] as typeof server.call)("Do", { item: "a" }, { timeout: outlastingStore(20) })
           )
           yield* Deferred.await(yield* Ref.get(begun))
           assert.strictEqual((yield* failureOf(call))._tag, "CallTimeout")

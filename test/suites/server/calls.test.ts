@@ -4,6 +4,7 @@ import { Deferred, Effect, Exit, Fiber, Schema } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
 import { failWithDefect } from "../../support/defects.ts"
 import { storeSuite } from "../store.ts"
+import { outlastingStore } from "../time.ts"
 import * as DgenServer from "./hostable.ts"
 import {
   conflict,
@@ -228,8 +229,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const queued = yield* startGate({ consume: false })
         const client = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Gate.client()))
-        // Long enough for the enqueue to commit on a busy machine.
-        const timeout = { timeout: "500 millis" } as const
+        const timeout = { timeout: outlastingStore(500) }
         for (const caller of [queued, client]) {
           const error = yield* Effect.flip(caller.call("Enter", undefined, timeout))
           assert.strictEqual(error._tag, "CallTimeout")

@@ -5,6 +5,7 @@ import { Admin, DgenQueue, Tenant, Transaction, Tuple } from "effect-dgen"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
+import { outlastingStore } from "../time.ts"
 import { FailureServer, type Run, startFailureServer, submitMessages } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
 import { LockServer, makeBlockingHandler, startLockServer } from "./lockServer.ts"
@@ -367,7 +368,7 @@ storeSuite((name, backend) => {
           (context) => inTenant(context)(startFailureServer({ consume: false }))
         )
         yield* server.kill
-        const error = yield* Effect.flip(sender.call("Log", undefined, { timeout: "50 millis" }))
+        const error = yield* Effect.flip(sender.call("Log", undefined, { timeout: outlastingStore(50) }))
         assert.strictEqual(error._tag, "ServerKilled")
         assert.strictEqual((yield* Effect.flip(sender.call("Log")))._tag, "ServerKilled")
       })

@@ -3,6 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Option } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../store.ts"
+import { outlastingStore } from "../time.ts"
 import {
   appendLog,
   finishWork,
@@ -170,7 +171,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const { begun, go, locked } = yield* makeBlockingHandler
         const server = yield* startLockServer(locked)
-        const timeout = yield* Effect.forkChild(server.call("Work", { item: "a" }, { timeout: "20 millis" }))
+        const timeout = yield* Effect.forkChild(server.call("Work", { item: "a" }, { timeout: outlastingStore(20) }))
         yield* begun
         assert.strictEqual((yield* failureOf(timeout))._tag, "CallTimeout")
         assert.isTrue(yield* server.locked)
