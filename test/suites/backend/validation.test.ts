@@ -4,11 +4,11 @@
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema } from "effect"
-import { type Backend, type BackendError, DgenQueue, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
+import { Backend, type BackendError, DgenQueue, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
 import { userPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
-import { overwrite, rowsUnder } from "../server/support.ts"
+import { overwrite } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const bytes = (...values: ReadonlyArray<number>) => Uint8Array.from(values)
@@ -143,7 +143,9 @@ storeSuite((name, backend) => {
     live(
       "a tenant path that is invalid or too long for a key is rejected",
       Effect.gen(function*() {
-        const before = yield* rowsUnder(bytes(0xfe))
+        // Other files create tenants in a shared cluster meanwhile, but outside this file's root directory.
+        const tenants = (yield* Backend.Backend).directory.list!([])
+        const before = yield* tenants
         const many = Array.from({ length: 5_000 }, () => "p")
         for (const path of [undefined, null, "a", 5, {}, [], [""], [5], hole, ["\ud800"], many] as Array<any>) {
           const built = yield* Effect.flip(Effect.scoped(Layer.build(Tenant.layer(path))))
@@ -154,7 +156,7 @@ storeSuite((name, backend) => {
         }
         const long = yield* Effect.flip(Effect.scoped(Layer.build(Tenant.layer(["x".repeat(10_000)]))))
         assert.include(long.message, "10002 bytes")
-        assert.deepStrictEqual(yield* rowsUnder(bytes(0xfe)), before)
+        assert.deepStrictEqual(yield* tenants, before)
       })
     )
   })
