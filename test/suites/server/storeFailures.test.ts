@@ -202,17 +202,25 @@ storeSuite((name, backend) => {
 
     const outage = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "injected" }) })
     const unknown = new BackendError.BackendError({ reason: new BackendError.CommitUnknown({ message: "injected" }) })
-    const kills: Array<[title: string, isSplit: boolean, fault: (n: number) => BackendError.BackendError | false]> = [
-      ["a kill that outlasts an outage is still one commit", false, (n) => n <= 20 && outage],
+    const kills: Array<
+      [title: string, isSplit: boolean, attempts: number, fault: (n: number) => BackendError.BackendError | false]
+    > = [
+      ["a kill that outlasts an outage is still one commit", false, 21, (n) => n <= 20 && outage],
       [
         "a kill that conflicts once after an outage is one commit",
         false,
+        17,
         (n) => n < 16 ? outage : n === 16 && conflict
       ],
-      ["a kill that always conflicts completes despite an outage", true, (n) => n === 16 ? outage : conflict],
-      ["a kill that always conflicts completes despite an unknown commit", true, (n) => n === 1 ? unknown : conflict]
+      ["a kill that always conflicts completes despite an outage", true, 17, (n) => n === 16 ? outage : conflict],
+      [
+        "a kill that always conflicts completes despite an unknown commit",
+        true,
+        17,
+        (n) => n === 1 ? unknown : conflict
+      ]
     ]
-    for (const [title, expectsSplit, fault] of kills) {
+    for (const [title, expectsSplit, attempts, fault] of kills) {
       live(
         title,
         Effect.gen(function*() {
@@ -230,7 +238,7 @@ storeSuite((name, backend) => {
           }).pipe(Effect.updateService(Backend.Backend, (store) => ({ ...store, commitCanBeUnknown: true })))
           const server = yield* inTenant(tenant)(startFailureServer())
           yield* server.kill
-          assert.deepStrictEqual([isSplit, yield* server.state], [expectsSplit, undefined])
+          assert.deepStrictEqual([isSplit, commits, yield* server.state], [expectsSplit, attempts, undefined])
         })
       )
     }
