@@ -102,6 +102,14 @@ onFoundationDb(
           }))
       }
 
+      it.effect("directories that are created concurrently get distinct prefixes, even under a test clock", () =>
+        Effect.gen(function*() {
+          const { directory } = yield* build
+          const opens = Array.from({ length: MANY_TRANSACTIONS }, (_, n) => directory.open(["concurrent", `${n}`]))
+          const prefixes = yield* Effect.all(opens, { concurrency: "unbounded" })
+          assert.strictEqual(new Set(prefixes.map(String)).size, MANY_TRANSACTIONS)
+        }))
+
       it.live("a tenant is a directory that other FoundationDB bindings can open, and a directory partition is rejected", () =>
         Effect.gen(function*() {
           const backend = yield* build

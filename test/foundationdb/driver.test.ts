@@ -316,6 +316,18 @@ describe("the FoundationDB driver", () => {
         )
       })
 
+    for (const code of [1020, 1021]) {
+      it.effect(`a tenant opens under a test clock when the commit of its directory ends with ${code}`, () =>
+        withFake((backend, fake) =>
+          Effect.gen(function*() {
+            let failures = 3
+            fake.onCommit = (run) => failures-- > 0 ? Promise.reject(fdbError(code)) : run()
+            yield* Effect.provideService(Layer.build(Tenant.layer(["new"])), Backend.Backend, backend)
+            assert.isBelow(failures, 0)
+          })
+        ))
+    }
+
     it.live("a commit whose status cannot be determined fails with CommitUnknown", () =>
       scripted(["applied"], (added) =>
         Effect.gen(function*() {

@@ -11,21 +11,17 @@
  *    one, and is not created again for a running tenant layer.
  */
 import * as Effect from "effect/Effect"
-import * as Schedule from "effect/Schedule"
 import type { Directory } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import { tryOr } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { cappedBackoff } from "../../runtime/backgroundLoop.ts"
-import { MAX_RETRIES, RETRY_BUDGET_MILLIS, toPrefix } from "../shared/directory.ts"
+import { retryIdempotent, toPrefix } from "../shared/directory.ts"
 import { backendError } from "../shared/errors.ts"
 import { checkOrWriteFormatMarker, checkRemoval, markerOf } from "../shared/formatMarker.ts"
 import { isFdbError, toBackendError } from "./errors.ts"
 import type { FdbModule, FdbTransaction } from "./fdbModule.ts"
 import type { FoundationDbSession } from "./session.ts"
 import { begin } from "./transaction.ts"
-
-const BACKOFF = cappedBackoff("5 millis", "500 millis")
 
 /** Unlike the errors of the client library, those of the directory layer have no code. */
 const isDirectoryError = (cause: unknown): cause is Error => cause instanceof Error && !isFdbError(cause)
@@ -55,12 +51,7 @@ const runTransaction = <A>(
     return value
   })
   const end = (transaction: FdbTransaction) => Effect.sync(() => session.end(transaction, committed))
-  const attempt = Effect.acquireUseRelease(session.begin, run, end)
-  return Effect.retry(attempt, {
-    schedule: Schedule.upTo(BACKOFF, { duration: RETRY_BUDGET_MILLIS }),
-    times: MAX_RETRIES,
-    while: (error) => error.isRetryable || error.isMaybeCommitted
-  })
+  return retryIdempotent(Effect.acquireUseRelease(session.begin, run, end))
 }
 
 const randomPrefix = (): Uint8Array => toPrefix(globalThis.crypto.getRandomValues(new Uint8Array(6)))

@@ -32,10 +32,10 @@ export const REMOVALS_KEY = Tuple.pack(["removals"], ROOT)
  * Maximum number of retries. The transactions that use it run rarely, so more failures than this indicate a problem other than
  * conflicts.
  */
-export const MAX_RETRIES = 100
+const MAX_RETRIES = 100
 
 /** Time after which no further retry starts. It matters when each attempt ends with a timeout. */
-export const RETRY_BUDGET_MILLIS = 30_000
+const RETRY_BUDGET_MILLIS = 30_000
 
 /**
  * Delay in milliseconds before a retry when the store is unavailable. `MAX_RETRIES` such delays total ten seconds.
