@@ -429,7 +429,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
   live(
     "finished jobs are removed after their retention, or immediately if the retention is 0",
     Effect.gen(function*() {
-      const Brief = Jobs.make("brief", { data: Data, leaseTimeout: "100 millis", retention: "1 milli" })
+      const Brief = Jobs.make("brief", { data: Data, leaseTimeout: SHORT_LEASE, retention: "1 milli" })
       yield* transact(Brief.add("one", data(1)))
       const subscription = yield* Brief.subscribe("one")
       yield* transact(Brief.finish(yield* accepted(Brief)))

@@ -4,6 +4,7 @@ import { Clock, Effect, Exit, Latch, Layer, Redacted, Schedule, Schema } from "e
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { until, untilTrue } from "../../support/until.ts"
+import { outlastingStore } from "../time.ts"
 import { awaitGate, detailOf, Flow, startFlow, untilStatus, within } from "./observe.ts"
 import {
   type Body,
@@ -17,7 +18,7 @@ import {
   workflowSuite
 } from "./support.ts"
 
-const SHORT = { leaseTimeout: "400 millis", shutdownGrace: "100 millis" } as const
+const SHORT = { leaseTimeout: outlastingStore(400), shutdownGrace: "100 millis" } as const
 const ONCE_AN_HOUR = { limit: 1, window: "1 hour" } as const
 
 /** The numbers 0 to 99 have the key 0, 100 to 199 the key 1, and so on. */

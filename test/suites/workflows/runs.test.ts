@@ -5,6 +5,7 @@ import { Admin, Jobs, Tenant } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { byTier } from "../../support/tier.ts"
 import { until, untilTrue } from "../../support/until.ts"
+import { outlastingStore } from "../time.ts"
 import {
   countRows,
   define,
@@ -19,7 +20,7 @@ import {
 
 const Flow = define("Flow")
 const Child = define("Child")
-const SHORT = { leaseTimeout: "400 millis", shutdownGrace: "100 millis" } as const
+const SHORT = { leaseTimeout: outlastingStore(400), shutdownGrace: "100 millis" } as const
 
 /** A saga whose second step runs `work`. */
 const saga = (log: Array<string>, name: string, work: Effect.Effect<unknown>) =>

@@ -7,12 +7,13 @@ import { setFlagsFromString } from "node:v8"
 import { runInNewContext } from "node:vm"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until, untilTrue } from "../../support/until.ts"
+import { outlastingStore } from "../time.ts"
 import { define, Gate, openGate, startProcess, step, untilResult, workflowSuite } from "./support.ts"
 
 const Flow = define("Flow")
 const Child = define("Child")
 const JOB_TYPE = ["effect-dgen/workflow", "Flow"]
-const SHORT = { leaseTimeout: "400 millis", shutdownGrace: "100 millis" } as const
+const SHORT = { leaseTimeout: outlastingStore(400), shutdownGrace: "100 millis" } as const
 
 setFlagsFromString("--expose-gc")
 const collectGarbage: () => void = runInNewContext("gc")
