@@ -51,6 +51,15 @@ describe("a sweeper", () => {
       assert.strictEqual(count, 100)
     }).pipe(Effect.provide(services)))
 
+  it.effect("repeats a batch that keeps conflicting while the TestClock stands still", () =>
+    Effect.gen(function*() {
+      let attempts = 0
+      yield* makeBatchRunner(yield* CurrentTenant, 1)((tx) =>
+        Effect.sync(() => ++attempts <= 3 && tx.fail(new BackendError.Conflict({ message: "lost" })))
+      )
+      assert.strictEqual(attempts, 4)
+    }).pipe(Effect.provide(services)))
+
   it.live("fails if even a batch of one item takes too long", () =>
     Effect.gen(function*() {
       const limits = new Set<number>()

@@ -4,6 +4,7 @@ import { Context, Effect, Layer } from "effect"
 import { Backend, BackendError, MemoryBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import * as path from "node:path"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { countSleeps, Hosted, inOwnTenantLayer, makeApplication, Reports, Started } from "./application.ts"
 
@@ -110,6 +111,13 @@ for (const [store, backend] of Object.entries(backends)) {
     )
   })
 }
+
+it.effect("a transaction that keeps losing its snapshot completes while the TestClock stands still", () =>
+  Effect.gen(function*() {
+    const tooOld = new BackendError.TransactionTooOld({ message: "another process cleared a range" })
+    const body = Effect.map(CurrentAttempt, (tx) => tx.attemptNumber < 20 ? tx.fail(tooOld) : tx.attemptNumber)
+    assert.strictEqual(yield* Tenant.transact(body), 20)
+  }).pipe(Effect.provide(Layer.provide(Tenant.layer(["test"]), MemoryBackend.layer))))
 
 it.effect("transactions that keep conflicting with each other complete while the TestClock stands still", () =>
   Effect.gen(function*() {

@@ -93,6 +93,12 @@ export const completesWithin = (
     return Effect.raceFirst(Effect.as(effect, true), Effect.as(timeout, false))
   })
 
+/** Backs off after contention. A test does not expect to advance its `TestClock` for that, so real time also ends the sleep. */
+export const sleepAfterContention = (millis: number): Effect.Effect<unknown> =>
+  Clock.clockWith((clock): Effect.Effect<unknown> =>
+    getTestTime(clock) === undefined ? clock.sleep(Duration.millis(millis)) : completesWithin(Effect.never, millis)
+  )
+
 /**
  * Sleeps until the wall clock reaches `atMillis`. Returns early if the clock moves backwards, because the deadline may
  * then be wrong.

@@ -18,6 +18,7 @@ import type { BackendError } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { backgroundLoop, cappedBackoff, type RetryOptions } from "../runtime/backgroundLoop.ts"
 import { BatchSize } from "../runtime/batchSize.ts"
+import { sleepAfterContention } from "../runtime/clock.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { isCausedByTransaction } from "../transaction/failures.ts"
 import { PollGate } from "../transaction/pollGate.ts"
@@ -69,7 +70,7 @@ export const makeBatchRunner = (tenant: TenantRuntime, maxItems: number): RunBat
       ),
       // Another process's range clear can also make this transaction's snapshot too old.
       ({ reason }) => reason._tag === "Conflict" || reason._tag === "TransactionTooOld" && size.limit > 1,
-      () => (size.shrink(), Effect.delay(batch(step), CONTENTION_PAUSE_MILLIS))
+      () => (size.shrink(), Effect.andThen(sleepAfterContention(CONTENTION_PAUSE_MILLIS), batch(step)))
     )
   return batch
 }

@@ -42,7 +42,7 @@ import { equalsBytes } from "../../Tuple.ts"
 import { confirmReads } from "../backend/shared/confirmReads.ts"
 import { isRemovedError } from "../backend/shared/errors.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { completesWithin } from "../runtime/clock.ts"
+import { sleepAfterContention } from "../runtime/clock.ts"
 import { evaluateEager, isResolved } from "../runtime/eager.ts"
 import { isStackDeep } from "../runtime/stackDepth.ts"
 import { getTestTime } from "../runtime/testTime.ts"
@@ -304,11 +304,9 @@ const retryOrFail = <A, E>(
     : backoffMillis(error, attempts, random)
   state.spentMillis += waitMillis
   if (waitMillis === 0) return Effect.flatMap(Effect.yieldNow, () => nextAttempt(state))
-  // A test does not expect to advance its clock for a conflict, so that backoff also ends in real time.
-  const endsInRealTime = error.reason._tag === "Conflict" && getTestTime(clock) !== undefined
-  const wait: Effect.Effect<unknown> = endsInRealTime
-    ? completesWithin(Effect.never, waitMillis)
-    : Effect.sleep(waitMillis)
+  // Another process's range clear can make a snapshot too old.
+  const isContention = error.reason._tag === "Conflict" || error.reason._tag === "TransactionTooOld"
+  const wait = isContention ? sleepAfterContention(waitMillis) : Effect.sleep(waitMillis)
   return Effect.flatMap(wait, () => nextAttempt(state))
 }
 
