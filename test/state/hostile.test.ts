@@ -68,6 +68,9 @@ const corruptCases: Record<string, readonly [ReadonlyArray<Row>, string]> = {
   "an item whose id is not a string": [[...validRows, [[1, "list", 2, null], ""]], "list"],
   "a term with a missing chunk": [[...validRows, [[1, "a", 0, 2, 3], ""]], "a"],
   "a chunk index that is not a number": [[...validRows, [[1, "a", 0, "1", 1], ""]], "a"],
+  // The last bytes of these keys equal those of chunk 1 of 1.
+  "a chunk number above 255": [[...without(1), [[1, "a", 0, 0x1501, 1], pack(1)]], "a"],
+  "a chunk count above 255": [[...without(1), [[1, "a", 0, 1, 0x15011501], pack(1)]], "a"],
   "a key below a chunk": [[...validRows, [[1, "a", 0, 1, 1, 1], ""]], "a"],
   "a key that is not a tuple": [[...validRows, [Uint8Array.of(0x15, 0x02, 0xfe), ""]], ""],
   "entries that are nested too deeply": [

@@ -162,7 +162,7 @@ const insertRow = (root: NodeRef, elements: ReadonlyArray<Tuple.Element>, row: K
     const element = elements[index + 1]
     const isLast = elements.length === index + 2
     if (stored.tag === TERM) {
-      if (elements.length !== index + 3) throw new CodecError(path, "invalid key in the stored state")
+      if (!Chunks.isSuffix(elements.slice(index + 1))) throw new CodecError(path, "invalid key in the stored state")
       stored.chunks.push(row)
       stored.json = undefined
       stored.size += size

@@ -100,6 +100,10 @@ const isChunkKey = (key: Uint8Array): boolean =>
   key[key.length - 4] === ONE_BYTE_INTEGER && key[key.length - 2] === ONE_BYTE_INTEGER &&
   numberOf(key) >= 1 && numberOf(key) <= countOf(key)
 
+/** Whether the elements after a value's key fit in its last four bytes, which are all that `assemble` checks. */
+export const isSuffix = (elements: Tuple.Tuple): boolean =>
+  elements.length === 2 && elements.every((n) => Number.isInteger(n) && Number(n) >= 1 && Number(n) <= 255)
+
 /** Returns the key at which a value was written. For a row that is not a chunk, returns the row's key. */
 export const keyOf = ({ keys: [key] }: ChunkedValue): Uint8Array =>
   isChunkKey(key!) ? key!.subarray(0, -SUFFIX_BYTES) : key!
