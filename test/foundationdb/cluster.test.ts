@@ -63,8 +63,11 @@ onFoundationDb(
 
       it.live("a process that crashes during a few FoundationDB transactions exits with code 1", () =>
         Effect.gen(function*() {
+          // The network thread is stopped with at most seven operations in flight, which include the watch and the
+          // library's periodic reads.
+          const args = ["10 seconds", "2"]
           for (let i = 0; i < 10; i++) {
-            assert.deepStrictEqual(yield* runChild(clusterFile, ["10 seconds", "5"]), { code: 1, out: "ready\n" })
+            assert.deepStrictEqual(yield* runChild(clusterFile, args), { code: 1, out: "ready\n" })
           }
         }))
 
