@@ -5,7 +5,7 @@ import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { until, untilTrue } from "../../support/until.ts"
 import { outlastingStore } from "../time.ts"
-import { awaitGate, detailOf, Flow, startFlow, untilStatus, within } from "./observe.ts"
+import { awaitGate, detailOf, Flow, makeGauge, startFlow, untilStatus, within } from "./observe.ts"
 import {
   type Body,
   countRows,
@@ -40,19 +40,6 @@ const executeAll = (flow: typeof Flow, numbers: ReadonlyArray<number>) =>
   Effect.forEach(numbers, (n) => flow.execute({ n }), { concurrency: "unbounded" })
 
 const interrupt = (n: number) => Effect.flatMap(Flow.executionId({ n }), (id) => Flow.interrupt(id))
-
-/** Measures how many calls of `work` overlap. */
-const makeGauge = () => {
-  const gauge = {
-    running: 0,
-    peak: 0,
-    work: Effect.suspend((): Effect.Effect<void> => {
-      gauge.peak = Math.max(gauge.peak, ++gauge.running)
-      return Effect.ensuring(Effect.sleep(50), Effect.sync(() => gauge.running--))
-    })
-  }
-  return gauge
-}
 
 /** An activity that fails once, and is retried after `delay`. */
 const flaky = (work: Effect.Effect<void>, delay: number): Body =>
@@ -89,7 +76,7 @@ workflowSuite("limits", (test) => {
     test(
       `no more activities than the concurrency of a process run ${when}`,
       Effect.gen(function*() {
-        const gauge = makeGauge()
+        const gauge = makeGauge(5)
         const { run } = yield* serve(Flow, () => flaky(gauge.work, delay), { ...options, concurrency: 5 })
         yield* run(executeAll(Flow, range(0, 30)))
         assert.strictEqual(gauge.peak, 5)
@@ -99,7 +86,7 @@ workflowSuite("limits", (test) => {
     test(
       `maxRunning holds across the processes that execute a workflow, also ${when}`,
       Effect.gen(function*() {
-        const [gauge, flow] = [makeGauge(), limited({ maxRunning: 3 })]
+        const [gauge, flow] = [makeGauge(3), limited({ maxRunning: 3 })]
         const processes = yield* Effect.replicateEffect(serve(flow, () => flaky(gauge.work, delay), options), 2)
         yield* Effect.forEach(processes, ({ run }, i) => run(executeAll(flow, range(10 * i, 10 * i + 10))), {
           concurrency: "unbounded"
@@ -145,7 +132,7 @@ workflowSuite("limits", (test) => {
   test(
     "each concurrency key has its own limit across processes",
     Effect.gen(function*() {
-      const [all, ...gauges] = [makeGauge(), makeGauge(), makeGauge()]
+      const [all, ...gauges] = [makeGauge(4), makeGauge(2), makeGauge(2)]
       const flow = limited({ concurrencyKey: byHundred, maxRunningPerConcurrencyKey: 2 })
       const work = (n: number) =>
         Effect.all([all.work, gauges[byHundred({ n })]!.work], { concurrency: 2, discard: true })

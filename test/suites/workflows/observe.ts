@@ -1,6 +1,6 @@
 /** Helpers that observe a workflow's process from the outside, and move an execution to another process. */
 import { assert } from "@effect/vitest"
-import { Clock, type Duration, Effect, Schema } from "effect"
+import { Clock, type Duration, Effect, Latch, Schema } from "effect"
 import { Admin, Backend, BackendError, type DgenWorkflow, Tenant } from "effect-dgen"
 import { DurableClock, DurableDeferred } from "effect/workflow"
 import { until } from "../../support/until.ts"
@@ -122,4 +122,22 @@ export const withAndWithoutCache = <A>(
 ): void => {
   test(title, body({}))
   test(`${title}, without a cache`, body(UNCACHED))
+}
+
+/**
+ * Measures how many calls of `work` overlap. The first calls wait until `minPeak` of them run, because a slow store can
+ * take longer to start the next call than one call lasts.
+ */
+export const makeGauge = (minPeak = 1) => {
+  const reached = Latch.makeUnsafe()
+  const gauge = {
+    running: 0,
+    peak: 0,
+    work: Effect.suspend((): Effect.Effect<void> => {
+      gauge.peak = Math.max(gauge.peak, ++gauge.running)
+      if (gauge.peak >= minPeak) reached.openUnsafe()
+      return Effect.ensuring(reached.whenOpen(Effect.sleep(50)), Effect.sync(() => gauge.running--))
+    })
+  }
+  return gauge
 }

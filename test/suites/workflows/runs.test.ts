@@ -6,6 +6,7 @@ import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workfl
 import { byTier } from "../../support/tier.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { outlastingStore } from "../time.ts"
+import { makeGauge } from "./observe.ts"
 import {
   countRows,
   define,
@@ -239,20 +240,15 @@ workflowSuite("runs", (test) => {
   test(
     "short sleeps do not occupy a worker, and activities do",
     Effect.gen(function*() {
-      const active = { now: 0, max: 0 }
-      const busy = Effect.gen(function*() {
-        active.max = Math.max(active.max, ++active.now)
-        yield* Effect.sleep(50)
-        active.now--
-      })
+      const gauge = makeGauge(2)
       const worker = Flow.toLayer(() =>
-        Effect.tap(step([], "work", busy), DurableClock.sleep({ name: "nap", duration: 3_000 }))
+        Effect.tap(step([], "work", gauge.work), DurableClock.sleep({ name: "nap", duration: 3_000 }))
       )
       yield* startProcess(worker, { concurrency: 2 })
       const startedAt = yield* Clock.currentTimeMillis
       yield* Effect.forEach(Array.from({ length: 12 }), (_, n) => Flow.execute({ n }), { concurrency: "unbounded" })
       assert.isBelow((yield* Clock.currentTimeMillis) - startedAt, 6_000)
-      assert.strictEqual(active.max, 2)
+      assert.strictEqual(gauge.peak, 2)
     })
   )
 

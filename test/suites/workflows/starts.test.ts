@@ -8,6 +8,7 @@ import { runInNewContext } from "node:vm"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { outlastingStore } from "../time.ts"
+import { makeGauge } from "./observe.ts"
 import { define, Gate, openGate, startProcess, step, untilResult, workflowSuite } from "./support.ts"
 
 const Flow = define("Flow")
@@ -145,13 +146,8 @@ workflowSuite("starts", (test) => {
   test(
     "eager starts respect the concurrency and do not starve a queued execution",
     Effect.gen(function*() {
-      const active = { now: 0, max: 0 }
-      const busy = Effect.gen(function*() {
-        active.max = Math.max(active.max, ++active.now)
-        yield* Effect.sleep(5)
-        active.now--
-      })
-      const { run } = yield* startProcess(oneStep([], "work", () => busy), { concurrency: 2 })
+      let gauge = makeGauge()
+      const { run } = yield* startProcess(oneStep([], "work", () => gauge.work), { concurrency: 2 })
       yield* run(warmUp)
       let [next, isDone] = [1, false]
       const caller = Effect.repeat(Effect.suspend(() => run(Flow.execute({ n: next++ }))), { until: () => isDone })
@@ -160,8 +156,10 @@ workflowSuite("starts", (test) => {
       yield* Flow.execute({ n: 0 })
       isDone = true
       yield* Fiber.joinAll(callers)
+      assert.isAtMost(gauge.peak, 2)
+      gauge = makeGauge(2)
       yield* run(Effect.forEach(range(next, next + 8), (n) => Flow.execute({ n }), { concurrency: "unbounded" }))
-      assert.strictEqual(active.max, 2)
+      assert.strictEqual(gauge.peak, 2)
     })
   )
 
