@@ -295,7 +295,10 @@ storeSuite((store, backend) => {
         )
         yield* Effect.provide(hostCarts(), Logger.layer([logger]))
         yield* Effect.andThen(cast("ada", "Order"), untilStuck("Cart [\"ada\"] blockedActions"))
-        const line = lines.find(({ text }) => text.startsWith("Cart [\"ada\"]: the durable action \"Charge\""))
+        const line = yield* until(
+          Effect.sync(() => lines.find(({ text }) => text.startsWith("Cart [\"ada\"]: the durable action \"Charge\""))),
+          (found) => found !== undefined
+        )
         assert.deepInclude(line?.annotations, { server: "Cart", tuid: "[\"ada\"]", action: "Charge" })
 
         const { items } = yield* transact(Admin.durableActions.list("Cart", { values: true }))

@@ -114,6 +114,7 @@ storeSuite((name, backend) => {
         yield* Effect.provide(Current.startHost, logs.layer)
         yield* untilStatus("problems")
         assert.strictEqual(yield* (yield* client("ada")).call("Bump"), 1)
+        yield* until(Effect.sync(() => logs.count("no such luck")), (count) => count > 0)
         assert.strictEqual(logs.count("no such luck"), 1)
         yield* Unindexed.write("ada", "a@")
         assert.deepStrictEqual(yield* emailsWhenReady, ["a@ ada"])

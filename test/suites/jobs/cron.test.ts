@@ -259,8 +259,9 @@ jobsSuite("schedules", ({ timed }) => {
           yield* TestClock.setTime(Date.UTC(2032, 0, 15, 12, 57))
           const close = yield* started(options)
           yield* untilSchedule((schedule) => schedule?.nextMillis === Date.UTC(2032, 0, 15, 13))
-          yield* TestClock.setTime(Date.UTC(2032, 0, 15, 13, 2))
+          yield* TestClock.setTime(Date.UTC(2032, 0, 15, 13))
           assert.strictEqual(yield* runNextOccurrence, Date.UTC(2032, 0, 15, 13))
+          yield* TestClock.setTime(Date.UTC(2032, 0, 15, 13, 2))
           yield* untilSchedule((schedule) => schedule?.nextMillis === Date.UTC(2032, 0, 15, 14))
           yield* close
           yield* TestClock.setTime(START + 5 * MINUTE)
@@ -337,11 +338,9 @@ jobsSuite("schedules", ({ timed }) => {
             if (missed === "all") yield* started({ cron: "0 * * * *", missed, data: makeData })
             yield* untilSchedule((schedule) => schedule?.lastMillis === hour(15))
             assert.deepStrictEqual(yield* occurrencesWithJobs, [hour(13), hour(15)])
-            assert.strictEqual(
-              lines.filter((line) => line.includes("level=ERROR") && line.includes("2030-01-15T14:00:00.000Z")).length,
-              1,
-              lines.join("\n")
-            )
+            const isReport = (line: string) => line.includes("level=ERROR") && line.includes("2030-01-15T14:00:00.000Z")
+            yield* untilTrue(() => lines.some(isReport))
+            assert.strictEqual(lines.filter(isReport).length, 1, lines.join("\n"))
           })
         )
       )

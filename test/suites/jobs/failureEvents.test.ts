@@ -221,7 +221,10 @@ jobsSuite("failure events and metrics", ({ live }) => {
       ))
       yield* openLayer(Measured.layerWorker((job) => job.id === "fails" ? Effect.fail("no") : Effect.void))
       yield* until(transact(Measured.counts), ({ dead, finished }) => dead === 1 && finished === 3)
-      const seen = yield* until(readMetrics(name), (seen) => seen.dead?.count === 1 && seen.pending?.value === 1)
+      const seen = yield* until(
+        readMetrics(name),
+        ({ dead, finished, pending }) => dead?.count === 1 && finished?.count >= 3 && pending?.value === 1
+      )
       assert.deepStrictEqual(
         [seen.claimed.count, seen.finished.count, seen.failed.count, seen.dead.count],
         [5, 3, 2, 1]

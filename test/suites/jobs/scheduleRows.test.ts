@@ -9,7 +9,7 @@ import { TestClock } from "effect/testing"
 import { packValue, unpackValue } from "../../../src/internal/encoding/codec.ts"
 import { Schedules } from "../../../src/internal/jobs/schedules/row.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { until } from "../../support/until.ts"
+import { until, untilTrue } from "../../support/until.ts"
 import { overwrite } from "../server/support.ts"
 import { listSchedules } from "./schedules.ts"
 import { jobsSuite } from "./suite.ts"
@@ -89,7 +89,7 @@ jobsSuite("schedule rows", ({ dated, timed }) => {
             clock.aheadMillis += 730 * DAY
             yield* pass("1 minute")
             yield* untilNext(hour(13) + 730 * DAY)
-            assert.isTrue(lines.some((line) => line.includes("no process has run it since 2030-01-15")))
+            yield* untilTrue(() => lines.some((line) => line.includes("no process has run it since 2030-01-15")))
             clock.aheadMillis -= 730 * DAY
             yield* pass("1 minute")
             yield* untilNext(hour(13))
@@ -168,7 +168,7 @@ jobsSuite("schedule rows", ({ dated, timed }) => {
           yield* untilNext(hour(14))
           yield* untilProcessed(occurrences, 1)
           assert.deepStrictEqual(occurrences, [hour(13)])
-          assert.isTrue(lines.some((line) => line.includes("cannot be read")))
+          yield* untilTrue(() => lines.some((line) => line.includes("cannot be read")))
         })
       )
     )

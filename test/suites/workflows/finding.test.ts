@@ -335,6 +335,7 @@ workflowSuite("failures", (test) => {
       yield* Fiber.interrupt(gone!)
       yield* Effect.all([openGate(Flow, 10), openGate(Flow, 11), Flow.interrupt(yield* Flow.executionId({ n: 12 }))])
       yield* Effect.all([Fiber.await(waiting!), untilStatus("failed", 10), untilStatus("interrupted", 12)])
+      yield* untilTrue(() => lines.length >= 4)
       yield* Effect.andThen(Effect.exit(Flow.execute({ n: 1 })), Effect.sleep(100))
       assert.sameMembers(lines.map((line) => /key "(\d+)"/.exec(line)?.[1]), ["1", "2", "3", "10"])
       const line = lines.find((each) => each.includes(id))!
@@ -359,7 +360,10 @@ workflowSuite("failures", (test) => {
         yield* logged(startProcess(Layer.merge(Flow.toLayer(() => parent), children), options))
         yield* Effect.andThen(start(), untilResult(Child, 3, "Suspended"))
         yield* untilStatus("suspended")
-        for (const n of [1, 2, 3]) yield* Effect.andThen(openGate(Child, n), untilStatus("failed", n, Child))
+        for (const n of [1, 2, 3]) {
+          yield* Effect.andThen(openGate(Child, n), untilStatus("failed", n, Child))
+          if (n < 3) yield* untilTrue(() => lines.length >= n)
+        }
         yield* Flow.execute({ n: 1 })
         assert.deepStrictEqual(lines.map((line) => /key "(\d+)"/.exec(line)?.[1]), ["1", "2"])
       })

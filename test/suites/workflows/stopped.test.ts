@@ -74,7 +74,7 @@ workflowSuite("code that does not fit", (test) => {
         const deployed = yield* Effect.provide(replayAtGate(old, Effect.void, next), logs.layer)
         const caller = yield* Effect.forkChild(finish())
         yield* assertStopped("charge")
-        assert.match(logs.lines.join("\n"), /^(Warn|Error) .*charge/m)
+        yield* untilTrue(() => /^(Warn|Error) .*charge/m.test(logs.lines.join("\n")))
         yield* Effect.andThen(deployed.stop, startFlow(old))
         assert.deepStrictEqual([yield* Fiber.join(caller), log], ["open", ["reserve"]])
       })
