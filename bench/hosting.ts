@@ -1,10 +1,10 @@
 /** Measures hosted servers: the cost of many inactive servers, activation, timers and scheduling fairness. */
 import { Effect, Layer, Logger, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
+import { ServerList } from "../src/internal/queue/readyIndex.ts"
 import { ServerKeys } from "../src/internal/server/storage/layout.ts"
-import { ServerList } from "../src/internal/server/storage/readyIndex.ts"
-import { CurrentTenant } from "../src/internal/tenant/service.ts"
-import { CurrentAttempt } from "../src/internal/transaction/service.ts"
+import { CurrentTenant } from "../src/internal/store/tenant/service.ts"
+import { CurrentAttempt } from "../src/internal/store/transaction/service.ts"
 import { monitorIdle, monitorLoop, printLoopStats } from "./idle.ts"
 import { options } from "./support.ts"
 

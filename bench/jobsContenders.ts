@@ -4,7 +4,7 @@ import { type Backend, Jobs, SqliteBackend, Tenant } from "effect-dgen"
 import * as fs from "node:fs"
 import * as os from "node:os"
 import * as path from "node:path"
-import { CurrentTenant } from "../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../src/internal/store/tenant/service.ts"
 
 export interface Payload {
   readonly n: number

@@ -27,9 +27,10 @@ const entryPoints = [...exported, ...Object.values(bin).map(toModule)].flatMap((
  */
 const CHUNKS = {
   protocol: /src.(?:Protocol|Tuple|BackendError)\.ts$/,
-  tenant: /src.(?:Tenant|Transaction|Backend)\.ts$|src.internal.(?:runtime|table|tenant|backend.shared).(?!webCrypto)/,
-  userTransaction: /postgres.userTransaction./,
-  queue: /src.DgenQueue\.ts$|storage.inbox\.ts$/,
+  tenant:
+    /src.(?:Tenant|Transaction|Backend)\.ts$|src.internal.(?:base.runtime|store.table|store.tenant|backend.shared).(?!webCrypto)/,
+  userTransaction: /store.userTransaction./,
+  queue: /src.DgenQueue\.ts$|queue.inbox\.ts$/,
   client: /src.(?:StateCodec|DgenClient)\.ts$|server.client./,
   jobs: /src.Jobs\.ts$/,
   server: /src.DgenServer\.ts$/

@@ -1,4 +1,4 @@
-// Bundles the dashboard's page from dashboard/ into dist/dashboard. The script and the style sheet are self-contained, so
+// Bundles the dashboard's page into dist/dashboard. The script and the style sheet are self-contained, so
 // neither the build nor the browser downloads anything from a third party. The package build and the tests import `build`.
 import { build as bundle } from "esbuild"
 import { mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs"
@@ -6,7 +6,7 @@ import { dirname, join } from "node:path"
 import { fileURLToPath } from "node:url"
 
 const root = dirname(dirname(fileURLToPath(import.meta.url)))
-const source = join(root, "dashboard")
+const source = join(root, "src/internal/tools/dashboard/page")
 const target = join(root, "dist", "dashboard")
 
 export const build = async () => {

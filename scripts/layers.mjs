@@ -13,7 +13,7 @@ const LAYERS = [
   ["internal/diagnostics", "formatting of values and errors as safe, bounded text"],
   ["internal/encoding", "byte helpers, MessagePack, counters, schema codecs and redaction masks"],
   ["internal/recurrence", "occurrences of intervals and cron expressions, time zones"],
-  ["internal/runtime/effectInternals.ts", "values that Effect does not export"],
+  ["internal/base/runtime/effectInternals.ts", "values that Effect does not export"],
   ["internal/telemetry", "logs, spans, metrics and internal error reports"],
   ["internal/runtime", "clocks, timers and helpers that depend on how Effect runs fibers"],
   ["BackendError.ts", "public API: store errors"],
@@ -29,7 +29,7 @@ const LAYERS = [
   ["FoundationDbBackend.ts", "public API: FoundationDB backend"],
   ["internal/transaction", "retry loop, attempts, overlay, commit markers, strict mode and watches"],
   ["Transaction.ts", "public API: transaction operations"],
-  ["internal/tenant/limits.ts", "limits of stored values"],
+  ["internal/store/tenant/limits.ts", "limits of stored values"],
   ["internal/table", "typed tables: declared keys, row codecs and paging"],
   ["internal/tenant", "tenant key layout, pending replies, enqueue batching and the process heartbeat"],
   ["Tenant.ts", "public API: tenants"],
@@ -37,12 +37,12 @@ const LAYERS = [
   ["PostgresBackend.ts", "public API: PostgreSQL backend"],
   ["internal/state", "storing a state as keys: storage plan, diff, read and merge"],
   ["StateCodec.ts", "public API: state codecs"],
-  ["internal/server/storage/spaces.ts", "the key spaces of servers and definitions"],
+  ["internal/queue/spaces.ts", "the key spaces of servers and definitions"],
   ["internal/queue", "durable queue and dead letters"],
   ["DgenQueue.ts", "public API: queues"],
-  ["internal/server/storage/notificationLog.ts", "notifying hosts of work"],
-  ["internal/server/storage/readyIndex.ts", "ready markers of hosted servers"],
-  ["internal/server/storage/inbox.ts", "enqueuing a message for a server, without its definition"],
+  ["internal/queue/notificationLog.ts", "notifying hosts of work"],
+  ["internal/queue/readyIndex.ts", "ready markers of hosted servers"],
+  ["internal/queue/inbox.ts", "enqueuing a message for a server, without its definition"],
   ["internal/jobs/definition", "options, key layout and errors of a job type"],
   ["internal/jobs/storage", "job rows, indexes, state machine, dependents and rate limits"],
   ["internal/jobs/operations", "transaction effects on jobs, listing and bulk operations"],
@@ -75,7 +75,7 @@ const LAYERS = [
   ["internal/server/projections", "projections: their leases, cursors and the delivery of batches"],
   ["internal/server", "option validation and assembly of a definition's service"],
   ["DgenServer.ts", "public API: servers"],
-  ["internal/persistence/layout.ts", "the keys of Effect's persistence interfaces"],
+  ["internal/adapters/persistence/layout.ts", "the keys of Effect's persistence interfaces"],
   ["internal/workflows", "the workflow engine: executions, runs and activities"],
   ["DgenWorkflow.ts", "public API: workflows"],
   ["internal/persistence", "stores for Effect's persisted queues, key-value stores, caches and rate limiters"],
@@ -118,12 +118,12 @@ const RELATIVE_IMPORT = /(?:\bfrom|\bimport)\s*\(?\s*"(\.{1,2}\/[^"]+)"/g
 const SELF_IMPORT = /(?:\bfrom|\bimport)\s*\(?\s*"(effect-dgen(?:\/[^"]*)?)"/g
 /**
  * Matches the helpers that treat a key prefix as raw bytes. They are restricted because one packed name can be a byte
- * prefix of another (see internal/encoding/tuple/ranges.ts).
+ * prefix of another (see internal/base/encoding/tuple/ranges.ts).
  */
 const RAW_PREFIX = /\b(?:strinc|endOfRawPrefix|hasRawPrefix)\b/
 /** The modules that may use raw prefixes, because they handle directory prefixes or a user's raw bytes. */
 const RAW_PREFIX_USERS = new Set([
-  "internal/encoding/tuple/ranges.ts",
+  "internal/base/encoding/tuple/ranges.ts",
   "Tuple.ts",
   "internal/backend/shared/directory.ts",
   "internal/backend/shared/formatMarker.ts",
@@ -163,7 +163,7 @@ for (const [file, text] of sources) {
   }
   if (RAW_PREFIX.test(text) && !RAW_PREFIX_USERS.has(pathInSrc(file))) {
     problems.push(
-      `${file} treats a key prefix as raw bytes: use endOf, subtree or inSubtree from internal/encoding/tuple/ranges.ts`
+      `${file} treats a key prefix as raw bytes: use endOf, subtree or inSubtree from internal/base/encoding/tuple/ranges.ts`
     )
   }
 }

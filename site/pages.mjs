@@ -33,7 +33,7 @@ const writeHome = () => {
 
 export const writePages = async () => {
   rmSync(pagesFolder, { recursive: true, force: true })
-  const copies = { "dashboard/icon.svg": "public/icon.svg", "docs/images": "public/images" }
+  const copies = { "src/internal/tools/dashboard/page/icon.svg": "public/icon.svg", "docs/images": "public/images" }
   for (const [from, to] of Object.entries(copies)) {
     cpSync(join(root, from), join(pagesFolder, to), { recursive: true })
   }

@@ -17,7 +17,7 @@ import type { Address, AddressArgs } from "./internal/server/definition/options.
 import type * as Types from "./internal/server/definition/protocol.ts"
 import type { StateVersions } from "./internal/server/definition/versions.ts"
 import { checkTuidSchema } from "./internal/server/storage/tuid.ts"
-import { CurrentTenant, type Tenant } from "./internal/tenant/service.ts"
+import { CurrentTenant, type Tenant } from "./internal/store/tenant/service.ts"
 import type * as Tuple from "./Tuple.ts"
 
 /**

@@ -36,9 +36,9 @@ import * as RpcMiddleware from "effect/rpc/RpcMiddleware"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import * as SchemaGetter from "effect/SchemaGetter"
-import { bodyErrors, callErrors, castErrors, declaredErrors } from "./internal/proxy/definition/errors.ts"
-import { type EventsEndpoint, type EventsRpc, resolveEvents } from "./internal/proxy/definition/events.ts"
-import type { FromRequest, PublicPayload, Request } from "./internal/proxy/definition/fromRequest.ts"
+import { bodyErrors, callErrors, castErrors, declaredErrors } from "./internal/adapters/proxy/definition/errors.ts"
+import { type EventsEndpoint, type EventsRpc, resolveEvents } from "./internal/adapters/proxy/definition/events.ts"
+import type { FromRequest, PublicPayload, Request } from "./internal/adapters/proxy/definition/fromRequest.ts"
 import {
   Exposed,
   type ExposedMessage,
@@ -47,10 +47,15 @@ import {
   type ResolvedGroup,
   resolveGroup,
   type UntypedProxyOptions
-} from "./internal/proxy/definition/options.ts"
-import { makeReadEndpoint, makeReadRpc } from "./internal/proxy/definition/reads.ts"
-import { resolveViews, type ViewEndpoints, type ViewRpcs, type ViewSchemas } from "./internal/proxy/definition/views.ts"
-import { HTTP_MIDDLEWARE_TYPE_ID, RpcHeaders } from "./internal/runtime/effectInternals.ts"
+} from "./internal/adapters/proxy/definition/options.ts"
+import { makeReadEndpoint, makeReadRpc } from "./internal/adapters/proxy/definition/reads.ts"
+import {
+  resolveViews,
+  type ViewEndpoints,
+  type ViewRpcs,
+  type ViewSchemas
+} from "./internal/adapters/proxy/definition/views.ts"
+import { HTTP_MIDDLEWARE_TYPE_ID, RpcHeaders } from "./internal/base/runtime/effectInternals.ts"
 import type * as D from "./internal/server/definition/protocol.ts"
 import type * as Tuple from "./Tuple.ts"
 
@@ -61,16 +66,16 @@ export {
   ServerNotFound,
   StoreUnavailable,
   TooManySubscriptions
-} from "./internal/proxy/definition/errors.ts"
-export type { EventsEndpoint, EventsError, EventsRpc } from "./internal/proxy/definition/events.ts"
-export type { FromRequest } from "./internal/proxy/definition/fromRequest.ts"
+} from "./internal/adapters/proxy/definition/errors.ts"
+export type { EventsEndpoint, EventsError, EventsRpc } from "./internal/adapters/proxy/definition/events.ts"
+export type { FromRequest } from "./internal/adapters/proxy/definition/fromRequest.ts"
 export type {
   ReadError,
   SubscriptionError,
   ViewEndpoints,
   ViewRpcs,
   ViewSchemas
-} from "./internal/proxy/definition/views.ts"
+} from "./internal/adapters/proxy/definition/views.ts"
 
 /**
  * The errors of a proxied cast.

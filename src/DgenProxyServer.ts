@@ -21,24 +21,29 @@ import * as Layer from "effect/Layer"
 import type * as Rpc from "effect/rpc/Rpc"
 import type * as Stream from "effect/Stream"
 import { HttpGuard, RpcGuard, type Tags } from "./DgenProxy.ts"
-import { EVENTS } from "./internal/proxy/definition/events.ts"
-import { Exposed, type Exposure } from "./internal/proxy/definition/options.ts"
-import { subscriptionName } from "./internal/proxy/definition/views.ts"
-import { checkEventMapper, cursorOfHttpRequest, type EventMapper, openEvents } from "./internal/proxy/server/events.ts"
-import { forward, type IncomingRequest, type Serving } from "./internal/proxy/server/forward.ts"
-import { httpMiddleware } from "./internal/proxy/server/httpMiddleware.ts"
-import { rpcMiddleware } from "./internal/proxy/server/rpcMiddleware.ts"
-import { CurrentAdmission, subscribe } from "./internal/proxy/server/subscriptions.ts"
-import { toRpcStream, toServerSentEvents } from "./internal/proxy/server/transports.ts"
-import { compileViews, openView, readView, requireSameViews } from "./internal/proxy/server/views.ts"
-import { rpcHandlerKey } from "./internal/runtime/effectInternals.ts"
+import { EVENTS } from "./internal/adapters/proxy/definition/events.ts"
+import { Exposed, type Exposure } from "./internal/adapters/proxy/definition/options.ts"
+import { subscriptionName } from "./internal/adapters/proxy/definition/views.ts"
+import {
+  checkEventMapper,
+  cursorOfHttpRequest,
+  type EventMapper,
+  openEvents
+} from "./internal/adapters/proxy/server/events.ts"
+import { forward, type IncomingRequest, type Serving } from "./internal/adapters/proxy/server/forward.ts"
+import { httpMiddleware } from "./internal/adapters/proxy/server/httpMiddleware.ts"
+import { rpcMiddleware } from "./internal/adapters/proxy/server/rpcMiddleware.ts"
+import { CurrentAdmission, subscribe } from "./internal/adapters/proxy/server/subscriptions.ts"
+import { toRpcStream, toServerSentEvents } from "./internal/adapters/proxy/server/transports.ts"
+import { compileViews, openView, readView, requireSameViews } from "./internal/adapters/proxy/server/views.ts"
+import { rpcHandlerKey } from "./internal/base/runtime/effectInternals.ts"
 import type { EventEntry } from "./internal/server/definition/events.ts"
 import type { Protocol } from "./internal/server/definition/protocol.ts"
 import { ProtocolTypeId } from "./internal/server/definition/protocol.ts"
-import { CurrentTenant } from "./internal/tenant/service.ts"
+import { CurrentTenant } from "./internal/store/tenant/service.ts"
 import type { Tenant } from "./Tenant.ts"
 
-export type { EventMapper } from "./internal/proxy/server/events.ts"
+export type { EventMapper } from "./internal/adapters/proxy/server/events.ts"
 
 /**
  * The handlers of a server's procedures, as services.

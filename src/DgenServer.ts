@@ -36,11 +36,11 @@ import * as Services from "./internal/server/service.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
-export { InvalidOption } from "./internal/diagnostics/invalidOption.ts"
-export type { Page } from "./internal/encoding/page.ts"
+export { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
+export type { Page } from "./internal/base/encoding/page.ts"
+export type { CronExpressionOptions } from "./internal/base/recurrence/cronExpression.ts"
+export type { MissedPolicy } from "./internal/base/recurrence/missed.ts"
 export type { ActionEnd } from "./internal/jobs/definition/continuation.ts"
-export type { CronExpressionOptions } from "./internal/recurrence/cronExpression.ts"
-export type { MissedPolicy } from "./internal/recurrence/missed.ts"
 export type {
   Behaviour,
   CallError,

@@ -28,7 +28,7 @@ import { make } from "./internal/backend/foundationdb/layer.ts"
 import type { FoundationDbSettings } from "./internal/backend/foundationdb/session.ts"
 import { backendError } from "./internal/backend/shared/errors.ts"
 import { findUnknownOption } from "./internal/backend/shared/options.ts"
-import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
+import { mayContainCredentials } from "./internal/base/diagnostics/credentials.ts"
 
 /**
  * Default time to wait for the cluster's first response, in milliseconds. It exceeds the recovery time of a healthy

@@ -23,8 +23,8 @@ import type * as Schema from "effect/Schema"
 import type * as Scope from "effect/Scope"
 import type * as Stream from "effect/Stream"
 import type { BackendError } from "./BackendError.ts"
-import { dieOnMistake } from "./internal/diagnostics/mistakes.ts"
-import type { Page } from "./internal/encoding/page.ts"
+import { dieOnMistake } from "./internal/base/diagnostics/mistakes.ts"
+import type { Page } from "./internal/base/encoding/page.ts"
 import { type Continuation, type JobEnd, jobEndSchema } from "./internal/jobs/definition/continuation.ts"
 import type {
   Halt,
@@ -59,8 +59,10 @@ import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
-export { InvalidOption } from "./internal/diagnostics/invalidOption.ts"
-export type { Page } from "./internal/encoding/page.ts"
+export { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
+export type { Page } from "./internal/base/encoding/page.ts"
+export type { CronExpressionOptions } from "./internal/base/recurrence/cronExpression.ts"
+export type { MissedPolicy } from "./internal/base/recurrence/missed.ts"
 export type { Continuation, JobEnd } from "./internal/jobs/definition/continuation.ts"
 export {
   Halt,
@@ -84,8 +86,6 @@ export type { Change, FinalChange } from "./internal/jobs/subscriptions/wait.ts"
 export type { BatchResult } from "./internal/jobs/worker/batchWorker.ts"
 export type { HandlerContext } from "./internal/jobs/worker/context.ts"
 export type { BatchContext, BatchWorkerOptions, WorkerOptions } from "./internal/jobs/worker/layer.ts"
-export type { CronExpressionOptions } from "./internal/recurrence/cronExpression.ts"
-export type { MissedPolicy } from "./internal/recurrence/missed.ts"
 
 /**
  * The state of a job. A `dead` job is not retried, usually because it has used all its attempts. It stays dead until it

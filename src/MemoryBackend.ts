@@ -9,9 +9,9 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import { Backend } from "./Backend.ts"
-import { make, makeStore } from "./internal/backend/embedded/memory.ts"
-import { type Faults, withFaults } from "./internal/simulation/faults.ts"
-import { SeededRandom } from "./internal/simulation/random.ts"
+import { make, makeStore } from "./internal/backend/memory/memory.ts"
+import { type Faults, withFaults } from "./internal/backend/memory/simulation/faults.ts"
+import { SeededRandom } from "./internal/backend/memory/simulation/random.ts"
 
 /**
  * Provides an empty in-memory store. Each build of the layer creates a separate store, which is discarded when the

@@ -32,13 +32,13 @@ import {
   toSettings,
   validateSchemaName
 } from "./internal/backend/postgres/settings.ts"
-import type { UserClient } from "./internal/backend/postgres/userTransaction/clientAdapter.ts"
-import { runInUserTransaction } from "./internal/backend/postgres/userTransaction/transactWith.ts"
 import * as Vacuum from "./internal/backend/postgres/vacuum.ts"
 import { backendError } from "./internal/backend/shared/errors.ts"
-import { formatValue } from "./internal/diagnostics/formatValue.ts"
-import { CurrentTenant } from "./internal/tenant/service.ts"
-import { forbidInHandler } from "./internal/transaction/handlerGuard.ts"
+import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
+import { CurrentTenant } from "./internal/store/tenant/service.ts"
+import { forbidInHandler } from "./internal/store/transaction/handlerGuard.ts"
+import type { UserClient } from "./internal/store/userTransaction/clientAdapter.ts"
+import { runInUserTransaction } from "./internal/store/userTransaction/transactWith.ts"
 import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 
@@ -213,7 +213,7 @@ export const layerConfig = <R = never>(
   return Layer.unwrap(Effect.map(Config.unwrap(wrapped as Config.Wrap<Options<R>>), (options) => layer(options)))
 }
 
-export type { ClientAdapter, UserClient as Client } from "./internal/backend/postgres/userTransaction/clientAdapter.ts"
+export type { ClientAdapter, UserClient as Client } from "./internal/store/userTransaction/clientAdapter.ts"
 
 /**
  * Runs a transaction effect inside a transaction that the caller has opened on `client`. The effect's writes are

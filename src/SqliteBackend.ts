@@ -36,7 +36,7 @@ import { SqliteFile } from "./internal/backend/sqlite/database.ts"
 import { isBusy, toBackendError } from "./internal/backend/sqlite/errors.ts"
 import { fileId, type OpenDatabase, openDatabases, realPath } from "./internal/backend/sqlite/openDatabases.ts"
 import { sleepRealTime, SqliteStore } from "./internal/backend/sqlite/store.ts"
-import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
+import { mayContainCredentials } from "./internal/base/diagnostics/credentials.ts"
 
 /** Maximum number of retries to open a file that another process is creating or recovering. */
 const MAX_OPEN_RETRIES = 500

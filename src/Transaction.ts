@@ -17,21 +17,21 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { Corrupt, InvalidArgument } from "./BackendError.ts"
-import { encode } from "./internal/encoding/counters.ts"
-import type { Attempt } from "./internal/transaction/attempt.ts"
-import { CurrentAttempt, type Transaction } from "./internal/transaction/service.ts"
+import { encode } from "./internal/base/encoding/counters.ts"
+import type { Attempt } from "./internal/store/transaction/attempt.ts"
+import { CurrentAttempt, type Transaction } from "./internal/store/transaction/service.ts"
 import {
   checkReadOptions,
   checkValue,
   packKey,
   packRange,
   packVersionstamped
-} from "./internal/transaction/validation.ts"
-import { type Watch, watchKey } from "./internal/transaction/watch.ts"
+} from "./internal/store/transaction/validation.ts"
+import { type Watch, watchKey } from "./internal/store/transaction/watch.ts"
 import * as Tuple from "./Tuple.ts"
 
-export { Transaction } from "./internal/transaction/service.ts"
-export type { Watch } from "./internal/transaction/watch.ts"
+export { Transaction } from "./internal/store/transaction/service.ts"
+export type { Watch } from "./internal/store/transaction/watch.ts"
 
 /**
  * A key and its value.

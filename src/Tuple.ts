@@ -21,12 +21,12 @@
  * @since 0.1.0
  */
 import * as Result from "effect/Result"
-import { type Element, TupleError } from "./internal/encoding/tuple/element.ts"
-import { unpackTuple } from "./internal/encoding/tuple/reader.ts"
-import { packStampedTuple, packTuple } from "./internal/encoding/tuple/writer.ts"
+import { type Element, TupleError } from "./internal/base/encoding/tuple/element.ts"
+import { unpackTuple } from "./internal/base/encoding/tuple/reader.ts"
+import { packStampedTuple, packTuple } from "./internal/base/encoding/tuple/writer.ts"
 
-export { Double, type Element, Float, TupleError, Uuid, Versionstamp } from "./internal/encoding/tuple/element.ts"
-import * as Ranges from "./internal/encoding/tuple/ranges.ts"
+export { Double, type Element, Float, TupleError, Uuid, Versionstamp } from "./internal/base/encoding/tuple/element.ts"
+import * as Ranges from "./internal/base/encoding/tuple/ranges.ts"
 
 /**
  * An array of elements. An element is `null`, a boolean, a number, a bigint, a string, a `Uint8Array`, a `Float`, a

@@ -7,13 +7,13 @@
  * @stability unstable
  * @since 0.1.0
  */
-import { conflicts, versionstamps, watches } from "../internal/conformance/concurrency.ts"
-import { driverCommits, driverReads, sharedStore } from "../internal/conformance/driverContract.ts"
-import type { Test } from "../internal/conformance/harness.ts"
-import { atomicity, readsAndWrites } from "../internal/conformance/readsAndWrites.ts"
-import { limits, tenants } from "../internal/conformance/tenants.ts"
+import { conflicts, versionstamps, watches } from "../internal/tools/conformance/concurrency.ts"
+import { driverCommits, driverReads, sharedStore } from "../internal/tools/conformance/driverContract.ts"
+import type { Test } from "../internal/tools/conformance/harness.ts"
+import { atomicity, readsAndWrites } from "../internal/tools/conformance/readsAndWrites.ts"
+import { limits, tenants } from "../internal/tools/conformance/tenants.ts"
 
-export type { Test } from "../internal/conformance/harness.ts"
+export type { Test } from "../internal/tools/conformance/harness.ts"
 
 /**
  * The tests of one backend layer: reads and writes, atomicity, conflicts, versionstamps, watches, limits and tenants.

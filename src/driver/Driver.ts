@@ -11,7 +11,7 @@ import * as SharedDirectory from "../internal/backend/shared/directory.ts"
 import { checkOrWriteFormatMarker, guardRemovals, requireMarker } from "../internal/backend/shared/formatMarker.ts"
 import { LocalNotifier } from "../internal/backend/shared/localNotifier.ts"
 import { StoreTimeline } from "../internal/backend/shared/timeline.ts"
-import * as Counters from "../internal/encoding/counters.ts"
+import * as Counters from "../internal/base/encoding/counters.ts"
 import { compareBytes, equalsBytes } from "../Tuple.ts"
 
 type Service = Backend["Service"]

@@ -16,17 +16,23 @@ import type * as Schema from "effect/Schema"
 import type * as Stream from "effect/Stream"
 import type * as Workflow from "effect/workflow/Workflow"
 import type { WorkflowEngine } from "effect/workflow/WorkflowEngine"
-import * as Clients from "../internal/promise/clients.ts"
-import { makeRunner } from "../internal/promise/runner.ts"
-import { statusOf } from "../internal/promise/statuses.ts"
-import type { Abortable, AnyDefinition, JobsClient, ServerClient, WorkflowClient } from "../internal/promise/types.ts"
+import * as Clients from "../internal/adapters/promise/clients.ts"
+import { makeRunner } from "../internal/adapters/promise/runner.ts"
+import { statusOf } from "../internal/adapters/promise/statuses.ts"
+import type {
+  Abortable,
+  AnyDefinition,
+  JobsClient,
+  ServerClient,
+  WorkflowClient
+} from "../internal/adapters/promise/types.ts"
 import type { JobType } from "../Jobs.ts"
 import type { Protocol } from "../Protocol.ts"
 import * as Tenant from "../Tenant.ts"
 import type { Transaction } from "../Transaction.ts"
 
-export { Interrupted } from "../internal/promise/runner.ts"
-export type { Abortable, JobsClient, ServerClient, WorkflowClient } from "../internal/promise/types.ts"
+export { Interrupted } from "../internal/adapters/promise/runner.ts"
+export type { Abortable, JobsClient, ServerClient, WorkflowClient } from "../internal/adapters/promise/types.ts"
 
 /**
  * A running layer that provides the services `R`. Clients are cheap and hold no resources, so make them where they are

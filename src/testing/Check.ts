@@ -8,7 +8,7 @@
  *
  * @since 0.1.0
  */
-import { toCanonicalString } from "../internal/encoding/canonical.ts"
+import { toCanonicalString } from "../internal/base/encoding/canonical.ts"
 
 /**
  * The results that senders observed: the acknowledged messages of each sender in the order sent, and the rejected

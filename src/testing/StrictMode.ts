@@ -14,9 +14,9 @@
  * @since 0.1.0
  */
 import * as Layer from "effect/Layer"
-import { StrictMode } from "../internal/transaction/strictMode.ts"
+import { StrictMode } from "../internal/store/transaction/strictMode.ts"
 
-export { ImpureTransaction, StateChanged } from "../internal/transaction/strictMode.ts"
+export { ImpureTransaction, StateChanged } from "../internal/store/transaction/strictMode.ts"
 
 /**
  * Enables strict mode for the layers and effects that it is provided to.

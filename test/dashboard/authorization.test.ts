@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Layer, Logger, Schema } from "effect"
 import { type Dashboard, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { QUERIES } from "../../src/internal/tools/dashboard/endpoints.ts"
 import { cast, mountDashboard, MUTATION_HEADERS, seedJobs, test, tuidParam } from "./support.ts"
 

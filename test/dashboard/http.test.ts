@@ -5,7 +5,7 @@ import { Admin, Backend, BackendError, type Dashboard, MemoryBackend, Tenant } f
 import { HttpServerRequest } from "effect/http"
 import { TestClock } from "effect/testing"
 import { setImmediate } from "node:timers/promises"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import {
   cast,
   exchangeToken,

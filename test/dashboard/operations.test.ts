@@ -1,7 +1,7 @@
 /** Goes through all declared operations, so that a new one is covered without a change here. */
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import type * as Operation from "../../src/internal/tools/admin/operation.ts"
 import { OPERATIONS } from "../../src/internal/tools/admin/operations.ts"
 import { mountDashboard, MUTATION_HEADERS, test } from "./support.ts"

@@ -7,7 +7,7 @@ import { DateTime, Effect, Layer, Logger, Redacted, Schedule, Schema, type Scope
 import { type Backend, type BackendError, Dashboard, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { HttpEffect, HttpRouter, type HttpServerRequest } from "effect/http"
 import * as http from "node:http"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { serve as serveSource } from "../../src/internal/tools/dashboard/httpServer.ts"
 import * as Source from "../../src/internal/tools/dashboard/source.ts"
 

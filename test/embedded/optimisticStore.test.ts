@@ -1,9 +1,9 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { TestClock } from "effect/testing"
-import { make, makeStore } from "../../src/internal/backend/embedded/memory.ts"
 import { NO_WRITES } from "../../src/internal/backend/embedded/pendingCommit.ts"
 import { VersionStore } from "../../src/internal/backend/embedded/versionStore.ts"
+import { make, makeStore } from "../../src/internal/backend/memory/memory.ts"
 import {
   between,
   bytes,

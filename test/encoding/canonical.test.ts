@@ -5,8 +5,8 @@ import { Effect, Equal, Layer, Option, Random, Result, Schema, SchemaTransformat
 import { DgenServer, Jobs, MemoryBackend, StateCodec, Tenant } from "effect-dgen"
 import { Check } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
-import * as Bytes from "../../src/internal/encoding/bytes.ts"
-import { getCodec } from "../../src/internal/encoding/codec.ts"
+import * as Bytes from "../../src/internal/base/encoding/bytes.ts"
+import { getCodec } from "../../src/internal/base/encoding/codec.ts"
 import { computeFingerprint } from "../../src/internal/server/client/fingerprint.ts"
 import type { Message } from "../../src/internal/server/definition/model.ts"
 

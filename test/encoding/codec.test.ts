@@ -1,7 +1,7 @@
 /** Tests that the payload codec keeps the properties that distinguish union members, at any position in a schema. */
 import { assert, it } from "@effect/vitest"
 import { Result, Schema } from "effect"
-import { getCodec } from "../../src/internal/encoding/codec.ts"
+import { getCodec } from "../../src/internal/base/encoding/codec.ts"
 
 const Form = Schema.Union([Schema.Struct({ a: Schema.Int }), Schema.Struct({ a: Schema.Int, b: Schema.Int })])
 const form = { a: 1, b: 2 }

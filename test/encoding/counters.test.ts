@@ -1,6 +1,6 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary } from "effect"
-import * as Counters from "../../src/internal/encoding/counters.ts"
+import * as Counters from "../../src/internal/base/encoding/counters.ts"
 import { byte } from "../tuple/arbitrary.ts"
 
 const view = new DataView(new ArrayBuffer(8))

@@ -6,9 +6,9 @@ import {
   formatThrown,
   formatThrownMessage,
   sanitizeCause
-} from "../../src/internal/diagnostics/formatError.ts"
-import { formatValue } from "../../src/internal/diagnostics/formatValue.ts"
-import { sanitizeText } from "../../src/internal/diagnostics/sanitize.ts"
+} from "../../src/internal/base/diagnostics/formatError.ts"
+import { formatValue } from "../../src/internal/base/diagnostics/formatValue.ts"
+import { sanitizeText } from "../../src/internal/base/diagnostics/sanitize.ts"
 import { hostileValues, isPresentable } from "../support/hostileValues.ts"
 
 describe("formatting of thrown values", () => {

@@ -1,11 +1,11 @@
 /** Redaction masks, in process and as tools read them from the store. */
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Result, Schema } from "effect"
-import { getCodec } from "../../src/internal/encoding/codec.ts"
-import { mergeMasks } from "../../src/internal/encoding/maskVersions.ts"
-import { getMask } from "../../src/internal/encoding/redaction.ts"
-import { type Mask, redact } from "../../src/internal/encoding/redactionMask.ts"
-import { decodeMask, encodeMask } from "../../src/internal/encoding/storedMask.ts"
+import { getCodec } from "../../src/internal/base/encoding/codec.ts"
+import { mergeMasks } from "../../src/internal/base/encoding/maskVersions.ts"
+import { getMask } from "../../src/internal/base/encoding/redaction.ts"
+import { type Mask, redact } from "../../src/internal/base/encoding/redactionMask.ts"
+import { decodeMask, encodeMask } from "../../src/internal/base/encoding/storedMask.ts"
 import { toDisplayValue } from "../../src/internal/tools/admin/values.ts"
 import { generateSample, type Sample, SECRET } from "../support/secretSchemas.ts"
 

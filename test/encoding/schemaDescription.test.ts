@@ -5,7 +5,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Result, Schema, SchemaGetter, SchemaTransformation } from "effect"
 import { inflateRawSync } from "node:zlib"
-import { describeSchema, findMismatches } from "../../src/internal/encoding/schemaDescription.ts"
+import { describeSchema, findMismatches } from "../../src/internal/base/encoding/schemaDescription.ts"
 
 type AnySchema = Schema.Codec<any, any>
 

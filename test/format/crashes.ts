@@ -4,8 +4,8 @@ import { Admin, Backend, DgenServer, DgenWorkflow, Jobs, StateCodec, Tenant, Tra
 import { DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { ReconcilerCursor } from "../../src/internal/server/host/reconciler.ts"
 import { Backoff, ServerKeys } from "../../src/internal/server/storage/layout.ts"
+import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
 import { copy } from "../../src/internal/tools/cli/copy.ts"
-import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { nameOf, tableOf } from "./dump.ts"
 import { accept, settle, workflow } from "./scenario.ts"
 

@@ -3,7 +3,7 @@
  * and the value. Bytes that are not printable are written as `%XX`, and a long run of the letter x as `%{length}`.
  */
 import type { Backend } from "effect-dgen"
-import { makeLocator } from "../../src/internal/table/catalog.ts"
+import { makeLocator } from "../../src/internal/store/table/catalog.ts"
 import { TABLES } from "../../src/internal/tools/admin/check/catalog.ts"
 
 /** The process id and the first version of the store that is dumped. Both are easy to find in a row. */

@@ -3,7 +3,7 @@ import { Deferred, Effect, Exit, Fiber, Layer, Logger, Schedule, Scope } from "e
 import { Backend, type BackendError, Tenant, Transaction } from "effect-dgen"
 import { vi } from "vitest"
 import { make } from "../../src/internal/backend/foundationdb/layer.ts"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
 import { bytes, commit, get, outcome, point, put, range, withDriver, write } from "../support/driver.ts"
 import { idle } from "../support/idle.ts"

@@ -4,10 +4,10 @@
  */
 import { Effect } from "effect"
 import type { Backend, BackendError } from "effect-dgen"
-import { makeStore } from "../../src/internal/backend/embedded/memory.ts"
 import type { FdbModule, FdbTransaction, FdbWatch } from "../../src/internal/backend/foundationdb/fdbModule.ts"
+import { makeStore } from "../../src/internal/backend/memory/memory.ts"
 import * as Directory from "../../src/internal/backend/shared/directory.ts"
-import * as Bytes from "../../src/internal/encoding/bytes.ts"
+import * as Bytes from "../../src/internal/base/encoding/bytes.ts"
 
 export const fdbError = (code: number, message = "cluster error") => Object.assign(new Error(message), { code })
 

@@ -1,5 +1,5 @@
 /** Seeded generators of fuzz input: random bytes and mutations of valid data. */
-import { SeededRandom } from "../../src/internal/simulation/random.ts"
+import { SeededRandom } from "../../src/internal/backend/memory/simulation/random.ts"
 
 /** The seed, which appears in test titles. Set `HOSTILE_SEED=<seed>` to replay a run. */
 export const seed = Number(process.env.HOSTILE_SEED ?? Date.now() % 1_000_000)

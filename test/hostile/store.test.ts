@@ -2,14 +2,14 @@
 import { assert, describe } from "@effect/vitest"
 import { type Context, Effect, Fiber, Layer, Logger, Result, Schema } from "effect"
 import { type Backend, type BackendError, DgenQueue, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
-import { packValue } from "../../src/internal/encoding/codec.ts"
+import type { SeededRandom } from "../../src/internal/backend/memory/simulation/random.ts"
+import { packValue } from "../../src/internal/base/encoding/codec.ts"
 import * as Envelopes from "../../src/internal/queue/envelope.ts"
 import { DeadLetterRows } from "../../src/internal/queue/layout.ts"
-import type { SeededRandom } from "../../src/internal/simulation/random.ts"
-import { libraryPrefix } from "../../src/internal/tenant/layout.ts"
-import { INSTANCE_ID_BYTES } from "../../src/internal/tenant/limits.ts"
-import { Process } from "../../src/internal/tenant/processTables.ts"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { libraryPrefix } from "../../src/internal/store/tenant/layout.ts"
+import { INSTANCE_ID_BYTES } from "../../src/internal/store/tenant/limits.ts"
+import { Process } from "../../src/internal/store/tenant/processTables.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import {
   fastRestart,
   inTenant,

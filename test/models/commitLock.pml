@@ -52,7 +52,7 @@ Call calls[4]
 #define OLDEST(commits) ((commits) & -(commits))
 #define MAY_FAIL (faults < FAULTS)
 
-/* The commits that wrote what a client reads: X, and its marker, `transaction/commitMarkers.ts` (write). */
+/* The commits that wrote what a client reads: X, and its marker, `store/transaction/commitMarkers.ts` (write). */
 #define READS(client) (writtenBy[0] | writtenBy[client])
 #ifdef WITHOUT_MARKER_CONFLICT
 #define READ_CONFLICTS (c.sender == 1 -> writtenBy[0] : 0)
@@ -154,7 +154,7 @@ end:
 
 inline send(i, procedure, from) { calls[i].stage = procedure; calls[i].sender = from; calls[i].snapshot = visible }
 
-/* `transaction/retryLoop.ts` (runAttempt, retryOrFail). `seen` has the commits whose writes the attempt has read. */
+/* `store/transaction/retryLoop.ts` (runAttempt, retryOrFail). `seen` has the commits whose writes the attempt has read. */
 proctype client(byte slot) {
   byte seen
   bool isWriting, isInDoubt
@@ -169,7 +169,7 @@ attempt:
     :: slot == READER && seen & ~flagged -> send(slot, CONFIRM, READER) /* `backend/postgres/transaction.ts` (#confirmReads) */
 #endif
 #ifndef WITHOUT_MARKER_CONFIRM
-    :: slot != READER && !isWriting && seen & ~flagged -> send(slot, CONFIRM, READER) /* `transaction/attemptOutcome.ts` (recoverOrRun) */
+    :: slot != READER && !isWriting && seen & ~flagged -> send(slot, CONFIRM, READER) /* `store/transaction/attemptOutcome.ts` (recoverOrRun) */
 #endif
     :: else -> goto succeed
     fi

@@ -70,16 +70,16 @@ inline setMarker(value) {
 #endif
 }
 
-/* `server/storage/readyIndex.ts` (markReady) */
+/* `queue/readyIndex.ts` (markReady) */
 inline enqueue(value) { queued++; setMarker(value) }
 
 inline handle() { assert(state == seenState); state++ }
 
-/* `server/storage/notificationLog.ts` (append, incrementWatchKey) */
+/* `queue/notificationLog.ts` (append, incrementWatchKey) */
 #define APPENDED(i, entry) (entry == EMPTY_ENTRY -> hosts[i].unread : hosts[i].unread & EMPTY_ENTRY) | entry
 inline append(entry) { hosts[0].unread = (hosts[0].life == OPEN -> APPENDED(0, entry) : 0); hosts[1].unread = APPENDED(1, entry) }
 
-/* The start of a transaction: `transaction/commitMarkers.ts` (withMarker, #deleteInDoubt). */
+/* The start of a transaction: `store/transaction/commitMarkers.ts` (withMarker, #deleteInDoubt). */
 #ifdef WITHOUT_FENCE
 #define BEGIN skip
 #else
@@ -107,14 +107,14 @@ inline notify(value, isLocalCommit) {
 
 inline handOverRefused() { h.needsHandOver = h.needsHandOver || h.hasRefusedLocal; h.hasRefusedLocal = false }
 
-/* `server/storage/notificationLog.ts` (send) chooses between the local host and the log before the commit. */
+/* `queue/notificationLog.ts` (send) chooses between the local host and the log before the commit. */
 proctype client(byte me) {
   atomic { if :: IS_PREFERRED :: else -> enqueue(CLIENT); append(CLIENT); goto done fi }
   atomic {
     mayNeedPoll = mayNeedPoll || h.life == CRASHED
     if
     :: enqueue(CLIENT)
-    :: FAULT; hasLateCommit = true /* `transaction/attempt.ts` (onUnknownResult) */
+    :: FAULT; hasLateCommit = true /* `store/transaction/attempt.ts` (onUnknownResult) */
 #ifdef WITHOUT_UNKNOWN_DELIVERY
       goto done
 #endif
@@ -231,7 +231,7 @@ init {
   do
   :: atomic { hasLateCommit -> enqueue(CLIENT); hasLateCommit = false; mayNeedPoll = mayNeedPoll || h.life == CRASHED }
   :: atomic { hosts[1].unread && FAULT; hosts[1].isWatchLost = true; mayNeedPoll = true }
-  :: atomic { /* `server/storage/notificationLog.ts` (trimLog) */
+  :: atomic { /* `queue/notificationLog.ts` (trimLog) */
       hosts[1].unread && FAULT; hosts[1].unread = 0
 #ifndef WITHOUT_EMPTY_ENTRY
       hosts[1].unread = EMPTY_ENTRY
@@ -252,7 +252,7 @@ init {
   :: atomic { sent == 2 && IS_IDLE(0) && IS_IDLE(1) -> faults = FAULTS; hasLateCommit = false; break }
   od
 end:
-  atomic { /* `transaction/watchLoop.ts` (#startTimer), `server/host/readyWatcher.ts` (scheduleScan) */
+  atomic { /* `store/transaction/watchLoop.ts` (#startTimer), `server/host/readyWatcher.ts` (scheduleScan) */
     timeout && marker -> assert(mayNeedPoll); hosts[1].isWatchLost = false
 #ifndef WITHOUT_PERIODIC_SCAN
     hosts[0].needsScan = hosts[0].life == OPEN; hosts[1].needsScan = true

@@ -59,10 +59,10 @@ byte faults
 typedef Commit { mtype state, kind; byte sender, writes, found, news; bool sawInterrupt, sawDeadline, hasTimer }
 Commit commits[3]
 
-/* Whether a worker's current transaction has sent commits[LATE]: `transaction/commitMarkers.ts` (hasUnknownCommit). */
+/* Whether a worker's current transaction has sent commits[LATE]: `store/transaction/commitMarkers.ts` (hasUnknownCommit). */
 bool isInDoubt[2]
 
-/* `transaction/attemptOutcome.ts` (recoverOrRun) */
+/* `store/transaction/attemptOutcome.ts` (recoverOrRun) */
 #define IS_RECOVERED (isInDoubt[me] && commits[LATE].state == APPLIED && commits[LATE].sender == me)
 
 #define c commits[slot]
@@ -140,7 +140,7 @@ attempt:
     if
     :: faults < FAULTS -> faults++; goto abandon
     :: isInDoubt[me] && kind == CHARGE && !(known & CLOCK) -> known = known | CLOCK; staged = staged | CLOCK; goto attempt
-    :: isInDoubt[me] -> /* The transaction gives up: `transaction/commitMarkers.ts` (#deleteInDoubt). */
+    :: isInDoubt[me] -> /* The transaction gives up: `store/transaction/commitMarkers.ts` (#deleteInDoubt). */
 #ifndef WITHOUT_MARKER_DELETION
       commits[LATE].state = 0
 #endif

@@ -8,7 +8,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Cause, Effect, Logger, Stream } from "effect"
 import { Admin, Tenant } from "effect-dgen"
-import { SeededRandom } from "../../src/internal/simulation/random.ts"
+import { SeededRandom } from "../../src/internal/backend/memory/simulation/random.ts"
 import { until } from "../support/until.ts"
 import { type Deployment, makeDeployment } from "./chaos/deployment.ts"
 import { type Fault, MACHINE_FAULTS, NETWORK_FAULTS } from "./chaos/faults.ts"

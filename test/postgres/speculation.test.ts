@@ -4,8 +4,8 @@ import { assert, describe } from "@effect/vitest"
 import { Cause, Deferred, Effect, Exit, Fiber, Layer, Schema } from "effect"
 import { type Backend, DgenServer, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { vi } from "vitest"
-import { ProcessHeartbeat } from "../../src/internal/tenant/processHeartbeat.ts"
-import { MIN_HIT_STREAK } from "../../src/internal/transaction/speculation.ts"
+import { ProcessHeartbeat } from "../../src/internal/store/tenant/processHeartbeat.ts"
+import { MIN_HIT_STREAK } from "../../src/internal/store/transaction/speculation.ts"
 import {
   commitWrite,
   misspeculationTests,

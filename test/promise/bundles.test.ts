@@ -9,7 +9,7 @@ import { fileURLToPath } from "node:url"
 import { runInThisContext } from "node:vm"
 import { expect, it, onTestFinished } from "vitest"
 import { Members } from "../../src/internal/server/host/membership.ts"
-import { withAttempt } from "../../src/internal/transaction/service.ts"
+import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 import * as own from "./otherBundle.ts"
 
 const bundleCopy = async (): Promise<typeof own> => {

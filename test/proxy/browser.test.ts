@@ -44,7 +44,7 @@ describe("a definition in a browser", () => {
       .map((id) => path.relative(path.join(root, "src"), id))
     assert.includeMembers(libraryModules, ["Protocol.ts", "DgenProxy.ts"])
     const unexpected = libraryModules.filter((id) =>
-      id !== "internal/runtime/effectInternals.ts" &&
+      id !== "internal/base/runtime/effectInternals.ts" &&
       !/^(?:Protocol|DgenProxy)\.ts$|^internal\/(?:encoding|diagnostics|proxy\/definition|server\/definition)\//.test(
         id
       )

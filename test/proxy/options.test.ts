@@ -5,7 +5,7 @@ import { DgenProxy, DgenProxyServer, DgenServer, MemoryBackend, Tenant } from "e
 import * as Protocol from "effect-dgen/Protocol"
 import { HttpApi, HttpApiEndpoint, HttpApiGroup, HttpApiMiddleware } from "effect/http-api"
 import { Rpc, RpcGroup, RpcTest } from "effect/rpc"
-import { declaredErrors } from "../../src/internal/proxy/definition/errors.ts"
+import { declaredErrors } from "../../src/internal/adapters/proxy/definition/errors.ts"
 
 const messages = {
   Add: Protocol.cast({ payload: { sku: Schema.String } }),

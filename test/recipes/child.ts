@@ -4,10 +4,10 @@
  */
 import { Effect, Exit, Layer, References } from "effect"
 import { SqliteBackend, Tenant, Tuple } from "effect-dgen"
+import { hash } from "../../src/internal/queue/readyIndex.ts"
 import { Membership } from "../../src/internal/server/host/membership.ts"
 import { place } from "../../src/internal/server/host/placement.ts"
-import { hash } from "../../src/internal/server/storage/readyIndex.ts"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { recipes } from "./definitions.ts"
 
 const [filename, recipe, version] = process.argv.slice(2) as [string, string, "old" | "new" | "sender"]

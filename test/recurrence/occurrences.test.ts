@@ -1,14 +1,14 @@
 /** Tests the occurrences of cron expressions and fixed intervals. */
 import { assert, describe, it } from "@effect/vitest"
 import { Cron, Result } from "effect"
-import { type CronExpressionOptions, parseCronExpression } from "../../src/internal/recurrence/cronExpression.ts"
-import { exceedsClockSkew } from "../../src/internal/recurrence/missed.ts"
+import { type CronExpressionOptions, parseCronExpression } from "../../src/internal/base/recurrence/cronExpression.ts"
+import { exceedsClockSkew } from "../../src/internal/base/recurrence/missed.ts"
 import {
   fixedInterval,
   latestOccurrence,
   occurrencesBetween,
   type RecurrenceRule
-} from "../../src/internal/recurrence/occurrences.ts"
+} from "../../src/internal/base/recurrence/occurrences.ts"
 import { byTier } from "../support/tier.ts"
 
 const MINUTE = 60_000

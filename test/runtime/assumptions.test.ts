@@ -1,5 +1,5 @@
 /**
- * Pins every assumption that `src/internal/runtime` makes about Effect's runtime and internals. If a test fails after
+ * Pins every assumption that `src/internal/base/runtime` makes about Effect's runtime and internals. If a test fails after
  * an upgrade of Effect, its `describe` block names the module to revise.
  */
 import { assert, describe, it } from "@effect/vitest"
@@ -7,16 +7,16 @@ import { Clock, Context, Deferred, Effect, Exit, Fiber, HashMap, Latch, Schedule
 import { HttpApiMiddleware } from "effect/http-api"
 import { Rpc } from "effect/rpc"
 import { TestClock } from "effect/testing"
-import { sleepUntil } from "../../src/internal/runtime/clock.ts"
-import { CountingScheduler } from "../../src/internal/runtime/countingScheduler.ts"
-import { awaitEager, evaluateEager, isResolved, suspendEager } from "../../src/internal/runtime/eager.ts"
-import * as Internals from "../../src/internal/runtime/effectInternals.ts"
-import { unsharedEntries } from "../../src/internal/runtime/hashMapNodes.ts"
-import { setSharedTimeout } from "../../src/internal/runtime/sharedTimers.ts"
-import { isStackDeep, trackStackDepth } from "../../src/internal/runtime/stackDepth.ts"
-import { getTestTime } from "../../src/internal/runtime/testTime.ts"
-import { isManualClock } from "../../src/internal/runtime/timeSlice.ts"
-import { withFinalizer } from "../../src/internal/runtime/withFinalizer.ts"
+import { sleepUntil } from "../../src/internal/base/runtime/clock.ts"
+import { CountingScheduler } from "../../src/internal/base/runtime/countingScheduler.ts"
+import { awaitEager, evaluateEager, isResolved, suspendEager } from "../../src/internal/base/runtime/eager.ts"
+import * as Internals from "../../src/internal/base/runtime/effectInternals.ts"
+import { unsharedEntries } from "../../src/internal/base/runtime/hashMapNodes.ts"
+import { setSharedTimeout } from "../../src/internal/base/runtime/sharedTimers.ts"
+import { isStackDeep, trackStackDepth } from "../../src/internal/base/runtime/stackDepth.ts"
+import { getTestTime } from "../../src/internal/base/runtime/testTime.ts"
+import { isManualClock } from "../../src/internal/base/runtime/timeSlice.ts"
+import { withFinalizer } from "../../src/internal/base/runtime/withFinalizer.ts"
 import { interruptAtEveryStep } from "../support/interrupting.ts"
 import { offsetClock } from "../support/setClock.ts"
 

@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"
 import { TestClock } from "effect/testing"
-import { Coalescer } from "../../src/internal/runtime/coalescer.ts"
+import { Coalescer } from "../../src/internal/base/runtime/coalescer.ts"
 
 /** Adds requests at once, and returns the batches that ran within a minute. */
 const batchesOf = Effect.fnUntraced(function*(

@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Cause, Effect, Layer, Metric, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
-import { sanitizeCause } from "../../src/internal/proxy/server/sanitizeErrors.ts"
+import { sanitizeCause } from "../../src/internal/adapters/proxy/server/sanitizeErrors.ts"
 import { Current, Unindexed } from "../suites/indexes/users.ts"
 
 describe("secondary indexes", () => {

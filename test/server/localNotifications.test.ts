@@ -5,11 +5,11 @@
 import { assert, describe } from "@effect/vitest"
 import { Context, Effect, Exit, Fiber, Latch, Layer, Logger, Schema, Scope } from "effect"
 import { Backend, BackendError, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
-import * as Bytes from "../../src/internal/encoding/bytes.ts"
+import * as Bytes from "../../src/internal/base/encoding/bytes.ts"
+import { getIndexKeys, markReady, ServerRef } from "../../src/internal/queue/readyIndex.ts"
 import { place } from "../../src/internal/server/host/placement.ts"
-import { getIndexKeys, markReady, ServerRef } from "../../src/internal/server/storage/readyIndex.ts"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { runTransaction } from "../../src/internal/transaction/retryLoop.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
+import { runTransaction } from "../../src/internal/store/transaction/retryLoop.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 
 class Meter extends DgenServer.Service<Meter>()("Meter", {

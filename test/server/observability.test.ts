@@ -15,7 +15,7 @@ import {
   Tracer
 } from "effect"
 import { DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { until, untilTrue } from "../support/until.ts"
 

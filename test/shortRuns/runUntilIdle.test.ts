@@ -5,7 +5,7 @@ import { Admin, Backend, BackendError, DgenServer, DgenWorkflow, Jobs, Tenant, T
 import { DgenTest, Simulation } from "effect-dgen/testing"
 import { Activity } from "effect/workflow"
 import { Members } from "../../src/internal/server/host/membership.ts"
-import { withAttempt } from "../../src/internal/transaction/service.ts"
+import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 import { byTier } from "../support/tier.ts"
 import { behaviour, Emails, Order, Payment, type Perform, Shipping, tenant, workers } from "./shop.ts"
 

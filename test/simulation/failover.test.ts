@@ -2,8 +2,8 @@
 import { assert, it } from "@effect/vitest"
 import { Array, Clock, Deferred, type Duration, Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { Backend, BackendError, DgenServer, Tenant, Tuple } from "effect-dgen"
-import { libraryPrefix } from "../../src/internal/tenant/layout.ts"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { libraryPrefix } from "../../src/internal/store/tenant/layout.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { run, type World } from "../../src/testing/Simulation.ts"
 import { touches } from "../suites/server/support.ts"
 

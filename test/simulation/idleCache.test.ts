@@ -6,7 +6,7 @@ import { assert, it } from "@effect/vitest"
 import { Duration, Effect, Layer, Logger, Schema } from "effect"
 import { Backend, DgenServer, Tenant } from "effect-dgen"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { run } from "../../src/testing/Simulation.ts"
 
 class Cell extends DgenServer.Service<Cell>()("Cell", {

@@ -4,8 +4,8 @@
  */
 import { Effect, Layer, Schema } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
-import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
-import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
+import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"
 

@@ -1,10 +1,10 @@
 /** Workload that kills a server while callers, senders, consumers and a locked handler are using it (rule R26). */
 import { Effect, Exit, Fiber, Random, Schema } from "effect"
 import { DgenServer, Tenant, Tuple } from "effect-dgen"
-import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
+import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
+import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"
 

@@ -6,8 +6,8 @@ import { TimerIds } from "../../src/internal/queue/timerIds.ts"
 import { alarmKey, moveAlarm } from "../../src/internal/server/storage/alarmIndex.ts"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import * as Rows from "../../src/internal/server/timers/storage.ts"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
+import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
 import { Counter, host, makeTuid, test } from "./counters.ts"
 
 const serverKeys = (tuid: ReadonlyArray<string | number>) =>

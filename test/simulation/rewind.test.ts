@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Logger, Option, Schedule, Schema, type Scope } from "effect"
 import { Admin, Backend, DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { manifestKey } from "../../src/internal/server/storage/manifest.ts"
-import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
 import { run, type World } from "../../src/testing/Simulation.ts"
 import { cronLayer, Hosted, hostLayer, readCounts, serve, start, Started, tenant, Tick, Work } from "./rewind.ts"
 

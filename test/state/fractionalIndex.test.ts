@@ -7,7 +7,7 @@ import {
   isOrderKey,
   longestIncreasing,
   MAX_ORDER_KEY_BYTES
-} from "../../src/internal/state/fractionalIndex.ts"
+} from "../../src/internal/server/state/fractionalIndex.ts"
 
 /** Assigns order keys to the positions that have none. */
 const fill = (keys: Array<string | undefined>, open = [...keys.keys()].filter((at) => keys[at] === undefined)): void =>

@@ -1,6 +1,6 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Random } from "effect"
-import * as PersistentMap from "../../src/internal/state/persistentMap.ts"
+import * as PersistentMap from "../../src/internal/server/state/persistentMap.ts"
 
 it.effect("every version of a persistent map matches its model after later updates", () =>
   Effect.gen(function*() {

@@ -2,7 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { MemoryBackend, StateCodec, Tenant, Tuple } from "effect-dgen"
-import { withAttempt } from "../../src/internal/transaction/service.ts"
+import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 
 type Rows = ReadonlyArray<{ readonly key: Uint8Array; readonly value: Uint8Array }>
 type Decode = (prefix: Uint8Array, rows: Rows) => Effect.Effect<{ readonly value: unknown }, StateCodec.StateError>

@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Context, Effect, Layer } from "effect"
 import { Backend, MemoryBackend, StateCodec, Tenant, type Transaction, Tuple } from "effect-dgen"
-import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
 
 /** The mutations sent to the store since the last `takeMutations`. */
 export class Recorder extends Context.Service<Recorder, {

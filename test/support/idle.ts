@@ -4,7 +4,7 @@
  */
 import { Context, Effect, Fiber, Layer, Scope } from "effect"
 import { Backend, type BackendError } from "effect-dgen"
-import { evaluateEager, isResolved, suspendEager } from "../../src/internal/runtime/eager.ts"
+import { evaluateEager, isResolved, suspendEager } from "../../src/internal/base/runtime/eager.ts"
 
 /** Sequence numbers of the backend operations in flight, oldest first. */
 const inFlight = new Set<number>()

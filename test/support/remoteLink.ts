@@ -1,7 +1,7 @@
 /** Puts a simulated network between a tenant layer and its backend. */
 import { Clock, Effect, Layer } from "effect"
 import { Backend, BackendError, Tenant } from "effect-dgen"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 
 const bytesOf = (result: Uint8Array | undefined | ReadonlyArray<Backend.KeyValue>): number =>
   result instanceof Uint8Array ? result.length : result?.reduce((sum, row) => sum + row.value.length, 0) ?? 0

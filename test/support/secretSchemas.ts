@@ -1,6 +1,6 @@
 /** Generates schemas with planted secrets, each with a value. Secrets contain `SECRET`; other strings are unique. */
 import { Chunk, Exit, HashMap, HashSet, Option, Redacted, Result, Schema, SchemaGetter } from "effect"
-import { SeededRandom } from "../../src/internal/simulation/random.ts"
+import { SeededRandom } from "../../src/internal/backend/memory/simulation/random.ts"
 
 export const SECRET = "hunter2"
 

@@ -1,6 +1,6 @@
 /** Generates distinct names that are as close to each other as possible, as packed bytes and as text. */
 import { Tuple } from "effect-dgen"
-import type { SeededRandom } from "../../src/internal/simulation/random.ts"
+import type { SeededRandom } from "../../src/internal/backend/memory/simulation/random.ts"
 
 const pick = <A>(random: SeededRandom, items: ReadonlyArray<A>): A => items[random.between(0, items.length - 1)]!
 

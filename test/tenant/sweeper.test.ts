@@ -3,8 +3,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Clock, Effect, Layer, Logger } from "effect"
 import { BackendError, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { makeBatchRunner, startSweeper, type Sweeper } from "../../src/internal/tenant/sweeper.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
+import { makeBatchRunner, startSweeper, type Sweeper } from "../../src/internal/store/tenant/sweeper.ts"
 import { withVirtualTime } from "../support/virtualTime.ts"
 
 const services = Layer.merge(Tenant.layer(["sweeper"]).pipe(Layer.provide(MemoryBackend.layer)), Logger.layer([]))

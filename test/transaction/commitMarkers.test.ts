@@ -2,8 +2,8 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Stream } from "effect"
 import { Admin, Backend, MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"
-import { processesPrefix } from "../../src/internal/tenant/layout.ts"
-import { withAttempt } from "../../src/internal/transaction/service.ts"
+import { processesPrefix } from "../../src/internal/store/tenant/layout.ts"
+import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 
 const store = Layer.provide(
   Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (memory) => ({ ...memory, commitCanBeUnknown: true }))),

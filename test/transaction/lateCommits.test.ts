@@ -7,9 +7,9 @@ import { Clock, Context, Effect, Exit, Fiber, Latch, Layer, Schema } from "effec
 import { Backend, BackendError, DgenServer, DgenWorkflow, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { DurableClock, DurableDeferred } from "effect/workflow"
 import { StoreTimeline } from "../../src/internal/backend/shared/timeline.ts"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
+import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 import { copy } from "../../src/internal/tools/cli/copy.ts"
-import { withAttempt } from "../../src/internal/transaction/service.ts"
 import {
   type Body,
   define,

@@ -3,8 +3,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Latch } from "effect"
 import { TestClock } from "effect/testing"
 import type { DriverTransaction, KeyValue } from "../../src/Backend.ts"
-import { SeededRandom } from "../../src/internal/simulation/random.ts"
-import { ReadCache } from "../../src/internal/transaction/readCache.ts"
+import { SeededRandom } from "../../src/internal/backend/memory/simulation/random.ts"
+import { ReadCache } from "../../src/internal/store/transaction/readCache.ts"
 
 const SEED = Number(process.env.SEED ?? Date.now() % 1_000_000)
 

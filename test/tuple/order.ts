@@ -7,7 +7,7 @@ import {
   type Float,
   Uuid,
   Versionstamp
-} from "../../src/internal/encoding/tuple/element.ts"
+} from "../../src/internal/base/encoding/tuple/element.ts"
 import type { Tuple } from "../../src/Tuple.ts"
 
 type Ordering = -1 | 0 | 1

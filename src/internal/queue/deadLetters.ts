@@ -3,9 +3,9 @@
  * removes them.
  */
 import * as Effect from "effect/Effect"
-import { sanitizeText } from "../diagnostics/sanitize.ts"
-import type { Attempt } from "../transaction/attempt.ts"
-import * as Chunks from "../transaction/chunks.ts"
+import { sanitizeText } from "../base/diagnostics/sanitize.ts"
+import type { Attempt } from "../store/transaction/attempt.ts"
+import * as Chunks from "../store/transaction/chunks.ts"
 import { asRequeued } from "./envelope.ts"
 import { findById, formatId, rangeForId } from "./ids.ts"
 import { DeadLetterCount, DeadLetterRows, type QueueKeys } from "./layout.ts"

@@ -3,8 +3,8 @@
  * letter. If it lasted longer, `ifExists: "ignore"` would never set that timer again.
  */
 import * as Effect from "effect/Effect"
-import * as Bytes from "../encoding/bytes.ts"
-import type { Attempt } from "../transaction/attempt.ts"
+import * as Bytes from "../base/encoding/bytes.ts"
+import type { Attempt } from "../store/transaction/attempt.ts"
 import * as DeadLetters from "./deadLetters.ts"
 import * as Envelopes from "./envelope.ts"
 import { DeadLetterCount, type QueueKeys } from "./layout.ts"

@@ -4,9 +4,9 @@
  * describes the problem instead of throwing.
  */
 import * as Result from "effect/Result"
-import { type CodecProblem, packValue, tryPackValue, unpackValue } from "../encoding/codec.ts"
-import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../telemetry/traceContext.ts"
-import { INSTANCE_ID_BYTES, isTime } from "../tenant/limits.ts"
+import { type CodecProblem, packValue, tryPackValue, unpackValue } from "../base/encoding/codec.ts"
+import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../base/telemetry/traceContext.ts"
+import { INSTANCE_ID_BYTES, isTime } from "../store/tenant/limits.ts"
 
 const FORMAT = 1
 

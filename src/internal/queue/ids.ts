@@ -2,10 +2,10 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../Tuple.ts"
-import * as Bytes from "../encoding/bytes.ts"
-import * as Ranges from "../encoding/tuple/ranges.ts"
-import type { Attempt } from "../transaction/attempt.ts"
-import * as Chunks from "../transaction/chunks.ts"
+import * as Bytes from "../base/encoding/bytes.ts"
+import * as Ranges from "../base/encoding/tuple/ranges.ts"
+import type { Attempt } from "../store/transaction/attempt.ts"
+import * as Chunks from "../store/transaction/chunks.ts"
 
 const INVALID_STAMP = new Tuple.Versionstamp(new Uint8Array(10))
 

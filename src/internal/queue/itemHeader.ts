@@ -12,12 +12,12 @@
  */
 import * as Cause from "effect/Cause"
 import * as Result from "effect/Result"
-import { formatCause, formatThrownMessage } from "../diagnostics/formatError.ts"
-import { sanitizeText } from "../diagnostics/sanitize.ts"
-import * as Bytes from "../encoding/bytes.ts"
-import { packValue, unpackValue } from "../encoding/codec.ts"
-import { intrinsicLength } from "../encoding/tuple/element.ts"
-import { isCount, isTime } from "../tenant/limits.ts"
+import { formatCause, formatThrownMessage } from "../base/diagnostics/formatError.ts"
+import { sanitizeText } from "../base/diagnostics/sanitize.ts"
+import * as Bytes from "../base/encoding/bytes.ts"
+import { packValue, unpackValue } from "../base/encoding/codec.ts"
+import { intrinsicLength } from "../base/encoding/tuple/element.ts"
+import { isCount, isTime } from "../store/tenant/limits.ts"
 
 const ATTEMPTS_BYTES = 4
 const TIME_BYTES = 8

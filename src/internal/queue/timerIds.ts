@@ -2,15 +2,15 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../Tuple.ts"
-import { packValue, unpackValue } from "../encoding/codec.ts"
-import { ServerSpace } from "../server/storage/spaces.ts"
-import * as Key from "../table/key.ts"
-import * as Table from "../table/table.ts"
-import * as Value from "../table/value.ts"
-import { isTime } from "../tenant/limits.ts"
-import type { Attempt } from "../transaction/attempt.ts"
+import { packValue, unpackValue } from "../base/encoding/codec.ts"
+import * as Key from "../store/table/key.ts"
+import * as Table from "../store/table/table.ts"
+import * as Value from "../store/table/value.ts"
+import { isTime } from "../store/tenant/limits.ts"
+import type { Attempt } from "../store/transaction/attempt.ts"
 import type { Envelope } from "./envelope.ts"
 import type { QueueKeys } from "./layout.ts"
+import { ServerSpace } from "./spaces.ts"
 
 const FORMAT = 1
 

@@ -16,10 +16,10 @@ import { genericModel, getJobKeys, type JobTypeModel } from "../jobs/definition/
 import { nextRemovalTime, removeExpired } from "../jobs/maintenance/rescuer.ts"
 import { readRetention, writeRetention } from "../jobs/storage/manifest.ts"
 import { listTypeNames } from "../jobs/storage/typeFamilies.ts"
-import type { TenantRuntime } from "../tenant/service.ts"
-import { startSweeper } from "../tenant/sweeper.ts"
-import type { Attempt } from "../transaction/attempt.ts"
-import { runTransaction } from "../transaction/retryLoop.ts"
+import type { TenantRuntime } from "../store/tenant/service.ts"
+import { startSweeper } from "../store/tenant/sweeper.ts"
+import type { Attempt } from "../store/transaction/attempt.ts"
+import { runTransaction } from "../store/transaction/retryLoop.ts"
 import { expire, JOB_TYPE_PREFIX, jobTypeOf } from "./executions.ts"
 
 /** The shortest and the longest time between two passes. A short retention reduces both, down to `FLOOR_MILLIS`. */

@@ -23,8 +23,8 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Scheduler from "effect/Scheduler"
-import { countBefore } from "../runtime/binarySearch.ts"
-import { opCountOf } from "../runtime/effectInternals.ts"
+import { countBefore } from "../base/runtime/binarySearch.ts"
+import { opCountOf } from "../base/runtime/effectInternals.ts"
 import { EVENT, FiberStates } from "./fiberStates.ts"
 
 /** Number of operations after which the function yields to the process. */

@@ -4,11 +4,11 @@
  */
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
-import { formatElement } from "../diagnostics/formatElement.ts"
-import { hasSecret } from "../encoding/redaction.ts"
-import { allReads } from "../runtime/eager.ts"
-import { logError } from "../telemetry/logging.ts"
-import type { Attempt } from "../transaction/attempt.ts"
+import { formatElement } from "../base/diagnostics/formatElement.ts"
+import { hasSecret } from "../base/encoding/redaction.ts"
+import { allReads } from "../base/runtime/eager.ts"
+import { logError } from "../base/telemetry/logging.ts"
+import type { Attempt } from "../store/transaction/attempt.ts"
 import { type Address, formatAddress, toEventKey, Waits } from "./layout.ts"
 import { type Frame, type Run, withFrame } from "./run.ts"
 

@@ -16,8 +16,8 @@ import * as Supervisor from "effect/Supervisor"
 import * as Tracer from "effect/Tracer"
 import * as DurableClock from "effect/workflow/DurableClock"
 import { hash } from "node:crypto"
-import { makeClock } from "../runtime/clock.ts"
-import { makeWebCrypto } from "../runtime/webCrypto.ts"
+import { makeClock } from "../base/runtime/clock.ts"
+import { makeWebCrypto } from "../base/runtime/webCrypto.ts"
 import type { EventLoop } from "./eventLoop.ts"
 
 /** Its digests take the same number of microtasks, so they complete in request order (rule W9). */

@@ -7,15 +7,15 @@ import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import { hash } from "node:crypto"
 import * as Tuple from "../../Tuple.ts"
-import { formatElement } from "../diagnostics/formatElement.ts"
-import { packValue } from "../encoding/codec.ts"
-import * as Ranges from "../encoding/tuple/ranges.ts"
-import * as Key from "../table/key.ts"
-import * as Table from "../table/table.ts"
-import * as Value from "../table/value.ts"
-import type { Attempt } from "../transaction/attempt.ts"
-import * as Chunks from "../transaction/chunks.ts"
-import { speculate } from "../transaction/speculation.ts"
+import { formatElement } from "../base/diagnostics/formatElement.ts"
+import { packValue } from "../base/encoding/codec.ts"
+import * as Ranges from "../base/encoding/tuple/ranges.ts"
+import * as Key from "../store/table/key.ts"
+import * as Table from "../store/table/table.ts"
+import * as Value from "../store/table/value.ts"
+import type { Attempt } from "../store/transaction/attempt.ts"
+import * as Chunks from "../store/transaction/chunks.ts"
+import { speculate } from "../store/transaction/speculation.ts"
 
 /** Identifies an execution within a tenant. */
 export interface Address {
@@ -173,7 +173,7 @@ export const readState = (tx: Attempt, address: Address): Effect.Effect<State | 
 
 /** A payload or an exit that tools can redact without its schema. Without a mask, they hide the value. */
 export interface Masked {
-  /** The stored redaction mask (`encoding/storedMask.ts`), or `false` if the schema has no redacted part. */
+  /** The stored redaction mask (`base/encoding/storedMask.ts`), or `false` if the schema has no redacted part. */
   readonly mask?: ReadonlyArray<unknown> | false
 }
 

@@ -2,8 +2,8 @@
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Metric from "effect/Metric"
-import { byLabel, counter, MetricContext, recordMetricSync, series } from "../telemetry/metrics.ts"
-import type { Attempt } from "../transaction/attempt.ts"
+import { byLabel, counter, MetricContext, recordMetricSync, series } from "../base/telemetry/metrics.ts"
+import type { Attempt } from "../store/transaction/attempt.ts"
 
 const started = counter("effect_dgen_workflows_started", "Executions that were started")
 const ended = counter("effect_dgen_workflows_ended", "Executions that finished, by status")

@@ -4,7 +4,7 @@
  * therefore remembers the start times that it has retired in the current millisecond, and adds a fraction to the next one.
  */
 import { memoize } from "effect/Function"
-import type { Attempt } from "../transaction/attempt.ts"
+import type { Attempt } from "../store/transaction/attempt.ts"
 import { type Address, formatAddress } from "./layout.ts"
 
 /** A fraction of a millisecond that a floating-point time can still represent. */

@@ -7,20 +7,20 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import type * as Workflow from "effect/workflow/Workflow"
 import { hash } from "node:crypto"
-import { formatThrownMessage } from "../diagnostics/formatError.ts"
-import { tryOr } from "../diagnostics/formatValue.ts"
-import { prefixOf } from "../diagnostics/sanitize.ts"
+import { formatThrownMessage } from "../base/diagnostics/formatError.ts"
+import { tryOr } from "../base/diagnostics/formatValue.ts"
+import { prefixOf } from "../base/diagnostics/sanitize.ts"
 import {
   formatSchemaDefect,
   isStackOverflow,
   schemaErrorToProblem,
   tryPackValue,
   unpackValue
-} from "../encoding/codec.ts"
-import { TOO_DEEP, UnstorableValue } from "../encoding/codecError.ts"
-import { getMask, hasSecret } from "../encoding/redaction.ts"
-import { type Mask, tuple } from "../encoding/redactionMask.ts"
-import { encodeMask } from "../encoding/storedMask.ts"
+} from "../base/encoding/codec.ts"
+import { TOO_DEEP, UnstorableValue } from "../base/encoding/codecError.ts"
+import { getMask, hasSecret } from "../base/encoding/redaction.ts"
+import { type Mask, tuple } from "../base/encoding/redactionMask.ts"
+import { encodeMask } from "../base/encoding/storedMask.ts"
 import { DATA_LIMIT_BYTES } from "../jobs/definition/model.ts"
 import { type Address, formatAddress, type Masked, type Origin } from "./layout.ts"
 import { currentStarter } from "./starter.ts"

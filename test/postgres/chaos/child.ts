@@ -2,7 +2,7 @@
 import { Cause, Deferred, Effect, Exit, Layer, Logger, Schedule, Scope } from "effect"
 import { BackendError, PostgresBackend, Tenant } from "effect-dgen"
 import { Client } from "pg"
-import { SeededRandom } from "../../../src/internal/simulation/random.ts"
+import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
 import type { Assignment, ChildEvent, Command, Message } from "./protocol.ts"
 import { Account, ACCOUNTS, hostLayer, recordTx, SHUTDOWN_GRACE_MILLIS, tenantLayer } from "./workload.ts"
 

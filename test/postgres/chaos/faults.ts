@@ -1,6 +1,6 @@
 /** The faults of the chaos test. The processes must recover after each one. */
 import { Effect } from "effect"
-import type { SeededRandom } from "../../../src/internal/simulation/random.ts"
+import type { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
 import type { Proxy } from "../proxy.ts"
 import type { Deployment, Slot } from "./deployment.ts"
 

@@ -1,10 +1,10 @@
 /** Finds the rows that remain although every server has terminated and every retention has ended. */
 import { Effect } from "effect"
 import { Tenant, Tuple } from "effect-dgen"
-import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
-import { unpackOrEmpty } from "../../../src/internal/encoding/unpackOrEmpty.ts"
+import * as Ranges from "../../../src/internal/base/encoding/tuple/ranges.ts"
+import { unpackOrEmpty } from "../../../src/internal/base/encoding/unpackOrEmpty.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { formatElement } from "../../../src/internal/tools/admin/tupleSyntax.ts"
-import { withAttempt } from "../../../src/internal/transaction/service.ts"
 import type { Plan } from "./plan.ts"
 
 /**

@@ -1,5 +1,5 @@
 /** Generates the plan of a run from its seed: the definitions, the messages, the deployment and the incidents. */
-import { SeededRandom } from "../../../src/internal/simulation/random.ts"
+import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
 
 export const FEATURES = [
   "timers",

@@ -116,7 +116,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "a purge leaves the durable actions of its server",
-    file: "server/purge.ts",
+    file: "server/lifecycle/purge.ts",
     text: "purgeOutbox(tx, name, jobScopes, keys.tuid, tx.pageSize(limit))",
     replacement: "Effect.succeed(true)",
     seeds: [570, 1124],

@@ -2,7 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"
 import { afterEach, vi } from "vitest"
-import { SeededRandom } from "../../../src/internal/simulation/random.ts"
+import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
 import * as Simulation from "../../../src/testing/Simulation.ts"
 import { SLOW } from "../../support/tier.ts"
 import { type Entry, type Handled, isDeathNotice, type Run } from "./journal.ts"

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Redacted, Schema, Stream } from "effect"
 import { Admin, DgenServer, Jobs, Tenant, type Transaction, Tuple } from "effect-dgen"
 import { manifestKey } from "../../../src/internal/server/storage/manifest.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import {
   fastRestart,
   inTenant,

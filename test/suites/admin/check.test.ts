@@ -5,9 +5,9 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Schema, Stream } from "effect"
 import { Admin, type Backend, DgenServer, Jobs, Tenant, Tuple } from "effect-dgen"
-import { packValue } from "../../../src/internal/encoding/codec.ts"
-import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { packValue } from "../../../src/internal/base/encoding/codec.ts"
+import * as Ranges from "../../../src/internal/base/encoding/tuple/ranges.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { fastRestart, makeTests, overwrite, rowsUnder, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 

@@ -1,8 +1,8 @@
 /** Fixture: a tenant that contains one object of each kind that an operator can name. No process runs in it. */
 import { Effect, Layer, Logger, Schema } from "effect"
 import { Admin, Backend, DgenServer, Jobs, Tenant, Tuple } from "effect-dgen"
-import { processesPrefix } from "../../../src/internal/tenant/layout.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { processesPrefix } from "../../../src/internal/store/tenant/layout.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { until } from "../server/support.ts"
 
 export class Cart extends DgenServer.Service<Cart>()("Cart", {

@@ -5,9 +5,9 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema } from "effect"
 import { Backend, type BackendError, DgenQueue, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
-import { userPrefix } from "../../../src/internal/tenant/layout.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
+import { userPrefix } from "../../../src/internal/store/tenant/layout.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { overwrite } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 

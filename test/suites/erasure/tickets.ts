@@ -1,7 +1,7 @@
 /** Fixture: a definition that stores a customer's text in every kind of row, and a search for such text. */
 import { Effect, Layer, Schedule, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { fastRestart, rowsUnder } from "../server/support.ts"
 
 export class Ticket extends DgenServer.Service<Ticket>()("Ticket", {

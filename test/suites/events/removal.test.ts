@@ -2,10 +2,10 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Exit, Latch, Scope, Stream } from "effect"
 import { Admin, Tenant } from "effect-dgen"
-import { getEventKeys } from "../../../src/internal/server/storage/eventLayout.ts"
-import { readOrderedEvents } from "../../../src/internal/server/storage/eventLog.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { withAttempt } from "../../../src/internal/transaction/service.ts"
+import { getEventKeys } from "../../../src/internal/server/events/layout.ts"
+import { readOrderedEvents } from "../../../src/internal/server/events/log.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { idle } from "../../support/idle.ts"
 import {
   conflict,

@@ -1,10 +1,10 @@
 /** Fixture: a definition with an event log, and helpers that read the log. */
 import { type Duration, Effect, Layer, Queue, Schema, Stream } from "effect"
 import { Admin, DgenServer, Tenant, Tuple } from "effect-dgen"
-import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
-import { eventsPrefix } from "../../../src/internal/server/storage/eventLayout.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { withAttempt } from "../../../src/internal/transaction/service.ts"
+import * as Ranges from "../../../src/internal/base/encoding/tuple/ranges.ts"
+import { eventsPrefix } from "../../../src/internal/server/events/layout.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 
 export class Refused extends Schema.TaggedError<Refused>()("Refused", {}) {}
 

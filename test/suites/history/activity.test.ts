@@ -3,8 +3,8 @@ import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Layer, Schedule, Schema, Stream } from "effect"
 import { Admin, BackendError, DgenWorkflow, Jobs, Tenant, Tuple } from "effect-dgen"
 import { Workflow } from "effect/workflow"
-import { accumulateAll, emptyValues, Hour } from "../../../src/internal/tenant/activityRows.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { accumulateAll, emptyValues, Hour } from "../../../src/internal/store/tenant/activityRows.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { withClockOffset } from "../../support/setClock.ts"
 import {
   inTenant,

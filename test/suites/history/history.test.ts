@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Layer, Redacted, Schema, Stream } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
-import { History } from "../../../src/internal/server/storage/history.ts"
+import { History } from "../../../src/internal/server/history/storage.ts"
 import {
   inTenant,
   interceptedTenant,

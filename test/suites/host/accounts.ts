@@ -4,9 +4,9 @@
  */
 import { Context, type Duration, Effect, Layer, Schema } from "effect"
 import { DgenServer, type Tenant, Tuple } from "effect-dgen"
-import { inSubtree } from "../../../src/internal/encoding/tuple/ranges.ts"
-import { libraryPrefix, processesPrefix } from "../../../src/internal/tenant/layout.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { inSubtree } from "../../../src/internal/base/encoding/tuple/ranges.ts"
+import { libraryPrefix, processesPrefix } from "../../../src/internal/store/tenant/layout.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { fastRestart, rowsUnder } from "../server/support.ts"
 
 const Lines = Schema.Array(Schema.String)

@@ -4,7 +4,7 @@ import { Array, Clock, Context, Effect, Exit, Layer, Schema, Scope } from "effec
 import { Admin, Backend, BackendError, DgenPersistence, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import { Membership } from "../../../src/internal/server/host/membership.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { byTier } from "../../support/tier.ts"
 import { withVirtualTime } from "../../support/virtualTime.ts"
 import { makeTests, until } from "../server/support.ts"

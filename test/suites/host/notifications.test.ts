@@ -2,9 +2,9 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
 import { type Backend, DgenServer, Tuple } from "effect-dgen"
-import { ReadyMarkers } from "../../../src/internal/server/storage/readyIndex.ts"
-import { Process } from "../../../src/internal/tenant/processTables.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { ReadyMarkers } from "../../../src/internal/queue/readyIndex.ts"
+import { Process } from "../../../src/internal/store/tenant/processTables.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import {
   inTenant,
   interceptedTenant,

@@ -2,9 +2,9 @@
 import { assert, describe } from "@effect/vitest"
 import { Context, Deferred, Duration, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
 import { Admin, DgenServer, Tenant, type Tuple } from "effect-dgen"
-import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
-import { ReadyMarkers } from "../../../src/internal/server/storage/readyIndex.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import * as Ranges from "../../../src/internal/base/encoding/tuple/ranges.ts"
+import { ReadyMarkers } from "../../../src/internal/queue/readyIndex.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { failWithDefect } from "../../support/defects.ts"
 import {
   failureOf,

@@ -3,8 +3,8 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Metric, Redacted, Schema, Stream } from "effect"
 import { Admin, Backend, BackendError, DgenServer, Tenant } from "effect-dgen"
 import { hash } from "node:crypto"
-import type { Attempt } from "../../../src/internal/transaction/attempt.ts"
-import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
+import type { Attempt } from "../../../src/internal/store/transaction/attempt.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { storeSuite } from "../store.ts"
 
 import {

@@ -2,9 +2,9 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
+import { IndexKeys, ReadyMarkers, ServerList } from "../../../src/internal/queue/readyIndex.ts"
 import { Alarms } from "../../../src/internal/server/storage/alarmIndex.ts"
-import { IndexKeys, ReadyMarkers, ServerList } from "../../../src/internal/server/storage/readyIndex.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import {
   failureOf,
   inTenant,

@@ -1,9 +1,9 @@
 /** Fixture for the idempotency tests: a started and a hosted server that record each message that takes effect. */
 import { Deferred, Effect, Exit, Layer, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
-import { recordKey } from "../../../src/internal/server/storage/idempotencyRecords.ts"
+import { recordKey } from "../../../src/internal/server/idempotency/records.ts"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { fastRestart, interceptedTenant, scan } from "../server/support.ts"
 
 export class Rejected extends Schema.TaggedError<Rejected>()("Rejected", { item: Schema.String }) {}

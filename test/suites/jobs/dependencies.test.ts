@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Latch, Layer, Option, Schema } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { failWithDefect } from "../../support/defects.ts"
 import { byStore } from "../../support/tier.ts"
 import { until, untilTrue } from "../../support/until.ts"

@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Clock, Deferred, Duration, Effect, Exit, Fiber, Option } from "effect"
 import { Jobs, Tenant, Tuple } from "effect-dgen"
-import { packValue } from "../../../src/internal/encoding/codec.ts"
+import { packValue } from "../../../src/internal/base/encoding/codec.ts"
 import {
   Ended,
   Heartbeats,
@@ -15,7 +15,7 @@ import { getJobKeys } from "../../../src/internal/jobs/definition/model.ts"
 import { Outcomes } from "../../../src/internal/jobs/storage/parents.ts"
 import { JobChunks, JobRows } from "../../../src/internal/jobs/storage/row.ts"
 import { StoredSettings } from "../../../src/internal/jobs/storage/settings.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { until } from "../../support/until.ts"
 import { overwrite } from "../server/support.ts"
 import { jobsSuite } from "./suite.ts"

@@ -3,7 +3,7 @@ import { Effect, Layer, Redacted, Schedule, Schema, type Scope } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { Leases } from "../../../src/internal/jobs/definition/layout.ts"
 import { actionJobType } from "../../../src/internal/server/outbox/storage.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { fastRestart, rowsUnder } from "../server/support.ts"
 
 export class Rejected extends Schema.TaggedError<Rejected>()("Rejected", { item: Schema.String }) {}

@@ -2,9 +2,9 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schedule, Stream } from "effect"
 import { Admin, type Backend, DgenServer, Tenant, type Tuple } from "effect-dgen"
-import { getEventKeys } from "../../../src/internal/server/storage/eventLayout.ts"
-import { Deletions } from "../../../src/internal/server/storage/projectionRows.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { getEventKeys } from "../../../src/internal/server/events/layout.ts"
+import { Deletions } from "../../../src/internal/server/projections/rows.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
 import { rowsContaining } from "../erasure/tickets.ts"
 import {

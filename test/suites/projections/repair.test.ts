@@ -2,8 +2,8 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Schedule, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
-import { getEventKeys } from "../../../src/internal/server/storage/eventLayout.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { getEventKeys } from "../../../src/internal/server/events/layout.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import {
   captureLogs,
   inTenant,

@@ -4,7 +4,7 @@
 import { assert, describe } from "@effect/vitest"
 import { DateTime, Effect, Exit, HashMap, Option, Schema, Scope } from "effect"
 import { type Backend, StateCodec, Tenant } from "effect-dgen"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { fastRestart, inTenant, interceptedTenant, makeTests, rowsUnder, serverKeys, touches } from "./support.ts"

@@ -5,7 +5,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Logger, Metric, Schedule, Schema } from "effect"
 import { DgenQueue, Tenant, Transaction } from "effect-dgen"
-import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { hostileNames, hostileValues, isPresentable } from "../../support/hostileValues.ts"
 import { byTier } from "../../support/tier.ts"
 import { storeSuite } from "../store.ts"

@@ -5,7 +5,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Deferred, Effect, Exit, Fiber, Option, Scope } from "effect"
 import { Admin, DgenQueue, type DgenServer, Tenant } from "effect-dgen"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import { withoutHost } from "./hostable.ts"
 import { finishWork, type LockedHandler, LockServer, makeBlockingHandler, startLockServer } from "./lockServer.ts"

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Exit, Fiber, Latch, Option } from "effect"
 import { Admin, DgenQueue, DgenServer, Tenant, Transaction } from "effect-dgen"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import { appendLog, finishWork, LockServer, makeBlockingHandler, Refused, startLockServer } from "./lockServer.ts"
 import { inTenant, interceptedTenant, makeTests, scan, until, waitingCalls } from "./support.ts"

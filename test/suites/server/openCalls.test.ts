@@ -2,7 +2,7 @@
 import { assert, describe, inject, it } from "@effect/vitest"
 import { Context, Effect, Fiber, Layer, Logger, Schema } from "effect"
 import { Backend, Tenant } from "effect-dgen"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { until } from "../../support/until.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber } from "effect"
 import { DgenQueue, DgenServer, Tenant } from "effect-dgen"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import { appendLog, finishWork, type LockedHandler, LockServer, lockServerHandlers } from "./lockServer.ts"
 import { fastRestart, makeTests, until } from "./support.ts"

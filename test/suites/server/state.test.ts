@@ -1,7 +1,7 @@
 /** Tests stored states that do not match their schema, at start and while a server runs (rule R16). */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Schema } from "effect"
-import { packValue } from "../../../src/internal/encoding/codec.ts"
+import { packValue } from "../../../src/internal/base/encoding/codec.ts"
 import * as Header from "../../../src/internal/server/storage/header.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"

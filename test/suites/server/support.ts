@@ -2,10 +2,10 @@
 import { inject, it } from "@effect/vitest"
 import { Cause, type Context, Effect, Exit, Fiber, Layer, Logger, Schedule, type Scope } from "effect"
 import { Backend, BackendError, Tenant, Tuple } from "effect-dgen"
-import * as Bytes from "../../../src/internal/encoding/bytes.ts"
-import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
+import * as Bytes from "../../../src/internal/base/encoding/bytes.ts"
+import * as Ranges from "../../../src/internal/base/encoding/tuple/ranges.ts"
 import { ServerKeys, serversPrefix } from "../../../src/internal/server/storage/layout.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { tracked } from "../../support/idle.ts"
 import { withSuiteTime } from "../time.ts"
 

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Layer, Schema } from "effect"
 import { Admin, Backend, BackendError, Tenant, Transaction } from "effect-dgen"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import { assertConsistent, deadLetters, Desk, failing, operate, startDesk, TUID } from "./desk.ts"
 import * as DgenServer from "./hostable.ts"

@@ -8,7 +8,7 @@ import { TimerIds } from "../../../src/internal/queue/timerIds.ts"
 import { Alarms } from "../../../src/internal/server/storage/alarmIndex.ts"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { Timers } from "../../../src/internal/server/timers/storage.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, rowsUnder, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 

@@ -4,8 +4,8 @@ import { Cause, Clock, Effect, Fiber, Latch, Layer, Logger, Redacted, Schema, St
 import { Admin, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
 import { RpcTest } from "effect/rpc"
 import { Activity, Workflow, WorkflowProxy, WorkflowProxyServer } from "effect/workflow"
-import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
-import { withAttempt } from "../../../src/internal/transaction/service.ts"
+import * as Ranges from "../../../src/internal/base/encoding/tuple/ranges.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import * as Layout from "../../../src/internal/workflows/layout.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import {

@@ -4,8 +4,8 @@ import { Effect, Layer, Schema } from "effect"
 import { Admin, DgenPersistence, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { DurableQueue } from "effect/workflow"
-import * as Bytes from "../../../src/internal/encoding/bytes.ts"
-import { withAttempt } from "../../../src/internal/transaction/service.ts"
+import * as Bytes from "../../../src/internal/base/encoding/bytes.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import {
   awaitSignal,
   Child,

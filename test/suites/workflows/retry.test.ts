@@ -4,7 +4,7 @@ import { Clock, Effect, Fiber, Layer, Schedule, Schema } from "effect"
 import { Admin, Backend, BackendError, DgenPersistence, DgenWorkflow, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableDeferred, DurableQueue, Workflow, type WorkflowEngine } from "effect/workflow"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { untilTrue } from "../../support/until.ts"
 import {
   aroundCommits,

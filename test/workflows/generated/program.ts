@@ -1,5 +1,5 @@
 /** Generates workflows as data. `model.ts` says how they may end, and `run.ts` runs them on the engine. */
-import { SeededRandom } from "../../../src/internal/simulation/random.ts"
+import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
 
 /** Every duration is a multiple of this, so the few milliseconds that a commit takes never change an order. */
 export const TICK_MILLIS = 400

@@ -4,7 +4,7 @@
  * Owner: `optimisticStore.ts`.
  */
 import type { CommitRequest, KeyRange } from "../../../Backend.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import { keyRange, type OptionalValue, overlaps, type StringRange } from "./pendingCommit.ts"
 
 /** The write set of one pre-committed transaction. */

@@ -6,7 +6,7 @@
  * 1. A directory is forgotten when it is removed, so the check of a transaction normally costs no read.
  * 2. A directory's version changes with every commit that may have written to it (`Backend.directoryVersion`).
  */
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import { PREFIX_BYTES, PREFIX_TYPE_CODE, REMOVALS_KEY, USED_PREFIXES } from "../shared/directory.ts"
 import { removedError } from "../shared/errors.ts"
 import { type ChangeSet, intersects } from "./changeSet.ts"

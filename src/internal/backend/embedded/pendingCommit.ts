@@ -1,12 +1,12 @@
 /**
  * Pure functions that compute a commit's writes and validate its reads, shared by `optimisticStore.ts`, `rebase.ts` and
- * the SQLite backend. Keys are latin1 strings (see `encoding/bytes.ts`).
+ * the SQLite backend. Keys are latin1 strings (see `base/encoding/bytes.ts`).
  */
 import type { CommitRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import { addBytes } from "../../encoding/counters.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { addBytes } from "../../base/encoding/counters.ts"
 
 /** A value, or `undefined` if the key is absent. */
 export type OptionalValue = Uint8Array | undefined

@@ -1,7 +1,7 @@
 /** What `optimisticStore.ts` needs from a base store that other processes write to. */
 import * as Effect from "effect/Effect"
 import { BackendError } from "../../../BackendError.ts"
-import { suspendEager } from "../../runtime/eager.ts"
+import { suspendEager } from "../../base/runtime/eager.ts"
 import type { ChangeSet } from "./changeSet.ts"
 import type { StringRange } from "./pendingCommit.ts"
 

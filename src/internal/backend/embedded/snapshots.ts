@@ -14,7 +14,7 @@
 import * as Effect from "effect/Effect"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import { LinkedList } from "../../runtime/linkedList.ts"
+import { LinkedList } from "../../base/runtime/linkedList.ts"
 import type { ActiveTransaction } from "./activeTransaction.ts"
 import type { ChangeSet } from "./changeSet.ts"
 import {

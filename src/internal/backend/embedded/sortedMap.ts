@@ -6,7 +6,7 @@
  * map therefore remembers the last positions for each key length and tries them before a binary search. These hints can
  * be stale and are validated on every use.
  */
-import { lowerBound } from "../../encoding/bytes.ts"
+import { lowerBound } from "../../base/encoding/bytes.ts"
 
 /**
  * Maximum number of keys per chunk: small enough for fast insertion, and large enough that a million keys need few

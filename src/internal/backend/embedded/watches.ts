@@ -12,7 +12,7 @@
  */
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import { AFTER_ALL_KEYS, type ChangeSet, intersects } from "./changeSet.ts"
 import { keyRange, type OptionalValue, sameValue, type StringRange } from "./pendingCommit.ts"
 import { SortedMap } from "./sortedMap.ts"

@@ -7,7 +7,7 @@
  */
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import * as BackendError from "../../../BackendError.ts"
-import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { backendError, type ReasonTag } from "../shared/errors.ts"
 import type { FdbError } from "./fdbModule.ts"
 

@@ -8,8 +8,8 @@
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
-import { formatThrownMessage } from "../../diagnostics/formatError.ts"
-import { tryOr } from "../../diagnostics/formatValue.ts"
+import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
+import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import { backendError } from "../shared/errors.ts"
 
 /**

@@ -14,7 +14,7 @@
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
 import { backendError } from "../shared/errors.ts"
 import { StoreTimeline } from "../shared/timeline.ts"

@@ -14,7 +14,7 @@
 import * as Effect from "effect/Effect"
 import { KEY_PREFIX_ALLOWANCE_BYTES } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import { CLOSE_TIMEOUT_MILLIS } from "../shared/closing.ts"
 import { closedError } from "../shared/errors.ts"
 import { markerOf } from "../shared/formatMarker.ts"

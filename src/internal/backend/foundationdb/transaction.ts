@@ -34,7 +34,7 @@ import type {
   WatchRequest
 } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
 import { firstKeyOf } from "../shared/directory.ts"
 import { checkMarker } from "../shared/formatMarker.ts"

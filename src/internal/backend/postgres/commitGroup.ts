@@ -13,7 +13,7 @@
  *    writes the key of such a watch. If an earlier request of the group writes the key, the watch fires at once.
  */
 import type { KeyRange } from "../../../Backend.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import type { SpeculativeRead } from "../shared/speculation.ts"
 import { type ArrayArguments, emptyArguments } from "./parameters.ts"
 import { type ReadWriteSet, toVersionstamp, versionstampedKeyRange } from "./writeSet.ts"

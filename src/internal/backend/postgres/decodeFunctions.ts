@@ -4,8 +4,8 @@
  * 1. No function reads a table. A function runs with the privileges of its caller, who may only be allowed the views.
  * 2. Damaged bytes give NULL and never an error, because one row would otherwise fail every query of its view.
  */
-import * as Bytes from "../../encoding/bytes.ts"
-import { Code } from "../../encoding/tuple/element.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { Code } from "../../base/encoding/tuple/element.ts"
 
 /** Builds a constant without backslashes, whose meaning depends on a setting. */
 export const bytesSql = (bytes: ArrayLike<number>): string => `decode('${Bytes.toHex(Uint8Array.from(bytes))}', 'hex')`
@@ -101,7 +101,7 @@ BEGIN
 END $$`
 
 /**
- * Defines `decode_fields`, which reads the first fields of a MessagePack array, as `encoding/msgpack.ts` writes it.
+ * Defines `decode_fields`, which reads the first fields of a MessagePack array, as `base/encoding/msgpack.ts` writes it.
  * `numbers` has NULL for a field of another type. `rest` has the contents of the last field that was read if that is a
  * string or bytes, and otherwise everything from the start of that field. `skip` counts the nested values that remain.
  */

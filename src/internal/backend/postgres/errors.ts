@@ -8,7 +8,7 @@
 import * as Effect from "effect/Effect"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import * as BackendError from "../../../BackendError.ts"
-import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { backendError, removedError } from "../shared/errors.ts"
 
 /** The kind of operation that failed. */

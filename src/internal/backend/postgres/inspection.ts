@@ -1,7 +1,7 @@
 /** What the admin tools ask PostgreSQL itself: the sizes of key ranges, and what blocks vacuum. */
 import type { Inspection, StoreProblem } from "../../../Backend.ts"
-import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import type { DriverLog } from "../shared/driverLog.ts"
 import { toServerError, tryRead } from "./errors.ts"
 import { array } from "./parameters.ts"

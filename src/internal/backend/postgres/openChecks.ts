@@ -2,7 +2,7 @@
  * Checks that run before a store is used: the PostgreSQL version, that the PostgreSQL server is a primary, and the
  * store's format version. A missing store is created. An existing store is never altered.
  */
-import { closestNames, formatSuggestion, MAX_CANDIDATES } from "../../diagnostics/closestNames.ts"
+import { closestNames, formatSuggestion, MAX_CANDIDATES } from "../../base/diagnostics/closestNames.ts"
 import { backendError } from "../shared/errors.ts"
 import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 import type { Connection } from "./connection.ts"

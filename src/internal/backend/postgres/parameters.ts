@@ -1,5 +1,5 @@
 /** Encodes the arguments of the store's SQL functions, most of which are arrays, in PostgreSQL's binary format. */
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 
 /** A bind parameter: binary, text or NULL. */
 export type Parameter = Buffer | string | null

@@ -8,8 +8,8 @@
 import { createHash } from "node:crypto"
 import type { KeyRange } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { invalidArgumentError } from "./errors.ts"
 
 /** The key prefix of a partition, as a latin1 string. */

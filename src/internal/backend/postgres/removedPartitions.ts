@@ -8,7 +8,7 @@
  * 4. No commit succeeds in a removed directory. Its newest conflict log row is therefore that of the removal,
  *    which clears a range, unless the log was deleted. Any other row spares the lookup of the directory.
  */
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import { PREFIX_BYTES, USED_PREFIXES } from "../shared/directory.ts"
 import type { Statement } from "./connection.ts"
 import { REMOVED_CODE } from "./errors.ts"

@@ -14,7 +14,7 @@
  *    a range is read without its hint, and the hint is dropped if that read is fast.
  */
 import type { KeyRange } from "../../../Backend.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import { isWithinPartition, type Partition, partitionOf } from "./partitions.ts"
 
 /** Maximum number of hints. The least recently used hint is evicted. */

@@ -3,7 +3,7 @@ import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Redacted from "effect/Redacted"
-import { mayContainCredentials } from "../../diagnostics/credentials.ts"
+import { mayContainCredentials } from "../../base/diagnostics/credentials.ts"
 import { findUnknownOption } from "../shared/options.ts"
 import { rejectOption } from "./errors.ts"
 import {

@@ -21,7 +21,7 @@
  */
 import { type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import { fromHex } from "../../encoding/bytes.ts"
+import { fromHex } from "../../base/encoding/bytes.ts"
 import { closedError } from "../shared/errors.ts"
 import type { Connection, Row, Statement } from "./connection.ts"
 import { incarnationEndedError, isConnectionLost, toAttemptError, transactionTimeoutError } from "./errors.ts"

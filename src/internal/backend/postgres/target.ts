@@ -8,8 +8,8 @@
  */
 import type * as Effect from "effect/Effect"
 import { userInfo } from "node:os"
-import { mayContainCredentials } from "../../diagnostics/credentials.ts"
-import { tryOr } from "../../diagnostics/formatValue.ts"
+import { mayContainCredentials } from "../../base/diagnostics/credentials.ts"
+import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import { rejectOption } from "./errors.ts"
 import { resolveTls, TLS_PARAMETERS, type TlsSettings } from "./tls.ts"
 import { type ConnectionParameters, MAX_PORT, parseConnectionUrl, URL_ADVICE } from "./url.ts"

@@ -20,7 +20,7 @@
  */
 import type { WatchRequest } from "../../../Backend.ts"
 import { type BackendError, isBackendError } from "../../../BackendError.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import { SortedMap } from "../embedded/sortedMap.ts"
 import { FORMAT_VERSION } from "../shared/format.ts"
 import type { Row, Statement } from "./connection.ts"

@@ -3,8 +3,8 @@
  * mutation per key, and versionstamped keys.
  */
 import type { CommitRequest, KeyRange, Mutation } from "../../../Backend.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import { addBytes } from "../../encoding/counters.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { addBytes } from "../../base/encoding/counters.ts"
 import { invalidArgumentError, multipleDirectoriesError } from "./errors.ts"
 import { type Partition, partitionOf, partitionOfRange } from "./partitions.ts"
 

@@ -6,7 +6,7 @@
  * receive notifications, so it is encrypted with a key derived from the store id, which only users of the store know.
  */
 import { type Cipheriv, createCipheriv, createHash, createSecretKey, type KeyObject, randomBytes } from "node:crypto"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import type { ReadWriteSet } from "./writeSet.ts"
 
 export interface WriteSummary {

@@ -21,9 +21,9 @@ import { createHash } from "node:crypto"
 import type { CommitRequest, Directory, DriverTransaction, KeyRange, Mutation } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import * as Counters from "../../encoding/counters.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Counters from "../../base/encoding/counters.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 
 const ROOT = Uint8Array.of(0xfe)
 export const REMOVALS_KEY = Tuple.pack(["removals"], ROOT)

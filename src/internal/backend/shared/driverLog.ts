@@ -3,7 +3,7 @@
  * which the backend layer was built.
  */
 import * as Effect from "effect/Effect"
-import { logWarning } from "../../telemetry/logging.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
 
 /** Minimum time in milliseconds between two warnings with the same text. */
 const WARNING_INTERVAL_MILLIS = 60_000

@@ -6,7 +6,7 @@
 import type { KeyRange } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import { backendError } from "./errors.ts"
 
 /** An assumption that a range is empty (`value` is `undefined`), or that a single-key range contains `value`. */

@@ -5,7 +5,7 @@
 import * as fs from "node:fs"
 import * as path from "node:path"
 import * as BackendError from "../../../BackendError.ts"
-import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { backendError, type ReasonTag } from "../shared/errors.ts"
 import { versionFilePath } from "./versionFile.ts"
 

@@ -15,7 +15,7 @@
  *    version, and `invalidateTombstones` on every rollback.
  */
 import type { DatabaseSync, StatementSync } from "node:sqlite"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import { containsKey, overlaps, type StringRange, subtractRanges } from "../embedded/pendingCommit.ts"
 
 /** Maximum number of rows that a clear deletes in its own commit, which takes a few milliseconds. */

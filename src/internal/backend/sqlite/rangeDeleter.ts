@@ -8,7 +8,7 @@
  *    the same length.
  * 2. A failed pass changes nothing. It is retried for as long as the store is open.
  */
-import { tryOr } from "../../diagnostics/formatValue.ts"
+import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import type { SqliteFile } from "./database.ts"
 
 /** Target duration of a pass, excluding the sync of its commit. It is too short to cause noticeable latency. */

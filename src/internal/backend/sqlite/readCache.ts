@@ -8,7 +8,7 @@
  *    commits.
  * 2. Memory use is bounded by the number and size of entries, regardless of the size of the store.
  */
-import { type CompactValue, fromCompact, toCompact } from "../../encoding/bytes.ts"
+import { type CompactValue, fromCompact, toCompact } from "../../base/encoding/bytes.ts"
 import type { ChangeSet } from "../embedded/changeSet.ts"
 import { containsKey, type OptionalValue, type ResolvedWrites } from "../embedded/pendingCommit.ts"
 import { SortedMap } from "../embedded/sortedMap.ts"

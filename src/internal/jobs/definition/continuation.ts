@@ -9,7 +9,7 @@ import * as Schema from "effect/Schema"
 import * as SchemaGetter from "effect/SchemaGetter"
 import * as SchemaIssue from "effect/SchemaIssue"
 import * as Tuple from "../../../Tuple.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 
 /** The recipient of a continuation. It contains no tenant prefix, so it stays valid when the tenant is copied. */
 export interface ContinuationTarget {

@@ -1,9 +1,9 @@
 /** The typed errors of job operations. Each message names the job type, the job and any affected field. */
 import * as Schema from "effect/Schema"
-import { formatSuggestion, Suggestions } from "../../diagnostics/closestNames.ts"
-import { formatElement } from "../../diagnostics/formatElement.ts"
+import { formatSuggestion, Suggestions } from "../../base/diagnostics/closestNames.ts"
+import { formatElement } from "../../base/diagnostics/formatElement.ts"
 
-export { InvalidOption } from "../../diagnostics/invalidOption.ts"
+export { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 
 const jobFields = { type: Schema.Unknown, id: Schema.Unknown }
 

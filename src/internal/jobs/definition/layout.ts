@@ -4,10 +4,10 @@
  * never contains the keys of another (rule R6).
  */
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import * as Key from "../../table/key.ts"
-import * as Table from "../../table/table.ts"
-import * as Value from "../../table/value.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Key from "../../store/table/key.ts"
+import * as Table from "../../store/table/table.ts"
+import * as Value from "../../store/table/value.ts"
 
 /** Size of a versionstamp in bytes: 10 for the commit and 2 for the order within the commit. */
 export const STAMP_BYTES = 12

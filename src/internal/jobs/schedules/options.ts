@@ -1,13 +1,13 @@
 /** The options of a schedule and their validation. */
 import * as Duration from "effect/Duration"
 import * as Result from "effect/Result"
-import * as Options from "../../encoding/options.ts"
+import * as Options from "../../base/encoding/options.ts"
 import {
   type CronExpression,
   type CronExpressionOptions,
   parseCronExpression
-} from "../../recurrence/cronExpression.ts"
-import type { MissedPolicy } from "../../recurrence/missed.ts"
+} from "../../base/recurrence/cronExpression.ts"
+import type { MissedPolicy } from "../../base/recurrence/missed.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import { type JobTypeModel, PRIORITY, validateElement } from "../definition/model.ts"
 

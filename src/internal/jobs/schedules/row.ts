@@ -3,9 +3,9 @@
  * since the epoch.
  */
 import * as Schema from "effect/Schema"
-import * as Key from "../../table/key.ts"
-import * as Table from "../../table/table.ts"
-import * as Value from "../../table/value.ts"
+import * as Key from "../../store/table/key.ts"
+import * as Table from "../../store/table/table.ts"
+import * as Value from "../../store/table/value.ts"
 import { JobType } from "../definition/layout.ts"
 
 export const Schedules = Table.make(JobType, "cron", {

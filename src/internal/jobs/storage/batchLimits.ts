@@ -4,12 +4,12 @@ import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Schedule from "effect/Schedule"
 import type { BackendError } from "../../../BackendError.ts"
-import { type RetryOptions, retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
-import { BatchSize } from "../../runtime/batchSize.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import { isCausedByTransaction } from "../../transaction/failures.ts"
-import { type TransactionTarget, transactReportingFailures } from "../../transaction/retryLoop.ts"
-import { withAttempt } from "../../transaction/service.ts"
+import { type RetryOptions, retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
+import { BatchSize } from "../../base/runtime/batchSize.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { isCausedByTransaction } from "../../store/transaction/failures.ts"
+import { type TransactionTarget, transactReportingFailures } from "../../store/transaction/retryLoop.ts"
+import { withAttempt } from "../../store/transaction/service.ts"
 
 /** Maximum number of jobs that one transaction renews, checks, completes, releases or removes. */
 export const MAX_BATCH_JOBS = 500

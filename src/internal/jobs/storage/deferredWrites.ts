@@ -12,9 +12,9 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import { sendSignal } from "../../transaction/watch.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { sendSignal } from "../../store/transaction/watch.ts"
 import { Heartbeats, type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
 
 interface LeaseUpdate {

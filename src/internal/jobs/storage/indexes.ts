@@ -18,12 +18,12 @@
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import * as Counters from "../../encoding/counters.ts"
-import { allReads } from "../../runtime/eager.ts"
-import type * as Table from "../../table/table.ts"
-import { recordChange } from "../../tenant/keyWatcher.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Counters from "../../base/encoding/counters.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import type * as Table from "../../store/table/table.ts"
+import { recordChange } from "../../store/tenant/keyWatcher.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import { damagedRowError, Halt, JobNotFound } from "../definition/errors.ts"
 import {
   DeadActions,

@@ -4,7 +4,7 @@
  */
 import type * as DateTime from "effect/DateTime"
 import type * as Tuple from "../../../Tuple.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import { toDateTime } from "../definition/model.ts"
 import type { StoredJobRow } from "./row.ts"
 

@@ -4,7 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
-import * as Counters from "../../encoding/counters.ts"
+import * as Counters from "../../base/encoding/counters.ts"
 import { RunningCounts, type State } from "../definition/layout.ts"
 import type { JobScope } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"

@@ -2,8 +2,8 @@
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
-import * as Table from "../../table/table.ts"
-import * as Value from "../../table/value.ts"
+import * as Table from "../../store/table/table.ts"
+import * as Value from "../../store/table/value.ts"
 import { JobType, STAMP_BYTES } from "../definition/layout.ts"
 import {
   jobOperation,

@@ -1,11 +1,11 @@
 /** Lists job types. The library derives families of types from names, such as those of workflows and persisted queues. */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
-import { type Page, readAllPages } from "../../encoding/page.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
-import type { TenantRuntime } from "../../tenant/service.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import { runTransaction } from "../../transaction/retryLoop.ts"
+import { type Page, readAllPages } from "../../base/encoding/page.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { runTransaction } from "../../store/transaction/retryLoop.ts"
 import { JobType } from "../definition/layout.ts"
 
 /** Maximum number of types that one transaction lists. Each takes a round trip. */

@@ -22,9 +22,9 @@ import * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
 import * as Result from "effect/Result"
-import { tryOr } from "../../diagnostics/formatValue.ts"
-import { withFinalizer } from "../../runtime/withFinalizer.ts"
-import { runInChildFiber } from "../../telemetry/defects.ts"
+import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
+import { runInChildFiber } from "../../base/telemetry/defects.ts"
 import type { Job } from "../storage/job.ts"
 
 /**

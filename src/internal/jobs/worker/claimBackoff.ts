@@ -15,10 +15,10 @@
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import * as Bytes from "../../encoding/bytes.ts"
-import { monotonicMillis } from "../../runtime/clock.ts"
-import { EXACT_RESOLUTION, setSharedTimeout } from "../../runtime/sharedTimers.ts"
-import type { TenantRuntime } from "../../tenant/service.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { monotonicMillis } from "../../base/runtime/clock.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/runtime/sharedTimers.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
 
 /** Maximum delay in milliseconds, apart from invariant 4. */
 const MAX_DELAY_MILLIS = 250

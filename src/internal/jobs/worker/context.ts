@@ -1,7 +1,7 @@
 /** Builds the `HandlerContext` that a job handler receives. */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
-import { transact } from "../../transaction/retryLoop.ts"
+import { transact } from "../../store/transaction/retryLoop.ts"
 import type { Halt, InvalidData, InvalidId, JobNotFound, JobTooLarge, UndecodableData } from "../definition/errors.ts"
 import type { JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"

@@ -10,7 +10,7 @@
  */
 import { memoize } from "effect/Function"
 import type * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import { elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import type { StoredJobRow } from "../storage/row.ts"

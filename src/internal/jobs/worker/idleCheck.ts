@@ -1,9 +1,9 @@
-/** The idle check and the due check of a worker (`tenant/idleChecks.ts`). */
+/** The idle check and the due check of a worker (`store/tenant/idleChecks.ts`). */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import { formatElement } from "../../diagnostics/formatElement.ts"
-import { type DueCheck, dueUnlessBusy, type IdleCheck } from "../../tenant/idleChecks.ts"
-import { runTransaction } from "../../transaction/retryLoop.ts"
+import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { type DueCheck, dueUnlessBusy, type IdleCheck } from "../../store/tenant/idleChecks.ts"
+import { runTransaction } from "../../store/transaction/retryLoop.ts"
 import { maintainOnce } from "../maintenance/rescuer.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { hasUnresolvedOutcomes } from "../storage/dependents.ts"

@@ -13,8 +13,8 @@
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import { allReads } from "../../runtime/eager.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { allReads } from "../../base/runtime/eager.ts"
 import { Immediate, type JobKeys, type Position, Scheduled, toPosition } from "../definition/layout.ts"
 import { compareClaimOrder, type JobScope } from "../definition/model.ts"
 import type { JobIndex } from "../storage/indexes.ts"

@@ -8,9 +8,9 @@
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../BackendError.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import { waitUntil } from "../../transaction/watchLoop.ts"
-import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { waitUntil } from "../../store/transaction/watchLoop.ts"
+import * as IdempotencyRecords from "../idempotency/records.ts"
 import * as Replies from "./replyCodec.ts"
 import type { ClientTarget } from "./target.ts"
 

@@ -1,7 +1,7 @@
 /** Creates the continuations that jobs send to servers. */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { formatValue } from "../../diagnostics/formatValue.ts"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { type Continuation, fromSource } from "../../jobs/definition/continuation.ts"
 import { validateContinuationTag, validateEncodedPayload } from "../definition/continuations.ts"
 import { UnknownMessage } from "../definition/errors.ts"

@@ -6,7 +6,7 @@
  */
 import * as Schema from "effect/Schema"
 import { hash, randomUUID } from "node:crypto"
-import { decodedToCanonicalString, toCanonicalString } from "../../encoding/canonical.ts"
+import { decodedToCanonicalString, toCanonicalString } from "../../base/encoding/canonical.ts"
 import type { Message } from "../definition/model.ts"
 
 /**

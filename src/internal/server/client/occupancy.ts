@@ -13,8 +13,8 @@
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
-import { withFinalizer } from "../../runtime/withFinalizer.ts"
-import type { Keyspace } from "../../transaction/attempt.ts"
+import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
+import type { Keyspace } from "../../store/transaction/attempt.ts"
 import type { ClientTarget, Recipient } from "./target.ts"
 
 const occupancies = memoize((_services: Keyspace["services"]) => new Map<string, Occupancy>())

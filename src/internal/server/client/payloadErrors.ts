@@ -1,6 +1,6 @@
 /** The errors for a payload of a message, an action or an event that cannot be stored. */
 import * as Result from "effect/Result"
-import type { CodecProblem } from "../../encoding/codec.ts"
+import type { CodecProblem } from "../../base/encoding/codec.ts"
 import { InvalidPayload, PayloadTooLarge } from "../definition/errors.ts"
 import { type AddressedServer, serverIdentity } from "../storage/layout.ts"
 

@@ -6,9 +6,9 @@
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import { equalsBytes } from "../../../Tuple.ts"
-import { isInstanceOf, tryOr } from "../../diagnostics/formatValue.ts"
-import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import { getCodec, packValue, tryPackValue, unpackValue } from "../../encoding/codec.ts"
+import { isInstanceOf, tryOr } from "../../base/diagnostics/formatValue.ts"
+import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
+import { getCodec, packValue, tryPackValue, unpackValue } from "../../base/encoding/codec.ts"
 import {
   DeadLettered,
   HandlerCrashed,

@@ -10,13 +10,13 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import type { Caller } from "../../queue/envelope.ts"
-import { CurrentPendingReplies, writeReply } from "../../tenant/pendingReplies.ts"
-import { CurrentProcessHeartbeat } from "../../tenant/processHeartbeat.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
+import { CurrentPendingReplies, writeReply } from "../../store/tenant/pendingReplies.ts"
+import { CurrentProcessHeartbeat } from "../../store/tenant/processHeartbeat.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import { type ServerKeys, WaitingMarkers } from "../storage/layout.ts"
-import { scheduleMarkerExpiry } from "../storage/markerExpiry.ts"
+import { scheduleMarkerExpiry } from "./markerExpiry.ts"
 
 /**
  * Values of a waiting marker: the call has not been handled yet, or it has been handled and awaits a deferred reply.

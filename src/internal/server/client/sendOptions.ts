@@ -1,10 +1,10 @@
 /** Validates the options of a message: `idempotencyKey` and `timeToLive`. */
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
-import { formatValue } from "../../diagnostics/formatValue.ts"
-import { durationToMillis } from "../../encoding/timeInput.ts"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { durationToMillis } from "../../base/encoding/timeInput.ts"
 import { isIdempotencyKey, MAX_IDEMPOTENCY_KEY_BYTES } from "../../queue/envelope.ts"
-import { isTime } from "../../tenant/limits.ts"
+import { isTime } from "../../store/tenant/limits.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import type { SendTerms } from "../definition/model.ts"
 

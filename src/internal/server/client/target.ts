@@ -1,5 +1,5 @@
 /** The server that an operation refers to, which need not run in this process. */
-import type { TenantRuntime } from "../../tenant/service.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Definition } from "../definition/model.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 

@@ -14,11 +14,11 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../BackendError.ts"
-import { formatCause } from "../../diagnostics/formatError.ts"
-import { reportInternalError } from "../../telemetry/defects.ts"
-import { logError, logWarning } from "../../telemetry/logging.ts"
-import { isClosed } from "../../tenant/lifetime.ts"
-import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
+import { formatCause } from "../../base/diagnostics/formatError.ts"
+import { reportInternalError } from "../../base/telemetry/defects.ts"
+import { logError, logWarning } from "../../base/telemetry/logging.ts"
+import { isClosed } from "../../store/tenant/lifetime.ts"
+import { type WatchLoop, withWatchLoop } from "../../store/transaction/watchLoop.ts"
 import {
   isEnded,
   type ServerInstance,

@@ -4,9 +4,9 @@
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
+import { capSleep, type ChangeTimer } from "../../base/runtime/clock.ts"
 import type * as Queue from "../../queue/queue.ts"
-import { capSleep, type ChangeTimer } from "../../runtime/clock.ts"
-import type { WatchLoop } from "../../transaction/watchLoop.ts"
+import type { WatchLoop } from "../../store/transaction/watchLoop.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import type { DecodeFailure } from "../dispatch/invoke.ts"
 import type { LimitPermit } from "../dispatch/limit.ts"

@@ -1,13 +1,13 @@
 /**
  * The changes in the store that end a restart delay early (`supervisor.ts`): the message that failed has left the queue,
- * or an operator has asked for a retry (`../messageAdmin.ts`).
+ * or an operator has asked for a retry (`../recovery/messageAdmin.ts`).
  */
 import * as Effect from "effect/Effect"
+import { allReads } from "../../base/runtime/eager.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { decodeHeader, isFailing } from "../../queue/itemHeader.ts"
 import * as Queue from "../../queue/queue.ts"
-import { allReads } from "../../runtime/eager.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
 type Check = (tx: Attempt) => Effect.Effect<"removed" | "retried" | undefined>

@@ -13,8 +13,8 @@
  *    order. The queue is checked with a snapshot read, so a concurrently enqueued message is ordered after them.
  * 4. After a conflict, a lone inline call is enqueued. Several calls run inline again, because the queue of a started
  *    server would handle them one by one. They and out-of-band messages are retried with the delays of
- *    `transaction/contention.ts`. So is a lone call of a definition with transactional calls, because a transaction may
- *    have asked it to back off (`transaction/reservation.ts`). A host enqueues its calls after `MAX_HOST_CONFLICTS` in a
+ *    `store/transaction/contention.ts`. So is a lone call of a definition with transactional calls, because a transaction may
+ *    have asked it to back off (`store/transaction/reservation.ts`). A host enqueues its calls after `MAX_HOST_CONFLICTS` in a
  *    row. Guests then find a queue, so they cannot starve it.
  * 5. For the same reason, many concurrent calls to a server without adaptive batches wait in their list while its queue
  *    is being drained. Otherwise each answered caller would enqueue its next call, and the queue would never be empty.
@@ -36,16 +36,16 @@ import { memoize } from "effect/Function"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Stored } from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import { isInstanceOf } from "../../diagnostics/formatValue.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import { monotonicMillis } from "../../runtime/clock.ts"
-import { allReads, awaitEager } from "../../runtime/eager.ts"
-import { withFinalizer } from "../../runtime/withFinalizer.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import { isCausedByTransaction } from "../../transaction/failures.ts"
-import { runTransaction } from "../../transaction/retryLoop.ts"
-import { NOT_IN_TURN } from "../../transaction/sharedCommit.ts"
-import { ImpureTransaction } from "../../transaction/strictMode.ts"
+import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { monotonicMillis } from "../../base/runtime/clock.ts"
+import { allReads, awaitEager } from "../../base/runtime/eager.ts"
+import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { isCausedByTransaction } from "../../store/transaction/failures.ts"
+import { runTransaction } from "../../store/transaction/retryLoop.ts"
+import { NOT_IN_TURN } from "../../store/transaction/sharedCommit.ts"
+import { ImpureTransaction } from "../../store/transaction/strictMode.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import { QueueFull, ServerKilled } from "../definition/errors.ts"
 import {
@@ -58,11 +58,11 @@ import {
 import { HandlerCrash } from "../dispatch/invoke.ts"
 import type { Limit } from "../dispatch/limit.ts"
 import { recordRetry } from "../dispatch/metrics.ts"
+import { prefetchHistory } from "../history/storage.ts"
 import { idempotencyPrefetchKeys } from "../idempotency/deduplicate.ts"
 import { applyMessages, LimitCrash, MAX_BATCH_MESSAGES, shorterBatchSize } from "../pipeline/apply.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
 import { BatchProgress, type FinishedBatch, type MessageSource } from "../pipeline/model.ts"
-import { prefetchHistory } from "../storage/history.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import {
   type DirectFailure,

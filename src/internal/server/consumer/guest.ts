@@ -11,9 +11,9 @@
  *    clears the server's backoff key in a separate commit. A guest then conflicts, and enqueues its calls for a while.
  */
 import * as Effect from "effect/Effect"
-import { singleKeyRange } from "../../encoding/bytes.ts"
-import { allReads } from "../../runtime/eager.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
+import { singleKeyRange } from "../../base/encoding/bytes.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import type { ClientTarget } from "../client/target.ts"
 import { prefetchState, type ServerInstance } from "../dispatch/instance.ts"
 import { LARGE_STATE_BYTES } from "../dispatch/largeStates.ts"

@@ -2,7 +2,7 @@
  * The reads that precede an inline call's handler: the server's header and the head of its queue.
  *
  * 1. A hit is a call that finds the cached state version, no lock and an empty queue. After a streak of hits, the next
- *    call assumes the same result with a speculative read, if the backend supports it (`transaction/speculation.ts`).
+ *    call assumes the same result with a speculative read, if the backend supports it (`store/transaction/speculation.ts`).
  *    This saves a round trip.
  * 2. Any other result resets the streak. A wrong assumption costs an extra run of the handler, so a call speculates
  *    only after `MIN_HIT_STREAK` consecutive hits.
@@ -10,11 +10,11 @@
  *    short that a transaction that calls the server could never commit between two of them.
  */
 import * as Effect from "effect/Effect"
-import * as Bytes from "../../encoding/bytes.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { allReads } from "../../base/runtime/eager.ts"
 import * as Queue from "../../queue/queue.ts"
-import { allReads } from "../../runtime/eager.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import { MIN_HIT_STREAK, speculate } from "../../transaction/speculation.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { MIN_HIT_STREAK, speculate } from "../../store/transaction/speculation.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import * as Header from "../storage/header.ts"
 

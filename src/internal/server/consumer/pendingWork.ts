@@ -1,11 +1,11 @@
-/** Describes the unfinished work of a server, for the idle checks of consumers and hosts (`tenant/idleChecks.ts`). */
+/** Describes the unfinished work of a server, for the idle checks of consumers and hosts (`store/tenant/idleChecks.ts`). */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
+import { allReads } from "../../base/runtime/eager.ts"
 import * as Queue from "../../queue/queue.ts"
-import { allReads } from "../../runtime/eager.ts"
-import { type DueCheck, type IdleCheck, MAX_AWAITED_RETRY_MILLIS, NOW } from "../../tenant/idleChecks.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import { runTransaction } from "../../transaction/retryLoop.ts"
+import { type DueCheck, type IdleCheck, MAX_AWAITED_RETRY_MILLIS, NOW } from "../../store/tenant/idleChecks.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { runTransaction } from "../../store/transaction/retryLoop.ts"
 import { isEnded, type ServerInstance } from "../dispatch/instance.ts"
 import { tryDecode } from "../storage/header.ts"
 import type { ServerKeys } from "../storage/layout.ts"

@@ -1,10 +1,10 @@
 /** Clears the ready marker of a hosted server in the batch that empties its queue. */
 import * as Effect from "effect/Effect"
 import type * as Queue from "../../queue/queue.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
+import { clearReady } from "../../queue/readyIndex.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { decodeAlarm } from "../storage/alarmIndex.ts"
-import { clearReady } from "../storage/readyIndex.ts"
 import type { ConsumerState } from "./consumerState.ts"
 
 /** Returns the time of a hosted server's next timer or idempotency record expiry, or `Infinity`. */

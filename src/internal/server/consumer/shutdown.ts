@@ -16,9 +16,9 @@
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
-import { LinkedList } from "../../runtime/linkedList.ts"
-import { logWarning } from "../../telemetry/logging.ts"
-import { awaitDuringShutdown } from "../../transaction/storeWaits.ts"
+import { LinkedList } from "../../base/runtime/linkedList.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
+import { awaitDuringShutdown } from "../../store/transaction/storeWaits.ts"
 import { type CancelSignal, withCancellation } from "../client/cancellation.ts"
 import { isInsideServer } from "../client/reentrancy.ts"
 import { type ServerInstance, stop, toStopError } from "../dispatch/instance.ts"

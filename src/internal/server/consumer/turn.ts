@@ -13,13 +13,18 @@ import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
-import { isInstanceOf } from "../../diagnostics/formatValue.ts"
+import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { logError, logWarning } from "../../base/telemetry/logging.ts"
+import { traced } from "../../base/telemetry/tracing.ts"
 import { describeCause } from "../../queue/itemHeader.ts"
-import { logError, logWarning } from "../../telemetry/logging.ts"
-import { traced } from "../../telemetry/tracing.ts"
-import { exceedsStoreLimits, isCausedByTransaction, isConflict, isStoreFailure } from "../../transaction/failures.ts"
-import { transact } from "../../transaction/retryLoop.ts"
-import { ImpureTransaction, StrictMode } from "../../transaction/strictMode.ts"
+import {
+  exceedsStoreLimits,
+  isCausedByTransaction,
+  isConflict,
+  isStoreFailure
+} from "../../store/transaction/failures.ts"
+import { transact } from "../../store/transaction/retryLoop.ts"
+import { ImpureTransaction, StrictMode } from "../../store/transaction/strictMode.ts"
 import { HandlerTimeout } from "../definition/errors.ts"
 import { runActions } from "../dispatch/actions.ts"
 import { isRejection } from "../dispatch/backpressure.ts"

@@ -4,7 +4,7 @@
  */
 import * as Schema from "effect/Schema"
 
-export { InvalidOption } from "../../diagnostics/invalidOption.ts"
+export { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 
 export const serverFields = { server: Schema.String, tuid: Schema.String } as const
 

@@ -2,8 +2,8 @@
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import type * as Tuple from "../../../Tuple.ts"
-import { formatValue } from "../../diagnostics/formatValue.ts"
-import * as Options from "../../encoding/options.ts"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import * as Options from "../../base/encoding/options.ts"
 import { serverFields } from "./errors.ts"
 import { parseOrThrow } from "./parse.ts"
 

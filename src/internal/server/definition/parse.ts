@@ -1,7 +1,7 @@
 /** Validation of options, with errors that name the definition. */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import * as Options from "../../encoding/options.ts"
+import * as Options from "../../base/encoding/options.ts"
 import { InvalidOption } from "./errors.ts"
 
 export const invalidOption = (server: string, option: string, problem: string): Effect.Effect<never, InvalidOption> =>

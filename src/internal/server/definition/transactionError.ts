@@ -1,7 +1,7 @@
 /** The errors of the library that a handler may leave uncaught without declaring them (decision 55). */
 import { DeadLetterNotFound } from "../../../DgenQueue.ts"
 import { StateError } from "../../../StateCodec.ts"
-import { isInstanceOf } from "../../diagnostics/formatValue.ts"
+import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import {
   Halt,
   JobExists,

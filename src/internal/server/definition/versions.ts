@@ -2,9 +2,9 @@
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import { formatThrownMessage } from "../../diagnostics/formatError.ts"
-import { formatValue } from "../../diagnostics/formatValue.ts"
-import { getCodec } from "../../encoding/codec.ts"
+import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { getCodec } from "../../base/encoding/codec.ts"
 import type { Versioned } from "./model.ts"
 
 /** A schema that requires no services. */

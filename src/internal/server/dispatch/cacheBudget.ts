@@ -11,7 +11,7 @@
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import * as StateCodec from "../../../StateCodec.ts"
-import { LinkedList, type ListNode } from "../../runtime/linkedList.ts"
+import { LinkedList, type ListNode } from "../../base/runtime/linkedList.ts"
 import { OutdatedState } from "../storage/state.ts"
 
 /** It leaves room for the largest state, of 8,000,000 stored bytes in small parts. */

@@ -9,9 +9,9 @@
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { tryOr } from "../../diagnostics/formatValue.ts"
-import { getStrictCodec, tryPackValue } from "../../encoding/codec.ts"
-import { StateChanged, StrictMode } from "../../transaction/strictMode.ts"
+import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { getStrictCodec, tryPackValue } from "../../base/encoding/codec.ts"
+import { StateChanged, StrictMode } from "../../store/transaction/strictMode.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import type { ServerInstance } from "./instance.ts"
 

@@ -9,9 +9,9 @@
 import * as Context from "effect/Context"
 import { memoize } from "effect/Function"
 import * as Metric from "effect/Metric"
-import { tryOr } from "../../diagnostics/formatValue.ts"
-import { recordActivity } from "../../tenant/activityRecorder.ts"
-import type { Keyspace } from "../../transaction/attempt.ts"
+import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { recordActivity } from "../../store/tenant/activityRecorder.ts"
+import type { Keyspace } from "../../store/transaction/attempt.ts"
 
 export interface QueueSample {
   readonly queueLength: number

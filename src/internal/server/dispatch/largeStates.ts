@@ -1,8 +1,8 @@
 /** Reports the states that approach the size limit, with a metric and a rate-limited warning. */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
-import { logWarning } from "../../telemetry/logging.ts"
-import type { Attempt, Keyspace } from "../../transaction/attempt.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
+import type { Attempt, Keyspace } from "../../store/transaction/attempt.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import { STATE_LIMIT_BYTES } from "../storage/stateSize.ts"
 import { type MetricSource, record } from "./metrics.ts"

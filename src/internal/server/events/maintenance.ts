@@ -1,6 +1,6 @@
 /**
  * The background work of a definition's event logs: retention, and the cleaner, which deletes the events of killed
- * servers (`storage/eventRemoval.ts`).
+ * servers (`events/removal.ts`).
  *
  * Owner: the hosts, started servers and projections of the definition share one instance per tenant layer. A layer that
  * emits events with a retention keeps it until the layer closes, unless it has the definition's `layerInline` (rule G2).
@@ -12,21 +12,21 @@
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
-import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
-import { recordMetric } from "../../telemetry/defects.ts"
-import { addIdleCheck } from "../../tenant/idleChecks.ts"
-import { withTenantScope } from "../../tenant/lifetime.ts"
-import type { TenantRuntime } from "../../tenant/service.ts"
-import { acquireShared } from "../../tenant/sharedResources.ts"
-import { makeBatchRunner, type RunBatch, startSweeper } from "../../tenant/sweeper.ts"
-import { requestTaskUnsafe } from "../../tenant/tasks.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import { runTransaction } from "../../transaction/retryLoop.ts"
-import type { WatchLoop } from "../../transaction/watchLoop.ts"
+import { retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
+import { recordMetric } from "../../base/telemetry/defects.ts"
+import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
+import { withTenantScope } from "../../store/tenant/lifetime.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import { acquireShared } from "../../store/tenant/sharedResources.ts"
+import { makeBatchRunner, type RunBatch, startSweeper } from "../../store/tenant/sweeper.ts"
+import { requestTaskUnsafe } from "../../store/tenant/tasks.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { runTransaction } from "../../store/transaction/retryLoop.ts"
+import type { WatchLoop } from "../../store/transaction/watchLoop.ts"
 import type { Definition } from "../definition/model.ts"
-import { type DefinitionEventKeys, Floors, getEventKeys } from "../storage/eventLayout.ts"
-import { cleanKilledLogs, findTrimmable, MAX_EVENTS, trimExpired } from "../storage/eventRemoval.ts"
+import { type DefinitionEventKeys, Floors, getEventKeys } from "./layout.ts"
 import { getEventMetrics } from "./metrics.ts"
+import { cleanKilledLogs, findTrimmable, MAX_EVENTS, trimExpired } from "./removal.ts"
 
 /** The minimum time between two trims, so that a steady stream of events is trimmed in batches. */
 const trimIntervalMillis = (retentionMillis: number): number => Math.min(retentionMillis / 10, 1_000)

@@ -6,12 +6,13 @@ import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
 import * as Stream from "effect/Stream"
 import type * as Tuple from "../../../Tuple.ts"
-import { formatValue } from "../../diagnostics/formatValue.ts"
-import { dieOnMistake } from "../../diagnostics/mistakes.ts"
-import * as Options from "../../encoding/options.ts"
-import type { Page } from "../../encoding/page.ts"
-import { forbidInHandler } from "../../transaction/handlerGuard.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { dieOnMistake } from "../../base/diagnostics/mistakes.ts"
+import * as Options from "../../base/encoding/options.ts"
+import type { Page } from "../../base/encoding/page.ts"
+import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
+import { CurrentAttempt } from "../../store/transaction/service.ts"
+import type { AccessPeriod } from "../client/accessPeriod.ts"
 import type { ClientTarget } from "../client/target.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import type { UndecodableEvent } from "../definition/eventErrors.ts"
@@ -19,7 +20,8 @@ import type { EventEntry } from "../definition/events.ts"
 import type { Definition, EventLogDefinition } from "../definition/model.ts"
 import type { Address } from "../definition/options.ts"
 import { invalidOption, parseOptions } from "../definition/parse.ts"
-import type { AccessPeriod } from "../storage/accessPeriod.ts"
+import { formatTuid } from "../storage/layout.ts"
+import { requireEvents } from "./emit.ts"
 import {
   decodeCursor,
   decodeEvent,
@@ -28,12 +30,10 @@ import {
   type EventId,
   LOG_START,
   type StoredEvent
-} from "../storage/eventEntry.ts"
-import { type EventLogKeys, getEventLogKeys } from "../storage/eventLayout.ts"
-import { readLog } from "../storage/eventLog.ts"
-import { formatTuid } from "../storage/layout.ts"
-import { requireEvents } from "./emit.ts"
+} from "./entry.ts"
 import { followLog, type NextPage, type PageError, readPage } from "./followedLog.ts"
+import { type EventLogKeys, getEventLogKeys } from "./layout.ts"
+import { readLog } from "./log.ts"
 
 const { boolean, integer, oneOf, optional } = Options
 

@@ -5,13 +5,13 @@
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import type * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import type { TenantRuntime } from "../../tenant/service.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { hash } from "../../queue/readyIndex.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { ConsumerState } from "../consumer/consumerState.ts"
 import { Supervisor } from "../consumer/supervisor.ts"
 import type { Behaviour, HostOptions, SideEffectHandlers } from "../definition/model.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
-import { hash } from "../storage/readyIndex.ts"
 
 export interface HostConfig {
   readonly tenant: TenantRuntime

@@ -1,19 +1,19 @@
-/** The idle check and the due check of a host (`tenant/idleChecks.ts`). */
+/** The idle check and the due check of a host (`store/tenant/idleChecks.ts`). */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import { allReads } from "../../runtime/eager.ts"
-import * as Table from "../../table/table.ts"
-import { type DueCheck, type IdleCheck, NOW } from "../../tenant/idleChecks.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import { runTransaction } from "../../transaction/retryLoop.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { getIndexKeys, ReadyMarkers } from "../../queue/readyIndex.ts"
+import * as Table from "../../store/table/table.ts"
+import { type DueCheck, type IdleCheck, NOW } from "../../store/tenant/idleChecks.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { runTransaction } from "../../store/transaction/retryLoop.ts"
 import { describeStoredWork, isRunning, readDueMillis, RUNNING_WORK } from "../consumer/pendingWork.ts"
 import type { Definition } from "../definition/model.ts"
 import { Alarms, dueMillisOf } from "../storage/alarmIndex.ts"
 import { formatTuid, ServerKeys } from "../storage/layout.ts"
-import { getIndexKeys, ReadyMarkers } from "../storage/readyIndex.ts"
 import type { Host } from "./host.ts"
 
 /** Number of lines after which a check reads no further servers. */

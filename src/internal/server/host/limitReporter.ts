@@ -2,7 +2,7 @@
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import { logWarning } from "../../telemetry/logging.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
 import { getServerMetrics, record } from "../dispatch/metrics.ts"
 
 /** Minimum time between two warnings about the same limit. */

@@ -7,7 +7,7 @@
  * 1. A layer with hosts has one row, with the id of its backend layer's heartbeat, the names and checksums of its
  *    definitions, and its timeout. Every transaction that writes or deletes a row also changes the membership version,
  *    which every layer watches. Nothing here is periodic.
- * 2. A row counts only while its heartbeat is seen to change (`tenant/backendHeartbeat.ts`). Once that has been silent
+ * 2. A row counts only while its heartbeat is seen to change (`store/tenant/backendHeartbeat.ts`). Once that has been silent
  *    for the timeout in the row, this layer ignores the row, and deletes it for the layers that watch other heartbeats.
  * 3. A layer that finds its own row missing writes it again, so a process that was paused rejoins. Until then,
  *    the process registry shows it as failed.
@@ -21,23 +21,23 @@ import * as Result from "effect/Result"
 import * as Semaphore from "effect/Semaphore"
 import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import { packValue, unpackValue } from "../../encoding/codec.ts"
-import { memoizeAcrossCopies } from "../../runtime/acrossCopies.ts"
-import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
-import { allReads } from "../../runtime/eager.ts"
-import * as Key from "../../table/key.ts"
-import * as Table from "../../table/table.ts"
-import * as Value from "../../table/value.ts"
-import { type BackendHeartbeat, type HeartbeatUser, readSequence } from "../../tenant/backendHeartbeat.ts"
-import { INSTANCE_ID_BYTES } from "../../tenant/limits.ts"
-import { isGone } from "../../tenant/processHeartbeat.ts"
-import { failedKey } from "../../tenant/registry.ts"
-import type { TenantRuntime } from "../../tenant/service.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import { transact } from "../../transaction/retryLoop.ts"
-import { withAttempt } from "../../transaction/service.ts"
-import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { packValue, unpackValue } from "../../base/encoding/codec.ts"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
+import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import * as Key from "../../store/table/key.ts"
+import * as Table from "../../store/table/table.ts"
+import * as Value from "../../store/table/value.ts"
+import { type BackendHeartbeat, type HeartbeatUser, readSequence } from "../../store/tenant/backendHeartbeat.ts"
+import { INSTANCE_ID_BYTES } from "../../store/tenant/limits.ts"
+import { isGone } from "../../store/tenant/processHeartbeat.ts"
+import { failedKey } from "../../store/tenant/registry.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { transact } from "../../store/transaction/retryLoop.ts"
+import { withAttempt } from "../../store/transaction/service.ts"
+import { type WatchLoop, withWatchLoop } from "../../store/transaction/watchLoop.ts"
 import { MIN_HEARTBEAT_TIMEOUT_MILLIS } from "../definition/optionRules.ts"
 
 /** Maximum number of rows to read. This also limits the number of processes that can host one tenant. */

@@ -7,8 +7,8 @@
  * of the segments, rounded up, and most segments keep their host when another host joins or leaves. Up to eight hosts,
  * a segment is a shard. With more hosts, each shard is split into several segments.
  */
-import * as Bytes from "../../encoding/bytes.ts"
-import { hash, SHARD_COUNT } from "../storage/readyIndex.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { hash, SHARD_COUNT } from "../../queue/readyIndex.ts"
 
 /** With four segments per host, rounding up gives a host at most a quarter more than the average. */
 const MIN_SEGMENTS_PER_HOST = 4

@@ -8,7 +8,7 @@
  *    therefore costs one read, however many servers are ready or locked.
  * 2. A scan starts after each event that can hide a notification: the first read of the log, a change of placement, an
  *    empty log entry, a store failure, a change of the store, and a notification that did not fit in the run queue. A poll
- *    (`transaction/pollGate.ts`) finds the work of a host that crashed before its peers could notice it.
+ *    (`store/transaction/pollGate.ts`) finds the work of a host that crashed before its peers could notice it.
  * 3. A scan waits while the run queue is full. Until it has finished, notifications activate no further servers, so
  *    that they cannot starve the servers that the scan has not reached (rule H5).
  * 4. If this host will not run a server that only it was notified of, it asks all hosts to scan. That includes a
@@ -21,21 +21,21 @@ import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { backgroundLoop, whenRequested } from "../../runtime/backgroundLoop.ts"
-import { sleepBeforePoll } from "../../runtime/polling.ts"
-import * as Table from "../../table/table.ts"
-import type { TenantRuntime } from "../../tenant/service.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import { readAfter } from "../../transaction/logCursor.ts"
-import { PollGate } from "../../transaction/pollGate.ts"
-import { runTransaction, transact } from "../../transaction/retryLoop.ts"
-import { withAttempt } from "../../transaction/service.ts"
-import { awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
-import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
-import { decodeLogEntry, requestScan, trimLog } from "../storage/notificationLog.ts"
-import { hash, type IndexKeys, ReadyMarkers } from "../storage/readyIndex.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { backgroundLoop, whenRequested } from "../../base/runtime/backgroundLoop.ts"
+import { sleepBeforePoll } from "../../base/runtime/polling.ts"
+import { decodeLogEntry, requestScan, trimLog } from "../../queue/notificationLog.ts"
+import { hash, type IndexKeys, ReadyMarkers } from "../../queue/readyIndex.ts"
+import * as Table from "../../store/table/table.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { readAfter } from "../../store/transaction/logCursor.ts"
+import { PollGate } from "../../store/transaction/pollGate.ts"
+import { runTransaction, transact } from "../../store/transaction/retryLoop.ts"
+import { withAttempt } from "../../store/transaction/service.ts"
+import { awaitStoreDuringShutdown } from "../../store/transaction/storeWaits.ts"
+import { type WatchLoop, withWatchLoop } from "../../store/transaction/watchLoop.ts"
 import { place, type Placement } from "./placement.ts"
 
 /** Maximum number of log entries or ready markers that one transaction reads. */

@@ -1,6 +1,6 @@
 /**
  * Deduplicates messages by idempotency key at the time they are handled, so that each takes effect once (rules K1 to
- * K5). `storage/idempotencyRecords.ts` describes the records.
+ * K5). `idempotency/records.ts` describes the records.
  *
  * 1. The idempotency record is read before the handler runs. A duplicate of a completed message gets the stored reply.
  *    The caller of a duplicate whose original is in progress waits on the record. A different message with the same key
@@ -12,16 +12,16 @@
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
 import { type Envelope, isExpired } from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { logWarning } from "../../telemetry/logging.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import { computeFingerprint } from "../client/fingerprint.ts"
 import * as Replies from "../client/replyCodec.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import type { HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
-import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
-import { RecordCount } from "../storage/idempotencyRecords.ts"
+import * as IdempotencyRecords from "./records.ts"
+import { RecordCount } from "./records.ts"
 
 /** A message that has an idempotency key. */
 type IdempotentMessage = IncomingMessage & { readonly key: string }

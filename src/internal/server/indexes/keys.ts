@@ -1,8 +1,8 @@
 /** Runs an index function, and validates and packs its result. */
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import { formatThrownMessage } from "../../diagnostics/formatError.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import type { CompiledIndex } from "../definition/indexes.ts"
 import type { PackedKey } from "./storage.ts"
 

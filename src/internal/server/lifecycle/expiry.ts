@@ -11,20 +11,20 @@
  *    timers.
  */
 import * as Effect from "effect/Effect"
-import * as Bytes from "../../encoding/bytes.ts"
-import { allReads } from "../../runtime/eager.ts"
-import type { TenantRuntime } from "../../tenant/service.ts"
-import { runSweeper } from "../../tenant/sweeper.ts"
-import { requestTask } from "../../tenant/tasks.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import type { DefinitionInfo } from "../../queue/inbox.ts"
+import { getIndexKeys } from "../../queue/readyIndex.ts"
+import { ServerSpace } from "../../queue/spaces.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import { runSweeper } from "../../store/tenant/sweeper.ts"
+import { requestTask } from "../../store/tenant/tasks.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { nextMarkerExpiry, sweepExpired } from "../client/markerExpiry.ts"
+import { nextExpiry } from "../idempotency/records.ts"
 import { Alarms, decodeAlarm, dueMillisOf, ensureAlarmDueBy, moveAlarm } from "../storage/alarmIndex.ts"
-import { nextExpiry } from "../storage/idempotencyRecords.ts"
-import type { DefinitionInfo } from "../storage/inbox.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { Manifests } from "../storage/manifest.ts"
-import { nextMarkerExpiry, sweepExpired } from "../storage/markerExpiry.ts"
-import { getIndexKeys } from "../storage/readyIndex.ts"
-import { ServerSpace } from "../storage/spaces.ts"
 
 /** Interval at which the alarm index is polled for servers that terminated in other processes, in milliseconds. */
 const POLL_INTERVAL_MILLIS = 60_000

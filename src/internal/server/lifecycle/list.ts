@@ -2,11 +2,11 @@
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import type { Page } from "../../encoding/page.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { withAttempt } from "../../transaction/service.ts"
+import type { Page } from "../../base/encoding/page.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { ServerList } from "../../queue/readyIndex.ts"
+import { withAttempt } from "../../store/transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
-import { ServerList } from "../storage/readyIndex.ts"
 
 /** The validated options of `list`. */
 export interface ListQuery {

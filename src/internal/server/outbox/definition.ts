@@ -1,6 +1,6 @@
 /** The declaration of durable actions in a server definition. */
 import * as Schema from "effect/Schema"
-import * as Options from "../../encoding/options.ts"
+import * as Options from "../../base/encoding/options.ts"
 import * as Jobs from "../../jobs/definition/model.ts"
 import { schemaRule, toPayloadSchema } from "../definition/compile.ts"
 import { type AnyDurable, type DurableOptions, DurableTypeId } from "../definition/durable.ts"

@@ -1,12 +1,12 @@
 /** The tables of the outboxes. `storage.ts` states their invariants. */
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
+import { packValue, unpackZeroCopy } from "../../base/encoding/codec.ts"
+import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../base/telemetry/traceContext.ts"
 import { type ContinuationTarget, decodeTarget, encodeTarget } from "../../jobs/definition/continuation.ts"
-import * as Key from "../../table/key.ts"
-import * as Table from "../../table/table.ts"
-import * as Value from "../../table/value.ts"
-import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
+import * as Key from "../../store/table/key.ts"
+import * as Table from "../../store/table/table.ts"
+import * as Value from "../../store/table/value.ts"
 
 /** A stored durable action. `data` is the encoded data of its job. */
 export interface OutboxEntry {

@@ -16,11 +16,11 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { packValue, unpackZeroCopy } from "../../base/encoding/codec.ts"
 import { genericJobScope, type JobScope } from "../../jobs/definition/model.ts"
 import { addEncoded } from "../../jobs/operations/operations.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import { Heads, NextSequences, type OutboxEntry, Tags, WaitingActions, WaitingCount } from "./layout.ts"
 
 /** The tag given to rows that cannot be decoded. */

@@ -14,7 +14,7 @@
  *    no handler receives a state that violates the schema, and a queued message with ordinary actions ends the batch.
  *    Such a batch starts no further handler after its time limit or `MAX_BATCH_BYTES`.
  * 5. On a remote store, the messages of a batch share round trips (rule G3). When one is about to wait for the store, a
- *    look-ahead applies them all and fetches what they read (`transaction/lookAhead.ts`). It begins with the first
+ *    look-ahead applies them all and fetches what they read (`store/transaction/lookAhead.ts`). It begins with the first
  *    message, so that it also finds keys that derive from the state, and continues after a message that fails. Its
  *    handlers receive copies (`copyData.ts`). It neither encodes nor validates a state, which would show no read.
  */
@@ -23,16 +23,17 @@ import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import { type BackendError, TransactionTooOld } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
+import { preciseMonotonicMillis } from "../../base/runtime/clock.ts"
+import { isResolved } from "../../base/runtime/eager.ts"
+import { isTimeSliceUsedUp, nextTimeSlice } from "../../base/runtime/timeSlice.ts"
 import { isExpired } from "../../queue/envelope.ts"
 import { acceptTimerMessage } from "../../queue/timerIds.ts"
-import { preciseMonotonicMillis } from "../../runtime/clock.ts"
-import { isResolved } from "../../runtime/eager.ts"
-import { isTimeSliceUsedUp, nextTimeSlice } from "../../runtime/timeSlice.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import { exceedsStoreLimits, isCausedByTransaction } from "../../transaction/failures.ts"
-import { lookAheadOnMiss, type Work } from "../../transaction/lookAhead.ts"
-import { withAttempt } from "../../transaction/service.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { exceedsStoreLimits, isCausedByTransaction } from "../../store/transaction/failures.ts"
+import { lookAheadOnMiss, type Work } from "../../store/transaction/lookAhead.ts"
+import { withAttempt } from "../../store/transaction/service.ts"
 import { setCurrentServer } from "../client/enqueue.ts"
+import { scheduleMarkerExpiry } from "../client/markerExpiry.ts"
 import * as Replies from "../client/replyCodec.ts"
 import {
   getInlineReply,
@@ -54,7 +55,6 @@ import { PureRunner } from "../dispatch/purity.ts"
 import { deduplicate, EXPIRED, updateIdempotencyRecord } from "../idempotency/deduplicate.ts"
 import { NO_ACTIONS, prepareActions } from "../outbox/enqueue.ts"
 import type { ServerHeader } from "../storage/header.ts"
-import { scheduleMarkerExpiry } from "../storage/markerExpiry.ts"
 import { STATE_LIMIT_BYTES } from "../storage/stateSize.ts"
 import { copyData } from "./copyData.ts"
 import { updateIndexes } from "./indexes.ts"

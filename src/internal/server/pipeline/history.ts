@@ -1,9 +1,9 @@
 /** The pipeline's last step: it appends the messages that a batch has handled to the server's history (rule P6). */
 import * as Effect from "effect/Effect"
-import { getMask } from "../../encoding/redaction.ts"
-import { currentTraceContext, spanTraceContext } from "../../telemetry/traceContext.ts"
-import { traceToStore } from "../../transaction/strictMode.ts"
-import { appendHistory, type NewEntry, resizeAndAppend } from "../storage/history.ts"
+import { getMask } from "../../base/encoding/redaction.ts"
+import { currentTraceContext, spanTraceContext } from "../../base/telemetry/traceContext.ts"
+import { traceToStore } from "../../store/transaction/strictMode.ts"
+import { appendHistory, type NewEntry, resizeAndAppend } from "../history/storage.ts"
 import type { AppliedMessage, Batch } from "./model.ts"
 
 /** Records a batch, after its state has been written. Also applies a change of the definition's `history`. */

@@ -10,12 +10,13 @@
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
-import { allReads } from "../../runtime/eager.ts"
-import type { TenantRuntime } from "../../tenant/service.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import type { Definition } from "../definition/model.ts"
-import { positionOfId } from "../storage/eventEntry.ts"
-import { EventOrder, positionOf } from "../storage/eventLayout.ts"
+import { positionOfId } from "../events/entry.ts"
+import { EventOrder, positionOf } from "../events/layout.ts"
+import { hasKilledServer, type LogPage, readDeletions, readLogPage } from "./log.ts"
 import {
   DeletionReceivers,
   ERASED_MESSAGE,
@@ -23,8 +24,7 @@ import {
   type ProjectionKeys,
   type ProjectionRow,
   readTrimmedPosition
-} from "../storage/projectionRows.ts"
-import { hasKilledServer, type LogPage, readDeletions, readLogPage } from "./log.ts"
+} from "./rows.ts"
 
 /** A page of the log that begins after the stored position `start`. */
 export interface Batch extends LogPage {

@@ -3,9 +3,9 @@ import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import { allReads } from "../../runtime/eager.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import { InvalidTuid } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import type { ProjectedDeletion, ProjectedEvent } from "../definition/projections.ts"
@@ -17,11 +17,11 @@ import {
   makeOrderRowDecoder,
   positionOfId,
   type StoredEvent
-} from "../storage/eventEntry.ts"
-import { type DefinitionEventKeys, isBelowFloor, type Position, positionKey } from "../storage/eventLayout.ts"
-import { orderRangeAfter, readOrderedEvents } from "../storage/eventLog.ts"
-import { Deletions, type ProjectionKeys, type ProjectionRow } from "../storage/projectionRows.ts"
+} from "../events/entry.ts"
+import { type DefinitionEventKeys, isBelowFloor, type Position, positionKey } from "../events/layout.ts"
+import { orderRangeAfter, readOrderedEvents } from "../events/log.ts"
 import { decodeTuid } from "../storage/tuid.ts"
+import { Deletions, type ProjectionKeys, type ProjectionRow } from "./rows.ts"
 
 /** Maximum size of the events in a batch, unless it has only one. A transaction can write ten times as much. */
 const MAX_BATCH_BYTES = 1_000_000

@@ -6,24 +6,24 @@
  * it. A message is always in exactly one place: the queue, a lock, or the dead letters.
  */
 import * as Effect from "effect/Effect"
-import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { describeProblem, type ErrorText } from "../../queue/itemHeader.ts"
 import * as Queue from "../../queue/queue.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import * as Chunks from "../../transaction/chunks.ts"
-import { signalKey } from "../../transaction/watch.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import * as Chunks from "../../store/transaction/chunks.ts"
+import { signalKey } from "../../store/transaction/watch.ts"
+import { scheduleMarkerExpiry } from "../client/markerExpiry.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { replyIfWaiting } from "../client/replyDelivery.ts"
+import { recordUnhandled } from "../history/unhandled.ts"
+import * as IdempotencyRecords from "../idempotency/records.ts"
 import type { ServerHeader } from "../storage/header.ts"
-import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
-import { scheduleMarkerExpiry } from "../storage/markerExpiry.ts"
 import { writeHeader } from "../storage/state.ts"
-import * as TimerMessages from "../storage/timerMessages.ts"
-import { recordUnhandled } from "../storage/unhandledHistory.ts"
+import * as TimerMessages from "../timers/messages.ts"
 
 /** A message that is being dead-lettered. */
 export interface NewDeadLetter {

@@ -5,15 +5,15 @@
  * started server's alarm covers only the expiries that its consumer does not handle (see lifecycle/expiry.ts).
  */
 import * as Effect from "effect/Effect"
-import * as Bytes from "../../encoding/bytes.ts"
-import * as Key from "../../table/key.ts"
-import * as Table from "../../table/table.ts"
-import * as Value from "../../table/value.ts"
-import { isTime } from "../../tenant/limits.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import { notifyHosts } from "./notificationLog.ts"
-import { markReady, type ServerRef } from "./readyIndex.ts"
-import { DefinitionSpace, ServerSpace } from "./spaces.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { notifyHosts } from "../../queue/notificationLog.ts"
+import { markReady, type ServerRef } from "../../queue/readyIndex.ts"
+import { DefinitionSpace, ServerSpace } from "../../queue/spaces.ts"
+import * as Key from "../../store/table/key.ts"
+import * as Table from "../../store/table/table.ts"
+import * as Value from "../../store/table/value.ts"
+import { isTime } from "../../store/tenant/limits.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 
 export const Alarms = Table.make(DefinitionSpace, "alarm", {
   key: [Key.number("due time"), Key.tuid],

@@ -11,9 +11,9 @@
  */
 import * as Result from "effect/Result"
 import { equalsBytes } from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import { packValue, unpackValue } from "../../encoding/codec.ts"
-import { isCount, isTime } from "../../tenant/limits.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { packValue, unpackValue } from "../../base/encoding/codec.ts"
+import { isCount, isTime } from "../../store/tenant/limits.ts"
 import type { MessageKind } from "../definition/model.ts"
 
 const VERSION_BYTES = 22

@@ -1,11 +1,11 @@
 /**
  * The limit on the size of a server's state (rule R30). A state within the limit can be rewritten completely in one
- * transaction (`state/packs.ts`). Loading it can take several attempts (`state.ts`).
+ * transaction (`server/state/packs.ts`). Loading it can take several attempts (`state.ts`).
  */
 import * as Effect from "effect/Effect"
 import * as StateCodec from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { CurrentAttempt } from "../../store/transaction/service.ts"
 import type { OutdatedState } from "./state.ts"
 
 /**

@@ -10,17 +10,17 @@
  */
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
+import type { CronSource } from "../../base/recurrence/cronExpression.ts"
+import type { MissedPolicy } from "../../base/recurrence/missed.ts"
+import { ServerSpace } from "../../queue/spaces.ts"
 import type { TimerPosition } from "../../queue/timerIds.ts"
-import type { CronSource } from "../../recurrence/cronExpression.ts"
-import type { MissedPolicy } from "../../recurrence/missed.ts"
-import * as Key from "../../table/key.ts"
-import * as Table from "../../table/table.ts"
-import * as Value from "../../table/value.ts"
-import { isTime } from "../../tenant/limits.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
+import * as Key from "../../store/table/key.ts"
+import * as Table from "../../store/table/table.ts"
+import * as Value from "../../store/table/value.ts"
+import { isTime } from "../../store/tenant/limits.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import type { ServerKeys } from "../storage/layout.ts"
-import { ServerSpace } from "../storage/spaces.ts"
-import * as TimerMessages from "../storage/timerMessages.ts"
+import * as TimerMessages from "./messages.ts"
 
 const FORMAT = 1
 

@@ -11,9 +11,9 @@ import {
   emptyValues,
   minutesPerRow,
   readActivity
-} from "../../tenant/activityRows.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+} from "../../store/tenant/activityRows.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { CurrentAttempt } from "../../store/transaction/service.ts"
 import { addUnsampledBacklogs } from "./backlog.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
 import * as Input from "./input.ts"

@@ -1,7 +1,7 @@
 /** The errors of admin operations. An operation that fails with one of them has written nothing. */
 import * as Schema from "effect/Schema"
-import { formatSuggestion, Suggestions } from "../../diagnostics/closestNames.ts"
-import { InvalidOption } from "../../diagnostics/invalidOption.ts"
+import { formatSuggestion, Suggestions } from "../../base/diagnostics/closestNames.ts"
+import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 
 export { InvalidOption }
 

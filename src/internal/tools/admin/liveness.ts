@@ -1,14 +1,14 @@
-/** Reads the process registry (`tenant/registry.ts`), and decides which processes are alive. */
+/** Reads the process registry (`store/tenant/registry.ts`), and decides which processes are alive. */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
-import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import { LIVENESS_MILLIS, ROLE_EXPIRY_MILLIS } from "../../tenant/backendHeartbeat.ts"
-import { registryPrefix } from "../../tenant/layout.ts"
-import { readRegistered } from "../../tenant/processHeartbeat.ts"
-import { type ProcessRecord, Roles } from "../../tenant/processTables.ts"
-import type { Role } from "../../tenant/registry.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
+import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { LIVENESS_MILLIS, ROLE_EXPIRY_MILLIS } from "../../store/tenant/backendHeartbeat.ts"
+import { registryPrefix } from "../../store/tenant/layout.ts"
+import { readRegistered } from "../../store/tenant/processHeartbeat.ts"
+import { type ProcessRecord, Roles } from "../../store/tenant/processTables.ts"
+import type { Role } from "../../store/tenant/registry.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
 /**

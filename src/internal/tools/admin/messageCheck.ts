@@ -1,9 +1,9 @@
 /** Validates a message against the manifest of its definition, for casts that are sent without the definition. */
-import { closestNames, formatSuggestion } from "../../diagnostics/closestNames.ts"
-import { formatValue } from "../../diagnostics/formatValue.ts"
-import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import { child, type Mask } from "../../encoding/redactionMask.ts"
-import { findMismatches, type Mismatch } from "../../encoding/schemaDescription.ts"
+import { closestNames, formatSuggestion } from "../../base/diagnostics/closestNames.ts"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
+import { child, type Mask } from "../../base/encoding/redactionMask.ts"
+import { findMismatches, type Mismatch } from "../../base/encoding/schemaDescription.ts"
 import type { MessageManifest, ServerManifest } from "../../server/storage/manifest.ts"
 import { formatElement } from "./tupleSyntax.ts"
 

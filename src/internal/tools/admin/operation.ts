@@ -14,7 +14,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import type { Page } from "../../encoding/page.ts"
+import type { Page } from "../../base/encoding/page.ts"
 import type { InvalidOption } from "./errors.ts"
 import * as Input from "./input.ts"
 import { adaptively, type PageSource, streamRows } from "./pages.ts"
@@ -110,7 +110,7 @@ interface ListFields<I, P extends Page<unknown>, E, R> extends Common<I>, Disclo
     input: I & { readonly limit: number; readonly cursor: string | undefined },
     mayRead: MayRead
   ) => Effect.Effect<P, E, R>
-  /** Whether `run` validates cursors of another format than that of `encoding/cursor.ts`. */
+  /** Whether `run` validates cursors of another format than that of `base/encoding/cursor.ts`. */
   readonly hasOwnCursors?: true
   /** The cells of a row in the CLI's table, by the titles of their columns. */
   readonly columns: (row: P["items"][number], nowMillis: number) => Readonly<Record<string, Cell>>

@@ -5,8 +5,8 @@ import * as Option from "effect/Option"
 import * as Stream from "effect/Stream"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
-import type { Page } from "../../encoding/page.ts"
-import { BatchSize } from "../../runtime/batchSize.ts"
+import type { Page } from "../../base/encoding/page.ts"
+import { BatchSize } from "../../base/runtime/batchSize.ts"
 import { type PageReader, readAdaptively, type ScanBounds, type ScanPage } from "./scan.ts"
 
 /** A `PageReader` that runs its own transaction. */

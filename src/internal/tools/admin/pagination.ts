@@ -1,7 +1,7 @@
 /** The options of admin lists, and their validation. */
 import * as Effect from "effect/Effect"
-import { formatValue } from "../../diagnostics/formatValue.ts"
-import * as Cursor from "../../encoding/cursor.ts"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import * as Cursor from "../../base/encoding/cursor.ts"
 import { InvalidOption } from "./errors.ts"
 
 /**

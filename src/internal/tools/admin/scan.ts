@@ -11,13 +11,13 @@
 import * as Effect from "effect/Effect"
 import { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import { isInstanceOf } from "../../diagnostics/formatValue.ts"
-import type { Page } from "../../encoding/page.ts"
-import type { BatchSize } from "../../runtime/batchSize.ts"
-import { CurrentTenant } from "../../tenant/service.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
-import { transact } from "../../transaction/retryLoop.ts"
-import { withAttempt } from "../../transaction/service.ts"
+import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import type { Page } from "../../base/encoding/page.ts"
+import type { BatchSize } from "../../base/runtime/batchSize.ts"
+import { CurrentTenant } from "../../store/tenant/service.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { transact } from "../../store/transaction/retryLoop.ts"
+import { withAttempt } from "../../store/transaction/service.ts"
 
 /** Number of transaction attempts before the page size is reduced. */
 const ATTEMPTS_PER_PAGE_SIZE = 2

@@ -9,17 +9,17 @@
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { unpackOrEmpty } from "../../encoding/unpackOrEmpty.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
 import { DeadActions } from "../../jobs/definition/layout.ts"
+import { decodeIndexTuid, getIndexKeys, shardPrefixes } from "../../queue/readyIndex.ts"
+import { DeadIndex } from "../../queue/spaces.ts"
 import { IndexProblems, readCatalog } from "../../server/indexes/storage.ts"
 import { outboxTuidPrefixes } from "../../server/outbox/purge.ts"
 import { type Address, firstServer, serversPrefix } from "../../server/storage/layout.ts"
 import { LoadFailures } from "../../server/storage/loadFailure.ts"
-import { decodeIndexTuid, getIndexKeys, shardPrefixes } from "../../server/storage/readyIndex.ts"
-import { DeadIndex } from "../../server/storage/spaces.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import { definitionsPrefix, readManifest } from "./lookup.ts"
 
 /** The addresses that one step of a scan found, and the key at which the scan continues. */

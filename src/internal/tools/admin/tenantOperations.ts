@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import * as Struct from "effect/Struct"
 import { transact } from "../../../Tenant.ts"
-import { formatValue } from "../../diagnostics/formatValue.ts"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import * as Input from "./input.ts"
 import { withoutDeniedJob, withoutDeniedParents } from "./jobs.ts"
 import * as Operation from "./operation.ts"

@@ -12,8 +12,8 @@
  */
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import * as Bytes from "../../encoding/bytes.ts"
+import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 
 /**
  * A tuid in two representations, for display and for programs that do not use this library.

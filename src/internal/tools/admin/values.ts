@@ -4,9 +4,9 @@
  */
 import type * as DateTime from "effect/DateTime"
 import * as Result from "effect/Result"
-import { unpackValue } from "../../encoding/codec.ts"
-import { ANY, type Mask, match } from "../../encoding/redactionMask.ts"
-import { renderValue } from "../../encoding/valueRenderer.ts"
+import { unpackValue } from "../../base/encoding/codec.ts"
+import { ANY, type Mask, match } from "../../base/encoding/redactionMask.ts"
+import { renderValue } from "../../base/encoding/valueRenderer.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
 
 /**

@@ -1,7 +1,7 @@
 /** Argument errors. Any argument may be a misplaced store string with a password, so these errors never echo one. */
 import type * as CliError from "effect/cli/CliError"
 import * as Effect from "effect/Effect"
-import { mayContainCredentials } from "../../diagnostics/credentials.ts"
+import { mayContainCredentials } from "../../base/diagnostics/credentials.ts"
 import { exitCodeFor, NotFound, UsageError } from "./errors.ts"
 import { readEnv, TENANT_VARIABLE } from "./stores.ts"
 

@@ -19,11 +19,11 @@ import { randomBytes } from "node:crypto"
 import type { Backend, Mutation } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import { copyKey } from "../../tenant/layout.ts"
-import { INSTANCE_ID_BYTES } from "../../tenant/limits.ts"
-import { Probe } from "../../tenant/processTables.ts"
-import { AttemptCommitRequest } from "../../transaction/commitRequest.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { copyKey } from "../../store/tenant/layout.ts"
+import { INSTANCE_ID_BYTES } from "../../store/tenant/limits.ts"
+import { Probe } from "../../store/tenant/processTables.ts"
+import { AttemptCommitRequest } from "../../store/transaction/commitRequest.ts"
 import {
   contentRanges,
   digestTenant,

@@ -3,7 +3,7 @@
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
-import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { runTo, USAGE, UsageError } from "./command.ts"
 import { exitCodeFor } from "./errors.ts"
 import { escapeLine } from "./output.ts"

@@ -9,7 +9,7 @@ import { displayWidth } from "effect/cli/CliOutput"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as readline from "node:readline"
-import { sanitizeText } from "../../diagnostics/sanitize.ts"
+import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { escapeMatches, formatJson } from "../admin/tupleSyntax.ts"
 import { NotConfirmed } from "./errors.ts"
 

@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import type * as Admin from "../../../Admin.ts"
 import { cleanKilledEvents } from "../../server/events/maintenance.ts"
-import { CurrentTenant } from "../../tenant/service.ts"
+import { CurrentTenant } from "../../store/tenant/service.ts"
 import { formatAge, formatAgo, formatTime } from "../admin/format.ts"
 import { serverOperations } from "../admin/serverOperations.ts"
 import { detailView, printMutation, view } from "./operations.ts"

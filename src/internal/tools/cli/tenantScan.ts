@@ -12,11 +12,11 @@ import type { Backend, DriverTransaction, KeyRange, KeyValue } from "../../../Ba
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { confirmReads } from "../../backend/shared/confirmReads.ts"
-import { splitIntoBatches } from "../../encoding/batches.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { cappedBackoff } from "../../runtime/backgroundLoop.ts"
-import { copyKey, processesPrefix } from "../../tenant/layout.ts"
+import { splitIntoBatches } from "../../base/encoding/batches.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
+import { copyKey, processesPrefix } from "../../store/tenant/layout.ts"
 
 /** Target size of a batch in bytes: a tenth of the transaction size limit. */
 const BATCH_BYTES = 1_000_000

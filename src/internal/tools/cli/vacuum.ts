@@ -7,7 +7,7 @@ import * as Effect from "effect/Effect"
 import { DatabaseSync } from "node:sqlite"
 import * as PostgresBackend from "../../../PostgresBackend.ts"
 import { pragma } from "../../backend/sqlite/openChecks.ts"
-import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { VacuumFailed } from "./errors.ts"
 import type { StoreSpec } from "./stores.ts"
 

@@ -1,10 +1,10 @@
 /** Checks that every roll-up belongs to an hour that is listed, and will therefore be deleted. */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
-import * as Ranges from "../../../encoding/tuple/ranges.ts"
-import { allReads } from "../../../runtime/eager.ts"
-import { Hour, Hours } from "../../../tenant/activityRows.ts"
-import type { Attempt } from "../../../transaction/attempt.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { Hour, Hours } from "../../../store/tenant/activityRows.ts"
+import type { Attempt } from "../../../store/transaction/attempt.ts"
 import { type CheckPage, Findings } from "./finding.ts"
 
 export const checkActivity = Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Return<CheckPage> {

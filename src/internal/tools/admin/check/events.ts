@@ -1,11 +1,11 @@
 /**
- * Checks the event logs (`server/storage/eventLayout.ts`). Each event has a readable row, a complete body and an order
+ * Checks the event logs (`server/events/layout.ts`). Each event has a readable row, a complete body and an order
  * row, and every other row of a log belongs to an event or to the log's head.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type * as Tuple from "../../../../Tuple.ts"
-import { unpackValue } from "../../../encoding/codec.ts"
+import { unpackValue } from "../../../base/encoding/codec.ts"
 import {
   decodeEventRow,
   encodeCursor,
@@ -14,7 +14,7 @@ import {
   isSameEvent,
   makeOrderRowDecoder,
   MAX_INLINE_BYTES
-} from "../../../server/storage/eventEntry.ts"
+} from "../../../server/events/entry.ts"
 import {
   EventBodies,
   EventOrder,
@@ -25,8 +25,8 @@ import {
   LogHeads,
   positionOf,
   Terminated
-} from "../../../server/storage/eventLayout.ts"
-import type { Attempt } from "../../../transaction/attempt.ts"
+} from "../../../server/events/layout.ts"
+import type { Attempt } from "../../../store/transaction/attempt.ts"
 import { formatElement } from "../tupleSyntax.ts"
 import { type CheckedRow, rule } from "./rule.ts"
 

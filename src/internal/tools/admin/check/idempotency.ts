@@ -1,16 +1,10 @@
 /** Checks that a server's idempotency records, expiry entries, reply chunks and counter are consistent. */
-import {
-  LongReplies,
-  OpenRecords,
-  RecordCount,
-  RecordExpiries,
-  Records
-} from "../../../server/storage/idempotencyRecords.ts"
-import { QueuedKeys } from "../../../server/storage/queuedKeys.ts"
-import * as Table from "../../../table/table.ts"
+import { QueuedKeys } from "../../../server/idempotency/queuedKeys.ts"
+import { LongReplies, OpenRecords, RecordCount, RecordExpiries, Records } from "../../../server/idempotency/records.ts"
+import * as Table from "../../../store/table/table.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
 
-/** Checks the layout described in `server/storage/idempotencyRecords.ts`. */
+/** Checks the layout described in `server/idempotency/records.ts`. */
 export const checkIdempotencyRecords = ({ findings, messages, rowsOf }: ServerSnapshot): void => {
   const keysOf = (rows: ReadonlyArray<Table.Row<readonly [string], unknown>>) =>
     new Set(rows.flatMap(({ key }) => key ?? []))

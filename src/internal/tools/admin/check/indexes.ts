@@ -4,7 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
-import { allReads } from "../../../runtime/eager.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
 import {
   Backfills,
   IndexEntries,
@@ -17,8 +17,8 @@ import {
   ServerIndexKeys,
   SkippedServers
 } from "../../../server/indexes/storage.ts"
-import * as Table from "../../../table/table.ts"
-import type { Attempt } from "../../../transaction/attempt.ts"
+import * as Table from "../../../store/table/table.ts"
+import type { Attempt } from "../../../store/transaction/attempt.ts"
 import { formatElement } from "../tupleSyntax.ts"
 import { rule } from "./rule.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"

@@ -1,6 +1,6 @@
 /** The rules of `DgenPersistence`. Outdated rows of the expiry index are valid. */
-import { expiryKey } from "../../../persistence/entries.ts"
-import { Entries, Expiries, Keys, Values } from "../../../persistence/layout.ts"
+import { expiryKey } from "../../../adapters/persistence/entries.ts"
+import { Entries, Expiries, Keys, Values } from "../../../adapters/persistence/layout.ts"
 import { rule } from "./rule.ts"
 
 export const PERSISTENCE_RULES = [

@@ -1,5 +1,5 @@
 /** The rules of processes. Replies need no record, because they can be written after the process has closed. */
-import { CommitMarkers, Records } from "../../../tenant/processTables.ts"
+import { CommitMarkers, Records } from "../../../store/tenant/processTables.ts"
 import { formatElement } from "../tupleSyntax.ts"
 import { rule } from "./rule.ts"
 

@@ -2,9 +2,9 @@
 import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../../Backend.ts"
 import * as Tuple from "../../../../Tuple.ts"
-import * as Bytes from "../../../encoding/bytes.ts"
-import * as Ranges from "../../../encoding/tuple/ranges.ts"
-import type { Attempt } from "../../../transaction/attempt.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import type { Attempt } from "../../../store/transaction/attempt.ts"
 
 const ROWS_PER_READ = 1_000
 

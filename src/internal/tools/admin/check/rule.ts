@@ -1,8 +1,8 @@
 /** A rule relates the rows of one table to other rows. The check applies it to each intact row, in that row's snapshot. */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
-import type * as Table from "../../../table/table.ts"
-import type { Attempt } from "../../../transaction/attempt.ts"
+import type * as Table from "../../../store/table/table.ts"
+import type { Attempt } from "../../../store/transaction/attempt.ts"
 import type { FindingKind } from "./finding.ts"
 
 export interface CheckedRow<Path, K, V> extends Table.Intact<K, V> {

@@ -1,28 +1,28 @@
 /**
  * Checks that the rows of one server are consistent, in a single snapshot. The invariants are defined by the modules
- * that write the rows: `queue/queue.ts`, `server/storage/header.ts`, `server/storage/idempotencyRecords.ts` and
+ * that write the rows: `queue/queue.ts`, `server/storage/header.ts`, `server/idempotency/records.ts` and
  * `server/timers/storage.ts`.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../../Backend.ts"
 import * as Tuple from "../../../../Tuple.ts"
-import { formatThrownMessage } from "../../../diagnostics/formatError.ts"
-import { inSubtree } from "../../../encoding/tuple/ranges.ts"
+import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
+import { inSubtree } from "../../../base/encoding/tuple/ranges.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
 import { formatStamp } from "../../../queue/ids.ts"
 import { DeadLetterCount, DeadLetterRows, Dequeued, Enqueued, QueueItems } from "../../../queue/layout.ts"
 import * as Queue from "../../../queue/queue.ts"
+import { ServerList } from "../../../queue/readyIndex.ts"
+import { History } from "../../../server/history/storage.ts"
+import { parseRows, rowSize, toJson } from "../../../server/state/read.ts"
 import { alarmKey, ServerAlarm } from "../../../server/storage/alarmIndex.ts"
 import * as Header from "../../../server/storage/header.ts"
-import { History } from "../../../server/storage/history.ts"
 import { type Address, Headers, LockedMessages } from "../../../server/storage/layout.ts"
-import { ServerList } from "../../../server/storage/readyIndex.ts"
 import { loadResumably } from "../../../server/storage/state.ts"
 import { Timers } from "../../../server/timers/storage.ts"
-import { parseRows, rowSize, toJson } from "../../../state/read.ts"
-import * as Table from "../../../table/table.ts"
-import type { Attempt } from "../../../transaction/attempt.ts"
+import * as Table from "../../../store/table/table.ts"
+import type { Attempt } from "../../../store/transaction/attempt.ts"
 import { readManifest } from "../lookup.ts"
 import { serverKeysFor } from "../serverList.ts"
 import { formatAddress } from "../tupleSyntax.ts"

@@ -1,10 +1,10 @@
 /** The input that the checks of one server share. */
 import type * as Tuple from "../../../../Tuple.ts"
 import type * as Envelopes from "../../../queue/envelope.ts"
+import type { ServerSpace } from "../../../queue/spaces.ts"
 import type * as Header from "../../../server/storage/header.ts"
 import type { ServerKeys } from "../../../server/storage/layout.ts"
-import type { ServerSpace } from "../../../server/storage/spaces.ts"
-import type * as Table from "../../../table/table.ts"
+import type * as Table from "../../../store/table/table.ts"
 import type { Findings } from "./finding.ts"
 
 /** A server's rows, read in one snapshot, and the findings so far. */

@@ -1,10 +1,10 @@
 /** Checks that a server's timers, their id records and the timer counter are consistent. */
 import * as Tuple from "../../../../Tuple.ts"
-import * as Bytes from "../../../encoding/bytes.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
 import { TimerIds } from "../../../queue/timerIds.ts"
-import { TimerMessageKeys } from "../../../server/storage/timerMessages.ts"
+import { TimerMessageKeys } from "../../../server/timers/messages.ts"
 import { TimerCount, Timers, toTimerRow } from "../../../server/timers/storage.ts"
-import * as Table from "../../../table/table.ts"
+import * as Table from "../../../store/table/table.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
 
 /** Checks the layout described in `server/timers/storage.ts`. */

@@ -1,7 +1,7 @@
 /** The rules that relate the rows of a workflow execution to its state row and its job (`workflows/executions.ts`). */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
-import type { Attempt } from "../../../transaction/attempt.ts"
+import type { Attempt } from "../../../store/transaction/attempt.ts"
 import { jobScopeOf } from "../../../workflows/executions.ts"
 import * as Layout from "../../../workflows/layout.ts"
 import { type CheckedRow, hasKey, rule } from "./rule.ts"

@@ -5,7 +5,7 @@
  * The nonce is derived from the cursor, so that a list which has not changed keeps its links while the page polls it.
  */
 import { createCipheriv, createDecipheriv, createHmac, randomBytes } from "node:crypto"
-import { tryOr } from "../../../diagnostics/formatValue.ts"
+import { tryOr } from "../../../base/diagnostics/formatValue.ts"
 
 const CIPHER = "aes-256-gcm"
 const NONCE_BYTES = 12

@@ -1,0 +1,177 @@
+/**
+ * Effect's `PersistedQueueStore`. A queue is the job type `["PersistedQueue", name]`, and an element is a job. A completed
+ * element is a finished job and a failed one is a dead job. Both remain, and reserve their id, until `cleanup` removes them.
+ *
+ * The types have no manifest. The store does not know which parts of an element are redacted, so admin tools hide it.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import * as Option from "effect/Option"
+import { PersistedQueueError, PersistedQueueStore } from "effect/persistence/PersistedQueue"
+import * as RcMap from "effect/RcMap"
+import * as Schema from "effect/Schema"
+import * as Scope from "effect/Scope"
+import { TokenParsed } from "effect/workflow/DurableDeferred"
+import type { BackendError } from "../../../BackendError.ts"
+import type { Tenant } from "../../../Tenant.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { captureContext } from "../../base/telemetry/userContext.ts"
+import * as Model from "../../jobs/definition/model.ts"
+import { addInScope } from "../../jobs/operations/operations.ts"
+import { load, prefetchRows, readEnded, tryLoad } from "../../jobs/storage/indexes.ts"
+import { hasEnded } from "../../jobs/storage/parents.ts"
+import { eraseJob, removeEnded } from "../../jobs/storage/removal.ts"
+import { listTypeNames } from "../../jobs/storage/typeFamilies.ts"
+import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
+import { transact } from "../../store/transaction/retryLoop.ts"
+import { DURABLE_QUEUE_PREFIX, formatAddress, isFinished, readEntry, readState } from "../../workflows/layout.ts"
+import { readHasOffered, takenElements } from "../../workflows/queueElements.ts"
+import { CurrentFrame, type Run } from "../../workflows/run.ts"
+import { formatName, nameToElement, QUEUE_TYPE_PREFIX, queueJobType } from "./layout.ts"
+import { QueueConsumer } from "./queueConsumer.ts"
+
+type Store = PersistedQueueStore["Service"]
+
+/** Time for which a consumer outlives its last taker, so that a loop of takes reuses it. */
+const CONSUMER_IDLE_MILLIS = 30_000
+
+/** Maximum number of jobs that one transaction of `cleanup` removes. */
+const CLEANUP_BATCH_JOBS = 200
+
+/** The data is JSON text, which can represent lone surrogates. It contains the id, because the job's id may be a digest. */
+const Data = Schema.fromJsonString(Schema.Struct({ id: Schema.String, element: Schema.optional(Schema.Unknown) }))
+
+const modelOf = (template: Model.JobTypeModel, name: string): Model.JobTypeModel => ({
+  ...template,
+  type: queueJobType(name)
+})
+
+const failure = (operation: string, cause: { readonly message: string }) =>
+  new PersistedQueueError({ message: `${operation} failed: ${cause.message}`, cause })
+
+const decodeDurableElement = Schema.decodeUnknownOption(Schema.Struct({ token: TokenParsed.FromString }))
+
+/**
+ * Reads what an execution knows of its element of a `DurableQueue` (`../../workflows/queueElements.ts`). Returns `undefined` if
+ * there is no such execution. A worker stores the result first, so a completed element without one must run again.
+ * Dies if the execution of the offering `run` is not stored here, because a later one could take the element for its own.
+ */
+const readExecution = Effect.fnUntraced(function*(tx: Attempt, element: unknown, run: Run | undefined) {
+  const token = Option.getOrUndefined(decodeDurableElement(element))?.token
+  if (token === undefined) return undefined
+  const address = { workflow: token.workflowName, id: token.executionId }
+  const [state, hasOffered, result] = yield* allReads([
+    readState(tx, address),
+    readHasOffered(tx, address, token.deferredName),
+    readEntry(tx, address, "history", ["deferred", token.deferredName])
+  ])
+  const own = run?.address.id === address.id ? run.lease.state : undefined
+  if (own !== undefined && own.startedAt !== state?.startedAt) {
+    const problem = "was removed, or its DurableQueue does not have the same tenant as DgenWorkflow.layer"
+    return yield* Effect.die(new Error(`${formatAddress(address)} ${problem}`))
+  }
+  return state &&
+    { startedAt: state.startedAt, isOpen: !isFinished(state), hasOffered, hasResult: result !== undefined }
+})
+
+const offer = (
+  model: Model.JobTypeModel,
+  { deduplicate, delay, element, id, name }: Parameters<Store["offer"]>[0],
+  run: Run | undefined
+) =>
+  Model.withJobScope(model, (jobScope, context) =>
+    Effect.gen(function*() {
+      const jobId = nameToElement(id)
+      const isDurable = name.startsWith(DURABLE_QUEUE_PREFIX)
+      const row = deduplicate === "untilExecuted" || isDurable ? yield* load(jobScope, jobId) : undefined
+      const execution = isDurable ? yield* readExecution(jobScope.tx, element, run) : undefined
+      if (execution?.hasResult) return
+      if (row && execution?.hasOffered === false && row.addedAt !== execution.startedAt) {
+        yield* eraseJob(jobScope, jobId)
+      }
+      const isReleased = row !== undefined &&
+        (deduplicate === "untilExecuted" ? hasEnded(row.state) : execution?.isOpen && row.state === "finished")
+      const ifExists = isReleased ? "resubmit" : "ignore"
+      const scheduledAt = delay &&
+        Math.min(Model.MAX_TIME_MILLIS, Math.ceil(jobScope.tx.timeMillis + Duration.toMillis(delay)))
+      yield* addInScope(jobScope, jobId, { id, element }, { ifExists, scheduledAt }, context, execution?.startedAt)
+    }))
+
+/** Removes the jobs that entered `state` at or before `cutoffMillis`. Damaged jobs are skipped. */
+const removeEndedJobs = Effect.fnUntraced(function*(
+  tenant: TenantRuntime,
+  model: Model.JobTypeModel,
+  state: "finished" | "dead",
+  cutoffMillis: number
+): Effect.fn.Return<void, BackendError> {
+  if (cutoffMillis < -Model.MAX_TIME_MILLIS) return
+  const before = [state, Math.floor(Math.min(cutoffMillis, Model.MAX_TIME_MILLIS)) + 1] as const
+  const removeBatch = (begin?: Uint8Array) =>
+    Model.withJobScope(model, (jobScope) =>
+      Effect.gen(function*() {
+        const limit = jobScope.tx.pageSize(CLEANUP_BATCH_JOBS)
+        const entries = yield* readEnded(jobScope, state, { begin, before, limit, snapshot: true })
+        yield* prefetchRows(jobScope, () => entries.map(({ id }) => id), false)
+        for (const { id, key } of entries) {
+          const row = yield* tryLoad(jobScope, id)
+          if (row !== "unreadable") yield* removeEnded(jobScope, id, row, key, state)
+        }
+        return entries.length < limit ? undefined : Bytes.keyAfter(entries.at(-1)!.key)
+      }))
+  let next = yield* transact(tenant, removeBatch())
+  while (next !== undefined) next = yield* transact(tenant, removeBatch(next))
+})
+
+export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> = Effect.gen(function*() {
+  const tenant = yield* CurrentTenant
+  const context = captureContext(yield* Effect.context<Tenant>())
+  const template = Model.make(QUEUE_TYPE_PREFIX, { data: Data, retention: { finished: Infinity, dead: Infinity } })
+  const consumers = yield* RcMap.make({
+    // A consumer outlives the taker that starts it, so it must not inherit that taker's services.
+    lookup: ({ maxAttempts, name }: { readonly name: string; readonly maxAttempts: number }) =>
+      Effect.flatMap(Scope.Scope, (scope) =>
+        Effect.setContext(
+          QueueConsumer.start({ ...modelOf(template, name), maxAttempts }),
+          Context.add(context, Scope.Scope, scope)
+        )),
+    idleTimeToLive: CONSUMER_IDLE_MILLIS
+  })
+  return PersistedQueueStore.of({
+    offer: (options) =>
+      CurrentFrame.pipe(
+        Effect.flatMap((frame) => transact(tenant, offer(modelOf(template, options.name), options, frame?.run))),
+        Effect.catch((cause) => {
+          const error = failure(`PersistedQueue ${formatName(options.name)}: offer`, cause)
+          // A `DurableQueue` would retry the failure forever.
+          const isFinal = cause._tag === "JobTooLarge" && options.name.startsWith(DURABLE_QUEUE_PREFIX)
+          return isFinal ? Effect.die(error) : Effect.fail(error)
+        })
+      ),
+    take: Effect.fnUntraced(function*({ maxAttempts, name, retryDelay }) {
+      if (!(maxAttempts >= 1)) {
+        const message = `PersistedQueue ${formatName(name)}: maxAttempts must be at least 1, not ${maxAttempts}`
+        return yield* new PersistedQueueError({ message })
+      }
+      const consumer = yield* RcMap.get(consumers, { name, maxAttempts })
+      const { addedAt, leased: { job } } = yield* consumer.take(retryDelay)
+      const { element, id } = job.data as typeof Data.Type
+      if (name.startsWith(DURABLE_QUEUE_PREFIX)) {
+        takenElements.set(yield* Effect.fiber, { tenant, name: `${name}/${id}`, addedAt })
+      }
+      return { id, attempts: job.attempt, element }
+    }, (take) => forbidInHandler("PersistedQueue.take", take)),
+    cleanup: Effect.fnUntraced(function*({ failedTimeToLive = Duration.infinity, timeToLive }) {
+      const now = yield* Clock.currentTimeMillis
+      for (const name of yield* listTypeNames(tenant, QUEUE_TYPE_PREFIX)) {
+        const type = [QUEUE_TYPE_PREFIX, name]
+        yield* removeEndedJobs(tenant, { ...template, type }, "finished", now - Duration.toMillis(timeToLive))
+        yield* removeEndedJobs(tenant, { ...template, type }, "dead", now - Duration.toMillis(failedTimeToLive))
+      }
+    }, Effect.mapError((error) => failure("PersistedQueue: cleanup", error)))
+  })
+})

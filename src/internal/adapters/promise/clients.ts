@@ -1,0 +1,112 @@
+/** The promise clients of servers, jobs and workflows. `types.ts` has their types. */
+// This module turns effects of any type into promises.
+// @effect-diagnostics asyncFunction:off anyUnknownInErrorContext:off
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Option from "effect/Option"
+import * as Predicate from "effect/Predicate"
+import * as Schema from "effect/Schema"
+import * as Stream from "effect/Stream"
+import * as DurableDeferred from "effect/workflow/DurableDeferred"
+import type * as Workflow from "effect/workflow/Workflow"
+import { WorkflowEngine } from "effect/workflow/WorkflowEngine"
+import * as Tenant from "../../../Tenant.ts"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { ProtocolTypeId } from "../../server/definition/protocol.ts"
+import type { makeRunner } from "./runner.ts"
+import { declaredStatus, withStatus } from "./statuses.ts"
+
+type Runner = ReturnType<typeof makeRunner>
+
+export const check = (isValid: boolean, operation: string, expected: string, value: unknown): void => {
+  if (!isValid) throw new TypeError(`DgenPromise.${operation} needs ${expected}, not ${formatValue(value)}`)
+}
+
+/** Converts members of an Effect client. `positions` tells which argument of each member holds the options. */
+const convert = (
+  positions: Record<string, number | ((args: Array<any>) => number)>,
+  execute: (invoke: (client: any) => any, options: unknown, args: Array<any>) => unknown
+): any =>
+  Object.fromEntries(
+    Object.entries(positions).map(([name, position]) => [name, (...args: Array<any>) => {
+      const index = typeof position === "number" ? position : position(args)
+      const { signal: _, ...options } = args[index] ?? {}
+      const withoutSignal = args[index] === undefined ? args : args.with(index, options)
+      const invoke = ({ [name]: member }: any) => Predicate.isFunction(member) ? member(...withoutSignal) : member
+      return execute(invoke, args[index], args)
+    }])
+  )
+
+export const makeServerClient = ({ iterate, run }: Runner, definition: any, address: unknown) => {
+  const expected = "a class that extends DgenServer.Service, or the result of DgenClient.make(protocol, options)"
+  check(Predicate.isFunction(definition?.client), "client", expected, definition)
+  const { messages } = definition[ProtocolTypeId]
+  const client: Effect.Effect<unknown, unknown, any> = Effect.suspend(() => definition.client(address))
+  // A message without a payload can take its options first.
+  const afterPayload = ([tag, ...rest]: Array<any>) =>
+    rest.length === 1 && Predicate.isObject(rest[0]) && messages[tag]?.payload === undefined ? 1 : 2
+  const reads = { result: 1, timers: 0, queueLength: 0, locked: 0, state: 0 }
+  const writes = { cast: 2, castAll: 1, castLater: afterPayload, cancelTimer: 1, emit: 1, kill: 0 }
+  return {
+    ...convert(
+      { call: afterPayload },
+      (invoke, options, [tag]) =>
+        run(withStatus(Effect.flatMap(client, invoke), declaredStatus(messages[tag])), options)
+    ),
+    ...convert({ ...reads, ...writes }, (invoke, options) => run(Effect.flatMap(client, invoke), options)),
+    ...convert(
+      { changes: 0, events: 0 },
+      (invoke, options) => iterate(Stream.unwrap(Effect.map(client, invoke)), options)
+    )
+  }
+}
+
+export const makeJobsClient = ({ iterate, run }: Runner, type: any) => {
+  check(Predicate.isFunction(type?.layerWorker), "jobs", "the result of Jobs.make", type)
+  const transactional = { add: 2, remove: 1, resubmit: 1, requeue: 1, getData: 1, getState: 1, list: 0, counts: 0 }
+  return {
+    ...convert(transactional, (invoke, options) => run(Tenant.transact(Effect.suspend(() => invoke(type))), options)),
+    ...convert({ awaitEnd: 1 }, (invoke, options) => run(Effect.suspend(() => invoke(type)), options)),
+    ...convert({ changes: 1 }, (invoke, options) => iterate(Stream.suspend(() => invoke(type)), options))
+  }
+}
+
+export const makeWorkflowClient = ({ run }: Runner, context: Context.Context<any>, input: Workflow.Any) => {
+  const workflow = input as Workflow.Workflow<string, Workflow.AnyStructSchema, Schema.Top, Schema.Top>
+  check(Predicate.isFunction(workflow?.execute), "workflow", "the result of Workflow.make", workflow)
+  if (Context.getOrUndefined(context, WorkflowEngine) === undefined) {
+    throw new TypeError(
+      "DgenPromise.workflow: the layer has no engine. Add DgenWorkflow.layer() with Layer.provideMerge"
+    )
+  }
+  // Effect treats an invalid payload as a defect, but here it usually comes from a request.
+  const withPayload =
+    (use: (payload: any) => Effect.Effect<unknown, unknown, any>) => (payload: unknown, options?: unknown) => {
+      const made = Effect.mapError(workflow.payloadSchema.makeEffect(payload), (issue) => new Schema.SchemaError(issue))
+      return run(Effect.flatMap(withStatus(made, () => 400), use), options)
+    }
+  const withId = (use: (id: string) => Effect.Effect<unknown, never, any>) => async (id: string, options?: unknown) => {
+    check(Predicate.isString(id), "workflow", "an execution id", id)
+    return run(use(id), options)
+  }
+  const complete = (how: "succeed" | "fail") => async (deferred: any, options: any) => {
+    const { executionId, token } = options ?? {}
+    check(Predicate.isString(token ?? executionId), `workflow().${how}`, "a token or an executionId", options)
+    const address = token ?? DurableDeferred.tokenFromExecutionId(deferred, { workflow, executionId })
+    const exit = how === "succeed" ? Exit.succeed(options.value) : Exit.fail(options.error)
+    return run(DurableDeferred.done(deferred, { token: address, exit }), options)
+  }
+  return {
+    execute: withPayload((payload) =>
+      withStatus(workflow.execute(payload), declaredStatus({ error: workflow.errorSchema }))
+    ),
+    start: withPayload((payload) => workflow.execute(payload, { discard: true })),
+    executionId: withPayload((payload) => workflow.executionId(payload)),
+    poll: withId((id) => Effect.map(workflow.poll(id), Option.getOrUndefined)),
+    interrupt: withId((id) => workflow.interrupt(id)),
+    resume: withId((id) => workflow.resume(id)),
+    succeed: complete("succeed"),
+    fail: complete("fail")
+  }
+}

@@ -1,0 +1,100 @@
+/**
+ * Runs effects as promises, and streams as async iterators.
+ *
+ * Owner: every operation is a fiber of the managed runtime, whose disposal interrupts it.
+ *
+ * 1. An operation starts nothing if its signal is aborted or the runtime is disposed.
+ * 2. An iterator has a fiber that closes it. An abort or a disposal therefore releases the stream even if no read is pending.
+ */
+// This module turns effects of any type into promises.
+// @effect-diagnostics asyncFunction:off anyUnknownInErrorContext:off
+import * as Cause from "effect/Cause"
+import type * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import { constVoid } from "effect/Function"
+import * as Latch from "effect/Latch"
+import type * as ManagedRuntime from "effect/ManagedRuntime"
+import * as Predicate from "effect/Predicate"
+import * as Schema from "effect/Schema"
+import * as Stream from "effect/Stream"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
+
+/**
+ * An operation ended without a result, because the runtime was disposed or the awaited workflow execution was interrupted.
+ * A write that had started may have been committed.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class Interrupted extends Schema.TaggedError<Interrupted>("effect-dgen/promise/Interrupted")("Interrupted", {
+  disposed: Schema.Boolean
+}) {
+  override get message(): string {
+    return this.disposed ? "the runtime was disposed. Make another one" : "the operation was interrupted"
+  }
+}
+
+export const makeRunner = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>, context: Context.Context<any>) => {
+  const isDisposed = () => runtime.scope.state._tag === "Closed"
+
+  /** Returns the signal of an operation that may proceed, and throws otherwise (invariant 1). */
+  const checkSignal = (options: unknown = {}): AbortSignal | undefined => {
+    const invalid = (option: string, expected: string, value: unknown) =>
+      new InvalidOption({ option, problem: `must be ${expected}, not ${formatValue(value)}` })
+    if (options instanceof AbortSignal) {
+      throw new InvalidOption({ option: "signal", problem: "must be given as { signal }" })
+    }
+    if (!Predicate.isObject(options)) throw invalid("options", "an object", options)
+    const signal = options.signal as AbortSignal | undefined
+    // Frameworks and test environments have their own classes of signals.
+    if (signal !== undefined && !Predicate.isFunction(signal?.addEventListener)) {
+      throw invalid("signal", "an AbortSignal", signal)
+    }
+    if (signal?.aborted) throw signal.reason
+    if (isDisposed()) throw new Interrupted({ disposed: true })
+    return signal
+  }
+
+  const run = async <A>(effect: Effect.Effect<A, any, any>, options?: unknown): Promise<A> => {
+    const signal = checkSignal(options)
+    const exit = await runtime.runPromiseExit(effect, { signal })
+    if (Exit.isSuccess(exit)) return exit.value
+    if (!Cause.hasInterruptsOnly(exit.cause)) throw Cause.squash(exit.cause)
+    throw signal?.aborted ? signal.reason : new Interrupted({ disposed: isDisposed() })
+  }
+
+  const iterate = <A>(stream: Stream.Stream<A, any, any>, options?: unknown): AsyncIterable<A> => ({
+    [Symbol.asyncIterator]() {
+      const iterator = Stream.toAsyncIterableWith(stream, context)[Symbol.asyncIterator]()
+      const ended = Latch.makeUnsafe()
+      // Invariant 2.
+      const closed = run(Effect.ensuring(ended.await, Effect.promise(() => iterator.return!())), options).catch(
+        constVoid
+      )
+      const end = async () => {
+        ended.openUnsafe()
+        await closed
+        return { done: true, value: undefined } as const
+      }
+      return {
+        return: end,
+        async next() {
+          if (ended.isOpen()) return end()
+          try {
+            checkSignal(options)
+            const result = await iterator.next()
+            if (!ended.isOpen()) checkSignal(options)
+            return result.done ? await end() : result
+          } catch (error) {
+            await end()
+            throw error
+          }
+        }
+      }
+    }
+  })
+
+  return { run, iterate }
+}

@@ -1,0 +1,43 @@
+/** The HTTP statuses of the errors that promise clients reject with. Those of servers are the proxy's. */
+import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import type * as Schema from "effect/Schema"
+import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { sharedWeakMap } from "../../base/runtime/acrossCopies.ts"
+import { InvalidData, InvalidId, JobExists, JobNotFound, JobTooLarge } from "../../jobs/definition/errors.ts"
+import { type Protocol, ProtocolTypeId } from "../../server/definition/protocol.ts"
+import { declaredErrors, findStatus } from "../proxy/definition/errors.ts"
+import { libraryStatus } from "../proxy/server/sanitizeErrors.ts"
+import { Interrupted } from "./runner.ts"
+
+/** The errors that the proxy never meets. */
+const OTHER_STATUSES: ReadonlyArray<readonly [new(...args: any) => unknown, number]> = [
+  [InvalidData, 400],
+  [InvalidId, 400],
+  [JobNotFound, 404],
+  [JobExists, 409],
+  [JobTooLarge, 413],
+  [Interrupted, 503]
+]
+
+/**
+ * The status of a declared error is in its schema, which the error does not refer to. The map is shared, because the copy of
+ * the library that asks for a status need not be the one that made the runtime.
+ */
+const knownStatuses = sharedWeakMap<object, number | undefined>("promise/statuses")
+
+/** Records the status of the error with which `effect` fails. */
+export const withStatus = <A, E, R>(effect: Effect.Effect<A, E, R>, status: (error: E) => number | undefined) =>
+  Effect.tapError(
+    effect,
+    (error) => Effect.sync(() => Predicate.isObjectKeyword(error) && knownStatuses.set(error, status(error)))
+  )
+
+export const declaredStatus =
+  (...owners: ReadonlyArray<{ readonly error: Schema.Top } | undefined>) => (error: unknown) =>
+    findStatus(owners.flatMap((owner) => owner ? declaredErrors(owner.error) : []), error)
+
+export const statusOf = (error: unknown, definition?: Protocol<string, any, unknown>): number =>
+  knownStatuses.get(error as object) ?? libraryStatus(error) ??
+    OTHER_STATUSES.find(([type]) => isInstanceOf(error, type))?.[1] ??
+    declaredStatus(...Object.values<any>(definition?.[ProtocolTypeId]?.messages ?? {}))(error) ?? 500

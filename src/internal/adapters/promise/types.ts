@@ -1,0 +1,120 @@
+/** The types of the promise clients. They follow from the types of the Effect clients. */
+import type * as Effect from "effect/Effect"
+import type * as Schema from "effect/Schema"
+import type * as Stream from "effect/Stream"
+import type * as DurableDeferred from "effect/workflow/DurableDeferred"
+import type * as Workflow from "effect/workflow/Workflow"
+import type { JobType } from "../../../Jobs.ts"
+import type * as Tuple from "../../../Tuple.ts"
+import type { TimerOptions } from "../../server/definition/options.ts"
+import type * as Protocol from "../../server/definition/protocol.ts"
+
+/**
+ * The option of every operation. An abort rejects the promise, or ends the iterator, with the signal's `reason`. It does
+ * not undo a commit that has started, and does not withdraw a message, a job or an execution.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Abortable {
+  readonly signal?: AbortSignal | undefined
+}
+
+type Returned<R> = R extends Effect.Effect<infer A, any, any> ? Promise<A>
+  : R extends Stream.Stream<infer A, any, any> ? AsyncIterable<A>
+  : never
+
+/** A member that has no options. It gets them as its last argument. */
+type Method<F> = F extends (...args: infer Args) => infer R ? (...args: [...Args, options?: Abortable]) => Returned<R>
+  : (options?: Abortable) => Returned<F>
+
+/** A method whose options follow the arguments `Args`. */
+type WithOptions<F, Args extends Array<unknown>> = F extends (...args: infer All) => infer R
+  ? (...args: [...Args, options?: NonNullable<All[Args["length"]]> & Abortable]) => Returned<R>
+  : never
+
+export interface AnyDefinition extends Protocol.HasServerTypes<any, any, any> {
+  readonly client: (address: any) => Effect.Effect<any, any, any>
+}
+
+type Messages<D> = D extends Protocol.HasServerTypes<any, infer M, any> ? M : never
+
+/**
+ * The client of one server. Each method is the member of `DgenServer.Client` with the same name, and rejects with its
+ * errors. Only the client of a hosted server has `kill`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export type ServerClient<D extends AnyDefinition> = ClientOf<Messages<D>, Effect.Success<ReturnType<D["client"]>>>
+
+type ClientOf<M, C> =
+  & { readonly [K in Exclude<keyof C, "call" | "cast" | "castLater" | "events">]: Method<C[K]> }
+  & { readonly [K in keyof C & "events"]: WithOptions<C[K], []> }
+  & {
+    readonly call: <T extends Protocol.CallTag<M>>(
+      tag: T,
+      ...args: Protocol.CallArgs<Protocol.PayloadOf<M[T]>, Protocol.CallOptions & Abortable>
+    ) => Promise<Protocol.SuccessOf<M[T]>>
+    readonly cast: <T extends Protocol.CastTag<M>>(
+      tag: T,
+      ...args: Protocol.PayloadArgs<Protocol.PayloadOf<M[T]>, [options?: Protocol.SendOptions & Abortable]>
+    ) => Promise<void>
+  }
+  & {
+    readonly [K in keyof C & "castLater"]: <T extends Protocol.CastTag<M>>(
+      tag: T,
+      ...args: Protocol.TimerArgs<Protocol.PayloadOf<M[T]>, TimerOptions & Abortable>
+    ) => Promise<string>
+  }
+
+/**
+ * The client of a job type. Each method is the member of `Jobs.JobType` with the same name. A transaction effect runs in
+ * a transaction of its own.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export type JobsClient<A> =
+  & {
+    readonly [K in "remove" | "requeue" | "getData" | "getState" | "counts" | "awaitEnd" | "changes"]: Method<
+      JobType<A>[K]
+    >
+  }
+  & {
+    readonly add: WithOptions<JobType<A>["add"], [id: Tuple.Element, data: A]>
+    readonly resubmit: WithOptions<JobType<A>["resubmit"], [id: Tuple.Element]>
+    readonly list: WithOptions<JobType<A>["list"], []>
+  }
+
+/** An execution's deferred is identified by the token that the workflow made, or by the id of the execution. */
+export type DeferredAddress = { readonly token: string } | { readonly executionId: string }
+
+/**
+ * The client of a workflow. A payload that does not match its schema rejects with a `SchemaError`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface WorkflowClient<Payload, Success, Error> {
+  /** Starts the execution unless it exists, and returns its result. Rejects with the workflow's error. */
+  readonly execute: (payload: Payload, options?: Abortable) => Promise<Success>
+  /** Starts the execution unless it exists, and returns its id without waiting. */
+  readonly start: (payload: Payload, options?: Abortable) => Promise<string>
+  /** Computes the id of the execution for a payload. */
+  readonly executionId: (payload: Payload, options?: Abortable) => Promise<string>
+  /** Returns the result of an execution, or `undefined` if it is running or does not exist. */
+  readonly poll: (executionId: string, options?: Abortable) => Promise<Workflow.Result<Success, Error> | undefined>
+  readonly interrupt: (executionId: string, options?: Abortable) => Promise<void>
+  readonly resume: (executionId: string, options?: Abortable) => Promise<void>
+  /** Completes a `DurableDeferred` with a value, for example in a webhook. Only the first completion counts. */
+  readonly succeed: <S extends Schema.Constraint, E extends Schema.Constraint>(
+    deferred: DurableDeferred.DurableDeferred<S, E>,
+    options: DeferredAddress & { readonly value: S["Type"] } & Abortable
+  ) => Promise<void>
+  /** Completes a `DurableDeferred` with an error. */
+  readonly fail: <S extends Schema.Constraint, E extends Schema.Constraint>(
+    deferred: DurableDeferred.DurableDeferred<S, E>,
+    options: DeferredAddress & { readonly error: E["Type"] } & Abortable
+  ) => Promise<void>
+}

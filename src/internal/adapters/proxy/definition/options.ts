@@ -1,0 +1,167 @@
+/**
+ * Validates the options of a proxy group, which say which messages are exposed and how. Each procedure and endpoint
+ * carries its options to the handler as an annotation.
+ */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import * as Schema from "effect/Schema"
+import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { optional, type Parsed, positiveDuration, positiveInteger } from "../../../base/encoding/options.ts"
+import { isProtocol } from "../../../server/definition/compile.ts"
+import { parseOrThrow } from "../../../server/definition/parse.ts"
+import {
+  type Call,
+  type Messages,
+  MessageTypeId,
+  type Protocol,
+  ProtocolTypeId,
+  type PureSchema
+} from "../../../server/definition/protocol.ts"
+import { type Request, splitPayload, validateSources } from "./fromRequest.ts"
+
+/** The limits of a group. All exposures of a group have the same object. */
+export type Limits = Parsed<typeof LIMIT_RULES>
+
+/** Describes how the requests of one procedure or endpoint are served. */
+export interface Exposure {
+  readonly server: string
+  /** The tag of a message, or the name of a view. */
+  readonly tag: string
+  readonly kind: "call" | "cast" | "read" | "subscription"
+  /** The schema of a view. */
+  readonly view?: Schema.Top
+  /** The schema of the exposed events of a log. */
+  readonly event?: PureSchema
+  readonly toTuid: (address: any) => unknown
+  /** Adds the fields of `fromRequest` to the client's payload. */
+  readonly completePayload?: ((request: Request) => Effect.Effect<unknown, never, any>) | undefined
+  readonly idempotencyKey:
+    | ((request: Request<any>) => string | undefined | Effect.Effect<string | undefined, never, any>)
+    | undefined
+  readonly limits: Limits
+}
+
+/** The annotation that attaches an `Exposure` to a procedure or endpoint. */
+export class Exposed extends Context.Service<Exposed, Exposure>()("effect-dgen/DgenProxy/Exposed") {}
+
+/** An exposed message and its schemas. */
+export interface ExposedMessage {
+  readonly exposure: Exposure
+  readonly payload: Schema.Top | undefined
+  readonly success: Schema.Top
+  readonly error: Schema.Top
+}
+
+/** The options of RPC and HTTP groups other than their limits, with their type parameters erased. */
+export interface UntypedProxyOptions {
+  readonly messages?: ReadonlyArray<string> | undefined
+  readonly views?: unknown
+  readonly events?: unknown
+  readonly tuid: { readonly schema: Schema.Top; readonly toTuid: Exposure["toTuid"] }
+  readonly authorization: unknown
+  readonly fromRequest?: Readonly<Record<string, unknown>> | undefined
+  readonly idempotencyKey?: Exposure["idempotencyKey"]
+}
+
+/** A group whose options are valid. */
+export interface ResolvedGroup {
+  readonly server: string
+  readonly options: UntypedProxyOptions
+  readonly exposedMessages: ReadonlyArray<ExposedMessage>
+  /** Creates an exposure with the group's options. */
+  readonly expose: (tag: string, kind: Exposure["kind"]) => Exposure
+  /** Creates the error for a problem with the group's options. */
+  readonly invalid: (problem: string) => TypeError
+}
+
+/** The rules of a group's limits, with their defaults. */
+const LIMIT_RULES = {
+  // The client applies the defaults of these two.
+  timeout: optional(positiveDuration),
+  timeToLive: optional(positiveDuration),
+  // It is long enough for a slow connection, and limits slow-body denial-of-service attacks.
+  bodyTimeoutMillis: optional(positiveDuration, 10_000),
+  // It exceeds the message size limit, because JSON is larger than the stored encoding.
+  maxBodyBytes: optional(positiveInteger, 10_000_000),
+  maxSubscriptions: optional(positiveInteger, 10_000),
+  maxSubscriptionBytes: optional(positiveInteger, 32_000_000),
+  // It limits how long a client keeps its access after losing its authorization.
+  subscriptionLifetimeMillis: optional(positiveDuration, 15 * 60_000),
+  // Load balancers commonly close connections that are silent for 30 seconds.
+  keepAliveMillis: optional(positiveDuration, 15_000)
+}
+
+/** Matches strings that need no escaping in a URL path. */
+export const PATH_SEGMENT = /^[\w-]+$/
+
+/** The value of `authorization` that allows all requests. */
+export const PUBLIC = "public"
+
+/**
+ * Returns the definition's name and its exposed messages. Throws a `TypeError` for invalid options. `middlewareTypeId`
+ * identifies the kind of middleware that `authorization` must be.
+ */
+export const resolveGroup = (
+  operation: string,
+  middlewareTypeId: string,
+  definition: Protocol<string, Messages>,
+  options: UntypedProxyOptions
+): ResolvedGroup => {
+  if (!isProtocol(definition)) {
+    throw new TypeError(`DgenProxy.${operation}: ${formatValue(definition)} is not a server definition or protocol`)
+  }
+  const { messages, name } = definition[ProtocolTypeId]
+  const invalid = (problem: string) => new TypeError(`DgenProxy.${operation}: ${name}: ${problem}`)
+  if (!Predicate.isObject(options)) throw invalid(`the options must be an object, not ${formatValue(options)}`)
+  validateAccessOptions(options, middlewareTypeId, invalid)
+  const limits = parseOrThrow(`DgenProxy.${operation}: ${name}`, LIMIT_RULES, options)
+  const tags = options.messages ?? (options.views === undefined && options.events === undefined ? undefined : [])
+  if (!Array.isArray(tags)) throw invalid(`messages must be an array of tags, not ${formatValue(tags)}`)
+  const { fromRequest = {}, idempotencyKey, tuid: { toTuid } } = options
+  const expose: ResolvedGroup["expose"] = (tag, kind) => ({ server: name, tag, kind, toTuid, idempotencyKey, limits })
+  validateSources(fromRequest, tags.map((tag) => (messages[tag] as Call<any, any, any>)?.payload), invalid)
+  return {
+    server: name,
+    options,
+    expose,
+    invalid,
+    exposedMessages: [...new Set<string>(tags)].map((tag) => {
+      const message = Object.hasOwn(messages, tag) ? messages[tag] as unknown as Call<any, any, any> : undefined
+      const kind: unknown = message?.[MessageTypeId]
+      if (message === undefined || (kind !== "call" && kind !== "cast")) {
+        throw invalid(`${formatValue(tag)} is not a call or cast of this server; only calls and casts can be exposed`)
+      }
+      const { completePayload, payload } = splitPayload(tag, message.payload, fromRequest, invalid)
+      return { ...message, exposure: { ...expose(tag, kind), completePayload }, payload }
+    })
+  }
+}
+
+const validateAccessOptions = (
+  { authorization, idempotencyKey, tuid }: UntypedProxyOptions,
+  middlewareTypeId: string,
+  invalid: (problem: string) => TypeError
+): void => {
+  // Omitting `authorization` must not make the server public.
+  if (authorization !== PUBLIC && !Predicate.hasProperty(authorization, middlewareTypeId)) {
+    const name = middlewareTypeId.slice(middlewareTypeId.lastIndexOf("/") + 1)
+    throw invalid(
+      `authorization must be a class created with ${name}.Service, or "${PUBLIC}", not ${formatValue(authorization)}`
+    )
+  }
+  if (!Predicate.isObject(tuid) || !Schema.isSchema(tuid.schema) || !Predicate.isFunction(tuid.toTuid)) {
+    throw invalid(`tuid must be an object with a schema and a toTuid function, not ${formatValue(tuid)}`)
+  }
+  if (idempotencyKey !== undefined && !Predicate.isFunction(idempotencyKey)) {
+    throw invalid(`idempotencyKey must be a function, not ${formatValue(idempotencyKey)}`)
+  }
+}
+
+/** An instance of an error class is an effect too, but one that can only fail. A callback that returns it means the value. */
+export const isComputation = (value: unknown): value is Effect.Effect<any, never, any> =>
+  Effect.isEffect(value) && !(value instanceof Error)
+
+/** Wraps the result of a user's callback in an effect, unless it already is one. A failure becomes a defect. */
+export const asEffect = <A>(value: A | Effect.Effect<A, never, any>): Effect.Effect<A, never, any> =>
+  isComputation(value) ? Effect.orDie(value) : Effect.succeed(value)

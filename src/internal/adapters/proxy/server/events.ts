@@ -1,0 +1,69 @@
+/**
+ * Serves an event log. A client receives only the events that the application's function returns, and only what the
+ * group's schema encodes. A function that throws or returns an invalid value, and an event that cannot be decoded, are
+ * internal errors. They end the stream after the events before them, so the client skips nothing.
+ */
+import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { isPeriodOver } from "../../../server/client/accessPeriod.ts"
+import type { EventEntry } from "../../../server/definition/events.ts"
+import { makeEventReader } from "../../../server/events/read.ts"
+import { LAST_EVENT_ID } from "../definition/events.ts"
+import { asEffect, type Exposure } from "../definition/options.ts"
+import type { IncomingRequest } from "./forward.ts"
+import { type Batch, type Element, END, type OpenReader, toElement } from "./subscriptions.ts"
+
+/**
+ * Converts a stored event to the event that clients receive, or returns `undefined` to hide it. It can return an effect that
+ * uses the services `R` of the authorization middleware.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export type EventMapper<Event, Exposed, R = never> = (
+  event: Event,
+  entry: EventEntry<Event>
+) => Exposed | undefined | Effect.Effect<Exposed | undefined, never, R>
+
+/** Validates the option `events` of a handler layer. Throws a `TypeError` that begins with `subject`. */
+export const checkEventMapper = (subject: string, events: unknown): EventMapper<unknown, unknown> | undefined => {
+  if (events === undefined || Predicate.isFunction(events)) return events as EventMapper<unknown, unknown> | undefined
+  throw new TypeError(`${subject}: events must be a function, not ${formatValue(events)}`)
+}
+
+/**
+ * Reads an event log for a subscription. A batch that ends with hidden events ends with their cursor, because the cursor of
+ * an earlier event expires with them. A stream from the end of the log begins with its cursor, so that it can be resumed.
+ */
+export const openEvents = (
+  exposure: Exposure,
+  { cursor, from }: IncomingRequest,
+  mapEvent: EventMapper<unknown, unknown>
+): OpenReader =>
+  Effect.fnUntraced(function*(target) {
+    const read = yield* makeEventReader(target, { cursor, from }, true)
+    let needsCursor = cursor === undefined && from === "end"
+    const expose = (entry: EventEntry<unknown>) =>
+      Effect.map(Effect.suspend(() => asEffect(mapEvent(entry.event, entry))), (event): Element => ({
+        ...event === undefined ? {} : toElement("the exposed event", exposure.event!, event),
+        cursor: entry.cursor
+      })) as Effect.Effect<Element>
+    return Effect.fnUntraced(function*(seen): Effect.fn.Return<Batch, unknown> {
+      const { advance, changed, cursor, entries, period } = yield* Effect.catchTag(read, "UndecodableEvent", Effect.die)
+      if (seen !== undefined && isPeriodOver(seen, period!)) return END
+      if (needsCursor) return { period, elements: [{ cursor: cursor() }], accept: () => needsCursor = false }
+      const all: Array<Element> = []
+      yield* Effect.forEach(entries, (entry) => Effect.map(expose(entry), (element) => all.push(element))).pipe(
+        Effect.catchCauseIf(() => all.length > 0, () => Effect.void)
+      )
+      const elements = all.filter(({ json }, index) => json !== undefined || index === all.length - 1)
+      return { period, elements, accept: () => advance(all.length), changed }
+    })
+  })
+
+/** Returns the cursor of an HTTP request. A reconnecting `EventSource` repeats its URL, so the header takes precedence. */
+export const cursorOfHttpRequest = (
+  headers: IncomingRequest["headers"],
+  query: { readonly cursor?: string | undefined } | undefined
+): string | undefined => headers[LAST_EVENT_ID] || query?.cursor || undefined

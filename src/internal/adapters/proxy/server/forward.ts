@@ -1,0 +1,80 @@
+/**
+ * Forwards a request to its server: computes the tuid, the payload and the idempotency key, and sends the message.
+ * A call waits for its reply with the usual timeout, and stops waiting if the client disconnects.
+ */
+import type * as Cause from "effect/Cause"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import type * as Headers from "effect/http/Headers"
+import type { BackendError } from "../../../../BackendError.ts"
+import type { StateError } from "../../../../StateCodec.ts"
+import type { Tenant } from "../../../../Tenant.ts"
+import { makeServerKeys } from "../../../server/client/client.ts"
+import { type Definition, DefinitionKey } from "../../../server/definition/model.ts"
+import { CurrentTenant } from "../../../store/tenant/service.ts"
+import { asEffect, type Exposure, type Limits } from "../definition/options.ts"
+import { sanitizeCause } from "./sanitizeErrors.ts"
+
+/** The part of a server's client that the proxy uses. */
+export interface ProxiedClient {
+  readonly call: (tag: string, payload: unknown, options: object) => Effect.Effect<unknown, unknown>
+  readonly cast: (tag: string, payload: unknown, options: object) => Effect.Effect<void, unknown>
+  readonly state: Effect.Effect<unknown, StateError | BackendError>
+}
+
+/** What the handlers of one layer share. */
+export interface Serving {
+  readonly service: {
+    readonly [DefinitionKey]: Definition
+    readonly client: (address: { readonly tuid: unknown }) => Effect.Effect<ProxiedClient, unknown, Tenant>
+  }
+  readonly tenant: Context.Context<Tenant>
+  /** The open subscriptions of each group. */
+  readonly openSubscriptions: Map<Limits, Set<{ readonly end: () => void }>>
+}
+
+export interface IncomingRequest {
+  readonly address: unknown
+  readonly payload: unknown
+  /** The cursor after which a subscription to an event log starts. */
+  readonly cursor: string | undefined
+  readonly from: "start" | "end" | undefined
+  readonly headers: Headers.Headers
+}
+
+const KEY_HEADER = "idempotency-key"
+
+/** `toTuid` takes its services from the request's fiber. */
+const findTuid = ({ toTuid }: Exposure, { address }: IncomingRequest) =>
+  Effect.suspend(() => asEffect(toTuid(address))) as Effect.Effect<unknown>
+
+/** Returns the client of the server that a request addresses, in the tenant of the serving layer. */
+export const openClient = ({ service, tenant }: Serving, exposure: Exposure, request: IncomingRequest) =>
+  Effect.flatMap(findTuid(exposure, request), (tuid) => Effect.provideContext(service.client({ tuid }), tenant))
+
+/** Like `openClient`, for a subscription, which reads the store itself. */
+export const openTarget = Effect.fnUntraced(function*(serving: Serving, exposure: Exposure, request: IncomingRequest) {
+  const [definition, tenant] = [serving.service[DefinitionKey], Context.get(serving.tenant, CurrentTenant)]
+  return { definition, tenant, keys: yield* makeServerKeys(definition, tenant, yield* findTuid(exposure, request)) }
+})
+
+/** Returns a function that replaces the failure of a request with the error that its client may see. */
+export const sanitizeFailure =
+  ({ server, tag }: Exposure, { address, headers }: IncomingRequest) =>
+  (cause: Cause.Cause<unknown>): Effect.Effect<never, unknown> =>
+    Effect.flatMap(sanitizeCause({ server, tag, address, key: headers[KEY_HEADER] }, cause), Effect.fail)
+
+/** Forwards a message. Fails only with sanitized errors. */
+export const forward = (serving: Serving, exposure: Exposure, incoming: IncomingRequest) => {
+  const { kind, limits: { timeout, timeToLive }, tag } = exposure
+  const request = { tag, address: incoming.address, payload: incoming.payload, headers: incoming.headers }
+  const send = Effect.gen(function*() {
+    const client = yield* openClient(serving, exposure, incoming)
+    const payload = exposure.completePayload ? yield* exposure.completePayload(request) : request.payload
+    const key = yield* asEffect(exposure.idempotencyKey?.({ ...request, payload }))
+    return kind === "call"
+      ? yield* client.call(tag, payload, { idempotencyKey: key, timeout, timeToLive })
+      : yield* client.cast(tag, payload, { idempotencyKey: key, timeToLive })
+  })
+  return Effect.catchCause(send, sanitizeFailure(exposure, incoming)) as Effect.Effect<unknown, unknown>
+}

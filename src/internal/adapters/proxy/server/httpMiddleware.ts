@@ -1,0 +1,148 @@
+/**
+ * The HTTP middleware of proxy endpoints. It first reads the whole request body, with size and time limits, and it
+ * converts schema failures to typed errors.
+ *
+ * 1. The body is read here and cached for later readers. `bodyTimeout` therefore covers only this read, and not the
+ *    wait for the server's reply.
+ * 2. Any downstream failure that is not an error of the endpoint is a defect. The client receives only its error id.
+ * 3. No cache may store the response to a `GET`, not even an error. It depends on the user and on `Last-Event-ID`.
+ * 4. For a subscription, the handler includes the authorization, which runs twice (`admission.ts`).
+ */
+import * as ByteSize from "effect/ByteSize"
+import * as Cause from "effect/Cause"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
+import type * as HttpApiEndpoint from "effect/http-api/HttpApiEndpoint"
+import { HttpApiSchemaError } from "effect/http-api/HttpApiError"
+import * as HttpEffect from "effect/http/HttpEffect"
+import { MaxBodySize } from "effect/http/HttpIncomingMessage"
+import * as HttpRouter from "effect/http/HttpRouter"
+import { HttpServerRequest } from "effect/http/HttpServerRequest"
+import * as HttpServerResponse from "effect/http/HttpServerResponse"
+import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { schemaErrorToProblem } from "../../../base/encoding/codec.ts"
+import * as Errors from "../../../server/definition/errors.ts"
+import { MessageExpired } from "../../../server/definition/messageErrors.ts"
+import { BodyTimeout, BodyTooLarge, StoreUnavailable, TooManySubscriptions } from "../definition/errors.ts"
+import { Exposed, type Exposure } from "../definition/options.ts"
+import { admit } from "./admission.ts"
+import { sanitizeCause } from "./sanitizeErrors.ts"
+
+/** Default `Retry-After` in seconds. A full queue or an unavailable store usually recovers within this time. */
+const RETRY_AFTER_SECONDS = 1
+
+/**
+ * `Retry-After` in seconds for `TooManyIdempotencyKeys`. It is longer because idempotency keys take hours to expire.
+ */
+const RETRY_AFTER_KEYS_SECONDS = 60
+
+const RETRYABLE_ERRORS: ReadonlyArray<new(fields: any) => object> = [
+  Errors.LockFenced,
+  Errors.QueueFull,
+  Errors.ServerStopped,
+  MessageExpired,
+  StoreUnavailable,
+  TooManySubscriptions
+]
+
+const retryAfter = (error: unknown): number | undefined => {
+  if (isInstanceOf(error, Errors.TooManyIdempotencyKeys)) return RETRY_AFTER_KEYS_SECONDS
+  return RETRYABLE_ERRORS.some((type) => isInstanceOf(error, type)) ? RETRY_AFTER_SECONDS : undefined
+}
+
+/**
+ * Reads the whole request body (invariant 1). Interrupting the read would destroy the socket, and the client would
+ * never receive the timeout error. The read therefore runs in a separate fiber, which lives until the request's scope
+ * closes.
+ */
+const readBody = Effect.fnUntraced(function*(exposure: Exposure, tuid: string) {
+  const { limits, server, tag } = exposure
+  const { text } = yield* HttpServerRequest
+  const processLimit = yield* MaxBodySize
+  const maxBodyBytes = Math.min(limits.maxBodyBytes, processLimit === undefined ? Infinity : Number(processLimit))
+  const problem = "the request body could not be read completely"
+  yield* text.pipe(
+    Effect.provideService(MaxBodySize, ByteSize.bytes(maxBodyBytes)),
+    Effect.mapError((error) =>
+      error.reason._tag === "RequestParseError" && error.reason.reason === "BodyTooLarge"
+        ? new BodyTooLarge({ server, tag, limitBytes: maxBodyBytes })
+        : new Errors.InvalidPayload({ server, tuid, tag, field: "", problem })
+    ),
+    Effect.forkScoped({ startImmediately: true }),
+    Effect.flatMap(Fiber.join),
+    Effect.timeoutOrElse({
+      duration: limits.bodyTimeoutMillis,
+      orElse: () => Effect.fail(new BodyTimeout({ server, tag, timeoutMillis: limits.bodyTimeoutMillis }))
+    })
+  )
+})
+
+/**
+ * Converts a schema failure in the request to an error of the endpoint. Returns `undefined` if the failure is in the
+ * response.
+ */
+const fromSchemaError = ({ server, tag }: Exposure, tuid: string, error: HttpApiSchemaError): unknown => {
+  const { field, problem } = schemaErrorToProblem(error.cause)
+  switch (error.kind) {
+    case "Params":
+      return new Errors.InvalidTuid({ server, problem })
+    case "Headers":
+    case "Query":
+      return new Errors.InvalidOption({ server, option: field, problem })
+    case "Payload":
+      return new Errors.InvalidPayload({ server, tuid, tag, field, problem })
+    default:
+      return undefined
+  }
+}
+
+/** The address as it appears in the request path. */
+const currentAddress = Effect.map(HttpRouter.RouteContext, ({ params }) => sanitizeText(params["tuid"] ?? ""))
+
+/** The implementation of `DgenProxy.HttpGuard`. */
+export const httpMiddleware = <A, E, R>(
+  handler: Effect.Effect<A, E, R>,
+  { endpoint }: { readonly endpoint: HttpApiEndpoint.Top }
+): Effect.Effect<A, any, R | HttpServerRequest | HttpRouter.RouteContext> => {
+  const exposure = Context.getUnsafe(endpoint.annotations as Context.Context<Exposed>, Exposed)
+  return Effect.flatMap(currentAddress, (address) => {
+    const guarded = endpoint.method === "GET"
+      ? Effect.andThen(forbidCaching, admit(exposure, endpoint.middlewares, handler))
+      : endpoint.payload.size > 0
+      ? Effect.andThen(readBody(exposure, address), handler)
+      : handler
+    return Effect.catchCause(
+      guarded,
+      (cause) => Effect.flatMap(Effect.tap(toResponseError(exposure, address, cause), setRetryAfter), Effect.fail)
+    ) as Effect.Effect<A, any, R | HttpServerRequest>
+  })
+}
+
+/** Invariant 3. A stream has set the header itself. */
+const forbidCaching = HttpEffect.appendPreResponseHandler((_, response) =>
+  Effect.succeed(
+    HttpServerResponse.setHeader(response, "cache-control", response.headers["cache-control"] ?? "no-store")
+  )
+)
+
+/** Sets the `Retry-After` header if the error is retryable. */
+const setRetryAfter = (error: unknown) => {
+  const seconds = retryAfter(error)
+  return seconds === undefined ?
+    Effect.void :
+    HttpEffect.appendPreResponseHandler((_, response) =>
+      Effect.succeed(HttpServerResponse.setHeader(response, "retry-after", String(seconds)))
+    )
+}
+
+/** Returns the error that the client receives for a failure. */
+const toResponseError = (exposure: Exposure, address: string, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
+  const request = { server: exposure.server, tag: exposure.tag, address, key: undefined }
+  const failure = cause.reasons.find((reason) => reason._tag === "Fail")
+  if (failure === undefined) return sanitizeCause(request, cause)
+  if (!HttpApiSchemaError.is(failure.error)) return Effect.succeed(failure.error)
+  const error = fromSchemaError(exposure, address, failure.error)
+  return error === undefined ? sanitizeCause(request, Cause.die(failure.error.cause)) : Effect.succeed(error)
+}

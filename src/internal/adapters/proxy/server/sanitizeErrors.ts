@@ -1,0 +1,143 @@
+/**
+ * Sanitizes errors before they are sent to a client. Internal details are logged, and the client receives an error id
+ * that identifies the log entry. Where an error names the server's id (its tuid), the client sees the address from its
+ * own request instead.
+ */
+import * as Cause from "effect/Cause"
+import * as Effect from "effect/Effect"
+import { BackendError } from "../../../../BackendError.ts"
+import { formatValue, isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import { logError } from "../../../base/telemetry/logging.ts"
+import * as Errors from "../../../server/definition/errors.ts"
+import { CursorExpired } from "../../../server/definition/eventErrors.ts"
+import { UniqueViolation } from "../../../server/definition/indexes.ts"
+import { MessageExpired, MessageRemoved } from "../../../server/definition/messageErrors.ts"
+import {
+  bodyErrors,
+  callErrors,
+  eventErrors,
+  findStatus,
+  InternalError,
+  readErrors,
+  StoreUnavailable
+} from "../definition/errors.ts"
+
+export interface FailedRequest {
+  readonly server: string
+  readonly tag: string
+  /** The address that the client sent. */
+  readonly address: unknown
+  /** The idempotency key that the client sent. */
+  readonly key: string | undefined
+}
+
+/** Length of an error id in bytes: too long to guess, but short enough to quote in a support request. */
+const ID_BYTES = 9
+
+/** Logs the cause with a new id, and returns the error that `makeError` builds from that id. */
+const logWithId = (
+  request: FailedRequest,
+  cause: Cause.Cause<unknown>,
+  makeError: (fields: Record<"server" | "tag" | "id", string>) => unknown
+): Effect.Effect<unknown> =>
+  Effect.suspend(() => {
+    const { address, server, tag } = request
+    const id = Bytes.toHex(globalThis.crypto.getRandomValues(new Uint8Array(ID_BYTES)))
+    const subject = `${server} ${formatValue(address)}`
+    const text = `${subject}: the proxied request for "${tag}" failed. The client received the error id ${id}`
+    return Effect.as(Effect.annotateLogs(logError(text, cause), { server, tag, id }), makeError({ server, tag, id }))
+  })
+
+/** Returns the error that may be sent to the client for a cause. An interruption is propagated unchanged. */
+export const sanitizeCause = (request: FailedRequest, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
+  const failure = cause.reasons.find((reason) => reason._tag === "Fail")
+  if (failure !== undefined) return sanitizeError(request, failure.error, cause)
+  return Cause.hasDies(cause) ? toInternalError(request, cause) : Effect.failCause(cause as Cause.Cause<never>)
+}
+
+const toInternalError = (request: FailedRequest, cause: Cause.Cause<unknown>): Effect.Effect<unknown> =>
+  logWithId(request, cause, (fields) => new InternalError(fields))
+
+/** The part of an error class that `copyError` uses. */
+type ErrorClass = (new(fields: any) => object) & { readonly fields: object }
+
+/** Returns a copy of an error with some fields replaced. */
+const copyError = (type: ErrorClass, error: unknown, values: object): unknown =>
+  new type({
+    ...Object.fromEntries(Object.keys(type.fields).map((field) => [field, (error as any)[field]])),
+    ...values
+  })
+
+/** Errors that indicate a bug in the serving application. */
+const INTERNAL_ERRORS: ReadonlyArray<ErrorClass> = [Errors.UnknownMessage, Errors.WouldDeadlock]
+
+const isInternalError = (error: unknown): boolean =>
+  INTERNAL_ERRORS.some((type) => isInstanceOf(error, type)) ||
+  (isInstanceOf(error, Errors.InvalidOption) && !CLIENT_OPTIONS.has(error.option))
+
+/** Returns the status of the error that `sanitizeCause` makes of one of the library's errors. */
+export const libraryStatus = (error: unknown): number | undefined => {
+  const fields = { server: "", tag: "", id: "" }
+  const sent = isInstanceOf(error, BackendError)
+    ? new StoreUnavailable(fields)
+    : isInternalError(error)
+    ? new InternalError(fields)
+    : error
+  return findStatus([...callErrors, ...readErrors, ...eventErrors, ...bodyErrors], sent)
+}
+
+/** Errors with a field that contains internal details. */
+const ERRORS_WITH_CAUSE: ReadonlyArray<readonly [ErrorClass, field: string]> = [
+  [Errors.HandlerCrashed, "cause"],
+  [Errors.DeadLettered, "cause"],
+  [Errors.ServerStopped, "reason"]
+]
+
+/** Errors whose only internal detail is the tuid. */
+const ERRORS_WITH_TUID: ReadonlyArray<ErrorClass> = [
+  Errors.CallTimeout,
+  Errors.InvalidPayload,
+  Errors.IdempotencyKeyReused,
+  Errors.Locked,
+  Errors.LockFenced,
+  Errors.PayloadTooLarge,
+  Errors.QueueFull,
+  Errors.ServerKilled,
+  Errors.TooManyIdempotencyKeys,
+  MessageExpired,
+  MessageRemoved,
+  UniqueViolation
+]
+
+const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
+  const tuid = formatValue(request.address)
+  if (isInstanceOf(error, BackendError)) return logWithId(request, cause, (fields) => new StoreUnavailable(fields))
+  if (isInternalError(error)) return toInternalError(request, cause)
+  const withCause = ERRORS_WITH_CAUSE.find(([type]) => isInstanceOf(error, type))
+  if (withCause !== undefined) {
+    const [type, field] = withCause
+    return logWithId(request, cause, ({ id }) => copyError(type, error, { tuid, [field]: `see the log for ${id}` }))
+  }
+  if (isInstanceOf(error, Errors.InvalidTuid)) {
+    return Effect.succeed(new Errors.InvalidTuid({ server: request.server, problem: BAD_ADDRESS }))
+  }
+  if (isInstanceOf(error, Errors.InvalidOption)) {
+    const problem = CLIENT_OPTIONS.get(error.option)!
+    return Effect.succeed(new Errors.InvalidOption({ server: request.server, option: error.option, problem }))
+  }
+  if (isInstanceOf(error, CursorExpired)) return Effect.succeed(new CursorExpired({ server: error.server, tuid }))
+  const type = ERRORS_WITH_TUID.find((type) => isInstanceOf(error, type))
+  // Any other error is a declared error of the call, and is sent unchanged.
+  if (type === undefined) return Effect.succeed(error)
+  const key = type === Errors.IdempotencyKeyReused ? { idempotencyKey: request.key ?? "" } : {}
+  return Effect.succeed(copyError(type, error, { tuid, ...key }))
+}
+
+/** The options that come from the client. Any other invalid option is a bug in the serving application. */
+const CLIENT_OPTIONS = new Map([
+  ["idempotencyKey", "must be 1 to 256 bytes long, including the caller's id"],
+  ["cursor", "must be the cursor of an event of this server"]
+])
+
+const BAD_ADDRESS = "the address does not map to a valid tuid"

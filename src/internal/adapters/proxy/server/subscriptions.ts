@@ -1,0 +1,275 @@
+/**
+ * Runs a subscription: it reads batches from a view or an event log, and gives them to a transport (`transports.ts`).
+ *
+ * Owner: the request's scope. The slot and the share of the budget outlive it until the last bytes have been sent.
+ *
+ * 1. A handler layer has at most `maxSubscriptions` open subscriptions per group.
+ * 2. A stream ends normally with its access period (rule L5), after its lifetime, and when the HTTP server or the
+ *    handler layer closes. If the client has stopped reading, the end cannot be sent, and the client is disconnected a
+ *    little later.
+ * 3. A batch is read only after the previous one has left the process. A batch for which the budget has no room is dropped
+ *    and read again later, so a waiting subscription holds no data (rule L6).
+ * 4. A client receives only sanitized errors, before and after the stream has begun.
+ * 5. The first read precedes the response. A client that has the response is therefore bound to an access period and a
+ *    position, and an expired cursor gets an error status: an `EventSource` would reconnect forever to a stream that fails.
+ *    It gives up after any error status, so other failures, and an outage, are left to the stream.
+ */
+import type { NonEmptyReadonlyArray } from "effect/Array"
+import * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import type * as Fiber from "effect/Fiber"
+import { memoize } from "effect/Function"
+import * as Latch from "effect/Latch"
+import * as Predicate from "effect/Predicate"
+import type * as Pull from "effect/Pull"
+import * as Random from "effect/Random"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import * as Scope from "effect/Scope"
+import { schemaErrorToProblem } from "../../../base/encoding/codec.ts"
+import { optionalReference } from "../../../base/runtime/optionalReference.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../../../base/runtime/sharedTimers.ts"
+import type { AccessPeriod } from "../../../server/client/accessPeriod.ts"
+import { describeMismatch } from "../../../server/client/payloadErrors.ts"
+import type { ClientTarget } from "../../../server/client/target.ts"
+import { TooManySubscriptions } from "../definition/errors.ts"
+import type { Exposure } from "../definition/options.ts"
+import { Share } from "./budget.ts"
+import { type Connection, findConnection, SHUTDOWN_GRACE_MILLIS } from "./connection.ts"
+import { type IncomingRequest, openTarget, sanitizeFailure, type Serving } from "./forward.ts"
+
+/** Time after the end of a subscription at which its client is disconnected (invariant 2). */
+const END_GRACE_MILLIS = 5_000
+
+/** The shortest lifetime, as a fraction of `subscriptionLifetime`. Clients that connect together then end apart. */
+const MIN_LIFETIME = 0.8
+
+/** Default time for which a request waits for its first read (invariant 5). */
+const FIRST_READ_TIMEOUT = "5 seconds"
+
+/** A client that has read less between two attempts to evict it counts as stalled. */
+const MIN_PROGRESS_BYTES = 64_000
+
+/** What a transport adds to the JSON text of an element, in bytes. */
+const ELEMENT_OVERHEAD_BYTES = 100
+
+/** A value of a view, an event with its cursor, or only a cursor. */
+export interface Element {
+  readonly value?: unknown
+  readonly json?: string
+  readonly cursor?: string
+}
+
+export interface Batch {
+  readonly elements: ReadonlyArray<Element>
+  /** The access period in which the elements were read. */
+  readonly period?: AccessPeriod | undefined
+  /** Moves the reader past the elements. Until then, it reads them again. */
+  readonly accept?: () => unknown
+  /** If there are no elements, this waits until that may be different. */
+  readonly changed?: Effect.Effect<void> | undefined
+  readonly isLast?: boolean
+}
+
+export const END: Batch = { elements: [], isLast: true }
+
+/** Reads the next batch. If the access period that the subscription has seen is over, it is the last and has no data. */
+type Reader = (seen: AccessPeriod | undefined) => Effect.Effect<Batch, unknown>
+
+export type OpenReader = (target: ClientTarget) => Effect.Effect<Reader, unknown, Scope.Scope>
+
+/** Accepts a request, and returns the pull of its elements. */
+export type Subscription = Effect.Effect<Pull.Pull<NonEmptyReadonlyArray<Element>, unknown>, unknown, Scope.Scope>
+
+/** What the two passes of a request share (`admission.ts`). */
+export interface Admission {
+  /** The request's scope, which outlives the first pass. */
+  readonly scope: Scope.Scope
+  /** The results of `DgenProxyServer.oncePerRequest`, by name. */
+  readonly results: Map<string, unknown>
+  /** Reads the next batch. The first pass sets it. */
+  read?: Effect.Effect<Batch, unknown>
+}
+
+/** `undefined` if the request has only one pass. */
+export const CurrentAdmission = optionalReference<Admission>("DgenProxy/Admission")
+
+const getEncoder = memoize((schema: Schema.Top) =>
+  Schema.encodeUnknownResult(Schema.toCodecJson(schema as Schema.Codec<unknown, unknown>))
+)
+
+/** Encodes a value. Throws a `TypeError` that begins with `subject` if it does not match the schema. */
+export const toElement = (subject: string, schema: Schema.Top, value: unknown) => {
+  const encoded = getEncoder(schema)(value)
+  if (Result.isSuccess(encoded)) return { value, json: JSON.stringify(encoded.success) }
+  throw new TypeError(describeMismatch(subject, schemaErrorToProblem(encoded.failure)))
+}
+
+const sizeOf = ({ elements }: Batch): number =>
+  elements.reduce((sum, { json = "" }) => sum + Buffer.byteLength(json) + ELEMENT_OVERHEAD_BYTES, 0)
+
+/** The part of a subscription that faces its client: its lifetime, its connection and its share of the budget. */
+class Outlet {
+  readonly ended = Latch.makeUnsafe(false)
+  readonly share: Share
+  readonly #fiber: Fiber.Fiber<unknown, unknown>
+  readonly #connection: Connection | undefined
+  readonly #cleanups: Array<() => void>
+  /** The position of the connection when the transport received the last batch. */
+  #position: number | undefined
+  /** The progress of the connection at the last batch or the last attempt to evict it. */
+  #acceptedBytes = 0
+
+  constructor(fiber: Fiber.Fiber<unknown, unknown>, maxBytes: number, lifetimeMillis: number, freeSlot: () => void) {
+    this.#fiber = fiber
+    this.#connection = findConnection(fiber.context)
+    this.share = new Share(maxBytes, fiber.getRef(Clock.Clock), () => this.#evict())
+    this.#cleanups = [freeSlot, () => this.share.release()]
+    this.#after(lifetimeMillis, () => this.end(END_GRACE_MILLIS))
+    if (this.#connection) this.#cleanups.push(this.#connection.onShutdown(() => this.end()))
+  }
+
+  /** Records that the transport receives a batch. */
+  beginWrite(): void {
+    this.#position = this.#connection?.position()
+    this.#acceptedBytes = this.#connection?.acceptedBytes() ?? 0
+  }
+
+  /**
+   * Waits until the last batch has been sent (invariant 3). An RPC transport writes it in another fiber, or collects it
+   * until the stream ends. Without a connection, the transport's request for more is the only sign that it has been sent.
+   */
+  readonly awaitSent: Effect.Effect<void> = Effect.andThen(
+    Effect.yieldNow,
+    Effect.callback((resume) =>
+      this.#whenSent(() => {
+        if (this.#connection === undefined || this.#isWritten()) this.share.release()
+        resume(Effect.void)
+      })
+    )
+  )
+
+  /** Invariant 2. */
+  end(graceMillis = SHUTDOWN_GRACE_MILLIS): void {
+    if (this.ended.isOpen()) return
+    this.#after(graceMillis, () => this.#abort())
+    this.ended.openUnsafe()
+  }
+
+  close(): void {
+    this.#whenSent(() => this.#dispose())
+  }
+
+  #whenSent(listener: () => void): void {
+    if (this.#connection === undefined) listener()
+    else this.#connection.whenSent(listener)
+  }
+
+  #isWritten(): boolean {
+    return this.#position !== this.#connection?.position()
+  }
+
+  #isSent(): boolean {
+    return this.#isWritten() && !this.#connection!.hasUnsentBytes()
+  }
+
+  #after(millis: number, run: () => void): void {
+    const fiber = this.#fiber
+    this.#cleanups.push(setSharedTimeout(fiber.getRef(Clock.Clock), fiber.context, millis, EXACT_RESOLUTION, run))
+  }
+
+  #evict(): void {
+    const before = this.#acceptedBytes
+    this.#acceptedBytes = this.#connection?.acceptedBytes() ?? 0
+    if (this.#isSent()) this.share.release()
+    else if (!this.#isWritten() || this.#acceptedBytes - before < MIN_PROGRESS_BYTES) this.#abort()
+  }
+
+  /** Only closing the connection frees its buffers. A WebSocket without unsent bytes stays open for its other requests. */
+  #abort(): void {
+    if (!this.#isSent()) this.#connection?.destroy()
+    this.#fiber.interruptUnsafe()
+    this.#dispose()
+  }
+
+  #dispose(): void {
+    for (const cleanup of this.#cleanups.splice(0)) cleanup()
+  }
+}
+
+/** Invariants 1 and 2. */
+const acquireOutlet = ({ openSubscriptions }: Serving, { limits, server, tag }: Exposure) => {
+  const { maxSubscriptionBytes: maxBytes, maxSubscriptions: max, subscriptionLifetimeMillis: lifetimeMillis } = limits
+  const open = openSubscriptions.get(limits) ?? new Set()
+  openSubscriptions.set(limits, open)
+  const acquire = Effect.flatMap(Random.nextBetween(MIN_LIFETIME, 1), (fraction) =>
+    Effect.withFiber((fiber) => {
+      if (open.size === max) return Effect.fail(new TooManySubscriptions({ server, tag, limit: max }))
+      const outlet: Outlet = new Outlet(fiber, maxBytes, fraction * lifetimeMillis, () => open.delete(outlet))
+      open.add(outlet)
+      return Effect.succeed(outlet)
+    }))
+  return Effect.acquireRelease(acquire, (outlet) => Effect.sync(() => outlet.close()))
+}
+
+/** Returns the pull of a subscription (invariant 3). It uses no generator, whose variables would retain a batch. */
+const makePull = (outlet: Outlet, read: Effect.Effect<Batch, unknown>) => {
+  const { awaitSent, ended, share } = outlet
+  let isOver = false
+  const deliver = ({ accept, changed = Effect.void, elements, isLast = false }: Batch): typeof next => {
+    accept?.()
+    isOver = isLast
+    if (elements.length === 0) return isLast ? Cause.done() : Effect.andThen(changed, next)
+    outlet.beginWrite()
+    return Effect.succeed(elements as NonEmptyReadonlyArray<Element>)
+  }
+  const readWithRoom = (reserved: number) =>
+    Effect.andThen(
+      share.awaitAdd(reserved),
+      Effect.flatMap(read, (batch) => (share.add(sizeOf(batch) - reserved), deliver(batch)))
+    )
+  const next: Pull.Pull<NonEmptyReadonlyArray<Element>, unknown> = Effect.flatMap(read, (batch) => {
+    const bytes = sizeOf(batch)
+    return share.tryAdd(bytes) ? deliver(batch) : readWithRoom(bytes)
+  })
+  return Effect.suspend(() =>
+    isOver ? Cause.done() : Effect.raceFirst(Effect.andThen(ended.await, Cause.done()), Effect.andThen(awaitSent, next))
+  )
+}
+
+/** Opens a subscription to the addressed server. */
+export const subscribe = (
+  serving: Serving,
+  exposure: Exposure,
+  incoming: IncomingRequest,
+  open: OpenReader
+): Subscription => {
+  const sanitize = sanitizeFailure(exposure, incoming)
+  const openReader = Effect.flatMap(openTarget(serving, exposure, incoming), open)
+  const start = Effect.gen(function*() {
+    const outlet = yield* acquireOutlet(serving, exposure)
+    const admission = yield* CurrentAdmission
+    // An HTTP response is streamed after the middleware has returned, so the pull takes its services along.
+    const services = yield* Effect.context()
+    const pull = (read: Effect.Effect<Batch, unknown>) =>
+      makePull(outlet, Effect.catchCause(Effect.provideContext(read, services), sanitize))
+    // @effect-diagnostics-next-line returnEffectInGen:off
+    if (admission?.read) return pull(admission.read)
+    const reader = yield* admission ? Scope.provide(openReader, admission.scope) : openReader
+    let seen: AccessPeriod | undefined
+    const read = Effect.map(Effect.suspend(() => reader(seen)), (batch) => {
+      if (batch.isLast !== true) seen = batch.period
+      return batch
+    })
+    yield* Effect.asVoid(read).pipe(
+      Effect.catchCauseIf((cause) => !Predicate.isTagged(Cause.squash(cause), "CursorExpired"), () => Effect.void),
+      Effect.timeoutOption(exposure.limits.timeout ?? FIRST_READ_TIMEOUT)
+    )
+    // A period that is first read after the second authorization may have begun after it, so the client must reconnect.
+    if (admission) admission.read = seen === undefined ? Effect.as(read, END) : read
+    // @effect-diagnostics-next-line returnEffectInGen:off
+    return admission ? Cause.done() : pull(read)
+  })
+  return Effect.catchCause(start, sanitize)
+}

@@ -1,0 +1,129 @@
+/**
+ * Serves views. A client receives only what a view's schema encodes: a view function that throws or returns an invalid
+ * value is an internal error.
+ *
+ * A function that returns a plain value has seen only the state, so its subscribers share that value. An effect can use the
+ * services of its request, such as the user, so neither the effect nor its result is ever shared (rule A2).
+ */
+import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
+import * as Latch from "effect/Latch"
+import * as Predicate from "effect/Predicate"
+import type * as Schema from "effect/Schema"
+import { hash } from "node:crypto"
+import type { StateError } from "../../../../StateCodec.ts"
+import { backendError } from "../../../backend/shared/errors.ts"
+import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { type AccessPeriod, isIncarnationOver, isPeriodOver } from "../../../server/client/accessPeriod.ts"
+import { type StateInPeriod, subscribeInPeriod } from "../../../server/client/changes.ts"
+import type * as Feed from "../../../store/tenant/feed.ts"
+import { ServerNotFound } from "../definition/errors.ts"
+import { asEffect, type Exposure, isComputation } from "../definition/options.ts"
+import { type IncomingRequest, openClient, sanitizeFailure, type Serving } from "./forward.ts"
+import { type Batch, type Element, END, type OpenReader, toElement } from "./subscriptions.ts"
+
+/** Default time limit of a read. It is the same as that of a call. */
+const READ_TIMEOUT = "5 seconds"
+
+/** The value of a view. Values are compared by the digest of their JSON text, so that no subscription retains the text. */
+interface ViewValue extends Element {
+  readonly digest: string
+}
+
+const MISSING: ViewValue = { value: null, json: "null", digest: "" }
+
+/** Computes a view's value for a group's schema, with the services of the current request. */
+export type View = (schema: Schema.Top, state: unknown) => Effect.Effect<ViewValue>
+
+/** Validates the option `views` of a handler layer. Throws a `TypeError` that begins with `subject`. */
+export const compileViews = (subject: string, views: unknown = {}): ReadonlyMap<string, View> => {
+  if (!Predicate.isObject(views)) {
+    throw new TypeError(`${subject}: views must be an object of functions, not ${formatValue(views)}`)
+  }
+  return new Map(
+    Object.entries(views).map(([name, project]) => {
+      if (Predicate.isFunction(project)) return [name, compileView(name, project as (state: unknown) => unknown)]
+      throw new TypeError(`${subject}: the view "${name}" must be a function, not ${formatValue(project)}`)
+    })
+  )
+}
+
+/** Throws a `TypeError` unless exactly the views that a group declares have functions. */
+export const requireSameViews = (
+  subject: string,
+  declared: ReadonlySet<string>,
+  views: ReadonlyMap<string, View>
+): void => {
+  const missing = [...declared].find((name) => !views.has(name))
+  if (missing !== undefined) throw new TypeError(`${subject}: the view "${missing}" has no function. Pass it in views`)
+  const unknown = [...views.keys()].find((name) => !declared.has(name))
+  if (unknown !== undefined) {
+    throw new TypeError(`${subject}: the group has no view "${unknown}". Declare its schema in the group's views`)
+  }
+}
+
+const compileView = (name: string, project: (state: unknown) => unknown): View => {
+  // The subscribers of a server receive the same state object.
+  const sharedValues = memoize((_schema: Schema.Top) => new WeakMap<object, ViewValue>())
+  const encode = (schema: Schema.Top, value: unknown): ViewValue => {
+    const element = toElement(`the view "${name}"`, schema, value)
+    return { ...element, digest: hash("sha256", element.json, "base64") }
+  }
+  return (schema, state) =>
+    Effect.suspend(() => {
+      const shared = sharedValues(schema).get(state as object)
+      if (shared !== undefined) return Effect.succeed(shared)
+      const result = project(state)
+      if (isComputation(result)) return Effect.map(asEffect(result), (value) => encode(schema, value))
+      const value = encode(schema, result)
+      if (Predicate.isObjectOrArray(state)) sharedValues(schema).set(state, value)
+      return Effect.succeed(value)
+    }) as Effect.Effect<ViewValue>
+}
+
+/** Returns the current value of a view. */
+export const readView = (
+  serving: Serving,
+  exposure: Exposure,
+  incoming: IncomingRequest,
+  view: View
+): Effect.Effect<unknown, unknown> => {
+  const { limits: { timeout = READ_TIMEOUT }, server, tag } = exposure
+  const timedOut = () => Effect.fail(backendError("Unavailable", "reading the view timed out"))
+  return openClient(serving, exposure, incoming).pipe(
+    Effect.flatMap(({ state }) => Effect.catchTag(state, "StateError", Effect.die)),
+    Effect.flatMap((state) =>
+      state === undefined
+        ? Effect.fail(new ServerNotFound({ server, tag, tuid: formatValue(incoming.address) }))
+        : Effect.map(view(exposure.view!, state), ({ value }) => value)
+    ),
+    Effect.timeoutOrElse({ duration: timeout, orElse: timedOut }),
+    Effect.catchCause(sanitizeFailure(exposure, incoming))
+  )
+}
+
+/** Reads a view's values for a subscription. The value is `null` while the server does not exist, and after its end. */
+export const openView = (exposure: Exposure, view: View): OpenReader =>
+  Effect.fnUntraced(function*(target) {
+    const hasChanged = Latch.makeUnsafe(false)
+    let latest: Feed.Update<StateInPeriod, StateError> | undefined
+    let sent: string | undefined
+    yield* subscribeInPeriod(target, (update) => {
+      latest = update
+      hasChanged.openUnsafe()
+    })
+    const toBatch = (period: AccessPeriod, value: ViewValue): Batch => {
+      const { digest } = value
+      const elements = digest === sent ? [] : [value]
+      return { period, elements, accept: () => sent = digest, changed: hasChanged.await }
+    }
+    return Effect.fnUntraced(function*(seen) {
+      if (latest === undefined) yield* hasChanged.await
+      hasChanged.closeUnsafe()
+      const { value: { period, state } } = yield* Effect.catchTag(latest!, "StateError", Effect.die)
+      if (seen !== undefined && isPeriodOver(seen, period)) {
+        return isIncarnationOver(seen, period) ? { ...toBatch(period, MISSING), isLast: true } : END
+      }
+      return toBatch(period, state.value === undefined ? MISSING : yield* view(exposure.view!, state.value))
+    })
+  })

@@ -1,0 +1,54 @@
+/**
+ * Speculative reads on the simulated store, with the behaviour of the networked drivers: an assumed read returns at
+ * once, and the transaction's next request validates all assumptions against its snapshot.
+ *
+ * Owner: one driver transaction.
+ */
+import * as Effect from "effect/Effect"
+import type { DriverTransaction, KeyRange, SpeculativeReads } from "../../../../Backend.ts"
+import type { BackendError } from "../../../../BackendError.ts"
+import { equalsBytes } from "../../../../Tuple.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import {
+  findSpeculativeRead,
+  isAssumedEmpty,
+  speculationConflictError,
+  type SpeculativeRead
+} from "../../shared/speculation.ts"
+
+export class SimulatedSpeculation implements SpeculativeReads {
+  readonly #driver: DriverTransaction
+  readonly #reads = new Map<string, SpeculativeRead>()
+  #hasStarted = false
+
+  constructor(driver: DriverTransaction) {
+    this.#driver = driver
+  }
+
+  assume(range: KeyRange, value: Uint8Array | undefined): boolean {
+    if (this.#hasStarted || this.find(range.begin) !== undefined) return false
+    this.#reads.set(Bytes.toLatin1(range.begin), { range, value })
+    return true
+  }
+
+  find(key: Uint8Array): SpeculativeRead | undefined {
+    return findSpeculativeRead(this.#reads, key)
+  }
+
+  isAssumedEmpty(range: KeyRange): boolean {
+    return isAssumedEmpty(this.#reads, range)
+  }
+
+  /** Precedes each request. Fails with `Conflict` if an assumption does not hold in the snapshot. */
+  validate(): Effect.Effect<void, BackendError> {
+    this.#hasStarted = true
+    return Effect.forEach(this.#reads.values(), (read) => this.#check(read), { discard: true })
+  }
+
+  #check({ range, value }: SpeculativeRead): Effect.Effect<void, BackendError> {
+    return Effect.flatMap(this.#driver.getRange(range.begin, range.end, { limit: 1, reverse: false }), ([row]) => {
+      const isValid = row === undefined || value === undefined ? row === value : equalsBytes(row.value, value)
+      return isValid ? Effect.void : Effect.fail(speculationConflictError())
+    })
+  }
+}

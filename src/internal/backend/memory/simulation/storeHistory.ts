@@ -1,0 +1,56 @@
+/**
+ * The simulated store, and copies of its earlier contents to which it can go back. Its versions keep growing, as the
+ * contract of `Timeline` in `Backend.ts` requires.
+ *
+ * Owner: the simulation.
+ */
+import type { CompactValue } from "../../../base/encoding/bytes.ts"
+import { AFTER_ALL_KEYS } from "../../embedded/changeSet.ts"
+import { SortedMap } from "../../embedded/sortedMap.ts"
+import { makeStore } from "../memory.ts"
+import type { SeededRandom } from "./random.ts"
+
+/** Maximum age of a copy to which a fault returns the store. */
+const MAX_REWIND_MILLIS = 60_000
+
+const MAX_COPIES = 256
+
+/** Half of the faults lose at most this many of the latest copies, as a failover loses only the last commits. */
+const RECENT_COPIES = 4
+
+export class StoreHistory {
+  readonly #rows = new SortedMap<CompactValue>()
+  readonly store = makeStore(this.#rows)
+  rewindCount = 0
+  #copies: Array<{ readonly millis: number; readonly restore: () => void }> = []
+  #copiedVersion = -1
+
+  /** Copies the store, and returns a function that restores the copy. */
+  backup(): () => void {
+    const copy = this.#rows.range("", AFTER_ALL_KEYS)
+    return () => {
+      this.#rows.clear()
+      for (const [key, value] of copy) this.#rows.set(key, value)
+      this.rewindCount++
+      this.store.onReplaced()
+    }
+  }
+
+  /** Keeps a copy for `rewind` if the store has changed. */
+  record(nowMillis: number): void {
+    if (this.store.version !== this.#copiedVersion) this.#copies.push({ millis: nowMillis, restore: this.backup() })
+    this.#copiedVersion = this.store.version
+    while (this.#copies.length > MAX_COPIES || (this.#copies[1]?.millis ?? Infinity) < nowMillis - MAX_REWIND_MILLIS) {
+      this.#copies.shift()
+    }
+  }
+
+  /** Restores one of the recorded copies, and returns the time at which it was made. */
+  rewind(random: SeededRandom): number {
+    const last = this.#copies.length - 1
+    this.#copies.length = 1 + random.between(random.chance(0.5) ? Math.max(0, last - RECENT_COPIES) : 0, last)
+    const { millis, restore } = this.#copies.at(-1)!
+    restore()
+    return millis
+  }
+}

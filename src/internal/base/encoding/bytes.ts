@@ -1,0 +1,233 @@
+/**
+ * Byte array helpers for hot paths.
+ *
+ * Keys are often converted to latin1 strings. A latin1 string has one code unit per byte, so it sorts like the bytes
+ * and can be used as a `Map` key.
+ */
+import type { KeyRange } from "../../../Tuple.ts"
+
+/**
+ * The native functions behind `Buffer#toString`. They accept any `Uint8Array`, which avoids allocating a `Buffer` per
+ * key.
+ */
+const { hexSlice, latin1Slice, latin1Write } = Buffer.prototype as unknown as {
+  hexSlice(this: Uint8Array, start: number, end: number): string
+  latin1Slice(this: Uint8Array, start: number, end: number): string
+  latin1Write(this: Uint8Array, text: string, start: number, length: number): number
+}
+
+/**
+ * Maximum size of a typed array that V8 stores on its heap. V8 moves such an array off the heap when code passes it to
+ * a native function, creates a view of it or reads its `buffer`. The move costs more than copying the array.
+ */
+const MAX_ON_HEAP_BYTES = 64
+
+/** Off-heap buffer into which a short array is copied before a native call. */
+const scratch = Buffer.allocUnsafeSlow(MAX_ON_HEAP_BYTES)
+
+/** A constructor that returns its argument, so that a subclass adds its fields to an existing object. */
+const IdentityConstructor = function(target: object) {
+  return target
+} as unknown as new(target: object) => object
+
+/**
+ * Caches a key's latin1 string in a private field, which is invisible to other code and much faster than
+ * `defineProperty`.
+ */
+class InternedKey extends IdentityConstructor {
+  readonly #latin1: string
+
+  constructor(key: Uint8Array, latin1: string) {
+    super(key)
+    this.#latin1 = latin1
+  }
+
+  static toLatin1(key: Uint8Array): string {
+    return #latin1 in key ? (key as InternedKey).#latin1 : prefixToLatin1(key, key.length)
+  }
+}
+
+/**
+ * Caches the latin1 string on a frequently used key, so that map lookups reuse the string and its hash. The key must
+ * not be interned already, and must never be modified.
+ */
+export const intern = (key: Uint8Array, latin1 = prefixToLatin1(key, key.length)): Uint8Array =>
+  new InternedKey(key, latin1) as unknown as Uint8Array
+
+/** Returns a key as a latin1 string. */
+export const toLatin1 = (key: Uint8Array): string => InternedKey.toLatin1(key)
+
+/** Returns the first `length` bytes as a latin1 string. */
+export const prefixToLatin1 = (bytes: Uint8Array, length: number): string => {
+  if (bytes.length > MAX_ON_HEAP_BYTES) return latin1Slice.call(bytes, 0, length)
+  scratch.set(bytes)
+  return latin1Slice.call(scratch, 0, length)
+}
+
+/** Returns the first `length` bytes, by default all, as a hexadecimal string. */
+export const toHex = (bytes: Uint8Array, length = bytes.length): string => {
+  if (bytes.length > MAX_ON_HEAP_BYTES) return hexSlice.call(bytes, 0, length)
+  scratch.set(bytes)
+  return hexSlice.call(scratch, 0, length)
+}
+
+/** Decodes a valid hexadecimal string. */
+export const fromHex = (hex: string): Uint8Array => new Uint8Array(Buffer.from(hex, "hex"))
+
+/** Returns a slice that may share memory with `bytes`, so the caller must modify neither. Short arrays are copied. */
+export const readonlySlice = (bytes: Uint8Array, begin: number, end = bytes.length): Uint8Array => {
+  if (begin === 0 && end >= bytes.length) return bytes
+  return bytes.length > MAX_ON_HEAP_BYTES ? bytes.subarray(begin, end) : bytes.slice(begin, end)
+}
+
+/**
+ * Returns the 32-bit FNV-1a hash of a string. It is suitable for sharding and for distinguishing a small number of
+ * keys.
+ */
+export const hash = (text: string, seed = 0x811c9dc5): number => {
+  let h = seed
+  for (let i = 0; i < text.length; i++) h = Math.imul(h ^ text.charCodeAt(i), 0x01000193)
+  return h >>> 0
+}
+
+/** Returns the bytes of a latin1 string. */
+export const fromLatin1 = (latin1: string): Uint8Array => {
+  const bytes = new Uint8Array(latin1.length)
+  for (let i = 0; i < latin1.length; i++) bytes[i] = latin1.charCodeAt(i)
+  return bytes
+}
+
+/** Returns the smallest key that is greater than `key`. */
+export const keyAfter = (key: Uint8Array): Uint8Array => {
+  const out = new Uint8Array(key.length + 1)
+  out.set(key)
+  return out
+}
+
+/** A range that contains exactly one key. `end` is computed on demand, because most callers only need `latin1`. */
+export class SingleKeyRange implements KeyRange {
+  readonly begin: Uint8Array
+  readonly latin1: string
+
+  constructor(key: Uint8Array, latin1: string) {
+    this.begin = key
+    this.latin1 = latin1
+  }
+
+  get end(): Uint8Array {
+    return keyAfter(this.begin)
+  }
+}
+
+export const singleKeyRange = (key: Uint8Array): SingleKeyRange => new SingleKeyRange(key, toLatin1(key))
+
+/** Writes a big-endian 32-bit integer. Avoids `DataView`, which would move a short array off the heap. */
+export const writeUint32 = (bytes: Uint8Array, offset: number, value: number): void => {
+  bytes[offset] = value >>> 24
+  bytes[offset + 1] = value >>> 16
+  bytes[offset + 2] = value >>> 8
+  bytes[offset + 3] = value
+}
+
+export const readUint32 = (bytes: Uint8Array, offset: number): number =>
+  ((bytes[offset]! << 24) | (bytes[offset + 1]! << 16) | (bytes[offset + 2]! << 8) | bytes[offset + 3]!) >>> 0
+
+const scratchView = new DataView(new ArrayBuffer(8))
+
+/**
+ * Returns a `DataView` of a copy of up to 8 bytes, for reading floats and 64-bit integers. It is valid until the next
+ * call.
+ */
+export const viewAt = (bytes: Uint8Array, offset: number, length = 8): DataView => {
+  for (let i = 0; i < length; i++) scratchView.setUint8(i, bytes[offset + i]!)
+  return scratchView
+}
+
+export const encodeFloat64 = (value: number): Uint8Array => {
+  const bytes = new Uint8Array(8)
+  new DataView(bytes.buffer).setFloat64(0, value)
+  return bytes
+}
+
+export const writeUint16 = (bytes: Uint8Array, offset: number, value: number): void => {
+  bytes[offset] = value >>> 8
+  bytes[offset + 1] = value
+}
+
+/**
+ * Returns an array that is safe to retain. A view is copied, because it would keep its whole backing buffer alive.
+ * Short arrays are always copied, because inspecting their `buffer` would move them off the heap.
+ */
+export const detach = (bytes: Uint8Array): Uint8Array =>
+  bytes.length > MAX_ON_HEAP_BYTES && bytes.buffer.byteLength === bytes.length ? bytes : new Uint8Array(bytes)
+
+/** A value in the form in which a backend retains it in memory. */
+export type CompactValue = Uint8Array | string
+
+/**
+ * Maximum size of a value that is retained as a latin1 string. Up to this size, a copy per read is cheaper than
+ * allocating and freeing a dedicated off-heap buffer.
+ */
+const MAX_COMPACT_STRING_BYTES = 1_024
+
+const NO_BYTES = new Uint8Array(0)
+
+/** Converts a value to a form that does not keep a larger backing buffer alive. */
+export const toCompact = (bytes: Uint8Array): CompactValue => {
+  if (bytes.length === 0) return NO_BYTES
+  return bytes.length > MAX_ON_HEAP_BYTES && bytes.length <= MAX_COMPACT_STRING_BYTES
+    ? prefixToLatin1(bytes, bytes.length)
+    : detach(bytes)
+}
+
+/** Converts a compact value back to bytes. The result may be pooled memory (see `allocUnsafe`). */
+export const fromCompact = (compact: CompactValue): Uint8Array => {
+  if (typeof compact !== "string") return compact
+  const bytes = allocUnsafe(compact.length)
+  latin1Write.call(bytes, compact, 0, compact.length)
+  return bytes
+}
+
+/**
+ * Allocates an array that the caller must fill completely. Long arrays are uninitialized views of Node's buffer pool,
+ * so they must not be retained or passed to application code.
+ */
+export const allocUnsafe = (length: number): Uint8Array => {
+  if (length <= MAX_ON_HEAP_BYTES) return new Uint8Array(length)
+  const { buffer, byteOffset } = Buffer.allocUnsafe(length)
+  return new Uint8Array(buffer, byteOffset, length)
+}
+
+/** Copies the first `length` bytes of a buffer. The result may be pooled memory (see `allocUnsafe`). */
+export const copyPrefix = (buffer: Buffer, length: number): Uint8Array => {
+  const copy = allocUnsafe(length)
+  if (length > MAX_ON_HEAP_BYTES) buffer.copy(copy, 0, 0, length)
+  else for (let i = 0; i < length; i++) copy[i] = buffer[i]!
+  return copy
+}
+
+/** Concatenates two arrays. The result may be pooled memory (see `allocUnsafe`). */
+export const concat = (a: Uint8Array, b: Uint8Array): Uint8Array => {
+  const out = allocUnsafe(a.length + b.length)
+  out.set(a)
+  out.set(b, a.length)
+  return out
+}
+
+/**
+ * Concatenates arrays. A single part is returned without a copy, so the caller must not modify the parts or the result.
+ */
+export const concatAll = (parts: ReadonlyArray<Uint8Array>): Uint8Array =>
+  parts.length === 1 ? parts[0]! : new Uint8Array(Buffer.concat(parts))
+
+/** Returns the index of the first element of the sorted `keys` that is greater than or equal to `key`. */
+export const lowerBound = (keys: ReadonlyArray<string>, key: string): number => {
+  let low = 0
+  let high = keys.length
+  while (low < high) {
+    const middle = (low + high) >> 1
+    if (keys[middle]! < key) low = middle + 1
+    else high = middle
+  }
+  return low
+}

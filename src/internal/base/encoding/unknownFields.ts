@@ -1,0 +1,238 @@
+/**
+ * Preserves stored fields that the current schema does not declare, typically because a newer application version wrote
+ * them. They are copied from the old JSON value to its replacement, at every struct level, so that old and new versions
+ * can run side by side.
+ *
+ * 1. A field is unknown if the struct that matches the data does not declare it. A declared field or a record entry
+ *    that is missing from the new value was removed on purpose, and is not restored.
+ * 2. A struct keeps its unknown fields as long as it has the same position and matches the same union member. In an
+ *    object, the position is the field name. In a list, items are matched by `id`, by equal known content, or by index
+ *    if the length is unchanged.
+ * 3. Preserved fields never change the value that the schema decodes.
+ */
+import { memoize } from "effect/Function"
+import * as Schema from "effect/Schema"
+import * as SchemaAST from "effect/SchemaAST"
+import { setOwnProperty } from "./msgpack.ts"
+
+/**
+ * The lazily computed structure of a schema's JSON form. It returns `undefined` for a schema that cannot contain a
+ * struct.
+ */
+export type SchemaShape = () => StructShape | ListShape | UnionShape | undefined
+
+interface StructShape {
+  readonly kind: "struct"
+  readonly fields: ReadonlyMap<string, SchemaShape>
+  /** The index signature of a record: which other keys it accepts, and the schema shape of their values. */
+  readonly rest: { readonly acceptsKey: (key: string) => boolean; readonly valueShape: SchemaShape } | undefined
+}
+
+interface ListShape {
+  readonly kind: "list"
+  readonly elements: ReadonlyArray<SchemaShape>
+  readonly rest: SchemaShape
+}
+
+interface UnionShape {
+  readonly kind: "union"
+  readonly members: ReadonlyArray<Member>
+}
+
+interface Member {
+  readonly shape: SchemaShape
+  /**
+   * Fields with a single literal value. In most unions, these fields identify the matching member without a full
+   * validation.
+   */
+  readonly discriminants: ReadonlyArray<readonly [field: string, value: unknown]>
+  readonly matches: (data: unknown) => boolean
+}
+
+type JsonObject = Record<string, unknown>
+
+const noShape: SchemaShape = () => undefined
+
+/** Returns the shape of a schema's JSON form, which is computed on first use. */
+export const getSchemaShape = (schema: Schema.Codec<any, any, never, never>): SchemaShape => {
+  let shape: SchemaShape | undefined
+  return () => (shape ??= getAstShape(SchemaAST.toEncoded(Schema.toCodecJson(schema).ast)))()
+}
+
+const getAstShape = memoize((ast: SchemaAST.AST): SchemaShape => {
+  let resolved: ReturnType<SchemaShape>
+  let isResolved = false
+  return () => {
+    if (!isResolved) {
+      isResolved = true
+      resolved = buildShape(ast)
+    }
+    return resolved
+  }
+})
+
+const buildShape = (ast: SchemaAST.AST): ReturnType<SchemaShape> => {
+  if (SchemaAST.isSuspend(ast)) return getAstShape(ast.thunk())()
+  if (SchemaAST.isObjects(ast)) return buildStructShape(ast)
+  if (SchemaAST.isArrays(ast)) {
+    return { kind: "list", elements: ast.elements.map(getAstShape), rest: ast.rest.map(getAstShape)[0] ?? noShape }
+  }
+  if (!SchemaAST.isUnion(ast)) return undefined
+  const members = ast.types.filter(isContainer).map((type) => ({
+    shape: getAstShape(type),
+    discriminants: findDiscriminants(type),
+    matches: Schema.is(Schema.make(type))
+  }))
+  return { kind: "union", members }
+}
+
+/** Returns whether a schema's JSON form can be a struct or a list. */
+const isContainer = (ast: SchemaAST.AST): boolean =>
+  SchemaAST.isObjects(ast) || SchemaAST.isArrays(ast) || SchemaAST.isUnion(ast) || SchemaAST.isSuspend(ast)
+
+const findDiscriminants = (ast: SchemaAST.AST): Member["discriminants"] =>
+  SchemaAST.isObjects(ast)
+    ? ast.propertySignatures.flatMap(({ name, type }) =>
+      SchemaAST.isLiteral(type) && !SchemaAST.isOptional(type) ? [[String(name), type.literal] as const] : []
+    )
+    : []
+
+const buildStructShape = (ast: SchemaAST.Objects): StructShape => {
+  const fields = new Map(ast.propertySignatures.map((field) => [String(field.name), getAstShape(field.type)]))
+  const indexes = ast.indexSignatures
+  if (indexes.length === 0) return { kind: "struct", fields, rest: undefined }
+  const tests = indexes.map(({ parameter }) => Schema.is(Schema.make(parameter)))
+  const valueShape = indexes.length === 1 ? getAstShape(indexes[0]!.type) : noShape
+  return { kind: "struct", fields, rest: { acceptsKey: (key) => tests.some((test) => test(key)), valueShape } }
+}
+
+const isJsonObject = (data: unknown): data is JsonObject =>
+  typeof data === "object" && data !== null && !Array.isArray(data) && !(data instanceof Uint8Array)
+
+/**
+ * Returns the struct or list shape that matches `data`. For a union, it selects the first matching member, as the
+ * decoder does.
+ */
+const resolveShape = (shape: SchemaShape, data: unknown): StructShape | ListShape | undefined => {
+  const found = shape()
+  switch (found?.kind) {
+    case "struct":
+      return isJsonObject(data) ? found : undefined
+    case "list":
+      return Array.isArray(data) ? found : undefined
+    case "union": {
+      if (!isJsonObject(data) && !Array.isArray(data)) return undefined
+      const candidates = found.members.filter(({ discriminants }) =>
+        discriminants.every(([field, value]) => (data as JsonObject)[field] === value)
+      )
+      const member = candidates.length === 1 ? candidates[0] : candidates.find(({ matches }) => matches(data))
+      return member === undefined ? undefined : resolveShape(member.shape, data)
+    }
+  }
+  return undefined
+}
+
+const elementShape = (shape: ListShape, index: number): SchemaShape => shape.elements[index] ?? shape.rest
+
+/** Returns the schema shape of a field, or `undefined` if the field is unknown (invariant 1). */
+const fieldShape = (shape: StructShape, key: string): SchemaShape | undefined =>
+  shape.fields.get(key) ?? (shape.rest?.acceptsKey(key) === true ? shape.rest.valueShape : undefined)
+
+/** Returns whether a JSON value contains an unknown field at any depth. */
+export const hasUnknownFields = (shape: SchemaShape, data: unknown): boolean => {
+  const target = resolveShape(shape, data)
+  if (target === undefined) return false
+  if (target.kind === "list") {
+    return (data as Array<unknown>).some((item, index) => hasUnknownFields(elementShape(target, index), item))
+  }
+  return Object.keys(data as JsonObject).some((key) => {
+    const part = fieldShape(target, key)
+    return part === undefined || hasUnknownFields(part, (data as JsonObject)[key])
+  })
+}
+
+/** Returns `next` with the unknown fields of `old` added. `old` is the stored value that `next` replaces. */
+export const preserveUnknownFields = (shape: SchemaShape, old: unknown, next: unknown): unknown => {
+  const target = resolveShape(shape, old)
+  if (target === undefined || resolveShape(shape, next) !== target) return next
+  return target.kind === "struct"
+    ? preserveInStruct(target, old as JsonObject, next as JsonObject)
+    : preserveInList(target, old as ReadonlyArray<unknown>, next as ReadonlyArray<unknown>)
+}
+
+const preserveInStruct = (shape: StructShape, old: JsonObject, next: JsonObject): JsonObject => {
+  const out: JsonObject = {}
+  for (const key of Object.keys(next)) {
+    const part = Object.hasOwn(old, key) ? fieldShape(shape, key) : undefined
+    setOwnProperty(out, key, part === undefined ? next[key] : preserveUnknownFields(part, old[key], next[key]))
+  }
+  for (const key of Object.keys(old)) {
+    if (!Object.hasOwn(next, key) && fieldShape(shape, key) === undefined) setOwnProperty(out, key, old[key])
+  }
+  return out
+}
+
+const preserveInList = (
+  shape: ListShape,
+  old: ReadonlyArray<unknown>,
+  next: ReadonlyArray<unknown>
+): ReadonlyArray<unknown> => {
+  const oldIndexes = matchItems(shape, old, next)
+  return next.map((item, index) => {
+    const oldIndex = index < shape.elements.length ? index : oldIndexes[index]
+    return oldIndex === undefined || oldIndex >= old.length
+      ? item
+      : preserveUnknownFields(elementShape(shape, index), old[oldIndex], item)
+  })
+}
+
+/** Returns, for each item of `next`, the index of the corresponding item in `old`, if there is one (invariant 2). */
+const matchItems = (
+  shape: ListShape,
+  old: ReadonlyArray<unknown>,
+  next: ReadonlyArray<unknown>
+): ReadonlyArray<number | undefined> => {
+  const indexesByIdentity = Map.groupBy(
+    old.keys(),
+    (index) => itemIdentity(stripUnknownFields(elementShape(shape, index), old[index]))
+  )
+  const found = next.map((item) => indexesByIdentity.get(itemIdentity(item))?.shift())
+  if (old.length !== next.length) return found
+  const taken = new Set(found)
+  return found.map((oldIndex, index) =>
+    oldIndex ?? (taken.has(index) || hasIdOrKey(next[index]) || hasIdOrKey(old[index]) ? undefined : index)
+  )
+}
+
+/** Returns a string that identifies a list item: its `id`, its key if it is a pair, or otherwise its whole content. */
+const itemIdentity = (item: unknown): string => {
+  if (isJsonObject(item) && typeof item.id === "string") return `id ${item.id}`
+  if (Array.isArray(item) && hasIdOrKey(item)) return `key ${JSON.stringify(item[0])}`
+  return `item ${JSON.stringify(item, sortKeys)}`
+}
+
+const hasIdOrKey = (item: unknown): boolean =>
+  isJsonObject(item)
+    ? typeof item.id === "string"
+    : Array.isArray(item) && ["string", "number"].includes(typeof item[0])
+
+/**
+ * A `JSON.stringify` replacer that sorts keys, because two versions of a struct can order the same fields differently.
+ */
+const sortKeys = (_: string, value: unknown): unknown =>
+  isJsonObject(value) ? Object.fromEntries(Object.entries(value).sort(([a], [b]) => a < b ? -1 : 1)) : value
+
+/** Returns a JSON value without its unknown fields. */
+const stripUnknownFields = (shape: SchemaShape, data: unknown): unknown => {
+  const target = resolveShape(shape, data)
+  if (target === undefined) return data
+  if (target.kind === "list") {
+    return (data as Array<unknown>).map((item, index) => stripUnknownFields(elementShape(target, index), item))
+  }
+  const out: JsonObject = {}
+  for (const [key, value] of Object.entries(data as JsonObject)) {
+    const part = fieldShape(target, key)
+    if (part !== undefined) setOwnProperty(out, key, stripUnknownFields(part, value))
+  }
+  return out
+}

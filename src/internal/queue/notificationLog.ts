@@ -1,0 +1,212 @@
+/**
+ * The notification log of a definition. It tells hosts which servers other processes have marked ready, so that a host
+ * reads only what is new instead of scanning the ready index. The log is only a hint: the ready index and the alarm
+ * index are the durable record of pending work.
+ *
+ * 1. A notification is either delivered to a host in the sender's process when the commit becomes visible, or is
+ *    appended to the log by that commit. The same commit changes a watch key that the server's host watches. A transaction
+ *    that ends with an unknown result also delivers its notifications, because a needless one costs only an empty turn.
+ * 2. An empty entry tells its reader that notifications may have been missed, so that it must scan the indexes.
+ * 3. Trimming replaces the oldest entries with one empty entry, under the key of the last of them. Exactly the readers
+ *    that have not reached that key see the empty entry.
+ * 4. Hosts trim the entries that they have read. Senders also trim the log, to `MAX_RETAINED_ENTRIES`, because no host
+ *    may be running (`store/tenant/logTrimmer.ts`).
+ */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import * as Bytes from "../base/encoding/bytes.ts"
+import { packValue, unpackValue } from "../base/encoding/codec.ts"
+import * as Counters from "../base/encoding/counters.ts"
+import * as Ranges from "../base/encoding/tuple/ranges.ts"
+import * as Key from "../store/table/key.ts"
+import * as Table from "../store/table/table.ts"
+import * as Value from "../store/table/value.ts"
+import { CurrentLocalHosts } from "../store/tenant/localHosts.ts"
+import { CurrentLogTrimmer } from "../store/tenant/logTrimmer.ts"
+import type { Attempt } from "../store/transaction/attempt.ts"
+import { commitBuffer } from "../store/transaction/commitBuffer.ts"
+import { nextEntryKey } from "../store/transaction/logCursor.ts"
+import { signalKey } from "../store/transaction/watch.ts"
+import { DefinitionSpace } from "./spaces.ts"
+
+/** Size of the tuids at which an entry is complete and the transaction starts another one. */
+const MAX_ENTRY_BYTES = 10_000
+
+/** Maximum number of shards that a transaction notifies separately. Beyond that, one write wakes all hosts. */
+const MAX_NOTIFIED_SHARDS = 4
+
+/** Number of entries that a sender's trim leaves. A host that is further behind must scan. */
+const MAX_RETAINED_ENTRIES = 500
+
+const MISSED_NOTIFICATIONS = new Uint8Array(0)
+
+/** A value is `[attempt id, earliest new alarm or null, packed tuids, delegations?]`, or empty (invariant 2). */
+export const NotificationLog = Table.make(DefinitionSpace, "log", {
+  key: [Key.versionstamp],
+  value: Value.bytes,
+  about: "The notification log: the servers that recent commits marked ready or delegated."
+})
+
+/**
+ * Every host watches `"all"`, which counts the notifications of transactions that span many shards. No host watches
+ * `"local"`, which counts those that were delivered within a process.
+ */
+export const WatchKeys = Table.make(DefinitionSpace, "watch", {
+  key: [Key.element("shard")],
+  value: Value.counter,
+  about: "The watch key of each shard, which counts its notifications.",
+  isHot: true
+})
+
+/** The keys of one definition. */
+export class IndexKeys extends Table.Instance<typeof DefinitionSpace> {
+  readonly name: string
+  readonly log = NotificationLog.prefixOf(this)
+  readonly #watchKeys: Record<string, Uint8Array> = {}
+
+  constructor(tenantPrefix: Uint8Array, name: string) {
+    super(DefinitionSpace.prefix(tenantPrefix, [name]))
+    this.name = name
+  }
+
+  watchKey(shard: number | "all" | "local"): Uint8Array {
+    return this.#watchKeys[shard] ??= WatchKeys.of(this).pack([shard])
+  }
+}
+
+interface NotifiedServer {
+  readonly indexes: IndexKeys
+  readonly packed: Uint8Array
+  readonly hash: number
+  readonly shard: number
+}
+
+interface Notification {
+  readonly server: NotifiedServer
+  /** The server's new alarm, or `undefined` if the server was marked ready. */
+  readonly alarmMillis: number | undefined
+}
+
+/** A request to run a server, for the first host of `route` (`host/delegator.ts`). */
+export interface DelegationRequest {
+  readonly packedTuid: Uint8Array
+  readonly route: ReadonlyArray<string>
+}
+
+/** The notifications of one transaction. */
+export interface LogEntry {
+  /** The value that the transaction wrote to the ready markers. */
+  readonly readyMarker: Uint8Array
+  /** The earliest alarm that the transaction set, or `Infinity`. */
+  readonly alarmMillis: number
+  readonly packedTuids: ReadonlyArray<Uint8Array>
+  readonly delegations: ReadonlyArray<DelegationRequest>
+}
+
+const append = (tx: Attempt, keys: IndexKeys, value: Uint8Array): void => {
+  const { bytes, position } = nextEntryKey(tx, keys.log)
+  tx.setVersionstampedKey(bytes, position, value)
+  Context.get(tx.keyspace.services, CurrentLogTrimmer)?.recordAppend(keys.log, limitLog)
+}
+
+/** Trims the log to its `count` latest entries (invariant 4). */
+export const limitLog = (tx: Attempt, log: Uint8Array, count = MAX_RETAINED_ENTRIES): Effect.Effect<void> =>
+  Effect.map(
+    tx.getRange(log, Ranges.endOf(log), { limit: count + 1, reverse: true, snapshot: true }),
+    (rows) => rows.length > count ? trimLog(tx, { log }, rows.at(-1)!.key) : undefined
+  )
+
+const incrementWatchKey = (tx: Attempt, key: Uint8Array, count: number): void => {
+  tx.add(key, Counters.encode(count))
+  signalKey(tx.keyspace, tx, key)
+}
+
+const appendNotifications = (tx: Attempt, keys: IndexKeys, notifications: ReadonlyArray<Notification>): void => {
+  const countsByShard = new Map<number, number>()
+  let earliestAlarm = Infinity
+  let tuids: Array<Uint8Array> = []
+  let bytes = 0
+  for (const [index, { alarmMillis, server }] of notifications.entries()) {
+    countsByShard.set(server.shard, (countsByShard.get(server.shard) ?? 0) + 1)
+    if (alarmMillis !== undefined) earliestAlarm = Math.min(earliestAlarm, alarmMillis)
+    else bytes += tuids[tuids.push(server.packed) - 1]!.length
+    if (bytes < MAX_ENTRY_BYTES && index < notifications.length - 1) continue
+    append(tx, keys, packValue([tx.attemptId, earliestAlarm === Infinity ? null : earliestAlarm, tuids]))
+    tuids = []
+    bytes = 0
+  }
+  if (countsByShard.size > MAX_NOTIFIED_SHARDS) return incrementWatchKey(tx, keys.watchKey("all"), notifications.length)
+  for (const [shard, count] of countsByShard) incrementWatchKey(tx, keys.watchKey(shard), count)
+}
+
+/** Delivers or logs the notifications for one definition (invariant 1). */
+const send = (tx: Attempt, keys: IndexKeys, notifications: ReadonlyArray<Notification>): void => {
+  const host = Context.get(tx.keyspace.services, CurrentLocalHosts)?.get(keys.name)
+  const local: Array<Notification> = []
+  const remote: Array<Notification> = []
+  for (const notification of notifications) {
+    const list = host?.isPreferred(notification.server.hash) === true ? local : remote
+    list.push(notification)
+  }
+  if (remote.length > 0) appendNotifications(tx, keys, remote)
+  if (host === undefined || local.length === 0) return
+  tx.add(keys.watchKey("local"), Counters.encode(local.length))
+  const deliver = () => {
+    for (const { alarmMillis, server } of local) {
+      if (alarmMillis === undefined) host.wake(server.packed, tx.attemptId)
+      else host.wakeAt(alarmMillis)
+    }
+  }
+  tx.onPreCommitted.push(deliver)
+  tx.onUnknownResult.push(deliver)
+}
+
+const pendingNotifications = commitBuffer<Notification>((tx, notifications) => {
+  for (const [keys, group] of Map.groupBy(notifications, ({ server }) => server.indexes)) send(tx, keys, group)
+})
+
+/** Notifies a server's host that the server is ready or, if `alarmMillis` is given, that it has a new alarm. */
+export const notifyHosts = (tx: Attempt, server: NotifiedServer, alarmMillis?: number): void =>
+  void pendingNotifications(tx).push({ server, alarmMillis })
+
+/** Makes all hosts scan the indexes (invariant 2). */
+export const requestScan = (tx: Attempt, keys: IndexKeys): void => {
+  append(tx, keys, MISSED_NOTIFICATIONS)
+  incrementWatchKey(tx, keys.watchKey("all"), 1)
+}
+
+/** Appends requests to run servers. All hosts read them, because a server's shard does not identify its delegate. */
+export const requestDelegations = (tx: Attempt, keys: IndexKeys, requests: ReadonlyArray<DelegationRequest>): void => {
+  if (requests.length === 0) return
+  const delegations = requests.map(({ packedTuid, route }) => [packedTuid, ...route.map(Bytes.fromLatin1)])
+  append(tx, keys, packValue([tx.attemptId, null, [], delegations]))
+  incrementWatchKey(tx, keys.watchKey("all"), 1)
+}
+
+/**
+ * Deletes the entries up to and including the entry with the key `last` (invariant 3). `begin` can be the `last` of an earlier
+ * trim, so that PostgreSQL does not visit the dead rows of that trim again (rule G5).
+ */
+export const trimLog = (tx: Attempt, keys: Pick<IndexKeys, "log">, last: Uint8Array, begin = keys.log): void => {
+  tx.clearRange(begin, last)
+  tx.set(last, MISSED_NOTIFICATIONS)
+}
+
+const isByteArrays = (value: unknown): value is ReadonlyArray<Uint8Array> =>
+  Array.isArray(value) && value.every((bytes) => bytes instanceof Uint8Array)
+
+/** Decodes an entry. Returns `undefined` if the entry is empty or damaged (invariant 2). */
+export const decodeLogEntry = (value: Uint8Array): LogEntry | undefined => {
+  const data = Result.getOrUndefined(unpackValue(value))
+  if (!Array.isArray(data)) return undefined
+  const [readyMarker, alarmMillis, packedTuids, requests = []] = data as ReadonlyArray<unknown>
+  const isValid = readyMarker instanceof Uint8Array && (alarmMillis === null || typeof alarmMillis === "number") &&
+    isByteArrays(packedTuids) && Array.isArray(requests) && requests.every(isByteArrays)
+  if (!isValid) return undefined
+  const delegations = requests.map(([packedTuid, ...ids]) => ({
+    packedTuid: packedTuid!,
+    route: ids.map((id) => Bytes.toLatin1(id))
+  }))
+  return { readyMarker, alarmMillis: alarmMillis ?? Infinity, packedTuids, delegations }
+}

@@ -1,0 +1,109 @@
+/**
+ * The ready index of a definition, and its list of servers.
+ *
+ * 1. A transaction that gives a hosted server work also writes its ready marker, with a unique value, and notifies the
+ *    server's host (rule H2). These are blind writes, so enqueues never conflict.
+ * 2. A transaction may clear a ready marker only if it has read to the end of the server's queue, has a read conflict on
+ *    the marker, and has not itself marked the server ready.
+ */
+import * as Tuple from "../../Tuple.ts"
+import * as Bytes from "../base/encoding/bytes.ts"
+import { unpackOrEmpty } from "../base/encoding/unpackOrEmpty.ts"
+import * as Key from "../store/table/key.ts"
+import * as Table from "../store/table/table.ts"
+import * as Value from "../store/table/value.ts"
+import type { Attempt } from "../store/transaction/attempt.ts"
+import { IndexKeys, notifyHosts } from "./notificationLog.ts"
+import { cachePerDefinition, DefinitionSpace } from "./spaces.ts"
+
+/**
+ * Number of shards per definition. Servers are placed on hosts by shard, and each host watches only its own shards, so
+ * a notification wakes one host. A single host watches all shards, which limits their number.
+ */
+export const SHARD_COUNT = 32
+
+export const ServerList = Table.make(DefinitionSpace, "list", {
+  key: [Key.tuid],
+  value: Value.empty,
+  about: "Every server that has a state."
+})
+
+export const ReadyMarkers = Table.make(DefinitionSpace, "ready", {
+  key: [Key.integer("shard"), Key.tuid],
+  value: Value.bytes,
+  about: "The ready index. A marker holds the id of the transaction attempt that wrote it.",
+  isHot: true
+})
+
+export { IndexKeys }
+
+export const getIndexKeys = cachePerDefinition((tenantPrefix, name) => new IndexKeys(tenantPrefix, name))
+
+/** Returns the key prefix of each shard's ready markers. */
+export const shardPrefixes = (indexes: IndexKeys): ReadonlyArray<Uint8Array> =>
+  Array.from({ length: SHARD_COUNT }, (_, shard) => ReadyMarkers.of(indexes).pack([shard]))
+
+/** Returns the FNV-1a hash of `bytes`, passed through a final bit mixer, as an unsigned 32-bit integer. */
+export const hash = (bytes: Uint8Array, seed?: number): number => {
+  let value = Bytes.hash(Bytes.toLatin1(bytes), seed)
+  value = Math.imul(value ^ (value >>> 16), 0x85ebca6b)
+  value = Math.imul(value ^ (value >>> 13), 0xc2b2ae35)
+  return (value ^ (value >>> 16)) >>> 0
+}
+
+/** The keys of one server in the indexes of its definition. Only hosted servers have a ready marker. */
+export class ServerRef {
+  readonly indexes: IndexKeys
+  readonly name: string
+  readonly tuid: Tuple.Tuple
+  #packed: Uint8Array | undefined
+  #hash: number | undefined
+  #readyKey: Uint8Array | undefined
+
+  constructor(indexes: IndexKeys, name: string, tuid: Tuple.Tuple) {
+    this.indexes = indexes
+    this.name = name
+    this.tuid = tuid
+  }
+
+  get packed(): Uint8Array {
+    return this.#packed ??= Bytes.intern(Tuple.pack(this.tuid))
+  }
+
+  /** The hash of the packed tuid, which determines the server's shard and its host. */
+  get hash(): number {
+    return this.#hash ??= hash(this.packed)
+  }
+
+  get shard(): number {
+    return this.hash % SHARD_COUNT
+  }
+
+  get readyKey(): Uint8Array {
+    return this.#readyKey ??= ReadyMarkers.of(this.indexes).pack([this.shard, this.tuid])
+  }
+}
+
+/** Marks a hosted server as ready and notifies its host (invariant 1). */
+export const markReady = (tx: Attempt, ref: ServerRef): void => {
+  if (tx.hasSet(ref.readyKey)) return
+  tx.set(ref.readyKey, tx.attemptId)
+  notifyHosts(tx, ref)
+}
+
+/**
+ * Clears a server's ready marker. The transaction must have read to the end of the queue (invariant 2). Returns
+ * `false`, and leaves the marker, if this transaction marked the server ready.
+ */
+export const clearReady = (tx: Attempt, { readyKey }: ServerRef): boolean => {
+  if (tx.hasSet(readyKey)) return false
+  tx.addReadConflict(Bytes.singleKeyRange(readyKey))
+  tx.clear(readyKey)
+  return true
+}
+
+/** Decodes the tuid that follows `prefix` in a key. */
+export const decodeIndexTuid = (key: Uint8Array, prefix: Uint8Array): Tuple.Tuple | undefined => {
+  const [tuid] = unpackOrEmpty(key, prefix)
+  return Array.isArray(tuid) && tuid.length > 0 ? tuid : undefined
+}

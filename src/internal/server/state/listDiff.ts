@@ -1,0 +1,149 @@
+/**
+ * Diffs a list of items with ids. An unchanged item costs one reference copy and one reference comparison. If items
+ * moved, all items between the first and the last change are also looked up by id.
+ *
+ * 1. The diff is computed against the previous array, which a handler may have mutated. Not every mutation can be
+ *    detected, but the written state is always readable: it has as many items as the list, each with a unique order
+ *    key.
+ */
+import { CodecError, type Path, Unstorable } from "../../base/encoding/codecError.ts"
+import { assignOrderKeys, longestIncreasing } from "./fractionalIndex.ts"
+import * as PersistentMap from "./persistentMap.ts"
+import { type ComponentsPlan, schemaMismatchError } from "./storagePlan.ts"
+import type { ComponentsDiff, ComponentsShape, ItemShape } from "./storedShape.ts"
+
+type List = ReadonlyArray<{ readonly id: string }>
+
+/** The problem that is reported when the previous value was mutated and no longer matches the store (invariant 1). */
+export const CHANGED_IN_PLACE = "the array was mutated in place. Modify a copy instead"
+
+/** Returns the diff from the stored list to `value`. Throws `CodecError` if `value` is not a valid list. */
+export const diffList = (
+  plan: ComponentsPlan,
+  previous: ComponentsShape | undefined,
+  value: unknown,
+  path: Path
+): ComponentsDiff => {
+  if (!Array.isArray(value) || value.length < plan.minLength) throw schemaMismatchError(plan.codec, value, path)
+  plan.check(value, path)
+  // Copy the array, because the handler still owns it and may mutate it.
+  const list = [...value]
+  const storedItems = previous?.items ?? PersistentMap.empty
+  const old = (previous?.value ?? []) as List
+  if (old.length !== storedItems.size) throw new CodecError(path, CHANGED_IN_PLACE)
+  const { added, differing, hasMoved, removed } = compare(plan, old, storedItems, list, path)
+  const orderAt = (index: number) => PersistentMap.get(storedItems, list[index].id)?.order
+  const orders = assignOrderKeys(
+    list.length,
+    hasMoved ? indexesToReorder(differing[0]!, differing.at(-1)!, orderAt) : added,
+    orderAt
+  )
+  // After a move, most differing items have only shifted to another index, so exclude the items whose stored value is
+  // unchanged.
+  const changedIndexes = hasMoved
+    ? differing.filter((index) => PersistentMap.get(storedItems, list[index].id)?.shape.value !== list[index])
+    : differing
+  const indexes = orders.size === 0 ? changedIndexes : [...new Set([...changedIndexes, ...orders.keys()])]
+  const items = indexes.map((index) => ({ id: list[index].id, order: orders.get(index), value: list[index] }))
+  const usedOrderKeys = usedOrderKeysAfter(previous, removed, items)
+  if (usedOrderKeys.size !== list.length || sizeAfter(storedItems, removed, items) !== list.length) {
+    throw new CodecError(path, CHANGED_IN_PLACE)
+  }
+  return {
+    removed,
+    items,
+    usedOrderKeys,
+    buildValue: (decoded) => {
+      indexes.forEach((index, i) => list[index] = decoded[i])
+      return list
+    }
+  }
+}
+
+/**
+ * Returns the number of stored items after a diff, or `undefined` if the diff is inconsistent with the store (invariant
+ * 1).
+ */
+const sizeAfter = (
+  storedItems: PersistentMap.PersistentMap<ItemShape>,
+  removed: ComponentsDiff["removed"],
+  items: ComponentsDiff["items"]
+): number | undefined => {
+  const isNew = (id: string) => PersistentMap.get(storedItems, id) === undefined
+  const ids = removed.concat(items.map(({ id }) => id))
+  if (removed.some(isNew) || new Set(ids).size < ids.length) return undefined
+  return storedItems.size - removed.length + ids.filter(isNew).length
+}
+
+const usedOrderKeysAfter = (
+  previous: ComponentsShape | undefined,
+  removed: ComponentsDiff["removed"],
+  items: ComponentsDiff["items"]
+): PersistentMap.PersistentMap<true> =>
+  PersistentMap.update<true>(previous?.usedOrderKeys ?? PersistentMap.empty, (put) => {
+    const reordered = items.filter(({ order }) => order !== undefined)
+    for (const id of removed.concat(reordered.map(({ id }) => id))) {
+      const old = previous && PersistentMap.get(previous.items, id)
+      if (old !== undefined) put(old.order, undefined)
+    }
+    for (const { order } of reordered) put(order!, true)
+  })
+
+/**
+ * Compares the old and the new list in one pass. The pass can skip old items. A skipped item has moved if it appears
+ * later in the new list. Otherwise it was removed.
+ */
+const compare = (
+  plan: ComponentsPlan,
+  old: List,
+  storedItems: PersistentMap.PersistentMap<ItemShape>,
+  list: List,
+  path: Path
+) => {
+  const differing: Array<number> = []
+  const added = new Map<string, number>()
+  const skipped = new Set<string>()
+  let hasMoved = false
+  let oldIndex = 0
+  for (let index = 0; index < list.length; index++) {
+    const same = countSame(old, oldIndex, list, index)
+    oldIndex += same
+    index += same
+    if (index === list.length) break
+    differing.push(index)
+    const id = list[index]?.id
+    if (typeof id !== "string") throw schemaMismatchError(plan.codec, list, path)
+    if (skipped.delete(id)) hasMoved = true
+    else if (PersistentMap.get(storedItems, id) === undefined) {
+      if (added.has(id)) throw duplicateIdError(id, path)
+      added.set(id, index)
+    } else {
+      while (oldIndex < old.length && old[oldIndex]!.id !== id) skipped.add(old[oldIndex++]!.id)
+      if (oldIndex++ === old.length) throw duplicateIdError(id, path)
+    }
+  }
+  while (oldIndex < old.length) skipped.add(old[oldIndex++]!.id)
+  return { differing, added: [...added.values()], hasMoved, removed: [...skipped] }
+}
+
+const countSame = (old: List, oldIndex: number, list: List, index: number): number => {
+  const maxCount = Math.min(old.length - oldIndex, list.length - index)
+  let count = 0
+  // `Object.is` is faster here than `===`, which would dereference each item to check whether it is a number.
+  while (count < maxCount && Object.is(old[oldIndex + count], list[index + count])) count++
+  return count
+}
+
+const duplicateIdError = (id: string, path: Path): CodecError =>
+  new Unstorable(path, `duplicate item id ${JSON.stringify(id)}. Ids must be unique within a list`)
+
+/** Returns the smallest set of indexes from `first` to `last` that need a new order key. */
+const indexesToReorder = (
+  first: number,
+  last: number,
+  orderAt: (index: number) => string | undefined
+): ReadonlyArray<number> => {
+  const orders = Array.from({ length: last - first + 1 }, (_, i) => orderAt(first + i))
+  const unmoved = longestIncreasing(orders.filter((order) => order !== undefined))
+  return orders.flatMap((order, i) => order !== undefined && unmoved.has(order) ? [] : first + i)
+}

@@ -1,0 +1,368 @@
+/**
+ * Writes the difference between a new state and the stored state.
+ *
+ * Each part of a state has one of three layouts: a term is one encoded value, assigns are stored field by field, and
+ * components are stored item by item. The plan (`storagePlan.ts`) gives the layout that a part should have. The stored
+ * shape (`storedShape.ts`) gives its current layout and value.
+ *
+ * 1. A part that is the same object as before (`Object.is`) is neither encoded nor compared. The cost of a write is the
+ *    changed parts, plus one pass over the references in each changed struct, record or array.
+ * 2. Writes are buffered, and applied to the transaction only after the whole state is encoded. A rejected state writes
+ *    nothing.
+ * 3. A changed part whose stored layout differs from the plan is cleared and rewritten in full.
+ * 4. A write returns the value that a subsequent read would return, and reuses the objects of unchanged parts.
+ * 5. Fields that the schema does not declare (unknown fields) are preserved. An unknown field with its own key is left
+ *    untouched. An unknown field inside a replaced part is copied to its replacement, even if the layout changes.
+ */
+import * as Result from "effect/Result"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { CodecError, type Path } from "../../base/encoding/codecError.ts"
+import { encodeMsgpack, setOwnProperty } from "../../base/encoding/msgpack.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { preserveUnknownFields } from "../../base/encoding/unknownFields.ts"
+import * as Chunks from "../../store/transaction/chunks.ts"
+import { diffMap } from "./hashMapDiff.ts"
+import { diffList } from "./listDiff.ts"
+import * as PersistentMap from "./persistentMap.ts"
+import * as Layout from "./read.ts"
+import {
+  type AssignsPlan,
+  type ComponentsPlan,
+  decode,
+  encode,
+  resolvePlan,
+  type StoragePlan,
+  type TermPlan
+} from "./storagePlan.ts"
+import {
+  type AssignsShape,
+  type ComponentsShape,
+  getItemId,
+  getUnknownData,
+  type ItemShape,
+  movedShape,
+  OMITTED,
+  retainIfUnknown,
+  type StoredShape,
+  type TermKeys,
+  type TermShape,
+  unknownEntry
+} from "./storedShape.ts"
+import { clearSubtree, type StateWriteSet } from "./writeSet.ts"
+
+/**
+ * Up to this many items are cleared one by one even if none remains. A clear of their whole range would also visit the dead
+ * rows of all earlier items, which PostgreSQL keeps while a snapshot is held (rule G5).
+ */
+const MAX_CLEARED_SINGLY = 100
+
+const onlyChunkKey = (prefix: Uint8Array): Uint8Array => Chunks.chunkKey(Layout.termKey(prefix), 1, 1)
+
+const clearStored = (writes: StateWriteSet, prefix: Uint8Array, shape: StoredShape): void => {
+  if (shape.kind === "absent" || shape.kind === "moved") return
+  if (shape.kind === "term" && shape.chunkCount === 1) writes.clear(onlyChunkKey(prefix))
+  else clearSubtree(writes, prefix)
+}
+
+/** Writes a value under `prefix`, replacing `previous`, and returns the new stored shape. */
+export const writeValue = (
+  writes: StateWriteSet,
+  plan: StoragePlan,
+  prefix: Uint8Array,
+  previous: StoredShape | undefined,
+  value: unknown,
+  path: Path
+): StoredShape => {
+  if (previous !== undefined && Object.is(previous.value, value)) return previous
+  const target = resolvePlan(plan, value)
+  const before = previous !== undefined && previous.kind !== target.kind ? undefined : previous
+  if (previous !== undefined && before === undefined) clearStored(writes, prefix, previous)
+  const unknownData = getUnknownData(previous)
+  switch (target.kind) {
+    case "term":
+      return writeTerm(writes, target, prefix, before as TermShape | undefined, unknownData, value, path)
+    case "assigns":
+      return writeAssigns(writes, target, prefix, before as AssignsShape | undefined, unknownData, value, path)
+    case "components":
+      return writeComponents(writes, target, prefix, before as ComponentsShape | undefined, unknownData, value, path)
+  }
+}
+
+// --- terms ---
+
+const writeTerm = (
+  writes: StateWriteSet,
+  plan: TermPlan,
+  prefix: Uint8Array,
+  previous: TermShape | undefined,
+  unknownData: unknown,
+  value: unknown,
+  path: Path
+): TermShape => {
+  const data = withUnknownFields(plan, unknownData, encode(plan.codec, value, path), path)
+  const keys = cachedKeys(plan, prefix, previous)
+  const { chunkCount, size } = writeData(writes, prefix, keys, previous, data, path)
+  const decoded = plan.isPrimitive && Object.is(data, value) ? value : decode(plan.codec, data, path)
+  return { kind: "term", size, value: decoded, chunkCount, unknownData: retainIfUnknown(plan.shape, data), keys }
+}
+
+/**
+ * Returns the keys to cache for a term. Terms inside collections cache none, because the keys would use more memory
+ * than the values.
+ */
+const cachedKeys = (plan: TermPlan, prefix: Uint8Array, previous: TermShape | undefined): TermKeys | undefined =>
+  previous === undefined || !plan.isSingleton
+    ? undefined
+    : previous.keys ??
+      { prefix: Bytes.detach(prefix), onlyChunk: Bytes.intern(Bytes.detach(onlyChunkKey(prefix))) }
+
+/**
+ * Returns `data` with the unknown fields of the part that it replaces (invariant 5). The fields are dropped if they
+ * would change the decoded value.
+ */
+const withUnknownFields = (plan: TermPlan, unknownData: unknown, data: unknown, path: Path): unknown => {
+  if (unknownData === undefined) return data
+  const preserved = preserveUnknownFields(plan.shape, unknownData, data)
+  const reencoded = Result.flatMap(plan.codec.decode(preserved), plan.codec.encode)
+  if (Result.isFailure(reencoded)) return data
+  return Bytes.toLatin1(encodeMsgpack(reencoded.success, path)) === Bytes.toLatin1(encodeMsgpack(data, path))
+    ? preserved
+    : data
+}
+
+const writeData = (
+  writes: StateWriteSet,
+  prefix: Uint8Array,
+  keys: TermKeys | undefined,
+  previous: TermShape | undefined,
+  data: unknown,
+  path: Path
+): Pick<TermShape, "chunkCount" | "size"> => {
+  const bytes = encodeMsgpack(data, path)
+  const chunkCount = Chunks.countChunks(bytes.length)
+  if (previous !== undefined && previous.chunkCount !== chunkCount) clearStored(writes, prefix, previous)
+  if (chunkCount === 1 && keys !== undefined) return { chunkCount, size: writes.set(keys.onlyChunk, bytes, path) }
+  let size = 0
+  Chunks.split(Layout.termKey(prefix), bytes, (key, chunk) => size += writes.set(key, chunk, path))
+  return { chunkCount, size }
+}
+
+// --- assigns ---
+
+const writeAssigns = (
+  writes: StateWriteSet,
+  plan: AssignsPlan,
+  prefix: Uint8Array,
+  previous: AssignsShape | undefined,
+  unknownData: unknown,
+  value: unknown,
+  path: Path
+): AssignsShape => {
+  const input = plan.toEntries(value, path)
+  let size = previous?.size ?? writes.set(Layout.assignsKey(prefix), EMPTY, path)
+  const entries = new Map<string, StoredShape>()
+  let changed = previous === undefined
+  let isInOrder = true
+  previous?.entries.forEach((shape, name) => {
+    if (plan.fields.has(name) || shape.value === OMITTED || isEnumerable(input, name)) {
+      return void entries.set(name, shape)
+    }
+    clearStored(writes, Layout.entryPrefix(prefix, name, path), shape)
+    size -= shape.size
+    changed = true
+  })
+  for (const name of entryNames(plan, input, path)) {
+    const stored = entries.get(name)
+    const isSame = hasProperty(input, name)
+      ? stored !== undefined && Object.is(stored.value, input[name])
+      : stored === undefined && previous !== undefined
+    if (isSame) continue
+    const shape = writeEntry(writes, plan, prefix, name, stored ?? movedShape(unknownData, name), input, path)
+    if (shape === stored) continue
+    changed = true
+    size += (shape?.size ?? 0) - (stored?.size ?? 0)
+    if (stored === undefined) isInOrder = false
+    if (shape === undefined) entries.delete(name)
+    else entries.set(name, shape)
+  }
+  if (unknownData !== undefined) {
+    for (const [name, data] of unknownEntries(plan, unknownData)) {
+      const childPrefix = Layout.entryPrefix(prefix, name, path)
+      const written = writeData(writes, childPrefix, undefined, undefined, data, [...path, name])
+      entries.set(name, unknownEntry(written.size))
+      size += written.size
+      isInOrder = false
+    }
+  }
+  return changed ? makeAssignsShape(plan, isInOrder ? entries : inStoreOrder(entries), size, path) : previous!
+}
+
+const EMPTY = new Uint8Array(0)
+
+/** Returns the unknown top-level fields of a part whose layout is changing to assigns (invariant 5). */
+const unknownEntries = (plan: AssignsPlan, unknownData: unknown): ReadonlyArray<readonly [string, unknown]> => {
+  const preserved = preserveUnknownFields(plan.shape, unknownData, {})
+  return Object.entries(preserved as Record<string, unknown>)
+}
+
+/** Tests for a property in the same way as `Schema` does. */
+const hasProperty = (value: object, name: string): boolean =>
+  name === "__proto__" ? Object.hasOwn(value, name) : name in value
+
+const isEnumerable = (value: object, name: PropertyKey): boolean =>
+  Object.prototype.propertyIsEnumerable.call(value, name)
+
+/**
+ * Returns all declared field names, present or not, followed by the other keys of `input`. Throws `CodecError` for a
+ * key that the schema does not allow.
+ */
+const entryNames = (plan: AssignsPlan, input: object, path: Path): ReadonlyArray<string> => {
+  for (const name of Object.getOwnPropertySymbols(input)) {
+    if (isEnumerable(input, name)) throw unexpectedKeyError(name, path)
+  }
+  let names: Array<string> | undefined
+  for (const name of Object.keys(input)) {
+    if (plan.fields.has(name)) continue
+    if (plan.rest === undefined) throw unexpectedKeyError(name, path)
+    names ??= [...plan.names]
+    names.push(name)
+  }
+  return names ?? plan.names
+}
+
+const unexpectedKeyError = (name: PropertyKey, path: Path): CodecError =>
+  new CodecError([...path, String(name)], "the schema does not declare this key")
+
+/**
+ * Writes one entry and returns its stored shape. If the entry is absent, checks that the schema allows its absence and
+ * applies any default.
+ */
+const writeEntry = (
+  writes: StateWriteSet,
+  plan: AssignsPlan,
+  prefix: Uint8Array,
+  name: string,
+  previous: StoredShape | undefined,
+  input: Record<string, unknown>,
+  parentPath: Path
+): StoredShape | undefined => {
+  const entry = plan.fields.get(name) ?? plan.rest!
+  const path = [...parentPath, name]
+  const childPrefix = (previous?.kind === "term" ? previous.keys?.prefix : undefined) ??
+    Layout.entryPrefix(prefix, name, path)
+  const isPresent = hasProperty(input, name)
+  if (isPresent && (entry.isStandalone || resolvePlan(entry.plan, input[name]).kind !== "term")) {
+    if (entry === plan.rest) plan.checkKey?.(name, parentPath)
+    return writeValue(writes, entry.plan, childPrefix, previous, input[name], path)
+  }
+  const singleEntry: Record<string, unknown> = {}
+  if (isPresent) setOwnProperty(singleEntry, name, input[name])
+  const data = encode(entry.codec, singleEntry, parentPath) as Record<string, unknown>
+  const decoded = decode(entry.codec, data, parentPath) as Record<string, unknown>
+  const isStored = Object.hasOwn(data, name)
+  const before = previous?.kind === "term" && isStored ? previous : undefined
+  if (previous !== undefined && before === undefined) clearStored(writes, childPrefix, previous)
+  const value = Object.hasOwn(decoded, name) ? decoded[name] : OMITTED
+  if (!isStored) return value === OMITTED ? undefined : { kind: "absent", size: 0, value }
+  const term = resolvePlan(entry.plan, input[name]) as TermPlan
+  const storedData = withUnknownFields(term, getUnknownData(previous), data[name], path)
+  const keys = cachedKeys(term, childPrefix, before)
+  const { chunkCount, size } = writeData(writes, childPrefix, keys, before, storedData, path)
+  return { kind: "term", size, value, chunkCount, unknownData: retainIfUnknown(term.shape, storedData), keys }
+}
+
+/**
+ * Builds the stored shape of assigns. Its value has the property order that a read would produce: declared fields in
+ * schema order, then other keys in store order (invariant 4).
+ */
+const makeAssignsShape = (
+  plan: AssignsPlan,
+  entries: ReadonlyMap<string, StoredShape>,
+  size: number,
+  path: Path
+): AssignsShape => {
+  const out: Record<string, unknown> = {}
+  for (const name of plan.names) putEntry(out, name, entries.get(name))
+  if (plan.rest !== undefined) {
+    for (const [name, shape] of entries) if (!plan.fields.has(name)) putEntry(out, name, shape)
+  }
+  return { kind: "assigns", size, value: plan.fromEntries(out, path), entries }
+}
+
+const putEntry = (out: Record<string, unknown>, name: string, shape: StoredShape | undefined): void => {
+  if (shape !== undefined && shape.value !== OMITTED) setOwnProperty(out, name, shape.value)
+}
+
+/** Below these code units, the order of JavaScript's strings is the order of their UTF-8 bytes. */
+const HIGH_UNITS = /[\ud800-\uffff]/
+
+const compareNames = (a: string, b: string): number =>
+  HIGH_UNITS.test(a + b) ? Tuple.compare([Layout.toElement(a)], [Layout.toElement(b)]) : a < b ? -1 : 1
+
+const inStoreOrder = (entries: ReadonlyMap<string, StoredShape>): ReadonlyMap<string, StoredShape> =>
+  new Map([...entries].sort(([a], [b]) => compareNames(a, b)))
+
+// --- components ---
+
+const writeComponents = (
+  writes: StateWriteSet,
+  plan: ComponentsPlan,
+  prefix: Uint8Array,
+  previous: ComponentsShape | undefined,
+  unknownData: unknown,
+  value: unknown,
+  path: Path
+): ComponentsShape => {
+  const diff = (plan.isMap ? diffMap : diffList)(plan, previous, value, path)
+  let size = previous?.size ?? writes.set(Layout.componentsKey(prefix), EMPTY, path)
+  if (previous !== undefined && diff.removed.length + diff.items.length === 0) return previous
+  const before: PersistentMap.PersistentMap<ItemShape> = previous?.items ?? PersistentMap.empty
+  if (diff.removed.length > MAX_CLEARED_SINGLY && diff.removed.length === before.size) {
+    // All items are removed, and one range clear is cheaper than one per item.
+    clearSubtree(writes, prefix)
+    return writeComponents(writes, plan, prefix, undefined, undefined, value, path)
+  }
+  const oldItemsById = itemsById(plan, unknownData)
+  const decoded: Array<unknown> = []
+  const items = PersistentMap.update(before, (put) => {
+    for (const id of diff.removed) {
+      const childPrefix = Layout.itemPrefix(prefix, id, path)
+      writes.clearRange(childPrefix, Ranges.endOf(childPrefix))
+      size -= itemSize(writes, childPrefix, id, PersistentMap.get(before, id))
+      put(id, undefined)
+    }
+    for (const { id, order, value } of diff.items) {
+      const old = PersistentMap.get(before, id)
+      const itemPath = [...path, id]
+      const childPrefix = Layout.itemPrefix(prefix, id, itemPath)
+      if (order !== undefined && order !== old?.order) writes.set(childPrefix, Bytes.fromLatin1(order), itemPath)
+      const previousShape = old?.shape ?? movedShape(oldItemsById, id)
+      const shape = writeValue(writes, plan.item, childPrefix, previousShape, value, itemPath)
+      if (order !== undefined || shape !== old!.shape) {
+        const item = { order: order ?? old!.order, shape }
+        size += itemSize(writes, childPrefix, id, item) - itemSize(writes, childPrefix, id, old)
+        put(id, item)
+      }
+      decoded.push(shape.value)
+    }
+  })
+  const out = diff.buildValue(decoded)
+  plan.check(out, path)
+  const { lastOrderKey, usedOrderKeys } = diff
+  return { kind: "components", size, value: out, items, lastOrderKey, usedOrderKeys }
+}
+
+/** Returns the size of an item's order key and value. */
+const itemSize = (writes: StateWriteSet, prefix: Uint8Array, id: string, item: ItemShape | undefined): number =>
+  item === undefined ? 0 : Layout.itemSize(writes.sizeOf(prefix, 0), id, item.order, item.shape.size)
+
+/** Returns the old items, keyed by id, of a list whose layout is changing to components (invariant 5). */
+const itemsById = (plan: ComponentsPlan, unknownData: unknown): Record<string, unknown> => {
+  const items: Record<string, unknown> = {}
+  for (const item of Array.isArray(unknownData) ? unknownData : []) {
+    const id = getItemId(plan, item)
+    if (typeof id === "string") setOwnProperty(items, id, item)
+  }
+  return items
+}

@@ -1,0 +1,153 @@
+/**
+ * Buffers the writes of a state update, so that they reach the transaction only if the whole update is valid. An update
+ * that is too large to write row by row is replaced with a rewrite of the whole state in packs (`packs.ts`).
+ */
+import {
+  KEY_LIMIT_BYTES,
+  KEY_PREFIX_ALLOWANCE_BYTES,
+  type KeyValue,
+  TRANSACTION_LIMIT_BYTES
+} from "../../../Backend.ts"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { type Path, Unstorable } from "../../base/encoding/codecError.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import * as Packs from "./packs.ts"
+import { rowSize } from "./read.ts"
+
+type Write =
+  | { readonly op: "set"; readonly key: Uint8Array; readonly value: Uint8Array }
+  | { readonly op: "clear"; readonly key: Uint8Array }
+  | { readonly op: "clearRange"; readonly begin: Uint8Array; readonly end: Uint8Array }
+
+/** The most that an update writes row by row. It leaves room for the transaction's later writes. */
+const MAX_UNPACKED_BYTES = 8_000_000
+
+/** The room that any update leaves for the header, the removal of messages and the commit marker. */
+const RESERVED_BYTES = 200_000
+
+/** The buffered writes of one state update, in order. No write clears a key that an earlier one has set. */
+export class StateWriteSet {
+  /** The bytes that the writes add to a transaction's size, as `Attempt` counts them. */
+  cost = 0
+  /** The packs of the state after the writes. */
+  packs = Packs.NO_PACKS
+  readonly #writes: Array<Write> = []
+  readonly #tenantPrefix: Uint8Array
+  readonly #prefix: Uint8Array
+
+  /** `prefix` is the key prefix of the state. The key size limit excludes `tenantPrefix`. */
+  constructor(tenantPrefix: Uint8Array, prefix: Uint8Array) {
+    this.#tenantPrefix = tenantPrefix
+    this.#prefix = prefix
+  }
+
+  /** Sets a row, and returns its contribution to the state's size. */
+  set(key: Uint8Array, value: Uint8Array, path: Path): number {
+    if (this.#keyCost(key) > KEY_LIMIT_BYTES) {
+      const limit = KEY_LIMIT_BYTES - KEY_PREFIX_ALLOWANCE_BYTES + this.#tenantPrefix.length
+      throw new Unstorable(
+        path,
+        `the key has ${key.length} bytes, but the limit is ${limit}. Shorten the names and ids in its path, or ` +
+          "store the value under one key with StateCodec.term"
+      )
+    }
+    this.#writes.push({ op: "set", key, value })
+    this.cost += 3 * this.#keyCost(key) + 1 + value.length
+    return this.sizeOf(key, value.length)
+  }
+
+  sizeOf(key: Uint8Array, valueLength: number): number {
+    return rowSize(this.#prefix, key, valueLength)
+  }
+
+  clear(key: Uint8Array): void {
+    this.#writes.push({ op: "clear", key })
+    this.cost += 4 * this.#keyCost(key) + 2
+  }
+
+  clearRange(begin: Uint8Array, end: Uint8Array): void {
+    this.#writes.push({ op: "clearRange", begin, end })
+    this.cost += 2 * (this.#keyCost(begin) + this.#keyCost(end))
+  }
+
+  /** Adds the writes that remove the changed rows from the stored packs. */
+  evictFrom(packs: ReadonlyArray<Packs.Pack>): void {
+    if (packs.length === 0) return
+    const remaining = Packs.evict(packs, this.#ranges())
+    remaining.forEach((pack, index) => {
+      if (pack.suffixes.length === 0) this.clear(pack.key)
+      else if (pack !== packs[index]) this.set(pack.key, pack.value, [])
+    })
+    this.packs = remaining.filter(({ suffixes }) => suffixes.length > 0)
+  }
+
+  /** Whether the writes are small enough that no alternative to them is needed. */
+  isSmall(tx: Attempt): boolean {
+    return this.cost <= MAX_UNPACKED_BYTES && this.fits(tx)
+  }
+
+  fits(tx: Attempt): boolean {
+    return tx.size + this.cost + RESERVED_BYTES <= TRANSACTION_LIMIT_BYTES
+  }
+
+  /** Returns the rows that a state with the unpacked `rows` has after these writes, in key order. */
+  appliedTo(rows: ReadonlyArray<KeyValue>): ReadonlyArray<KeyValue> {
+    const isChanged = new Uint8Array(rows.length)
+    if (rows.length > 0) {
+      const suffixes = rows.map(({ key }) => Packs.suffixOf(key, this.#prefix))
+      for (const range of this.#ranges()) Packs.forEachIndexIn(suffixes, range, (index) => isChanged[index] = 1)
+    }
+    const sets = this.#writes.filter((write) => write.op === "set").filter((row) => !Packs.isPack(row, this.#prefix))
+    return Packs.sortRows([...rows.filter((_, i) => isChanged[i] === 0), ...sets])
+  }
+
+  /** Returns other writes, which turn the `stored` rows into `rows` and touch only those that differ. */
+  toDifference(stored: ReadonlyArray<KeyValue>, rows: ReadonlyArray<KeyValue>): StateWriteSet {
+    const difference = new StateWriteSet(this.#tenantPrefix, this.#prefix)
+    const toWrite = new Map(rows.map((row) => [Bytes.toLatin1(row.key), row]))
+    for (const { key, value } of stored) {
+      const latin1 = Bytes.toLatin1(key)
+      const next = toWrite.get(latin1)
+      if (next === undefined) difference.clear(key)
+      else if (Tuple.equalsBytes(next.value, value)) toWrite.delete(latin1)
+    }
+    for (const { key, value } of toWrite.values()) difference.set(key, value, [])
+    return difference
+  }
+
+  /** Returns other writes, which replace the whole state with the ordered `rows`, in packs. */
+  toPacked(rows: ReadonlyArray<KeyValue>): StateWriteSet {
+    const packed = Packs.pack(rows, this.#prefix)
+    const rewrite = new StateWriteSet(this.#tenantPrefix, this.#prefix)
+    clearSubtree(rewrite, this.#prefix)
+    for (const { key, value } of packed.rows) rewrite.set(key, value, [])
+    rewrite.packs = packed.packs
+    return rewrite
+  }
+
+  apply(tx: Attempt): void {
+    for (const write of this.#writes) {
+      if (write.op === "set") tx.set(write.key, write.value)
+      else if (write.op === "clear") tx.clear(write.key)
+      else tx.clearRange(write.begin, write.end)
+    }
+  }
+
+  #keyCost(key: Uint8Array): number {
+    return key.length - this.#tenantPrefix.length + KEY_PREFIX_ALLOWANCE_BYTES
+  }
+
+  #ranges(): ReadonlyArray<Packs.SuffixRange> {
+    return this.#writes.map((write) => {
+      const low = Packs.suffixOf(write.op === "clearRange" ? write.begin : write.key, this.#prefix)
+      return [low, write.op === "clearRange" ? Packs.suffixOf(write.end, this.#prefix) : `${low}\0`]
+    })
+  }
+}
+
+/** Clears all keys under a prefix. */
+export const clearSubtree = (writes: StateWriteSet, prefix: Uint8Array): void => {
+  const { begin, end } = Tuple.range([], prefix)
+  writes.clearRange(begin, end)
+}

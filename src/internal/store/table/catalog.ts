@@ -1,0 +1,50 @@
+/** Finds the table of a stored key. */
+import type * as Tuple from "../../../Tuple.ts"
+import * as Key from "./key.ts"
+import { Rows } from "./rows.ts"
+import { type AnySpace, type AnyTable, Table } from "./table.ts"
+
+/** Returns the tables that some modules export. */
+export const tablesOf = (modules: ReadonlyArray<object>): ReadonlyArray<AnyTable> => [
+  ...new Set(modules.flatMap((module) => Object.values(module).filter((value) => value instanceof Table)))
+]
+
+const CONSTANT = ""
+
+const constants = (name: ReadonlyArray<string | number>): Key.Columns =>
+  name.map((constant) => Key.kind((element) => element === constant)(CONSTANT))
+
+const spaceColumns = (space: AnySpace | undefined): Key.Columns =>
+  space === undefined ? [] : [...spaceColumns(space.parent), ...constants(space.name), ...space.columns]
+
+/** The stored keys of a chunked value end with these columns (`store/transaction/chunks.ts`). */
+const CHUNK_COLUMNS = [Key.integer("chunk"), Key.integer("chunks")]
+
+export interface Location {
+  readonly table: AnyTable
+  /** The key elements of the table's space. */
+  readonly path: Tuple.Tuple
+  readonly rows: Rows<Tuple.Tuple, unknown>
+}
+
+/** Returns a function that finds the rows to which a key of a tenant belongs. */
+export const makeLocator = (tables: ReadonlyArray<AnyTable>) => {
+  const patterns = tables.map((table) => ({
+    table,
+    prefix: [...spaceColumns(table.space), ...constants(table.name)],
+    rest: table.value.isChunked ? [...table.columns, ...CHUNK_COLUMNS] : table.columns
+  }))
+  let latest = patterns.slice(0, 1)
+  return (tenant: Uint8Array, key: Uint8Array): Location | undefined => {
+    // Consecutive keys usually belong to one table.
+    for (const pattern of [...latest, ...patterns]) {
+      const { prefix, rest, table } = pattern
+      const found = Key.unpack(prefix, key, tenant.length)
+      if (found === undefined || Key.unpackAll(rest, key, found.offset) === undefined) continue
+      latest = [pattern]
+      const path = found.elements.filter((_, index) => prefix[index]!.label !== CONSTANT)
+      return { table, path, rows: new Rows(table, key.subarray(0, found.offset)) }
+    }
+    return undefined
+  }
+}

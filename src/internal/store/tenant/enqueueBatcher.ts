@@ -1,0 +1,242 @@
+/**
+ * Batches the concurrent enqueues of one tenant layer into shared transactions (rule R10).
+ *
+ * Owner: the tenant layer. If no transaction is in flight, an enqueue runs in its caller's fiber. Enqueues that arrive
+ * in the meantime wait, and form the next batch.
+ *
+ * 1. An enqueue completes when its commit is durable, or fails with the error that prevented the commit.
+ * 2. Enqueues are written in arrival order.
+ * 3. If one enqueue makes the transaction fail, only that enqueue fails: the members of the batch are retried
+ *    individually.
+ * 4. An interrupted enqueue that has not joined a batch is dropped. If it has joined one, it is still written, and the
+ *    interruption waits for the commit for a limited time (rule R27).
+ * 5. An enqueue can have a precheck, which runs in the transaction before the enqueue's writes. A failed precheck
+ *    rejects only its own enqueue. Prechecks run in order, and each sees the writes of earlier enqueues.
+ * 6. When the layer's scope closes, waiting and later enqueues fail with `Closed`. Transactions in flight continue
+ *    (`awaitTransactions`).
+ * 7. While enqueues are concurrent, the first one yields once before its batch starts. Callers that were resumed
+ *    together then share a transaction, instead of waiting for the commit of the first. A lone enqueue never yields.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import type * as Scope from "effect/Scope"
+import type { BackendError } from "../../../BackendError.ts"
+import { backendError } from "../../backend/shared/errors.ts"
+import { monotonicMillis } from "../../base/runtime/clock.ts"
+import { WaitGroup } from "../../base/runtime/waitGroup.ts"
+import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
+import { reportInternalError } from "../../base/telemetry/defects.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import { transact, type TransactionTarget } from "../transaction/retryLoop.ts"
+import { withAttempt } from "../transaction/service.ts"
+import { awaitInterruptedWrite } from "../transaction/storeWaits.ts"
+
+/**
+ * Maximum number of enqueues per transaction. The limit keeps latency low. Each enqueue also needs its own user
+ * version, and a transaction has only 65,535 of them.
+ */
+const MAX_BATCH_SIZE = 1_000
+
+const MAX_BATCH_BYTES = 1_000_000
+
+/** The error of a failed precheck. */
+interface Rejection {
+  readonly _tag: string
+}
+
+/** A check that can reject an enqueue. The `keys` that it reads are read for the whole batch at once. */
+export interface Precheck<E> {
+  readonly keys: ReadonlyArray<Uint8Array>
+  readonly run: (tx: Attempt) => Effect.Effect<void, E>
+}
+
+/** One enqueue: its writes, and an optional precheck that can reject it (invariant 5). */
+interface EnqueueRequest {
+  readonly write: (tx: Attempt) => void
+  readonly precheck: Precheck<Rejection> | undefined
+}
+
+interface Waiter extends EnqueueRequest {
+  readonly bytes: number
+  readonly done: (exit: Exit.Exit<void, BackendError | Rejection>) => void
+}
+
+/** The rejected requests of one transaction, with their errors. */
+type Rejections = ReadonlyMap<EnqueueRequest, Rejection>
+
+const NO_REJECTIONS: Rejections = new Map()
+
+export class EnqueueBatcher {
+  #waiters: Array<Waiter> = []
+  #busy = false
+  /** Whether the latest batch waited for another commit or had several members (invariant 7). */
+  #isConcurrent = false
+  #closed = false
+  /** The transactions and attempts that have not ended. */
+  readonly #inFlight = new WaitGroup()
+  readonly #clock: Clock.Clock
+  readonly #target: TransactionTarget
+  readonly #run: (effect: Effect.Effect<void>) => void
+
+  private constructor(target: TransactionTarget, context: Context.Context<never>) {
+    this.#target = target
+    this.#clock = Context.get(context, Clock.Clock)
+    this.#run = Effect.runForkWith(context)
+  }
+
+  static make(target: TransactionTarget): Effect.Effect<EnqueueBatcher, never, Scope.Scope> {
+    return Effect.contextWith((context) => {
+      const batcher = new EnqueueBatcher(target, context)
+      return Effect.as(Effect.addFinalizer(() => Effect.sync(() => batcher.#close())), batcher)
+    })
+  }
+
+  /** Runs `write` in a shared transaction unless `precheck` fails. `bytes` is the approximate size of the writes. */
+  enqueue<E extends Rejection = never>(
+    bytes: number,
+    write: EnqueueRequest["write"],
+    precheck?: Precheck<E>
+  ): Effect.Effect<void, BackendError | E> {
+    return withFinalizer((setFinalizer): Effect.Effect<void, BackendError | E> => {
+      if (this.#closed) return Effect.fail(closedError(this.#target))
+      const request: EnqueueRequest = { write, precheck }
+      if (this.#busy || this.#isConcurrent) return this.#wait(request, bytes) as Effect.Effect<void, BackendError | E>
+      this.#busy = true
+      setFinalizer(() => void this.#startNextBatch())
+      const result = Effect.flatMap(this.#commit([request]), (rejections) => resultFor(rejections, request))
+      return result as Effect.Effect<void, BackendError | E>
+    })
+  }
+
+  /** Completes when no transaction is in flight, including those that have outlasted their callers. */
+  get awaitTransactions(): Effect.Effect<void> {
+    return this.#inFlight.idle
+  }
+
+  /** The caller's fiber can yield before this effect starts, so the effect checks the batcher's state again. */
+  #wait(request: EnqueueRequest, bytes: number): Effect.Effect<void, BackendError | Rejection> {
+    return Effect.callback((resume) => {
+      if (this.#closed) return resume(Effect.fail(closedError(this.#target)))
+      let result: Exit.Exit<void, BackendError | Rejection> | undefined
+      const startMillis = monotonicMillis(this.#clock)
+      let onDone: (() => void) | undefined
+      const waiter: Waiter = {
+        write: request.write,
+        precheck: request.precheck,
+        bytes,
+        done: (exit) => {
+          result = exit
+          resume(exit)
+          onDone?.()
+        }
+      }
+      this.#waiters.push(waiter)
+      if (!this.#busy) {
+        this.#busy = true
+        this.#run(Effect.map(Effect.yieldNow, () => this.#startNextBatch(this.#waiters.length > 1)))
+      }
+      return Effect.suspend(() => {
+        const index = this.#waiters.indexOf(waiter)
+        if (index >= 0) this.#waiters.splice(index, 1)
+        if (index >= 0 || result !== undefined) return Effect.void
+        const done = Effect.callback<void>((resumeInterrupt) => {
+          onDone = () => resumeInterrupt(Effect.void)
+          if (result !== undefined) onDone()
+        })
+        return awaitInterruptedWrite(this.#target.backend, done, startMillis)
+      })
+    })
+  }
+
+  #commit(requests: ReadonlyArray<EnqueueRequest>): Effect.Effect<Rejections, BackendError> {
+    const body = withAttempt((tx) => {
+      // The commit of an attempt continues if the caller is interrupted.
+      this.#inFlight.enter()
+      tx.onEnd.push(() => this.#inFlight.leave())
+      return Effect.flatMapEager(
+        writeAll(tx, requests),
+        (rejections) => tx.failure === undefined ? Effect.succeed(rejections) : Effect.die(tx.failure)
+      )
+    })
+    return this.#inFlight.track(transact(this.#target, body))
+  }
+
+  /** Commits the next batch of waiters in a background fiber, or goes idle if there are none. */
+  #startNextBatch(isConcurrent = true): void {
+    if (this.#waiters.length === 0) {
+      this.#busy = false
+      return
+    }
+    this.#isConcurrent = isConcurrent
+    const batch = this.#takeBatch()
+    this.#run(Effect.flatMap(Effect.exit(this.#runBatch(batch)), (exit) => {
+      // Fail the remaining waiters. `done` has no effect on a waiter that has already completed.
+      if (Exit.isFailure(exit)) { for (const waiter of batch) waiter.done(exit) }
+      this.#startNextBatch()
+      return Exit.isSuccess(exit)
+        ? Effect.void
+        : reportInternalError("enqueue", "failed to enqueue a batch of messages", exit.cause)
+    }))
+  }
+
+  #takeBatch(): ReadonlyArray<Waiter> {
+    let bytes = 0
+    let count = 0
+    while (count < this.#waiters.length && count < MAX_BATCH_SIZE) {
+      bytes += this.#waiters[count]!.bytes
+      if (bytes > MAX_BATCH_BYTES && count > 0) break
+      count++
+    }
+    return this.#waiters.splice(0, count)
+  }
+
+  #runBatch(batch: ReadonlyArray<Waiter>): Effect.Effect<void> {
+    return Effect.flatMap(Effect.exit(this.#commit(batch)), (exit) => {
+      if (Exit.isFailure(exit) && batch.length > 1 && !failsWholeBatch(exit)) {
+        return Effect.forEach(batch, (waiter) => this.#runBatch([waiter]), { discard: true })
+      }
+      for (const waiter of batch) waiter.done(Exit.isSuccess(exit) ? resultFor(exit.value, waiter) : exit)
+      return Effect.void
+    })
+  }
+
+  #close(): void {
+    this.#closed = true
+    for (const waiter of this.#waiters.splice(0)) waiter.done(Exit.fail(closedError(this.#target)))
+  }
+}
+
+/** Writes the requests in order, skipping those whose precheck fails (invariant 5). */
+const writeAll = (tx: Attempt, requests: ReadonlyArray<EnqueueRequest>): Effect.Effect<Rejections> => {
+  if (requests.some(({ precheck }) => precheck !== undefined)) return writeChecked(tx, requests)
+  for (const { write } of requests) write(tx)
+  return Effect.succeed(NO_REJECTIONS)
+}
+
+const writeChecked = Effect.fnUntraced(function*(tx: Attempt, requests: ReadonlyArray<EnqueueRequest>) {
+  const rejections = new Map<EnqueueRequest, Rejection>()
+  yield* tx.prefetch(() => requests.length === 1 ? [] : requests.flatMap(({ precheck }) => precheck?.keys ?? []))
+  for (const request of requests) {
+    const checked = request.precheck && (yield* Effect.result(request.precheck.run(tx)))
+    if (checked?._tag === "Failure") rejections.set(request, checked.failure)
+    else request.write(tx)
+  }
+  return rejections
+})
+
+/** Returns the result of one request in a committed transaction. */
+const resultFor = (rejections: Rejections, request: EnqueueRequest): Exit.Exit<void, Rejection> => {
+  const rejection = rejections.get(request)
+  return rejection === undefined ? Exit.void : Exit.fail(rejection)
+}
+
+const closedError = ({ recovery }: TransactionTarget): BackendError =>
+  recovery?.finalError ?? backendError("Closed", "the tenant layer's scope is closed")
+
+/** Returns whether a failure comes from the store and not from an individual request (invariant 3). */
+const failsWholeBatch = (exit: Exit.Failure<unknown, BackendError>): boolean =>
+  exit.cause.reasons.some((reason) =>
+    reason._tag === "Fail" && (reason.error.isRetryable || reason.error.isMaybeCommitted)
+  )

@@ -1,0 +1,71 @@
+/**
+ * The registry through which background components tell `DgenTest.awaitIdle` and `Tenant.runUntilIdle` what they still
+ * have to do. Checks run only while one of those waits, so they may read the store.
+ *
+ * Owner: a check belongs to the scope of its component. All layers of one tenant on one store in this process share
+ * their checks.
+ */
+import type * as Clock from "effect/Clock"
+import * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
+import type * as Scope from "effect/Scope"
+import type { TestClock } from "effect/testing/TestClock"
+import type { Notifier } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import { equalsBytes } from "../../../Tuple.ts"
+import { addScoped } from "../../base/runtime/addScoped.ts"
+import type { TenantRuntime } from "./service.ts"
+
+/**
+ * Returns one line for each piece of work that is due and unfinished, such as `Cart ["ada"]: 2 messages are queued`. Work
+ * that is due later does not count.
+ */
+export type IdleCheck = Effect.Effect<ReadonlyArray<string>, BackendError>
+
+/**
+ * Returns the time at which a component next has work: a past time while it has some, and `Infinity` if it has none. It also
+ * does what a short-lived process cannot leave to others (rule A5). `run` is the scope of the `runUntilIdle` that asks.
+ */
+export type DueCheck = (run: Scope.Scope) => Effect.Effect<number, BackendError>
+
+/** The due time of work that is in progress. */
+export const NOW = -Infinity
+
+/** A short run waits for a retry within this time, because the next process would start again with the first delay and a whole batch. */
+export const MAX_AWAITED_RETRY_MILLIS = 1_000
+
+/** The due check of a component that has nothing to do until `dueMillis`, unless its idle check finds work. */
+export const dueUnlessBusy = (check: IdleCheck, dueMillis: () => number): DueCheck => () =>
+  Effect.map(check, (lines) => lines.length > 0 ? NOW : dueMillis())
+
+interface Registration {
+  readonly tenant: TenantRuntime
+  readonly check: IdleCheck
+  readonly due: DueCheck
+}
+
+const registrationsOf = memoize((_store: Notifier) => new Set<Registration>())
+
+/** Registers a component until the scope closes. */
+export const addIdleCheck = (
+  tenant: TenantRuntime,
+  check: IdleCheck,
+  due = dueUnlessBusy(check, () => Infinity)
+): Effect.Effect<void, never, Scope.Scope> =>
+  addScoped(registrationsOf(tenant.backend.notifier), { tenant, check, due })
+
+/** Returns the checks of all layers of a tenant in this process. */
+export const getIdleChecks = ({ backend, prefix }: TenantRuntime): ReadonlyArray<Registration> =>
+  [...registrationsOf(backend.notifier)].filter(({ tenant }) =>
+    equalsBytes(tenant.prefix, prefix) && !tenant.recovery.isStopped
+  )
+
+/** Work can pass from one component to another that was just checked, so one idle round proves nothing. */
+export const IDLE_ROUNDS = 2
+
+/** Sleeps in real time, also under a `TestClock`. */
+export const sleepLive = (clock: Clock.Clock & Partial<TestClock>, millis: number): Effect.Effect<void> => {
+  const delay = Effect.sleep(Duration.millis(millis))
+  return clock.withLive?.(delay) ?? delay
+}

@@ -1,0 +1,259 @@
+/**
+ * Renews the process record of a tenant layer, and deletes the keys of closed and expired layers. A tenant layer is one
+ * running `Tenant.layer`, identified by the unique id `instance`. It stores commit markers and undelivered replies under
+ * its own key prefix, and deletes them when its scope closes. If its process crashes, its record expires and another
+ * layer of the tenant deletes the keys.
+ *
+ * Owner: the tenant layer. The sweep fiber ends when the layer's scope closes.
+ *
+ * 1. Every commit marker and role is accompanied by the layer's record, written in the same commit or an earlier one. A
+ *    reply can be written after the layer has closed. The next sweep writes a record for it.
+ * 2. A layer renews its record when it causes a write under its prefix and the record is older than `RENEWAL_MILLIS`.
+ *    Other layers delete its keys only when the record is older than `EXPIRY_MILLIS`. This exceeds the maximum call
+ *    timeout, so no caller is still waiting for a deleted reply (rule R9).
+ * 3. A renewal triggers a sweep for expired layers, at most once per `RENEWAL_MILLIS`: a bounded transaction that resumes
+ *    where the previous sweep stopped. No layer renews on a timer. The record of a layer with roles names the heartbeat of
+ *    its backend layer, whose renewals count for it (`backendHeartbeat.ts`).
+ * 4. A commit that has started can write its marker after the layer has closed. The layer therefore keeps its record
+ *    while a marker is in use, and deletes its keys again when the last one is released. A closed layer creates each
+ *    marker again, which writes the record. A deletion that has not counted that marker then conflicts.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
+import type { BackendError } from "../../../BackendError.ts"
+import type * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
+import { completesWithin } from "../../base/runtime/clock.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { optionalReference } from "../../base/runtime/optionalReference.ts"
+import { logDebug } from "../../base/telemetry/logging.ts"
+import type { Attempt, Keyspace } from "../transaction/attempt.ts"
+import { runTransaction } from "../transaction/retryLoop.ts"
+import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
+import * as Heartbeat from "./backendHeartbeat.ts"
+import { processesPrefix, registryPrefix } from "./layout.ts"
+import { MAX_CALL_TIMEOUT_MILLIS } from "./limits.ts"
+import { Process, type ProcessRecord, Records, Roles } from "./processTables.ts"
+
+const RENEWAL_MILLIS = 10 * 60_000
+
+/** Age of a record at which its layer's keys are deleted. The hour allows for clock skew and for `RENEWAL_MILLIS`. */
+const EXPIRY_MILLIS = MAX_CALL_TIMEOUT_MILLIS + 60 * 60_000
+
+const MAX_LAYERS_PER_SWEEP = 100
+
+/** Time for which a closing layer waits for its sweep. Without it, layers that serve one request would never finish one. */
+const SWEEP_GRACE_MILLIS = 1_000
+
+/** Maximum number of roles in one read. */
+const MAX_ROLES = 10_000
+
+/** The module is loaded on demand, so that a tenant layer also runs where there is none. */
+const readHostname = (): string => globalThis.process?.getBuiltinModule?.("node:os").hostname() ?? ""
+
+const recordOf = (tenant: Uint8Array, instance: Uint8Array) => Records.in(tenant, [instance])
+
+/** Reads a record, with the time of its own last renewal or that of its heartbeat (invariant 3). */
+const readRecord = Effect.fnUntraced(
+  function*(tx: Attempt, instance: Uint8Array): Effect.fn.Return<ProcessRecord | undefined> {
+    const record = yield* recordOf(tx.prefix, instance).get(tx, [], true)
+    if (record?.heartbeat === undefined || tx.timeMillis - record.renewedMillis < Heartbeat.RENEWAL_MILLIS) {
+      return record
+    }
+    const millis = yield* Heartbeat.readRenewal(tx, record.heartbeat)
+    return { ...record, renewedMillis: Math.max(record.renewedMillis, millis) }
+  }
+)
+
+/** A layer that has roles. Its record is `undefined` if it is missing or damaged. */
+export interface Registered {
+  readonly instance: Uint8Array
+  readonly roles: ReadonlyArray<Tuple.Tuple>
+  readonly record: ProcessRecord | undefined
+}
+
+/** Reads whole layers from the registry, with snapshot reads. `next` is the key at which the unread part begins. */
+export const readRegistered = Effect.fnUntraced(function*(tx: Attempt, begin?: Uint8Array) {
+  const table = Roles.in(tx.prefix, [])
+  const rows = yield* table.range(tx, { begin, limit: MAX_ROLES, snapshot: true })
+  const groups = [...Map.groupBy(rows.flatMap(({ key }) => key ? [key] : []), ([id]) => Bytes.toLatin1(id)).values()]
+  const next = rows.length < MAX_ROLES
+    ? undefined
+    : groups.length > 1
+    ? table.pack([groups.pop()![0]![0]])
+    : Ranges.endOf(rows.at(-1)!.rawKey)
+  const records = yield* allReads(groups.map(([key]) => readRecord(tx, key![0])))
+  const layers = groups.map((keys, index): Registered => ({
+    instance: keys[0]![0],
+    roles: keys.map(([, role]) => unpackOrEmpty(role)),
+    record: records[index]
+  }))
+  return { layers, next }
+})
+
+const hasLostRoles = (tx: Attempt, record: ProcessRecord | undefined): boolean =>
+  record === undefined || tx.timeMillis - record.renewedMillis > Heartbeat.ROLE_EXPIRY_MILLIS
+
+/** Returns whether a layer that has stored a role has since closed or expired. */
+export const isGone = (tx: Attempt, instance: Uint8Array): Effect.Effect<boolean> =>
+  Effect.map(readRecord(tx, instance), (record) => hasLostRoles(tx, record))
+
+/** Deletes the roles of the layers that have expired or have no record. */
+export const sweepRoles = (tx: Attempt): Effect.Effect<void> =>
+  Effect.map(readRegistered(tx), ({ layers }) => {
+    for (const { instance, record } of layers) {
+      if (!hasLostRoles(tx, record)) continue
+      tx.addReadConflict(Bytes.singleKeyRange(recordOf(tx.prefix, instance).prefix))
+      Roles.in(tx.prefix, []).clear(tx, [instance])
+    }
+  })
+
+/** Deletes the keys of an expired layer. A layer without a readable record gets one, so that it can expire later. */
+const removeIfExpired = (tx: Attempt, instance: Uint8Array): Effect.Effect<void> => {
+  const row = recordOf(tx.prefix, instance)
+  const { timeMillis } = tx
+  return Effect.map(readRecord(tx, instance), (record) => {
+    if (record !== undefined && timeMillis - record.renewedMillis <= EXPIRY_MILLIS) return
+    tx.addReadConflict(Bytes.singleKeyRange(row.prefix))
+    if (record !== undefined) Process.clear(tx, [instance])
+    else row.set(tx, [], { hostname: "", pid: 0, startedMillis: timeMillis, renewedMillis: timeMillis })
+  })
+}
+
+/** The heartbeat of the current transaction's tenant layer. */
+export const CurrentProcessHeartbeat = optionalReference<ProcessHeartbeat>("tenant/ProcessHeartbeat")
+
+/** The heartbeat of one tenant layer. */
+export class ProcessHeartbeat {
+  /** The key of the record. */
+  readonly key: Uint8Array
+  /** The context in which the tenant layer was built. */
+  readonly context: Context.Context<never>
+  readonly shared: Heartbeat.BackendHeartbeat
+  /** Whether the layer may have roles in the store. */
+  hasRoles = false
+  readonly #target: Keyspace & { readonly commitMarkers: undefined }
+  readonly #instance: Uint8Array
+  readonly #startedMillis: number
+  #isClosed = false
+  /** The number of commit markers that a commit may still write (invariant 4). */
+  #markersInUse = 0
+  #writtenMillis = -Infinity
+  /** The epoch of the last renewal. The store may have lost a renewal of an earlier epoch. */
+  #epoch = 0
+  #sweptMillis = -Infinity
+  #cursor: string | undefined
+  #sweepFiber: Fiber.Fiber<void> | undefined
+
+  constructor(target: Keyspace, instance: Uint8Array, context: Context.Context<never>) {
+    this.context = context
+    this.shared = Heartbeat.BackendHeartbeat.of(target.backend, context)
+    // The sweep and the deregistration are idempotent, so they need no commit marker. A marker would also leave a key
+    // under the prefix that the deregistration deletes.
+    this.#target = { ...target, commitMarkers: undefined }
+    this.#instance = instance
+    this.#startedMillis = Context.get(context, Clock.Clock).currentTimeMillisUnsafe()
+    this.key = recordOf(target.prefix, instance).prefix
+  }
+
+  /** Returns the value of the record. */
+  encode(renewedMillis: number): Uint8Array {
+    const pid = globalThis.process?.pid ?? 0
+    const record = { hostname: readHostname(), pid, startedMillis: this.#startedMillis, renewedMillis }
+    const isNamed = this.hasRoles && !this.#isClosed
+    return Records.value.encode(isNamed ? { ...record, heartbeat: Bytes.fromLatin1(this.shared.id) } : record)
+  }
+
+  /** Writes the record, without causing a sweep. */
+  write(tx: Attempt): void {
+    tx.set(this.key, this.encode(tx.timeMillis))
+  }
+
+  renew(tx: Attempt): void {
+    const { epoch, timeMillis } = tx
+    this.write(tx)
+    tx.onCommit.push(() => this.onWritten(timeMillis, epoch))
+  }
+
+  /** Adds a renewal, if one is due, to a transaction that causes a write under the layer's prefix (invariant 2). */
+  renewIfDue(tx: Attempt): void {
+    if (tx.timeMillis - this.#writtenMillis >= RENEWAL_MILLIS || tx.epoch !== this.#epoch) this.renew(tx)
+  }
+
+  /** Records that a commit has renewed the record, and starts a sweep if one is due (invariant 3). */
+  onWritten(timeMillis: number, epoch: number): void {
+    this.#epoch = epoch
+    this.#writtenMillis = timeMillis
+    this.sweepIfDue(timeMillis)
+  }
+
+  sweepIfDue(timeMillis: number): void {
+    const isSweeping = this.#sweepFiber !== undefined && this.#sweepFiber.pollUnsafe() === undefined
+    if (this.#isClosed || isSweeping || Math.abs(timeMillis - this.#sweptMillis) < RENEWAL_MILLIS) return
+    this.#sweptMillis = timeMillis
+    const sweep = runTransaction(this.#target, (tx) => Effect.andThen(this.#sweep(tx), sweepRoles(tx)))
+    // A failure is only logged, because a later renewal starts a new sweep.
+    this.#sweepFiber = Effect.runForkWith(this.context)(
+      Effect.catchCause(sweep, (cause) => logDebug("failed to delete the keys of expired processes", cause))
+    )
+  }
+
+  get isClosed(): boolean {
+    return this.#isClosed
+  }
+
+  onMarkerAcquired(): void {
+    this.#markersInUse++
+  }
+
+  /** Invariant 4. */
+  onMarkerReleased(): void {
+    if (--this.#markersInUse === 0 && this.#isClosed) Effect.runForkWith(this.context)(this.close())
+  }
+
+  #sweep(tx: Attempt): Effect.Effect<void> {
+    const range = { begin: processesPrefix(tx.prefix), end: registryPrefix(tx.prefix) }
+    const page = Process.children(tx, [], { range, cursor: this.#cursor, limit: MAX_LAYERS_PER_SWEEP })
+    return Effect.flatMap(page, ({ cursor, items }) => {
+      tx.onCommit.push(() => void (this.#cursor = cursor))
+      return Effect.asVoid(allReads(items.flatMap(({ key }) => key ? [removeIfExpired(tx, key[0])] : [])))
+    })
+  }
+
+  close(): Effect.Effect<void> {
+    return Effect.suspend(() => {
+      this.#isClosed = true
+      if (this.#writtenMillis === -Infinity && !this.hasRoles) return Effect.void
+      const sweep = this.#sweepFiber
+      const clear = runTransaction(this.#target, (tx) => this.#clear(tx))
+      // The deletion does not wait for the sweep, because a shutdown has little time for the store.
+      const deletion: Effect.Effect<unknown, BackendError> = sweep === undefined || sweep.pollUnsafe() !== undefined
+        ? clear
+        : Effect.ensuring(
+          Effect.zip(clear, completesWithin(Fiber.await(sweep), SWEEP_GRACE_MILLIS), { concurrent: true }),
+          Fiber.interrupt(sweep)
+        )
+      return this.hasRoles
+        ? this.shared.withdraw(deletion)
+        : awaitStoreDuringShutdown(this.#target.backend, Effect.ignore(deletion))
+    })
+  }
+
+  /** The reads keep the layer of a removed tenant from committing, which would leave rows in a conflict log. */
+  #clear(tx: Attempt): Effect.Effect<void> {
+    const [id, roles] = [[this.#instance] as const, Roles.in(tx.prefix, [])]
+    const reads = allReads([Process.has(tx, id), this.hasRoles ? roles.has(tx, id, true) : Effect.succeed(false)])
+    return Effect.map(reads, ([hasKeys, hasRoles]) => {
+      if (hasRoles) roles.clear(tx, id)
+      if (!hasKeys) return
+      // Invariant 4.
+      tx.addReadConflict(Bytes.singleKeyRange(this.key))
+      Process.clear(tx, id)
+      if (this.#markersInUse > 0) this.write(tx)
+    })
+  }
+}

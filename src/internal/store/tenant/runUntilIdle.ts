@@ -1,0 +1,51 @@
+/**
+ * Waits until a tenant layer's components have no due work (rule A5, `docs/decisions/0037-loops-and-runtime.md`). Their own loops
+ * do the work. This module only asks them, in rounds, when they next have some.
+ *
+ * Owner: the calling fiber. The end of the call closes the scope that the checks receive.
+ *
+ * 1. The layer is idle after `IDLE_ROUNDS` rounds without due work in which its backend has written nothing. Unrelated
+ *    transactions can write all the time, so `MAX_IDLE_ROUNDS` rounds without due work suffice too.
+ * 2. A failed round is repeated. At the timeout, the call fails if the last round has failed.
+ */
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import type * as Scope from "effect/Scope"
+import type { BackendError } from "../../../BackendError.ts"
+import { transact } from "../transaction/retryLoop.ts"
+import { observeWrites } from "../transaction/storeWaits.ts"
+import { getIdleChecks, IDLE_ROUNDS, NOW, sleepLive } from "./idleChecks.ts"
+import type { TenantRuntime } from "./service.ts"
+
+const MAX_IDLE_ROUNDS = 10
+
+/** The pause between two rounds doubles up to this time while work is due, so that the checks do not slow that work. */
+const MAX_PAUSE_MILLIS = 128
+
+/** Returns the time of the next due work, or `Infinity`. At the timeout, that is the current time. */
+export const runUntilIdle = Effect.fnUntraced(function*(tenant: TenantRuntime, timeoutMillis: number) {
+  const clock = yield* Clock.Clock
+  let round: Result.Result<ReadonlyArray<number>, BackendError> = Result.succeed([])
+  const wait = Effect.fnUntraced(function*(run: Scope.Scope) {
+    for (let pauseMillis = 1, idleRounds = 0, quietRounds = 0;;) {
+      const hasWritten = observeWrites(tenant.backend)
+      yield* sleepLive(clock, pauseMillis)
+      const checks = getIdleChecks(tenant).filter((entry) => entry.tenant.instance === tenant.instance)
+      // A layer that has stopped has no checks, and this transaction then fails with the reason.
+      if (tenant.recovery.isStopped) yield* transact(tenant, Effect.void)
+      round = yield* Effect.result(Effect.forEach(checks, ({ due }) => due(run), { concurrency: 16 }))
+      const dueMillis = Result.isSuccess(round) ? Math.min(...round.success) : NOW
+      const isIdle = dueMillis > clock.currentTimeMillisUnsafe()
+      idleRounds = isIdle ? idleRounds + 1 : 0
+      quietRounds = isIdle && !hasWritten() ? quietRounds + 1 : 0
+      if (quietRounds >= IDLE_ROUNDS || idleRounds >= MAX_IDLE_ROUNDS) return dueMillis
+      pauseMillis = isIdle ? idleRounds : Math.min(MAX_PAUSE_MILLIS, 2 * pauseMillis)
+    }
+  })
+  const timeout = Effect.flatMap(
+    sleepLive(clock, timeoutMillis),
+    () => Effect.andThen(Effect.fromResult(round), clock.currentTimeMillis)
+  )
+  return yield* Effect.raceFirst(Effect.scopedWith(wait), timeout)
+})

@@ -1,0 +1,124 @@
+/**
+ * The loop of background work that deletes or repairs stored rows (`docs/decisions/0037-loops-and-runtime.md`). A
+ * feature supplies one pass. The sweeper owns the retries, the batch size, the timer and the poll.
+ *
+ * Owner: the fiber that runs the sweeper. Every process may run the same one.
+ *
+ * 1. The next pass starts when the work that the last pass reported is due, when a key that it watched changes, on a
+ *    notification of `wakeKey`, or at the next poll that `store/transaction/pollGate.ts` admits. Polls pause under a
+ *    `TestClock`, but a due time has its own timer.
+ * 2. A batch that exceeds the store's limits runs again with fewer items. It fails if one item exceeds them.
+ * 3. A process whose batch keeps conflicting pauses, and so leaves the work to the process that it conflicts with.
+ */
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import * as Random from "effect/Random"
+import type * as Scope from "effect/Scope"
+import type { BackendError } from "../../../BackendError.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { backgroundLoop, cappedBackoff, type RetryOptions } from "../../base/runtime/backgroundLoop.ts"
+import { BatchSize } from "../../base/runtime/batchSize.ts"
+import { sleepAfterContention } from "../../base/runtime/clock.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import { isCausedByTransaction } from "../transaction/failures.ts"
+import { PollGate } from "../transaction/pollGate.ts"
+import { runTransaction } from "../transaction/retryLoop.ts"
+import type { Transaction } from "../transaction/service.ts"
+import { type WatchLoop, withWatchLoop } from "../transaction/watchLoop.ts"
+import { withTenantScope } from "./lifetime.ts"
+import type { TenantRuntime } from "./service.ts"
+
+/** The number of attempts after which a process pauses, and the length of the pause (invariant 3). */
+const MAX_ATTEMPTS = 3
+const CONTENTION_PAUSE_MILLIS = 1_000
+
+/** The work of a sweeper that polls is not urgent, so it retries less often than other loops. */
+const POLL_RETRY = cappedBackoff("1 second", "1 minute")
+
+/** Runs one transaction that handles at most `limit` items. */
+export type RunBatch = <A>(
+  step: (tx: Attempt, limit: number) => Effect.Effect<A, never, Transaction>
+) => Effect.Effect<A, BackendError>
+
+export interface Sweeper extends Omit<RetryOptions, "retry"> {
+  /** Returns the wall-clock time at which the next work is due, or `Infinity`. */
+  readonly pass: (batch: RunBatch, loop: WatchLoop) => Effect.Effect<number, BackendError>
+  /** The largest `limit` of a batch. Default: 1. */
+  readonly batchSize?: number
+  /** The time between passes that look for work of which the process is not notified. Such passes watch no key. */
+  readonly pollMillis?: number
+  /** Whether that time varies by a fifth, so that processes do not poll together. */
+  readonly isJittered?: boolean
+  /** Returns whether passes can find nothing until the store changes. Only then do polls stop. Default: always. */
+  readonly isCaughtUp?: () => boolean
+  /** If it is given, the first pass is a poll after this time. */
+  readonly firstPollMillis?: number
+  /** The least time from the start of one pass to the next unless there is a backlog, so that a steady stream of work forms batches. */
+  readonly minPauseMillis?: number
+  /** A key whose notifications in this process start a pass. */
+  readonly wakeKey?: Uint8Array
+}
+
+/** Invariants 2, 3. */
+export const makeBatchRunner = (tenant: TenantRuntime, maxItems: number): RunBatch => {
+  const size = new BatchSize(maxItems)
+  const batch: RunBatch = (step) =>
+    Effect.catchIf(
+      size.fit(
+        (limit) => runTransaction(tenant, (tx) => step(tx, limit), { maxAttempts: MAX_ATTEMPTS }),
+        isCausedByTransaction
+      ),
+      // Another process's range clear can also make this transaction's snapshot too old.
+      ({ reason }) => reason._tag === "Conflict" || reason._tag === "TransactionTooOld" && size.limit > 1,
+      () => (size.shrink(), Effect.andThen(sleepAfterContention(CONTENTION_PAUSE_MILLIS), batch(step)))
+    )
+  return batch
+}
+
+/** Runs a sweeper until the fiber is interrupted. */
+export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effect<never> =>
+  withWatchLoop(tenant, (loop) => {
+    const { batchSize = 1, isCaughtUp, isJittered, minPauseMillis = 0, pollMillis, wakeKey } = sweeper
+    const batch = makeBatchRunner(tenant, batchSize)
+    let [isNotified, hasPassed] = [false, false]
+    const gate = new PollGate(tenant)
+    let nextMillis = sweeper.firstPollMillis === undefined ? -Infinity : Infinity
+    let intervalMillis = 0
+    const pass = Effect.gen(function*() {
+      const startMillis = yield* Clock.currentTimeMillis
+      const hasRest = isCaughtUp?.() === false
+      const isPoll = pollMillis !== undefined && startMillis < nextMillis && !isNotified
+      if (isPoll && !(intervalMillis > 0 && (hasRest || gate.hasChanged) && gate.isTurn(intervalMillis))) return
+      // A commit during a scan of several passes can lie in the part that the scan has covered.
+      if (!hasRest) gate.mark()
+      isNotified = false
+      hasPassed = true
+      nextMillis = -Infinity
+      const dueAt = yield* sweeper.pass(batch, loop)
+      // Under a steady stream, more work becomes due during every pass, so only work that was due before it is a backlog.
+      nextMillis = dueAt <= startMillis ? dueAt : Math.max(dueAt, startMillis + minPauseMillis)
+    })
+    const step = Effect.gen(function*() {
+      yield* pass
+      const waitMillis = nextMillis - (yield* Clock.currentTimeMillis)
+      if (waitMillis <= 0) return loop.wake()
+      loop.wakeAfter(Math.ceil(waitMillis))
+      if (pollMillis === undefined) return
+      intervalMillis = hasPassed ? pollMillis : sweeper.firstPollMillis ?? pollMillis
+      const millis = isJittered ? Math.round(intervalMillis * (yield* Random.nextBetween(0.8, 1.2))) : intervalMillis
+      if (isCaughtUp?.() === false) loop.wakeAfter(millis)
+      else loop.pollAfter(millis, 0)
+    })
+    const run = backgroundLoop({ ...sweeper, retry: pollMillis ? POLL_RETRY : undefined }, loop.iterate(step))
+    return wakeKey === undefined ? run : Effect.acquireUseRelease(
+      Effect.sync(() =>
+        tenant.backend.notifier.listen(Bytes.toLatin1(wakeKey), () => (isNotified = true, loop.wake()))
+      ),
+      () => run,
+      Effect.sync
+    )
+  })
+
+/** Runs a sweeper until the scope or the tenant layer closes. */
+export const startSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effect<void, never, Scope.Scope> =>
+  Effect.asVoid(withTenantScope(tenant, Effect.forkScoped(runSweeper(tenant, sweeper))))

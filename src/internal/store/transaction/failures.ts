@@ -1,0 +1,65 @@
+/**
+ * Tells the failures that a transaction causes from those of the store. Only the former may count against the message
+ * or job that the transaction handles (rule R3).
+ */
+import { BackendError, InvalidArgument, isBackendError, type Reason } from "../../../BackendError.ts"
+import { backendError } from "../../backend/shared/errors.ts"
+
+const LIMIT_REASONS: ReadonlySet<Reason["_tag"]> = new Set([
+  "KeyTooLarge",
+  "ValueTooLarge",
+  "TransactionTooLarge",
+  "AccessedUnreadable"
+])
+
+/**
+ * The errors of the library's own checks. Their reason does not identify them: a driver also reports `InvalidArgument`,
+ * for example for a missing privilege.
+ */
+const rejections = new WeakSet<BackendError>()
+
+/** Creates the error for an operation that the library rejects before it reaches the store. */
+export const rejection = (reason: Reason): BackendError => {
+  const error = new BackendError({ reason })
+  if (reason._tag === "InvalidArgument") rejections.add(error)
+  return error
+}
+
+/** Converts the error of a commit for a transaction that only waited for it, and whose own result is therefore known. */
+export const toWaiterError = (error: BackendError): BackendError =>
+  error.isMaybeCommitted
+    ? backendError("Unavailable", "the store does not acknowledge commits", { cause: error })
+    : error
+
+/** The reason for a key that cannot be encoded. */
+export class UnencodableKey extends InvalidArgument {}
+
+/** Returns whether a value is the error for data that no store accepts, as opposed to a mistake in the code. */
+export const isUnstorable = (error: unknown): boolean =>
+  isBackendError(error) && (error.reason._tag.endsWith("TooLarge") || error.reason instanceof UnencodableKey)
+
+/** Returns whether the operations of a transaction caused an error, so that it would fail on a healthy store too. */
+export const isCausedByTransaction = (error: BackendError): boolean =>
+  LIMIT_REASONS.has(error.reason._tag) || rejections.has(error)
+
+/**
+ * Returns whether a value is the error of a store that is unavailable or refuses an operation. Conflicts and expired
+ * snapshots depend on the transaction as well, and are not such errors.
+ */
+export const isStoreFailure = (error: unknown): boolean =>
+  isBackendError(error) && !isCausedByTransaction(error) && error.reason._tag !== "Conflict" &&
+  error.reason._tag !== "TransactionTooOld"
+
+/** Returns whether a value is the error of a transaction that gave up under contention, which is never a crash (rule G4). */
+export const isConflict = (error: unknown): boolean => isBackendError(error) && error.reason._tag === "Conflict"
+
+/** Returns whether an error says that the store is fenced for a migration, or has another format (rule U1). */
+export const isFormatMismatch = (error: BackendError): boolean => error.reason._tag === "FormatMismatch"
+
+/** Returns whether waiting for the store cannot help. Such an error ends a stream that resumes after any other. */
+export const isPermanentFailure = (error: BackendError): boolean =>
+  isCausedByTransaction(error) || ["Closed", "Corrupt", "FormatMismatch"].includes(error.reason._tag)
+
+/** Returns whether a transaction that does less could succeed: the store rejected its contents, or it took too long. */
+export const exceedsStoreLimits = (error: BackendError): boolean =>
+  isCausedByTransaction(error) || error.reason._tag === "TransactionTooOld"

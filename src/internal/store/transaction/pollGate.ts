@@ -1,0 +1,58 @@
+/**
+ * Decides whether a periodic read of a tenant takes place when its timer fires (rule G6).
+ *
+ * 1. A tenant without commits since its last poll is not polled, if the backend can tell (`Backend.directoryVersion`).
+ * 2. A process with many tenants polls each of them less often, so that it polls `TENANTS_PER_MINUTE` of them in a minute.
+ *    No poll may therefore be the only way in which prompt work is found.
+ */
+import { memoize } from "effect/Function"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import type { Keyspace } from "./attempt.ts"
+
+const TENANTS_PER_MINUTE = 5
+
+/** The number of a backend's tenant layers that have background work (`store/tenant/registry.ts`). */
+export const pollingTenants = memoize((_backend: Keyspace["backend"]) => ({ count: 0 }))
+
+export type PollTarget = Pick<Keyspace, "backend" | "prefix">
+
+export class PollGate {
+  readonly #target: PollTarget
+  #version: bigint | number | undefined
+  #epoch = 0
+  #ticks = 0
+
+  constructor(target: PollTarget) {
+    this.#target = target
+  }
+
+  /** Records that a poll is about to read. A commit that it then sees causes one more poll, and none is missed. */
+  mark(): void {
+    const { backend, prefix } = this.#target
+    this.#version = backend.directoryVersion?.(prefix)
+    this.#epoch = backend.timeline.epoch
+  }
+
+  /** Whether the tenant may have had a commit since `mark` (invariant 1). */
+  get hasChanged(): boolean {
+    const { backend, prefix } = this.#target
+    return this.#version === undefined || this.#version !== backend.directoryVersion?.(prefix) ||
+      this.#epoch !== backend.timeline.epoch
+  }
+
+  /** Counts one firing of a timer with the given interval, and returns whether it is the tenant's turn (invariant 2). */
+  isTurn(intervalMillis: number): boolean {
+    const { backend, prefix } = this.#target
+    const minutes = Math.ceil(pollingTenants(backend).count / TENANTS_PER_MINUTE)
+    if (minutes <= 1) return true
+    const offset = Bytes.hash(Bytes.toLatin1(prefix)) >>> 0
+    return (offset + this.#ticks++) % Math.ceil(minutes * 60_000 / intervalMillis) === 0
+  }
+
+  /** Returns whether a poll should read now, and records it if so. */
+  tryPoll(intervalMillis: number): boolean {
+    const isDue = this.hasChanged && this.isTurn(intervalMillis)
+    if (isDue) this.mark()
+    return isDue
+  }
+}

@@ -1,0 +1,191 @@
+/**
+ * The reads of one attempt's snapshot. The snapshot never changes, so nothing is read from the store twice (rule G3).
+ *
+ * Owner: the attempt, which closes the cache when it ends.
+ *
+ * 1. The cache holds what the store returned. The attempt applies its own writes and adds the read conflicts.
+ * 2. A range read shows all rows up to its last row, or up to the end of the range if it has fewer rows than its limit.
+ *    `#spans` holds those parts. None contains another, so they are in the order of both of their ends.
+ * 3. Identical reads in flight share one fiber. It belongs to none of the readers, because a reader can be interrupted
+ *    or paused (`exclusiveSection.ts`) while another one waits.
+ * 4. The cache is emptied when it exceeds `MAX_BYTES`. After the time limit of a transaction it answers nothing, so that
+ *    the store ends a body that keeps reading the same key.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
+import { type DriverTransaction, type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import { fromLatin1, toLatin1 } from "../../base/encoding/bytes.ts"
+import { countBefore } from "../../base/runtime/binarySearch.ts"
+import { evaluateEager, isResolved } from "../../base/runtime/eager.ts"
+
+const MAX_BYTES = 16_000_000
+
+/** An estimate of the memory that a row or a read occupies beside its key and value. */
+const OVERHEAD_BYTES = 200
+
+/** A read with a larger result is left out of `log`, because repeating it in vain would cost more than a round trip. */
+const MAX_LOGGED_BYTES = 100_000
+
+export interface RangeRead extends KeyRange {
+  readonly limit: number
+  readonly reverse: boolean
+}
+
+/** The read of a key or of a range. */
+export type Read = Uint8Array | RangeRead
+
+type Rows = ReadonlyArray<KeyValue>
+
+/** All rows from `low` (inclusive) to `high` (exclusive), in ascending order. */
+interface Span {
+  readonly low: string
+  readonly high: string
+  readonly rows: Rows
+}
+
+/** A read in flight. Its fiber starts when the first reader runs `result`. */
+interface Flight {
+  readonly result: Effect.Effect<any, BackendError>
+  fiber?: Fiber.Fiber<unknown, BackendError>
+}
+
+const rowsBefore = ({ rows }: Span, key: string): number => countBefore(rows, (row) => toLatin1(row.key) < key)
+
+export class ReadCache {
+  /** The reads that went to the store. Another attempt can pass them to `prefetch`. */
+  log: Array<Read> = []
+  /** The context outside the transaction's body, in which reads run (invariant 3). */
+  context: Context.Context<never> | undefined
+  /** Whether the cache has been emptied (invariant 4). */
+  hasOverflowed = false
+  /** The size of all results so far. */
+  fetchedBytes = 0
+  readonly #driver: DriverTransaction
+  readonly #startMillis: number
+  readonly #values = new Map<string, Uint8Array | undefined>()
+  #spans: Array<Span> = []
+  #bytes = 0
+  #version: bigint | undefined
+  #inFlight: Map<string, Flight> | undefined
+
+  constructor(driver: DriverTransaction, startMillis: number) {
+    this.#driver = driver
+    this.#startMillis = startMillis
+  }
+
+  get version(): Effect.Effect<bigint, BackendError> {
+    if (this.#version !== undefined) return Effect.succeed(this.#version)
+    return this.#fetch("", () => this.#driver.readVersion, (version) => this.#version = version)
+  }
+
+  get(key: Uint8Array, text = toLatin1(key)): Effect.Effect<Uint8Array | undefined, BackendError> {
+    if (this.#values.has(text) && this.#isUsable) return Effect.succeed(this.#values.get(text))
+    const span = this.#spanAt(text, false)
+    if (span !== undefined) {
+      const row = span.rows[rowsBefore(span, text)]
+      return Effect.succeed(row !== undefined && toLatin1(row.key) === text ? row.value : undefined)
+    }
+    return this.#fetch(`k${text}`, () => this.#driver.get(key), (value) => {
+      this.#admit(key, OVERHEAD_BYTES + key.length + (value?.length ?? 0))
+      this.#values.set(text, value)
+    })
+  }
+
+  /** Takes the first rows from the cache, and reads only the remainder of the range. */
+  getRange(read: RangeRead, low = toLatin1(read.begin), high = toLatin1(read.end)): Effect.Effect<Rows, BackendError> {
+    const { begin, end, limit, reverse } = read
+    const span = this.#spanAt(reverse ? high : low, reverse)
+    if (span === undefined) {
+      const fetch = () => this.#driver.getRange(begin, end, { limit, reverse })
+      return this.#fetch(`${reverse} ${limit} ${low.length} ${low}${high}`, fetch, (rows) => {
+        this.#addSpan(read, low, high, rows)
+      })
+    }
+    const [from, to] = [rowsBefore(span, low), rowsBefore(span, high)]
+    const rows = reverse
+      ? span.rows.slice(Math.max(from, to - limit), to).reverse()
+      : span.rows.slice(from, Math.min(to, from + limit))
+    if (rows.length >= limit || span.low <= low && high <= span.high) return Effect.succeed(rows)
+    const rest = reverse ? { end: fromLatin1(span.low) } : { begin: fromLatin1(span.high) }
+    const more = this.getRange({ ...read, ...rest, limit: limit - rows.length })
+    return Effect.mapEager(more, (more) => rows.concat(more))
+  }
+
+  close(): void {
+    this.#inFlight?.forEach(({ fiber }) => fiber?.interruptUnsafe())
+  }
+
+  /** Invariant 4. */
+  get #isUsable(): boolean {
+    return this.context === undefined ||
+      Context.get(this.context, Clock.Clock).currentTimeMillisUnsafe() - this.#startMillis <= TRANSACTION_LIMIT_MILLIS
+  }
+
+  /** Returns the span that contains `key`, or that contains the keys just below it. */
+  #spanAt(key: string, isBelow: boolean): Span | undefined {
+    const spans = this.#spans
+    if (spans.length === 0) return undefined
+    const span = spans[countBefore(spans, ({ low }) => isBelow ? low < key : low <= key) - 1]
+    return span !== undefined && (isBelow ? key <= span.high : key < span.high) && this.#isUsable ? span : undefined
+  }
+
+  /** Invariant 2. */
+  #addSpan(read: RangeRead, low: string, high: string, rows: Rows): void {
+    const bytes = rows.reduce((sum, { key, value }) => sum + OVERHEAD_BYTES + key.length + value.length, 0)
+    if (bytes > MAX_BYTES) return void (this.fetchedBytes += bytes)
+    this.#admit(read, OVERHEAD_BYTES + low.length + high.length + bytes)
+    if (rows.length >= read.limit) {
+      const last = toLatin1(rows.at(-1)!.key)
+      if (read.reverse) low = last
+      else high = `${last}\0`
+    }
+    const spans = this.#spans
+    if ((spans[countBefore(spans, (span) => span.low <= low) - 1]?.high ?? "") >= high) return
+    const from = countBefore(spans, (span) => span.low < low)
+    const contained = countBefore(spans, (span) => span.high <= high) - from
+    spans.splice(from, contained, { low, high, rows: read.reverse ? rows.toReversed() : rows })
+  }
+
+  /** Makes room for the result of a read (invariant 4). */
+  #admit(read: Read, bytes: number): void {
+    this.#bytes += bytes
+    this.fetchedBytes += bytes
+    if (this.#bytes > MAX_BYTES) {
+      this.hasOverflowed = true
+      this.#values.clear()
+      ;[this.#spans, this.log, this.#bytes] = [[], [], bytes]
+    }
+    if (bytes <= MAX_LOGGED_BYTES) this.log.push(read)
+  }
+
+  /** Reads from the store, or waits for the identical read in flight (invariant 3). */
+  #fetch<A>(
+    id: string,
+    request: () => Effect.Effect<A, BackendError>,
+    keep: (result: A) => void
+  ): Effect.Effect<A, BackendError> {
+    const shared = this.#inFlight?.get(id)
+    if (shared !== undefined) return shared.result
+    const read = evaluateEager(request())
+    if (isResolved(read)) {
+      keep(read.value)
+      return read
+    }
+    const inFlight = this.#inFlight ??= new Map()
+    const run = Effect.map(read, (result) => {
+      inFlight.delete(id)
+      keep(result)
+      return result
+    })
+    const flight: Flight = {
+      result: Effect.withFiber(({ context }) =>
+        Fiber.join(flight.fiber ??= Effect.runForkWith(this.context ?? context)(run))
+      )
+    }
+    inFlight.set(id, flight)
+    return flight.result
+  }
+}

@@ -1,0 +1,202 @@
+/**
+ * Brings a tenant layer up to date after its store has changed, that is, after the backend's timeline has started a new
+ * epoch (`Timeline` in `Backend.ts`, `docs/decisions/0038-store-identity.md`).
+ *
+ * A module that remembers something about the store does one of two things. It records `Attempt.epoch` with the value
+ * and ignores a value of another epoch, or it registers a recovery step (rule R28).
+ *
+ * Owner: the tenant layer. One recovery runs at a time, in its own fiber, which ends with the layer's scope.
+ *
+ * 1. No transaction attempt of the layer runs in an epoch until the recovery for that epoch has succeeded
+ *    (`retryLoop.ts`). The exceptions are the steps, and writes of keys that only this layer uses.
+ * 2. A recovery first checks that the tenant's path still has the layer's key prefix. If it does not, the layer stops
+ *    for good: its transactions fail with `Closed`. It also stops, with `FormatMismatch`, if the store is fenced or has
+ *    another format. A driver's report of either also starts a recovery.
+ * 3. A recovery then runs each step in a transaction. If the store fails, the waiting attempts fail with its error, and
+ *    the next attempt starts another recovery. Steps are therefore idempotent. A step that fails for any other reason
+ *    is logged and skipped.
+ */
+import * as Cause from "effect/Cause"
+import type * as Context from "effect/Context"
+import * as Deferred from "effect/Deferred"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Fiber from "effect/Fiber"
+import type * as Scope from "effect/Scope"
+import { type BackendError, isBackendError } from "../../../BackendError.ts"
+import { equalsBytes } from "../../../Tuple.ts"
+import { backendError } from "../../backend/shared/errors.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { addScoped } from "../../base/runtime/addScoped.ts"
+import { finalErrors } from "../../base/runtime/backgroundLoop.ts"
+import { logError } from "../../base/telemetry/logging.ts"
+import { TRANSACTION_ID_BYTES } from "./attempt.ts"
+import { isCausedByTransaction, isFormatMismatch, toWaiterError } from "./failures.ts"
+import { type RecoveryGate, transact, transactionsSoFar, type TransactionTarget } from "./retryLoop.ts"
+import type { Transaction } from "./service.ts"
+
+/** Number of steps that run at once. A layer has one step for each started server. */
+const STEP_CONCURRENCY = 64
+
+/** Number of transactions with an unknown result that a layer remembers. */
+const MAX_UNKNOWN = 10_000
+
+type Step = Effect.Effect<void, never, Transaction>
+
+export interface RecoveryOptions {
+  readonly path: ReadonlyArray<string>
+  /** The tenant, without a recovery. */
+  readonly target: TransactionTarget
+  /** The epoch in which the tenant's directory was opened. */
+  readonly epoch: number
+  /** Stops the layer's background work (invariant 2). */
+  readonly stop: Effect.Effect<void>
+}
+
+const closedError = (message: string) => backendError("Closed", message)
+
+export class Recovery implements RecoveryGate {
+  /** Set when the layer stops (invariant 2). Calls then fail with it, and not with `ServerStopped`. */
+  finalError: BackendError | undefined
+  /** Returns whether a transaction id is one of this process from before the latest change of the store. */
+  #precedesChange: (transactionId: Uint8Array) => boolean = () => false
+  /** The ids of the latest transactions that have failed with an unknown result, oldest first. */
+  readonly #unknown = new Set<string>()
+  readonly #options: RecoveryOptions
+  readonly #context: Context.Context<never>
+  readonly #steps = new Set<Step>()
+  /** The last epoch whose recovery has succeeded. */
+  #epoch: number
+  /** The result of the running recovery, or the permanent failure of a stopped layer. */
+  #result: Deferred.Deferred<void, BackendError> | undefined
+  #fiber: Fiber.Fiber<void> | undefined
+  #isStopped = false
+  /** Whether a driver has refused the directory since it was last found. */
+  #isSuspect = false
+
+  private constructor(options: RecoveryOptions, context: Context.Context<never>) {
+    this.#options = options
+    this.#context = context
+    this.#epoch = options.epoch
+  }
+
+  static make(options: RecoveryOptions): Effect.Effect<Recovery, never, Scope.Scope> {
+    return Effect.gen(function*() {
+      const recovery = new Recovery(options, yield* Effect.context<never>())
+      const stopListening = options.target.backend.timeline.listen(() => void recovery.#start())
+      yield* Effect.addFinalizer(() => {
+        stopListening()
+        recovery.#stopWith(closedError("the tenant layer's scope has closed"))
+        return recovery.#fiber === undefined ? Effect.void : Fiber.interrupt(recovery.#fiber)
+      })
+      return recovery
+    })
+  }
+
+  get isPending(): boolean {
+    return this.#isSuspect || this.#epoch !== this.#options.target.backend.timeline.epoch
+  }
+
+  /** Whether the layer can run no more transactions (invariant 2). */
+  get isStopped(): boolean {
+    return this.#isStopped && this.isPending
+  }
+
+  /** Whether the store has refused the tenant, as opposed to a recovery that missed it after a restore. */
+  get wasRefused(): boolean {
+    return this.#isSuspect && this.finalError !== undefined
+  }
+
+  get await(): Effect.Effect<void, BackendError> {
+    return Effect.suspend(() => this.isPending ? Deferred.await(this.#start()) : Effect.void)
+  }
+
+  recordRefusal(): void {
+    this.#isSuspect = true
+    this.#start()
+  }
+
+  recordUnknown(attemptId: Uint8Array): void {
+    this.#unknown.add(Bytes.toLatin1(attemptId.subarray(0, TRANSACTION_ID_BYTES)))
+    if (this.#unknown.size > MAX_UNKNOWN) this.#unknown.delete(this.#unknown.values().next().value!)
+  }
+
+  /**
+   * Returns whether a transaction is one of this process whose writes can be in the store when the process does not
+   * expect them. It precedes a change of the store, or it has failed with an unknown result.
+   */
+  isUncertain(transactionId: Uint8Array): boolean {
+    return this.#precedesChange(transactionId) || this.#unknown.has(Bytes.toLatin1(transactionId))
+  }
+
+  /** Runs `step` in each recovery until the scope closes (invariant 3). */
+  addStep(step: Step): Effect.Effect<void, never, Scope.Scope> {
+    // The copy keeps two registrations of one effect apart.
+    return addScoped(this.#steps, Effect.suspend(() => step))
+  }
+
+  // --- internal ---
+
+  /** Starts a recovery unless one is running or the layer has stopped, and returns its result. */
+  #start(): Deferred.Deferred<void, BackendError> {
+    if (this.#result !== undefined) return this.#result
+    const result = this.#result = Deferred.makeUnsafe<void, BackendError>()
+    // The driver starts an epoch in the middle of its own work, so the recovery must not begin synchronously.
+    const run = Effect.andThen(Effect.yieldNow, Effect.gen(() => this.#recover()))
+    this.#fiber = Effect.runForkWith(this.#context)(Effect.map(Effect.exit(run), (exit) => {
+      if (this.#isStopped) return
+      this.#result = undefined
+      Deferred.doneUnsafe(result, Exit.mapError(exit, toWaiterError))
+    }))
+    return result
+  }
+
+  #stopWith(error: BackendError): void {
+    this.#isStopped = true
+    Deferred.doneUnsafe(this.#result ??= Deferred.makeUnsafe(), Exit.fail(error))
+  }
+
+  *#recover(): Effect.fn.Return<void, BackendError> {
+    const { backend } = this.#options.target
+    while (this.isPending) {
+      const { epoch } = backend.timeline
+      this.#precedesChange = transactionsSoFar(backend)
+      const error = yield* this.#checkDirectory()
+      if (error !== undefined) {
+        this.#isSuspect ||= isFormatMismatch(error)
+        finalErrors.add(this.finalError = error)
+        this.#stopWith(error)
+        return yield* Effect.andThen(logError(error.reason.message), Effect.uninterruptible(this.#options.stop))
+      }
+      const steps = Array.from(this.#steps)
+      yield* Effect.forEach(steps, (step) => this.#runStep(step), { concurrency: STEP_CONCURRENCY, discard: true })
+      this.#epoch = epoch
+      this.#isSuspect = false
+    }
+  }
+
+  /** Returns the error with which the layer must stop, if any (invariant 2). */
+  #checkDirectory(): Effect.Effect<BackendError | undefined, BackendError> {
+    const { path, target: { backend, prefix } } = this.#options
+    const tenant = `the tenant ${JSON.stringify(path)}`
+    return Effect.catchIf(
+      Effect.map(backend.directory.open(path, prefix), (found) =>
+        equalsBytes(found, prefix) ? undefined : closedError(
+          `the store has changed, and ${tenant} was removed from it or replaced. Its tenant layer has stopped. ` +
+            "Restart the process, or build the layer again"
+        )),
+      isFormatMismatch,
+      ({ reason }) => Effect.succeed(backendError(reason._tag, `the layer of ${tenant} has stopped. ${reason.message}`))
+    )
+  }
+
+  #runStep(step: Step): Effect.Effect<void, BackendError> {
+    const body = Effect.suspend(() => this.#steps.has(step) ? step : Effect.void)
+    return Effect.catchCause(Effect.asVoid(transact(this.#options.target, body)), (cause) => {
+      const error = Cause.squash(cause)
+      return isBackendError(error) && !isCausedByTransaction(error)
+        ? Effect.fail(error)
+        : logError("the store has changed, and data that this process wrote at its start cannot be restored", cause)
+    })
+  }
+}

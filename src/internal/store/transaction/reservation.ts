@@ -1,0 +1,365 @@
+/**
+ * Makes the transactions of one process take turns on the objects that they contend for, such as the servers that they
+ * call with `callTx`. This is an optimization; the store validates every commit (decision 49).
+ *
+ * Owner: one transaction of the retry loop, which closes its reservation when it ends.
+ *
+ * 1. Each object has a wait list, which is shared by the tenant layer. It is a transaction's turn when no earlier entry of
+ *    any of its lists conflicts with it. Readers do not conflict with each other.
+ * 2. A transaction joins all of its lists at once, and waits only between two attempts. Waiting therefore cannot deadlock.
+ * 3. A first attempt runs without waiting, and joins when it is about to commit. If it is not its turn, it has probably
+ *    read a value that is about to change, so it is repeated without asking the store. So is one that began before the
+ *    latest commit of one of its objects, or while one is busy. An in-process store has no such values, because its
+ *    commits are visible at once. There, an attempt needs its turn only after a conflict (invariant 5).
+ * 4. A transaction keeps its position until its writes are visible. If the store rejects it, the cause is elsewhere, so
+ *    later transactions wait behind it. Its first retry has no delay, because the winner has just committed. Each further
+ *    conflict doubles the delay. Attempts that were in flight together count as one conflict. One that still conflicts
+ *    alone after `MAX_CONFLICTS_IN_FRONT` goes to the back and stays alone, because its own keys are the likely cause.
+ * 5. After a conflict, the object's next transaction keeps its position until it is durable. Where commits are visible
+ *    earlier, the store would otherwise reject all the transactions behind it again.
+ * 6. A transaction that keeps conflicting requests a pause, by writing its length to the backoff keys of its objects in a
+ *    separate commit. Every writer of an object has a read conflict on that key. After a recent conflict, each turn
+ *    begins by reading the key and pausing. A transaction that has written or read a request clears it in its commit.
+ * 7. A turn that lasts longer than `MAX_TURN_MILLIS` ends, so a transaction that waits for something else blocks no other.
+ * 8. A transaction that has waited shares its turn with those that wait for nothing else (`sharedCommit.ts`). They keep
+ *    their positions, and take no turn of their own until that commit ends. Each consecutive conflict halves their
+ *    maximum number, because the keys of one member may be the cause.
+ * 9. The transactions on busy objects that have recently had a conflict also join one common list. The process then takes
+ *    turns with the other processes as a whole, in one commit instead of many small ones that mostly conflict.
+ */
+import type * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Counters from "../../base/encoding/counters.ts"
+import { monotonicMillis } from "../../base/runtime/clock.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { isManualClock, yieldIfTimeSliceOver } from "../../base/runtime/timeSlice.ts"
+import type { Attempt, ContendedObject, Keyspace } from "./attempt.ts"
+import { type Candidate, type Member, runSharedCommit } from "./sharedCommit.ts"
+
+const MAX_TURN_MILLIS = 1_000
+
+const MAX_MEMBERS = 256
+
+/** Number of lists that are kept without a user, because a busy object has none between two shared commits. */
+const MAX_IDLE_LISTS = 256
+
+/**
+ * Time for which an object is busy after several transactions have been in its list. Their callers are about to return, and
+ * the first of them would otherwise commit alone, which costs the others a round trip and other processes their attempts.
+ */
+const BUSY_MILLIS = 250
+
+/** The id of the common list (invariant 9). */
+const COMMON = ""
+
+/** Maximum delay after a conflict, as a multiple of the duration of an attempt and in milliseconds (invariant 4). */
+const MAX_DELAY_FACTOR = 32
+const MAX_DELAY_MILLIS = 500
+
+/** Number of conflicts in the store after which a transaction requests a pause (invariant 6). */
+const STARVATION_CONFLICTS = 4
+
+/** Number of conflicts after which pauses have evidently not helped (invariant 4). */
+const MAX_CONFLICTS_IN_FRONT = 3 * STARVATION_CONFLICTS
+
+/** Time for which a conflict is recent (invariants 6, 9). */
+const RECENT_MILLIS = 5_000
+
+/** Runs one attempt of a separate transaction. Returns `undefined` if it fails. */
+export type RunSeparately = <A>(body: (tx: Attempt) => Effect.Effect<A>) => Effect.Effect<A | undefined>
+
+interface WaitList {
+  /** The waiting and running transactions in arrival order, and whether each writes the object. */
+  readonly entries: Map<Reservation, boolean>
+  /** Number of conflicts since the latest commit. */
+  conflicts: number
+  /** The value of `admissions` at the latest conflict. */
+  admissionsAtConflict: number
+  resumeMillis: number
+  /** The wall-clock time before which first attempts are repeated (invariant 3). */
+  busyMillis: number
+  /** Number of open reservations that have used the list. */
+  users: number
+}
+
+const getShared = memoize((_services: Keyspace["services"]) => ({
+  lists: new Map<string, WaitList>(),
+  idle: new Set<string>(),
+  /** Number of attempts that were sent to the store. */
+  admissions: 0
+}))
+
+/** Returns whether transactions of this process have recently taken turns on an object. */
+export const hasWaitList = ({ keyspace }: Attempt, id: string): boolean => getShared(keyspace.services).lists.has(id)
+
+export class Reservation implements Candidate {
+  latest: Attempt
+  mustRunAlone = false
+  readonly #shared: ReturnType<typeof getShared>
+  readonly #clock: Clock.Clock
+  /** The objects of all attempts so far. */
+  readonly #objects = new Map<string, ContendedObject & { readonly list: WaitList }>()
+  #hasJoined = false
+  /** The start of the current turn. */
+  #turnMillis = Infinity
+  /** The sequence number of the latest attempt, if it was sent to the store. */
+  #admission: number | undefined
+  #conflicts = 0
+  #attemptMillis = 0
+  /** The length of the latest pause that this transaction has requested or made (invariant 6). */
+  #pauseMillis = 0
+  #wake: (() => void) | undefined
+  #isCandidate = false
+  /** The driver of the next attempt, if that is part of a shared commit. */
+  #member: Member | undefined
+
+  constructor(tx: Attempt, clock: Clock.Clock) {
+    this.latest = tx
+    this.#shared = getShared(tx.keyspace.services)
+    this.#clock = clock
+  }
+
+  /** Returns whether an attempt that writes may commit now (invariant 3). */
+  admit(tx: Attempt, objects: ReadonlyMap<string, ContendedObject>, isMember: boolean): boolean {
+    this.latest = tx
+    let hasNewObjects = false
+    for (const [id, object] of objects) {
+      if (object.isWritten) tx.addReadConflict(Bytes.singleKeyRange(object.backoffKey))
+      const known = this.#objects.get(id)
+      // A member keeps its position, so it cannot join further lists (invariant 2).
+      if (isMember || known !== undefined && (known.isWritten || !object.isWritten)) continue
+      hasNewObjects = true
+      this.#objects.set(id, { ...object, list: known?.list ?? this.#openList(id) })
+    }
+    if (hasNewObjects) {
+      this.leave()
+      const busy = [...this.#objects.values()].find(({ list }) =>
+        tx.timeMillis < list.busyMillis && this.#hadConflict(list)
+      )
+      if (busy !== undefined && !this.#objects.has(COMMON)) {
+        this.#objects.set(COMMON, { ...busy, isWritten: true, list: this.#openList(COMMON) })
+      }
+    }
+    this.#join()
+    const all = [...this.#objects.values()]
+    const contended = all.filter(({ list }) => list.conflicts > 0)
+    const isEarly = hasNewObjects &&
+      (this.#delayMillis() > 0 || all.some(({ list }) => tx.timeMillis < list.busyMillis))
+    if (!isMember && (isEarly || !this.#tryTurn()) && (tx.keyspace.backend.isRemote || contended.length > 0)) {
+      return false
+    }
+    if (this.#pauseMillis > 0) { for (const { backoffKey } of all) tx.clear(backoffKey) }
+    this.#admission = ++this.#shared.admissions
+    if (contended.length > 0) tx.onCommit.push(() => contended.forEach(({ list }) => list.conflicts = 0))
+    const written = all.flatMap(({ isWritten, list }) => isWritten ? [{ list, isBusy: list.entries.size > 1 }] : [])
+    const onVisible = () => {
+      const nowMillis = this.#clock.currentTimeMillisUnsafe()
+      for (const { isBusy, list } of written) {
+        list.busyMillis = Math.min(nowMillis + BUSY_MILLIS, isBusy ? Infinity : Math.max(list.busyMillis, nowMillis))
+      }
+      if (contended.length === 0) this.leave()
+    }
+    // This hook must be the last, so that the next transaction finds the caches up to date.
+    tx.beforeCommit.push(() => tx.onPreCommitted.push(onVisible))
+    return true
+  }
+
+  /** Records a conflict in the store, and returns the delay of the next turn (invariant 4). `random` is from 0 to 1. */
+  recordConflict(attemptMillis: number, random: number): number {
+    const [admission, shared, nowMillis] = [this.#admission, this.#shared, monotonicMillis(this.#clock)]
+    if (admission === undefined) return 0
+    this.#admission = undefined
+    this.#conflicts++
+    this.#attemptMillis = attemptMillis
+    for (const { list } of this.#objects.values()) {
+      if (admission <= list.admissionsAtConflict) continue
+      list.admissionsAtConflict = shared.admissions
+      const factor = Math.min(MAX_DELAY_FACTOR, 2 ** list.conflicts++ - 1)
+      list.resumeMillis = nowMillis + random * Math.min(MAX_DELAY_MILLIS, factor * attemptMillis)
+    }
+    if (this.#member === undefined && this.#conflicts >= MAX_CONFLICTS_IN_FRONT) {
+      this.mustRunAlone = true
+      this.leave()
+    }
+    return this.#delayMillis()
+  }
+
+  /** Waits until the next attempt may start, and returns its driver if it is part of a shared commit. */
+  awaitTurn(runSeparately: RunSeparately): Effect.Effect<Member | undefined> {
+    return Effect.gen({ self: this }, function*() {
+      const context = yield* Effect.context<never>()
+      for (this.#member = undefined;;) {
+        yield* this.#turn()
+        if (this.#member !== undefined) return this.#member
+        // The backoff is not part of a turn (invariant 7).
+        this.#turnMillis = Infinity
+        const delayMillis = this.#delayMillis()
+        yield* delayMillis === 0 ? Effect.yieldNow : Effect.sleep(delayMillis)
+        if ([...this.#objects.values()].some(({ list }) => this.#hadConflict(list))) {
+          const pauseMillis = yield* runSeparately((tx) => this.#findOrRequestPause(tx))
+          if (pauseMillis !== 0) yield* Effect.sleep(pauseMillis ?? this.#pauseMillis)
+        }
+        // The first attempts that wait for a time slice can then join.
+        yield* yieldIfTimeSliceOver
+        const candidates = this.#findCandidates()
+        if (candidates.length === 1) return void this.#tryTurn()
+        for (const candidate of candidates) candidate.#isCandidate = true
+        // The commit must start even if this fiber is interrupted, but only when it waits again.
+        Effect.runForkWith(context)(Effect.andThen(Effect.yieldNow, runSharedCommit(candidates, this.#clock)))
+      }
+    })
+  }
+
+  start(member: Member): boolean {
+    if (this.#wake === undefined) return false
+    this.#member = member
+    this.#turnMillis = monotonicMillis(this.#clock)
+    this.#wake()
+    return true
+  }
+
+  release(): void {
+    this.#isCandidate = false
+    this.#wakeInTurn()
+  }
+
+  /** Gives up the position, and wakes the transactions whose turn it is then. */
+  leave(): void {
+    if (!this.#hasJoined) return
+    this.#hasJoined = false
+    this.#turnMillis = Infinity
+    const next = new Set<Reservation>()
+    for (const { list } of this.#objects.values()) {
+      list.entries.delete(this)
+      for (const [other, isWriter] of list.entries) {
+        next.add(other)
+        if (isWriter) break
+      }
+    }
+    for (const other of next) other.#wakeInTurn()
+  }
+
+  close(): void {
+    const { idle, lists } = this.#shared
+    this.#member?.close()
+    this.leave()
+    for (const [id, { list }] of this.#objects) if (--list.users === 0) idle.add(id)
+    for (const id of idle) {
+      if (idle.size <= MAX_IDLE_LISTS) break
+      idle.delete(id)
+      lists.delete(id)
+    }
+  }
+
+  #openList(id: string): WaitList {
+    const list = this.#shared.lists.get(id) ?? {
+      entries: new Map(),
+      conflicts: 0,
+      admissionsAtConflict: 0,
+      resumeMillis: -Infinity,
+      busyMillis: 0,
+      users: 0
+    }
+    if (list.users++ === 0 && !this.#shared.idle.delete(id)) this.#shared.lists.set(id, list)
+    return list
+  }
+
+  #join(): void {
+    if (this.#hasJoined) return
+    this.#hasJoined = true
+    for (const { isWritten, list } of this.#objects.values()) list.entries.set(this, isWritten)
+  }
+
+  /** A manual clock would never end a pause, or make a conflict old. */
+  #hadConflict({ resumeMillis }: WaitList): boolean {
+    return resumeMillis > monotonicMillis(this.#clock) - RECENT_MILLIS && !isManualClock(this.#clock)
+  }
+
+  #delayMillis(): number {
+    const resumeMillis = Math.max(...Array.from(this.#objects.values(), ({ list }) => list.resumeMillis))
+    return isManualClock(this.#clock) ? 0 : Math.max(0, resumeMillis - monotonicMillis(this.#clock))
+  }
+
+  /**
+   * Returns how long to wait: the pause that another transaction has requested. If there is none, a starving one
+   * requests its own (invariant 6).
+   */
+  #findOrRequestPause(tx: Attempt): Effect.Effect<number> {
+    const keys = Array.from(this.#objects.values(), ({ backoffKey }) => backoffKey)
+    return Effect.map(allReads(keys.map((key) => tx.get(key))), (values) => {
+      const requested = Math.min(MAX_TURN_MILLIS, Math.max(...values.map(Counters.decode)))
+      // The same length is this transaction's own request, or one for which it has paused already.
+      if (requested > 0 && requested !== this.#pauseMillis) return this.#pauseMillis = requested
+      if (this.#conflicts < STARVATION_CONFLICTS) return 0
+      this.#pauseMillis = Math.min(MAX_TURN_MILLIS, 2 * Math.ceil(this.#attemptMillis))
+      for (const key of keys) tx.set(key, Counters.encode(this.#pauseMillis))
+      // A process that read the key just before this commit makes one more attempt, which must end before this one begins.
+      return this.#pauseMillis / 8
+    })
+  }
+
+  /** Returns the first transaction, other than `members`, that must end its turn before this one's begins (invariant 1). */
+  #findBlocker(members?: ReadonlySet<Reservation>): Reservation | undefined {
+    for (const { isWritten, list } of this.#objects.values()) {
+      for (const [other, isWriter] of list.entries) {
+        if (other === this) break
+        if ((isWritten || isWriter) && members?.has(other) !== true) return other
+      }
+    }
+    return undefined
+  }
+
+  /** Returns this transaction and those that can share its turn, in the order of their lists (invariant 8). */
+  #findCandidates(): ReadonlyArray<Reservation> {
+    const conflicts = Math.max(...Array.from(this.#objects.values(), ({ list }) => list.conflicts))
+    const limit = this.mustRunAlone ? 1 : MAX_MEMBERS / 2 ** conflicts
+    const members = new Set<Reservation>([this])
+    for (const member of members) {
+      for (const { list } of member.#objects.values()) {
+        for (const other of list.entries.keys()) {
+          if (members.has(other)) continue
+          const isWaiting = other.#wake !== undefined && !other.#isCandidate && !other.mustRunAlone
+          if (members.size >= limit || !isWaiting || other.#findBlocker(members) !== undefined) break
+          members.add(other)
+        }
+      }
+    }
+    return [...members]
+  }
+
+  #tryTurn(): boolean {
+    if (this.#isCandidate || this.#findBlocker() !== undefined) return false
+    this.#turnMillis = monotonicMillis(this.#clock)
+    return true
+  }
+
+  #wakeInTurn(): void {
+    if (this.#wake !== undefined && this.#tryTurn()) this.#wake()
+  }
+
+  #turn(): Effect.Effect<void> {
+    const woken = Effect.callback<void>((resume) => {
+      if (this.#tryTurn()) return resume(Effect.void)
+      this.#wake = () => {
+        this.#wake = undefined
+        resume(Effect.void)
+      }
+      return Effect.sync(() => this.#wake = undefined)
+    })
+    const endLongTurns = () => {
+      const startMillis = monotonicMillis(this.#clock) - MAX_TURN_MILLIS
+      for (let other; (other = this.#findBlocker()) !== undefined && other.#turnMillis <= startMillis;) other.leave()
+      return this.#turn()
+    }
+    return Effect.suspend(() => {
+      if (this.#member !== undefined) return Effect.void
+      this.#turnMillis = Infinity
+      this.#join()
+      return this.#tryTurn()
+        ? Effect.void
+        : Effect.timeoutOrElse(woken, { duration: MAX_TURN_MILLIS, orElse: endLongTurns })
+    })
+  }
+}

@@ -1,0 +1,47 @@
+/**
+ * The service that transaction effects require. At run time it is the current attempt. The public `Transaction` module
+ * re-exports it; it is declared here so that internal modules can import it without a cycle.
+ */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Scheduler from "effect/Scheduler"
+import { CountingScheduler } from "../../base/runtime/countingScheduler.ts"
+import type { Attempt } from "./attempt.ts"
+
+/**
+ * The only service that a transaction effect may require. `Tenant.transact` provides it, and a server provides it to
+ * its handlers. Use it only as a requirement: its fields are internal. `Hint` appears in the compiler error when a
+ * transaction effect is run outside a transaction.
+ *
+ * @since 0.1.0
+ * @category services
+ */
+export interface Transaction<out Hint extends string = "run it with Tenant.transact, or in a handler"> {
+  readonly "a transaction body may require only Transaction: it can run many times": { readonly hint: Hint }
+}
+
+export const Transaction: Context.Service<Transaction, { readonly "~effect-dgen/Transaction": never }> = Context
+  .Service(
+    "effect-dgen/Transaction"
+  )
+
+/** The key of the `Transaction` service for use inside the library. It resolves to the running attempt. */
+export const CurrentAttempt: Context.Service<Transaction, Attempt> = Context.Service(Transaction.key)
+
+/** Calls `use` with the current attempt and the fiber's context. */
+export const withAttempt = <A, E, R>(
+  use: (tx: Attempt, context: Context.Context<never>) => Effect.Effect<A, E, R>
+): Effect.Effect<A, E, R | Transaction> =>
+  Effect.withFiber(({ context }) => use(Context.getUnsafe(context, CurrentAttempt), context))
+
+/** Runs a body in an attempt. Its fibers get their own scheduler, which an exclusive section can pause. */
+export const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attempt): Effect.Effect<A, E> =>
+  Effect.withFiber((fiber) => {
+    const scheduler = tx.scheduler = new CountingScheduler(fiber.getRef(Scheduler.Scheduler))
+    scheduler.root = fiber
+    tx.reads.context ??= fiber.context
+    return Effect.setContext(
+      body,
+      Context.add(Context.add(fiber.context, CurrentAttempt, tx), Scheduler.Scheduler, scheduler)
+    )
+  })

@@ -1,0 +1,133 @@
+/**
+ * The reads of one `transactWith` call, on the application's connection.
+ *
+ * Owner: the call. The fibers of its effect read concurrently.
+ *
+ * 1. At most one statement is in flight. Reads that wait for it are sent together. A read leaves the queue only when it
+ *    has a result, so interrupting the fiber that sends it loses nothing.
+ * 2. A read sees the stored rows, then the writes of pending commits, then those of the transaction's earlier calls. Only
+ *    the writes to the range that is read are transferred. An `Attempt` applies them, as it applies its own writes.
+ */
+import * as Effect from "effect/Effect"
+import * as Semaphore from "effect/Semaphore"
+import type { DriverTransaction, KeyRange, KeyValue } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import { conflictError } from "../../backend/postgres/errors.ts"
+import { type Partition, partitionOf } from "../../backend/postgres/partitions.ts"
+import type { PendingCommits } from "../../backend/postgres/pendingCommits.ts"
+import type { ReadWriteSet } from "../../backend/postgres/writeSet.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { Attempt, type Keyspace } from "../transaction/attempt.ts"
+import type { RangeRead, RangeResult, ReadDigest, UserCall } from "./userCall.ts"
+
+type Reads = Pick<DriverTransaction, "readVersion" | "get" | "getRange">
+
+const keyRead = (key: Uint8Array): RangeRead => ({ begin: key, end: Bytes.keyAfter(key), limit: 1, reverse: false })
+
+const toRows = ({ rows }: RangeResult): ReadonlyArray<KeyValue> =>
+  rows.map(([key, value]) => ({ key: Bytes.fromHex(key), value: Bytes.fromHex(value) }))
+
+const replay = (tx: Attempt, { writes }: RangeResult): void => {
+  for (const [op, keyHex, valueHex, stamp] of writes) {
+    const [key, value] = [Bytes.fromHex(keyHex), Bytes.fromHex(valueHex ?? "")]
+    if (op === "versionstampedKey") tx.setVersionstampedKey(key, stamp, value)
+    else if (op === "versionstampedValue") tx.setVersionstampedValue(key, value, stamp)
+    else tx[op](key, value)
+  }
+}
+
+export class CallReader implements Reads {
+  readonly readVersion: Effect.Effect<bigint>
+  /** Whether the result of any read may not be durable. */
+  hasUnconfirmedReads = false
+  readonly #call: UserCall
+  readonly #keyspace: Keyspace
+  readonly #partition: Partition
+  readonly #pendingCommits: PendingCommits
+  readonly #sending = Semaphore.makeUnsafe(1)
+  readonly #queue: Array<{ readonly read: RangeRead; result?: RangeResult }> = []
+  /** The digests of the keys that were read, by key. */
+  readonly #digests = new Map<string, string | null>()
+
+  constructor(call: UserCall, keyspace: Keyspace, pendingCommits: PendingCommits, version: bigint) {
+    this.#call = call
+    this.#keyspace = keyspace
+    this.#partition = partitionOf(keyspace.prefix)
+    this.#pendingCommits = pendingCommits
+    this.readVersion = Effect.succeed(version)
+  }
+
+  readonly get: Reads["get"] = (key) =>
+    Effect.flatMap(this.#fetch(keyRead(key)), (result) => {
+      const keyString = Bytes.toLatin1(key)
+      // The first digest is kept, so that a later read cannot hide a change.
+      if (!this.#digests.has(keyString)) this.#digests.set(keyString, result.digest)
+      return this.#applyWrites(result, toRows(result)[0]?.value, (tx) => tx.get(key))
+    })
+
+  readonly getRange: Reads["getRange"] = (begin, end, options) =>
+    Effect.flatMap(
+      this.#fetch({ begin, end, ...options }),
+      (result) => this.#applyWrites(result, toRows(result), (tx) => tx.getRange(begin, end, options))
+    )
+
+  /** Returns the digests that the commit must check for the read conflicts of the call. */
+  digests({ readKeys, readRanges }: ReadWriteSet): Effect.Effect<ReadonlyArray<ReadDigest>, BackendError> {
+    const withDigest = ({ begin, end }: KeyRange, known?: string | null) =>
+      Effect.map(
+        known !== undefined
+          ? Effect.succeed({ digest: known })
+          : this.#fetch({ begin, end, limit: 0, reverse: false }),
+        ({ digest }) => digest === null ? [] : [{ begin, end, digest }]
+      )
+    const all = [
+      ...readKeys.map((key) => withDigest(keyRead(Bytes.fromLatin1(key)), this.#digests.get(key))),
+      ...readRanges.map((range) => withDigest(range))
+    ]
+    return Effect.map(Effect.all(all, { concurrency: "unbounded" }), (digests) => digests.flat())
+  }
+
+  /** Invariant 1. */
+  #fetch(read: RangeRead): Effect.Effect<RangeResult, BackendError> {
+    return Effect.suspend(() => {
+      const entry: { readonly read: RangeRead; result?: RangeResult } = { read }
+      this.#queue.push(entry)
+      const send = Effect.suspend(() =>
+        entry.result !== undefined ? Effect.void : Effect.map(
+          this.#call.read(this.#partition, this.#queue.map((queued) => queued.read)),
+          (results) => this.#queue.splice(0, results.length).forEach((queued, i) => queued.result = results[i]!)
+        )
+      )
+      return Effect.map(Effect.andThen(Effect.yieldNow, this.#sending.withPermit(send)), () => {
+        this.hasUnconfirmedReads ||= entry.result!.isUnconfirmed
+        return entry.result!
+      })
+    })
+  }
+
+  /** Returns `stored` if nothing has written to the range, and otherwise reads it again under those writes. */
+  #applyWrites<A>(
+    result: RangeResult,
+    stored: A,
+    read: (tx: Attempt) => Effect.Effect<A>
+  ): Effect.Effect<A, BackendError> {
+    if (result.writes.length === 0) return Effect.succeed(stored)
+    const driver: DriverTransaction = {
+      readVersion: this.readVersion,
+      get: () => Effect.succeed(toRows(result)[0]?.value),
+      getRange: (begin, end, options) => Effect.map(this.#fetch({ begin, end, ...options }), toRows),
+      commit: () => Effect.never,
+      close: () => {}
+    }
+    const options = { keyspace: this.#keyspace, attemptId: new Uint8Array(), attemptNumber: 1, timeMillis: 0 }
+    const tx = new Attempt(driver, options)
+    replay(tx, result)
+    return Effect.catchDefect(read(tx), (defect) => {
+      if (tx.failure === undefined) return Effect.die(defect)
+      if (!result.isPending || tx.failure.reason._tag !== "AccessedUnreadable") return Effect.fail(tx.failure)
+      // A pending commit gets its versionstamp when it is applied. A retry of the transaction can read it.
+      this.#pendingCommits.limitBacklog(this.#partition, 0)
+      return Effect.fail(conflictError())
+    })
+  }
+}

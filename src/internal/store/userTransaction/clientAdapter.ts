@@ -1,0 +1,126 @@
+/**
+ * Evaluates a SQL expression on the application's own database client, inside its open transaction. Clients are
+ * recognised by their methods, so nothing is imported from their packages.
+ */
+import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import { type BackendError, InvalidArgument } from "../../../BackendError.ts"
+import { invalidArgumentError, isMissingObject, toBackendError, toServerError } from "../../backend/postgres/errors.ts"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { rejection } from "../transaction/failures.ts"
+
+/**
+ * Connects `transactWith` to the transaction of any database library. The docs have adapters for Drizzle, Kysely, Knex
+ * and Prisma.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface ClientAdapter {
+  /**
+   * Runs one SQL statement in the open transaction and returns its rows, as objects or as arrays. The statement has no
+   * parameters and must be sent unchanged. It returns one row with one text column.
+   */
+  readonly queryRows: (text: string) => PromiseLike<ReadonlyArray<unknown>>
+}
+
+/** A `pg` client. */
+interface UserPgClient {
+  readonly query: (
+    query: { readonly text: string; readonly rowMode: "array" }
+  ) => Promise<{ readonly rows: ReadonlyArray<ReadonlyArray<unknown>> }>
+}
+
+/** Effect's `SqlClient`. It takes the connection for each statement from the fiber's context. */
+interface SqlClient {
+  readonly unsafe: (
+    text: string
+  ) => { readonly valuesUnprepared: Effect.Effect<ReadonlyArray<ReadonlyArray<unknown>>, object> }
+}
+
+/**
+ * A client with an open transaction: a `pg` client (standalone or checked out from a pool, but not the pool itself),
+ * an Effect `SqlClient` for PostgreSQL inside its `withTransaction`, or a `ClientAdapter` for any other library.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export type UserClient = UserPgClient | SqlClient | ClientAdapter
+
+/** Maximum depth to which nested causes are searched for a PostgreSQL error. */
+const MAX_CAUSE_DEPTH = 5
+
+/** Returns the PostgreSQL error that a client error wraps, or the error itself if there is none. */
+export const unwrapServerError = (error: unknown): unknown => {
+  let current = error
+  for (let depth = 0; depth < MAX_CAUSE_DEPTH && current !== undefined; depth++) {
+    const { cause, code, meta, reason, severity } = Object(current) as { readonly [name: string]: unknown }
+    if (typeof code === "string" && typeof severity === "string") return current
+    // Prisma reports the error of its driver in `meta`.
+    current = reason ?? cause ?? (Predicate.isObject(meta) ? meta.driverAdapterError : undefined)
+  }
+  return error
+}
+
+/** Returns the SQLSTATE of the PostgreSQL error that a client error wraps, or an empty string. */
+export const sqlStateOf = (error: unknown): string => toServerError(unwrapServerError(error))?.code ?? ""
+
+/** The SQLSTATE of a statement that follows a failed one in the same transaction. */
+export const ABORTED = "25P02"
+
+/** Creates the error for a mistake in the calling code. It is no failure of the store, so it counts against that code. */
+export const invalidArgument = (message: string, cause?: unknown): BackendError =>
+  rejection(new InvalidArgument({ message: `PostgresBackend.transactWith: ${message}`, cause }))
+
+/** Creates the error for a process or a database that is set up wrongly. */
+export const misconfiguration = (message: string): BackendError =>
+  invalidArgumentError(`PostgresBackend.transactWith: ${message}`)
+
+export const differentStoreError = (): BackendError =>
+  misconfiguration("the client is connected to a different store than the tenant. Check its database and schema")
+
+export const abortedError = (cause: unknown): BackendError =>
+  invalidArgument(
+    "the transaction has already failed (25P02), because an earlier statement did. Roll it back. To go on after an " +
+      "error, run that statement in a savepoint, such as a nested withTransaction",
+    cause
+  )
+
+const toQueryError = (error: unknown): BackendError => {
+  const cause = unwrapServerError(error)
+  if (sqlStateOf(cause) === ABORTED) return abortedError(cause)
+  return isMissingObject(cause) ? differentStoreError() : toBackendError(cause, "read")
+}
+
+const hasMethod = (client: unknown, method: string): boolean =>
+  typeof (Object(client) as { readonly [name: string]: unknown })[method] === "function"
+
+const queryRows = (client: UserClient, text: string): Effect.Effect<unknown, BackendError> => {
+  if (hasMethod(client, "queryRows")) {
+    return Effect.tryPromise({ try: () => (client as ClientAdapter).queryRows(text), catch: toQueryError })
+  }
+  if (hasMethod(client, "unsafe")) {
+    return Effect.mapError((client as SqlClient).unsafe(text).valuesUnprepared, toQueryError)
+  }
+  if (hasMethod(client, "query")) {
+    return Effect.tryPromise({
+      try: () => (client as UserPgClient).query({ text, rowMode: "array" }).then(({ rows }) => rows),
+      catch: toQueryError
+    })
+  }
+  return Effect.fail(
+    invalidArgument(`expected a pg client, an SqlClient or a ClientAdapter, but got ${formatValue(client)}`)
+  )
+}
+
+/** Precedes the JSON text of a result, so that no type parser or plugin of the client converts it. */
+const RESULT_PREFIX = "="
+
+/** Evaluates an expression of type `json`, and returns its parsed value. */
+export const queryJson = (client: UserClient, expression: string): Effect.Effect<unknown, BackendError> =>
+  Effect.flatMap(queryRows(client, `SELECT '${RESULT_PREFIX}' || ${expression}::text AS result`), (rows) => {
+    const value: unknown = Array.isArray(rows) ? Object.values(Object(rows[0]))[0] : undefined
+    return typeof value === "string" && value.startsWith(RESULT_PREFIX)
+      ? Effect.succeed(JSON.parse(value.slice(RESULT_PREFIX.length)))
+      : Effect.fail(invalidArgument("expected the client to return an array with one row of one text column"))
+  })

@@ -1,0 +1,173 @@
+/**
+ * Runs a transaction effect inside a caller-managed transaction (`docs/decisions/0041-caller-managed-transactions.md`).
+ *
+ * Owner: the calling fiber. The application owns the PostgreSQL transaction and commits it or rolls it back.
+ *
+ * 1. All statements run on the application's connection. The call waits for a connection of the backend layer only if
+ *    the store's incarnation has changed, or under invariant 4, and then for a limited time.
+ * 2. No local notifications are sent and nothing is cached, because this code never learns whether the transaction
+ *    commits. Replies and notifications arrive through the store, as they do for external commits.
+ * 3. Read conflicts are staged even if the effect writes nothing, because the application's own writes may depend on
+ *    those reads.
+ * 4. An effect that writes nothing, or fails, returns only when what it read is durable. The result of an effect that
+ *    writes is provisional until the application's COMMIT, which follows the data that it read in the WAL.
+ */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import type { Backend, CommitRequest, DriverTransaction } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import type { Transaction } from "../../../Transaction.ts"
+import { toAttemptError, toBackendError } from "../../backend/postgres/errors.ts"
+import { internalsByBackend, type PostgresInternals } from "../../backend/postgres/internals.ts"
+import { MAX_INDEXED_KEY_BYTES, type Partition, partitionOf } from "../../backend/postgres/partitions.ts"
+import { MAX_BACKLOG } from "../../backend/postgres/pendingCommits.ts"
+import { type ReadWriteSet, toReadWriteSet, VERSIONSTAMP_BYTES } from "../../backend/postgres/writeSet.ts"
+import { backendError, closedError } from "../../backend/shared/errors.ts"
+import { CurrentLocalHosts } from "../tenant/localHosts.ts"
+import { CurrentPendingReplies } from "../tenant/pendingReplies.ts"
+import type { TenantRuntime } from "../tenant/service.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import { runOnce } from "../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../transaction/service.ts"
+import { CallReader } from "./callReader.ts"
+import { differentStoreError, invalidArgument, misconfiguration, type UserClient } from "./clientAdapter.ts"
+import { partitionToHex, UserCall, type UserTransactionInfo } from "./userCall.ts"
+
+/** Maximum wait in milliseconds for work that needs a connection of the backend layer (invariant 1). */
+const LAYER_TIMEOUT_MILLIS = 5_000
+
+const unavailable = (problem: string): BackendError =>
+  backendError("Unavailable", `PostgresBackend.transactWith: ${problem}`)
+
+const incarnationError = (): BackendError =>
+  unavailable(
+    "the server was restarted or replaced, or the store was restored. Roll back and retry. If the error persists, the " +
+      "client is connected to a copy of the tenant's database"
+  )
+
+/** Waits until the commits that a call can see are durable (invariant 4). */
+const confirmReads = ({ context }: PostgresInternals, partition: Partition, info: UserTransactionInfo) =>
+  Effect.tryPromise({
+    try: () => context.durability.confirm(info.incarnation!, partition, BigInt(info.version)),
+    catch: (cause) => toAttemptError(cause, "read")
+  }).pipe(Effect.timeoutOrElse({
+    duration: LAYER_TIMEOUT_MILLIS,
+    orElse: () =>
+      Effect.fail(unavailable(
+        "the effect read a commit that is not yet known to be durable. A synchronous standby may be away, or a pooler " +
+          "may have no free connection. Roll back and retry"
+      ))
+  }))
+
+/**
+ * Begins the call, and checks that the client and the tenant layer use the same incarnation of the same store. If the
+ * layer has to catch up first, the call begins again.
+ */
+const beginCall = Effect.fnUntraced(
+  function*(call: UserCall, { prefix, recovery }: TenantRuntime, { context, storeId }: PostgresInternals) {
+    if (context.isClosed) return yield* closedError()
+    const { incarnations, readPool } = context
+    const isCurrent = ({ incarnation, isRemoved }: UserTransactionInfo) =>
+      incarnation === incarnations.current && !isRemoved && !recovery.isPending
+    const first = yield* call.begin(partitionOf(prefix))
+    if (first.storeId !== storeId) return yield* differentStoreError()
+    if (isCurrent(first)) return first
+    if (first.isRemoved && first.incarnation === incarnations.current) recovery.recordRefusal()
+    const verify = Effect.tryPromise({
+      try: () => readPool.use((connection) => incarnations.verify(connection)),
+      catch: (cause) => toBackendError(cause, "connect")
+    })
+    yield* Effect.timeoutOption(Effect.andThen(verify, recovery.await), LAYER_TIMEOUT_MILLIS)
+    const second = yield* call.begin(partitionOf(prefix))
+    return isCurrent(second) ? second : yield* incarnationError()
+  }
+)
+
+/** Returns whether the transaction keeps one snapshot until it ends. */
+const hasFixedSnapshot = ({ isolation }: UserTransactionInfo): boolean =>
+  isolation === "repeatable read" || isolation === "serializable"
+
+/** Explains why the commit could not check the read conflicts of a call, or returns `undefined` if it can. */
+const findUncheckableRead = (info: UserTransactionInfo, { readKeys, readRanges }: ReadWriteSet): string | undefined => {
+  if (!hasFixedSnapshot(info)) return undefined
+  const hasLongKey = readKeys.some((key) => key.length > MAX_INDEXED_KEY_BYTES)
+  if (readRanges.length === 0 && !hasLongKey) return undefined
+  return `the effect depends on ${
+    hasLongKey ? `a key of more than ${MAX_INDEXED_KEY_BYTES} bytes` : "a range of keys"
+  }, which cannot be checked at ${info.isolation.toUpperCase()}. The transaction does not see rows that others ` +
+    "insert after its snapshot, and the index reveals such a row only for a single short key. Use READ COMMITTED, at " +
+    "which the effect's reads are checked at COMMIT, or make it a snapshot read"
+}
+
+/** Returns a copy of the tenant that delivers no notifications or replies within this process (invariant 2). */
+const withoutLocalNotifications = (tenant: TenantRuntime) => {
+  const notifier: Backend["Service"]["notifier"] = { notify: () => {}, listen: () => () => {} }
+  return {
+    ...tenant,
+    backend: { ...tenant.backend, notifier },
+    services: Context.omit(CurrentPendingReplies, CurrentLocalHosts)(tenant.services)
+  }
+}
+
+/** Stages a commit request. `info` has the user versions of the whole transaction, and the size of earlier calls. */
+const stage = Effect.fnUntraced(function*(
+  call: UserCall,
+  reader: CallReader,
+  info: UserTransactionInfo,
+  request: CommitRequest
+): Effect.fn.Return<void, BackendError> {
+  if (request.watches.length > 0) {
+    return yield* invalidArgument(
+      "watches are not supported, because the library cannot know whether the client will commit"
+    )
+  }
+  if (request.mutations.length + request.readConflicts.length === 0) return
+  const rwSet = yield* Effect.try({
+    try: () => toReadWriteSet(request),
+    catch: (cause) => toBackendError(cause, "read")
+  })
+  const problem = findUncheckableRead(info, rwSet)
+  if (problem !== undefined) return yield* invalidArgument(problem)
+  yield* call.stage({ ...info, bytes: info.bytes + rwSet.bytes }, rwSet, yield* reader.digests(rwSet))
+})
+
+/** Runs a transaction effect inside the transaction that is open on `client`. */
+export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
+  tenant: TenantRuntime,
+  client: UserClient,
+  effect: Effect.Effect<A, E, Transaction>
+): Effect.fn.Return<A, E | BackendError> {
+  const internals = internalsByBackend.get(tenant.backend)
+  if (internals === undefined) {
+    return yield* misconfiguration(`the tenant's store is ${tenant.backend.name}, not PostgreSQL`)
+  }
+  const { pendingCommits } = internals.context
+  const partition = partitionOf(tenant.prefix)
+  const call = new UserCall(client, internals)
+  const info = yield* beginCall(call, tenant, internals)
+  if (hasFixedSnapshot(info) && info.previousPartition !== partitionToHex(partition)) {
+    pendingCommits.limitBacklog(partition, MAX_BACKLOG)
+  }
+  const reader = new CallReader(call, tenant, pendingCommits, BigInt(info.version))
+  let attempt: Attempt | undefined
+  const body = Effect.flatMap(CurrentAttempt, (tx) => {
+    attempt = tx
+    tx.size += info.bytes
+    for (let i = 0; i < info.userVersions; i++) tx.nextUserVersion()
+    return effect
+  })
+  const driver: DriverTransaction = {
+    readVersion: reader.readVersion,
+    get: reader.get,
+    getRange: reader.getRange,
+    commit: (request) =>
+      (reader.hasUnconfirmedReads && request.mutations.length === 0
+        ? confirmReads(internals, partition, info)
+        : Effect.void).pipe(
+          Effect.andThen(stage(call, reader, { ...info, userVersions: attempt!.nextUserVersion() }, request)),
+          Effect.as(new Uint8Array(VERSIONSTAMP_BYTES))
+        ),
+    close: () => {}
+  }
+  return yield* runOnce(withoutLocalNotifications(tenant), driver, body)
+})

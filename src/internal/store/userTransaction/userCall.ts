@@ -1,0 +1,148 @@
+/** The statements of one `transactWith` call (`../../backend/postgres/stagedWrites.ts`), and the errors for their refusals. */
+import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import { randomUUID } from "node:crypto"
+import type { KeyRange, Mutation } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import type { PostgresInternals } from "../../backend/postgres/internals.ts"
+import { type Partition, partitionLockId } from "../../backend/postgres/partitions.ts"
+import { enableTriggerSql } from "../../backend/postgres/stagedCommit.ts"
+import { callSql, type Refusal } from "../../backend/postgres/stagedWrites.ts"
+import type { ReadWriteSet } from "../../backend/postgres/writeSet.ts"
+import { summarize } from "../../backend/postgres/writeSummary.ts"
+import { backendError } from "../../backend/shared/errors.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { invalidArgument, misconfiguration, queryJson, type UserClient } from "./clientAdapter.ts"
+
+/** Describes the transaction that is open on the application's client. */
+export interface UserTransactionInfo {
+  readonly storeId: string
+  /** `null` if no incarnation is valid. */
+  readonly incarnation: string | null
+  readonly isolation: string
+  /** Whether the directory of the call does not exist. */
+  readonly isRemoved: boolean
+  /** The latest version that was allocated in any partition. */
+  readonly version: string
+  /** Number of versionstamp user versions that earlier calls have allocated. */
+  readonly userVersions: number
+  /** Size of the reads and writes of earlier calls. */
+  readonly bytes: number
+  /** The partition of the latest call that staged anything, in hexadecimal. */
+  readonly previousPartition: string | null
+}
+
+/** A read with limit 0 only returns the digest of its range. */
+export interface RangeRead extends KeyRange {
+  readonly limit: number
+  readonly reverse: boolean
+}
+
+type EncodedMutation = readonly [op: Mutation["op"], key: string, value: string | null, stamp: number]
+
+export interface RangeResult {
+  /** The stored keys and values, in hexadecimal. */
+  readonly rows: ReadonlyArray<readonly [key: string, value: string]>
+  /** The writes of pending commits and earlier calls to the range, which `rows` does not include. */
+  readonly writes: ReadonlyArray<EncodedMutation>
+  /** Whether a pending commit writes to the range. */
+  readonly isPending: boolean
+  /** Whether the result may not be durable. */
+  readonly isUnconfirmed: boolean
+  /** `null` if the read has no digest. */
+  readonly digest: string | null
+}
+
+export interface ReadDigest extends KeyRange {
+  readonly digest: string
+}
+
+export const partitionToHex = (partition: Partition): string => Bytes.toHex(Bytes.fromLatin1(partition))
+
+const encodeMutation = (mutation: Mutation): EncodedMutation => {
+  const { op } = mutation
+  if (op === "clearRange") return [op, Bytes.toHex(mutation.begin), Bytes.toHex(mutation.end), 0]
+  const value = op === "clear" ? null : Bytes.toHex(op === "add" ? mutation.operand : mutation.value)
+  return [op, Bytes.toHex(mutation.key), value, "position" in mutation ? mutation.position : 0]
+}
+
+const refusalError = (refusal: Refusal, schema: string): BackendError => {
+  if (refusal === "standby") {
+    const message = "PostgresBackend.transactWith: the client is connected to a standby. Connect it to the primary"
+    return backendError("ReadOnly", message)
+  }
+  if (refusal === "triggerDisabled") {
+    const problem = "the trigger that commits the writes is disabled, so they would be lost"
+    return misconfiguration(`${problem}. Enable it with ${enableTriggerSql(schema)}`)
+  }
+  return invalidArgument(
+    {
+      readOnly: "the client's transaction is READ ONLY",
+      finalized:
+        "SET CONSTRAINTS has already applied the earlier calls. No further call is allowed in this transaction",
+      noTransaction: "no transaction is open on this client, or it ended during the call: begin a transaction on the " +
+        "client first, and pass the client itself, not a pool",
+      concurrent: "another call ran in the same transaction: wait for each call to finish before starting the next"
+    }[refusal]
+  )
+}
+
+export class UserCall {
+  readonly #id = randomUUID()
+  readonly #client: UserClient
+  readonly #internals: PostgresInternals
+
+  constructor(client: UserClient, internals: PostgresInternals) {
+    this.#client = client
+    this.#internals = internals
+  }
+
+  begin(partition: Partition): Effect.Effect<UserTransactionInfo, BackendError> {
+    return this.#run("begin_call", [partitionToHex(partition)])
+  }
+
+  read(partition: Partition, reads: ReadonlyArray<RangeRead>): Effect.Effect<ReadonlyArray<RangeResult>, BackendError> {
+    return this.#run("read_for_call", [
+      ...this.#partitionArguments(partition),
+      reads.map(({ begin, end, limit, reverse }) => [
+        Bytes.toHex(begin),
+        Bytes.toHex(end),
+        limit <= Number.MAX_SAFE_INTEGER ? Math.ceil(limit) : null,
+        reverse ? -1 : 1
+      ])
+    ])
+  }
+
+  /** `info` has the totals that include this call. */
+  stage(
+    info: UserTransactionInfo,
+    rwSet: ReadWriteSet,
+    digests: ReadonlyArray<ReadDigest>
+  ): Effect.Effect<void, BackendError> {
+    const clears = rwSet.clears.map(({ begin, end }): Mutation => ({ op: "clearRange", begin, end }))
+    return this.#run("stage_call", [
+      ...this.#partitionArguments(rwSet.partitions[0]!),
+      info.incarnation!,
+      info.userVersions,
+      info.bytes,
+      this.#internals.context.summaries.encode(summarize([rwSet])),
+      digests.map(({ begin, digest, end }) => [Bytes.toHex(begin), Bytes.toHex(end), digest]),
+      [...clears, ...rwSet.points.values(), ...rwSet.versionstampedKeys].map(encodeMutation)
+    ])
+  }
+
+  #partitionArguments(partition: Partition) {
+    return [partitionLockId(this.#internals.storeId, partition), partitionToHex(partition)]
+  }
+
+  #run<A>(name: Parameters<typeof callSql>[1], args: Parameters<typeof callSql>[2]): Effect.Effect<A, BackendError> {
+    const { schema } = this.#internals.context
+    return Effect.flatMap(
+      queryJson(this.#client, callSql(schema, name, [this.#id, ...args])),
+      (result) =>
+        Predicate.hasProperty(result, "refusal")
+          ? Effect.fail(refusalError(result.refusal as Refusal, schema))
+          : Effect.succeed(result as A)
+    )
+  }
+}

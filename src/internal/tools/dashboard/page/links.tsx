@@ -1,0 +1,81 @@
+// Links to the pages of servers, jobs and the other objects of a tenant.
+import type { ProcessRef, Subject } from "../../../../Admin.ts"
+import { Badge } from "./components.tsx"
+import { routeUrl } from "./route.ts"
+
+export const ServerLink = (props: { readonly definition: string; readonly tuid: string }) => (
+  <a href={routeUrl("server", props)}>
+    {props.definition} <span class="mono">{props.tuid}</span>
+  </a>
+)
+
+/** Names a job type. The type of a durable action is named after its definition and tag, as in `Order.Email`. */
+export const jobTypeName = (type: string): string =>
+  type.replace(/^\["effect-dgen\/durable","([^"]*)","([^"]*)"\]$/, "$1.$2")
+
+/** A job's type and id, in the syntax of `Admin.parseElement`. */
+export type JobRef = Readonly<Record<"type" | "id", string>>
+
+export const toJobRef = ({ id, type }: Readonly<Record<keyof JobRef, { readonly text: string }>>): JobRef => ({
+  type: type.text,
+  id: id.text
+})
+
+export const jobUrl = ({ id, type }: JobRef): string => routeUrl("job", { type, id })
+
+export const ProcessLink = ({ process }: { readonly process: ProcessRef }) => (
+  <>
+    <a class="mono" href={routeUrl("processes")}>{process.name}</a>
+    {process.isAlive ? null : [" ", <Badge key="badge" tone="bad">not alive</Badge>]}
+  </>
+)
+
+/** Returns the kind of a subject, its name, the name of what contains it, and the URL of its page. */
+export const describeSubject = (subject: Subject): { kind: string; name: string; owner?: string; url: string } => {
+  switch (subject._tag) {
+    case "Store":
+      return { kind: "store", name: "store", url: routeUrl("processes") }
+    case "Server": {
+      const [definition, tuid] = [subject.definition, subject.tuid.text]
+      return { kind: "server", owner: definition, name: tuid, url: routeUrl("server", { definition, tuid }) }
+    }
+    case "Definition":
+      return {
+        kind: "definition",
+        name: subject.definition,
+        url: routeUrl("servers", { definition: subject.definition })
+      }
+    case "Index":
+      return { kind: "index", owner: subject.definition, name: subject.name, url: routeUrl("indexes") }
+    case "Projection":
+      return { kind: "projection", owner: subject.definition, name: subject.name, url: routeUrl("projections") }
+    case "JobType":
+      return {
+        kind: "job type",
+        name: jobTypeName(subject.type.text),
+        url: routeUrl("jobs", { type: subject.type.text })
+      }
+    case "Job": {
+      const [type, id] = [subject.type.text, subject.id.text]
+      return { kind: "job", owner: jobTypeName(type), name: id, url: jobUrl({ type, id }) }
+    }
+    case "Schedule":
+      return { kind: "schedule", owner: jobTypeName(subject.type.text), name: subject.name, url: routeUrl("schedules") }
+    case "Workflow":
+      return { kind: "workflow", name: subject.workflow, url: routeUrl("workflows", { workflow: subject.workflow }) }
+    case "Execution": {
+      const { id, workflow } = subject
+      return { kind: "execution", owner: workflow, name: id, url: routeUrl("execution", { workflow, id }) }
+    }
+  }
+}
+
+export const SubjectLink = ({ subject }: { readonly subject: Subject }) => {
+  const { name, owner, url } = describeSubject(subject)
+  return (
+    <a href={url}>
+      {owner === undefined ? "" : `${owner} `}
+      <span class="mono">{name}</span>
+    </a>
+  )
+}

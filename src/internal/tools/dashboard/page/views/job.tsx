@@ -1,0 +1,108 @@
+// The page of one job.
+import type { Responses } from "../../api/types.ts"
+import { useOperation } from "../api.ts"
+import {
+  Alert,
+  Badge,
+  Card,
+  Countdown,
+  Fact,
+  Facts,
+  Loading,
+  Page,
+  RelativeTime,
+  StaleWarning,
+  StoredText
+} from "../components.tsx"
+import { exact, plural, storedValue } from "../format.ts"
+import { ServerLink, toJobRef } from "../links.tsx"
+import { ErrorBlock } from "../problems.tsx"
+import { routeUrl, type ViewProps } from "../route.ts"
+import { JobButtons } from "./jobButtons.tsx"
+import { TONES } from "./jobTypes.tsx"
+
+export const Job = ({ route: { params } }: ViewProps) => {
+  const { data: job, failed } = useOperation("jobs.get", { type: params["type"], id: params["id"] })
+  if (job === undefined) {
+    return (
+      <Page title="Job">
+        <Loading failed={failed} />
+      </Page>
+    )
+  }
+  const { action, state, type: { text: type } } = job
+  const [name, noun] = action === undefined ? [job.id.text, "job" as const] : [action.tag, "durable action" as const]
+  return (
+    <Page
+      title={name}
+      mono
+      subtitle={
+        <>
+          {action === undefined
+            ? (
+              <>
+                Job of type <a class="mono" href={routeUrl("jobs", { type })}>{type}</a>
+              </>
+            )
+            : (
+              <>
+                Durable action of <ServerLink definition={action.definition} tuid={action.tuid.text} />
+              </>
+            )} · <Badge tone={TONES[state]}>{state}</Badge>
+        </>
+      }
+      actions={<JobButtons large job={toJobRef(job)} state={state} name={name} noun={noun} />}
+    >
+      <StaleWarning failed={failed} />
+      {job.error === "" ?
+        null :
+        (
+          <Alert
+            tone={state === "dead" ? "bad" : "warn"}
+            title={state === "dead"
+              ? `The ${noun} is dead after ${plural(job.attempts, "attempt")}.`
+              : "The last attempt failed."}
+          >
+            <ErrorBlock label="Last error" text={job.error} />
+          </Alert>
+        )}
+      <Summary job={job} />
+      <Card title="Data">
+        <StoredText label="Data" text={storedValue(job.data)} />
+      </Card>
+    </Page>
+  )
+}
+
+const Summary = (
+  { job, job: { action, now, onEnd, type: { text: type } } }: { readonly job: Responses["jobs.get"] }
+) => (
+  <section class="card" aria-label="Summary">
+    <Facts>
+      <Fact name="Attempts">{exact(job.attempts)}</Fact>
+      <Fact name="Added">
+        <RelativeTime at={job.addedAt} now={now} />
+      </Fact>
+      <Fact name="Due">
+        <Countdown at={job.scheduledAt} now={now} />
+      </Fact>
+      <Fact name="Ended">
+        <RelativeTime at={job.endedAt} now={now} />
+      </Fact>
+      <Fact name="Priority">{exact(job.priority)}</Fact>
+      {job.remainingParents === 0
+        ? null
+        : <Fact name="Unfinished dependencies">{exact(job.remainingParents)}</Fact>}
+      {action && (
+        <Fact name="Job" wide>
+          <span class="mono">{job.id.text}</span> of type <a class="mono" href={routeUrl("jobs", { type })}>{type}</a>
+        </Fact>
+      )}
+      {onEnd && (
+        <Fact name="Continuation" wide>
+          {onEnd.tag} to <ServerLink definition={onEnd.definition} tuid={onEnd.tuid.text} />
+        </Fact>
+      )}
+    </Facts>
+  </section>
+)

@@ -1,0 +1,42 @@
+// The buttons for one job. A durable action is repaired through its job.
+import type { JobState } from "../../../../../Jobs.ts"
+import type { JobRef } from "../links.tsx"
+import { MutationButton } from "../mutationButton.tsx"
+
+export const JobButtons = ({ job: { id, type }, large = false, name, noun, state }: {
+  readonly job: JobRef
+  readonly state: JobState
+  readonly name: string
+  readonly noun: "job" | "durable action"
+  readonly large?: boolean
+}) => {
+  const shared = { large, object: name }
+  const verb = state === "pending" ? "Run now" : "Requeue"
+  const isLast = noun === "durable action" && state !== "pending"
+  return (
+    <>
+      {state === "running" ?
+        null :
+        (
+          <MutationButton
+            {...shared}
+            verb={verb}
+            question={state === "pending" ? `Run this ${noun} now?` : `Requeue this ${noun}?`}
+            body={{ operation: "jobs.requeue", type, id }}
+          >
+            <code>{name}</code>{" "}
+            {isLast ? "will run again, after the other durable actions of its server." : "will be due immediately."}
+          </MutationButton>
+        )}
+      <MutationButton
+        {...shared}
+        tone="danger"
+        verb="Remove"
+        question={`Remove this ${noun}?`}
+        body={{ operation: "jobs.remove", type, id }}
+      >
+        <code>{name}</code> will be permanently deleted.{state === "running" ? " Its handler will be interrupted." : ""}
+      </MutationButton>
+    </>
+  )
+}

@@ -1,0 +1,54 @@
+// The table of job types, with the number of jobs in each state.
+import type { JobState } from "../../../../../Jobs.ts"
+import type { Row } from "../api.ts"
+import { Badge, Count, Table, type Tone } from "../components.tsx"
+import { exact } from "../format.ts"
+import { jobTypeName } from "../links.tsx"
+import { routeUrl } from "../route.ts"
+
+export type JobTypeRow = Omit<Row<"jobs.types">, "oldestDueAt">
+
+export const STATES: ReadonlyArray<JobState> = ["pending", "running", "finished", "dead"]
+
+export const TONES: Readonly<Record<JobState, Tone>> = {
+  pending: "plain",
+  running: "busy",
+  finished: "good",
+  dead: "bad"
+}
+
+export const JobTypes = ({ types }: { readonly types: ReadonlyArray<JobTypeRow> }) => (
+  <Table
+    label="Job types"
+    empty="No jobs."
+    columns={[
+      { title: "Type" },
+      ...STATES.map((state) => ({ title: state[0]!.toUpperCase() + state.slice(1), alignEnd: true })),
+      { title: "Status" }
+    ]}
+    rows={types.map((type) => ({
+      key: type.type.text,
+      cells: [
+        <span key="type">
+          <a class="mono" href={routeUrl("jobs", { type: type.type.text })}>{jobTypeName(type.type.text)}</a>{" "}
+          {type.action && (
+            <Badge tone="plain">
+              durable action{type.action.waiting > 0 ? `, ${exact(type.action.waiting)} waiting` : ""}
+            </Badge>
+          )}
+        </span>,
+        ...STATES.map((state) => (
+          <a
+            key={state}
+            class="subtle"
+            href={routeUrl("jobs", { type: type.type.text, state })}
+            aria-label={`${type.counts[state]} ${state}`}
+          >
+            <Count value={type.counts[state]} {...(state === "dead" ? { tone: "bad" as const } : {})} />
+          </a>
+        )),
+        type.isPaused ? <Badge key="status" tone="warn">paused</Badge> : <Badge key="status" tone="good">active</Badge>
+      ]
+    }))}
+  />
+)

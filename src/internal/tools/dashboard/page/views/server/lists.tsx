@@ -1,0 +1,164 @@
+// A server's history, timers, events and durable actions.
+import type { HistoryRow } from "../../../../../../Admin.ts"
+import type { ServerPage } from "../../../queries/server.ts"
+import { Badge, Card, Count, Countdown, Disclosure, None, RelativeTime, Table, type Tone } from "../../components.tsx"
+import { duration, storedValue } from "../../format.ts"
+import { jobUrl, toJobRef } from "../../links.tsx"
+import { ACTIONS_COLUMN } from "../../mutationButton.tsx"
+import { ErrorLine } from "../../problems.tsx"
+import { JobButtons } from "../jobButtons.tsx"
+import { TONES } from "../jobTypes.tsx"
+import { ListCard, type SectionProps } from "./shared.tsx"
+
+const OUTCOME_TONES: Readonly<Record<HistoryRow["outcome"], Tone>> = {
+  reply: "good",
+  noReply: "good",
+  stop: "plain",
+  error: "warn",
+  rejected: "warn",
+  crash: "bad",
+  deadLettered: "bad",
+  expired: "warn",
+  removed: "warn"
+}
+
+const HISTORY_HINT = (
+  <>
+    Nothing is recorded. A server keeps a history if it has a state and its definition sets one, such as{" "}
+    <code>history: 50</code>.
+  </>
+)
+
+export const History = (props: SectionProps) => {
+  const { history, now } = props.data
+  return (
+    <ListCard {...props} list="history" title="History" empty={HISTORY_HINT}>
+      <Table
+        label="History"
+        empty="No history."
+        columns={[
+          { title: "Message", grows: true },
+          { title: "Outcome" },
+          { title: "Handled", alignEnd: true },
+          { title: "Duration", alignEnd: true },
+          { title: "Attempts", alignEnd: true },
+          { title: "Trace" }
+        ]}
+        rows={history.items.map((row) => ({
+          // A message that was dead-lettered and requeued has two entries.
+          key: `${row.id} ${row.endedAt} ${row.outcome}`,
+          cells: [
+            <Disclosure
+              key="message"
+              title={row.tag}
+              label={`Payload of ${row.tag}`}
+              text={storedValue(row.payload)}
+            />,
+            <Badge key="outcome" tone={OUTCOME_TONES[row.outcome]}>
+              {row.outcome === "deadLettered" ? "dead-lettered" : row.outcome}
+            </Badge>,
+            <RelativeTime key="at" at={row.endedAt} now={now} />,
+            row.durationMillis === undefined ? <None key="duration" /> : duration(row.durationMillis),
+            <Count key="attempts" value={row.attempts} />,
+            row.traceId === undefined
+              ? <None key="trace" />
+              : <span key="trace" class="mono id" title={row.traceId}>{row.traceId}</span>
+          ]
+        }))}
+      />
+    </ListCard>
+  )
+}
+
+export const Timers = (props: SectionProps) => {
+  const { now, server, timers } = props.data
+  return (
+    <ListCard
+      {...props}
+      list="timers"
+      title="Timers"
+      total={server.timers}
+      empty="No timers."
+    >
+      <Table
+        label="Timers"
+        empty="No timers."
+        columns={[{ title: "Timer" }, { title: "Message" }, { title: "Due" }, { title: "Repeats" }]}
+        rows={timers.items.map((timer) => ({
+          key: timer.id ?? String(timer.dueAt),
+          cells: [
+            <span key="id" class="mono">{timer.id ?? "unreadable"}</span>,
+            timer.tag ?? <None key="tag" />,
+            <Countdown key="at" at={timer.dueAt} now={now} />,
+            timer.recurrence === undefined
+              ? <None key="recurrence" />
+              : "cron" in timer.recurrence
+              ? `${timer.recurrence.cron} ${timer.recurrence.timeZone}`
+              : `every ${timer.recurrence.everyMillis / 1_000} s`
+          ]
+        }))}
+      />
+    </ListCard>
+  )
+}
+
+export const Events = ({ data: { events, now } }: { readonly data: ServerPage }) => (
+  <Card title="Latest events">
+    <Table
+      label="Latest events"
+      empty="No events."
+      columns={[{ title: "Event", grows: true }, { title: "Emitted", alignEnd: true }, { title: "Cursor" }]}
+      rows={events.items.map(({ cursor, emittedAt, event }) => ({
+        key: cursor,
+        cells: [
+          <Disclosure key="event" label={`Event ${cursor}`} text={storedValue(event)} />,
+          <RelativeTime key="at" at={emittedAt} now={now} />,
+          <span key="cursor" class="mono id" title={cursor}>{cursor}</span>
+        ]
+      }))}
+    />
+  </Card>
+)
+
+export const DurableActions = (props: SectionProps) => {
+  const { actions, now } = props.data
+  return (
+    <ListCard
+      {...props}
+      list="actions"
+      title="Durable actions"
+      empty="No durable actions."
+    >
+      <Table
+        label="Durable actions"
+        empty="No durable actions."
+        columns={[
+          { title: "Action", grows: true },
+          { title: "State" },
+          { title: "Attempts", alignEnd: true },
+          { title: "Due or ended", alignEnd: true },
+          { title: "Job" },
+          ACTIONS_COLUMN
+        ]}
+        rows={actions.items.map(({ attempts, endedAt, error, id, job, payload, scheduledAt, state, tag }) => ({
+          key: id,
+          cells: [
+            <div key="action">
+              <Disclosure title={tag} label={`Payload of ${tag}`} text={storedValue(payload)} />
+              {error === "" ? null : <ErrorLine label={`Error of ${tag}`} text={error} />}
+            </div>,
+            <Badge key="state" tone={TONES[state]}>{job === undefined ? "waiting" : state}</Badge>,
+            <Count key="attempts" value={attempts} />,
+            <Countdown key="at" at={job && (endedAt ?? scheduledAt)} now={now} />,
+            job === undefined
+              ? <None key="job" />
+              : <a key="job" href={jobUrl(toJobRef(job))} aria-label={`Open the job of ${tag}`}>Open</a>,
+            <span key="actions" class="actions end">
+              {job && <JobButtons job={toJobRef(job)} state={state} name={tag} noun="durable action" />}
+            </span>
+          ]
+        }))}
+      />
+    </ListCard>
+  )
+}

@@ -1,0 +1,183 @@
+// A server's queue and dead letters, with the buttons for one message.
+import type { ServerPage } from "../../../queries/server.ts"
+import { Badge, Count, Countdown, Disclosure, RelativeTime, Table } from "../../components.tsx"
+import { plural, storedValue } from "../../format.ts"
+import { ACTIONS_COLUMN, MutationButton } from "../../mutationButton.tsx"
+import { ErrorLine } from "../../problems.tsx"
+import { addressOf, ListCard, type SectionProps, ServerName } from "./shared.tsx"
+
+export type Message = ServerPage["queue"]["items"][number]
+
+const nameOf = (message: Message): string => message.tag ?? "unreadable message"
+
+export const Payload = ({ message }: { readonly message: Message }) => (
+  <Disclosure title={nameOf(message)} label={`Payload of ${nameOf(message)}`} text={storedValue(message.payload)} />
+)
+
+export const MessageButtons = ({ data, isFailing = false, message }: {
+  readonly data: ServerPage
+  readonly message: Message
+  readonly isFailing?: boolean
+}) => {
+  const body = { ...addressOf(data), id: message.id }
+  const shared = { large: isFailing, object: isFailing ? `the failing ${nameOf(message)}` : nameOf(message) }
+  const subject = (
+    <>
+      <code>{nameOf(message)}</code> of <ServerName data={data} />
+    </>
+  )
+  const caller = message.isCall ? " If its caller is still waiting, the call fails." : ""
+  return (
+    <>
+      {isFailing && (
+        <MutationButton
+          {...shared}
+          tone="primary"
+          verb="Retry now"
+          question="Retry this message now?"
+          body={{ ...body, operation: "messages.retry" }}
+        >
+          {subject} will be handled again without waiting for its next retry.
+        </MutationButton>
+      )}
+      <MutationButton
+        {...shared}
+        verb="Dead-letter"
+        question="Dead-letter this message?"
+        body={{ ...body, operation: "messages.deadLetter" }}
+      >
+        {subject}{" "}
+        will move to the dead letters, from where you can requeue it. The messages behind it will be handled without
+        it.{caller}
+      </MutationButton>
+      <MutationButton
+        {...shared}
+        tone="danger"
+        verb="Delete"
+        question="Delete this message?"
+        body={{ ...body, operation: "messages.remove" }}
+      >
+        {subject} will be permanently deleted without being handled.{caller}
+      </MutationButton>
+    </>
+  )
+}
+
+export const Queue = (props: SectionProps) => {
+  const { data } = props
+  const locked = data.server.lockedMessage
+  return (
+    <ListCard
+      {...props}
+      list="queue"
+      title="Queue"
+      total={data.server.queueLength}
+      isEmpty={data.queue.items.length === 0 && locked === undefined}
+      empty="The queue is empty."
+    >
+      {locked && (
+        <div class="locked">
+          <Badge tone="busy">locked message</Badge>
+          <Payload message={locked} />
+          <span class="actions">
+            <MessageButtons data={data} message={locked} />
+          </span>
+        </div>
+      )}
+      <Table
+        label="Queue"
+        empty="No other messages."
+        columns={[
+          { title: "Message", grows: true },
+          { title: "Failed attempts", alignEnd: true },
+          { title: "Sent", alignEnd: true },
+          { title: "Expires", alignEnd: true },
+          ACTIONS_COLUMN
+        ]}
+        rows={data.queue.items.map((message) => ({
+          key: message.id,
+          cells: [
+            <Payload key="message" message={message} />,
+            <Count key="attempts" value={message.attempts} tone="bad" />,
+            <RelativeTime key="at" at={message.sentAt} now={data.now} />,
+            <Countdown key="expires" at={message.expiresAt} now={data.now} />,
+            <span key="actions" class="actions end">
+              <MessageButtons data={data} message={message} />
+            </span>
+          ]
+        }))}
+      />
+    </ListCard>
+  )
+}
+
+/** The buttons for one dead letter, or for all of them. */
+export const DeadLetterButtons = ({ data, letter }: { readonly data: ServerPage; readonly letter?: Message }) => {
+  const body = { ...addressOf(data), id: letter?.id }
+  const [suffix, noun] = letter === undefined ? [" all", "all dead letters"] : ["", "this dead letter"]
+  const object = letter && nameOf(letter)
+  const subject = (
+    <>
+      {letter === undefined ? plural(data.server.deadLetters, "dead letter") : <code>{object}</code>} of{" "}
+      <ServerName data={data} />
+    </>
+  )
+  return (
+    <>
+      <MutationButton
+        verb={`Requeue${suffix}`}
+        object={object}
+        question={`Requeue ${noun}?`}
+        body={{ ...body, operation: letter === undefined ? "deadLetters.requeueAll" : "deadLetters.requeue" }}
+      >
+        {subject} will move to the end of the queue, with no failed attempts.
+      </MutationButton>
+      <MutationButton
+        tone="danger"
+        verb={`Remove${suffix}`}
+        object={object}
+        question={`Remove ${noun}?`}
+        body={{ ...body, operation: letter === undefined ? "deadLetters.removeAll" : "deadLetters.remove" }}
+      >
+        {subject} will be permanently deleted.
+      </MutationButton>
+    </>
+  )
+}
+
+export const DeadLetters = (props: SectionProps) => {
+  const { data } = props
+  return (
+    <ListCard
+      {...props}
+      list="dead"
+      title="Dead letters"
+      total={data.server.deadLetters}
+      empty="No dead letters."
+      actions={data.server.deadLetters > 1 ? <DeadLetterButtons data={data} /> : undefined}
+    >
+      <Table
+        label="Dead letters"
+        empty="No dead letters."
+        columns={[{ title: "Message and cause", grows: true }, { title: "Failed attempts", alignEnd: true }, {
+          title: "Dead-lettered",
+          alignEnd: true
+        }, ACTIONS_COLUMN]}
+        rows={data.dead.items.map((letter) => ({
+          key: letter.id,
+          cells: [
+            <div key="message">
+              <Payload message={letter} />
+              <ErrorLine label="Cause" text={letter.cause} />
+            </div>,
+            <Count key="attempts" value={letter.attempts} />,
+            <RelativeTime key="at" at={letter.deadLetteredAt} now={data.now} />,
+            <span key="actions" class="actions end">
+              <DeadLetterButtons data={data} letter={letter} />
+            </span>
+          ]
+        }))}
+      />
+    </ListCard>
+  )
+}

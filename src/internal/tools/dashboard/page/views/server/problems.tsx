@@ -1,0 +1,137 @@
+// What is wrong with a server. Each problem comes with its error and with the buttons that repair it.
+import type { ComponentChildren } from "preact"
+import type { ServerPage } from "../../../queries/server.ts"
+import { Alert, Countdown, Fact, Facts, RelativeTime } from "../../components.tsx"
+import { bytes, exact } from "../../format.ts"
+import { jobUrl, ProcessLink, toJobRef } from "../../links.tsx"
+import { MutationButton } from "../../mutationButton.tsx"
+import { ErrorBlock, Remedy, toneOf } from "../../problems.tsx"
+import { routeUrl } from "../../route.ts"
+import { JobButtons } from "../jobButtons.tsx"
+import { DeadLetterButtons, type Message, MessageButtons, Payload } from "./messages.tsx"
+import { addressOf, ServerName } from "./shared.tsx"
+
+type Problem = ServerPage["server"]["problems"][number]
+
+/** The fraction of its limit above which the size of a state is shown as a problem. */
+const LARGE_STATE_FRACTION = 0.5
+
+export const Problems = ({ data }: { readonly data: ServerPage }) => {
+  const { problems, stateSize = 0, stateSizeLimit } = data.server
+  // Causes come first. After a cause, the age of the message that it blocks is no news.
+  const shown = problems.filter(({ _tag }, index) => index === 0 || _tag !== "oldMessage")
+  return (
+    <>
+      {shown.map((problem) => <ProblemAlert key={problem._tag} data={data} problem={problem} />)}
+      {stateSize > stateSizeLimit * LARGE_STATE_FRACTION
+        ? <LargeState size={stateSize} limit={stateSizeLimit} />
+        : null}
+    </>
+  )
+}
+
+const ProblemAlert = ({ data, problem }: { readonly data: ServerPage; readonly problem: Problem }) => {
+  const { _tag, description, messageId, remedy, startedAt } = problem
+  const message = messageId !== undefined && messageId === data.server.failingMessage?.id
+    ? data.server.failingMessage
+    : undefined
+  const letter = _tag === "deadLetters" ? data.dead.items[0] : undefined
+  const error = problem.error ?? letter?.cause
+  return (
+    <Alert
+      tone={toneOf(_tag)}
+      title={description}
+      note={startedAt === undefined ? undefined : (
+        <>
+          began <RelativeTime at={startedAt} now={data.now} />
+        </>
+      )}
+    >
+      {error === undefined
+        ? null
+        : <ErrorBlock label={letter === undefined ? "Last error" : "Cause of the first dead letter"} text={error} />}
+      {message === undefined ? null : <FailingMessage message={message} now={data.now} />}
+      <div class="repair">
+        <Remedy
+          text={letter === undefined ? remedy : "Fix the cause, then requeue. Each dead letter is listed below."}
+        />
+        <div class="actions">
+          {message === undefined ? repairs(data, problem) : <MessageButtons data={data} message={message} isFailing />}
+        </div>
+      </div>
+    </Alert>
+  )
+}
+
+const FailingMessage = ({ message, now }: { readonly message: Message; readonly now: number }) => (
+  <>
+    <Facts>
+      <Fact name="Failed attempts">{exact(message.attempts)}</Fact>
+      <Fact name="Last failure">
+        <RelativeTime at={message.lastError?.at} now={now} />
+      </Fact>
+      <Fact name="Next retry">
+        <Countdown at={message.nextRetryAt} now={now} past="due" />
+      </Fact>
+      <Fact name="Sent">
+        <RelativeTime at={message.sentAt} now={now} />
+      </Fact>
+    </Facts>
+    <Payload message={message} />
+  </>
+)
+
+/** Returns the controls for a problem that is not about a message. */
+const repairs = (data: ServerPage, { _tag, job }: Problem): ComponentChildren => {
+  if (job !== undefined) {
+    const action = data.actions.items.find((action) => action.job?.id.text === job.id.text)
+    return (
+      <>
+        <a class="button plain small" href={jobUrl(toJobRef(job))}>Open its job</a>
+        {action && (
+          <JobButtons
+            job={toJobRef(job)}
+            state={action.state}
+            name={`the ${action.state === "dead" ? "dead" : "blocked"} ${action.tag}`}
+            noun="durable action"
+          />
+        )}
+      </>
+    )
+  }
+  if (_tag === "deadLetters") return <DeadLetterButtons data={data} />
+  if (_tag === "noHost") return <a class="button plain small" href={routeUrl("processes")}>Show the processes</a>
+  if (_tag !== "longLock" && _tag !== "abandonedLock") return null
+  return (
+    <>
+      {data.server.lock?.process && (
+        <span>
+          Held in <ProcessLink process={data.server.lock.process} />
+        </span>
+      )}
+      <UnlockButton data={data} isRepair />
+    </>
+  )
+}
+
+export const UnlockButton = (
+  { data, isRepair = false }: { readonly data: ServerPage; readonly isRepair?: boolean }
+) => (
+  <MutationButton
+    large={!isRepair}
+    verb="Unlock"
+    question="Unlock this server?"
+    body={{ operation: "servers.unlock", ...addressOf(data) }}
+  >
+    The lock of <ServerName data={data} />{" "}
+    will be broken. The locked message will be requeued, and this counts as a failed attempt. If the locked handler is
+    still running, it will be interrupted and cannot commit.
+  </MutationButton>
+)
+
+const LargeState = ({ limit, size }: { readonly size: number; readonly limit: number }) => (
+  <Alert tone="warn" title={`The state has ${bytes(size)}, and its limit is ${bytes(limit)}.`}>
+    <meter aria-label="Size of the state" value={size} max={limit} high={limit * LARGE_STATE_FRACTION} optimum={0} />
+    <Remedy text="A message that would take the state over its limit is dead-lettered. Send a message that shrinks the state, or divide the data among several servers." />
+  </Alert>
+)

@@ -1,0 +1,43 @@
+// What the sections of a server's page have in common.
+import type { ComponentChildren } from "preact"
+import type { ServerList, ServerPage } from "../../../queries/server.ts"
+import { Card, Pager } from "../../components.tsx"
+import { exact } from "../../format.ts"
+import { type Route, routeUrl } from "../../route.ts"
+
+export interface SectionProps {
+  readonly data: ServerPage
+  readonly params: Route["params"]
+}
+
+export const addressOf = ({ server: { definition, tuid } }: ServerPage) => ({ definition, tuid: tuid.text })
+
+export const ServerName = ({ data: { server } }: { readonly data: ServerPage }) => (
+  <code>{server.definition} {server.tuid.text}</code>
+)
+
+/** The card of one of the server's paginated lists. `children` is shown if the page has rows. */
+export const ListCard = (
+  props: SectionProps & {
+    readonly list: ServerList
+    readonly title: string
+    readonly total?: number
+    /** Default: whether the page has no rows. */
+    readonly isEmpty?: boolean
+    readonly empty: ComponentChildren
+    readonly actions?: ComponentChildren
+    readonly children: ComponentChildren
+  }
+) => {
+  const { data, list, params, title, total = 0 } = props
+  const [current, next] = [params[list], data[list].cursor]
+  const url = (cursor: string | undefined) => routeUrl("server", { ...params, [list]: cursor })
+  return (
+    <Card title={title} pageKey={current ?? ""} note={total === 0 ? undefined : exact(total)} actions={props.actions}>
+      {props.isEmpty ?? data[list].items.length === 0
+        ? <p class="empty">{current === undefined ? props.empty : "None on this page."}</p>
+        : props.children}
+      <Pager listName={title.toLowerCase()} first={current && url(undefined)} next={next && url(next)} />
+    </Card>
+  )
+}

@@ -1,0 +1,107 @@
+// The paginated list of servers, filtered by definition and tuid prefix.
+import { useLayoutEffect, useRef, useState } from "preact/hooks"
+import type { ServersPage } from "../../queries/servers.ts"
+import { queryPath, usePolled } from "../api.ts"
+import { Card, Loaded, Page, Pager } from "../components.tsx"
+import { plural } from "../format.ts"
+import { navigate, routeUrl, type ViewProps } from "../route.ts"
+import { ServerTable } from "./serverTable.tsx"
+
+export const Servers = ({ route: { params } }: ViewProps) => {
+  const polled = usePolled<ServersPage>(queryPath("servers", params))
+  const { data } = polled
+  const { cursor, ...search } = params
+  // A response that is filtered by definition omits the definition names, so keep the names from the last unfiltered
+  // response.
+  const definitions = useRef<ReadonlyArray<string>>([])
+  if (data !== undefined && data.definitions.length > 0) definitions.current = data.definitions
+  return (
+    <Page title="Servers" subtitle="Every server of the tenant, by definition and tuid">
+      <Search params={search} definitions={definitions.current} />
+      <Card
+        title={search["stuck"] === "1" ? "Servers that need attention" : "Servers"}
+        note={data === undefined ? undefined : plural(data.items.length, "server")}
+      >
+        <Loaded polled={polled}>
+          {(data) => (
+            <>
+              <ServerTable
+                label="Servers"
+                empty={data.cursor === undefined
+                  ? "No servers."
+                  : "No matches on this page. The next page may have some."}
+                page={data}
+                rows={data.items}
+              />
+              <Pager
+                first={cursor === undefined ? undefined : routeUrl("servers", search)}
+                next={data.cursor === undefined ? undefined : routeUrl("servers", { ...search, cursor: data.cursor })}
+              >
+                {plural(data.scanned, "server")} scanned
+              </Pager>
+            </>
+          )}
+        </Loaded>
+      </Card>
+    </Page>
+  )
+}
+
+const Search = ({ definitions, params }: {
+  readonly params: Readonly<Record<string, string>>
+  readonly definitions: ReadonlyArray<string>
+}) => {
+  const [prefix, setPrefix] = useState(params["prefix"] ?? "")
+  const previousPrefix = useRef(params["prefix"])
+  useLayoutEffect(() => {
+    if (previousPrefix.current !== params["prefix"]) setPrefix(params["prefix"] ?? "")
+    previousPrefix.current = params["prefix"]
+  }, [params["prefix"]])
+  const change = (fields: Record<string, string | undefined>) => navigate("servers", { ...params, prefix, ...fields })
+  const names = params["definition"] === undefined || definitions.includes(params["definition"])
+    ? definitions
+    : [params["definition"], ...definitions]
+  return (
+    <form
+      class="search"
+      role="search"
+      aria-label="Servers"
+      onSubmit={(event) => {
+        event.preventDefault()
+        change({})
+      }}
+    >
+      <label>
+        <span>Definition</span>
+        <select
+          value={params["definition"] ?? ""}
+          onChange={(event) => change({ definition: event.currentTarget.value })}
+        >
+          <option value="">All</option>
+          {names.map((name) => <option key={name} value={name}>{name}</option>)}
+        </select>
+      </label>
+      <label class="grow">
+        <span>Tuid prefix</span>
+        <input
+          type="search"
+          class="mono"
+          placeholder='["cart", 7]'
+          value={prefix}
+          spellcheck={false}
+          autocomplete="off"
+          onInput={(event) => setPrefix(event.currentTarget.value)}
+        />
+      </label>
+      <label class="check">
+        <input
+          type="checkbox"
+          checked={params["stuck"] === "1"}
+          onChange={(event) => change({ stuck: event.currentTarget.checked ? "1" : undefined })}
+        />
+        <span>Only servers that need attention</span>
+      </label>
+      <button type="submit" class="button primary">Search</button>
+    </form>
+  )
+}

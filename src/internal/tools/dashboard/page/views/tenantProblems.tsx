@@ -1,0 +1,91 @@
+// The first card of the overview: what is wrong in the tenant.
+import type { ProblemsPage } from "../../queries/overview.ts"
+import { usePolled } from "../api.ts"
+import { Card, Countdown, Loaded, RelativeTime } from "../components.tsx"
+import { exact, plural } from "../format.ts"
+import { describeSubject, SubjectLink } from "../links.tsx"
+import { ErrorLine, ProblemBadge, Remedy, toneOf } from "../problems.tsx"
+import { routeUrl } from "../route.ts"
+
+/** Number of similar rows that are shown before the others are collapsed. One cause can stop many servers. */
+const MAX_SIMILAR = 3
+
+type TenantProblem = ProblemsPage["items"][number]
+
+/** The problems of one subject. The first is the cause of the others. */
+type Problems = ReadonlyArray<TenantProblem>
+
+const groupBy = <A extends object>(items: ReadonlyArray<A>, key: (item: A) => string) =>
+  Array.from(Map.groupBy(items, key))
+
+/** Failures that block other work are first. Dead letters and dead jobs block nothing. */
+const rank = ({ _tag }: TenantProblem) => toneOf(_tag) === "warn" ? 1 : _tag.startsWith("dead") ? 2 : 0
+
+const subjectKey = ({ subject }: TenantProblem) => JSON.stringify(subject)
+
+export const TenantProblems = () => {
+  const polled = usePolled<ProblemsPage>("problems")
+  const { data } = polled
+  const subjects = groupBy(data?.items ?? [], subjectKey).map(([, problems]) => problems)
+    .toSorted((a, b) => rank(a[0]!) - rank(b[0]!))
+  const groups = groupBy(subjects, ([first]) => `${first!._tag} ${describeSubject(first!.subject).owner}`)
+  return (
+    <Card
+      title="Problems"
+      note={data && subjects.length > 0
+        ? (
+          <>
+            {exact(subjects.length)}
+            {data.isTruncated ? " or more" : ""}, checked <Countdown at={data.at} now={data.now} />
+          </>
+        )
+        : undefined}
+      actions={data?.isTruncated
+        ? <a class="button plain small" href={routeUrl("servers", { stuck: "1" })}>List all stuck servers</a>
+        : undefined}
+    >
+      <Loaded polled={polled}>
+        {({ at, isTruncated, now }) =>
+          subjects.length === 0
+            ? (
+              <p class="empty good">
+                None found{isTruncated ? " in the part of the tenant that could be searched" : ""}, checked{" "}
+                <Countdown at={at} now={now} />.
+              </p>
+            )
+            : <div class="problems">{groups.map(([key, group]) => <Group key={key} group={group} now={now} />)}</div>}
+      </Loaded>
+    </Card>
+  )
+}
+
+const Group = ({ group, now }: { readonly group: ReadonlyArray<Problems>; readonly now: number }) => {
+  const rows = group.map((problems) => <Row key={subjectKey(problems[0]!)} problems={problems} now={now} />)
+  return (
+    <>
+      {rows.slice(0, MAX_SIMILAR)}
+      {rows.length <= MAX_SIMILAR ? null : (
+        <details class="similar">
+          <summary>{plural(rows.length - MAX_SIMILAR, "similar problem")}</summary>
+          {rows.slice(MAX_SIMILAR)}
+        </details>
+      )}
+    </>
+  )
+}
+
+const Row = ({ now, problems }: { readonly problems: Problems; readonly now: number }) => {
+  const { description, error, remedy, startedAt, subject } = problems[0]!
+  return (
+    <div class="problem-row">
+      <span class="badges">{problems.map(({ _tag }) => <ProblemBadge key={_tag} tag={_tag} />)}</span>
+      <div>
+        <SubjectLink subject={subject} /> <span class="muted">{description}</span>
+        {/* The store has no page that could say what to do. */}
+        {subject._tag === "Store" ? <Remedy text={remedy} /> : null}
+        {error === undefined ? null : <ErrorLine label="Last error" text={error} />}
+      </div>
+      <span class="muted">{startedAt === undefined ? null : <RelativeTime at={startedAt} now={now} />}</span>
+    </div>
+  )
+}

@@ -1,0 +1,73 @@
+/** The overview: the tenant's problems and statistics. All viewers share the reads behind both. */
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import type { Tenant } from "../../../../Tenant.ts"
+import type { Page } from "../../../base/encoding/page.ts"
+import type { MayRead } from "../../admin/operation.ts"
+import { collect, filterPages } from "../../admin/pages.ts"
+import { DEFAULT_OLDER_THAN_MILLIS } from "../../admin/problem.ts"
+import { redactProblems } from "../../admin/tenantOperations.ts"
+import { findProblems } from "../../admin/tenantProblems.ts"
+import { type Endpoint, query, type RunContext } from "../api/endpoint.ts"
+import { MAX_SUBJECTS } from "../api/samples.ts"
+import { mayOpen } from "../api/subjects.ts"
+import { readDefinitionTotals, readJobTypes } from "../api/totals.ts"
+import type { Json } from "../api/types.ts"
+
+export type ProblemsPage = Json<Effect.Success<ReturnType<typeof readProblems>>>
+
+/** Each list has the time at which its read began, and says whether it is cut off. */
+export type Overview = Json<Effect.Success<ReturnType<typeof readOverview>>>
+
+const readProblems = Effect.fnUntraced(function*(context: RunContext) {
+  const mayRead: MayRead = (subject) => mayOpen(context, subject)
+  const shared = yield* context.samples.problems
+  const visible = yield* Effect.filter(shared.items, ({ subject }) => mayRead(subject))
+  // Denied subjects may have used up the limit of the shared search, so this viewer needs a search of its own.
+  const report = shared.isTruncated && visible.length < shared.items.length
+    ? yield* findProblems({ limit: MAX_SUBJECTS, olderThan: DEFAULT_OLDER_THAN_MILLIS }, mayRead)
+    : { ...shared, items: visible }
+  const { at, isTruncated, items } = yield* redactProblems(report, mayRead)
+  return { now: yield* Clock.currentTimeMillis, at, items, isTruncated }
+})
+
+/** Time in milliseconds for finding the rows that take the places of denied ones. */
+const REFILL_MILLIS = 2_000
+
+/** Returns the rows of a shared page that the viewer may see. Rows of later pages take the places of the denied ones. */
+const visibleRows = <Row, E>(
+  shared: Page<Row>,
+  read: (cursor: string) => Effect.Effect<Page<Row>, E, Tenant>,
+  isVisible: (row: Row) => Effect.Effect<boolean>
+) =>
+  collect<Row, E>(
+    filterPages<Row, E>(
+      (_, cursor) => cursor === undefined ? Effect.succeed(shared) : read(cursor),
+      Effect.filter(isVisible)
+    ),
+    { limit: shared.items.length, timeLimitMillis: REFILL_MILLIS }
+  )
+
+const readOverview = Effect.fnUntraced(function*(context: RunContext) {
+  const shared = yield* Effect.all([context.samples.definitions, context.samples.jobTypes], { concurrency: 2 })
+  const definitions = yield* visibleRows(
+    shared[0],
+    (cursor) => readDefinitionTotals(cursor, new Map()),
+    ({ name }) => mayOpen(context, { _tag: "Definition", definition: name })
+  )
+  const jobs = yield* visibleRows(shared[1], readJobTypes, ({ type }) => mayOpen(context, { _tag: "JobType", type }))
+  return {
+    now: yield* Clock.currentTimeMillis,
+    definitions: definitions.items,
+    definitionsAt: shared[0].sampledAt,
+    hasMoreDefinitions: definitions.cursor !== undefined,
+    jobs: jobs.items,
+    jobsAt: shared[1].sampledAt,
+    hasMoreJobs: jobs.cursor !== undefined
+  }
+})
+
+export const endpoints: ReadonlyArray<Endpoint> = [
+  query("overview", "overview", () => Effect.succeed({ target: {}, run: readOverview })),
+  query("problems", "overview", () => Effect.succeed({ target: {}, run: readProblems }))
+]
