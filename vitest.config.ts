@@ -10,8 +10,8 @@ import { defineConfig, type TestProjectInlineConfiguration } from "vitest/config
 import { parseCLI, type Reporter, type TestModule } from "vitest/node"
 import { whyNoBrowser } from "./scripts/chromium.mjs"
 import { whySkipped, withLibrary } from "./scripts/foundationDb.mjs"
-import { whyNoSpin } from "./test/models/spin.ts"
-import { NOT_INSTALLED, programFolder } from "./test/postgres/programs.ts"
+import { NOT_INSTALLED, programFolder } from "./test/backend/postgres/programs.ts"
+import { whyNoSpin } from "./test/system/models/spin.ts"
 
 const src = path.join(import.meta.dirname, "src")
 
@@ -80,8 +80,8 @@ const SLOW_FILES = fs.globSync("test/**/*.test.ts", { cwd: import.meta.dirname }
   .map((file) => file.replaceAll(path.sep, "/"))
 
 const GLOBAL_SETUP: Partial<Record<Store, string>> = {
-  postgres: "test/postgres/globalSetup.ts",
-  foundationdb: "test/foundationdb/globalSetup.ts"
+  postgres: "test/backend/postgres/globalSetup.ts",
+  foundationdb: "test/backend/foundationdb/globalSetup.ts"
 }
 
 /** A project that runs the suites in `include` on one store. Files share a worker, so the library loads once. */
@@ -158,7 +158,12 @@ const QUICK_TIER = [
   onStore("foundationdb-fake", suites("backend/backend"))
 ].map((project) => ({
   ...project,
-  exclude: [...project.exclude ?? [], ...SLOW_FILES, ...FULL_TIER_ONLY, ...hasPostgres ? [] : ["test/postgres/**"]]
+  exclude: [
+    ...project.exclude ?? [],
+    ...SLOW_FILES,
+    ...FULL_TIER_ONLY,
+    ...hasPostgres ? [] : ["test/backend/postgres/**"]
+  ]
 }))
 
 /** The projects for `npm test -- <path>`: every test, on the stores that need no database server. */

@@ -12,7 +12,7 @@ import {
   type FdbTransaction,
   importFoundationDb
 } from "../src/internal/backend/foundationdb/fdbModule.ts"
-import { startCluster } from "../test/foundationdb/throwawayCluster.ts"
+import { startCluster } from "../test/backend/foundationdb/throwawayCluster.ts"
 import { median } from "./median.ts"
 
 /**

@@ -4,7 +4,7 @@ import * as fs from "node:fs"
 import * as net from "node:net"
 import * as os from "node:os"
 import * as path from "node:path"
-import { startServer } from "../test/postgres/throwawayServer.ts"
+import { startServer } from "../test/backend/postgres/throwawayServer.ts"
 
 export interface Server {
   readonly socket: string

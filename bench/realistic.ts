@@ -6,7 +6,7 @@
 import { execFileSync } from "node:child_process"
 import { setTimeout as sleep } from "node:timers/promises"
 import { parseArgs } from "node:util"
-import { program } from "../test/postgres/programs.ts"
+import { program } from "../test/backend/postgres/programs.ts"
 import { deploy, type Deployment, type Measurement, parseShape } from "./fleet/deployment.ts"
 import { type Feature, FEATURES, type HandlerLoad } from "./fleet/features.ts"
 import { sum } from "./fleet/load.ts"

@@ -5,7 +5,7 @@ import assert from "node:assert/strict"
 import { mkdtempSync, readFileSync, writeFileSync } from "node:fs"
 import { join } from "node:path"
 import * as rolldown from "rolldown"
-import { startServer } from "../test/postgres/throwawayServer.ts"
+import { startServer } from "../test/backend/postgres/throwawayServer.ts"
 import { folder, install, run } from "./packed.mjs"
 
 const manifest = JSON.parse(readFileSync("package.json", "utf8"))

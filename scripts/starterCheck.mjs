@@ -9,7 +9,7 @@ import { readdirSync } from "node:fs"
 import { basename, join } from "node:path"
 import { createInterface } from "node:readline"
 import { fileURLToPath } from "node:url"
-import { freePort, startServer } from "../test/postgres/throwawayServer.ts"
+import { freePort, startServer } from "../test/backend/postgres/throwawayServer.ts"
 import { folder, install, pack, run } from "./packed.mjs"
 
 const TIMEOUT_MILLIS = 60_000

@@ -49,7 +49,7 @@ jobs:
           "$postgres" --version
           echo "EFFECT_DGEN_POSTGRES=$(dirname "$postgres")" >> "$GITHUB_ENV"
       - run: npm run test:all -- --project postgres --project postgres-hosted
-      - run: npm run test:all -- test/postgres
+      - run: npm run test:all -- test/backend/postgres
 
   foundationdb:
     name: FoundationDB
@@ -72,7 +72,7 @@ jobs:
           sudo service foundationdb stop
       # These projects exist only if FoundationDB is found, so a failed installation cannot pass as a skip.
       - run: npm run test:all -- --project foundationdb --project foundationdb-hosted
-      - run: npm run test:all -- test/foundationdb test/linearizability
+      - run: npm run test:all -- test/backend/foundationdb test/system/linearizability
 
   runtimes:
     name: Starter on each runtime

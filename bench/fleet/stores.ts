@@ -4,8 +4,8 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { Client } from "pg"
 import { findFoundationDb, whySkipped } from "../../scripts/foundationDb.mjs"
-import { startCluster } from "../../test/foundationdb/throwawayCluster.ts"
-import { startServer } from "../../test/postgres/throwawayServer.ts"
+import { startCluster } from "../../test/backend/foundationdb/throwawayCluster.ts"
+import { startServer } from "../../test/backend/postgres/throwawayServer.ts"
 import { slowSyncEnvironment, startDelayProxy } from "../slowdowns.ts"
 
 interface Conditions {

@@ -4,7 +4,7 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { promisify } from "node:util"
 import { assert, onTestFinished } from "vitest"
-import { freePort } from "../postgres/throwawayServer.ts"
+import { freePort } from "../backend/postgres/throwawayServer.ts"
 import { markdownBlocks, read, root } from "./documents.ts"
 import { fileName, write } from "./programs.ts"
 

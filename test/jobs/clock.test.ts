@@ -2,9 +2,9 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Clock, Deferred, Duration, Effect, Fiber, Latch, Layer, Logger, Option, Schema, type Scope } from "effect"
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { acceptNow, inOtherProcess, openLayer, pass, setClock } from "../suites/jobs/support.ts"
 import { memoryWithCommitHook } from "../support/driver.ts"
 import { idle } from "../support/idle.ts"
+import { acceptNow, inOtherProcess, openLayer, pass, setClock } from "./support.ts"
 
 const { transact } = Tenant
 const Data = Schema.Struct({ n: Schema.Number })

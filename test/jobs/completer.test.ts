@@ -2,10 +2,10 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Latch, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, BackendError, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { openLayer, pass as step } from "../suites/jobs/support.ts"
 import { memoryWithCommitHook } from "../support/driver.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
+import { openLayer, pass as step } from "./support.ts"
 
 const { transact } = Tenant
 const message = "injected failure"

@@ -5,9 +5,9 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Option, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { openLayer, pass } from "../suites/jobs/support.ts"
 import { memoryWithCommitHook } from "../support/driver.ts"
 import { idle } from "../support/idle.ts"
+import { openLayer, pass } from "./support.ts"
 
 const { transact } = Tenant
 const Data = Schema.Struct({ n: Schema.Number })

@@ -3,10 +3,10 @@
 import { assert, describe } from "@effect/vitest"
 import { Context, Deferred, Effect, Layer, Logger, Option, Schedule, Schema } from "effect"
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { countingBackend, countingFibers, type OpenResources, retainedBytes } from "../leaks/measure.ts"
 import { idle } from "../support/idle.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
+import { countingBackend, countingFibers, type OpenResources, retainedBytes } from "../system/leaks/measure.ts"
 
 const { transact } = Tenant
 const Data = Schema.Struct({ n: Schema.Number })

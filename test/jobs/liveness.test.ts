@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Option, Schema } from "effect"
 import { Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { acceptNow, harness, openLayer, pass } from "../suites/jobs/support.ts"
+import { acceptNow, harness, openLayer, pass } from "./support.ts"
 
 const { transact } = Tenant
 const { timed } = harness(MemoryBackend.layer)

@@ -8,20 +8,22 @@ import { type Backend, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import * as Header from "../../src/internal/server/storage/header.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../../src/internal/store/tenant/limits.ts"
-import {
-  failureBehaviour,
-  FailureServer,
-  type Run,
-  startFailureServer,
-  submitMessages
-} from "../suites/server/failureServer.ts"
+import { idle } from "../support/idle.ts"
+import { pass } from "../support/virtualTime.ts"
 import {
   finishWork,
   type LockedHandler,
   LockServer,
   makeBlockingHandler,
   startLockServer
-} from "../suites/server/lockServer.ts"
+} from "./consumer/lockServer.ts"
+import {
+  failureBehaviour,
+  FailureServer,
+  type Run,
+  startFailureServer,
+  submitMessages
+} from "./recovery/failureServer.ts"
 import {
   failureOf,
   inTenant,
@@ -31,9 +33,7 @@ import {
   rowsUnder,
   serverKeys,
   waitingCalls
-} from "../suites/server/support.ts"
-import { idle } from "../support/idle.ts"
-import { pass } from "../support/virtualTime.ts"
+} from "./support.ts"
 
 const itWithTestClock = (
   title: string,

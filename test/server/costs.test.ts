@@ -10,8 +10,8 @@ import { getIndexKeys, ReadyMarkers, ServerList } from "../../src/internal/queue
 import { Alarms } from "../../src/internal/server/storage/alarmIndex.ts"
 import type * as Table from "../../src/internal/store/table/table.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
-import { inTenant, interceptedTenant, serverKeys } from "../suites/server/support.ts"
 import { itVirtual } from "../support/itVirtual.ts"
+import { inTenant, interceptedTenant, serverKeys } from "./support.ts"
 
 const messages = {
   Count: DgenServer.call({ success: Schema.Int }),

@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Logger, Schedule, Schema, Scope } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import { captureLogs, until } from "../suites/server/support.ts"
+import { captureLogs, until } from "./support.ts"
 
 class Busy extends DgenServer.Service<Busy>()("Busy", {
   state: Schema.Int,

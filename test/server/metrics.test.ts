@@ -3,17 +3,9 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Metric, Schedule, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import { startFailureServer, submitMessages } from "../suites/server/failureServer.ts"
-import {
-  conflict,
-  inTenant,
-  interceptedTenant,
-  serverKeys,
-  type TestServices,
-  touches,
-  until
-} from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
+import { startFailureServer, submitMessages } from "./recovery/failureServer.ts"
+import { conflict, inTenant, interceptedTenant, serverKeys, type TestServices, touches, until } from "./support.ts"
 
 const itInMemory = (title: string, test: Effect.Effect<void, unknown, TestServices>) =>
   it.effect(title, () =>

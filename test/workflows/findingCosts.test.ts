@@ -7,11 +7,11 @@ import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 import { jobTypeOf, writeState } from "../../src/internal/workflows/executions.ts"
 import { originRows } from "../../src/internal/workflows/layout.ts"
 import { packStarter } from "../../src/internal/workflows/starter.ts"
-import { aroundCommits, Flow, inOrder } from "../suites/workflows/observe.ts"
-import { step } from "../suites/workflows/support.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { byTier } from "../support/tier.ts"
 import { withLocalDigest } from "../support/virtualTime.ts"
+import { aroundCommits, Flow, inOrder } from "./observe.ts"
+import { step } from "./support.ts"
 
 const { workflows } = Admin
 

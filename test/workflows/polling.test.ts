@@ -4,9 +4,9 @@ import { assert, describe, it } from "@effect/vitest"
 import { Array, Effect, Layer } from "effect"
 import { DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import { start, startFlow } from "../suites/workflows/observe.ts"
-import { step } from "../suites/workflows/support.ts"
 import { countWork } from "../support/countWork.ts"
+import { start, startFlow } from "./observe.ts"
+import { step } from "./support.ts"
 
 describe("the cost of a polling loop", () => {
   it.effect("the last hundred rounds of a polling loop cost as much as the first", () =>

@@ -3,8 +3,8 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger } from "effect"
 import * as path from "node:path"
 import { backup, DatabaseSync } from "node:sqlite"
-import { awaitGate, awaitSignal, finish, Flow, signal, start, untilWaiting } from "../suites/workflows/observe.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { awaitGate, awaitSignal, finish, Flow, signal, start, untilWaiting } from "./observe.ts"
 import { engine } from "./orders.ts"
 
 const folder = temporaryFolder()

@@ -6,10 +6,10 @@ import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
 import { Activity, DurableClock, DurableDeferred, Workflow, WorkflowEngine } from "effect/workflow"
 import { SeededRandom } from "../../src/internal/backend/memory/simulation/random.ts"
-import { countRows, define, Gate, openGate, startProcess, untilResult } from "../suites/workflows/support.ts"
 import { idle } from "../support/idle.ts"
 import { byTier } from "../support/tier.ts"
 import { withLocalDigest } from "../support/virtualTime.ts"
+import { countRows, define, Gate, openGate, startProcess, untilResult } from "./support.ts"
 
 const Flow = define("Flow")
 const SEEDS = process.env.SEED

@@ -3,9 +3,9 @@ import { Clock, Effect, Exit, Fiber, Latch, Layer, Logger, Option, Schedule, Sch
 import { Admin, Backend, DgenPersistence, DgenWorkflow, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, DurableQueue, Workflow, WorkflowEngine } from "effect/workflow"
-import { aroundCommits, refuse } from "../../suites/workflows/observe.ts"
-import { startProcess } from "../../suites/workflows/support.ts"
 import { withVirtualTime } from "../../support/virtualTime.ts"
+import { aroundCommits, refuse } from "../observe.ts"
+import { startProcess } from "../support.ts"
 import { childOf, type Leaf, leaf, leavesOf, type Node, type Program, type Race, TICK_MILLIS } from "./program.ts"
 
 export interface Fault {

@@ -1,5 +1,5 @@
 /**
- * Values that Effect does not export. `test/runtime/assumptions.test.ts` checks each of them, and every other
+ * Values that Effect does not export. `test/base/runtime/assumptions.test.ts` checks each of them, and every other
  * assumption that this folder makes about Effect. This module is safe to load in a browser.
  */
 import * as Clock from "effect/Clock"
@@ -19,7 +19,7 @@ export const HTTP_MIDDLEWARE_TYPE_ID = "~effect/http-api/HttpApiMiddleware"
 /** The type of the server-sent event in which an `HttpApiClient` expects the cause of a stream's failure. */
 export const SSE_FAILURE_EVENT = "effect/http-api/stream/failure"
 
-/** `RpcClient.CurrentHeaders`, for programs that do not load the RPC client. `test/proxy/users.test.ts` checks it. */
+/** `RpcClient.CurrentHeaders`, for programs that do not load the RPC client. `test/adapters/proxy/users.test.ts` checks it. */
 export const RpcHeaders = Context.Reference<Readonly<Record<string, string>>>("effect/rpc/RpcClient/CurrentHeaders", {
   defaultValue: () => ({})
 })

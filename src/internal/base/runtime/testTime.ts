@@ -31,7 +31,7 @@ const PAUSE_MILLIS = 100
 /** More than the resolution of a floating-point time. */
 const ROUNDING_ERROR_MILLIS = 0.001
 
-/** The private fields of a `TestClock` that this module uses. `test/runtime/assumptions.test.ts` checks them. */
+/** The private fields of a `TestClock` that this module uses. `test/base/runtime/assumptions.test.ts` checks them. */
 interface TestClockInternals extends Clock.Clock {
   /** Sorted by due time, latest first. */
   readonly sleeps: Array<{ readonly timestamp: number; readonly latch: { readonly openUnsafe: () => void } }>

@@ -1,0 +1,308 @@
+/** Tests Effect's `PersistedQueue` on jobs. */
+import { assert, describe, it } from "@effect/vitest"
+import {
+  Clock,
+  Context,
+  Deferred,
+  Duration,
+  Effect,
+  Exit,
+  Fiber,
+  Latch,
+  Layer,
+  Logger,
+  Option,
+  Schedule,
+  Schema,
+  Scope,
+  Stream
+} from "effect"
+import { Admin, BackendError, DgenPersistence, Jobs, Tenant } from "effect-dgen"
+import { DgenTest } from "effect-dgen/testing"
+import { PersistedQueue, Persistence } from "effect/persistence"
+import { TestClock } from "effect/testing"
+import { allKeys, harness } from "../../jobs/support.ts"
+import { inTenant, interceptedTenant, otherTenantLayer } from "../../server/support.ts"
+import { idle } from "../../support/idle.ts"
+import { interruptAtEveryStep } from "../../support/interrupting.ts"
+import { storeSuite } from "../../support/storeSuite.ts"
+import { hasRemoteWatches, virtualOnly } from "../../support/suiteTime.ts"
+import { until } from "../../support/until.ts"
+
+type StoreLayer = Layer.Layer<PersistedQueue.PersistedQueueStore, never, Tenant.Tenant>
+
+const open = Effect.fnUntraced(function*(
+  options: { readonly name?: string; readonly maxAttempts?: number } = {},
+  layer: StoreLayer = DgenPersistence.layerPersistedQueue
+) {
+  const context = yield* Layer.build(Layer.fresh(Layer.provideMerge(PersistedQueue.layer, layer)))
+  const queue = yield* Context.get(context, PersistedQueue.PersistedQueueFactory).make({
+    name: "mails",
+    schema: Schema.String,
+    retrySchedule: Schedule.exponential("2 seconds"),
+    ...options
+  })
+  const next = queue.take((value, metadata) => Effect.succeed({ value, ...metadata }))
+  return {
+    queue,
+    next,
+    store: Context.get(context, PersistedQueue.PersistedQueueStore),
+    poll: Effect.map(Effect.timeoutOption(next, "400 millis"), Option.getOrUndefined),
+    /** Starts a take whose handler runs until it is told how to end. */
+    hold: Effect.gen(function*() {
+      const [taken, end] = [yield* Deferred.make<void>(), yield* Deferred.make<void, string>()]
+      const fiber = yield* Effect.forkScoped(
+        queue.take(() => Effect.andThen(Deferred.succeed(taken, undefined), Deferred.await(end)))
+      )
+      yield* Deferred.await(taken)
+      return {
+        fiber,
+        end: (exit: Exit.Exit<void, string>) => Effect.andThen(Deferred.done(end, exit), Fiber.await(fiber))
+      }
+    })
+  }
+})
+
+const Mails = Jobs.make(["PersistedQueue", "mails"], { data: Schema.String })
+const counts = Tenant.transact(Mails.counts)
+
+/** A tenant layer whose commits fail while the latch is closed, as if its process were suspended. */
+const pausableTenant = Effect.gen(function*() {
+  const latch = Latch.makeUnsafe(true)
+  const unavailable = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "paused" }) })
+  return {
+    latch,
+    context: yield* interceptedTenant({ before: () => latch.isOpen() ? Effect.void : Effect.fail(unavailable) })
+  }
+})
+
+/** Uses a queue in every way that has a defined result, and returns what the takers saw. */
+const scenario = Effect.fnUntraced(function*(layer: StoreLayer) {
+  const { hold, poll, queue, store } = yield* open({ maxAttempts: 3 }, layer)
+  const seen: Array<unknown> = []
+  const look = Effect.map(poll, (item) => seen.push(item))
+  const again = { id: "a", deduplicate: "untilExecuted" } as const
+  yield* queue.offer("first", { id: "a" })
+  yield* queue.offer("while pending", again)
+  yield* Fiber.interrupt((yield* hold).fiber)
+  const held = yield* hold
+  yield* Effect.all([queue.offer("while running", again), look])
+  yield* held.end(Exit.fail("failure"))
+  yield* Effect.all([queue.offer("while waiting", again), look, Effect.sleep("2 seconds")])
+  yield* (yield* hold).end(Exit.die("defect"))
+  yield* Effect.all([Effect.sleep("2500 millis"), look, Effect.sleep("2 seconds"), look])
+  yield* Effect.all([queue.offer("when completed", { id: "a" }), look])
+  yield* Effect.all([queue.offer("earlier", { id: "b" }), queue.offer("reopened", again), look, look])
+  yield* Effect.all([queue.offer("delayed", { ...again, delay: "600 millis" }), look, look])
+  yield* store.offer({ name: "mails", id: "undecodable", element: 1, isCustomId: true })
+  yield* queue.offer("failing", { id: "c" })
+  for (let attempt = 1; attempt <= 3; attempt++) yield* (yield* hold).end(Exit.fail("failure"))
+  yield* Effect.all([Effect.sleep("12 seconds"), look])
+  const offerAll = Effect.forEach(["a", "undecodable", "c"], (id) => Effect.andThen(queue.offer("new", { id }), look))
+  yield* Effect.all([store.cleanup({ timeToLive: Duration.days(1), failedTimeToLive: Duration.days(1) }), offerAll])
+  yield* Effect.all([store.cleanup({ timeToLive: Duration.seconds(6), failedTimeToLive: undefined }), offerAll])
+  yield* Effect.all([store.cleanup({ timeToLive: Duration.infinity, failedTimeToLive: Duration.zero }), offerAll])
+  return seen
+})
+
+storeSuite((name, backend) => {
+  const { live } = harness(backend)
+
+  describe(`PersistedQueue on ${name}`, () => {
+    // These tests wait for leases and timeouts, which needs virtual time.
+    const virtual = virtualOnly(live)
+
+    virtual(
+      "exits, attempts, delays, de-duplication and cleanup have the same effects as in Effect's in-memory queue",
+      Effect.gen(function*() {
+        const expected = yield* scenario(PersistedQueue.layerStoreMemory)
+        assert.strictEqual(expected.filter((item) => item !== undefined).length, 7)
+        assert.deepStrictEqual(yield* scenario(DgenPersistence.layerPersistedQueue), expected)
+        assert.deepStrictEqual(yield* Stream.runCollect(Admin.tenants.check()), [])
+      })
+    )
+
+    live(
+      "names, ids and elements can be any string, and an element that is too large is rejected",
+      Effect.gen(function*() {
+        const { next, queue } = yield* open({ name: "\ud83d".repeat(5_000) })
+        const items = ["", "\ud83d", "\ud83e", "x".repeat(300_000)].map((id) => ({ value: id, id, attempts: 1 }))
+        for (const { id, value } of [...items, ...items]) yield* queue.offer(value, { id })
+        assert.strictEqual((yield* Effect.flip(queue.offer("x".repeat(4_000_001))))._tag, "PersistedQueueError")
+        assert.deepStrictEqual(yield* Effect.forEach(items, () => next), items)
+      })
+    )
+
+    live(
+      "cleanup reaches a queue whose name is stored as a digest",
+      Effect.gen(function*() {
+        const { next, queue, store } = yield* open({ name: "x".repeat(257) })
+        yield* Effect.andThen(queue.offer("first", { id: "a" }), next)
+        yield* store.cleanup({ timeToLive: Duration.zero, failedTimeToLive: undefined })
+        yield* Effect.all([queue.offer("again", { id: "a" }), queue.offer("other", { id: "b" })])
+        assert.strictEqual((yield* next).value, "again")
+      })
+    )
+
+    live(
+      "the longest names and ids that are stored in keys work, and so do errors of any size and content",
+      Effect.gen(function*() {
+        const { queue } = yield* open({ name: "€".repeat(256), maxAttempts: 1 })
+        const ids = ["€".repeat(256), "\0".repeat(256), "😀".repeat(128)]
+        const errors = ["\ud83d", "x".repeat(11_000_000), { toString: () => assert.fail(), id: 1n }]
+        for (const id of ids) yield* queue.offer("mail", { id })
+        for (const error of errors) yield* Effect.flip(queue.take(() => Effect.fail(error)))
+        const Named = Jobs.make(["PersistedQueue", "€".repeat(256)], { data: Schema.String })
+        assert.include(yield* Tenant.transact(Named.counts), { dead: 3, running: 0 })
+      })
+    )
+
+    live.slow(
+      "concurrent takers receive more large elements than one transaction holds",
+      Effect.gen(function*() {
+        const { queue } = yield* open()
+        const values = ["a", "b", "c", "d", "e"].map((letter) => letter.repeat(3_000_000))
+        yield* Effect.forEach(values, (value) => queue.offer(value), { concurrency: "unbounded" })
+        const take = queue.take((value) => Effect.succeed(values.indexOf(value)))
+        const seen = yield* Effect.replicateEffect(take, values.length, { concurrency: "unbounded" })
+        assert.deepStrictEqual(seen.toSorted(), [0, 1, 2, 3, 4])
+      })
+    )
+
+    virtual(
+      "a waiting taker and the outcome of a handler survive an outage of the store",
+      Effect.gen(function*() {
+        const { context, latch } = yield* pausableTenant
+        const [paused, other] = [yield* inTenant(context)(open()), yield* open()]
+        yield* other.queue.offer("before")
+        const held = yield* paused.hold
+        yield* latch.close
+        const ended = yield* Effect.forkScoped(held.end(Exit.void))
+        yield* Effect.sleep("10 seconds")
+        assert.isUndefined(ended.pollUnsafe())
+        yield* latch.open
+        yield* Fiber.join(ended)
+        assert.strictEqual((yield* counts).finished, 1)
+        const taker = yield* Effect.forkScoped(paused.next)
+        yield* Effect.all([
+          latch.close,
+          other.queue.offer("during", { id: "b" }),
+          Effect.sleep("70 seconds"),
+          latch.open
+        ])
+        assert.deepStrictEqual(yield* Fiber.join(taker), { value: "during", id: "b", attempts: 1 })
+      })
+    )
+
+    live(
+      "takers in two processes receive each element once, and a third process cleans up all of them",
+      Effect.gen(function*() {
+        const queues = [(yield* open()).queue, (yield* inTenant(yield* otherTenantLayer)(open())).queue]
+        const values = Array.from({ length: 250 }, (_, index) => String(index))
+        const seen: Array<string> = []
+        for (let index = 0; index < 20; index++) {
+          yield* Effect.forkScoped(
+            Effect.forever(queues[index % 2]!.take((value) => Effect.sync(() => seen.push(value))))
+          )
+        }
+        yield* Effect.forEach(values, (value) => queues[0]!.offer(value), { concurrency: 20 })
+        yield* until(counts, ({ finished }) => finished === values.length)
+        assert.deepStrictEqual(seen.toSorted(), values.toSorted())
+        const { store } = yield* inTenant(yield* otherTenantLayer)(open())
+        yield* store.cleanup({ timeToLive: Duration.zero, failedTimeToLive: undefined })
+        assert.strictEqual((yield* counts).finished, 0)
+        assert.isBelow((yield* allKeys).length, 20)
+      })
+    )
+
+    virtual(
+      "a handler keeps its element while its process lives, and cannot settle it after its lease has expired",
+      Effect.gen(function*() {
+        const { context, latch } = yield* pausableTenant
+        const [first, second] = [yield* inTenant(context)(open()), yield* open()]
+        yield* first.queue.offer("mail", { id: "a" })
+        const stale = yield* first.hold
+        const waiting = yield* Effect.forkScoped(second.hold)
+        yield* Effect.sleep("50 seconds")
+        assert.isUndefined(waiting.pollUnsafe())
+        yield* latch.close
+        const current = yield* Fiber.join(waiting)
+        yield* latch.open
+        assert.isTrue(Exit.isSuccess(yield* stale.end(Exit.void)))
+        assert.strictEqual((yield* counts).running, 1)
+        yield* current.end(Exit.fail("failure"))
+        assert.strictEqual((yield* second.next).attempts, 3)
+      })
+    )
+
+    virtual(
+      "an element whose process stops during the last attempt has failed",
+      Effect.gen(function*() {
+        const { context, latch } = yield* pausableTenant
+        const [first, second] = [yield* inTenant(context)(open({ maxAttempts: 1 })), yield* open({ maxAttempts: 1 })]
+        yield* first.queue.offer("mail")
+        const { fiber } = yield* first.hold
+        yield* latch.close
+        const before = yield* Clock.currentTimeMillis
+        yield* Fiber.interrupt(fiber)
+        assert.isBelow((yield* Clock.currentTimeMillis) - before, 1_000)
+        assert.isTrue(Option.isNone(yield* Effect.timeoutOption(second.next, "1 minute")))
+        assert.strictEqual((yield* counts).dead, 1)
+        yield* latch.open
+      })
+    )
+
+    live(
+      "an element that is claimed for a taker that has left is released before the layer closes",
+      Effect.gen(function*() {
+        const [isCommitting, mayCommit] = [Latch.makeUnsafe(false), Latch.makeUnsafe(false)]
+        const slow = yield* interceptedTenant({ before: () => Effect.andThen(isCommitting.open, mayCommit.await) })
+        const { next, queue } = yield* open()
+        yield* queue.offer("mail", { id: "a" })
+        const scope = yield* Scope.fork(yield* Effect.scope)
+        const taker = yield* Effect.forkChild((yield* Scope.provide(inTenant(slow)(open()), scope)).next)
+        yield* isCommitting.await
+        yield* Fiber.interrupt(taker)
+        yield* Effect.all([Scope.close(scope, Exit.void), mayCommit.open], { concurrency: 2 })
+        assert.strictEqual((yield* counts).pending, 1)
+        assert.deepStrictEqual(yield* next, { value: "mail", id: "a", attempts: 1 })
+      })
+    )
+
+    virtual(
+      "a take that is interrupted at any step uses no attempt and leaves no element running",
+      Effect.gen(function*() {
+        const { queue } = yield* open({ maxAttempts: 1 })
+        const offer = queue.offer("mail", { id: "a", deduplicate: "untilExecuted" })
+        yield* offer
+        yield* interruptAtEveryStep(queue.take(() => Effect.void), (operations) =>
+          Effect.gen(function*() {
+            yield* idle
+            assert.include(yield* counts, { running: 0, dead: 0 }, `after ${operations} operations`)
+            yield* offer
+          }))
+      })
+    )
+
+    it.effect.skipIf(hasRemoteWatches())("queues and caches follow Effect's TestClock", () =>
+      Effect.gen(function*() {
+        const { next, queue } = yield* open()
+        const backing = yield* Layer.build(DgenPersistence.layerBackingPersistence)
+        const cache = yield* Context.get(backing, Persistence.BackingPersistence).make("users")
+        yield* queue.offer("mail", { delay: "30 days" })
+        const rows = (yield* allKeys).length
+        yield* cache.set("ada", {}, Duration.days(10))
+        const taker = yield* Effect.forkScoped(next)
+        yield* DgenTest.awaitIdle({ timeout: "1 minute" })
+        yield* TestClock.adjust("29 days")
+        yield* DgenTest.awaitIdle({ timeout: "1 minute" })
+        assert.isUndefined(taker.pollUnsafe())
+        assert.strictEqual((yield* allKeys).length, rows)
+        yield* TestClock.adjust("1 day")
+        assert.strictEqual((yield* Fiber.join(taker)).value, "mail")
+      }).pipe(
+        Effect.scoped,
+        Effect.provide(Layer.merge(Layer.provide(Tenant.layer(["test-clock"]), backend), Logger.layer([])))
+      ))
+  })
+})

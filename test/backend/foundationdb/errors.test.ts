@@ -1,0 +1,221 @@
+import { assert, describe, it, vi } from "@effect/vitest"
+import { Effect, Layer } from "effect"
+import { type BackendError, FoundationDbBackend } from "effect-dgen"
+import * as fs from "node:fs"
+import * as path from "node:path"
+import { toBackendError } from "../../../src/internal/backend/foundationdb/errors.ts"
+import type { FdbModule } from "../../../src/internal/backend/foundationdb/fdbModule.ts"
+import { make } from "../../../src/internal/backend/foundationdb/layer.ts"
+import { temporaryFolder } from "../../support/temporary.ts"
+import { fdbError, makeFake } from "./fake.ts"
+
+const folder = temporaryFolder()
+
+const settings = {
+  clusterFile: undefined,
+  connectTimeoutMillis: 50,
+  transactionTimeoutMillis: 50,
+  maxWatches: 100
+}
+
+const failureWithModule = (load: () => Promise<FdbModule>): Effect.Effect<BackendError.Reason> =>
+  Effect.map(Effect.flip(Effect.scoped(make(settings, load))), (error) => error.reason) as never
+
+const failureWithOptions = (options: object): Effect.Effect<BackendError.Reason> =>
+  Effect.map(
+    Effect.flip(Effect.scoped(Layer.build(FoundationDbBackend.layer(options)))),
+    (error) => error.reason
+  ) as never
+
+describe("FoundationDbBackend.layer", () => {
+  it.live("the FoundationDB layer says what to install when the npm package is missing", () =>
+    Effect.gen(function*() {
+      const nowhere: string = path.join(folder, "foundationdb", "index.mjs")
+      const reason = yield* failureWithModule(() => import(nowhere))
+      assert.strictEqual(reason._tag, "ClientMissing")
+      assert.match(reason.message, /npm install foundationdb/)
+    }))
+
+  it.live("the FoundationDB layer says what to install when the client library is missing", () =>
+    Effect.gen(function*() {
+      const reason = yield* failureWithModule(() =>
+        new Promise(() => process.dlopen({ exports: {} }, path.join(folder, "libfdb_c.so")))
+      )
+      assert.strictEqual(reason._tag, "ClientMissing")
+      assert.match(reason.message, /libfdb_c\.so: cannot open/)
+      assert.match(reason.message, /foundationdb-clients.*LD_LIBRARY_PATH/)
+    }))
+
+  it.live("the FoundationDB layer says how to build the binding when the platform has no binary", () =>
+    Effect.gen(function*() {
+      const reason = yield* failureWithModule(() =>
+        Promise.reject(new Error("No native build was found for platform=plan9 arch=arm64\nloaded from: here"))
+      )
+      assert.strictEqual(reason._tag, "ClientMissing")
+      assert.match(reason.message, /plan9.*npm rebuild foundationdb/)
+    }))
+
+  it.live("the FoundationDB layer names the required version when the client library is too old", () =>
+    Effect.gen(function*() {
+      const { fdb } = makeFake()
+      const reason = yield* failureWithModule(() =>
+        Promise.resolve({
+          ...fdb,
+          setAPIVersion: () => {
+            throw fdbError(2203, "API version not supported")
+          }
+        })
+      )
+      assert.strictEqual(reason._tag, "ClientMissing")
+      assert.match(reason.message, /API version 710.*7\.1 or newer/)
+    }))
+
+  it.live("the FoundationDB layer keeps an API version that the application has already selected", () =>
+    Effect.gen(function*() {
+      const { fdb } = makeFake()
+      const chosen = {
+        ...fdb,
+        setAPIVersion: () => {
+          throw new Error("foundationdb already initialized with API version 720")
+        }
+      }
+      yield* Effect.scoped(make(settings, () => Promise.resolve(chosen)))
+    }))
+
+  it.live("the FoundationDB layer shortens the client's watch delay before it connects, if the client allows it", () =>
+    Effect.gen(function*() {
+      const { fdb } = makeFake()
+      const calls: Array<string> = []
+      const connected: FdbModule = {
+        ...fdb,
+        configNetwork: ({ knob }) => {
+          calls.push(knob)
+          throw new Error("configNetwork must be called before FDB connections are opened")
+        },
+        open: (...options) => (calls.push("open"), fdb.open(...options))
+      }
+      yield* Effect.scoped(make(settings, () => Promise.resolve(connected)))
+      assert.deepStrictEqual(calls, ["future_version_retry_delay=0.001", "open"])
+    }))
+
+  it.live("the FoundationDB layer fails within connectTimeout and closes its connection when no cluster responds", () =>
+    Effect.gen(function*() {
+      const fake = makeFake()
+      fake.onRead = () => Promise.reject(fdbError(1031, "Operation aborted because the transaction timed out"))
+      const database = fake.fdb.open(undefined, {
+        max_watches: 100,
+        transaction_timeout: 50,
+        transaction_retry_limit: 0
+      })
+      const begin = vi.spyOn(database, "rawCreateTransaction")
+      const reason = yield* failureWithModule(() => Promise.resolve({ ...fake.fdb, open: () => database }))
+      // The client enforces the timeout, and the layer does not retry.
+      assert.deepStrictEqual(begin.mock.calls, [[{ timeout: 50 }]])
+      assert.strictEqual(reason._tag, "Unavailable")
+      assert.match(reason.message, /no cluster responded within 50 ms.*FDB_CLUSTER_FILE.*fdbcli --exec status/)
+      assert.strictEqual(fake.closed, 1)
+    }))
+
+  it.live("the FoundationDB layer does not hang when the client never responds", () =>
+    Effect.gen(function*() {
+      const fake = makeFake()
+      fake.onRead = () => new Promise(() => {})
+      const reason = yield* failureWithModule(() => Promise.resolve(fake.fdb))
+      assert.strictEqual(reason._tag, "Unavailable")
+      assert.strictEqual(fake.closed, 1)
+    }))
+
+  it.live("the FoundationDB layer shows the expected format when the cluster file is unusable", () =>
+    Effect.gen(function*() {
+      for (const [code, text] of [[1515, "No cluster file found"], [2104, "Connection string invalid"]] as const) {
+        const { fdb } = makeFake()
+        const reason = yield* failureWithModule(() =>
+          Promise.resolve({
+            ...fdb,
+            open: () => {
+              throw fdbError(code, text)
+            }
+          })
+        )
+        assert.strictEqual(reason._tag, "InvalidArgument")
+        assert.match(reason.message, /description:id@/)
+      }
+    }))
+
+  it.live("the FoundationDB layer validates its options before it loads the client", () =>
+    Effect.gen(function*() {
+      const nowhere = path.join(folder, "no.cluster")
+      const missing = yield* failureWithOptions({ clusterFile: nowhere })
+      assert.strictEqual(missing._tag, "InvalidArgument")
+      assert.include(missing.message, nowhere)
+      const clusterFile = path.join(folder, "fdb.cluster")
+      fs.writeFileSync(clusterFile, "test:test@127.0.0.1:1")
+      for (
+        const [name, value] of [
+          ["clusterFile", ""],
+          ["clusterFile", 7],
+          ["connectTimeout", 0],
+          ["connectTimeout", "soon"],
+          ["connectTimeout", "Infinity"],
+          ["transactionTimeout", -1],
+          ["maxWatches", 0],
+          ["maxWatches", 1.5],
+          ["maxWatches", 1_000_001]
+        ] as const
+      ) {
+        const reason = yield* failureWithOptions({ clusterFile, [name]: value })
+        assert.strictEqual(reason._tag, "InvalidArgument", `${name} ${String(value)}`)
+        assert.include(reason.message, name)
+      }
+    }))
+})
+
+describe("FoundationDB error codes", () => {
+  const cases: ReadonlyArray<readonly [number, "read" | "commit", BackendError.Reason["_tag"]]> = [
+    [1007, "read", "TransactionTooOld"],
+    [1007, "commit", "TransactionTooOld"],
+    [1009, "read", "Unavailable"],
+    [1020, "commit", "Conflict"],
+    [1021, "commit", "CommitUnknown"],
+    [1022, "commit", "CommitUnknown"],
+    [1025, "read", "Closed"],
+    [1025, "commit", "CommitUnknown"],
+    [1031, "read", "Unavailable"],
+    [1031, "commit", "CommitUnknown"],
+    [1032, "read", "Unavailable"],
+    [1036, "read", "AccessedUnreadable"],
+    [1037, "read", "Unavailable"],
+    [1038, "commit", "Unavailable"],
+    [1039, "read", "Unavailable"],
+    [1039, "commit", "CommitUnknown"],
+    [1042, "commit", "Unavailable"],
+    [1051, "read", "Unavailable"],
+    [1078, "read", "Unavailable"],
+    [1101, "read", "Closed"],
+    [1213, "read", "Unavailable"],
+    [2004, "commit", "InvalidArgument"],
+    [2101, "commit", "TransactionTooLarge"],
+    [2102, "commit", "KeyTooLarge"],
+    [2103, "commit", "ValueTooLarge"],
+    [4100, "commit", "Unavailable"]
+  ]
+  for (const [code, operation, tag] of cases) {
+    it(`FoundationDB error ${code} during a ${operation} maps to ${tag}`, () => {
+      const { reason } = toBackendError(fdbError(code), operation)
+      assert.strictEqual(reason._tag, tag)
+      assert.strictEqual((reason as { readonly code?: unknown }).code, code)
+    })
+  }
+  it("a FoundationDB timeout in a transaction older than 5 seconds maps to TransactionTooOld", () => {
+    assert.strictEqual(toBackendError(fdbError(1031), "read", 5_001).reason._tag, "TransactionTooOld")
+  })
+  it("the retryable and maybe-committed error codes of FoundationDB keep their classification", () => {
+    for (const code of [1007, 1009, 1020, 1037, 1038, 1042, 1051, 1078, 1213, 1223]) {
+      assert.isTrue(toBackendError(fdbError(code), "commit").isRetryable, String(code))
+      assert.isFalse(toBackendError(fdbError(code), "commit").isMaybeCommitted, String(code))
+    }
+    for (const code of [1021, 1039]) {
+      assert.isTrue(toBackendError(fdbError(code), "commit").isMaybeCommitted, String(code))
+    }
+  })
+})

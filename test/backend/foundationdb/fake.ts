@@ -1,0 +1,204 @@
+/**
+ * A fake of the parts of the npm package `foundationdb` that the driver uses, backed by an in-memory store. It responds
+ * asynchronously with FoundationDB's error codes, and tests can intercept reads and commits.
+ */
+import { Effect } from "effect"
+import type { Backend, BackendError } from "effect-dgen"
+import type { FdbModule, FdbTransaction, FdbWatch } from "../../../src/internal/backend/foundationdb/fdbModule.ts"
+import { makeStore } from "../../../src/internal/backend/memory/memory.ts"
+import * as Directory from "../../../src/internal/backend/shared/directory.ts"
+import * as Bytes from "../../../src/internal/base/encoding/bytes.ts"
+
+export const fdbError = (code: number, message = "cluster error") => Object.assign(new Error(message), { code })
+
+const codes: Partial<Record<BackendError.Reason["_tag"], number>> = {
+  Conflict: 1020,
+  TransactionTooOld: 1007,
+  Closed: 1025
+}
+
+const runOnStore = <A>(effect: Effect.Effect<A, BackendError.BackendError>): Promise<A> =>
+  Effect.runPromise(
+    Effect.mapError(effect, (error) => fdbError(codes[error.reason._tag] ?? 4100, error.reason.message))
+  )
+
+export interface Fake {
+  readonly fdb: FdbModule
+  /** The names of the client calls of all transactions, in order. */
+  readonly calls: Array<string>
+  /** Intercepts each commit. */
+  onCommit: (commit: () => Promise<void>) => Promise<void>
+  /** Intercepts each read. */
+  onRead: <A>(read: () => Promise<A>) => Promise<A>
+  /** Maximum number of rows in one batch of a range read. */
+  rowsPerBatch: number
+  /** Number of times a connection was closed. */
+  closed: number
+}
+
+/** Creates an empty fake cluster. */
+export const makeFake = (): Fake => {
+  const store = makeStore()
+  const { begin } = store.open()
+  const directories = Directory.make(begin)
+  /** A removal is a commit of its own here. Its transaction commits first, so that the two do not conflict. */
+  const earlyCommits = new WeakMap<FdbTransaction, () => Promise<void>>()
+
+  const transaction = (): FdbTransaction => {
+    const driver = Effect.runSync(begin)
+    const mutations: Array<Backend.Mutation> = []
+    const reads: Array<Backend.KeyRange> = []
+    const watches: Array<Backend.WatchRequest> = []
+    let hasStaleReadVersion = false
+    let cancel: () => void = () => {}
+    const cancelled = new Promise<never>((_, reject) => {
+      cancel = () => reject(fdbError(1025))
+    })
+    cancelled.catch(() => {})
+    /** Resolves the promise of `getVersionstamp`. */
+    let stamp: (bytes: Uint8Array) => void = () => {}
+    let rejectStamp: (cause: unknown) => void = () => {}
+    const read = <A>(name: string, effect: Effect.Effect<A, BackendError.BackendError>) => {
+      fake.calls.push(name)
+      return Promise.race([cancelled, fake.onRead(() => runOnStore(effect))])
+    }
+    /** Decodes the versionstamp's offset from the last four bytes of a key or operand. */
+    const position = (bytes: Uint8Array) =>
+      new DataView(bytes.buffer, bytes.byteOffset).getUint32(bytes.length - 4, true)
+    const write = (mutation: Backend.Mutation) => {
+      fake.calls.push(mutation.op)
+      mutations.push(mutation)
+    }
+    const writeConflictRanges = (mutation: Backend.Mutation): ReadonlyArray<Backend.KeyRange> =>
+      mutation.op === "clearRange"
+        ? [{ begin: mutation.begin, end: mutation.end }]
+        : mutation.op === "versionstampedKey"
+        ? []
+        : [Bytes.singleKeyRange(mutation.key)]
+    const commit = () =>
+      hasStaleReadVersion && reads.length > 0 ? Promise.reject(fdbError(1007)) : runOnStore(driver.commit(
+        { mutations, readConflicts: reads, writeConflicts: mutations.flatMap(writeConflictRanges), watches },
+        () => {}
+      )).then(stamp)
+    let earlyCommit: Promise<void> | undefined
+    const self: FdbTransaction = {
+      // Non-snapshot reads would add conflict ranges, so the driver must not use them.
+      get: () => Promise.reject(fdbError(4100, "unexpected non-snapshot read")),
+      getRangeNative: () => Promise.reject(fdbError(4100, "unexpected non-snapshot read")),
+      snapshot: () => ({
+        ...self,
+        get: (key) => read("get", driver.get(key)).then((value) => value && Buffer.from(value)),
+        getRangeNative: (from, to, limit, _bytes, _mode, _part, reverse) => {
+          const wanted = Math.min(fake.rowsPerBatch, limit === 0 ? Infinity : limit)
+          return read("getRange", driver.getRange(from.key, to.key, { limit: wanted, reverse })).then((rows) => ({
+            results: rows.map((row) => [Buffer.from(row.key), Buffer.from(row.value)] as const),
+            more: rows.length === wanted
+          }))
+        }
+      }),
+      getReadVersion: () =>
+        read("getReadVersion", driver.readVersion).then((version) => {
+          const bytes = Buffer.alloc(8)
+          bytes.writeBigUInt64BE(version)
+          return bytes
+        }),
+      // The in-memory store cannot read at a past version. The fake treats such a version as too old, as a cluster may.
+      setReadVersion: (version) => {
+        fake.calls.push("setReadVersion")
+        hasStaleReadVersion = Buffer.from(version).readBigUInt64BE() < Effect.runSync(driver.readVersion)
+      },
+      getVersionstamp: () => {
+        const promise = new Promise<Uint8Array>((resolve, reject) => {
+          stamp = resolve
+          rejectStamp = reject
+        })
+        promise.catch(() => {})
+        return { promise }
+      },
+      set: (key, value) => write({ op: "set", key, value }),
+      clear: (key) => write({ op: "clear", key }),
+      clearRange: (from, to) => write({ op: "clearRange", begin: from, end: to }),
+      atomicOpNative: (type, key, operand) => {
+        if (type === 1) write({ op: "add", key, operand })
+        else if (type === 2) {
+          write({ op: "versionstampedKey", key: key.slice(0, -4), position: position(key), value: operand })
+        } else {
+          write({ op: "versionstampedValue", key, value: operand.slice(0, -4), position: position(operand) })
+        }
+      },
+      addReadConflictRange: (from, to) => {
+        fake.calls.push("readConflict")
+        // The real client drops the parts of a conflict range that earlier writes cover. The fake is stricter: it drops
+        // every range that is added after a write.
+        if (mutations.length === 0) reads.push({ begin: from, end: to })
+      },
+      watch: (key): FdbWatch => {
+        fake.calls.push("watch")
+        const request: Backend.WatchRequest = { key, fire: () => {}, fail: () => {}, onCancel: undefined }
+        let end: () => void = () => {}
+        const promise = new Promise<boolean>((resolve, reject) => {
+          end = () => reject(fdbError(1101))
+          watches.push(Object.assign(request, {
+            fire: () => resolve(true),
+            fail: (error: BackendError.BackendError) => reject(fdbError(codes[error.reason._tag] ?? 4100))
+          }))
+          cancelled.catch(reject)
+        })
+        promise.catch(() => {})
+        return {
+          promise,
+          cancel: () => {
+            fake.calls.push("cancelWatch")
+            request.onCancel?.()
+            end()
+          }
+        }
+      },
+      rawCommit: () => {
+        fake.calls.push("commit")
+        return fake.onCommit(() => earlyCommit ?? commit()).catch((cause) => {
+          rejectStamp(fdbError(2020, "Transaction does not have a valid commit version"))
+          throw cause
+        })
+      },
+      rawCancel: () => {
+        fake.calls.push("cancel")
+        cancel()
+        driver.close()
+      }
+    }
+    earlyCommits.set(self, () => earlyCommit = commit())
+    return self
+  }
+
+  const fake: Fake = {
+    calls: [],
+    onCommit: (commit) => commit(),
+    onRead: (read) => read(),
+    rowsPerBatch: 3,
+    closed: 0,
+    fdb: {
+      setAPIVersion: () => {},
+      configNetwork: () => {},
+      open: () => ({ rawCreateTransaction: transaction, close: () => void fake.closed++ }),
+      directory: {
+        createOrOpen: (_, path) =>
+          runOnStore(directories.open(path)).then((prefix) => ({ getSubspace: () => ({ prefix }) })),
+        removeIfExists: (tx, path) => earlyCommits.get(tx)!().then(() => runOnStore(directories.remove(path))),
+        exists: (_, path) => runOnStore(directories.exists!(path)),
+        listAll: (_, path) =>
+          runOnStore(directories.list!(path)).then((names) => names.map((name) => Buffer.from(name)))
+      },
+      DirectoryLayer: class {
+        create = (_: unknown, path: ReadonlyArray<string>) =>
+          runOnStore(directories.open(path)).then((prefix) => ({ getSubspace: () => ({ prefix }) }))
+      },
+      keySelector: {
+        firstGreaterOrEqual: (key) => ({ key, orEqual: false, offset: 1, _isKeySelector: true })
+      },
+      MutationType: { Add: 1, SetVersionstampedKey: 2, SetVersionstampedValue: 3 },
+      StreamingMode: { WantAll: 0 }
+    }
+  }
+  return fake
+}

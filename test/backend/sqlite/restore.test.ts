@@ -1,0 +1,106 @@
+/** A database whose contents are replaced through SQLite's backup API, which `.restore` uses, while it is open. */
+import { assert, describe, it } from "@effect/vitest"
+import { Context, Effect, Layer } from "effect"
+import { Backend, SqliteBackend } from "effect-dgen"
+import * as path from "node:path"
+import { backup, DatabaseSync } from "node:sqlite"
+import { outcome, put, write } from "../../support/driver.ts"
+import { temporaryFolder } from "../../support/temporary.ts"
+import { armWatch, assertContinuesAfterRestore, read, retrying } from "../../support/timeline.ts"
+import { untilTrue } from "../../support/until.ts"
+import { readFromFile, withBackend } from "./support.ts"
+
+const folder = temporaryFolder()
+let files = 0
+const freshFile = () => path.join(folder, `${++files}.db`)
+
+const open = (filename: string) =>
+  Effect.map(Layer.build(SqliteBackend.layer({ filename })), Context.get(Backend.Backend))
+
+const withDatabase = <A>(filename: string, use: (db: DatabaseSync) => A | Promise<A>) =>
+  Effect.acquireUseRelease(
+    Effect.sync(() => new DatabaseSync(filename, { timeout: 10_000 })),
+    (db) => Effect.promise(async () => use(db)),
+    (db) => Effect.sync(() => db.close())
+  )
+
+const copy = (from: string, to: string) => withDatabase(from, (db) => backup(db, to))
+const execute = (filename: string, sql: string) => withDatabase(filename, (db) => db.exec(sql))
+const checkpoint = (filename: string) => execute(filename, "PRAGMA wal_checkpoint(TRUNCATE)")
+
+/** Takes a backup and returns the effect that restores it. */
+const backUp = (filename: string) =>
+  Effect.suspend(() => {
+    const saved = freshFile()
+    return Effect.as(copy(filename, saved), copy(saved, filename))
+  })
+
+describe("SqliteBackend with a database that is restored while it is open", () => {
+  it.live("a SQLite backend continues after a restore in place, and uses no version again", () =>
+    Effect.gen(function*() {
+      const filename = freshFile()
+      const backend = yield* open(filename)
+      yield* assertContinuesAfterRestore(backend, backUp(filename))
+      yield* assertContinuesAfterRestore(backend, backUp(filename))
+    }))
+
+  it.live("a restore in place that is checkpointed is not mistaken for an overwritten file", () =>
+    Effect.gen(function*() {
+      const filename = freshFile()
+      const backend = yield* open(filename)
+      const restore = yield* backUp(filename)
+      yield* Effect.all([write(backend, put("key", "lost")), checkpoint(filename), write(backend, put("key", "too"))])
+      yield* Effect.all([restore, checkpoint(filename)])
+      assert.strictEqual(yield* outcome(write(backend, put("key", "refused"))), "Conflict")
+      yield* write(backend, put("key", "later"))
+      assert.strictEqual(readFromFile(filename, "key"), "later")
+    }))
+
+  it.live("a SQLite backend notices a restore after which another process has passed its version", () =>
+    Effect.gen(function*() {
+      const [filename, saved] = [freshFile(), freshFile()]
+      const backend = yield* open(filename)
+      yield* copy(filename, saved)
+      yield* write(backend, put("key", "lost"))
+      yield* withBackend(saved, (other) => Effect.replicateEffect(write(other, put("other", "")), 3))
+      yield* copy(saved, filename)
+      assert.isUndefined(yield* retrying(read(backend, "key")))
+      assert.strictEqual(backend.timeline.epoch, 1)
+    }))
+
+  it.live("an idle SQLite backend notices a restore in place", () =>
+    Effect.gen(function*() {
+      const filename = freshFile()
+      const backend = yield* open(filename)
+      const restore = yield* backUp(filename)
+      yield* write(backend, put("key", "lost"))
+      const hasFired = yield* armWatch(backend, "never written")
+      yield* restore
+      yield* untilTrue(hasFired)
+      assert.strictEqual(backend.timeline.epoch, 1)
+    }))
+
+  for (
+    const [description, sql, tag] of [
+      ["another store at the same version", "", "ForeignDatabase"],
+      ["a store of another format", "PRAGMA user_version = 1", "FormatMismatch"],
+      ["another application's database", "PRAGMA application_id = 1", "ForeignDatabase"]
+    ] as const
+  ) {
+    it.live(`a SQLite backend neither reads nor writes ${description} that is restored over its own`, () =>
+      Effect.gen(function*() {
+        const [filename, other] = [freshFile(), freshFile()]
+        yield* withBackend(other, (backend) => write(backend, put("key", "theirs")))
+        yield* execute(other, sql)
+        const backend = yield* open(filename)
+        yield* write(backend, put("key", "ours"))
+        const restore = yield* backUp(filename)
+        yield* copy(other, filename)
+        assert.strictEqual(yield* outcome(write(backend, put("key", "overwritten"))), tag)
+        assert.strictEqual(yield* outcome(read(backend, "key")), tag)
+        assert.strictEqual(readFromFile(filename, "key"), "theirs")
+        yield* restore
+        assert.strictEqual(yield* read(backend, "key"), "ours")
+      }))
+  }
+})

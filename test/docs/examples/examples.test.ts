@@ -1,0 +1,92 @@
+/** Checks the output of the examples, and that docs/guides/examples.md shows the same output. */
+import { execFile } from "node:child_process"
+import * as path from "node:path"
+import { promisify } from "node:util"
+import { assert, describe, it } from "vitest"
+import { temporaryFolder } from "../../support/temporary.ts"
+import { SLOW } from "../../support/tier.ts"
+import { markdownBlocks, root } from "../documents.ts"
+
+/** Runs an example with the current Node.js executable, and returns its output lines. */
+const runExample = async (name: string, ...args: ReadonlyArray<string>): Promise<ReadonlyArray<string>> => {
+  const file = path.join("examples", name)
+  const { stderr, stdout } = await promisify(execFile)(
+    process.execPath,
+    [file, ...args],
+    { cwd: root }
+  )
+  assert.strictEqual(stderr, "")
+  return stdout.trimEnd().split("\n")
+}
+
+const documentedOutput = (info: string): ReadonlyArray<string> =>
+  markdownBlocks(path.join("docs", "guides", "examples.md")).find((block) => block.info === info)!.code.trimEnd().split(
+    "\n"
+  )
+
+/** Returns the expected output of a counter run that starts from `count`. */
+const counterOutput = (count: number, filename: string): ReadonlyArray<string> => [
+  `started: the count is ${count}`,
+  "a call to add 1000001 fails with Overflow",
+  "a cast adds 40, then a call adds 2",
+  `  after the commit: the total is ${count + 42}`,
+  `stopped: the call returned ${count + 42}, and the database is closed`,
+  `restarted: the count is ${count + 42}`,
+  `stopped: the next run resumes from ${filename}`
+]
+
+describe("examples/counter.ts", () => {
+  it("the counter example resumes from its previous run, as documented", async () => {
+    const filename = path.join(temporaryFolder(), "data", "counter.db")
+    assert.deepStrictEqual(await runExample("counter.ts", filename), counterOutput(0, filename))
+    assert.deepStrictEqual(await runExample("counter.ts", filename), counterOutput(42, filename))
+    const defaultFilename = path.join(".data", "counter.db")
+    assert.deepStrictEqual(documentedOutput("start"), counterOutput(0, defaultFilename))
+    assert.deepStrictEqual(documentedOutput("again"), counterOutput(42, defaultFilename))
+  })
+})
+
+describe("examples/mails/main.ts", () => {
+  it("the mails example sends every email in order when a worker is killed before the first one", SLOW, async () => {
+    assert.deepStrictEqual(await runExample(path.join("mails", "main.ts")), [
+      "ada orders a pen: order 1",
+      "ada orders ink: order 2",
+      "ada orders paper: order 3",
+      "the worker is killed just before it sends \"order 1: a pen\"",
+      "  to ada: order 1: a pen (retried with the same id)",
+      "  to ada: order 2: ink",
+      "  to ada: order 3: paper"
+    ])
+  })
+})
+
+describe("examples/workflow/main.ts", () => {
+  it("the workflow example repeats no step after its worker is killed, as documented", SLOW, async () => {
+    assert.deepStrictEqual(await runExample(path.join("workflow", "main.ts")), documentedOutput("saga"))
+  })
+})
+
+/** Expected output of the examples that use a temporary store. */
+const expectedOutput: Readonly<Record<string, ReadonlyArray<string>>> = {
+  semaphore: [
+    "caller 1 has the permit",
+    "callers 2 and 3 are waiting, and the server stops",
+    "the server restarts, and caller 1 releases the permit",
+    "caller 2 has the permit",
+    "caller 3 has the permit"
+  ],
+  payment: [
+    "before: open, 1750 cents",
+    "paid: receipt 1 for 1750 cents",
+    "after: paid, 1750 cents",
+    "the large order is declined: over the card's limit"
+  ]
+}
+
+for (const [name, lines] of Object.entries(expectedOutput)) {
+  describe(`examples/${name}.ts`, () => {
+    it(`the ${name} example prints the expected output`, SLOW, async () => {
+      assert.deepStrictEqual(await runExample(`${name}.ts`), lines)
+    })
+  })
+}

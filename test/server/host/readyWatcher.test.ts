@@ -1,0 +1,212 @@
+/** Checks that a host finds every ready server, and that a notification costs the same however many are ready. */
+import { assert, describe } from "@effect/vitest"
+import { Effect, Exit, Layer, Scope } from "effect"
+import { Backend, MemoryBackend, Tenant, Tuple } from "effect-dgen"
+import * as Bytes from "../../../src/internal/base/encoding/bytes.ts"
+import { trimLog } from "../../../src/internal/queue/notificationLog.ts"
+import { getIndexKeys, markReady, ServerRef, SHARD_COUNT } from "../../../src/internal/queue/readyIndex.ts"
+import { place } from "../../../src/internal/server/host/placement.ts"
+import { ReadyWatcher } from "../../../src/internal/server/host/readyWatcher.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import type { Attempt } from "../../../src/internal/store/transaction/attempt.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { itVirtual } from "../../support/itVirtual.ts"
+import { byTier } from "../../support/tier.ts"
+
+const range = (from: number, to: number) => Array.from({ length: to - from }, (_, n) => from + n)
+
+const write = (run: (tx: Attempt) => void) => Tenant.transact(Effect.map(CurrentAttempt, run))
+
+const indexesOf = ({ prefix }: { readonly prefix: Uint8Array }) => getIndexKeys(prefix, "Counter")
+
+const refOf = (tx: Attempt, n: number) => new ServerRef(indexesOf(tx), "Counter", [n])
+
+/** Marks servers ready as a process without a host would. */
+const notify = (servers: ReadonlyArray<number>) => write((tx) => servers.forEach((n) => markReady(tx, refOf(tx, n))))
+
+const logRows = Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => {
+  const { begin, end } = Tuple.range([], indexesOf(tx).log)
+  return tx.getRange(begin, end)
+}))
+
+/** Lets all fibers run until they wait. The virtual clock advances only then. */
+const settle = Effect.sleep(1)
+
+/** Starts a watcher whose host accepts `capacity` servers. */
+const startWatcher = Effect.fnUntraced(function*(capacity = Infinity, self = "a", hosts = ["a"]) {
+  const tenant = yield* CurrentTenant
+  const host = { capacity, accepted: new Set<number>(), offers: [] as Array<[server: number, isRemote: boolean]> }
+  const watcher = new ReadyWatcher({
+    tenant,
+    indexes: indexesOf(tenant),
+    wakeAt: () => {},
+    accept: () => {},
+    offer: (packed, _, isRemote, mayActivate) => {
+      const n = Tuple.unpack(packed)[0] as number
+      host.offers.push([n, isRemote])
+      if (!host.accepted.has(n) && (!mayActivate || host.accepted.size >= host.capacity)) return false
+      host.accepted.add(n)
+      return true
+    }
+  })
+  watcher.setHosts(self, hosts)
+  yield* watcher.start
+  yield* settle
+  return { host, watcher }
+})
+
+const test = <E>(title: string, body: () => Effect.Effect<void, E, Tenant.Tenant | Scope.Scope>) =>
+  itVirtual(
+    title,
+    () => body().pipe(Effect.scoped, Effect.provide(Tenant.layer(["watcher"]).pipe(Layer.provide(MemoryBackend.layer))))
+  )
+
+describe("the ready watcher", () => {
+  test("a notification offers only its own server, however many other servers are ready", () =>
+    Effect.gen(function*() {
+      yield* notify(range(0, 2_000))
+      const { host } = yield* startWatcher()
+      assert.strictEqual(host.accepted.size, 2_000)
+      host.offers.length = 0
+      yield* Effect.andThen(notify([7]), settle)
+      assert.deepStrictEqual(host.offers, [[7, true]])
+    }))
+
+  test("a host with a full run queue later finds the servers that it had to refuse", () =>
+    Effect.gen(function*() {
+      yield* notify(range(0, 1_000))
+      const { host, watcher } = yield* startWatcher(300)
+      // Some of these markers lie before the position of the waiting scan.
+      yield* Effect.andThen(notify(range(1_000, 1_100)), settle)
+      assert.strictEqual(host.accepted.size, 300)
+      host.capacity = Infinity
+      watcher.onCapacity()
+      yield* settle
+      assert.strictEqual(host.accepted.size, 1_100)
+    }))
+
+  test("new notifications cannot take the capacity that a waiting scan needs", () =>
+    Effect.gen(function*() {
+      yield* notify(range(0, 1_000))
+      const { host } = yield* startWatcher(300)
+      host.capacity++
+      yield* Effect.andThen(notify([5_000]), settle)
+      assert.isFalse(host.accepted.has(5_000))
+    }))
+
+  test("a host scans if a log entry was deleted before it could read the entry", () =>
+    Effect.gen(function*() {
+      const { host } = yield* startWatcher()
+      // These writes change no watch key, so the watcher does not read them.
+      const missedKey = (tx: Attempt) => Tuple.pack([new Tuple.Versionstamp(new Uint8Array(10))], indexesOf(tx).log)
+      yield* write((tx) => tx.set(refOf(tx, 1).readyKey, Uint8Array.of(1)))
+      yield* write((tx) => trimLog(tx, indexesOf(tx), missedKey(tx)))
+      yield* Effect.andThen(notify([2]), settle)
+      assert.sameMembers([...host.accepted], [1, 2])
+    }))
+
+  test("a host finds a ready server without any notification within a minute", () =>
+    Effect.gen(function*() {
+      const { host } = yield* startWatcher()
+      yield* write((tx) => tx.set(refOf(tx, 1).readyKey, Uint8Array.of(1)))
+      yield* Effect.sleep("61 seconds")
+      assert.deepStrictEqual([...host.accepted], [1])
+    }))
+
+  test("a host finds new notifications after the store has lost the log entries that it read", () =>
+    Effect.gen(function*() {
+      const future = new Tuple.Versionstamp(new Uint8Array(10).fill(1))
+      const futureKey = (tx: Attempt) => Tuple.pack([future], indexesOf(tx).log)
+      yield* write((tx) => tx.set(futureKey(tx), new Uint8Array(0)))
+      const { host } = yield* startWatcher()
+      yield* write((tx) => tx.clear(futureKey(tx)))
+      yield* Effect.andThen(notify([1]), settle)
+      assert.deepStrictEqual([...host.accepted], [1])
+    }))
+
+  test("the notification log shrinks to one empty entry once it has been read", () =>
+    Effect.gen(function*() {
+      yield* startWatcher()
+      yield* Effect.forEach(range(0, 600), (n) => notify([n]))
+      yield* Effect.sleep("11 seconds")
+      assert.deepStrictEqual((yield* logRows).map(({ value }) => Bytes.toHex(value)), [""])
+    }))
+
+  test("the notification log stays bounded while no host runs, even if each sender is short-lived", () =>
+    Effect.gen(function*() {
+      const send = (from: number, to: number) => Effect.forEach(range(from, to), (n) => notify([n]))
+      yield* Effect.andThen(send(0, 2_500), settle)
+      assert.isBelow((yield* logRows).length, 1_510)
+      const { backend, path } = yield* CurrentTenant
+      const sender = Layer.provide(Tenant.layer(path), Layer.succeed(Backend.Backend, backend))
+      yield* Effect.provide(send(2_500, 2_510), sender)
+      assert.strictEqual((yield* logRows).length, 501)
+      assert.strictEqual((yield* startWatcher()).host.accepted.size, 2_510)
+    }))
+
+  test("each server is offered to exactly one of several hosts, by a scan and by a notification", () =>
+    Effect.gen(function*() {
+      const ids = ["a", "b", "c"]
+      yield* notify(range(0, 3_000))
+      const started = yield* Effect.forEach(ids, (id) => startWatcher(Infinity, id, ids))
+      yield* Effect.forEach(range(3_000, 3_100), (n) => notify([n]))
+      yield* Effect.andThen(notify(range(3_100, 6_000)), settle)
+      const offered = started.flatMap(({ host }) => host.offers.map(([n]) => n))
+      assert.deepStrictEqual(offered.sort((a, b) => a - b), range(0, 6_000))
+    }))
+
+  test("a server that one host hands over is found by another host", () =>
+    Effect.gen(function*() {
+      const [first, second] = [yield* startWatcher(0), yield* startWatcher()]
+      yield* write((tx) => tx.set(refOf(tx, 1).readyKey, Uint8Array.of(1)))
+      first.watcher.handOver()
+      yield* settle
+      assert.deepStrictEqual([...second.host.accepted], [1])
+    }))
+
+  for (const event of ["loses the server", "stops"]) {
+    test(`a host that has refused a local notification hands it over when it ${event}`, () =>
+      Effect.gen(function*() {
+        const [second, scope] = [yield* startWatcher(), yield* Scope.fork(yield* Effect.scope)]
+        const { watcher } = yield* Scope.provide(startWatcher(0), scope)
+        yield* write((tx) => tx.set(refOf(tx, 1).readyKey, Uint8Array.of(1)))
+        watcher.notify(Tuple.pack([1]), "marker", false)
+        if (event === "stops") yield* Scope.close(scope, Exit.void)
+        else watcher.setHosts("a", ["b"])
+        yield* settle
+        assert.deepStrictEqual([...second.host.accepted], [1])
+      }))
+  }
+})
+
+describe("placement", () => {
+  const HASHES = range(0, 4_096)
+  const owners = (ids: ReadonlyArray<string>) => {
+    const placements = ids.map((id) => [id, place(id, ids)] as const)
+    return HASHES.map((hash) => placements.filter(([, placement]) => placement.isPreferred(hash)))
+  }
+  const hostIds = (count: number) => range(0, count).map((n) => `host-${n}`).sort()
+
+  itVirtual(
+    "every server has one host, which watches its shard and has at most a quarter more than its share",
+    () =>
+      Effect.sync(() => {
+        for (const count of byTier({ quick: [1, 3, 9], full: [1, 2, 3, 4, 7, 8, 9, 31, 33, 100] })) {
+          const found = owners(hostIds(count))
+          found.forEach((hosts, hash) => {
+            assert.lengthOf(hosts, 1)
+            assert.include(hosts[0]![1].shards, hash % SHARD_COUNT)
+          })
+          const loads = [...Map.groupBy(found, (hosts) => hosts[0]![0]).values()].map(({ length }) => length)
+          assert.isAtMost(Math.max(...loads), 1.25 * HASHES.length / count, `${count} hosts`)
+        }
+      })
+  )
+
+  itVirtual("most servers keep their host when another host joins", () =>
+    Effect.sync(() => {
+      const [before, after] = [owners(hostIds(6)), owners(hostIds(7))]
+      const movedCount = HASHES.filter((hash) => before[hash]![0]![0] !== after[hash]![0]![0]).length
+      assert.isBelow(movedCount, HASHES.length / 2)
+    }))
+})

@@ -1,0 +1,18 @@
+/** Runs the program of docs/how-to/sql-transactions.md. */
+import { execFile } from "node:child_process"
+import * as path from "node:path"
+import { promisify } from "node:util"
+import { assert, it } from "vitest"
+import { server } from "../../backend/postgres/support.ts"
+import { markdownBlocks, root } from "../../docs/documents.ts"
+import { SLOW } from "../../support/tier.ts"
+
+it("the program of the ORM guide prints the documented output", SLOW, async () => {
+  const [program, output] = markdownBlocks(path.join("docs", "how-to", "sql-transactions.md"))
+  const { stdout } = await promisify(execFile)(
+    process.execPath,
+    ["--input-type=module-typescript", "--eval", program!.code],
+    { cwd: root, env: { ...process.env, DATABASE_URL: server.url } }
+  )
+  assert.strictEqual(stdout, output!.code)
+})

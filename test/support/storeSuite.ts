@@ -1,0 +1,105 @@
+/** Provides each suite file with an empty store of the kind that its vitest project names (see `vitest.config.ts`). */
+import { Context, Effect, Layer } from "effect"
+import { Backend, FoundationDbBackend, MemoryBackend, PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
+import { randomBytes } from "node:crypto"
+import * as path from "node:path"
+import { afterAll, inject, type ProvidedContext } from "vitest"
+import { make } from "../../src/internal/backend/foundationdb/layer.ts"
+import { getJobMetrics } from "../../src/internal/jobs/storage/metrics.ts"
+import { makeFake } from "../backend/foundationdb/fake.ts"
+import type { Store } from "../server/support.ts"
+import { pretendPlatform } from "./platform.ts"
+import { withRootDirectory } from "./rootDirectory.ts"
+import { temporaryFolder } from "./temporary.ts"
+
+declare module "vitest" {
+  interface ProvidedContext {
+    store: "memory" | "sqlite" | "sqlite-darwin" | "postgres" | "foundationdb-fake" | "foundationdb"
+    /** Whether the server suites run on hosted servers. */
+    hosted: boolean
+    /** The URL of the project's PostgreSQL server. */
+    postgresUrl: string
+    /** The cluster file of the project's FoundationDB cluster. */
+    clusterFile: string
+  }
+}
+
+/**
+ * The job types whose metrics a suite reads. Only the first 100 job types of a process get their own metrics, and suite
+ * files share a process, so these types are registered before the first file runs.
+ */
+export const MEASURED_JOB_TYPES = ["measured", "measured manual"] as const
+for (const type of MEASURED_JOB_TYPES) getJobMetrics(type)
+
+interface SuiteStore {
+  readonly name: string
+  readonly backend: Store
+  /** The location with which another process can open the store, for suites that need one. */
+  readonly location?: string
+}
+
+const sqlite = (name: string): SuiteStore => {
+  const filename = path.join(temporaryFolder(), "suite.db")
+  return { name, backend: SqliteBackend.layer({ filename }), location: filename }
+}
+
+/** Store factories. `root` is unique to the suite file and isolates files that share a database server. */
+const stores: Record<ProvidedContext["store"], (root: string) => SuiteStore> = {
+  memory: () => ({ name: "MemoryBackend", backend: MemoryBackend.layer }),
+  sqlite: () => sqlite("SqliteBackend"),
+  // On macOS the driver leaves syncing to SQLite.
+  "sqlite-darwin": () => {
+    pretendPlatform("darwin")
+    return sqlite("SqliteBackend with SQLite's own syncing")
+  },
+  postgres: (schema) => {
+    const url = inject("postgresUrl")
+    afterAll(async () => {
+      const { Client } = await import("pg")
+      const client = new Client({ connectionString: url })
+      await client.connect()
+      await client.query(`DROP SCHEMA IF EXISTS ${schema} CASCADE`).finally(() => client.end())
+    })
+    return {
+      name: "PostgresBackend",
+      backend: PostgresBackend.layer({ url, schema }),
+      location: `${url}${url.includes("?") ? "&" : "?"}schema=${schema}`
+    }
+  },
+  "foundationdb-fake": () => {
+    const { fdb } = makeFake()
+    const settings = {
+      clusterFile: undefined,
+      connectTimeoutMillis: 1_000,
+      transactionTimeoutMillis: 1_000,
+      maxWatches: 100
+    }
+    return {
+      name: "FoundationDbBackend on an in-memory client",
+      backend: Layer.effect(Backend.Backend, Effect.suspend(() => make(settings, () => Promise.resolve(fdb))))
+    }
+  },
+  foundationdb: (root) => {
+    const clusterFile = inject("clusterFile")
+    const cluster = FoundationDbBackend.layer({ clusterFile })
+    afterAll(() => Effect.runPromise(Effect.scoped(Effect.provide(Tenant.remove([root]), cluster))))
+    const rooted = Effect.map(
+      Layer.build(cluster),
+      (context) => withRootDirectory([root], Context.get(context, Backend.Backend))
+    )
+    return {
+      name: "FoundationDbBackend",
+      backend: Layer.effect(Backend.Backend, rooted),
+      location: `foundationdb:${clusterFile}`
+    }
+  }
+}
+
+/** Declares the tests of a suite file. `name` identifies the store, for use in `describe` titles. */
+export const storeSuite = (
+  define: (name: string, backend: Store, shared: { readonly location: string; readonly root: string }) => void
+): void => {
+  const root = `test_${randomBytes(6).toString("hex")}`
+  const { backend, location = "", name } = stores[inject("store")](root)
+  define(inject("hosted") ? `hosted on ${name}` : name, backend, { location, root })
+}

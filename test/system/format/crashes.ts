@@ -1,0 +1,223 @@
+/** A scenario whose processes stop or crash one after another. It leaves the rows that a running process would soon delete. */
+import { Deferred, Effect, Exit, HashMap, Layer, Random, Schema, type Scope } from "effect"
+import { Admin, Backend, DgenServer, DgenWorkflow, Jobs, StateCodec, Tenant, Transaction } from "effect-dgen"
+import { DurableClock, DurableDeferred, Workflow } from "effect/workflow"
+import { ReconcilerCursor } from "../../../src/internal/server/host/reconciler.ts"
+import { Backoff, ServerKeys } from "../../../src/internal/server/storage/layout.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { copy } from "../../../src/internal/tools/cli/copy.ts"
+import { nameOf, tableOf } from "./dump.ts"
+import { accept, settle, workflow } from "./scenario.ts"
+
+const { transact } = Tenant
+
+export const PATH = ["crashes"]
+
+type Program = Effect.Effect<unknown, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>
+
+const inProcess = (...steps: Array<Program>) =>
+  Effect.forEach(steps, (step) => Effect.andThen(step, settle)).pipe(
+    Effect.scoped,
+    Effect.provide(Layer.fresh(Tenant.layer(PATH)))
+  )
+
+/** Runs a process whose last commit is its first that writes a row of `table`. */
+const crashAfter = Effect.fnUntraced(
+  function*(table: string, program: Program, traits?: Partial<Backend.Backend["Service"]>) {
+    const [backend, crashed] = [yield* Backend.Backend, yield* Deferred.make<void, unknown>()]
+    const isLast = (mutation: Backend.Mutation) => {
+      const written = "value" in mutation && tableOf(mutation.key)
+      return written && nameOf(written) === table
+    }
+    const begin = Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
+      ...driver,
+      commit: (request, onPreCommit) =>
+        Deferred.isDoneUnsafe(crashed) ? Effect.never : driver.commit(request, () => {
+          if (request.mutations.some(isLast)) Deferred.doneUnsafe(crashed, Effect.void)
+          onPreCommit()
+        })
+    }))
+    yield* inProcess(program, Effect.never).pipe(
+      Effect.provideService(Backend.Backend, { ...backend, ...traits, begin }),
+      Effect.catchCause((cause) => Deferred.failCause(crashed, cause)),
+      Effect.forkDetach
+    )
+    yield* Effect.timeoutOrElse(Deferred.await(crashed), {
+      duration: "2 minutes",
+      orElse: () => Effect.die(`no row of ${table}`)
+    })
+    yield* settle
+  }
+)
+
+// --- workflows ---
+
+export const Review = Workflow.make("Review", { ...workflow, success: Schema.String, error: Schema.String })
+
+const verdict = DurableDeferred.make("verdict", { success: Schema.String, error: Schema.String })
+
+export const reviewWorker = Review.toLayer(Effect.fnUntraced(function*() {
+  const isPatched = yield* DgenWorkflow.patched("second opinion")
+  const execute = Effect.succeed([yield* Random.next, yield* Random.nextInt])
+  yield* DgenWorkflow.activityTx({ name: "draw", success: Schema.Array(Schema.Finite), execute })
+  yield* Review.poll("unknown")
+  yield* DurableClock.sleep({ name: "pause", duration: 100, inMemoryThreshold: 1 })
+  return `${yield* DurableDeferred.await(verdict)} ${isPatched}`
+})).pipe(Layer.provideMerge(DgenWorkflow.layer()))
+
+const decide = (n: number, exit: Exit.Exit<string, string>) =>
+  Effect.flatMap(
+    DurableDeferred.tokenFromPayload(verdict, { workflow: Review, payload: { n } }),
+    (token) => transact(DgenWorkflow.completeTx(verdict, { token, exit }))
+  )
+
+const workflows = Effect.andThen(
+  inProcess(
+    Layer.build(reviewWorker),
+    ...[1, 2, 3].map((n) => transact(DgenWorkflow.startTx(Review, { n }))),
+    decide(2, Exit.fail("rejected")),
+    Effect.flatMap(Review.executionId({ n: 3 }), (id) => transact(Admin.workflows.interrupt("Review", id)))
+  ),
+  inProcess(decide(1, Exit.succeed("approved")))
+)
+
+// --- servers ---
+
+export class Board extends DgenServer.Service<Board>()("Board", {
+  hosted: true,
+  maxQueueLength: 10,
+  state: Schema.Struct({
+    cards: Schema.Array(Schema.Struct({ id: Schema.String })),
+    votes: StateCodec.components(Schema.HashMap(Schema.String, Schema.Int)),
+    labels: Schema.Record(Schema.String, Schema.Boolean)
+  }),
+  messages: { Add: DgenServer.cast({ payload: Schema.String }), Publish: DgenServer.call() },
+  actions: { Print: DgenServer.durable({ payload: Schema.String, maxAttempts: 1 }) },
+  events: Schema.String,
+  eventRetention: "1 second"
+}) {}
+
+export const boardHost = Board.layerHost(Board.behaviour({
+  init: Effect.succeed({ cards: [{ id: "b" }], votes: HashMap.make(["a", 1]), labels: { open: true } }),
+  handlers: {
+    Add: (id, state) => DgenServer.noReply({ ...state, cards: [...state.cards, { id }] }),
+    Publish: (_, state) =>
+      Effect.as(
+        DgenWorkflow.startTx(Review, { n: 4 }),
+        DgenServer.reply(undefined, state, [Board.action("Print", "all")])
+      )
+  }
+})).pipe(Layer.provide(Board.layerActions({ Print: () => Effect.fail("no paper") })))
+
+export const board = (name: string) => Board.client({ tuid: [name] })
+
+const boards = Effect.gen(function*() {
+  const publish = (name: string) =>
+    Effect.flatMap(board(name), (client) => client.call("Publish", undefined, { timeout: "1 hour" }))
+  const emit = (name: string) => Effect.flatMap(board(name), (client) => client.emit("opened"))
+  yield* inProcess(emit("main"))
+  yield* crashAfter("s/item", publish("main"))
+  yield* inProcess(
+    Layer.build(boardHost),
+    Effect.flatMap(board("main"), (client) => client.cast("Add", "a")),
+    Effect.sleep("70 seconds")
+  )
+  yield* inProcess(
+    emit("killed"),
+    Effect.flatMap(board("main"), (client) => client.cast("Add", "c", { idempotencyKey: "c" }))
+  )
+  yield* crashAfter("s/item", publish("unanswered"))
+  // These traits of FoundationDB add commit markers and shared watch keys.
+  const end = transact(Board.endSubscriptionsTx({ tuid: ["main"] }))
+  yield* crashAfter("s/subscriptionsEnded", end, { commitCanBeUnknown: true, maxWatches: 100 })
+  yield* crashAfter("e/killed", Effect.flatMap(board("killed"), (client) => client.kill))
+})
+
+const userOptions = {
+  hosted: true,
+  state: Schema.String,
+  messages: { Set: DgenServer.cast({ payload: Schema.String }) }
+} as const
+
+class AnyUser extends DgenServer.Service<AnyUser>()("User", userOptions) {}
+
+/** One application version of a definition. The index has no valid key for the state "invalid". */
+export const makeUsers = (name: string, hasIndex: boolean) => {
+  const all = {
+    first: DgenServer.index((state: string) => [[state === "invalid" ? undefined as never : state]], { unique: true })
+  }
+  const User = DgenServer.Service<AnyUser>()(name as "User", {
+    ...userOptions,
+    indexes: hasIndex ? all : {} as typeof all
+  })
+  const behaviour = User.behaviour({ init: Effect.succeed(""), handlers: { Set: (text) => DgenServer.noReply(text) } })
+  const set = (id: number, text: string) =>
+    Effect.flatMap(User.client({ tuid: [id] }), (client) => client.cast("Set", text))
+  return { User, set, host: Layer.build(Layer.fresh(User.layerHost(behaviour))) }
+}
+
+const indexes = Effect.gen(function*() {
+  const [old, indexed, guests] = [makeUsers("User", false), makeUsers("User", true), makeUsers("Guest", false)]
+  yield* inProcess(indexed.host, indexed.set(1, "ada"))
+  yield* inProcess(old.host, old.set(2, "ada"), old.set(3, "invalid"))
+  yield* inProcess(indexed.host)
+  yield* inProcess(old.host, old.set(4, "bob"), guests.host, guests.set(1, "eve"))
+  yield* crashAfter("index/pending/backfill", makeUsers("Guest", true).host)
+})
+
+// --- jobs and tools ---
+
+export const Parts = Jobs.make("parts", { data: Schema.Null })
+
+/** One more than the transaction that ends their parent resolves. */
+export const DEPENDENTS = Array.from({ length: 101 }, (_, id) => id)
+
+const Sweeps = Jobs.make("sweeps", { data: Schema.Null })
+
+const jobs = Effect.gen(function*() {
+  yield* inProcess(
+    Layer.build(Sweeps.layerCron("nightly", { cron: "0 3 * * *", data: null })),
+    transact(Admin.schedules.pause("sweeps", "nightly")),
+    Effect.andThen(transact(Sweeps.add("abandoned", null)), accept(Sweeps))
+  )
+  // The fixed duration keeps the later times independent of how long the short run takes.
+  const shortRun = inProcess(
+    Layer.build(Sweeps.layerWorker(() => Effect.void)),
+    Tenant.runUntilIdle({ timeout: "1 second" })
+  )
+  yield* Effect.all([shortRun, Effect.sleep("10 seconds")], { concurrency: 2 })
+  const dependsOn = [{ job: Parts, id: "plan" }]
+  yield* inProcess(
+    transact(Parts.add("plan", null)),
+    transact(Effect.forEach(DEPENDENTS, (id) => Parts.add(id, null, { dependsOn })))
+  )
+  yield* crashAfter("j/outcome", Effect.flatMap(accept(Parts), (job) => transact(Parts.finish(job, null))))
+})
+
+export const copyTo = (name: string) =>
+  Effect.flatMap(
+    Backend.Backend,
+    (backend) =>
+      copy({ backend, path: ["source"], name: "source" }, { backend, path: [name], name }, {
+        restart: false,
+        progress: () => Effect.void
+      })
+  )
+
+const tools = Effect.gen(function*() {
+  // PostgreSQL has a separate table for long keys.
+  const write = transact(Transaction.set(["x".repeat(3_000)], Uint8Array.of(1)))
+  for (const name of ["source", "removed"]) yield* Effect.provide(write, Tenant.layer([name]))
+  yield* Tenant.remove(["removed"])
+  yield* crashAfter("1/copy", copyTo("target"))
+  yield* crashAfter("p/probe", copyTo("source"))
+})
+
+/** Whether the library writes these two rows depends on races, so the scenario writes them through their tables. */
+const hints = inProcess(transact(Effect.map(CurrentAttempt, (tx) => {
+  const keys = new ServerKeys(tx.prefix, ["main"], { name: "Board", hosted: true })
+  tx.set(keys.backoff, Backoff.value.encode(5))
+  ReconcilerCursor.in(tx.prefix, []).set(tx, [], keys.prefix)
+})))
+
+export const scenario = Effect.all([workflows, boards, indexes, jobs, tools, hints])

@@ -1,0 +1,98 @@
+/** Finishes the work in flight of a fixture, on any backend. */
+import { assert } from "@effect/vitest"
+import { Clock, Effect, HashMap, Layer, Logger, Stream } from "effect"
+import { Admin, type Backend, type BackendError, Tenant } from "effect-dgen"
+import { KeyValueStore } from "effect/persistence"
+import { tracked } from "../../support/idle.ts"
+import { withClockOffset } from "../../support/setClock.ts"
+import { withVirtualTime } from "../../support/virtualTime.ts"
+import * as Crashes from "./crashes.ts"
+import * as Scenario from "./scenario.ts"
+
+/** Two hours after the scenarios began. */
+const NOW_MILLIS = 1_700_007_200_000
+
+const assertConsistent = Effect.suspend(() =>
+  Effect.map(Stream.runCollect(Admin.tenants.check()), (findings) => assert.deepStrictEqual(findings, []))
+)
+
+/** Polls once per second of virtual time. */
+const eventually = <A, E, R>(read: Effect.Effect<A, E, R>, expected: unknown) =>
+  Effect.andThen(Scenario.settle, read).pipe(
+    Effect.repeat({ times: 300, while: (value) => JSON.stringify(value) !== JSON.stringify(expected) }),
+    Effect.map((value) => assert.deepStrictEqual<unknown>(value, expected))
+  )
+
+const finishRunning = Effect.gen(function*() {
+  const [emails, jobs] = [[], []] as [Array<string>, Array<string>]
+  const record = (list: Array<string>, text: string) => Effect.sync(() => void list.push(text.slice(0, 8)))
+  for (const type of [Scenario.Emails, Scenario.Reports]) {
+    yield* Tenant.transact(type.setLeaseTimeout("10 seconds"))
+    yield* Layer.build(type.layerWorker(({ data }) => record(jobs, data)))
+  }
+  yield* Layer.build(Scenario.orderHost((subject) => record(emails, subject), "10 seconds"))
+  const counter = yield* Scenario.Counter.start(Scenario.counterBehaviour, { tuid: ["views", 1] })
+  yield* Effect.gen(function*() {
+    assert.strictEqual(yield* Scenario.Checkout.execute({ n: 2 }), 20)
+    assert.strictEqual(yield* (yield* Scenario.openQueue).take(Effect.succeed), 42)
+    assert.strictEqual(yield* (yield* KeyValueStore.KeyValueStore).get("greeting"), "hello")
+  }).pipe(Effect.provide([Scenario.workflowWorkers, Scenario.stores]))
+
+  const [ada, locked] = [yield* Scenario.order("ada"), yield* Scenario.order("locked")]
+  yield* eventually(Effect.sync(() => jobs.toSorted()), [
+    "again",
+    "hello",
+    "hello",
+    "second",
+    "summary",
+    "third",
+    "xxxxxxxx"
+  ])
+  yield* eventually(Effect.succeed(emails), ["receipt", "survey", "xxxxxxxx"])
+  yield* eventually(counter.state, 3)
+  yield* eventually(Effect.map(ada.state, (state) => state?.lines.toSorted()), ["large ended", "reminder", "tea"])
+  yield* eventually(Effect.map(locked.state, (state) => state?.lines.includes("tick")), true)
+  assert.strictEqual(yield* ada.call("Echo", 100_000, { idempotencyKey: "long" }), Scenario.LARGE)
+})
+
+const finishCrashed = Effect.gen(function*() {
+  const parts: Array<number> = []
+  const [users, guests] = [Crashes.makeUsers("User", true), Crashes.makeUsers("Guest", true)]
+  yield* Layer.build(Crashes.Parts.layerWorker(({ id }) => Effect.sync(() => void parts.push(Number(id)))))
+  yield* Effect.all([Layer.build(Crashes.boardHost), users.host, guests.host, users.set(2, "cy"), users.set(3, "di")])
+  yield* Effect.gen(function*() {
+    assert.strictEqual(yield* Crashes.Review.execute({ n: 1 }), "approved true")
+    assert.strictEqual(yield* Effect.flip(Crashes.Review.execute({ n: 2 })), "rejected")
+  }).pipe(Effect.provide(Crashes.reviewWorker))
+  yield* eventually(Effect.sync(() => parts.toSorted((a, b) => a - b)), Crashes.DEPENDENTS)
+  yield* eventually(
+    Effect.map(
+      (yield* Crashes.board("main")).state,
+      (state) => state && [state.cards, HashMap.toEntries(state.votes), state.labels]
+    ),
+    [[{ id: "b" }, { id: "a" }, { id: "c" }], [["a", 1]], { open: true }]
+  )
+  for (const [{ User }, expected] of [[users, ["ada", "bob", "cy", "di"]], [guests, ["eve"]]] as const) {
+    const keys = Stream.runCollect(Stream.map(User.findAll("first"), ({ key }) => key[0]))
+    yield* eventually(Effect.catchTag(keys, "IndexNotReady", () => Effect.succeed([])), expected)
+  }
+  assert.strictEqual((yield* Crashes.copyTo("target")).rows, 1)
+})
+
+/** Opens a store, runs `first`, and finishes the work of both scenarios. Their tenants must be consistent before and after. */
+export const finish = (
+  store: Layer.Layer<Backend.Backend, BackendError.BackendError>,
+  first: Effect.Effect<unknown, unknown, Backend.Backend>
+) => {
+  const checked = <E, R>(path: ReadonlyArray<string>, work: Effect.Effect<void, E, R>) =>
+    Effect.provide(
+      assertConsistent.pipe(Effect.andThen(Effect.scoped(work)), Effect.andThen(assertConsistent)),
+      Tenant.layer(path)
+    )
+  const program = Effect.all([first, checked(Scenario.PATH, finishRunning), checked(Crashes.PATH, finishCrashed)])
+    .pipe(Effect.provide([tracked(store), Logger.layer([])]))
+  return withVirtualTime(
+    Effect.flatMap(Clock.currentTimeMillis, (now) => withClockOffset({ aheadMillis: NOW_MILLIS - now }, program)),
+    "30 minutes"
+  )
+}

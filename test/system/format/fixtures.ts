@@ -1,0 +1,16 @@
+/** The files in `fixtures/<format version>/` (rule U2). */
+import * as fs from "node:fs"
+import { FORMAT_VERSION } from "../../../src/internal/backend/shared/format.ts"
+
+const FOLDER = new URL("fixtures/", import.meta.url)
+
+/** The format of the first release. */
+const FIRST_FORMAT = 14
+
+export const FORMATS = Array.from({ length: FORMAT_VERSION - FIRST_FORMAT + 1 }, (_, index) => FIRST_FORMAT + index)
+
+export const fileOf = (name: string, format = FORMAT_VERSION) => new URL(`${format}/${name}`, FOLDER)
+
+export const read = (name: string, format?: number): string => fs.readFileSync(fileOf(name, format), "latin1")
+
+export const readDumps = (format?: number) => [read("running.txt", format), read("crashed.txt", format)]

@@ -1,0 +1,50 @@
+/** SQLite and PostgreSQL stores as SQL. Byte strings are written as `bytes'...'`, with the escapes of `dump.ts`. */
+import { DatabaseSync } from "node:sqlite"
+import { identifier } from "../../../src/internal/backend/postgres/literals.ts"
+import { creationScript } from "../../../src/internal/backend/postgres/schema.ts"
+import { viewStatements } from "../../../src/internal/backend/postgres/views.ts"
+import { escape, unescape } from "./dump.ts"
+
+const literal = (value: unknown): string =>
+  value instanceof Uint8Array
+    ? `bytes'${escape(value)}'`
+    : typeof value === "string"
+    ? `'${value.replaceAll("'", "''")}'`
+    : String(value)
+
+export const inserts = (table: string, rows: ReadonlyArray<object>): string =>
+  rows.length === 0
+    ? ""
+    : `INSERT INTO ${table} VALUES\n${
+      rows.map((row) => `(${Object.values(row).map(literal).join(", ")})`).join(",\n")
+    };\n`
+
+/** Makes a dump executable. `opening` begins a hexadecimal literal in the store's dialect. */
+export const expand = (dump: string, opening: string): string =>
+  dump.replace(/bytes'([^']*)'/g, (_, text) => `${opening}${Buffer.from(unescape(text)).toString("hex")}'`)
+
+export const withSqlite = <A>(filename: string, use: (db: DatabaseSync) => A): A => {
+  const db = new DatabaseSync(filename)
+  try {
+    return use(db)
+  } finally {
+    db.close()
+  }
+}
+
+export const sqliteSchema = (db: DatabaseSync): string =>
+  [
+    ...["page_size", "auto_vacuum", "application_id", "user_version", "journal_mode"]
+      .map((name) => `PRAGMA ${name} = ${db.prepare(`PRAGMA ${name}`).get()![name]}`),
+    ...db.prepare("SELECT sql FROM sqlite_schema ORDER BY name").all().map(({ sql }) => sql)
+  ].map((statement) => `${statement};\n`).join("")
+
+export const SCHEMA = "fixture"
+
+/** The statement with which the backend creates a store, without the operators' views and their functions. */
+export const postgresSchema = (): string =>
+  viewStatements(identifier(SCHEMA)).reduce(
+    (script, view) => script.replace(`${view.trim()};\n\n`, ""),
+    creationScript(SCHEMA)
+  )
+    .replace(/^CREATE VIEW .*\n\n/gm, "") + "\n"

@@ -1,0 +1,72 @@
+/** What processes must agree on besides the scenarios' rows: hashes, names, and the rare variants of stored values. */
+import { BigDecimal, Chunk, DateTime, Duration, Exit, HashMap, HashSet, Option, Redacted, Result } from "effect"
+import { Tuple } from "effect-dgen"
+import { notifyStatement } from "../../../src/internal/backend/postgres/listener.ts"
+import { partitionLockId } from "../../../src/internal/backend/postgres/partitions.ts"
+import { hashKey } from "../../../src/internal/backend/postgres/writeSummary.ts"
+import { toCanonicalString } from "../../../src/internal/base/encoding/canonical.ts"
+import { packValue } from "../../../src/internal/base/encoding/codec.ts"
+import * as Envelope from "../../../src/internal/queue/envelope.ts"
+import { withHeader } from "../../../src/internal/queue/itemHeader.ts"
+import { hash } from "../../../src/internal/queue/readyIndex.ts"
+import * as Reply from "../../../src/internal/server/client/replyCodec.ts"
+import { place } from "../../../src/internal/server/host/placement.ts"
+import { pack } from "../../../src/internal/server/state/packs.ts"
+import { fitToKey, STATUSES } from "../../../src/internal/workflows/layout.ts"
+import { escape } from "./dump.ts"
+
+const id = new Uint8Array(20).fill(0x69)
+
+export const SUMMARY = { keyHashes: [1, -2], ranges: [["a", "b"]] } as const
+
+const VECTORS: Record<string, ReadonlyArray<unknown>> = {
+  "hash of a tuid": [["a"], ["user", 7]].map((tuid) => hash(Tuple.pack(tuid))),
+  "shards of a host": [place("b", ["a", "b", "c"]).shards],
+  "channel and advisory lock of a partition": [notifyStatement(partitionLockId("store", "tenant")).values],
+  "hash of a key in a notification": [hashKey("key")],
+  "text of a payload's fingerprint": [
+    [null, undefined, true, -0, 1.5, NaN, 2n, "é", { b: 1, a: 2 }, id, new Date(1), new Map([[1, 2]]), new Set([2, 1])],
+    [Option.some(1), Option.none(), Result.succeed(1), Result.fail(1), Exit.succeed(1), Redacted.make("a")],
+    [
+      Chunk.make(1),
+      HashMap.make([1, 2]),
+      HashSet.make(1),
+      Duration.seconds(1),
+      DateTime.makeUnsafe(1),
+      BigDecimal.make(10n, 1)
+    ]
+  ].flat().map((value) => toCanonicalString(value)),
+  "value": [-0, -33, 128, 2 ** 31, 0.5, "é", "\ud800", "x".repeat(300)].map((value) => packValue(value)),
+  "pack of a state": pack(
+    ["first", "second"].map((name) => ({ key: Tuple.pack([2, name, 0, 1, 1], id), value: packValue({ id: name }) })),
+    id
+  ).packs.flatMap(({ key, value }) => [key, value]),
+  "envelope": [Envelope.encode({
+    tag: "Tag",
+    payload: 1,
+    caller: undefined,
+    trace: undefined,
+    millis: 2,
+    checkedWith: 3,
+    timer: { id: "timer", due: 4, generation: id, isDetached: true }
+  })],
+  "header of a failing message": [
+    withHeader(id, { attempts: 1, retryRequests: 2 }),
+    withHeader(id, {
+      attempts: 1,
+      firstSeenMillis: 2,
+      failure: { message: "m", stack: "s", millis: 3, nextRetryMillis: 4 }
+    })
+  ],
+  "reply": [
+    [Reply.crashed("a"), Reply.stopped("a"), Reply.deadLettered(1, "a"), Reply.keyReused("a"), Reply.tooManyKeys(1)],
+    [Reply.killed, Reply.expired, Reply.removed, Reply.inProgress]
+  ].flat(),
+  "statuses of an execution": [STATUSES],
+  "long name in a history": [fitToKey("n".repeat(1_001))]
+}
+
+const show = (value: unknown) => escape(value instanceof Uint8Array ? value : Buffer.from(String(value)))
+
+export const vectors = Object.entries(VECTORS).flatMap(([name, all]) => all.map((value) => `${name}\t${show(value)}\n`))
+  .join("")

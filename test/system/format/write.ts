@@ -1,0 +1,83 @@
+/** Writes the missing files of the current format's fixture. It never changes a file that exists. */
+import { Effect, Layer } from "effect"
+import { PostgresBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
+import * as fs from "node:fs"
+import * as os from "node:os"
+import * as path from "node:path"
+import { Client, types } from "pg"
+import { SummaryCodec } from "../../../src/internal/backend/postgres/writeSummary.ts"
+import { startServer } from "../../backend/postgres/throwawayServer.ts"
+import * as Dump from "./dump.ts"
+import { fileOf, readDumps } from "./fixtures.ts"
+import { clearManyRows, crashedRows, load, runningRows } from "./rows.ts"
+import { inserts, postgresSchema, SCHEMA, sqliteSchema, withSqlite } from "./sql.ts"
+import { SUMMARY, vectors } from "./vectors.ts"
+
+const sqlite = Effect.gen(function*() {
+  const folder = fs.mkdtempSync(path.join(os.tmpdir(), "format-"))
+  yield* Effect.addFinalizer(() => Effect.sync(() => fs.rmSync(folder, { recursive: true })))
+  const filename = path.join(folder, "store.db")
+  yield* Effect.provide(
+    Effect.andThen(load(readDumps()), clearManyRows),
+    yield* Layer.build(SqliteBackend.layer({ filename }))
+  )
+  return withSqlite(filename, (db) => {
+    const rowsOf = (table: string) => db.prepare(`SELECT * FROM ${table}`).all().slice(table === "change_log" ? -1 : 0)
+    const tables = db.prepare("SELECT name FROM sqlite_schema WHERE type = 'table'").all().map(({ name }) =>
+      String(name)
+    )
+    return `${sqliteSchema(db)}\n${tables.map((table) => inserts(table, rowsOf(table))).join("")}`
+  })
+})
+
+const postgres = Effect.gen(function*() {
+  const { url } = yield* Effect.acquireRelease(
+    Effect.promise(() => startServer()),
+    (server) => Effect.sync(() => server.stop())
+  )
+  const client = new Client({ connectionString: url })
+  yield* Effect.acquireRelease(Effect.promise(() => client.connect()), () => Effect.promise(() => client.end()))
+  const getTypeParser = (oid: number) => oid === types.builtins.BYTEA ? types.getTypeParser(oid) : String
+  const run = (text: string) =>
+    Effect.promise(async () => (await client.query({ text, types: { getTypeParser } })).rows)
+  const hotKeysAndPendingCommit = Effect.gen(function*() {
+    // Keys become hot while a snapshot is held.
+    yield* run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+    yield* Effect.replicateEffect(
+      Tenant.transact(Effect.all([Transaction.add(["hot"], 1), Transaction.add(["cleared"], 1)])),
+      200
+    )
+    yield* Tenant.transact(Transaction.clear(["cleared"]))
+    yield* run("COMMIT; BEGIN ISOLATION LEVEL REPEATABLE READ")
+    yield* PostgresBackend.transactWith(client, Transaction.add(["hot"], 1))
+  }).pipe(Effect.provide(Tenant.layer(["postgres"])))
+  yield* Effect.provide(
+    Effect.andThen(load(readDumps()), hotKeysAndPendingCommit),
+    PostgresBackend.layer({ url, schema: SCHEMA })
+  )
+  yield* run(`COMMIT; SET search_path = ${SCHEMA}`)
+  yield* run(
+    "DELETE FROM conflict_log l WHERE version < (SELECT max(version) FROM conflict_log WHERE partition = l.partition)"
+  )
+  const [{ last_value: version }] = yield* run("SELECT last_value FROM version")
+  let dump = `DELETE FROM ${SCHEMA}.meta;\nSELECT setval('${SCHEMA}.version', ${version});\n`
+  for (const { tablename } of yield* run(`SELECT tablename FROM pg_tables WHERE schemaname = '${SCHEMA}' ORDER BY 1`)) {
+    dump += inserts(`${SCHEMA}.${tablename}`, yield* run(`SELECT * FROM ${tablename} ORDER BY 1`))
+  }
+  return dump
+})
+
+const FILES: Record<string, Effect.Effect<string, unknown>> = {
+  "vectors.txt": Effect.succeed(vectors),
+  "running.txt": Effect.map(runningRows, Dump.format),
+  "crashed.txt": Effect.map(crashedRows, Dump.format),
+  "sqlite.sql": Effect.scoped(sqlite),
+  "postgresSchema.sql": Effect.sync(postgresSchema),
+  "postgresSummary.txt": Effect.sync(() => new SummaryCodec("store").encode(SUMMARY)),
+  "postgresRows.sql": Effect.scoped(postgres)
+}
+
+fs.mkdirSync(fileOf(""), { recursive: true })
+for (const [name, contents] of Object.entries(FILES)) {
+  if (!fs.existsSync(fileOf(name))) fs.writeFileSync(fileOf(name), await Effect.runPromise(contents))
+}

@@ -1,0 +1,26 @@
+/** Shows that the generated scenario can fail. Each bug is planted in a child process, so it affects no other test. */
+import { execFile } from "node:child_process"
+import * as fs from "node:fs"
+import * as path from "node:path"
+import { promisify } from "node:util"
+import { assert, describe, it } from "vitest"
+import { SLOW } from "../../../support/tier.ts"
+import { PLANTED_BUGS, sourceOf } from "./plantedBugs.ts"
+
+const CHILD = path.join(import.meta.dirname, "plantedBugChild.ts")
+
+describe("planted bugs", () => {
+  it("the text that each planted bug replaces occurs exactly once in its file", () => {
+    const outdated = PLANTED_BUGS.filter((bug) => fs.readFileSync(sourceOf(bug), "utf8").split(bug.text).length !== 2)
+    assert.deepStrictEqual(outdated.map(({ name }) => name), [])
+  })
+
+  for (const [at, { name }] of PLANTED_BUGS.entries()) {
+    it(`generated applications catch this bug: ${name}`, SLOW, async ({ annotate }) => {
+      const args = ["--conditions=effect-dgen-source", CHILD, String(at)]
+      const { stdout } = await promisify(execFile)(process.execPath, args, { timeout: 280_000 })
+      assert.match(stdout, /^seed \d+: /)
+      await annotate(stdout)
+    })
+  }
+})

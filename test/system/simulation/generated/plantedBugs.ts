@@ -1,0 +1,128 @@
+/** Bugs that the generated scenario must catch. Each replaces the only occurrence of a text in a file of `src/internal`. */
+import type { Feature } from "./plan.ts"
+
+export interface PlantedBug {
+  readonly name: string
+  readonly file: string
+  readonly text: string
+  readonly replacement: string
+  /** Seeds that have caught the bug. They run first. */
+  readonly seeds: ReadonlyArray<number>
+  /** If none of them still does, a search runs the seeds with a definition that has these features. */
+  readonly features: ReadonlyArray<Feature>
+  /** The problem that the bug must cause. */
+  readonly problem: RegExp
+}
+
+export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
+  {
+    name: "a timer ignores its id, so nothing replaces or cancels it",
+    file: "server/timers/set.ts",
+    text: "spec.id ?? Bytes.toHex(generation)",
+    replacement: "Bytes.toHex(generation)",
+    seeds: [315, 1111],
+    features: ["timers"],
+    problem: /happened twice, or although it was not due|cancelling the timer/
+  },
+  {
+    name: "an idempotency record is ignored",
+    file: "server/idempotency/deduplicate.ts",
+    text: "IdempotencyRecords.isLive(record, tx.timeMillis)",
+    replacement: "false",
+    seeds: [928, 101],
+    features: ["idempotency keys"],
+    problem: /happened twice/
+  },
+  {
+    name: "an index keeps the entry of a former key",
+    file: "server/indexes/storage.ts",
+    text: "this.#tx.clear(this.entryKey(key))",
+    replacement: "",
+    seeds: [797, 1594],
+    features: ["indexes"],
+    problem: /the index has/
+  },
+  {
+    name: "a termination does not mark the event log, which therefore never disappears",
+    file: "server/lifecycle/terminate.ts",
+    text: "if (events !== undefined)",
+    replacement: "if (false)",
+    seeds: [1344, 1163],
+    features: ["events"],
+    problem: /"log".* is left over/
+  },
+  {
+    name: "the history records only the last message of a batch",
+    file: "server/pipeline/history.ts",
+    text: "applied.flatMap(",
+    replacement: "applied.slice(-1).flatMap(",
+    seeds: [1759, 628],
+    features: ["history"],
+    problem: /has the history/
+  },
+  {
+    name: "the newest durable action of an outbox runs first",
+    file: "server/outbox/storage.ts",
+    text: "{ within: [tuid], limit: 1 }",
+    replacement: "{ within: [tuid], limit: 1, reverse: true }",
+    seeds: [1077, 280],
+    features: ["durable actions"],
+    problem: /ran in the order/
+  },
+  {
+    name: "a dead job sends no continuation",
+    file: "jobs/storage/continuations.ts",
+    text: `if (state === "dead") return`,
+    replacement: `if (state === "dead") return Effect.void\nif (false)`,
+    seeds: [124, 783],
+    features: ["continuations", "jobs"],
+    problem: /"dead .*" arrived/
+  },
+  {
+    name: "callTx ignores the lock of its callee",
+    file: "server/transactional/callTx.ts",
+    text: "if (header?.lock !== undefined)",
+    replacement: "if (false)",
+    seeds: [579, 1194],
+    features: ["callTx", "locks"],
+    problem: /without holding its lock/
+  },
+  {
+    name: "a lock that ends without an outcome loses its message",
+    file: "server/recovery/requeue.ts",
+    text: "if (!isCounted || attempts < threshold) {",
+    replacement: "if (!isCounted || attempts < threshold) {\nreturn Effect.undefined",
+    seeds: [227, 429],
+    features: ["locks"],
+    problem: /was lost/
+  },
+  {
+    name: "removing an expired workflow execution leaves its rows",
+    file: "workflows/executions.ts",
+    text: "export const clearRows = ",
+    replacement: "export const clearRows = () => {}\nconst unused = ",
+    seeds: [176, 196],
+    features: ["workflows"],
+    problem: /"f".* is left over/
+  },
+  {
+    name: "a subscription keeps the first state that it has loaded",
+    file: "server/client/changes.ts",
+    text: "if (header.version === previous?.version)",
+    replacement: "if (previous?.value !== undefined)",
+    seeds: [1572, 24],
+    features: ["subscriptions"],
+    problem: /showed its subscriber/
+  },
+  {
+    name: "a purge leaves the durable actions of its server",
+    file: "server/lifecycle/purge.ts",
+    text: "purgeOutbox(tx, name, jobScopes, keys.tuid, tx.pageSize(limit))",
+    replacement: "Effect.succeed(true)",
+    seeds: [570, 1124],
+    features: ["durable actions", "continuations"],
+    problem: /after its server was purged/
+  }
+]
+
+export const sourceOf = ({ file }: PlantedBug): URL => new URL(`../../../../src/internal/${file}`, import.meta.url)

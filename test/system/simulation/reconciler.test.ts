@@ -1,0 +1,79 @@
+/** Tests the reconciler, which repairs missing ready markers, missing alarms, and alarms set by a wrong clock. */
+import { assert, describe } from "@effect/vitest"
+import { Effect } from "effect"
+import { Tenant } from "effect-dgen"
+import { TimerIds } from "../../../src/internal/queue/timerIds.ts"
+import { alarmKey, moveAlarm } from "../../../src/internal/server/storage/alarmIndex.ts"
+import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
+import * as Rows from "../../../src/internal/server/timers/storage.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { Counter, host, makeTuid, test } from "./counters.ts"
+
+const serverKeys = (tuid: ReadonlyArray<string | number>) =>
+  Effect.map(CurrentTenant, ({ prefix }) => new ServerKeys(prefix, tuid, { name: "Counter", hosted: true }))
+
+describe("the reconciler", () => {
+  test("the reconciler finds servers that have queued messages but no ready marker", (world) =>
+    Effect.gen(function*() {
+      const counters = yield* Effect.forEach([0, 1, 2], (counter) => Counter.client({ tuid: makeTuid(counter) }))
+      for (const [counter, client] of counters.entries()) {
+        yield* client.cast("Increment")
+        const { ref } = yield* serverKeys(makeTuid(counter))
+        yield* Tenant.transact(Effect.map(CurrentAttempt, (tx) => tx.clear(ref.readyKey)))
+      }
+      yield* world.spawn("host", host)
+      yield* Effect.sleep("40 seconds")
+      for (const client of counters) assert.isUndefined(yield* client.state)
+      yield* Effect.sleep("1 minute")
+      for (const client of counters) assert.strictEqual(yield* client.state, 1)
+    }))
+
+  test("the reconciler finds timers that have no alarm", (world) =>
+    Effect.gen(function*() {
+      const counter = yield* Counter.client({ tuid: makeTuid(1) })
+      yield* counter.castLater("Increment", { delay: "1 second" })
+      const { ref } = yield* serverKeys(makeTuid(1))
+      yield* Tenant.transact(Effect.map(CurrentAttempt, (tx) => {
+        tx.clearRange(alarmKey(ref, 0), alarmKey(ref, 1e14))
+      }))
+      yield* world.spawn("host", host)
+      yield* Effect.sleep("100 seconds")
+      assert.strictEqual(yield* counter.state, 1)
+    }))
+
+  test("the reconciler restarts a repeating timer that a wrong clock moved far ahead, among many valid timers", (world) =>
+    Effect.gen(function*() {
+      for (let other = 10; other < 40; other++) {
+        const client = yield* Counter.client({ tuid: makeTuid(other) })
+        yield* client.castLater("Increment", { delay: "36500 days" })
+      }
+      const counter = yield* Counter.client({ tuid: makeTuid(1) })
+      yield* counter.castLater("Increment", { every: "10 seconds", id: "often" })
+      yield* moveTimerAhead(365 * 86_400_000)
+      yield* world.spawn("host", host)
+      yield* Effect.sleep("10 minutes")
+      assert.isAbove((yield* counter.state) ?? 0, 10)
+    }))
+})
+
+/** Moves the timer and its alarm ahead, as if a process with a fast clock had last fired it. */
+const moveTimerAhead = (millis: number) =>
+  Effect.gen(function*() {
+    const keys = yield* serverKeys(makeTuid(1))
+    yield* Tenant.transact(Effect.gen(function*() {
+      const tx = yield* CurrentAttempt
+      const ids = TimerIds.of(keys)
+      const record = (yield* ids.get(tx, ["often"]))!
+      const rows = yield* tx.getRange(
+        Rows.Timers.prefixOf(keys),
+        new ServerKeys(tx.prefix, makeTuid(2), { name: "Counter", hosted: true }).prefix
+      )
+      const [row] = Rows.Timers.of(keys).decode(rows.slice(0, 1)).map(Rows.toTimerRow)
+      const position = { ...record.position!, due: record.position!.due + millis }
+      Rows.clear(tx, keys, record.position!, record.generation)
+      Rows.write(tx, keys, { ...row!.timer!, ...position })
+      ids.set(tx, ["often"], { generation: record.generation, position })
+      moveAlarm(tx, keys, record.position!.due, position.due)
+    }))
+  })

@@ -1,0 +1,28 @@
+/** Tests the commands that show a server's history and a tenant's activity. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Layer } from "effect"
+import { SqliteBackend, Tenant } from "effect-dgen"
+import * as path from "node:path"
+import { till } from "../../server/history/till.ts"
+import { temporaryFolder } from "../../support/temporary.ts"
+import { run } from "./run.ts"
+
+const cli = (line: string) => run(line.split(" "), { write: () => {} })
+
+describe("history and activity on the command line", () => {
+  it.live("history and activity show what an ended process has handled, also in a copy of its tenant", () =>
+    Effect.gen(function*() {
+      const [from, to] = ["from.db", "to.db"].map((name) => path.join(temporaryFolder(), name)) as [string, string]
+      const { addTx } = till(2)
+      yield* Effect.provide(
+        Effect.forEach([1, 2, 3], (amount) => Tenant.transact(addTx(amount))),
+        Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename: from }))
+      )
+      yield* cli(`copy --from sqlite:${from} --to sqlite:${to} --tenant app --quiet`)
+      const store = `--store sqlite:${to} --tenant app`
+      assert.match(yield* cli(`servers history Till ada ${store}`), /^TIME .*\n.* Add +reply +1 .* 3\n.* 2\n$/)
+      assert.match(yield* cli(`tenants activity ${store}`), /^FROM +MESSAGES\n(.*\n){25}$/)
+      const lines = (yield* cli(`tenants activity ${store} --definition Till --json`)).trim().split("\n")
+      assert.strictEqual(lines.reduce((sum, line) => sum + JSON.parse(line).messages, 0), 3)
+    }))
+})

@@ -1,0 +1,44 @@
+/** `init` writes only to a new or empty folder. The package check installs and runs the project. */
+import { assert, it } from "@effect/vitest"
+import { Effect } from "effect"
+import * as fs from "node:fs"
+import * as path from "node:path"
+import { temporaryFolder } from "../../support/temporary.ts"
+import { run } from "./run.ts"
+
+const root = temporaryFolder()
+
+const init = (name: string) => run(["init", path.join(root, name)], { write: () => true })
+
+it.live("init writes a project through a symbolic link to an empty folder", () =>
+  Effect.gen(function*() {
+    fs.mkdirSync(path.join(root, "target"))
+    fs.symlinkSync(path.join(root, "target"), path.join(root, "link"), "junction")
+    yield* init("link")
+    assert.includeMembers(fs.readdirSync(path.join(root, "target")), ["package.json", ".gitignore", "src"])
+  }))
+
+it.live("init refuses a folder that has only a hidden file, and writes nothing", () =>
+  Effect.gen(function*() {
+    fs.mkdirSync(path.join(root, "used"))
+    fs.writeFileSync(path.join(root, "used", ".env"), "")
+    assert.include(String(yield* Effect.flip(init("used"))), "is not empty")
+    assert.deepStrictEqual(fs.readdirSync(path.join(root, "used")), [".env"])
+  }))
+
+it.live.skipIf(process.platform === "win32")(
+  "init reports an empty folder that it cannot write to",
+  () =>
+    Effect.gen(function*() {
+      fs.chmodSync(root, 0o755)
+      fs.mkdirSync(path.join(root, "locked"), { mode: 0o555 })
+      // Permissions do not apply to root.
+      if (process.geteuid!() === 0) {
+        yield* Effect.acquireRelease(
+          Effect.sync(() => process.seteuid!(65_534)),
+          () => Effect.sync(() => process.seteuid!(0))
+        )
+      }
+      assert.match(String(yield* Effect.flip(init("locked"))), /cannot write a project to .*EACCES/)
+    })
+)

@@ -1,0 +1,36 @@
+/** Finds the commands that messages, documents and examples name. */
+import { assert, it } from "@effect/vitest"
+import { Effect } from "effect"
+import * as fs from "node:fs"
+import * as path from "node:path"
+import { subcommandsOf } from "./subcommands.ts"
+
+const root = path.join(import.meta.dirname, "../../..")
+
+const FILES = fs.globSync(["{src,examples,starter,scripts}/**/*.{ts,mjs,md}", "docs/**/*.md", "README.md"], {
+  cwd: root,
+  exclude: ["**/node_modules", "docs/decisions"]
+})
+
+const findMentions = (file: string) => {
+  const text = fs.readFileSync(path.join(root, file), "utf8")
+  // Every code span in the advice of a problem is a command.
+  const advice = file.endsWith("Problems.ts") ? text.match(/"[^"\n]*`[^"\n]*"/g) ?? [] : []
+  return [
+    // A backtick after `(` or `=` begins a template literal.
+    ...text.matchAll(/(?:(?<![(=] ?)`|npx )effect-dgen ([a-z][a-z-]*)(?: ([a-z][a-z-]*))?/g),
+    ...advice.flatMap((sentence) => [...sentence.matchAll(/[ "]`([a-z][a-z-]*)(?: ([a-z][a-z-]*))?[^`]*`/g)])
+  ].map(([, noun, verb]) => ({ file, noun: noun!, verb }))
+}
+
+it.live("every command that a message, a document or an example names exists", () =>
+  Effect.gen(function*() {
+    const verbs = new Map<string, ReadonlyArray<string | undefined>>()
+    for (const noun of yield* subcommandsOf()) verbs.set(noun, yield* subcommandsOf(noun))
+    const mentions = FILES.flatMap(findMentions)
+    assert.isAbove(mentions.length, 40)
+    const unknown = mentions.filter(({ noun, verb }) =>
+      verbs.get(noun)?.length !== 0 && !verbs.get(noun)?.includes(verb)
+    )
+    assert.deepStrictEqual(unknown, [])
+  }))

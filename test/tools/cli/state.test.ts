@@ -1,0 +1,37 @@
+/** Tests the commands that show a server's state. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Layer, Schema } from "effect"
+import { DgenServer, SqliteBackend, Tenant } from "effect-dgen"
+import * as path from "node:path"
+import { temporaryFolder } from "../../support/temporary.ts"
+import { run } from "./run.ts"
+
+class Book extends DgenServer.Service<Book>()("Book", {
+  state: Schema.Struct({ title: Schema.String, pages: Schema.Array(Schema.String) }),
+  messages: {}
+}) {}
+
+const init = Effect.succeed({
+  title: "cut \ud83d",
+  pages: Array.from({ length: 300 }, (_, n) => `${n}`.padEnd(10_000))
+})
+
+describe("states on the command line", () => {
+  it.live("server reports the size of a large state, and state shows it in parts", () =>
+    Effect.gen(function*() {
+      const filename = path.join(temporaryFolder(), "app.db")
+      yield* Book.start(Book.behaviour({ init, handlers: {} }), { tuid: ["b"] }).pipe(
+        Effect.scoped,
+        Effect.provide(Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })))
+      )
+      const cli = (line: string) =>
+        run(`${line} --store sqlite:${filename} --tenant app`.split(" "), { write: () => {} })
+      assert.match(yield* cli("servers get Book b"), /3,00\d,\d+ of at most 8,000,000 bytes/)
+      assert.match(yield* cli("servers state Book b"), /pages +\(array with 300 entries\)\ntitle +"cut \\ud83d"/)
+      assert.match(yield* cli("servers state Book b pages 299"), /^"299 +"\n$/)
+      const rows = (yield* cli("servers state Book b pages --all --json")).trim().split("\n").map((line) =>
+        JSON.parse(line)
+      )
+      assert.deepStrictEqual([rows.length, rows[299].key, rows[300]], [301, "299", { cursor: null }])
+    }))
+})

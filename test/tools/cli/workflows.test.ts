@@ -1,0 +1,174 @@
+/** The CLI lists, shows, repairs and copies the executions of workflows. */
+import { assert, it } from "@effect/vitest"
+import { Effect, Exit, Layer, Logger, Option, Schema } from "effect"
+import { DgenPersistence, DgenWorkflow, SqliteBackend, Tenant } from "effect-dgen"
+import { KeyValueStore, PersistedQueue, Persistence } from "effect/persistence"
+import { DurableClock, DurableDeferred, Workflow } from "effect/workflow"
+import * as path from "node:path"
+import { exitCodeFor } from "../../../src/internal/tools/cli/errors.ts"
+import { temporaryFolder } from "../../support/temporary.ts"
+import { until, untilTrue } from "../../support/until.ts"
+import { type Body, define, Gate, openGate, step, untilResult } from "../../workflows/support.ts"
+import { run as runCli } from "./run.ts"
+
+const Flow = define("Flow")
+
+const quiet = { write: () => true }
+
+const cliFor = (filename: string) => (...args: ReadonlyArray<string>) =>
+  runCli([...args, "--store", `sqlite:${filename}`, "--tenant", "app"], quiet)
+
+const application = (filename: string, body: (payload: { readonly n: number }) => Body) =>
+  Effect.provide([
+    Flow.toLayer(body).pipe(
+      Layer.provideMerge(DgenWorkflow.layer({ shutdownGrace: 0 })),
+      Layer.provideMerge(Layer.mergeAll(
+        DgenPersistence.layerKeyValueStore,
+        DgenPersistence.layerBackingPersistence,
+        Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue)
+      )),
+      Layer.provide(Tenant.layer(["app"])),
+      Layer.provide(SqliteBackend.layer({ filename }))
+    ),
+    Logger.layer([])
+  ])
+
+it.live("the CLI lists and shows executions, and interrupts or removes one only after confirmation", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const cli = cliFor(filename)
+  const codeOf = (...args: ReadonlyArray<string>) => Effect.map(Effect.flip(cli("workflows", ...args)), exitCodeFor)
+  const body = Effect.all([
+    step([], "reserve"),
+    step([], "red\u001b[31m"),
+    DurableClock.sleep({ name: "pack", duration: "1 day" })
+  ])
+  return Effect.gen(function*() {
+    const id = yield* Flow.execute({ n: 1 }, { discard: true })
+    yield* untilResult(Flow, 1, "Suspended")
+    assert.match(yield* cli("workflows", "types"), /Flow +0 +1 +0/)
+    assert.match(
+      yield* cli("workflows", "list", "--workflow", "Flow", "--status", "suspended"),
+      new RegExp(`Flow +${id} +suspended`)
+    )
+    assert.notInclude(yield* cli("workflows", "list", "--status", "failed", "--json"), id)
+    const shown = yield* cli("workflows", "get", "Flow", id)
+    assert.match(shown, /payload +\{"n":1\}\nwaits for +sleep pack until 2/)
+    assert.match(shown, /activity +reserve +1 +succeeded +"reserve"/)
+    assert.notInclude(shown, "\u001b")
+    const stepsOf = (...flags: ReadonlyArray<string>) =>
+      Effect.map(cli("workflows", "get", "Flow", id, "--json", ...flags), (text) => JSON.parse(text).steps)
+    const { cursor, items } = yield* stepsOf("--limit", "1")
+    assert.deepStrictEqual([items.length, (yield* stepsOf("--cursor", cursor)).items.length], [1, 2])
+    assert.strictEqual(yield* codeOf("list", "--status", "dead"), 2)
+    assert.strictEqual(yield* codeOf("get", "Flo", id), 3)
+    assert.strictEqual(yield* codeOf("interrupt", "Flow", "x"), 3)
+    assert.strictEqual(yield* codeOf("interrupt", "Flow", id), 4)
+    assert.strictEqual(yield* codeOf("remove", "Flow", id, "--yes"), 1)
+    assert.strictEqual(yield* codeOf("remove", "Flow", id, "--force"), 4)
+    assert.isTrue(JSON.parse(yield* cli("workflows", "resume", "Flow", id, "--json")).result)
+    yield* cli("workflows", "interrupt", "Flow", id, "--yes")
+    assert.isTrue(Exit.hasInterrupts(yield* Effect.exit(Flow.execute({ n: 1 }))))
+    assert.include(yield* cli("workflows", "resume", "Flow", id), "already finished")
+    yield* cli("workflows", "remove", "Flow", id, "--yes")
+    assert.notInclude(yield* cli("workflows", "list", "--json"), id)
+  }).pipe(application(filename, () => Effect.as(body, "")))
+})
+
+it.live("the CLI shows why an execution that does not fit the code is stopped, and what continues it", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const cli = cliFor(filename)
+  const Earlier = Workflow.make("Flow", { payload: { n: Schema.String }, idempotencyKey: ({ n }) => n })
+  return Effect.gen(function*() {
+    const id = yield* Earlier.execute({ n: "one" }, { discard: true })
+    yield* until(Earlier.poll(id), Option.isSome)
+    assert.match(yield* cli("workflows", "list", "--status", "stopped"), new RegExp(`Flow +${id} +stopped`))
+    assert.match(
+      yield* cli("workflows", "get", "Flow", id),
+      /problem .*the payload cannot be decoded.*Deploy a version/s
+    )
+  }).pipe(application(filename, () => Effect.succeed("")))
+})
+
+it.live("running, suspended and finished executions and Effect's persisted data continue in a copy of their tenant", () =>
+  Effect.gen(function*() {
+    const [from, to] = [path.join(temporaryFolder(), "from.db"), path.join(temporaryFolder(), "to.db")]
+    const log: Array<string> = []
+    const body = (work: Effect.Effect<void>) => ({ n }: { readonly n: number }) =>
+      Effect.andThen(
+        step(log, `first ${n}`),
+        n === 1 ? step(log, "work", work) : n === 2 ? DurableDeferred.await(Gate) : Effect.succeed("done")
+      )
+    const stores = Effect.all([
+      KeyValueStore.KeyValueStore,
+      Effect.flatMap(Persistence.BackingPersistence, (backing) => backing.make("cache")),
+      PersistedQueue.make({ name: "queue", schema: Schema.String })
+    ])
+    yield* Effect.gen(function*() {
+      for (const n of [1, 2, 3]) yield* Flow.execute({ n }, { discard: true })
+      yield* Effect.all([
+        untilTrue(() => log.includes("work")),
+        untilResult(Flow, 2, "Suspended"),
+        untilResult(Flow, 3, "Complete")
+      ])
+      const [values, cache, queue] = yield* stores
+      yield* Effect.all([values.set("key", "value"), cache.set("key", { a: 1 }, undefined), queue.offer("element")])
+    }).pipe(Effect.scoped, application(from, body(Effect.never)))
+    yield* runCli(["copy", "--from", `sqlite:${from}`, "--to", `sqlite:${to}`, "--tenant", "app"], quiet)
+    assert.strictEqual(
+      yield* cliFor(to)("workflows", "list", "--json"),
+      yield* cliFor(from)("workflows", "list", "--json")
+    )
+    yield* cliFor(to)("tenants", "check")
+    log.length = 0
+    yield* Effect.gen(function*() {
+      yield* openGate(Flow, 2)
+      assert.deepStrictEqual(yield* Effect.forEach([1, 2, 3], (n) => Flow.execute({ n })), ["work", "open", "done"])
+      const [values, cache, queue] = yield* stores
+      const stored = yield* Effect.all([values.get("key"), cache.get("key"), queue.take(Effect.succeed)])
+      assert.deepStrictEqual(stored, ["value", { a: 1 }, "element"])
+    }).pipe(Effect.scoped, application(to, body(Effect.void)))
+    assert.deepStrictEqual(log, ["work"])
+  }))
+
+it.live("the CLI finds executions by key and time, and shows an activity in progress and the stack of a defect", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const cli = cliFor(filename)
+  const charge = (n: number) => n === 1042 ? Effect.never : Effect.die(new Error("refused", { cause: "no route" }))
+  return Effect.gen(function*() {
+    const [hanging, failed] = yield* Effect.forEach([1042, 1043], (n) => Flow.execute({ n }, { discard: true }))
+    yield* untilResult(Flow, 1043, "Complete")
+    assert.strictEqual(yield* cli("tenants", "search", "1042"), `execution ${hanging} of workflow Flow, key "1042"\n`)
+    const list = (flag: string) => cli("workflows", "list", "--status", "failed", flag, "2001-01-01T00:00:00Z")
+    assert.match(yield* list("--started-after"), new RegExp(`${failed} +failed .* 1043\n`))
+    assert.notInclude(yield* list("--started-before"), failed!)
+    assert.match(
+      yield* cli("workflows", "get", "Flow", failed!),
+      /key +1043\n[^]*refused\n +at charge [^]*Caused by: no route/
+    )
+    yield* until(cli("workflows", "get", "Flow", hanging!), (text) => /activity +charge, attempt 1, since 2/.test(text))
+  }).pipe(application(filename, ({ n }) => step([], "charge", charge(n))))
+})
+
+it.live("the CLI shows what a retry repeats before it asks, and retries one execution or all", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const cli = (...args: ReadonlyArray<string>) => cliFor(filename)("workflows", ...args)
+  let isUp = false
+  const book = DgenWorkflow.activityTx({ name: "book", execute: Effect.void })
+  const charge = step([], "charge", Effect.suspend(() => isUp ? Effect.void : Effect.fail("down")))
+  return Effect.gen(function*() {
+    const id = yield* Flow.executionId({ n: 1 })
+    for (const n of [1, 2]) yield* Effect.flip(Flow.execute({ n }))
+    isUp = true
+    assert.strictEqual(yield* cli("retry", "Flow", id, "--dry-run"), `Runs again: activity "charge".\n`)
+    const unconfirmed = yield* Effect.flip(cli("retry", "Flow", id, "--from", "book"))
+    assert.include(unconfirmed.message, `writes a second time: activity "book". Retry workflow "Flow"`)
+    assert.strictEqual(exitCodeFor(yield* Effect.flip(cli("retry", "Flow", id, "--from", "boot"))), 3)
+    yield* cli("retry", "Flow", id, "--yes")
+    assert.strictEqual(yield* Flow.execute({ n: 1 }), "charge")
+    assert.strictEqual(exitCodeFor(yield* Effect.flip(cli("retry-all", "Flow"))), 4)
+    assert.include(yield* cli("retry-all", "Flow", "--started-before", "2000-01-01T00:00:00Z", "--yes"), "Retried 0")
+    assert.include(yield* cli("retry-all", "Flow", "--from", "boot", "--yes"), "Refused 1")
+    assert.strictEqual(yield* cli("retry-all", "Flow", "--yes"), "Retried 1 execution.\n")
+    assert.strictEqual(yield* Flow.execute({ n: 2 }), "charge")
+  }).pipe(application(filename, () => Effect.andThen(book, charge)))
+})

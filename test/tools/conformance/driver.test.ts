@@ -1,0 +1,61 @@
+/** Tests `effect-dgen/driver` with a third-party driver. Both files use public exports only. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Layer, Schema } from "effect"
+import { Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
+import { Conformance, Driver } from "effect-dgen/driver"
+import { markerFence } from "../../system/format/fences.ts"
+import * as ArrayBackend from "./arrayBackend.ts"
+
+const allTests = [...Conformance.tests, ...Conformance.sharedStoreTests]
+
+class Counter extends DgenServer.Service<Counter>()("Counter", {
+  hosted: true,
+  state: Schema.Int,
+  messages: { Add: DgenServer.call({ success: Schema.Int }) }
+}) {}
+
+const host = Counter.layerHost(Counter.behaviour({
+  init: Effect.succeed(0),
+  handlers: { Add: (_, count) => DgenServer.reply(count + 1, count + 1) }
+}))
+
+const openTenant = (store: ArrayBackend.Store) =>
+  Layer.fresh(Layer.provide(Tenant.layer(["app"]), ArrayBackend.layer(store)))
+
+describe("a third-party driver", () => {
+  for (const { run, title } of allTests) it.live(title, () => run(ArrayBackend.layer(ArrayBackend.makeStore())))
+
+  it.live("a third-party driver carries calls from one process to a host in another", () =>
+    Effect.gen(function*() {
+      const store = ArrayBackend.makeStore()
+      yield* Layer.build(Layer.provide(host, openTenant(store)))
+      const calls = Effect.flatMap(
+        Counter.client({ tuid: ["a"] }),
+        (counter) => Effect.replicateEffect(counter.call("Add"), 3)
+      )
+      assert.deepStrictEqual(yield* Effect.provide(calls, openTenant(store)), [1, 2, 3])
+    }))
+
+  it.live("a third-party driver rejects a tenant of another format version", () =>
+    Effect.gen(function*() {
+      const store = ArrayBackend.makeStore()
+      yield* Effect.provide(Effect.void, openTenant(store))
+      // The first row of a tenant holds its format version.
+      store.rows = store.rows.with(0, { key: store.rows[0]!.key, value: Tuple.pack([1]) })
+      const error = yield* Effect.flip(Effect.provide(Effect.void, openTenant(store)))
+      assert.strictEqual(error.reason._tag, "FormatMismatch")
+    }))
+
+  it.live("a removal that began before the fence of its tenant does not commit", () =>
+    Effect.gen(function*() {
+      const store = yield* Backend.Backend
+      let beforeCommit = Effect.void
+      const begin = Effect.map(store.begin, (driver): Backend.DriverTransaction => ({
+        ...driver,
+        commit: (...args) => Effect.andThen(beforeCommit, () => driver.commit(...args))
+      }))
+      const { directory } = Driver.make({ name: "custom", begin, isRemote: false, commitCanBeUnknown: false })
+      beforeCommit = markerFence(store, yield* directory.open(["app"])).set(-1)
+      assert.strictEqual((yield* Effect.flip(directory.remove(["app"]))).reason._tag, "FormatMismatch")
+    }).pipe(Effect.provide(MemoryBackend.layer)))
+})

@@ -1,0 +1,54 @@
+/** Goes through all declared operations, so that a new one is covered without a change here. */
+import { assert, describe } from "@effect/vitest"
+import { Effect } from "effect"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import type * as Operation from "../../../src/internal/tools/admin/operation.ts"
+import { OPERATIONS } from "../../../src/internal/tools/admin/operations.ts"
+import { mountDashboard, MUTATION_HEADERS, test } from "./support.ts"
+
+/** Sends a valid request, with `extra` added. Returns its status, and whether it began a transaction. */
+const send = Effect.fnUntraced(function*(
+  { arguments: fields = {}, kind, name }: Operation.Any,
+  { extra = {}, isAllowed = true, readOnly = false }
+) {
+  let isStoreUsed = false
+  const tenant = yield* CurrentTenant
+  const begin = Effect.tap(tenant.backend.begin, () => Effect.sync(() => isStoreUsed = true))
+  const fetchApp = yield* mountDashboard({ authorize: () => Effect.succeed(isAllowed), readOnly }).pipe(
+    Effect.provideService(CurrentTenant, { ...tenant, backend: { ...tenant.backend, begin } })
+  )
+  const input = { ...Object.fromEntries(Object.keys(fields).map((field) => [field, "1"])), ...extra }
+  const { status } = yield* kind === "mutation"
+    ? fetchApp("/dgen/api/mutate", { method: "POST", headers: MUTATION_HEADERS, body: { operation: name, ...input } })
+    : fetchApp(`/dgen/api/${name}?${new URLSearchParams(input)}`)
+  return { status, isStoreUsed }
+})
+
+const refused = (status: number) => ({ status, isStoreUsed: false })
+
+describe("admin operations in the dashboard", () => {
+  for (const operation of OPERATIONS) {
+    if (operation.target === undefined) {
+      test(
+        `${operation.name} has no target, so it is refused for every requester and does not reach the store`,
+        Effect.gen(function*() {
+          assert.deepStrictEqual(yield* send(operation, {}), refused(400))
+          assert.deepStrictEqual(yield* send(operation, { isAllowed: false }), refused(401))
+          assert.deepStrictEqual(yield* send(operation, { readOnly: true }), refused(400))
+        })
+      )
+      continue
+    }
+    test(
+      `${operation.name} reaches the store only if it is authorized, permitted and has no unknown property`,
+      Effect.gen(function*() {
+        assert.isTrue((yield* send(operation, {})).isStoreUsed)
+        assert.deepStrictEqual(yield* send(operation, { isAllowed: false }), refused(401))
+        assert.deepStrictEqual(yield* send(operation, { extra: { unknown: "1" } }), refused(400))
+        const readOnly = yield* send(operation, { readOnly: true })
+        if (operation.kind === "mutation") assert.deepStrictEqual(readOnly, refused(403))
+        else assert.isTrue(readOnly.isStoreUsed)
+      })
+    )
+  }
+})

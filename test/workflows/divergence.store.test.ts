@@ -1,0 +1,193 @@
+/** Tests deploys that change concurrent branches without a patch. Each keeps the recorded order or stops (rule W13). */
+import { assert } from "@effect/vitest"
+import { Array, Effect } from "effect"
+import { Admin, Tenant } from "effect-dgen"
+import { untilTrue } from "../support/until.ts"
+import {
+  awaitGate,
+  awaitSignal,
+  concurrently,
+  finish,
+  Flow,
+  inOrder,
+  note,
+  replayAtGate,
+  signal,
+  start,
+  startFlow,
+  storedSleep,
+  undoable,
+  untilStatus,
+  untilWaiting
+} from "./observe.ts"
+import { type Body, openGate, step, workflowSuite } from "./support.ts"
+
+const NOTHING = Effect.succeed("")
+const CRASHES = { leaseTimeout: "1 second", shutdownGrace: 0 } as const
+
+const shipOrRefund = (log: Array<string>, paid: Body, cancelled: Body, work?: Effect.Effect<unknown>): Body =>
+  Effect.race(Effect.as(paid, "ship"), Effect.as(cancelled, "refund")).pipe(
+    Effect.flatMap((name) => step(log, name, work)),
+    Effect.tap(awaitGate)
+  )
+
+const assertStopped = (word: string) =>
+  Effect.map(untilStatus("stopped"), ({ problem }) => assert.include(problem?.message, word))
+
+const interrupt = (unsafe: boolean) =>
+  Effect.flatMap(start(), (id) => Tenant.transact(Admin.workflows.interrupt("Flow", id, { unsafe })))
+
+/** Runs the body in a process that crashes when it runs `crash`. */
+const crashIn = Effect.fnUntraced(function*(body: (crash: Effect.Effect<never>) => Body) {
+  const crash = Effect.andThen(Effect.sync(() => worker.store.isDown = true), Effect.never)
+  const worker: Effect.Success<ReturnType<typeof startFlow>> = yield* startFlow(body(crash), CRASHES)
+  yield* Effect.all([start(), untilTrue(() => worker.store.isDown), worker.stop])
+})
+
+workflowSuite("a deploy that changes a branch", (test) => {
+  const ADDED: Record<string, { readonly added: Body; readonly stops: boolean }> = {
+    "a short sleep": { added: storedSleep("added", 200), stops: false },
+    "an activity of 11 seconds": { added: step([], "added", Effect.sleep(11_000)), stops: false },
+    "a long sleep": { added: storedSleep("added", "1 day"), stops: true },
+    "a wait": { added: awaitSignal("added"), stops: true }
+  }
+  for (const [name, { added, stops }] of Object.entries(ADDED)) {
+    test(
+      `a late signal does not win a finished race whose winner has gained ${name}`,
+      Effect.gen(function*() {
+        const log: Array<string> = []
+        const version = (first: Body) =>
+          shipOrRefund(log, inOrder(first, step(log, "check")), inOrder(awaitSignal("late"), step(log, "apologize")))
+        const deployed = yield* replayAtGate(version(NOTHING), Effect.void, version(added))
+        yield* signal("late")
+        if (stops) yield* Effect.all([assertStopped("late"), deployed.stop, startFlow(version(NOTHING))])
+        assert.deepStrictEqual([yield* finish(), log], ["ship", ["check", "ship"]])
+      })
+    )
+  }
+
+  const LOSERS: Record<string, Body> = { signal: awaitSignal("late"), activity: step([], "late", Effect.sleep(300)) }
+  for (const [name, loser] of Object.entries(LOSERS)) {
+    test(
+      `the ${name} that has lost a race just before a crash does not win it after a wait is added to the winner`,
+      Effect.gen(function*() {
+        const log: Array<string> = []
+        const version = (first: Body, work?: Effect.Effect<never>) =>
+          shipOrRefund(log, inOrder(first, step(log, "check")), loser, work)
+        yield* crashIn((crash) => version(NOTHING, crash))
+        const deployed = yield* Effect.andThen(signal("late"), startFlow(version(awaitSignal("added"))))
+        yield* Effect.all([assertStopped("check"), deployed.stop, startFlow(version(NOTHING))])
+        assert.deepStrictEqual([yield* finish(), log], ["ship", ["check", "ship", "ship"]])
+      })
+    )
+  }
+
+  test(
+    "an execution stops if the removal of a step lets the loser of a finished race win",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const version = (last: Body) => shipOrRefund(log, storedSleep("paid", 500), inOrder(step(log, "ask"), last))
+      const old = version(step(log, "removed", Effect.never))
+      const deployed = yield* replayAtGate(old, Effect.void, version(NOTHING))
+      yield* Effect.all([openGate(Flow, 1), assertStopped("paid"), deployed.stop, startFlow(old)])
+      assert.deepStrictEqual([yield* Flow.execute({ n: 1 }), log], ["ship", ["ask", "removed", "ship"]])
+    })
+  )
+
+  const OVERTAKEN: Record<string, readonly [Body, Body]> = {
+    "a wait is added before a step": [awaitSignal("added"), storedSleep("removed", 500)],
+    "a step is removed before the failure": [NOTHING, NOTHING]
+  }
+  for (const [name, [added, delay]] of Object.entries(OVERTAKEN)) {
+    test(
+      `a failure does not skip the compensation of another branch after ${name}`,
+      Effect.gen(function*() {
+        const log: Array<string> = []
+        const undo = () => Effect.asVoid(Effect.orDie(inOrder(note(log, "undo"), awaitGate)))
+        const version = (added: Body, delay: Body) =>
+          inOrder(
+            Flow.withCompensation(NOTHING, undo),
+            concurrently(
+              inOrder(added, undoable(log, "hotel", Effect.sleep(200))),
+              inOrder(step(log, "ask"), delay, Effect.fail("refused"))
+            )
+          )
+        const old = version(NOTHING, storedSleep("removed", 500))
+        const deployed = yield* replayAtGate(old, Effect.void, version(added, delay))
+        yield* Effect.all([openGate(Flow, 1), assertStopped("hotel")])
+        assert.deepStrictEqual(log, ["hotel", "ask", "undo hotel", "undo"])
+        yield* Effect.all([deployed.stop, startFlow(old), untilStatus("failed")])
+      })
+    )
+  }
+
+  test(
+    "a race that is still open ends normally after an earlier step is removed and a wait is added elsewhere",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const race = shipOrRefund(log, awaitSignal("paid"), awaitSignal("cancelled"))
+      const old = yield* startFlow(inOrder(step(log, "removed"), race))
+      yield* Effect.all([start(), untilWaiting("paid"), old.stop])
+      yield* Effect.all([startFlow(inOrder(race, storedSleep("added", 100))), signal("cancelled"), finish()])
+      assert.deepStrictEqual(log, ["removed", "refund"])
+    })
+  )
+})
+
+workflowSuite("an interrupt after a deploy", (test) => {
+  const shortWork = (log: Array<string>, work?: Effect.Effect<unknown>) =>
+    inOrder(...Array.makeBy(3, (n) => undoable(log, `${n}`, work)))
+
+  test(
+    "it starts no further activity after the latest step is removed",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const old = yield* startFlow(inOrder(step(log, "removed", Effect.sleep(500)), shortWork(log)))
+      yield* Effect.all([start(), untilTrue(() => log.length > 0), old.stop, interrupt(false)])
+      yield* Effect.all([startFlow(shortWork(log)), untilStatus("interrupted")])
+      assert.deepStrictEqual(log, ["removed"])
+    })
+  )
+
+  test(
+    "it compensates the work that follows a removed step, if a crash has hidden that this work is not new",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      yield* crashIn((crash) => inOrder(step([], "removed"), shortWork([], crash)))
+      yield* Effect.all([interrupt(false), startFlow(shortWork(log)), untilStatus("interrupted")])
+      assert.deepStrictEqual(log, ["0", "1", "2", "undo 2", "undo 1", "undo 0"])
+    })
+  )
+
+  test(
+    "an unsafe one lets an added activity end, and compensates the steps that follow it",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const rest = inOrder(undoable(log, "hotel"), awaitGate)
+      yield* replayAtGate(rest, Effect.void, inOrder(step(log, "added", Effect.sleep(2_000)), rest))
+      yield* Effect.all([openGate(Flow, 1), untilTrue(() => log.includes("added")), interrupt(true)])
+      yield* untilStatus("interrupted")
+      assert.strictEqual(log.at(-1), "undo hotel")
+    })
+  )
+
+  for (const unsafe of [false, true]) {
+    for (const givesUp of [false, true]) {
+      test(
+        `${unsafe ? "an unsafe" : "a safe"} one stops the execution at an added wait, until ${
+          givesUp ? "an unsafe one gives it up" : "a rollback compensates it"
+        }`,
+        Effect.gen(function*() {
+          const log: Array<string> = []
+          const version = (added: Body) => inOrder(undoable(log, "car"), added, undoable(log, "hotel"), awaitGate)
+          const deployed = yield* replayAtGate(version(NOTHING), Effect.void, version(awaitSignal("added")))
+          yield* Effect.all([interrupt(unsafe), assertStopped("hotel")])
+          assert.deepStrictEqual(log, ["car", "hotel"])
+          yield* givesUp ? interrupt(true) : Effect.andThen(deployed.stop, startFlow(version(NOTHING)))
+          yield* untilStatus("interrupted")
+          assert.deepStrictEqual(log.slice(2), givesUp ? ["undo car"] : ["undo hotel", "undo car"])
+        })
+      )
+    }
+  }
+})

@@ -1,0 +1,143 @@
+/** Helpers that observe a workflow's process from the outside, and move an execution to another process. */
+import { assert } from "@effect/vitest"
+import { Clock, type Duration, Effect, Latch, Schema } from "effect"
+import { Admin, Backend, BackendError, type DgenWorkflow, Tenant } from "effect-dgen"
+import { DurableClock, DurableDeferred } from "effect/workflow"
+import { hasRemoteWatches } from "../support/suiteTime.ts"
+import { until } from "../support/until.ts"
+import { type Body, define, Gate, openGate, startProcess, step, UNCACHED } from "./support.ts"
+
+type Commit = Effect.Effect<Uint8Array, BackendError.BackendError>
+
+export const refuse: Commit = Effect.fail(
+  new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "the store is down" }) })
+)
+
+/** Returns the current backend with `hook` around each commit that writes. `onRead` receives the rows of each read. */
+export const aroundCommits = (hook: (commit: Commit, writes: number) => Commit, onRead = (_rows: number) => {}) =>
+  Effect.map(Backend.Backend, (backend) =>
+    Backend.Backend.of({
+      ...backend,
+      begin: Effect.map(backend.begin, (driver) => {
+        const [get, getRange, commit] = [
+          driver.get.bind(driver),
+          driver.getRange.bind(driver),
+          driver.commit.bind(driver)
+        ]
+        const methods: Pick<Backend.DriverTransaction, "get" | "getRange" | "commit"> = {
+          get: (key) => (onRead(1), get(key)),
+          getRange: (...args) => Effect.mapEager(getRange(...args), (rows) => (onRead(rows.length), rows)),
+          commit: (request, accepted) =>
+            request.mutations.length === 0
+              ? commit(request, accepted)
+              : Effect.suspend(() => hook(Effect.suspend(() => commit(request, accepted)), request.mutations.length))
+        }
+        return Object.assign(driver, methods)
+      })
+    }))
+
+export const Flow = define("Flow")
+export const Child = define("Child")
+
+/** Starts a process whose workflow `Flow` is `body`, and counts its runs, its commits and the rows that it reads or writes. */
+export const startFlow = Effect.fnUntraced(function*(
+  body: Body | ((n: number) => Body),
+  options?: DgenWorkflow.LayerOptions
+) {
+  const counts = { runs: 0, commits: 0, rows: 0 }
+  const backend = yield* aroundCommits(
+    (commit, writes) => (counts.commits++, counts.rows += writes, commit),
+    (rows) => counts.rows += rows
+  )
+  const worker = Flow.toLayer(({ n }) => (counts.runs++, Effect.isEffect(body) ? body as Body : body(n)))
+  return { ...yield* Effect.provideService(startProcess(worker, options), Backend.Backend, backend), counts }
+})
+
+export const start = (n = 1) => Flow.execute({ n }, { discard: true })
+
+export const detailOf = (n = 1, workflow = Flow) =>
+  Effect.flatMap(workflow.executionId({ n }), (id) => Tenant.transact(Admin.workflows.get(workflow._tag, id)))
+
+export const untilStatus = (status: Admin.ExecutionStatus, n = 1, workflow = Flow) =>
+  until(detailOf(n, workflow), (detail) => detail.status === status)
+
+const signalOf = (name: string) => DurableDeferred.make(name, { success: Schema.String })
+
+export const awaitSignal = (name: string) => DurableDeferred.await(signalOf(name))
+
+export const awaitGate = DurableDeferred.await(Gate)
+
+/** Completes the deferred `name` of an execution of `Flow`, with that name as its value. */
+export const signal = (name: string, n = 1) =>
+  Effect.flatMap(
+    DurableDeferred.tokenFromPayload(signalOf(name), { workflow: Flow, payload: { n } }),
+    (token) => DurableDeferred.succeed(signalOf(name), { token, value: name })
+  )
+
+export const storedSleep = (name: string, duration: Duration.Input) =>
+  Effect.as(DurableClock.sleep({ name, duration, inMemoryThreshold: 0 }), name)
+
+export const concurrently = (...branches: Array<Body>): Body =>
+  Effect.map(Effect.all(branches, { concurrency: "unbounded" }), (values) => values.join())
+
+/** Runs the parts one after another, and succeeds with the value of the last. */
+export const inOrder = (...parts: Array<Body>): Body => Effect.map(Effect.all(parts), (values) => values.at(-1)!)
+
+/** Runs an effect, and asserts that it takes less than `millis` of virtual time. Real time depends on the machine. */
+export const within = <A, E, R>(millis: number, effect: Effect.Effect<A, E, R>) =>
+  Effect.map(Effect.all([Clock.currentTimeMillis, effect, Clock.currentTimeMillis]), ([before, value, after]) => {
+    if (!hasRemoteWatches()) assert.isBelow(after - before, millis)
+    return value
+  })
+
+export const note = (log: Array<string>, line: string) => Effect.sync(() => (log.push(line), line))
+
+/** A step whose compensation is the step "undo NAME". */
+export const undoable = (log: Array<string>, name: string, work?: Effect.Effect<unknown, string>): Body =>
+  Flow.withCompensation(step(log, name, work), () => Effect.asVoid(Effect.orDie(step(log, `undo ${name}`))))
+
+/** Waits until the execution is suspended and waits for `name`. */
+export const untilWaiting = (name: string, n = 1) =>
+  until(detailOf(n), ({ status, waits }) => status === "suspended" && waits.some((wait) => wait.name === name))
+
+/** Starts an execution of `body` and runs `before`. Once it waits for the gate, a new process runs `next`. */
+export const replayAtGate = Effect.fnUntraced(function*<E = never, R = never>(
+  body: Body,
+  before: Effect.Effect<unknown, E, R> = Effect.void,
+  next = body
+) {
+  const old = yield* startFlow(body)
+  yield* Effect.all([start(), before, untilWaiting(Gate.name), old.stop])
+  return yield* startFlow(next)
+})
+
+/** Opens the gate, and returns the result of the execution. */
+export const finish = (n = 1) => Effect.andThen(openGate(Flow, n), Flow.execute({ n }))
+
+/** Runs a test once with the default cache, and once with a replay after every suspension. */
+export const withAndWithoutCache = <A>(
+  test: (title: string, body: A) => void,
+  title: string,
+  body: (options: DgenWorkflow.LayerOptions) => A
+): void => {
+  test(title, body({}))
+  test(`${title}, without a cache`, body(UNCACHED))
+}
+
+/**
+ * Measures how many calls of `work` overlap. The first calls wait until `minPeak` of them run, because a slow store can
+ * take longer to start the next call than one call lasts.
+ */
+export const makeGauge = (minPeak = 1) => {
+  const reached = Latch.makeUnsafe()
+  const gauge = {
+    running: 0,
+    peak: 0,
+    work: Effect.suspend((): Effect.Effect<void> => {
+      gauge.peak = Math.max(gauge.peak, ++gauge.running)
+      if (gauge.peak >= minPeak) reached.openUnsafe()
+      return Effect.ensuring(reached.whenOpen(Effect.sleep(50)), Effect.sync(() => gauge.running--))
+    })
+  }
+  return gauge
+}
