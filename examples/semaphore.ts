@@ -4,7 +4,7 @@
  */
 import { Console, Effect, Exit, Fiber, Schema, Scope } from "effect"
 import { DgenServer } from "effect-dgen"
-import { temporaryTenant } from "./temporaryStore.ts"
+import { temporaryTenant } from "./support/temporaryStore.ts"
 
 class Semaphore extends DgenServer.Service<Semaphore>()("Semaphore", {
   state: Schema.Struct({

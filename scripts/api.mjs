@@ -6,7 +6,7 @@ import { existsSync, readFileSync, writeFileSync } from "node:fs"
 import { resolve, sep } from "node:path"
 import ts from "typescript-6"
 
-const REPORT = "api/report.md"
+const REPORT = "docs/api-report.md"
 const ENTRY_POINTS = {
   "effect-dgen": "dist/index.d.ts",
   "effect-dgen/testing": "dist/testing/index.d.ts",

@@ -80,7 +80,7 @@ await build({
   external: (id, importer, isResolved) => importer !== undefined && !isResolved && !id.startsWith("."),
   platform: "neutral",
   preserveEntrySignatures: "strict",
-  tsconfig: "tsconfig.src.json",
+  tsconfig: "tsconfig.build.json",
   // Inlining would turn the name of the FoundationDB binding into a literal import, which bundlers try to resolve.
   optimization: { inlineConst: false },
   plugins: [embedDashboard, markDeclarationsPure],

@@ -74,7 +74,7 @@ const script = fileURLToPath(import.meta.url)
 const root = dirname(dirname(script))
 const EXEMPT = new Set([
   script,
-  ...["LICENSE", "package-lock.json", "site/package-lock.json", "bench/package-lock.json"].map((name) =>
+  ...["LICENSE", "package-lock.json", "docs/site/package-lock.json", "bench/package-lock.json"].map((name) =>
     join(root, name)
   )
 ])

@@ -2,7 +2,7 @@
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { assert, describe, it } from "vitest"
-import { checkLinks } from "../../site/links.mjs"
+import { checkLinks } from "../../docs/site/links.mjs"
 import { temporaryFolder } from "../support/temporary.ts"
 
 const parent = temporaryFolder()

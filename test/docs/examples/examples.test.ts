@@ -1,4 +1,4 @@
-/** Checks the output of the examples, and that docs/guides/examples.md shows the same output. */
+/** Checks the output of the examples, and that examples/README.md shows the same output. */
 import { execFile } from "node:child_process"
 import * as path from "node:path"
 import { promisify } from "node:util"
@@ -35,7 +35,7 @@ const counterOutput = (count: number, filename: string): ReadonlyArray<string> =
   `stopped: the next run resumes from ${filename}`
 ]
 
-describe("examples/counter.ts", () => {
+describe("examples/counter/main.ts", () => {
   it("the counter example resumes from its previous run, as documented", async () => {
     const filename = path.join(temporaryFolder(), "data", "counter.db")
     assert.deepStrictEqual(await runExample("counter.ts", filename), counterOutput(0, filename))

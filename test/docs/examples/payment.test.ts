@@ -1,11 +1,11 @@
-/** Checks that `examples/paymentServer.ts` charges an order once despite retries, timeouts and crashes. */
+/** Checks that `examples/payment/server.ts` charges an order once despite retries, timeouts and crashes. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Logger, Scope } from "effect"
 import { MemoryBackend, SqliteBackend, Tenant } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
-import { behaviour, Order, OrderLocked, Payments } from "../../../examples/paymentServer.ts"
+import { behaviour, Order, OrderLocked, Payments } from "../../../examples/payment/server.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { SLOW } from "../../support/tier.ts"
@@ -83,7 +83,7 @@ const startOrder = (layer: Layer.Layer<Payments>) =>
     Effect.provide(OrderLocked.pipe(Layer.provide(layer)))
   )
 
-describe("examples/paymentServer.ts", () => {
+describe("examples/payment/server.ts", () => {
   itVirtual(
     "an order is charged once when its server stops during the payment and the caller retries",
     () =>

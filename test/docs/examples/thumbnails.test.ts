@@ -14,7 +14,7 @@ test("the thumbnails example resizes every image and ends with full progress bar
   const folder = temporaryFolder()
   const run = () =>
     execFileSync(process.execPath, [
-      "examples/thumbnails.ts",
+      "examples/thumbnails/main.ts",
       path.join(folder, "out"),
       path.join(folder, "jobs.db")
     ], { cwd: root, encoding: "utf8" })

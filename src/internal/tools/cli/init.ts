@@ -1,4 +1,4 @@
-/** The `init` command, which writes the project in `starter` to a new folder. */
+/** The `init` command, which writes the project in `examples/starter` to a new folder. */
 import * as Argument from "effect/cli/Argument"
 import * as Command from "effect/cli/Command"
 import * as Effect from "effect/Effect"
@@ -50,7 +50,7 @@ const copyContents = (from: string, to: string): void => {
 const writeProject = (folder: string): boolean => {
   fs.mkdirSync(folder, { recursive: true })
   if (fs.readdirSync(folder).length > 0) return false
-  copyContents(fileURLToPath(new URL("starter", PACKAGE_ROOT)), folder)
+  copyContents(fileURLToPath(new URL("examples/starter", PACKAGE_ROOT)), folder)
   // npm does not publish a file that is named `.gitignore`.
   fs.copyFileSync(path.join(folder, "gitignore"), path.join(folder, ".dockerignore"))
   fs.renameSync(path.join(folder, "gitignore"), path.join(folder, ".gitignore"))

@@ -1,7 +1,7 @@
 /** Pays orders through an external payment service and charges each order once. The server is in `paymentServer.ts`. */
 import { Console, Effect, Layer } from "effect"
-import { behaviour, Declined, Order, OrderLocked, Payments } from "./paymentServer.ts"
-import { temporaryTenant } from "./temporaryStore.ts"
+import { temporaryTenant } from "../support/temporaryStore.ts"
+import { behaviour, Declined, Order, OrderLocked, Payments } from "./server.ts"
 
 const PaymentsTest = Layer.sync(Payments, () => {
   const receipts = new Map<string, string>()

@@ -28,7 +28,7 @@ const writeLlmsText = (documents) => {
 /** The home page shows the README's program, which the tests of the documentation run. */
 const writeHome = () => {
   const [program] = /^```ts carts\n[\s\S]*?^```/m.exec(read("README.md"))
-  write("index.md", read("site/home.md").replace("<!-- program -->", () => program))
+  write("index.md", read("docs/site/home.md").replace("<!-- program -->", () => program))
 }
 
 export const writePages = async () => {

@@ -1,8 +1,8 @@
 // Builds or serves the documentation site. CONTRIBUTING.md describes it.
 //
-//   node site/main.mjs build   writes site/dist and checks its links
-//   node site/main.mjs serve   serves the site, and reloads a page when its document changes
-import { installIfNeeded } from "../scripts/install.mjs"
+//   node docs/site/main.mjs build   writes site/dist and checks its links
+//   node docs/site/main.mjs serve   serves the site, and reloads a page when its document changes
+import { installIfNeeded } from "../../scripts/install.mjs"
 import { checkLinks } from "./links.mjs"
 import { base, outputFolder, publishedUrl, siteFolder } from "./project.mjs"
 

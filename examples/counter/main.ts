@@ -6,7 +6,7 @@ import { Console, Effect, Layer } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as fs from "node:fs"
 import * as path from "node:path"
-import { behaviour, Counter, MAX_COUNT } from "./counterServer.ts"
+import { behaviour, Counter, MAX_COUNT } from "./server.ts"
 
 const filename = process.argv[2] ?? path.join(".data", "counter.db")
 fs.mkdirSync(path.dirname(filename), { recursive: true })

@@ -30,7 +30,7 @@ export const readModules = async () => {
   const pathOf = ({ file }) => join(root, file).replaceAll(sep, "/")
   const application = await Application.bootstrapWithPlugins({
     entryPoints: modules.map(pathOf),
-    tsconfig: join(root, "tsconfig.src.json"),
+    tsconfig: join(root, "tsconfig.build.json"),
     // Adds the types that a public signature names but no module exports, such as the type of `Admin.indexes`.
     plugin: ["typedoc-plugin-missing-exports"],
     excludeExternals: true,

@@ -1,7 +1,7 @@
 /**
- * Generates the images in `examples/data`. Each pixel is computed from a formula, so no third-party images are needed.
+ * Generates the images in `examples/thumbnails/data`. Each pixel is computed from a formula, so no third-party images are needed.
  *
- * Run it with `node examples/drawImages.ts`.
+ * Run it with `node examples/thumbnails/drawImages.ts`.
  */
 import * as fs from "node:fs"
 import * as path from "node:path"
