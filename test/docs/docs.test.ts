@@ -78,14 +78,13 @@ describe("type checking of code blocks", SLOW, () => {
 
   beforeAll(async () => {
     const config = {
-      extends: path.join(root, "tsconfig.base.json"),
+      extends: path.join(root, "tsconfig.json"),
       include: ["**/*.ts"],
       compilerOptions: {
-        noEmit: true,
+        tsBuildInfoFile: null,
         composite: false,
         incremental: false,
         noUnusedLocals: false,
-        customConditions: ["effect-dgen-source"],
         typeRoots: [path.join(root, "node_modules", "@types")]
       }
     }
