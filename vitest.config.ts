@@ -2,12 +2,11 @@
  * Two tiers: `npm test` runs the quick one, and `npm run test:all` (`--mode all`) runs everything.
  * `test/README.md` describes the tiers and the projects.
  */
-import * as fs from "node:fs"
 import * as path from "node:path"
 import { pathToFileURL } from "node:url"
 import type { ProvidedContext } from "vitest"
 import { defineConfig, type TestProjectInlineConfiguration } from "vitest/config"
-import { parseCLI, type Reporter, type TestModule } from "vitest/node"
+import type { Reporter, TestModule } from "vitest/node"
 import { whyNoBrowser } from "./scripts/chromium.mjs"
 import { whySkipped, withLibrary } from "./scripts/foundationDb.mjs"
 import { NOT_INSTALLED, programFolder } from "./test/backend/postgres/programs.ts"
@@ -57,133 +56,63 @@ const skipReporter = (isQuickTier: boolean): Reporter => ({
 type Store = ProvidedContext["store"]
 type Project = NonNullable<TestProjectInlineConfiguration["test"]>
 
-const suites = (...names: Array<string>) => names.map((name) => `test/suites/${name}.test.ts`)
+const withSuffix = (...suffixes: Array<string>) => suffixes.map((suffix) => `test/**/*.${suffix}.test.ts`)
 
-/** Suites that do not depend on the store, and run on memory only. */
-const STORE_INDEPENDENT = suites(
-  "server/badArguments",
-  "server/excessProperties",
-  "server/hostable",
-  "server/hostileErrors",
-  "server/options",
-  "server/purity",
-  "server/throwingObservers",
-  "server/invalidOutcomes"
-)
-
-/**
- * Files that are slow as a whole. Vitest reads `@module-tag` too, but would import such a file, and start its database
- * server or browser, only to skip its tests.
- */
-const SLOW_FILES = fs.globSync("test/**/*.test.ts", { cwd: import.meta.dirname })
-  .filter((file) => /^\/\/ @module-tag slow$/m.test(fs.readFileSync(path.join(import.meta.dirname, file), "utf8")))
-  .map((file) => file.replaceAll(path.sep, "/"))
-
-const GLOBAL_SETUP: Partial<Record<Store, string>> = {
-  postgres: "test/backend/postgres/globalSetup.ts",
-  foundationdb: "test/backend/foundationdb/globalSetup.ts"
-}
-
-/** A project that runs the suites in `include` on one store. Files share a worker, so the library loads once. */
-const onStore = (store: Store, include: Array<string>, hosted = false): Project => ({
-  name: hosted ? `${store}-hosted` : store,
-  provide: { store, hosted },
-  include,
-  exclude: [
-    ...store === "memory" ? [] : STORE_INDEPENDENT,
-    // These suites need a store that their child processes can open.
-    ...store === "sqlite" || store === "foundationdb" ? [] : suites("host/processes"),
-    ...["sqlite", "postgres", "foundationdb"].includes(store) ? [] : suites("host/oneShot"),
-    // These suites declare their own hosted definitions.
-    ...hosted ? suites("server/roundTrips", "server/stateVersions") : []
-  ],
+/** Runs the store suites on one store. Files share a worker, so the library loads once. */
+const onStore = (store: Store): Project => ({
+  name: store,
+  provide: { store, hosted: false },
+  include: store === "memory" ? withSuffix("store", "server", "memory") : withSuffix("store", "server"),
   isolate: false,
+  ...store === "postgres" ? { globalSetup: "test/backend/postgres/globalSetup.ts" } : {},
   // A real cluster needs the live clock, on which some tests sleep for two minutes.
-  ...store === "foundationdb" ? { testTimeout: 300_000 } : {},
-  globalSetup: GLOBAL_SETUP[store] ?? []
+  ...store === "foundationdb" ? { globalSetup: "test/backend/foundationdb/globalSetup.ts", testTimeout: 300_000 } : {}
 })
 
-const startedAndHosted = (store: Store) => [onStore(store, suites("**/*")), onStore(store, suites("server/*"), true)]
+/** Runs the server suites again, with hosted servers in place of started ones. */
+const hostedOnStore = (store: Store): Project => ({
+  ...onStore(store),
+  name: `${store}-hosted`,
+  provide: { store, hosted: true },
+  include: store === "memory" ? withSuffix("server", "memory") : withSuffix("server")
+})
+
+/** Runs each file in a process of its own. */
+const isolated = (suffix: string): Project => ({
+  name: suffix,
+  include: withSuffix(suffix),
+  globalSetup: "test/backend/postgres/globalSetup.ts",
+  testTimeout: 300_000
+})
 
 const unit: Project = {
   name: "unit",
   include: ["test/**/*.test.ts"],
-  exclude: ["test/suites/**", ...SLOW_FILES],
+  exclude: withSuffix("*"),
   isolate: false,
   setupFiles: "test/support/resetModules.ts"
 }
 
-/** Chaos, soak, leak and browser tests, and backend tests against a real database. Each file runs in its own process. */
-const system: Project = {
-  name: "system",
-  include: SLOW_FILES,
-  exclude: ["test/suites/**"]
-}
-
-/** Files that the quick tier leaves out. Cheaper tests cover the same features. */
-const FULL_TIER_ONLY = [
-  // Each of these starts its own PostgreSQL server.
-  "postgres/{adapters,callTx,events,tenants,transactWithIsolation,transactWithSessions,workflowRoundTrips,workflows}",
-  // These start processes.
-  "cli/dashboard",
-  "docs/examples",
-  // These need many servers, rows or simulated steps.
-  "server/{crashingServers,highConcurrency,terminated}",
-  "simulation/{clocks,coverage,delegation,failover,guests,jobContention,refusals,replicas,timerBacklog,transfers}",
-  "dashboard/{deniedRows,overview}",
-  "sqlite/{checkpointPolicy,clearing,disk}",
-  "state/packs",
-  // These repeat a workflow for many crashes, deploys or combinations.
-  "suites/workflows/{divergence,patches,retryCombinations}",
-  "workflows/generated/generated"
-].map((name) => `test/${name}.test.ts`)
-
-/** Memory runs nearly every suite. The other projects repeat the suites in which they differ most from memory. */
-const QUICK_TIER = [
-  unit,
-  onStore("memory", suites("**/*")),
-  onStore("memory", suites("server/{actions,basics,calls,deadLetters,lifecycle,locks}"), true),
-  onStore(
-    "sqlite",
-    suites(
-      "backend/{backend,clearing,removal,validation}",
-      "events/log",
-      "host/placement",
-      "jobs/lifecycle",
-      "server/{basics,state}",
-      "workflows/transactions"
-    )
-  ),
-  ...hasPostgres ? [onStore("postgres", suites("backend/backend"))] : [],
-  onStore("foundationdb-fake", suites("backend/backend"))
-].map((project) => ({
-  ...project,
-  exclude: [
-    ...project.exclude ?? [],
-    ...SLOW_FILES,
-    ...FULL_TIER_ONLY,
-    ...hasPostgres ? [] : ["test/backend/postgres/**"]
-  ]
-}))
-
-/** The projects for `npm test -- <path>`: every test, on the stores that need no database server. */
-const BY_PATH = [unit, system, ...startedAndHosted("memory"), onStore("sqlite", suites("**/*"))]
+const QUICK_TIER = [unit, onStore("memory")]
 
 const FULL_TIER = [
-  unit,
-  system,
-  ...startedAndHosted("memory"),
-  ...startedAndHosted("sqlite"),
-  onStore("sqlite-darwin", suites("backend/*")),
-  ...startedAndHosted("postgres"),
-  onStore("foundationdb-fake", suites("**/*")),
-  ...whySkipped() === undefined ? startedAndHosted("foundationdb") : []
+  ...QUICK_TIER,
+  hostedOnStore("memory"),
+  onStore("sqlite"),
+  onStore("postgres"),
+  onStore("foundationdb-fake"),
+  isolated("integration"),
+  isolated("browser"),
+  isolated("nightly"),
+  hostedOnStore("sqlite"),
+  hostedOnStore("postgres"),
+  { ...onStore("sqlite-darwin"), include: ["test/backend/*.store.test.ts"] },
+  ...whySkipped() === undefined ? [onStore("foundationdb"), hostedOnStore("foundationdb")] : []
 ]
 
 export default defineConfig(({ mode }) => {
   const fullTier = mode === "all"
-  const hasPath = parseCLI(["vitest", ...process.argv.slice(2)], { allowUnknownOptions: true }).filter.length > 0
-  const projects = fullTier ? FULL_TIER : hasPath ? BY_PATH : QUICK_TIER
+  const projects = fullTier ? FULL_TIER : QUICK_TIER
   return {
     resolve: {
       alias: [

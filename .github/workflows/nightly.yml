@@ -15,7 +15,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
-      - run: npm test -- test/backend/postgres/chaos.test.ts
+      - run: npm test -- test/backend/postgres/chaos.nightly.test.ts
         env:
           CHAOS_RUNS: 20
 

@@ -43,7 +43,7 @@ const withFault = Effect.fnUntraced(function*(fault: typeof FAULTS[number]) {
   return { isUp, tenant }
 })
 
-// These tests need virtual time. `test/backend/foundationdb/cluster.test.ts` stops a real cluster.
+// These tests need virtual time. `test/backend/foundationdb/cluster.integration.test.ts` stops a real cluster.
 storeSuite((name, backend) =>
   describe.skipIf(hasRemoteWatches())(`outages on ${name}`, () => {
     const test = makeTests(backend, "outage")

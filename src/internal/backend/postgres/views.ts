@@ -4,7 +4,7 @@
  * 1. A view reads only key ranges below a tenant's prefix, and the directory. It finds the names, tuids or ids of a range
  *    with one index probe each, which skips their other keys.
  * 2. No view shows a payload, a state, an error or a key other than an object's name, tuid or id.
- * 3. The keys below repeat declarations of higher layers. `test/backend/postgres/views.test.ts` compares each view with `Admin`.
+ * 3. The keys below repeat declarations of higher layers. `test/backend/postgres/views.integration.test.ts` compares each view with `Admin`.
  */
 import * as Tuple from "../../../Tuple.ts"
 import { bytesSql, decodeStatements, FF, ZERO } from "./decodeFunctions.ts"

@@ -1,0 +1,98 @@
+/** PostgresBackend behind PgBouncer in transaction mode. The tests are skipped if PgBouncer is not installed. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Fiber, Layer, Schema } from "effect"
+import { Jobs, PostgresBackend, Tenant, Transaction } from "effect-dgen"
+import { clientOf, ISOLATION_LEVELS, tenantLayer } from "../../store/userTransaction/userClient.ts"
+import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
+import { temporaryFolder } from "../../support/temporary.ts"
+import { isPgBouncerInstalled, startPgBouncer } from "./pgBouncer.ts"
+import { freshSchema, server } from "./support.ts"
+import { assertSurvivesFaults } from "./survives.ts"
+import { freePort } from "./throwawayServer.ts"
+
+const skipNote = isPgBouncerInstalled ? "" : " (pgbouncer is not installed)"
+
+/** Number of PgBouncer's server connections. It is lower than the number of connections that a layer opens. */
+const POOL_SIZE = 4
+
+const pooler = Effect.flatMap(Effect.promise(freePort), (port) =>
+  startPgBouncer(
+    temporaryFolder(),
+    [
+      "[databases]",
+      `postgres = host=127.0.0.1 port=${server.port} user=postgres`,
+      "[pgbouncer]",
+      "listen_addr = 127.0.0.1",
+      `listen_port = ${port}`,
+      "unix_socket_dir =",
+      "auth_type = any",
+      "pool_mode = transaction",
+      `default_pool_size = ${POOL_SIZE}`,
+      ""
+    ].join("\n"),
+    server.url.replace(String(server.port), String(port))
+  ))
+
+describe(`PostgresBackend through a pooler in transaction mode${skipNote}`, () => {
+  const live = isPgBouncerInstalled ? it.live : it.live.skip
+  live(
+    "no message is lost or duplicated when the pooler is killed and restarted",
+    () =>
+      Effect.scoped(Effect.flatMap(pooler, ({ restart, url }) =>
+        assertSurvivesFaults(
+          { url, schema: freshSchema() },
+          400,
+          [restart, restart]
+        ))),
+    120_000
+  )
+
+  /**
+   * Checks that a write in one layer fires a watch in another. It repeats because a layer also polls once when it
+   * connects.
+   */
+  const wake = (options: PostgresBackend.Options) =>
+    Effect.gen(function*() {
+      const layer = Layer.provide(Tenant.layer(["wake"]), Layer.fresh(PostgresBackend.layer(options)))
+      const [local, remote] = [yield* Layer.build(layer), yield* Layer.build(Layer.fresh(layer))]
+      for (let round = 0; round < 5; round++) {
+        const { changed } = yield* Effect.provide(Tenant.transact(Transaction.watch(["key"])), local)
+        const waiting = yield* Effect.forkChild(changed, { startImmediately: true })
+        yield* Effect.provide(Tenant.transact(Transaction.get(["key"])), remote)
+        assert.isUndefined(waiting.pollUnsafe())
+        yield* Effect.provide(Tenant.transact(Transaction.set(["key"], Uint8Array.of(round))), remote)
+        yield* Fiber.join(waiting)
+      }
+    }).pipe(Effect.scoped)
+
+  live(
+    "a layer behind a pooler detects external commits by polling, or by notifications on a direct connection",
+    () =>
+      Effect.gen(function*() {
+        const { url } = yield* pooler
+        yield* withoutFallbackTimers
+        yield* wake({ url, schema: freshSchema() })
+        yield* wake({ url, schema: freshSchema(), listen: { url: server.url } })
+      }).pipe(Effect.scoped)
+  )
+
+  live(
+    "caller-managed transactions that hold all of a pooler's connections add jobs and commit",
+    () =>
+      Effect.gen(function*() {
+        const { url } = yield* pooler
+        const Mails = Jobs.make("mails", { data: Schema.String })
+        const clients = yield* Effect.replicateEffect(clientOf(url), POOL_SIZE)
+        yield* Effect.gen(function*() {
+          for (const level of ISOLATION_LEVELS) {
+            for (const { run } of clients) yield* run(`BEGIN ISOLATION LEVEL ${level}`)
+            for (const [i, { pg }] of clients.entries()) {
+              yield* PostgresBackend.transactWith(pg, Mails.add([level, i], "text"))
+            }
+            yield* Effect.forEach(clients, ({ run }) => run("COMMIT"), { concurrency: "unbounded" })
+          }
+          assert.strictEqual((yield* Tenant.transact(Mails.counts)).pending, ISOLATION_LEVELS.length * POOL_SIZE)
+        }).pipe(Effect.provide(tenantLayer(freshSchema(), "app", url)))
+      }).pipe(Effect.scoped)
+  )
+})

@@ -1,0 +1,23 @@
+/** Runs the soak workload and its checks on one PostgreSQL server while the processes are repeatedly killed. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Logger } from "effect"
+import { temporaryFolder } from "../../support/temporary.ts"
+import { soak } from "../../system/soak/soak.ts"
+import { server } from "./support.ts"
+
+const MILLIS = 5_000
+
+const seed = Date.now() % 1_000_000
+
+describe("PostgresBackend under SIGKILL", () => {
+  it.live(
+    `killing processes on PostgreSQL loses nothing and duplicates nothing (seed ${seed})`,
+    () =>
+      Effect.gen(function*() {
+        const report = yield* soak({ store: server.url, folder: temporaryFolder(), millis: MILLIS, seed })
+        assert.deepStrictEqual(report.problems, [])
+        assert.isAbove(report.kills, 0)
+      }).pipe(Effect.provide(Logger.layer([]))),
+    240_000
+  )
+})

@@ -1,0 +1,228 @@
+/** Runs `examples/tickets` as its documentation says, with real processes. */
+import { assert, describe, it } from "@effect/vitest"
+import { ConfigProvider, Effect, Layer, Random, Schedule, Stream } from "effect"
+import { DgenProxy, DgenWorkflow, Tenant } from "effect-dgen"
+import { DgenTest } from "effect-dgen/testing"
+import { FetchHttpClient, HttpClient, HttpClientRequest, HttpClientResponse } from "effect/http"
+import { HttpApiClient } from "effect/http-api"
+import { TestClock } from "effect/testing"
+import { spawn } from "node:child_process"
+import { randomUUID } from "node:crypto"
+import { once } from "node:events"
+import * as path from "node:path"
+import { createInterface } from "node:readline"
+import { afterAll } from "vitest"
+import { Api } from "../../../examples/tickets/api.ts"
+import { CheckoutWorker } from "../../../examples/tickets/checkout.ts"
+import { Order } from "../../../examples/tickets/order.ts"
+import { SEATS, Show, show } from "../../../examples/tickets/show.ts"
+import { startServer } from "../../backend/postgres/throwawayServer.ts"
+import { temporaryFolder } from "../../support/temporary.ts"
+import { browse, browserTest, newPage, useBrowser } from "../../tools/dashboard/browser.ts"
+import { root } from "../documents.ts"
+
+useBrowser()
+
+const SEED = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 31))
+const BUYERS = 200
+const PARTY = SEATS / BUYERS
+const params = { tuid: "hamlet" } as const
+
+const poll = <A, E, R>(effect: Effect.Effect<A, E, R>, until: (value: A) => boolean) =>
+  Effect.repeat(effect, { until, schedule: Schedule.jittered(Schedule.spaced("500 millis")) })
+
+/** Starts the example. `processes` always has the latest address and id of each process. */
+const startExample = Effect.fnUntraced(function*(store: string, count: number, holdTime: string) {
+  const env = { ...process.env, PORT: "0", TICKETS_STORE: store, HOLD_TIME: holdTime }
+  const main = spawn(process.execPath, ["examples/tickets/main.ts"], {
+    cwd: root,
+    env,
+    stdio: ["ignore", "pipe", "inherit"]
+  })
+  const closed = once(main, "close")
+  const stop = Effect.promise(() => (main.kill(), closed))
+  yield* Effect.addFinalizer(() => stop)
+  const lines: Array<string> = []
+  const processes: Array<{ url: string; pid: number }> = []
+  createInterface(main.stdout).on("line", (line) => {
+    lines.push(line)
+    const [, number, url, pid] = /^process (\d) serves (.*);.* (\d+)$/.exec(line) ?? []
+    if (url !== undefined) processes[Number(number) - 1] = { url, pid: Number(pid) }
+  })
+  const started = poll(Effect.sync(() => lines.filter((line) => line.includes("crash it")).length), (n) => n >= count)
+  yield* started
+  return { lines, processes, stop, provider: lines[0]!.split(" ").at(-1)! }
+})
+
+type Example = Effect.Success<ReturnType<typeof startExample>>
+
+interface OrderItem {
+  readonly id: string
+  readonly seats: ReadonlyArray<number>
+  readonly status: string
+}
+
+/** A user's clients. Each request goes to a random process. Only a lost connection is retried, so a timeout fails the test. */
+const connect = Effect.fnUntraced(function*({ processes }: Example, user: string) {
+  const httpClient = HttpClient.mapRequestEffect(
+    yield* HttpClient.HttpClient,
+    (request) =>
+      Effect.map(
+        Random.nextIntBetween(0, processes.length - 1),
+        (index) =>
+          request.pipe(HttpClientRequest.prependUrl(processes[index]!.url), HttpClientRequest.setUrlParam("user", user))
+      )
+  )
+  const retry = <A, E extends { readonly _tag: string }>(request: Effect.Effect<A, E>) =>
+    Effect.retry(request, {
+      while: (error: any) => error._tag === "HttpClientError" && error.reason._tag !== "StatusCodeError",
+      schedule: Schedule.jittered(Schedule.spaced("500 millis"))
+    }).pipe(DgenProxy.withIdempotencyKey(randomUUID()))
+  const { shows } = yield* HttpApiClient.makeWith(Api, { httpClient })
+  const orders = retry(Effect.flatMap(HttpClient.filterStatusOk(httpClient).get("/orders"), ({ json }) => json))
+  return { shows, retry, orders: orders as Effect.Effect<any, unknown> as Effect.Effect<Array<OrderItem>, unknown> }
+})
+
+const partyAt = (block: number) => Array.from({ length: PARTY }, (_, index) => block * PARTY + index + 1)
+
+/**
+ * Tries until the buyer has paid for a block of seats. One in ten buyers abandons the first hold, and another one in ten
+ * begins with a stolen card. The show therefore sells out only if those seats are released.
+ */
+const buy = Effect.fnUntraced(function*(example: Example, buyer: number, freeBlocks: () => Array<number>) {
+  const { orders, retry, shows } = yield* connect(example, `buyer${buyer}`)
+  let holds = 0
+  const attempt = Effect.gen(function*() {
+    const blocks = yield* poll(Effect.sync(freeBlocks), (blocks) => blocks.length > 0)
+    const seats = partyAt(blocks[yield* Random.nextIntBetween(0, blocks.length - 1)]!)
+    const id = yield* retry(shows.Hold({ params, payload: { seats } }))
+    const isFirst = holds++ === 0
+    if (isFirst && buyer % 10 === 0) return undefined
+    yield* retry(shows.Buy({ params, payload: { id, card: isFirst && buyer % 10 === 1 ? "stolen" : "good" } }))
+    const order = Effect.map(Effect.delay(orders, "1 second"), (all) => all.find((order) => order.id === id)!)
+    return yield* poll(order, ({ status }) => status !== "paying")
+  }).pipe(
+    Effect.catchIf((error: any) => error._tag === "SeatTaken" || error._tag === "NotHeld", () => Effect.undefined)
+  )
+  return (yield* poll(attempt, (order) => order?.status === "paid"))!
+})
+
+const sellOut = Effect.fnUntraced(function*(store: string, count: number) {
+  const example = yield* startExample(store, count, "12 seconds")
+  // The buyers share the live map of the first one.
+  const { shows } = yield* connect(example, "buyer0")
+  let map: Effect.Success<ReturnType<typeof shows.map<"decoded-only">>> = []
+  yield* Stream.unwrap(shows.mapChanges({ params })).pipe(
+    Stream.runForEach((value) => Effect.sync(() => map = value ?? [])),
+    Effect.ignore,
+    Effect.repeat(Schedule.spaced("200 millis")),
+    Effect.forkScoped
+  )
+  const blocks = Array.from({ length: BUYERS }, (_, block) => block)
+  const freeBlocks = () => {
+    const taken = new Set(map.map(({ seats }) => seats[0]))
+    return blocks.filter((block) => !taken.has(block * PARTY + 1))
+  }
+
+  // The buyers trigger the kills, so each one falls into the sale on any machine. Every process is killed once, and one of
+  // them hosts the show.
+  const killAt = example.processes.map((_, index) => 1 + index * 60)
+  let served = 0
+  const orders = yield* Effect.forEach(
+    blocks,
+    (buyer) =>
+      Effect.tap(buy(example, buyer, freeBlocks), () =>
+        Effect.sync(() => {
+          const victim = example.processes[killAt.indexOf(++served)]
+          if (victim !== undefined) process.kill(victim.pid, "SIGKILL")
+        })),
+    { concurrency: "unbounded" }
+  )
+
+  const sold = orders.flatMap(({ seats }) => seats).sort((a, b) => a - b)
+  assert.deepStrictEqual(sold, blocks.flatMap(partyAt), "each seat is sold once")
+  const charged = yield* Effect.flatMap(HttpClient.get(`${example.provider}/charged`), ({ json }) => json)
+  assert.sameMembers(
+    charged as Array<string>,
+    orders.map(({ id }) => `hamlet/${id}`),
+    "exactly the buyers with seats are charged"
+  )
+  yield* poll(Effect.sync(() => map), (map) => map.filter(({ status }) => status === "sold").length === BUYERS)
+  assert.deepStrictEqual(map.filter(({ mine }) => mine).map(({ seats }) => seats), [orders[0]!.seats])
+
+  const linesWith = (text: string) => example.lines.filter((line) => line.includes(text))
+  yield* poll(Effect.sync(() => linesWith("crash it").length), (started) => started >= 2 * count)
+  yield* example.stop
+  const ends = linesWith(" ended with ").map((line) => line.split(" ").at(-1))
+  assert.deepStrictEqual(ends, [...killAt.map(() => "SIGKILL"), ...killAt.map(() => "0")], example.lines.join("\n"))
+})
+
+const server = await startServer()
+afterAll(() => server.stop())
+
+describe("the tickets example", () => {
+  for (
+    const [title, store, count] of [
+      ["in one process on SQLite", path.join(temporaryFolder(), "tickets.db"), 1],
+      ["in three processes on PostgreSQL", server.url, 3]
+    ] as const
+  ) {
+    it.live(
+      `the tickets example sells each seat once ${title} while processes are killed (seed ${SEED})`,
+      () => sellOut(store, count).pipe(Effect.scoped, Random.withSeed(SEED), Effect.provide(FetchHttpClient.layer)),
+      400_000
+    )
+  }
+
+  browserTest(
+    "the page of the tickets example marks only the user's own seats, and lists the orders",
+    Effect.gen(function*() {
+      const { processes } = yield* startExample(path.join(temporaryFolder(), "tickets.db"), 1, "1 hour")
+      const [ada, bob] = [(yield* newPage).page, (yield* newPage).page]
+      yield* browse(async () => {
+        await Promise.all([ada.goto(`${processes[0]!.url}/?user=ada`), bob.goto(`${processes[0]!.url}/?user=bob`)])
+        await ada.getByTitle("Seat 7", { exact: true }).click()
+        await ada.getByText("hold: done").waitFor()
+        await ada.locator(".held.mine").waitFor()
+        await ada.getByRole("button", { name: "Buy" }).click()
+        await ada.getByText("Seat 7: paid").waitFor()
+        await bob.locator(`.sold[title="Seat 7"]`).waitFor()
+        assert.strictEqual(await bob.locator(".mine, li").count(), 0)
+      })
+    })
+  )
+
+  it.effect("the tickets example releases a hold that expires, and cancels a payment whose webhook never comes", () => {
+    const requests: Array<string> = []
+    const provider = HttpClient.make((request) =>
+      Effect.sync(() => (requests.push(request.url), HttpClientResponse.fromWeb(request, new Response())))
+    )
+    const pass = (duration: `${number} ${"seconds" | "minutes"}`) =>
+      Effect.all([DgenTest.awaitIdle(), TestClock.adjust(duration), DgenTest.awaitIdle()])
+    return Effect.gen(function*() {
+      const hamlet = yield* Show.client({ tuid: ["hamlet"] })
+      const refusal = <A>(call: Effect.Effect<A, { _tag: string }>) => Effect.map(Effect.flip(call), ({ _tag }) => _tag)
+      const expired = yield* hamlet.call("Hold", { user: "ada", seats: [1, 2] })
+      assert.strictEqual(yield* refusal(hamlet.call("Hold", { user: "bob", seats: [2, 3] })), "SeatTaken")
+      assert.strictEqual(yield* refusal(hamlet.call("Buy", { user: "bob", id: expired, card: "good" })), "NotHeld")
+      yield* pass("30 seconds")
+      assert.strictEqual(yield* refusal(hamlet.call("Buy", { user: "ada", id: expired, card: "good" })), "NotHeld")
+
+      const id = yield* hamlet.call("Hold", { user: "bob", seats: [2, 3] })
+      yield* hamlet.call("Buy", { user: "bob", id, card: "good" })
+      yield* pass("9 minutes")
+      assert.deepStrictEqual(yield* hamlet.state, [{ id, user: "bob", seats: [2, 3], status: "paying" }])
+      yield* pass("1 minutes")
+      assert.deepStrictEqual(requests, ["http://provider/charge", "http://provider/cancel"])
+      assert.deepStrictEqual(yield* hamlet.state, [])
+      const orders = yield* Tenant.transact(Order.statesTx([["ada", "hamlet", expired], ["bob", "hamlet", id]]))
+      assert.deepStrictEqual(orders, [undefined, { seats: [2, 3], status: "failed" }])
+    }).pipe(Effect.provide(
+      Layer.merge(Show.layerHost(show), CheckoutWorker).pipe(
+        Layer.provide([DgenWorkflow.layer(), Layer.succeed(HttpClient.HttpClient, provider)]),
+        Layer.provideMerge(DgenTest.layer()),
+        Layer.provide(ConfigProvider.layer(ConfigProvider.fromUnknown({ PROVIDER_URL: "http://provider" })))
+      )
+    ))
+  })
+})

@@ -1,0 +1,680 @@
+/** Tests the dashboard's views, admin operations, accessibility and security in a real browser. */
+import { assert, describe } from "@effect/vitest"
+import axe from "axe-core"
+import { Deferred, Effect, Layer, Schedule, Schema } from "effect"
+import { Admin, Jobs, Tenant } from "effect-dgen"
+import * as http from "node:http"
+import type { AddressInfo } from "node:net"
+import type { Page } from "playwright-core"
+import { browse, browserTest, changeRoute, newIsolatedPage, newPage, openPage, useBrowser } from "./browser.ts"
+import { orderRoute, seedIncident } from "./incident.ts"
+import {
+  Cart,
+  cartHostLayer,
+  cast,
+  httpRequest,
+  Letters,
+  MUTATION_HEADERS,
+  paymentGateway,
+  seedJobs,
+  seedStuckCarts,
+  serve,
+  tuidParam,
+  until,
+  XSS_PAYLOAD
+} from "./support.ts"
+
+useBrowser()
+
+const cartSummary = (n: number) =>
+  Effect.map(Tenant.transact(Admin.servers.list({ prefix: ["cart", n] })), ({ items }) => items[0])
+
+/** Creates a cart with a dead letter, a locked cart, and a pending, a finished and a dead job. */
+const seedShop = (note?: string) =>
+  Effect.gen(function*() {
+    yield* seedStuckCarts(note)
+    yield* seedJobs(note)
+    yield* until(cartSummary(1), (row) => row?.deadLetters === 1)
+    yield* until(cartSummary(2), (row) => row?.lock !== undefined && row.queueLength === 2)
+  })
+
+/** Routes of the dashboard's views, for the data that `seedShop` creates. */
+const VIEWS = [
+  "overview",
+  "servers",
+  `server?definition=Cart&tuid=${tuidParam("cart", 1)}`,
+  `server?definition=Cart&tuid=${tuidParam("cart", 2)}`,
+  `jobs?type=${encodeURIComponent("\"letters\"")}`,
+  "schedules",
+  "job?type=%22letters%22&id=%22dies%22",
+  "projections",
+  "indexes",
+  "processes",
+  "search?text=cart"
+]
+
+/** Also the views for the data that `seedIncident` creates. */
+const ALL_VIEWS = [...VIEWS, ...["poisoned", "blocked", "locked"].map(orderRoute)]
+
+const button = (page: Page, name: string | RegExp) => page.getByRole("button", { name })
+
+/** Evaluates an expression in the page. The expression is a string because the tests are compiled without DOM types. */
+const inPage = <A>(page: Page, expression: string) => page.evaluate(expression) as Promise<A>
+
+/** Clicks a button in the open dialog. */
+const clickDialogButton = (page: Page, name: string) =>
+  page.getByRole("dialog").getByRole("button", { name, exact: true }).click()
+
+describe("the dashboard in a browser", () => {
+  browserTest(
+    "the page shows servers, dead letters and dead jobs without console output or requests to other origins",
+    Effect.gen(function*() {
+      yield* seedShop()
+      const { requestedUrls, navigate, origin, page, consoleMessages } = yield* openPage()
+      yield* browse(async () => {
+        const attentionList = page.getByRole("region", { name: "Problems" })
+        await attentionList.getByText("dead letters", { exact: true }).waitFor()
+        await attentionList.getByRole("link", { name: "[\"cart\",1]" }).click()
+        await page.getByRole("heading", { level: 1, name: "[\"cart\",1]" }).waitFor()
+        await page.getByText("the gateway refused first").first().waitFor({ state: "attached" })
+        assert.strictEqual(await page.title(), "[\"cart\",1] · effect-dgen")
+      })
+      for (const view of VIEWS) yield* navigate(view)
+      yield* navigate(`jobs?type=${encodeURIComponent("\"letters\"")}&state=dead`)
+      yield* browse(() => page.getByRole("cell", { name: "dead", exact: true }).waitFor())
+      assert.deepStrictEqual(consoleMessages, [])
+      assert.deepStrictEqual(requestedUrls.filter((url) => !url.startsWith(`${origin}/`)), [])
+    })
+  )
+
+  browserTest(
+    "the server list paginates 100,000 servers and finds a server by its tuid",
+    Effect.gen(function*() {
+      const serverCount = 100_000
+      const batchSize = 2_000
+      for (let from = 0; from < serverCount; from += batchSize) {
+        yield* Tenant.transact(
+          Effect.forEach(
+            Array.from({ length: batchSize }, (_, n) => from + n),
+            (n) => Cart.castTx("Add", { note: "n" }, { tuid: ["cart", n] }),
+            { discard: true }
+          )
+        )
+      }
+      const { page } = yield* openPage()
+      yield* browse(async () => {
+        await page.getByRole("link", { name: "Servers", exact: true }).first().click()
+        const seen: Array<string> = []
+        for (let pages = 0; pages < 5; pages++) {
+          await page.getByRole("link", { name: `["cart",${pages * 50}]`, exact: true }).waitFor()
+          seen.push(...await page.locator("tbody th").allInnerTexts())
+          await page.getByRole("link", { name: "Next page" }).click()
+        }
+        assert.deepStrictEqual(seen, Array.from({ length: 250 }, (_, n) => `["cart",${n}]`))
+        await page.goBack()
+        await page.getByRole("link", { name: "[\"cart\",249]" }).waitFor()
+
+        await page.getByRole("searchbox", { name: "Tuid prefix" }).fill("[\"cart\", 99999")
+        await button(page, "Search").click()
+        await page.getByRole("link", { name: "[\"cart\",99999]" }).waitFor()
+        assert.strictEqual(await page.locator("tbody tr").count(), 1)
+        await page.getByRole("searchbox", { name: "Tuid prefix" }).fill("")
+        await button(page, "Search").click()
+        await page.getByLabel("Definition").selectOption("Cart")
+        await page.waitForURL(/definition=Cart/)
+        await page.getByRole("link", { name: "[\"cart\",0]" }).waitFor()
+      })
+    })
+  )
+
+  browserTest(
+    "a server's queue and dead letters paginate by keyboard and stay on their page after a refresh",
+    Effect.gen(function*() {
+      const count = 60
+      yield* Layer.build(cartHostLayer)
+      paymentGateway.isUp = false
+      for (let n = 0; n < count; n++) yield* cast("Pay", `dead ${n}`)
+      yield* until(cartSummary(1), (row) => row?.deadLetters === count)
+      yield* cast("Check", "the lock")
+      for (let n = 0; n < count; n++) yield* cast("Add", `waits ${n}`)
+      yield* until(cartSummary(1), (row) => row?.queueLength === count + 1)
+      const { navigate, page } = yield* openPage()
+      yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`)
+      const list = (name: string) => page.getByRole("region", { name, exact: true })
+      yield* browse(async () => {
+        for (
+          const [name, listName, text] of [["Queue", "queue", "waits"], [
+            "Dead letters",
+            "dead letters",
+            "dead"
+          ]] as const
+        ) {
+          const pages = page.getByRole("navigation", { name: `Pages of the ${listName}` })
+          const waitForMessage = (n: number) =>
+            list(name).getByText(`"${text} ${n}"`).first().waitFor({ state: "attached" })
+          await waitForMessage(0)
+          for (const first of [25, 50]) {
+            await pages.getByRole("link", { name: "Next page" }).focus()
+            await page.keyboard.press("Enter")
+            await waitForMessage(first)
+            assert.strictEqual(await inPage(page, "document.activeElement.querySelector('h2').textContent"), name)
+          }
+          assert.strictEqual(await pages.getByRole("link", { name: "Next page" }).count(), 0)
+          assert.strictEqual(await list(name).getByText(`"${text} 0"`).count(), 0)
+        }
+        // The queue stays on its last page after the dead letters are paged and after a refresh.
+        await list("Queue").getByText("\"waits 59\"").first().waitFor({ state: "attached" })
+      })
+      // Only a refresh can show this message, and only on the last page.
+      yield* cast("Add", "waits 60")
+      yield* browse(async () => {
+        await list("Queue").getByText("\"waits 60\"").first().waitFor({ state: "attached" })
+        await page.getByRole("navigation", { name: "Pages of the queue" }).getByRole("link", { name: "First page" })
+          .click()
+        await list("Queue").getByText("\"waits 0\"").first().waitFor({ state: "attached" })
+        await list("Dead letters").getByText("\"dead 59\"").first().waitFor({ state: "attached" })
+      })
+    })
+  )
+
+  browserTest(
+    "the page requeues a dead letter only after confirmation",
+    Effect.gen(function*() {
+      yield* seedShop()
+      const { navigate, page } = yield* openPage()
+      yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`)
+      yield* browse(async () => {
+        await button(page, "Requeue Pay").click()
+        await page.getByRole("dialog").getByText("Requeue this dead letter?").waitFor()
+        await clickDialogButton(page, "Cancel")
+        await page.getByRole("dialog").waitFor({ state: "detached" })
+      })
+      assert.strictEqual((yield* cartSummary(1))?.deadLetters, 1)
+      paymentGateway.isUp = true
+      yield* browse(async () => {
+        await button(page, "Requeue Pay").click()
+        await clickDialogButton(page, "Requeue")
+        await page.getByText("Requeued a dead letter of Cart [\"cart\",1].").waitFor()
+        await page.getByText("No dead letters.").waitFor()
+      })
+      yield* until(cartSummary(1), (row) => row?.deadLetters === 0 && row.queueLength === 0 && row.hasState)
+    })
+  )
+
+  browserTest(
+    "unlocking a server from the page requeues its locked message",
+    Effect.gen(function*() {
+      yield* seedShop()
+      const { navigate, page } = yield* openPage()
+      const since = (yield* cartSummary(2))!.lock!.acquiredAt
+      yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 2)}`)
+      yield* browse(async () => {
+        await page.getByText("locked message", { exact: true }).waitFor()
+        await button(page, "Unlock").click()
+        await clickDialogButton(page, "Unlock")
+        await page.getByText("Unlocked Cart [\"cart\",2].").waitFor()
+      })
+      // The host handles the message again, which takes a new lock.
+      yield* until(cartSummary(2), (row) => row?.lock === undefined || row.lock.acquiredAt > since)
+    })
+  )
+
+  browserTest(
+    "the page kills a server only after confirmation",
+    Effect.gen(function*() {
+      yield* seedShop()
+      const { navigate, page } = yield* openPage()
+      yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 2)}`)
+      yield* browse(async () => {
+        await button(page, "Kill").click()
+        await page.getByRole("dialog").getByText("2 queued messages").waitFor()
+        await page.keyboard.press("Escape")
+        await page.getByRole("dialog").waitFor({ state: "detached" })
+        await page.getByText("locked message", { exact: true }).waitFor()
+      })
+      assert.isTrue((yield* cartSummary(2))?.hasState)
+      yield* browse(async () => {
+        await button(page, "Kill").click()
+        await clickDialogButton(page, "Kill")
+        await page.getByText("Killed Cart [\"cart\",2].").waitFor()
+        await page.getByText("there is no server Cart [\"cart\",2]").waitFor()
+      })
+      assert.isUndefined(yield* cartSummary(2))
+    })
+  )
+
+  browserTest(
+    "the cast form sends a hand-written message and disables its button for invalid JSON",
+    Effect.gen(function*() {
+      yield* seedShop()
+      const { navigate, page } = yield* openPage()
+      yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`)
+      yield* browse(async () => {
+        await button(page, "Cast").click()
+        await page.getByRole("combobox", { name: "Message" }).selectOption("Add")
+        await page.getByRole("textbox").fill("{ \"note\": ")
+        assert.isTrue(await page.getByRole("dialog").getByRole("button", { name: "Cast" }).isDisabled())
+        await page.getByRole("textbox").fill("{ \"note\": \"by hand\" }")
+        await clickDialogButton(page, "Cast")
+        await page.getByText("Cast Add to Cart [\"cart\",1].").waitFor()
+        await page.getByRole("region", { name: "State", exact: true }).getByText("by hand").first().waitFor()
+      })
+    })
+  )
+
+  browserTest(
+    "the page requeues and removes jobs, and pauses and resumes a job type",
+    Effect.gen(function*() {
+      yield* seedShop()
+      const { navigate, page } = yield* openPage()
+      yield* navigate(`jobs?type=${encodeURIComponent("\"letters\"")}`)
+      yield* browse(async () => {
+        await button(page, "Requeue \"dies\"").click()
+        await clickDialogButton(page, "Requeue")
+        await page.getByText("Requeued the job \"dies\".").waitFor()
+        await button(page, "Remove \"ends\"").click()
+        await clickDialogButton(page, "Remove")
+        await page.getByText("Removed the job \"ends\".").waitFor()
+        await button(page, /^Pause/).click()
+        await clickDialogButton(page, "Pause")
+        await page.getByRole("cell", { name: "paused" }).waitFor()
+      })
+      const counts = yield* Tenant.transact(Letters.counts)
+      assert.deepStrictEqual({ ...counts }, { pending: 2, running: 0, finished: 0, dead: 0 })
+      assert.isTrue(yield* Tenant.transact(Letters.isPaused))
+      yield* browse(async () => {
+        await button(page, /^Resume/).click()
+        await clickDialogButton(page, "Resume")
+        await page.getByRole("cell", { name: "active" }).waitFor()
+      })
+      assert.isFalse(yield* Tenant.transact(Letters.isPaused))
+    })
+  )
+
+  browserTest(
+    "the page lists, pauses, resumes and resets a schedule",
+    Effect.gen(function*() {
+      yield* Layer.build(Letters.layerCron("daily", { cron: "0 3 * * *", data: () => ({ text: "daily" }) }))
+      const { navigate, page } = yield* openPage()
+      yield* navigate("schedules")
+      yield* browse(async () => {
+        await button(page, "Pause daily").click()
+        await clickDialogButton(page, "Pause")
+        await page.getByText("Paused the schedule daily.").waitFor()
+        await button(page, "Resume daily").click()
+        await clickDialogButton(page, "Resume")
+        await button(page, "Reset daily").click()
+        await clickDialogButton(page, "Reset")
+        await page.getByText("Reset the schedule daily.").waitFor()
+      })
+    })
+  )
+
+  browserTest(
+    "the page refreshes automatically and sends no requests while it is hidden",
+    Effect.gen(function*() {
+      yield* cast("Add", "one", ["cart", 7])
+      const { navigate, page } = yield* openPage({}, newIsolatedPage)
+      yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 7)}`)
+      const waitForQueueLength = (count: number) =>
+        browse(() =>
+          page.locator(".fact", { hasText: "Queued messages" }).getByText(String(count), { exact: true }).waitFor()
+        )
+      yield* waitForQueueLength(1)
+      yield* cast("Add", "two", ["cart", 7])
+      yield* waitForQueueLength(2)
+      yield* Layer.build(cartHostLayer)
+      yield* waitForQueueLength(0)
+
+      yield* browse(async () => {
+        await page.clock.install()
+        // The count restarts in the same task as the event, so that it includes a request that the event causes.
+        const hide = (hidden: boolean) =>
+          inPage(
+            page,
+            `window.sent = 0
+            Object.defineProperty(document, "hidden", { value: ${hidden}, configurable: true })
+            document.dispatchEvent(new Event("visibilitychange"))`
+          )
+        // The page counts its own requests, because the browser can report an earlier request late.
+        await inPage(
+          page,
+          `{ const send = fetch; window.fetch = (...args) => (window.sent++, send(...args)) }`
+        )
+        await hide(true)
+        await page.clock.fastForward("10:00")
+        assert.strictEqual(await inPage(page, "window.sent"), 0)
+        const again = page.waitForRequest(/api\/server/)
+        await hide(false)
+        await again
+      })
+    })
+  )
+
+  browserTest(
+    "the page is usable in a window 360 pixels wide",
+    Effect.gen(function*() {
+      yield* Effect.andThen(seedShop(), seedIncident)
+      const { navigate, page } = yield* openPage()
+      yield* browse(() => page.setViewportSize({ width: 360, height: 740 }))
+      for (const view of ALL_VIEWS) {
+        yield* navigate(view)
+        const width = yield* browse(() => inPage<number>(page, "document.documentElement.scrollWidth"))
+        assert.isAtMost(width, 360, view)
+      }
+      yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`)
+      yield* browse(async () => {
+        await button(page, "Remove Pay").click()
+        await clickDialogButton(page, "Remove")
+        await page.getByText("Removed a dead letter").waitFor()
+      })
+    })
+  )
+
+  browserTest(
+    "the page is usable with only a keyboard",
+    Effect.gen(function*() {
+      yield* seedShop()
+      const { page } = yield* openPage()
+      const focused = () =>
+        inPage<string>(
+          page,
+          "document.activeElement?.getAttribute(\"aria-label\") ?? document.activeElement?.textContent ?? \"\""
+        )
+      const tabTo = async (wanted: string) => {
+        for (let tabs = 0; tabs < 60; tabs++) {
+          await page.keyboard.press("Tab")
+          if ((await focused()).startsWith(wanted)) return
+        }
+        assert.fail(`pressing Tab never focused ${wanted}`)
+      }
+      yield* browse(async () => {
+        await page.getByRole("link", { name: "[\"cart\",1]" }).waitFor()
+        await page.keyboard.press("Tab")
+        assert.strictEqual(await focused(), "Skip to content")
+        await page.keyboard.press("Enter")
+        await tabTo("Cart [\"cart\",1]")
+        await page.keyboard.press("Enter")
+        await page.getByRole("heading", { level: 1, name: "[\"cart\",1]" }).waitFor()
+        await button(page, "Requeue Pay").waitFor()
+        await tabTo("Remove Pay")
+        await page.keyboard.press("Enter")
+        await page.getByRole("dialog").waitFor()
+        // The dialog focuses Cancel first and traps the focus.
+        assert.strictEqual(await focused(), "Cancel")
+        await page.keyboard.press("Tab")
+        assert.strictEqual(await focused(), "Remove")
+        await page.keyboard.press("Escape")
+        await page.getByRole("dialog").waitFor({ state: "detached" })
+        assert.strictEqual(await focused(), "Remove Pay")
+        await page.keyboard.press("Enter")
+        await page.getByRole("dialog").waitFor()
+        await page.keyboard.press("Tab")
+        await page.keyboard.press("Enter")
+        await page.getByText("Removed a dead letter").waitFor()
+      })
+      // The server had no state, so it no longer exists once its dead letter is removed.
+      assert.isUndefined(yield* cartSummary(1))
+    })
+  )
+
+  browserTest(
+    "a new view does not take the focus from a field that the user selects as soon as the view appears",
+    Effect.gen(function*() {
+      const { page } = yield* openPage()
+      for (const [route, text] of [["servers", "No servers."], ["projections", "No projections."]] as const) {
+        yield* browse(async () => {
+          await inPage(page, `${changeRoute(route)}.then(() => document.querySelector(".find input").focus())`)
+          await page.getByText(text).waitFor()
+          assert.strictEqual(await inPage(page, "document.activeElement.type"), "search")
+        })
+      }
+    })
+  )
+
+  browserTest(
+    "the page has no axe violations in light and dark mode, or in wide and narrow windows",
+    Effect.gen(function*() {
+      yield* Effect.andThen(seedShop(), seedIncident)
+      const { navigate, page } = yield* openPage()
+      const check = (label: string) =>
+        browse(async () => {
+          await page.evaluate(axe.source)
+          const { violations } = await inPage<axe.AxeResults>(page, "axe.run()")
+          const found = violations.map(({ help, nodes }) => `${help}: ${nodes.map(({ html }) => html).join(" ")}`)
+          assert.deepStrictEqual(found, [], label)
+        })
+      for (const colorScheme of ["light", "dark"] as const) {
+        yield* browse(() => page.emulateMedia({ colorScheme, reducedMotion: "reduce" }))
+        // The narrow views below are checked in dark mode.
+        for (const view of colorScheme === "light" ? ALL_VIEWS : ["overview"]) {
+          yield* navigate(view)
+          yield* check(`${view}, ${colorScheme}`)
+        }
+        yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`)
+        yield* browse(() => button(page, "Kill").click())
+        yield* check(`confirmation dialog, ${colorScheme}`)
+        yield* browse(() => page.keyboard.press("Escape"))
+        yield* browse(() => button(page, "Cast").click())
+        yield* check(`cast form, ${colorScheme}`)
+        yield* browse(() => page.keyboard.press("Escape"))
+      }
+      yield* browse(() => page.setViewportSize({ width: 360, height: 740 }))
+      for (const view of ALL_VIEWS) {
+        yield* navigate(view)
+        yield* check(`${view}, narrow`)
+      }
+    })
+  )
+
+  browserTest(
+    "the page renders stored HTML as text",
+    Effect.gen(function*() {
+      yield* Layer.build(cartHostLayer)
+      paymentGateway.isUp = false
+      const HostileJobs = Jobs.make(XSS_PAYLOAD, { data: Schema.Struct({ text: Schema.String }) })
+      yield* Tenant.transact(
+        Effect.andThen(HostileJobs.add(XSS_PAYLOAD, { text: XSS_PAYLOAD }), Letters.add("x", { text: XSS_PAYLOAD }))
+      )
+      yield* cast("Add", XSS_PAYLOAD, ["cart", XSS_PAYLOAD])
+      yield* cast("Pay", XSS_PAYLOAD, ["cart", XSS_PAYLOAD])
+      yield* cast("Check", XSS_PAYLOAD, ["cart", XSS_PAYLOAD])
+      yield* cast("Add", XSS_PAYLOAD, ["cart", XSS_PAYLOAD])
+      const { navigate, page, consoleMessages } = yield* openPage()
+      const assertNoInjection = browse(async () => {
+        // One evaluation opens all sections, because a refresh of the view can remove one between two evaluations.
+        await page.locator("details").evaluateAll((all) => all.forEach((details) => details.setAttribute("open", "")))
+        assert.isTrue(await inPage<boolean>(page, "window.injected === undefined"))
+        assert.strictEqual(await page.locator("#injected").count(), 0)
+        assert.strictEqual(await page.locator("main script, main img").count(), 0)
+      })
+      const tuid = JSON.stringify(["cart", XSS_PAYLOAD])
+      const type = JSON.stringify(XSS_PAYLOAD)
+      yield* until(
+        Effect.map(Tenant.transact(Admin.servers.list()), ({ items }) => items[0]),
+        (row) => row?.deadLetters === 1 && row.lock !== undefined
+      )
+      for (const view of ["overview", "servers", "jobs", "schedules", "processes", "search?text=cart"]) {
+        yield* navigate(view)
+        yield* assertNoInjection
+      }
+      yield* navigate(`server?definition=Cart&tuid=${encodeURIComponent(tuid)}`)
+      yield* browse(() => page.getByText("<img src=x onerror=").first().waitFor())
+      yield* assertNoInjection
+      yield* browse(async () => {
+        await button(page, "Kill").click()
+        await page.getByRole("dialog").getByText("<b id=").waitFor()
+      })
+      yield* assertNoInjection
+      yield* browse(async () => {
+        await page.keyboard.press("Escape")
+        await button(page, "Requeue Pay").click()
+        await clickDialogButton(page, "Requeue")
+        await page.getByRole("status").getByText("<script>").waitFor()
+      })
+      yield* assertNoInjection
+      yield* navigate(`jobs?type=${encodeURIComponent(type)}`)
+      yield* browse(() => page.getByText("{{constructor}}").first().waitFor())
+      yield* assertNoInjection
+      assert.deepStrictEqual(consoleMessages, [])
+    })
+  )
+
+  /** Serves `html` from another origin on this machine, and records the requests in `received`. */
+  const otherOrigin = (html: string, received: Array<http.IncomingMessage> = []) =>
+    Effect.acquireRelease(
+      Effect.promise(() =>
+        new Promise<http.Server>((resolve) => {
+          const server = http.createServer((request, response) => {
+            received.push(request)
+            response.setHeader("content-type", "text/html").end(html)
+          })
+          server.listen(0, "127.0.0.1", () => resolve(server))
+        })
+      ),
+      (server) => Effect.sync(() => server.close().closeAllConnections())
+    )
+
+  browserTest(
+    "a page on another origin can neither read data nor run a mutation",
+    Effect.gen(function*() {
+      yield* seedShop()
+      const { origin } = yield* openPage()
+      const body = JSON.stringify({ operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" })
+      const html = `<!doctype html><iframe name="frame" src="${origin}/"></iframe>
+<form method="post" enctype="text/plain" action="${origin}/api/mutate" target="frame"><input name='${
+        body.slice(0, -1)
+      },"x":"' value='"}'></form>`
+      const server = yield* otherOrigin(html)
+      const { page } = yield* newPage
+      const mutateStatus = yield* Deferred.make<number>()
+      const results = yield* browse(async () => {
+        await page.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}/`)
+        page.on("response", (response) => {
+          if (response.url().endsWith("/api/mutate")) {
+            Deferred.doneUnsafe(mutateStatus, Effect.succeed(response.status()))
+          }
+        })
+        const fetched = await page.evaluate(
+          async ([origin, body]) => {
+            const requestInits: ReadonlyArray<RequestInit> = [
+              { credentials: "include" },
+              { credentials: "include", mode: "no-cors" },
+              { method: "POST", credentials: "include", mode: "no-cors", body: body! },
+              {
+                method: "POST",
+                credentials: "include",
+                headers: { "content-type": "application/json", "x-effect-dgen": "dashboard" },
+                body: body!
+              }
+            ]
+            const seen: Array<string> = []
+            for (const init of requestInits) {
+              const path = init.method === "POST" ? "/api/mutate" : "/api/servers"
+              try {
+                seen.push(await (await fetch(origin + path, init)).text())
+              } catch {
+                seen.push("blocked")
+              }
+            }
+            return seen
+          },
+          [origin, body]
+        )
+        await inPage(page, "document.forms[0].submit()")
+        return fetched
+      })
+      assert.strictEqual(yield* Deferred.await(mutateStatus), 403)
+      assert.deepStrictEqual(results, ["blocked", "blocked", "blocked", "blocked"])
+      const framed = yield* Effect.retry(
+        // `content()` fails while the frame navigates to the response.
+        Effect.tryPromise(() => page.frame("frame")?.content() ?? Promise.resolve("")),
+        { schedule: Schedule.spaced("50 millis"), times: 100 }
+      )
+      assert.notInclude(framed, "effect-dgen")
+      assert.isTrue((yield* cartSummary(1))?.deadLetters === 1)
+    })
+  )
+
+  browserTest(
+    "the page shows no data for a wrong token, a used token or a different host name",
+    Effect.gen(function*() {
+      yield* seedShop()
+      const { origin, url } = yield* serve()
+      const { page } = yield* newPage
+      const open = (address: string) => browse(async () => (await page.goto(address))?.status())
+      const denied = browse(() => page.getByText("You are not authorized").waitFor())
+      const signedIn = browse(() => page.getByText("shop / live").waitFor())
+      yield* Effect.andThen(open(`${origin}/#token=wrong`), denied)
+      assert.strictEqual(yield* open(url.replace("127.0.0.1", "rebound.test")), 403)
+      // The rejected request did not consume the token, which also works when pasted into an open tab.
+      yield* Effect.andThen(open(origin), denied)
+      yield* Effect.andThen(open(url), signedIn)
+      assert.notInclude(page.url(), "token")
+      yield* browse(() => inPage(page, "localStorage.clear()"))
+      yield* open("about:blank")
+      yield* Effect.andThen(open(url), denied)
+    })
+  )
+
+  browserTest(
+    "another port on the same host receives no credentials from the browser, and the session survives reloads",
+    Effect.gen(function*() {
+      yield* seedShop()
+      const { navigate, origin, page, url } = yield* openPage()
+      yield* navigate("servers")
+      const received: Array<http.IncomingMessage> = []
+      const other = `http://127.0.0.1:${((yield* otherOrigin("", received)).address() as AddressInfo).port}/`
+      const stored = yield* browse(async () => {
+        await inPage(page, `location.href = ${JSON.stringify(other)}`)
+        await page.waitForURL(other)
+        await inPage(page, `document.cookie = "effect-dgen-session=tossed; max-age=5"`)
+        return await inPage(page, "JSON.stringify([document.referrer, localStorage, sessionStorage])")
+      })
+      assert.strictEqual(stored, JSON.stringify(["", {}, {}]))
+      assert.isNotEmpty(received)
+      const body = { operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" }
+      for (const request of received) {
+        const { host: _host, "sec-fetch-site": _site, ...headers } = request.headers as Record<string, string>
+        assert.strictEqual((yield* httpRequest(origin, "/api/servers", { headers })).status, 401)
+        const change = { method: "POST", body, headers: { ...headers, ...MUTATION_HEADERS } }
+        assert.strictEqual((yield* httpRequest(origin, "/api/mutate", change)).status, 401)
+      }
+      assert.isDefined(yield* cartSummary(1))
+
+      const tab = (yield* newPage).page
+      for (const load of [() => tab.goto(`${origin}/#/servers`), () => tab.reload(), () => tab.goto(url)]) {
+        yield* browse(() => load().then(() => tab.getByText("shop / live").waitFor()))
+      }
+    })
+  )
+
+  browserTest(
+    "with readOnly, the page has no mutation buttons and the HTTP server rejects a scripted mutation",
+    Effect.gen(function*() {
+      yield* Effect.andThen(seedShop(), seedIncident)
+      const { navigate, page } = yield* openPage({ readOnly: true })
+      for (const view of ALL_VIEWS) {
+        yield* navigate(view)
+        assert.strictEqual(yield* browse(() => page.locator("button", { hasText: "…" }).count()), 0, view)
+      }
+      yield* browse(() => page.getByText("read only").waitFor())
+      const status = yield* browse(() =>
+        page.evaluate(async () => {
+          const response = await fetch("api/mutate", {
+            method: "POST",
+            headers: {
+              "authorization": `Bearer ${(globalThis as any).localStorage.getItem("effect-dgen-session")}`,
+              "content-type": "application/json",
+              "x-effect-dgen": "dashboard"
+            },
+            body: JSON.stringify({ operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" })
+          })
+          return response.status
+        })
+      )
+      assert.strictEqual(status, 403)
+      assert.isDefined(yield* cartSummary(1))
+    })
+  )
+})
