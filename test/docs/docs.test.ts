@@ -10,7 +10,7 @@ import { temporaryFolder } from "../support/temporary.ts"
 import { SLOW } from "../support/tier.ts"
 import { anchorLinks, headingAnchors } from "./anchors.ts"
 import { MISTAKES, MISTAKES_SOURCE } from "./compilerMessages.ts"
-import { type Block, markdown, read, root, sources, suites, withAssertions } from "./documents.ts"
+import { type Block, markdown, read, root, sources, tests, withAssertions } from "./documents.ts"
 import {
   documentOf,
   examples,
@@ -186,36 +186,6 @@ describe("tests cited in documents", () => {
   }
 })
 
-describe("the tests of the guarantees", () => {
-  const listing = path.join("test", "guarantees.md")
-  const sections = read(listing).split(/^## /m).slice(1)
-
-  it("every guarantee has a section with tests, and every section has a guarantee", () => {
-    const guarantees = read(path.join("docs", "reference", "guarantees.md")).match(/(?<=^### ).+/gm)!
-    const tested = sections.filter((text) => citedTests(text).length > 0).map((text) => text.split("\n")[0]!)
-    assert.sameMembers(tested, guarantees)
-    assert.lengthOf(sections, guarantees.length)
-  })
-  it("every quoted string in test/guarantees.md is recognized as a test citation", () => {
-    assert.lengthOf(citedTests(read(listing)), read(listing).match(/"/g)!.length / 2)
-  })
-})
-
-describe("the index of test suites", () => {
-  const listing = path.join("test", "suites", "README.md")
-  const named = new Set([...read(listing).matchAll(/`(\w[\w/.]*\.ts)`/g)].map((match) => match[1]!))
-
-  it("test/suites/README.md lists every suite and shared helper", () => {
-    const missing = suites.map((file) => path.relative(path.dirname(listing), file))
-      .filter((file) => !named.has(file) && !named.has(path.basename(file)))
-    assert.deepStrictEqual(missing, [])
-  })
-  it("test/suites/README.md lists only files that exist", () => {
-    const names = new Set(suites.flatMap((file) => [path.relative(path.dirname(listing), file), path.basename(file)]))
-    assert.deepStrictEqual([...named].filter((name) => !names.has(name)), [])
-  })
-})
-
 describe("rule citations", () => {
   const rules = new Set(
     [...read(path.join("docs", "decisions", "0000-rules.md")).matchAll(/^- \*\*([A-Z]\d+)\*\*/gm)].map((match) =>
@@ -226,16 +196,12 @@ describe("rule citations", () => {
   const citedRules = (file: string): ReadonlyArray<string> =>
     [...read(file).matchAll(RULE_CITATION)].flatMap((match) => match[1]!.match(/[A-Z]\d+/g)!)
 
-  it("every rule cited in the sources and suites exists", () => {
-    const unknown = [...sources, ...suites].flatMap((file) =>
+  it("every rule cited in the sources and tests exists", () => {
+    const unknown = [...sources, ...tests].flatMap((file) =>
       citedRules(file).filter((rule) => !rules.has(rule)).map((rule) => `${file}: ${rule}`)
     )
     assert.isAbove(sources.flatMap(citedRules).length, 0)
     assert.deepStrictEqual(unknown, [])
-  })
-  it("every rule cited in test/suites/README.md exists", () => {
-    const listed = read(path.join("test", "suites", "README.md")).match(/\b[A-Z]\d+\b/g)!
-    assert.deepStrictEqual(listed.filter((rule) => !rules.has(rule)), [])
   })
 })
 

@@ -15,15 +15,16 @@ export interface Block {
 }
 
 const filesUnder = (folder: string, extension: string): ReadonlyArray<string> =>
-  fs.readdirSync(path.join(root, folder), { recursive: true, encoding: "utf8" })
-    .filter((name) => name.endsWith(extension))
-    .map((name) => path.join(folder, name))
+  fs.globSync(`${folder}/**/*${extension}`, { cwd: root, exclude: ["docs/site", "docs/api-report.md"] })
+    .map((file) => file.replaceAll(path.sep, "/"))
     .sort()
 
 export const sources = filesUnder("src", ".ts")
-export const suites = filesUnder(path.join("test", "suites"), ".ts")
+export const tests = filesUnder("test", ".ts")
 export const markdown = [
   ...fs.readdirSync(root).filter((name) => name.endsWith(".md")).sort(),
+  ".github/SECURITY.md",
+  "examples/README.md",
   ...["docs", "src", "test"].flatMap((folder) => filesUnder(folder, ".md"))
 ]
 
