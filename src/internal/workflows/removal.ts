@@ -8,7 +8,6 @@
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import * as Tuple from "../../Tuple.ts"
-import { nameToElement, queueJobType } from "../adapters/persistence/layout.ts"
 import * as Ranges from "../base/encoding/tuple/ranges.ts"
 import { allReads } from "../base/runtime/eager.ts"
 import { genericJobScope } from "../jobs/definition/model.ts"
@@ -16,6 +15,7 @@ import { eraseJob } from "../jobs/storage/removal.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import * as Executions from "./executions.ts"
 import * as Layout from "./layout.ts"
+import { nameToElement, queueJobType } from "./persistedQueueJobs.ts"
 
 /**
  * An execution was not removed, because it has not finished or a parent still needs its result. Nothing was changed.

@@ -97,8 +97,3 @@ export const validateSize = (bytes: number): string | undefined =>
   bytes > MAX_VALUE_BYTES
     ? `it has ${bytes} bytes, and the limit is ${MAX_VALUE_BYTES}. Split the value, or store it elsewhere`
     : undefined
-
-export const QUEUE_TYPE_PREFIX = "PersistedQueue"
-
-/** Returns the job type of a persisted queue. */
-export const queueJobType = (name: string): Tuple.Element => [QUEUE_TYPE_PREFIX, nameToElement(name)]

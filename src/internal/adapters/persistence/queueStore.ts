@@ -30,9 +30,10 @@ import type { Attempt } from "../../store/transaction/attempt.ts"
 import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { DURABLE_QUEUE_PREFIX, formatAddress, isFinished, readEntry, readState } from "../../workflows/layout.ts"
+import { nameToElement, QUEUE_TYPE_PREFIX, queueJobType } from "../../workflows/persistedQueueJobs.ts"
 import { readHasOffered, takenElements } from "../../workflows/queueElements.ts"
 import { CurrentFrame, type Run } from "../../workflows/run.ts"
-import { formatName, nameToElement, QUEUE_TYPE_PREFIX, queueJobType } from "./layout.ts"
+import { formatName } from "./layout.ts"
 import { QueueConsumer } from "./queueConsumer.ts"
 
 type Store = PersistedQueueStore["Service"]

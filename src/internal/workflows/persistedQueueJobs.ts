@@ -1,0 +1,23 @@
+/**
+ * Names the jobs that hold the elements of Effect's persisted queues, on which a workflow's `DurableQueue` is built.
+ *
+ * Effect accepts any string as a name or an id, but a store key is short and must be valid UTF-8. Any other string is
+ * therefore replaced by its digest.
+ */
+import { hash } from "node:crypto"
+import type * as Tuple from "../../Tuple.ts"
+
+/** Maximum number of UTF-16 code units of a name that a store key contains. */
+const MAX_NAME_LENGTH = 256
+
+export const QUEUE_TYPE_PREFIX = "PersistedQueue"
+
+/** Hashes the code units of a string, so that strings with different lone surrogates have different digests. */
+const digestOf = (text: string): Uint8Array => new Uint8Array(hash("sha256", Buffer.from(text, "utf16le"), "buffer"))
+
+/** Returns a tuple element that identifies a name. It is the name itself if that fits in a key. */
+export const nameToElement = (name: string): string | Uint8Array =>
+  name.length <= MAX_NAME_LENGTH && name.isWellFormed() ? name : digestOf(name)
+
+/** Returns the job type of a persisted queue. */
+export const queueJobType = (name: string): Tuple.Element => [QUEUE_TYPE_PREFIX, nameToElement(name)]
