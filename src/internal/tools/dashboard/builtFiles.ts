@@ -1,5 +1,5 @@
 /**
- * Reads the dashboard's built page when the library runs from source. In the package, `scripts/build.mjs` replaces this
+ * Reads the dashboard's built page when the library runs from source. In the package, `scripts/package/build.mjs` replaces this
  * module with one that contains the files.
  */
 import * as fs from "node:fs"

@@ -4,7 +4,7 @@
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs"
 import { join, posix } from "node:path"
 import { build } from "rolldown"
-import { build as buildDashboard } from "./dashboard.mjs"
+import { build as buildDashboard } from "../dashboard.mjs"
 
 const { bin, exports } = JSON.parse(readFileSync("package.json", "utf8"))
 const toModule = (file) => file.replace(/^\.\/dist\/|\.js$/g, "")

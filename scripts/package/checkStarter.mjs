@@ -9,8 +9,8 @@ import { readdirSync } from "node:fs"
 import { basename, join } from "node:path"
 import { createInterface } from "node:readline"
 import { fileURLToPath } from "node:url"
-import { freePort, startServer } from "../test/backend/postgres/throwawayServer.ts"
-import { folder, install, pack, run } from "./packed.mjs"
+import { freePort, startServer } from "../../test/backend/postgres/throwawayServer.ts"
+import { folder, install, pack, run } from "./tarball.mjs"
 
 const TIMEOUT_MILLIS = 60_000
 

@@ -3,10 +3,10 @@
 import { spawnSync } from "node:child_process"
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs"
 import { join } from "node:path"
-import { checkBundles, checkCosts } from "./bundleCheck.mjs"
-import { checkContents } from "./contentsCheck.mjs"
-import { folder, install, pack, run } from "./packed.mjs"
-import { checkStarter } from "./starterCheck.mjs"
+import { checkBundles, checkCosts } from "./checkBundles.mjs"
+import { checkContents } from "./checkContents.mjs"
+import { checkStarter } from "./checkStarter.mjs"
+import { folder, install, pack, run } from "./tarball.mjs"
 
 const tarball = pack()
 run("publint", "publint", [tarball, "--strict"])

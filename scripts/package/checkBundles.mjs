@@ -5,8 +5,8 @@ import assert from "node:assert/strict"
 import { mkdtempSync, readFileSync, writeFileSync } from "node:fs"
 import { join } from "node:path"
 import * as rolldown from "rolldown"
-import { startServer } from "../test/backend/postgres/throwawayServer.ts"
-import { folder, install, run } from "./packed.mjs"
+import { startServer } from "../../test/backend/postgres/throwawayServer.ts"
+import { folder, install, run } from "./tarball.mjs"
 
 const manifest = JSON.parse(readFileSync("package.json", "utf8"))
 

@@ -1,7 +1,7 @@
 // Checks that the installed package has what a user needs and nothing else, and that its documents have no broken link.
 import { existsSync, globSync, readFileSync, statSync } from "node:fs"
 import { join, posix } from "node:path"
-import { anchorLinks, headingAnchors } from "../test/docs/anchors.ts"
+import { anchorLinks, headingAnchors } from "../../test/docs/anchors.ts"
 
 const ALLOWED = [
   /^(?:package\.json|LICENSE|llms\.txt|(?:README|AGENTS|CHANGELOG|SECURITY)\.md)$/,

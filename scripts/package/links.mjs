@@ -2,8 +2,8 @@
 // links lead to the release's tag on GitHub. Each direction is a replacement of text, so neither can lose an edit, and
 // `--restore` also cleans up after an interrupted `npm pack`.
 //
-//   node scripts/packageLinks.mjs             before packing
-//   node scripts/packageLinks.mjs --restore   after packing
+//   node scripts/package/links.mjs             before packing
+//   node scripts/package/links.mjs --restore   after packing
 import { globSync, readFileSync, renameSync, writeFileSync } from "node:fs"
 import { posix } from "node:path"
 
