@@ -128,7 +128,7 @@ if (problems.length > 0) {
   process.exit(1)
 }
 
-for (const blocked of ["effect-dgen/internal/encoding/bytes", "effect-dgen/index"]) {
+for (const blocked of ["effect-dgen/internal/base/encoding/bytes", "effect-dgen/index"]) {
   const probe = spawnSync("node", ["--input-type=module", "-e", `await import(${JSON.stringify(blocked)})`], {
     cwd: project,
     encoding: "utf8"

@@ -4,12 +4,13 @@ import { join, posix } from "node:path"
 import { anchorLinks, headingAnchors } from "../../test/docs/anchors.ts"
 
 const ALLOWED = [
-  /^(?:package\.json|LICENSE|llms\.txt|(?:README|AGENTS|CHANGELOG|SECURITY)\.md)$/,
+  /^(?:package\.json|LICENSE|(?:README|AGENTS|CHANGELOG)\.md)$/,
+  /^docs\/llms\.txt$/,
   /^docs\/(?:README|(?:concepts|guides|how-to|operations|reference)\/[\w-]+)\.md$/,
   /^dist\/.+\.(?:js|d\.ts)$/,
-  /^starter\//
+  /^examples\/starter\//
 ]
-const REQUIRED = ["LICENSE", "llms.txt", "AGENTS.md", "README.md"]
+const REQUIRED = ["LICENSE", "docs/llms.txt", "AGENTS.md", "README.md"]
 
 /** About a fifth above the present size. Raise it for new code, and not for files that users do not need. */
 const MAX_BYTES = 5_800_000
@@ -39,7 +40,7 @@ export const checkContents = (folder) => {
     ...REQUIRED.filter((file) => !files.includes(file)).map((file) => `${file} is not in the package`),
     ...files.filter((file) => !ALLOWED.some((pattern) => pattern.test(file)))
       .map((file) => `${file} is in the package, but users do not need it`),
-    ...files.filter((file) => /\.md$|^llms\.txt$/.test(file))
+    ...files.filter((file) => /\.(?:md|txt)$/.test(file))
       .flatMap((file) => brokenLinks(folder, file).map((link) => `${file} has a broken link in the package: ${link}`))
   ]
 }

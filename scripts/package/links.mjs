@@ -32,7 +32,7 @@ const toPath = (link, document) => {
 
 const convert = process.argv.includes("--restore") ? toPath : toUrl
 
-for (const document of packed.filter((file) => /\.md$|^llms\.txt$/.test(file))) {
+for (const document of packed.filter((file) => /\.(?:md|txt)$/.test(file))) {
   const text = readFileSync(document, "utf8")
   const converted = text.replace(
     /^ *```[\s\S]*?^ *```|`[^`\n]*`|(?<=\]\()([^)#\s]+)/gm,
