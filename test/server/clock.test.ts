@@ -7,7 +7,7 @@ import { Deferred, Effect, Fiber, Layer, Logger, type Scope } from "effect"
 import { type Backend, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import * as Header from "../../src/internal/server/storage/header.ts"
-import { MAX_CALL_TIMEOUT_MILLIS } from "../../src/internal/store/tenant/limits.ts"
+import { MAX_CALL_TIMEOUT_MILLIS } from "../../src/internal/store/table/limits.ts"
 import { idle } from "../support/idle.ts"
 import { pass } from "../support/virtualTime.ts"
 import {

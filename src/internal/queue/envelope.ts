@@ -6,7 +6,7 @@
 import * as Result from "effect/Result"
 import { type CodecProblem, packValue, tryPackValue, unpackValue } from "../base/encoding/codec.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../base/telemetry/traceContext.ts"
-import { INSTANCE_ID_BYTES, isTime } from "../store/tenant/limits.ts"
+import { INSTANCE_ID_BYTES, isTime } from "../store/table/limits.ts"
 
 const FORMAT = 1
 

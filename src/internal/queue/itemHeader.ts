@@ -17,7 +17,7 @@ import { sanitizeText } from "../base/diagnostics/sanitize.ts"
 import * as Bytes from "../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../base/encoding/codec.ts"
 import { intrinsicLength } from "../base/encoding/tuple/element.ts"
-import { isCount, isTime } from "../store/tenant/limits.ts"
+import { isCount, isTime } from "../store/table/limits.ts"
 
 const ATTEMPTS_BYTES = 4
 const TIME_BYTES = 8

@@ -7,8 +7,8 @@ import { Check } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
 import * as Bytes from "../../../src/internal/base/encoding/bytes.ts"
 import { getCodec } from "../../../src/internal/base/encoding/codec.ts"
-import { computeFingerprint } from "../../../src/internal/server/client/fingerprint.ts"
 import type { Message } from "../../../src/internal/server/definition/model.ts"
+import { computeFingerprint } from "../../../src/internal/server/idempotency/fingerprint.ts"
 
 const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
 

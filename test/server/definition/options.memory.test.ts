@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Duration, Effect, Exit, Layer, Schedule, Schema } from "effect"
 import { CONSUME_K_LIMIT } from "../../../src/internal/server/definition/optionRules.ts"
-import { MAX_CALL_TIMEOUT_MILLIS } from "../../../src/internal/store/tenant/limits.ts"
+import { MAX_CALL_TIMEOUT_MILLIS } from "../../../src/internal/store/table/limits.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import * as DgenServer from "../hostable.ts"
 import { captureLogs, inTenant, interceptedTenant, makeTests, scan, serverKeys, touches, until } from "../support.ts"

@@ -8,7 +8,7 @@
  */
 import * as Effect from "effect/Effect"
 import { allReads } from "../../base/runtime/eager.ts"
-import { isTime, MAX_CALL_TIMEOUT_MILLIS } from "../../store/tenant/limits.ts"
+import { isTime, MAX_CALL_TIMEOUT_MILLIS } from "../../store/table/limits.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import * as IdempotencyRecords from "../idempotency/records.ts"
 import { ensureAlarmDueBy } from "../storage/alarmIndex.ts"

@@ -4,7 +4,7 @@ import * as Result from "effect/Result"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { durationToMillis } from "../../base/encoding/timeInput.ts"
 import { isIdempotencyKey, MAX_IDEMPOTENCY_KEY_BYTES } from "../../queue/envelope.ts"
-import { isTime } from "../../store/tenant/limits.ts"
+import { isTime } from "../../store/table/limits.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import type { SendTerms } from "../definition/model.ts"
 

@@ -27,7 +27,7 @@ import {
   stopUnreadable,
   UnreadableState
 } from "../dispatch/instance.ts"
-import { record } from "../dispatch/metrics.ts"
+import { record } from "../metrics.ts"
 import { type BatchResult, ConsumerState } from "./consumerState.ts"
 import { Supervisor, type TurnError } from "./supervisor.ts"
 

@@ -26,7 +26,7 @@ import { isResolved, suspendEager } from "../../base/runtime/eager.ts"
 import type { TraceContext } from "../../base/telemetry/traceContext.ts"
 import { parentOption, traced } from "../../base/telemetry/tracing.ts"
 import type { Caller, Envelope } from "../../queue/envelope.ts"
-import { INSTANCE_ID_BYTES } from "../../store/tenant/limits.ts"
+import { INSTANCE_ID_BYTES } from "../../store/table/limits.ts"
 import { describeMismatch } from "../client/payloadErrors.ts"
 import * as Replies from "../client/replyCodec.ts"
 import type {
@@ -40,11 +40,11 @@ import type {
   ReplyExit
 } from "../definition/model.ts"
 import { isTerminate } from "../definition/outcome.ts"
+import { record } from "../metrics.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { findErrorReply, findPause, type Pause } from "./backpressure.ts"
 import { detectStateMutation } from "./freezeState.ts"
 import type { ServerInstance } from "./instance.ts"
-import { record } from "./metrics.ts"
 import type { PureRunner } from "./purity.ts"
 
 /** A handler failure that must abort the transaction (invariant 2). */

@@ -3,9 +3,9 @@ import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import type { Attempt, Keyspace } from "../../store/transaction/attempt.ts"
+import { type MetricSource, record } from "../metrics.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import { STATE_LIMIT_BYTES } from "../storage/stateSize.ts"
-import { type MetricSource, record } from "./metrics.ts"
 
 /** Smaller states are not recorded, so that their commits pay nothing for the metric. */
 export const LARGE_STATE_BYTES = 100_000

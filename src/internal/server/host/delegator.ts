@@ -27,7 +27,7 @@ import { runTransaction } from "../../store/transaction/retryLoop.ts"
 import type { BatchResult } from "../consumer/consumerState.ts"
 import type { Behaviour } from "../definition/model.ts"
 import { findPause } from "../dispatch/backpressure.ts"
-import { getServerMetrics, record } from "../dispatch/metrics.ts"
+import { getServerMetrics, record } from "../metrics.ts"
 import type { Activation, HostConfig, ResidentServer } from "./activation.ts"
 import type { Membership, PeerHost } from "./membership.ts"
 

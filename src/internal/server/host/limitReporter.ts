@@ -3,7 +3,7 @@ import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import { logWarning } from "../../base/telemetry/logging.ts"
-import { getServerMetrics, record } from "../dispatch/metrics.ts"
+import { getServerMetrics, record } from "../metrics.ts"
 
 /** Minimum time between two warnings about the same limit. */
 const WARNING_INTERVAL_MILLIS = 60_000

@@ -33,7 +33,6 @@ import { withAttempt } from "../../store/transaction/service.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import type { AnyCodec } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
-import { getServerMetrics } from "../dispatch/metrics.ts"
 import { getEventKeys, getEventLogKeys } from "../events/layout.ts"
 import { cleanKilledLog } from "../events/removal.ts"
 import {
@@ -45,6 +44,7 @@ import {
   ServerEntries,
   writeBackfill
 } from "../indexes/storage.ts"
+import { getServerMetrics } from "../metrics.ts"
 import { outboxTuidPrefixes, purgeOutbox, readJobScopes } from "../outbox/purge.ts"
 import { eraseProjectionErrors, readNonReceivers } from "../projections/rows.ts"
 import { ServerKeys, serversPrefix } from "../storage/layout.ts"

@@ -18,10 +18,10 @@ import { TRANSACTION_ID_BYTES } from "../../store/transaction/attempt.ts"
 import { hasWaitList } from "../../store/transaction/reservation.ts"
 import { type HeaderChange, save, stop, stopKilled, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
-import { record } from "../dispatch/metrics.ts"
 import { clearHistory } from "../history/storage.ts"
 import { deleteIndexRows } from "../indexes/storage.ts"
 import { terminate } from "../lifecycle/terminate.ts"
+import { record } from "../metrics.ts"
 import { enqueueDurableActions } from "../outbox/enqueue.ts"
 import { storeLockedMessage } from "../recovery/requeue.ts"
 import type { ServerLock } from "../storage/header.ts"
@@ -44,7 +44,7 @@ const writeResult = Effect.fnUntracedEager(function*(
   const last = applied.at(-1)!
   const { delivery, handled } = last
   const lock = handled?.locks === true ? acquireLock(batch, delivery) : undefined
-  // A started server's header records its first idempotency record (`idempotency/deduplicate.ts`, invariant 3).
+  // A started server's header records its first idempotency record (`pipeline/deduplicate.ts`, invariant 3).
   const isFirstKey = !server.definition.hosted && !loaded.header.hasIdempotencyRecords &&
     applied.some((message) => message.handled !== undefined && message.delivery.input.key !== undefined)
   const { indexes } = batch.indexWriter ?? loaded.header

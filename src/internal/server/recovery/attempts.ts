@@ -26,7 +26,7 @@ import { runAfterCommit } from "../dispatch/actions.ts"
 import { isRejection } from "../dispatch/backpressure.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { decodeIncoming, makeHandlerContext } from "../dispatch/invoke.ts"
-import { record } from "../dispatch/metrics.ts"
+import { record } from "../metrics.ts"
 import { redactPayload, serverIdentity } from "../storage/layout.ts"
 import { type NewDeadLetter, writeDeadLetter } from "./requeue.ts"
 

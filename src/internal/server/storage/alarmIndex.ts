@@ -10,9 +10,9 @@ import { notifyHosts } from "../../queue/notificationLog.ts"
 import { markReady, type ServerRef } from "../../queue/readyIndex.ts"
 import { DefinitionSpace, ServerSpace } from "../../queue/spaces.ts"
 import * as Key from "../../store/table/key.ts"
+import { isTime } from "../../store/table/limits.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
-import { isTime } from "../../store/tenant/limits.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 
 export const Alarms = Table.make(DefinitionSpace, "alarm", {

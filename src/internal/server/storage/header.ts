@@ -13,7 +13,7 @@ import * as Result from "effect/Result"
 import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
-import { isCount, isTime } from "../../store/tenant/limits.ts"
+import { isCount, isTime } from "../../store/table/limits.ts"
 import type { MessageKind } from "../definition/model.ts"
 
 const VERSION_BYTES = 22

@@ -42,9 +42,9 @@ import {
   type UnreadableState
 } from "../dispatch/instance.ts"
 import type { HandlerCrash } from "../dispatch/invoke.ts"
-import { record } from "../dispatch/metrics.ts"
 import { CurrentRunner, type PureRunner } from "../dispatch/purity.ts"
 import { prefetchHistory } from "../history/storage.ts"
+import { record } from "../metrics.ts"
 import { applyMessages } from "../pipeline/apply.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
 import { recordHistory } from "../pipeline/history.ts"

@@ -5,8 +5,8 @@ import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
 import * as Counters from "../../base/encoding/counters.ts"
-import { isTime } from "../tenant/limits.ts"
 import * as Key from "./key.ts"
+import { isTime } from "./limits.ts"
 
 export interface Codec<A> {
   encode(value: A): Uint8Array

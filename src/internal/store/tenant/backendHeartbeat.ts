@@ -34,12 +34,12 @@ import { allReads } from "../../base/runtime/eager.ts"
 import { arePollsPaused } from "../../base/runtime/polling.ts"
 import { observeSilence, type Silence } from "../../base/runtime/silence.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
+import { makeIdSource } from "../table/limits.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { runTransaction, transact, type TransactionTarget } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
 import { type WatchLoop, withWatchLoop } from "../transaction/watchLoop.ts"
-import { makeIdSource } from "./limits.ts"
 import { Heartbeats } from "./processTables.ts"
 
 /** The prefix of the reserved directory. It is one byte shorter than the prefix of any tenant. */

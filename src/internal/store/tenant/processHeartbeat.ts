@@ -31,12 +31,12 @@ import { completesWithin } from "../../base/runtime/clock.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
+import { MAX_CALL_TIMEOUT_MILLIS } from "../table/limits.ts"
 import type { Attempt, Keyspace } from "../transaction/attempt.ts"
 import { runTransaction } from "../transaction/retryLoop.ts"
 import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
 import * as Heartbeat from "./backendHeartbeat.ts"
 import { processesPrefix, registryPrefix } from "./layout.ts"
-import { MAX_CALL_TIMEOUT_MILLIS } from "./limits.ts"
 import { Process, type ProcessRecord, Records, Roles } from "./processTables.ts"
 
 const RENEWAL_MILLIS = 10 * 60_000

@@ -2,9 +2,9 @@
 import * as Schema from "effect/Schema"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Key from "../table/key.ts"
+import { INSTANCE_ID_BYTES } from "../table/limits.ts"
 import * as Table from "../table/table.ts"
 import * as Value from "../table/value.ts"
-import { INSTANCE_ID_BYTES } from "./limits.ts"
 
 const RecordSchema = Schema.Struct({
   hostname: Schema.String,

@@ -26,7 +26,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "an idempotency record is ignored",
-    file: "server/idempotency/deduplicate.ts",
+    file: "server/pipeline/deduplicate.ts",
     text: "IdempotencyRecords.isLive(record, tx.timeMillis)",
     replacement: "false",
     seeds: [928, 101],

@@ -1,12 +1,12 @@
 /** Server metrics, labelled by definition name. docs/reference/telemetry.md lists them with their units. */
 import type * as Context from "effect/Context"
 import type * as Metric from "effect/Metric"
-import type { BackendError } from "../../../BackendError.ts"
-import { memoizeByName } from "../../base/runtime/memoizeByName.ts"
-import * as Metrics from "../../base/telemetry/metrics.ts"
-import { recordActivity } from "../../store/tenant/activityRecorder.ts"
-import type { Field } from "../../store/tenant/activityRows.ts"
-import type { Keyspace } from "../../store/transaction/attempt.ts"
+import type { BackendError } from "../../BackendError.ts"
+import { memoizeByName } from "../base/runtime/memoizeByName.ts"
+import * as Metrics from "../base/telemetry/metrics.ts"
+import { recordActivity } from "../store/tenant/activityRecorder.ts"
+import type { Field } from "../store/tenant/activityRows.ts"
+import type { Keyspace } from "../store/transaction/attempt.ts"
 
 /** A server's metrics, and the context whose registry receives them. */
 export interface MetricSource {

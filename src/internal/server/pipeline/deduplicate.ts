@@ -16,12 +16,12 @@ import { logWarning } from "../../base/telemetry/logging.ts"
 import { type Envelope, isExpired } from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
-import { computeFingerprint } from "../client/fingerprint.ts"
 import * as Replies from "../client/replyCodec.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import type { HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
-import * as IdempotencyRecords from "./records.ts"
-import { RecordCount } from "./records.ts"
+import { computeFingerprint } from "../idempotency/fingerprint.ts"
+import * as IdempotencyRecords from "../idempotency/records.ts"
+import { RecordCount } from "../idempotency/records.ts"
 
 /** A message that has an idempotency key. */
 type IdempotentMessage = IncomingMessage & { readonly key: string }
