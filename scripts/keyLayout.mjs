@@ -1,11 +1,11 @@
-// Writes the key layout in ARCHITECTURE.md from the declarations of the tables.
+// Writes docs/internals/key-layout.md from the declarations of the tables.
 //
 //   node scripts/keyLayout.mjs          updates the document
 //   node scripts/keyLayout.mjs --check  fails if the document is out of date
 import { readFileSync, writeFileSync } from "node:fs"
 import { TABLES } from "../src/internal/tools/admin/check/catalog.ts"
 
-const DOCUMENT = "ARCHITECTURE.md"
+const DOCUMENT = "docs/internals/key-layout.md"
 const MARKER = "<!-- npm run layout writes the rest of this document. -->"
 
 const formatKey = ({ columns, name }) =>
@@ -22,7 +22,7 @@ const sections = [...Map.groupBy(TABLES, ({ space }) => formatSpace(space))]
   .sort(([a], [b]) => a < b ? -1 : 1)
   .map(([prefix, tables]) =>
     [
-      `### ${tables[0].space.about}\n`,
+      `## ${tables[0].space.about}\n`,
       `These keys follow \`${prefix}\`.\n`,
       "| Key | Contents |",
       "| --- | --- |",
@@ -34,6 +34,6 @@ const current = readFileSync(DOCUMENT, "utf8")
 const text = `${current.split(MARKER)[0]}${MARKER}\n\n${sections.join("\n\n")}\n`
 if (!process.argv.includes("--check")) writeFileSync(DOCUMENT, text)
 else if (text !== current) {
-  console.error(`The key layout in ${DOCUMENT} is out of date: run npm run layout`)
+  console.error(`${DOCUMENT} is out of date: run npm run layout`)
   process.exit(1)
 }

@@ -13,7 +13,7 @@
  * Alarms.in(tx.prefix, [name]).set(tx, [dueMillis, tuid], null)
  * ```
  *
- * The consistency check and the key layout in `ARCHITECTURE.md` are derived from the tables that the modules in
+ * The consistency check and `docs/internals/key-layout.md` are derived from the tables that the modules in
  * `tools/admin/check/catalog.ts` export.
  */
 import * as Effect from "effect/Effect"

@@ -8,7 +8,7 @@ import { formatElement } from "../../../../src/internal/tools/admin/tupleSyntax.
 import type { Plan } from "./plan.ts"
 
 /**
- * The keys that may remain, as prefixes from the key layout in `ARCHITECTURE.md`. The number of these rows does not grow
+ * The keys that may remain, as prefixes from `docs/internals/key-layout.md`. The number of these rows does not grow
  * with the number of servers, messages or processes.
  */
 const PERMANENT = [
