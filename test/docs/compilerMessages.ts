@@ -49,7 +49,14 @@ export const MISTAKES: Record<string, ReadonlyArray<string>> = {
       `Effect.orDie((yield* Other).cast("Go"))`,
       `Effect.orDie(Tenant.transact(Effect.void))`
     ),
-  "the handler of Take requires a service, but it runs in a transaction": running("Mailer"),
+  [`the handler of Take requires a service", Mailer, "but it runs in a transaction`]: running(
+    "Mailer",
+    `Effect.andThen(Mailer, Other.castTx("Go"))`,
+    `Effect.andThen(Mailer, other.cast("Go"))`
+  ),
+  [`the handler of Take requires a service", Scope, "but`]: running("Effect.scope"),
+  [`the handler of Take requires a service", Mailer | Scope, "but`]: running("Effect.andThen(Mailer, Effect.scope)"),
+  [`init requires a service", Mailer, "but`]: withInit("Effect.andThen(Mailer, init)"),
   "the handler of Take is async": handlers("Cast", "async (_, state) => noReply(state)"),
   "the handler of Take can fail with OutOfStock: catch it, or declare it as the call's error": handlers(
     "Silent",

@@ -2,8 +2,8 @@
  * Type tests for code that runs in a transaction. It can require only `Transaction`, and the compiler error explains
  * why.
  */
-import { Effect, Scope } from "effect"
-import { DgenServer, Tenant, Transaction } from "effect-dgen"
+import { Effect, Schema, Scope } from "effect"
+import { DgenServer, DgenWorkflow, Tenant, Transaction } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
 import { Counter, download, handle, handlers, HttpClient, init, Other, type State } from "./counter.ts"
 
@@ -11,7 +11,7 @@ const scoped = Effect.addFinalizer(() => Effect.void)
 
 describe("call handlers", () => {
   it("a call handler cannot require an HTTP client", () => {
-    // @ts-expect-error the handler of Value requires a service
+    // @ts-expect-error "the handler of Value requires a service", HttpClient,
     Counter.behaviour({
       init,
       handlers: {
@@ -110,15 +110,15 @@ describe("handlers that return lock", () => {
 
 describe("init", () => {
   it("init cannot require services", () => {
-    // @ts-expect-error init requires a service, but it runs in a transaction and can run many times
+    // @ts-expect-error "init requires a service", HttpClient, "but it runs in a transaction and can run many times
     Counter.behaviour({ handlers, init: Effect.map(download, (count) => ({ count })) })
-    // @ts-expect-error init requires a service, but it runs in a transaction and can run many times
+    // @ts-expect-error "init requires a service", HttpClient, "but it runs in a transaction and can run many times
     Counter.behaviour({ handlers, init: () => Effect.map(download, (count) => ({ count })) })
-    // @ts-expect-error init requires a service, but it runs in a transaction and can run many times
+    // @ts-expect-error "init requires a service", Scope, "but it runs in a transaction and can run many times
     Counter.behaviour({ handlers, init: Effect.as(scoped, { count: 0 }) })
     // @ts-expect-error init uses a client or Tenant.transact inside its transaction
     Counter.behaviour({ handlers, init: Effect.as(Other, { count: 0 }) })
-    // @ts-expect-error init requires a service, but it runs in a transaction and can run many times
+    // @ts-expect-error "init requires a service", HttpClient, "but it runs in a transaction and can run many times
     Counter.behaviour({ handlers, init: ({ tuid }) => Effect.as(download, DgenServer.at(tuid, { count: 0 })) })
   })
 
@@ -182,5 +182,22 @@ describe("DgenServer.update", () => {
       Import: () => DgenServer.update((fresh) => Effect.as(Transaction.get(["key"]), DgenServer.reply(1, fresh))),
       Sync: () => DgenServer.update((fresh) => DgenServer.noReply(fresh))
     })
+  })
+})
+
+describe("the compiler names the required service", () => {
+  it("in a transaction, an update function and a transactional activity", () => {
+    // @ts-expect-error is missing in type 'HttpClient'
+    Tenant.transact(download)
+    // @ts-expect-error is missing in type 'HttpClient'
+    DgenServer.update((state: State) => Effect.as(download, DgenServer.noReply(state)))
+    // @ts-expect-error is missing in type 'HttpClient'
+    DgenWorkflow.activityTx({ name: "Download", execute: Effect.asVoid(download) })
+  })
+
+  it("in a transactional projection", () => {
+    class Log extends DgenServer.Service<Log>()("Log", { state: Schema.Int, messages: {}, events: Schema.Int }) {}
+    // @ts-expect-error is missing in type 'HttpClient'
+    Log.layerProjectionTx("sizes", () => download)
   })
 })

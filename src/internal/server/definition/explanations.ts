@@ -12,6 +12,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import type { AnyDurable } from "./durable.ts"
 import type { At, Terminate, Update } from "./outcome.ts"
 import type { ErrorOf, FinalOutcomeOf, SuccessOf } from "./protocol.ts"
+import type { Hosted } from "./requirements.ts"
 import type { UnknownProperties, UnlessGeneric } from "./stateKeys.ts"
 import type { TransactionError } from "./transactionError.ts"
 
@@ -31,14 +32,28 @@ type ErrorIn<Result> = 0 extends 1 & Result ? never
   : Result extends Effect.Effect<any, infer E, any> ? 0 extends 1 & E ? never : E
   : never
 
-type ServicesIn<Result> = Result extends Effect.Effect<any, any, infer R> ? 0 extends 1 & R ? never : R : never
+type ServicesIn<Result> = 0 extends 1 & Result ? never
+  : Result extends Effect.Effect<any, any, infer R> ? 0 extends 1 & R ? never : R
+  : never
 
-/** A client needs `Tenant` or a server's handle, and only an effect outside a transaction fails with `BackendError`. */
+/** What a client or `Tenant.transact` requires. */
+type ClientService = Tenant | Hosted<any> | { Service: { castAll: unknown } }
+
+type UsesClient = "uses a client or Tenant.transact inside its transaction: use castTx, callTx or stateTx, or an action"
+
+/** The explanation is a tuple, because a string cannot contain the name of an interface such as `HttpClient`. */
+type ServiceMistake<Subject extends string, Result, Services = Exclude<ServicesIn<Result>, Transaction>> =
+  [Services] extends [never] ? never
+    : [Services] extends [ClientService] ? [`${Subject} ${UsesClient}`, Services]
+    : [
+      `${Subject} requires a service`,
+      Services,
+      "but it runs in a transaction and can run many times: move the side effect to an action"
+    ]
+
+/** Impurity that requires no service. Only an effect outside a transaction fails with `BackendError`. */
 type Impurity<Result> = [Extract<Result, PromiseLike<unknown>>] extends [never]
-  ? [Extract<ServicesIn<Result> | ErrorIn<Result>, Tenant | BackendError | { Service: { castAll: unknown } }>] extends
-    [never] ? [ServicesIn<Result>] extends [Transaction] ? never
-    : "requires a service, but it runs in a transaction and can run many times: move the side effect to an action"
-  : "uses a client or Tenant.transact inside its transaction: use castTx, callTx or stateTx, or an action"
+  ? [Extract<ErrorIn<Result>, BackendError>] extends [never] ? never : UsesClient
   : "is async, but it runs in a transaction: return an Effect, and move the side effect to an action"
 
 type ErrorName<E> = E extends { readonly _tag: infer Tag extends string } ? Tag : "an error without a _tag"
@@ -107,24 +122,30 @@ type ResultMistake<Result, Allowed, Message, State, Name extends string, IsPure>
 
 /** The mistakes in the message handlers or locked handlers `H`. A handler of the `Expected` type is not examined further. */
 export type HandlerMistakes<H, Expected, M, State, Name extends string, IsPure> = 0 extends 1 & H ? never : {
-  [T in keyof H & keyof Expected & keyof M & string]: `the handler of ${T} ${Or<
-    0 extends 1 & H[T] ? never : [H[T]] extends [Expected[T]] ? never
-    : ResultMistake<Returned<H[T]>, SuccessIn<Returned<Expected[T]>>, M[T], State, Name, IsPure>,
-    UnknownInOutcome<SuccessIn<Returned<H[T]>>, State>
-  >}`
+  [T in keyof H & keyof Expected & keyof M & string]: Or<
+    IsPure extends true ? ServiceMistake<`the handler of ${T}`, Returned<H[T]>> : never,
+    `the handler of ${T} ${Or<
+      0 extends 1 & H[T] ? never : [H[T]] extends [Expected[T]] ? never
+      : ResultMistake<Returned<H[T]>, SuccessIn<Returned<Expected[T]>>, M[T], State, Name, IsPure>,
+      UnknownInOutcome<SuccessIn<Returned<H[T]>>, State>
+    >}`
+  >
 }[keyof H & keyof Expected & keyof M & string]
 
 type InitialState<Result> = Result extends At<infer S, unknown, any> ? S : Result
 
-export type InitMistakes<I, Expected, State> = unknown extends I ? never : `init ${Or<
-  [I] extends [Expected] ? never
-    : Or<
-      Impurity<Returned<I>>,
-      Returned<I> extends Effect.Effect<infer Result, any, any> ? StateMistake<InitialState<Result>, State>
-        : "is not an Effect: use Effect.succeed(state)"
-    >,
-  UnknownProperty<InitialState<SuccessIn<Returned<I>>>, State>
->}`
+export type InitMistakes<I, Expected, State> = unknown extends I ? never : Or<
+  ServiceMistake<"init", Returned<I>>,
+  `init ${Or<
+    [I] extends [Expected] ? never
+      : Or<
+        Impurity<Returned<I>>,
+        Returned<I> extends Effect.Effect<infer Result, any, any> ? StateMistake<InitialState<Result>, State>
+          : "is not an Effect: use Effect.succeed(state)"
+      >,
+    UnknownProperty<InitialState<SuccessIn<Returned<I>>>, State>
+  >}`
+>
 
 export type ActionMistakes<H, A> = 0 extends 1 & H ? never : {
   [T in keyof H & keyof A & string]: A[T] extends AnyDurable ? never
