@@ -8,24 +8,45 @@ const source = (file, ...flags) => [...flags, "--conditions=effect-dgen-source",
 
 /** `node` holds the arguments of Node. A command with `hasCompetitors` needs the libraries in bench/package.json. */
 const COMMANDS = {
-  realistic: { node: source("realistic.ts"), about: "Handlers that use timers, jobs or callTx; TPC-B beside pgbench" },
+  realistic: {
+    node: source("realistic/main.ts"),
+    about: "Handlers that use timers, jobs or callTx; TPC-B beside pgbench"
+  },
   fleet: { node: source("fleet/main.ts"), about: "Several processes on one store" },
-  servers: { node: source("servers.ts", "--expose-gc"), about: "Servers in one process, beside bare SQLite commits" },
-  postgres: { node: source("postgres.ts"), about: "Calls, jobs and table sizes on PostgreSQL", hasCompetitors: true },
-  foundationdb: { node: source("foundationdb.ts"), about: "Calls beside bare FoundationDB transactions" },
-  commitLock: { node: source("commitLock.ts"), about: "Commit latency of several processes on PostgreSQL" },
-  events: { node: source("events.ts"), about: "Long event logs" },
-  indexes: { node: source("indexes.ts"), about: "Queries among many servers" },
-  live: { node: source("live.ts", "--expose-gc"), about: "Subscriptions across two processes" },
-  transfers: { node: source("transfers.ts"), about: "Transfers with callTx, with and without contention" },
-  jobs: { node: source("jobs.ts"), about: "Jobs beside BullMQ, pg-boss and graphile-worker", hasCompetitors: true },
-  peers: { node: source("peers.ts"), about: "Calls and jobs beside Restate and other systems", hasCompetitors: true },
+  servers: {
+    node: source("unpublished/servers/main.ts", "--expose-gc"),
+    about: "Servers in one process, beside bare SQLite commits"
+  },
+  postgres: {
+    node: source("unpublished/postgres/main.ts"),
+    about: "Calls, jobs and table sizes on PostgreSQL",
+    hasCompetitors: true
+  },
+  foundationdb: { node: source("unpublished/foundationdb.ts"), about: "Calls beside bare FoundationDB transactions" },
+  commitLock: { node: source("commitLock/main.ts"), about: "Commit latency of several processes on PostgreSQL" },
+  events: { node: source("unpublished/events.ts"), about: "Long event logs" },
+  indexes: { node: source("unpublished/indexes.ts"), about: "Queries among many servers" },
+  live: { node: source("unpublished/live.ts", "--expose-gc"), about: "Subscriptions across two processes" },
+  transfers: {
+    node: source("unpublished/transfers/main.ts"),
+    about: "Transfers with callTx, with and without contention"
+  },
+  jobs: {
+    node: source("unpublished/jobs/main.ts"),
+    about: "Jobs beside BullMQ, pg-boss and graphile-worker",
+    hasCompetitors: true
+  },
+  peers: {
+    node: source("unpublished/peers/main.ts"),
+    about: "Calls and jobs beside Restate and other systems",
+    hasCompetitors: true
+  },
   workflows: {
-    node: source("workflows.ts", "--expose-gc"),
+    node: source("workflows/main.ts", "--expose-gc"),
     about: "Workflows beside DBOS and Effect's cluster engine",
     hasCompetitors: true
   },
-  page: { node: source("page.ts"), about: "Renews the tables of the benchmarks page", hasCompetitors: true },
+  page: { node: source("support/page.ts"), about: "Renews the tables of the benchmarks page", hasCompetitors: true },
   check: {
     node: [join(folder, "../node_modules/typescript/bin/tsc"), "-p", folder],
     about: "No benchmark: type-checks all of bench/, including the files that use competing libraries",

@@ -5,9 +5,10 @@
  */
 import { setTimeout as sleep } from "node:timers/promises"
 import { parseArgs } from "node:util"
-import { deploy, type Deployment, parseShape } from "./deployment.ts"
-import { type Role, type Row, type Workload, WORKLOADS } from "./load.ts"
-import { listOption, numberOption, reportStores, rowsOption, SHARED_OPTIONS, SHARED_USAGE } from "./options.ts"
+import { deploy, type Deployment, parseShape } from "../support/deployment.ts"
+import { type Role, type Row, type Workload, WORKLOADS } from "../support/load.ts"
+import { listOption, numberOption, reportStores, rowsOption, SHARED_OPTIONS, SHARED_USAGE } from "../support/options.ts"
+import { type Store, uniqueName } from "../support/stores.ts"
 import {
   baselineOf,
   baselineShapeOf,
@@ -18,7 +19,6 @@ import {
   SQL,
   type StoreResults
 } from "./report.ts"
-import { type Store, uniqueName } from "./stores.ts"
 
 const USAGE = `npm run bench -- fleet [options]          Lists are separated by commas.
 

@@ -1,9 +1,9 @@
 /** Formats the results of one store as Markdown tables. Every figure is the median of the runs. */
-import { type Bound, formatAgainst, formatNumber, table } from "../markdown.ts"
-import { median } from "../median.ts"
-import { type Measurement, parseShape } from "./deployment.ts"
-import { ROWS, type Workload, WORKLOADS } from "./load.ts"
-import type { Store } from "./stores.ts"
+import { type Measurement, parseShape } from "../support/deployment.ts"
+import { ROWS, type Workload, WORKLOADS } from "../support/load.ts"
+import { type Bound, formatAgainst, formatNumber, table } from "../support/markdown.ts"
+import { median } from "../support/median.ts"
+import type { Store } from "../support/stores.ts"
 
 export const SQL = "hand-written SQL"
 export const RESTATE = "Restate"

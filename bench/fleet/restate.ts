@@ -1,6 +1,6 @@
 /** Calls to Restate's virtual objects. This process runs the callers and the handlers, beside one Restate server. */
-import { startRestate } from "../peersRestate.ts"
-import { type Participant, sendWith } from "./load.ts"
+import { type Participant, sendWith } from "../support/load.ts"
+import { startRestate } from "../support/restate.ts"
 
 export const start = async (): Promise<Participant> => {
   const { add, stop } = await startRestate()

@@ -5,7 +5,7 @@
  */
 import { setImmediate } from "node:timers/promises"
 import { Client } from "pg"
-import { type Participant, type Role, sendWith } from "./load.ts"
+import { type Participant, type Role, sendWith } from "../support/load.ts"
 
 const CREATE = `
   CREATE TABLE requests (id int PRIMARY KEY, server int);
