@@ -1,0 +1,51 @@
+/** Runs the import rules on a small tree of violations. A checker that parsed no file would accept any sources. */
+import { spawnSync } from "node:child_process"
+import * as fs from "node:fs"
+import * as os from "node:os"
+import * as path from "node:path"
+import { pathToFileURL } from "node:url"
+import { assert, it, onTestFinished } from "vitest"
+import { SLOW } from "../support/tier.ts"
+
+const root = path.join(import.meta.dirname, "../..")
+
+const FILES: ReadonlyArray<readonly [file: string, text: string, brokenRule?: string]> = [
+  ["internal/base/a.ts", `import { a } from "../backend/a.ts"`, "base-imports-downward"],
+  ["internal/backend/a.ts", `import type { A } from "../store/a.ts"`, "backend-imports-downward"],
+  ["internal/store/a.ts", `const load = () => import("../queue/a.ts")`, "store-imports-downward"],
+  ["internal/queue/a.ts", `type A = import("../jobs/a.ts").A`, "queue-imports-downward"],
+  ["internal/jobs/a.ts", `export * from "../server/a.ts"`, "jobs-imports-downward"],
+  ["internal/server/a.ts", `export type { A } from "../workflows/a.ts"`, "server-imports-downward"],
+  ["internal/workflows/a.ts", `import "../adapters/a.ts"`, "workflows-imports-downward"],
+  ["internal/adapters/a.ts", `import "../../Admin.ts"`, "adapters-imports-downward"],
+  ["Tuple.ts", `import "./internal/jobs/a.ts"`, "base-imports-downward"],
+  ["Admin.ts", `import "node:fs"`],
+  ["Jobs.ts", `import "./internal/base/a.ts"`],
+  ["internal/tools/a.tsx", `import type { B } from "./b.ts"; const a = <p />`, "no-cycles"],
+  ["internal/tools/b.ts", `import type { A } from "./a.tsx"`],
+  ["internal/tools/self.ts", `import "effect-dgen/Jobs"`, "no-self-import"],
+  ["internal/tenth/a.ts", "", "every-module-has-a-layer"],
+  ["Unlisted.ts", "", "every-module-has-a-layer"]
+]
+
+it("the import rules report each kind of violation, and no other import", SLOW, () => {
+  const cwd = fs.mkdtempSync(path.join(os.tmpdir(), "layers-"))
+  onTestFinished(() => fs.rmSync(cwd, { recursive: true }))
+  fs.copyFileSync(path.join(root, "package.json"), path.join(cwd, "package.json"))
+  for (const [file, text] of FILES) {
+    fs.mkdirSync(path.join(cwd, "src", path.dirname(file)), { recursive: true })
+    fs.writeFileSync(path.join(cwd, "src", file), text)
+  }
+
+  const { status, stderr, stdout } = spawnSync(process.execPath, [
+    `--import=${pathToFileURL(path.join(root, "scripts/typescript6.mjs"))}`,
+    path.join(root, "node_modules/dependency-cruiser/bin/dependency-cruise.mjs"),
+    `--config=${path.join(root, ".dependency-cruiser.mjs")}`,
+    "src"
+  ], { cwd, encoding: "utf8", env: { ...process.env, FORCE_COLOR: "0" } })
+
+  const reported = Array.from(stdout.matchAll(/error (\S+: \S+)/g), (match) => match[1])
+  const expected = FILES.flatMap(([file, , rule]) => rule === undefined ? [] : [`${rule}: src/${file}`])
+  assert.sameMembers(reported, expected, stdout + stderr)
+  assert.notStrictEqual(status, 0)
+})
