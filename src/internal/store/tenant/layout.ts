@@ -1,8 +1,7 @@
 /**
  * The keyspaces of a tenant. The application's keys and the library's keys are disjoint (rule R6): every key that the
  * application writes begins with `USER`. `docs/internals/key-layout.md` lists the library's tables.
- * On FoundationDB, the tenant's
- * prefix itself holds the format version (`backend/shared/formatMarker.ts`).
+ * On FoundationDB, the tenant's prefix itself holds the format version (`backend/shared/formatMarker.ts`).
  */
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
