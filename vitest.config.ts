@@ -125,7 +125,10 @@ export default defineConfig(({ mode }) => {
       projects: projects.map((test) => ({ extends: true, test })),
       provide: { fullTier },
       globalSetup: "test/support/page.ts",
-      tags: [{ name: "slow", description: "Runs in the full tier, or when its file is named.", timeout: 300_000 }],
+      tags: [
+        { name: "own-postgres", description: "The file does not share its PostgreSQL server." },
+        { name: "slow", description: "Runs in the full tier, or when its file is named.", timeout: 300_000 }
+      ],
       ...projects === QUICK_TIER ? { tagsFilter: ["!slow"] } : {},
       fsModuleCache: true,
       // Node.js loads the library itself, so a worker evaluates and optimizes it once, and not once per file.

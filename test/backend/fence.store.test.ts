@@ -51,7 +51,7 @@ storeSuite((name, store, { location, root }) => {
   const makeFence = Effect.acquireRelease(
     Effect.map(CurrentTenant, (tenant) =>
       kind === "postgres"
-        ? postgresFence(inject("postgresUrl"), root)
+        ? postgresFence(location, root)
         : kind.startsWith("sqlite")
         ? sqliteFence(location)
         : markerFence(tenant.backend, tenant.prefix)),

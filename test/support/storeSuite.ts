@@ -7,6 +7,7 @@ import { afterAll, inject, type ProvidedContext } from "vitest"
 import { make } from "../../src/internal/backend/foundationdb/layer.ts"
 import { getJobMetrics } from "../../src/internal/jobs/storage/metrics.ts"
 import { makeFake } from "../backend/foundationdb/fake.ts"
+import { temporaryDatabase } from "../backend/postgres/sharedServer.ts"
 import type { Store } from "../server/support.ts"
 import { pretendPlatform } from "./platform.ts"
 import { withRootDirectory } from "./rootDirectory.ts"
@@ -17,8 +18,6 @@ declare module "vitest" {
     store: "memory" | "sqlite" | "sqlite-darwin" | "postgres" | "foundationdb-fake" | "foundationdb"
     /** Whether the server suites run on hosted servers. */
     hosted: boolean
-    /** The URL of the project's PostgreSQL server. */
-    postgresUrl: string
     /** The cluster file of the project's FoundationDB cluster. */
     clusterFile: string
   }
@@ -53,17 +52,11 @@ const stores: Record<ProvidedContext["store"], (root: string) => SuiteStore> = {
     return sqlite("SqliteBackend with SQLite's own syncing")
   },
   postgres: (schema) => {
-    const url = inject("postgresUrl")
-    afterAll(async () => {
-      const { Client } = await import("pg")
-      const client = new Client({ connectionString: url })
-      await client.connect()
-      await client.query(`DROP SCHEMA IF EXISTS ${schema} CASCADE`).finally(() => client.end())
-    })
+    const { url } = temporaryDatabase()
     return {
       name: "PostgresBackend",
       backend: PostgresBackend.layer({ url, schema }),
-      location: `${url}${url.includes("?") ? "&" : "?"}schema=${schema}`
+      location: `${url}?schema=${schema}`
     }
   },
   "foundationdb-fake": () => {

@@ -1,3 +1,4 @@
+// @module-tag own-postgres because a test kills the server.
 /** The statements of an `activitySql` take effect exactly once (rule W18). */
 import { PgClient } from "@effect/sql-pg"
 import { assert, describe, it } from "@effect/vitest"
@@ -15,7 +16,9 @@ import { type Body, defectOf, increment, readCounter, step } from "../../workflo
 import { createTables } from "./projectedTable.ts"
 import { type ProxiedConnection, scopedProxy } from "./proxy.ts"
 import { insert, lockTotal, sqlStep } from "./sqlStep.ts"
-import { freshSchema, run as query, server, untilRows } from "./support.ts"
+import { freshSchema, ownServer, run as query, untilRows } from "./support.ts"
+
+const server = ownServer()
 
 type SqlBody = Effect.Effect<string, string, Effect.Services<Body> | SqlClient.SqlClient | Tenant.Tenant>
 type Services = WorkflowEngine.WorkflowEngine | Tenant.Tenant | Scope.Scope
@@ -298,7 +301,7 @@ describe("activitySql and faults", () => {
 
   /** Returns a proxy that calls `inject` before it forwards the first COMMIT of a step. */
   const atFirstCommit = Effect.fnUntraced(function*(inject: (connection: ProxiedConnection) => void) {
-    const { drop, onConnection, url } = yield* scopedProxy(Number(new URL(server.url).port))
+    const { drop, onConnection, url } = yield* scopedProxy(server)
     const proxy = { url, drop, injected: 0 }
     onConnection((connection) => {
       let isArmed = false

@@ -5,7 +5,9 @@ import { Admin, PostgresBackend, Tenant } from "effect-dgen"
 import { allRows, populate } from "../../tools/admin/populated.ts"
 import { run } from "../../tools/cli/run.ts"
 import { Cart, paymentGateway, seedJobs, seedStuckCarts, test, until } from "../../tools/dashboard/support.ts"
-import { backends, layer, server } from "./support.ts"
+import { backends, layer, server, uniqueName } from "./support.ts"
+
+const GUEST_ROLE = uniqueName("guest")
 
 const store = ["--store", server.url, "--tenant", "shop/1"]
 
@@ -61,8 +63,8 @@ describe("the CLI on PostgreSQL", () => {
   it.live("the vacuum command fails for a role whose VACUUM PostgreSQL would skip", () =>
     Effect.gen(function*() {
       yield* Effect.scoped(backends(1, "foreign_owner"))
-      yield* Effect.promise(() => server.run("CREATE ROLE guest LOGIN IN ROLE pg_read_all_data"))
-      const url = `${server.url}?schema=foreign_owner&user=guest`
+      yield* Effect.promise(() => server.run(`CREATE ROLE ${GUEST_ROLE} LOGIN IN ROLE pg_read_all_data`))
+      const url = `${server.url}?schema=foreign_owner&user=${GUEST_ROLE}`
       const error = yield* Effect.flip(run(["vacuum", "--store", url], { write: () => true }))
       assert.include(error.message, "may not vacuum")
     }))

@@ -1,3 +1,4 @@
+// @module-tag own-postgres because the tests time the flushes of the WAL, which all databases share.
 /** When a commit releases its lock before its flush. `durability.test.ts` shows that doing so is safe. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag own-postgres because the tests change TLS and authentication.
 /** Every setting of a PostgreSQL layer is used or rejected by name, and the settings of others change nothing. */
 import { assert, describe, it } from "@effect/vitest"
 import { Config, Context, Effect, Fiber, Layer, Redacted } from "effect"
@@ -12,8 +13,10 @@ import { toSettings } from "../../../src/internal/backend/postgres/settings.ts"
 import { runIfInstalled } from "../../support/installed.ts"
 import { untilTrue } from "../../support/until.ts"
 import { scopedProxy } from "./proxy.ts"
-import { freshSchema, run, server, untilRows } from "./support.ts"
+import { freshSchema, ownServer, run, untilRows } from "./support.ts"
 import { asUser, scopedServer, setSetting, startServer, startStandby } from "./throwawayServer.ts"
+
+const server = ownServer()
 
 const SECRET = "hunter2"
 const address = `127.0.0.1:${server.port}`
@@ -358,7 +361,7 @@ describe("several hosts", () => {
       Effect.gen(function*() {
         const primary = yield* scopedServer(() => startServer())
         const standby = yield* scopedServer(() => startStandby(primary))
-        const silent = yield* scopedProxy(server.port)
+        const silent = yield* scopedProxy(server)
         silent.silence("all")
         const schema = freshSchema()
         yield* run(PostgresBackend.sql(schema))
@@ -372,9 +375,9 @@ describe("several hosts", () => {
             connectTimeout: "1 hour"
           })
         yield* assertFails(layer(standby.port, standby.port), "standby", "ReadOnly")
-        const foreign = yield* scopedProxy(server.port)
+        const foreign = yield* scopedProxy(server)
         foreign.refuse()
-        const toStandby = yield* scopedProxy(standby.port)
+        const toStandby = yield* scopedProxy(standby)
         const tenant = yield* tenantOn(layer(1, foreign.port, silent.port, toStandby.port, primary.port))
         yield* Effect.provide(Tenant.transact(Transaction.set(["kept"], value)), tenant)
         foreign.resume()

@@ -3,7 +3,9 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type Backend, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { bytes, commit, get, point, put, withDriver, write } from "../../support/driver.ts"
-import { backends, freshSchema, run, server, session, untilRows } from "./support.ts"
+import { backends, freshSchema, run, server, session, uniqueName, untilRows } from "./support.ts"
+
+const ASYNC_ROLE = uniqueName("async_role")
 
 const ageConflictLog = (schema: string) =>
   run(`UPDATE ${schema}.conflict_log SET committed_at = committed_at - interval '1 minute'`)
@@ -76,7 +78,7 @@ describe("the PostgreSQL conflict log", () => {
         yield* Effect.replicateEffect(interleavedCommit, 5)
       }))
       // A session reports its statistics when it ends.
-      yield* untilRows("SELECT FROM pg_stat_activity WHERE application_name = 'effect-dgen' HAVING count(*) = 0")
+      yield* untilRows("SELECT FROM this_database.sessions WHERE application_name = 'effect-dgen' HAVING count(*) = 0")
       const [{ read }] = yield* untilRows(
         `SELECT idx_tup_read::int AS read FROM pg_stat_user_indexes WHERE relid = '${schema}.conflict_log'::regclass AND idx_scan > 0`
       )
@@ -108,8 +110,8 @@ describe("commit durability on PostgreSQL", () => {
   it.live("a commit waits for the WAL flush even if the role has synchronous_commit off", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
-      yield* run("CREATE ROLE async_role SUPERUSER LOGIN; ALTER ROLE async_role SET synchronous_commit = off")
-      const [backend] = yield* backends(1, schema, server.url.replace("postgres@", "async_role@"))
+      yield* run(`CREATE ROLE ${ASYNC_ROLE} SUPERUSER LOGIN; ALTER ROLE ${ASYNC_ROLE} SET synchronous_commit = off`)
+      const [backend] = yield* backends(1, schema, server.url.replace("postgres@", `${ASYNC_ROLE}@`))
       yield* run(
         "CREATE TABLE seen (setting text); CREATE FUNCTION see() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN " +
           "INSERT INTO seen VALUES (current_setting('synchronous_commit')); RETURN NULL; END $$; " +

@@ -1,11 +1,14 @@
+// @module-tag own-postgres because the tests kill the server.
 /** Terminating connections or killing PostgreSQL under load loses nothing, duplicates nothing, and causes no hang. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { partitionLockId } from "../../../src/internal/backend/postgres/partitions.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
-import { freshSchema, run, server, session, untilRows } from "./support.ts"
+import { freshSchema, ownServer, run, session, untilRows } from "./support.ts"
 import { assertSurvivesFaults } from "./survives.ts"
+
+const server = ownServer()
 
 const LIBRARY_SESSIONS = "application_name = 'effect-dgen'"
 

@@ -1,3 +1,4 @@
+// @module-tag own-postgres because the tests read the server's log, and block the vacuum of all databases for half a minute.
 /**
  * How many sessions a layer has on the server, and what becomes of them when they are blocked or silent. These tests
  * wait for the real time limits of the driver and of PostgreSQL, so they run concurrently, each with its own role.
@@ -13,8 +14,10 @@ import { temporaryFolder } from "../../support/temporary.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { isPgBouncerInstalled, startPgBouncer } from "./pgBouncer.ts"
 import { scopedProxy } from "./proxy.ts"
-import { freshSchema, run, server, session, untilRows } from "./support.ts"
+import { freshSchema, ownServer, run, session, untilRows } from "./support.ts"
 import { freePort, scopedServer, setSetting, startServer } from "./throwawayServer.ts"
+
+const server = ownServer()
 
 const LIMIT_WARNING = "allows fewer connections than maxConnections"
 
@@ -139,7 +142,7 @@ describe.concurrent("the connections of a PostgreSQL layer", () => {
 
   test("connections that fall silent together fail one attempt, and their sessions are ended", function*() {
     const role = yield* createRole()
-    const proxy = yield* scopedProxy(server.port)
+    const proxy = yield* scopedProxy(server)
     const { backend } = yield* open(role, proxy.port)
     yield* Effect.scoped(holdSnapshots(backend, 7))
     yield* untilRows(`SELECT ${sessionsOf(role, "state <> 'idle'")} HAVING count(*) = 0`)
@@ -152,7 +155,7 @@ describe.concurrent("the connections of a PostgreSQL layer", () => {
   })
 
   const assertIdleTransactionsEnd = Effect.fnUntraced(function*(role: string, port: number) {
-    const proxy = yield* scopedProxy(port)
+    const proxy = yield* scopedProxy({ ...server, port })
     const { backend } = yield* open(role, proxy.port)
     yield* holdSnapshots(backend, 2)
     proxy.silence("all")
@@ -195,7 +198,7 @@ describe.concurrent("the connections of a PostgreSQL layer", () => {
 
   test("a layer closes while its connections are silent", function*() {
     const role = yield* createRole()
-    const proxy = yield* scopedProxy(server.port)
+    const proxy = yield* scopedProxy(server)
     yield* Effect.scoped(Effect.gen(function*() {
       const { backend } = yield* open(role, proxy.port)
       yield* Effect.scoped(holdSnapshots(backend, 3))

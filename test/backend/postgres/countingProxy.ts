@@ -1,6 +1,6 @@
 /** A TCP proxy that counts the round trips of all its connections, from the messages of PostgreSQL's wire protocol. */
 import { Effect } from "effect"
-import { type ProxiedConnection, scopedProxy } from "./proxy.ts"
+import { type ProxiedConnection, scopedProxy, type Target } from "./proxy.ts"
 
 /** The server ends its response to every query with this message. */
 const READY_FOR_QUERY = "Z".charCodeAt(0)
@@ -8,8 +8,8 @@ const READY_FOR_QUERY = "Z".charCodeAt(0)
 const HEADER_BYTES = 5
 
 /** Starts a proxy for an unencrypted server. It stops when the scope closes. */
-export const countingProxy = Effect.fnUntraced(function*(port: number) {
-  const proxy = yield* scopedProxy(port)
+export const countingProxy = Effect.fnUntraced(function*(to: Target) {
+  const proxy = yield* scopedProxy(to)
   /** The connections whose latest request has no response yet. */
   const busy = new Set<ProxiedConnection>()
   let roundTrips = 0

@@ -212,8 +212,10 @@ describe("the PostgreSQL driver", () => {
       const blocker = yield* session
       yield* blocker(`BEGIN; SELECT pg_advisory_xact_lock(${partitionLockId(store, "")})`)
       const lost = yield* Effect.forkChild(outcome(write(backendA!, put("a", "1"))))
-      yield* untilRows("SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
-      yield* run("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
+      yield* untilRows("SELECT 1 FROM this_database.locks WHERE locktype = 'advisory' AND NOT granted")
+      yield* run(
+        "SELECT pg_terminate_backend(pid) FROM this_database.locks WHERE locktype = 'advisory' AND NOT granted"
+      )
       assert.strictEqual(yield* Fiber.join(lost), "CommitUnknown")
       yield* blocker("COMMIT")
       yield* write(backendA!, put("b", "1"))
@@ -265,7 +267,7 @@ describe("the PostgreSQL driver", () => {
           yield* Deferred.await(fired)
           const [{ store }] = yield* run(`SELECT store::text FROM ${schema}.meta`)
           yield* run(
-            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query LIKE " +
+            "SELECT pg_terminate_backend(pid) FROM this_database.sessions WHERE query LIKE " +
               `'LISTEN ${channelName(partitionLockId(store, ""))}'`
           )
         }

@@ -1,3 +1,4 @@
+// @module-tag own-postgres because the tests kill the server and give it a synchronous standby.
 /** Nothing is shown before it is durable. A paused synchronous standby makes a flush last as long as a test needs. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer } from "effect"
@@ -9,8 +10,10 @@ import { temporaryFolder } from "../../support/temporary.ts"
 import { until } from "../../support/until.ts"
 import { untilListening } from "./listening.ts"
 import { isPgBouncerInstalled, startPgBouncer } from "./pgBouncer.ts"
-import { backends, freshSchema, holdPartitionLock, run, server, session, sessionOn, untilRows } from "./support.ts"
+import { backends, freshSchema, holdPartitionLock, ownServer, run, session, sessionOn, untilRows } from "./support.ts"
 import { freePort, scopedServer, startServer, startStandby } from "./throwawayServer.ts"
+
+const server = ownServer()
 
 const standby = await startStandby(server)
 afterAll(() => standby.stop())

@@ -1,12 +1,15 @@
+// @module-tag own-postgres because the test kills the server.
 /**
  * With synchronous replication, promoting a standby under load loses nothing, duplicates nothing, and causes no hang.
  */
 import { describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { scopedProxy } from "./proxy.ts"
-import { server } from "./support.ts"
+import { ownServer } from "./support.ts"
 import { assertSurvivesFaults } from "./survives.ts"
 import { scopedServer, startStandby } from "./throwawayServer.ts"
+
+const server = ownServer()
 
 describe("PostgresBackend under failover", () => {
   it.live(
@@ -14,7 +17,7 @@ describe("PostgresBackend under failover", () => {
     () =>
       Effect.gen(function*() {
         const standby = yield* scopedServer(() => startStandby(server))
-        const proxy = yield* scopedProxy(server.port)
+        const proxy = yield* scopedProxy(server)
         yield* assertSurvivesFaults(
           { url: proxy.url },
           400,

@@ -1,3 +1,4 @@
+// @module-tag own-postgres because a test slows down the flushes of the WAL, which all databases share.
 /** The fence of a migration (rule U1) against transactions in flight. `backend/fence.store.test.ts` tests the rest. */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Deferred, Effect, Fiber, Layer } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag own-postgres because a test makes all commits wait for a standby.
 /** Requests that are committed together: their results, and the number of PostgreSQL commits that they cost. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Random } from "effect"

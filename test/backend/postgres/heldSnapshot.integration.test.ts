@@ -8,6 +8,7 @@ import { startLoads } from "./loads.ts"
 import { COST_SETTINGS, measureCosts } from "./statementCosts.ts"
 import { startServer } from "./throwawayServer.ts"
 
+// The costs depend on settings and on the oldest transaction of the whole server, so this file has its own.
 const server = await startServer([...COST_SETTINGS, "fsync=off"])
 afterAll(() => server.stop())
 

@@ -6,7 +6,11 @@ import { types } from "pg"
 import { make } from "../../../src/internal/backend/postgres/layer.ts"
 import { toSettings } from "../../../src/internal/backend/postgres/settings.ts"
 import { FORMAT_VERSION } from "../../../src/internal/backend/shared/format.ts"
-import { freshSchema, server } from "./support.ts"
+import { freshSchema, server, uniqueName, urlOfDatabase } from "./support.ts"
+
+const UNPRIVILEGED_ROLE = uniqueName("unprivileged")
+const READER_ROLE = uniqueName("reader")
+const APP_ROLE = uniqueName("app")
 
 const buildFailure = (options: PostgresBackend.Options) =>
   Effect.map(
@@ -47,7 +51,7 @@ describe("PostgresBackend.layer", () => {
     "the PostgreSQL layer fails when the database does not exist",
     "InvalidArgument",
     "does not exist",
-    () => ({ url: url.replace(/postgres$/, "nowhere") })
+    () => ({ url: urlOfDatabase("nowhere") })
   )
   testBuildFailure(
     "the PostgreSQL layer rejects an invalid url",
@@ -131,15 +135,18 @@ describe("PostgresBackend.layer", () => {
     "the PostgreSQL layer fails when the role cannot create the schema",
     "InvalidArgument",
     "42501",
-    () => ({ url: url.replace("postgres@", "unprivileged@"), schema: freshSchema() }),
-    () => run("CREATE ROLE unprivileged LOGIN; REVOKE CREATE ON SCHEMA public FROM PUBLIC")
+    () => ({ url: url.replace("postgres@", `${UNPRIVILEGED_ROLE}@`), schema: freshSchema() }),
+    () => run(`CREATE ROLE ${UNPRIVILEGED_ROLE} LOGIN; REVOKE CREATE ON SCHEMA public FROM PUBLIC`)
   )
   testBuildFailure(
     "the PostgreSQL layer fails with ReadOnly when the role's transactions are read-only",
     "ReadOnly",
     "primary",
-    () => ({ url: url.replace("postgres@", "reader@"), schema: freshSchema() }),
-    () => run("CREATE ROLE reader SUPERUSER LOGIN; ALTER ROLE reader SET default_transaction_read_only = on")
+    () => ({ url: url.replace("postgres@", `${READER_ROLE}@`), schema: freshSchema() }),
+    () =>
+      run(
+        `CREATE ROLE ${READER_ROLE} SUPERUSER LOGIN; ALTER ROLE ${READER_ROLE} SET default_transaction_read_only = on`
+      )
   )
   testBuildFailure(
     "the PostgreSQL layer explains a store whose tables have no rows",
@@ -173,13 +180,13 @@ describe("PostgresBackend.layer", () => {
       const schema = freshSchema()
       yield* run(PostgresBackend.sql(schema))
       yield* run(
-        `CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA ${schema} TO app; ` +
-          `GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA ${schema} TO app; ` +
-          `GRANT ALL ON ALL SEQUENCES IN SCHEMA ${schema} TO app; ` +
-          "ALTER ROLE app SET default_transaction_isolation = 'serializable'; ALTER ROLE app SET bytea_output = 'escape'; " +
-          "ALTER ROLE app SET synchronous_commit = off; ALTER ROLE app SET standard_conforming_strings = on"
+        `CREATE ROLE ${APP_ROLE} LOGIN; GRANT USAGE ON SCHEMA ${schema} TO ${APP_ROLE}; ` +
+          `GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA ${schema} TO ${APP_ROLE}; ` +
+          `GRANT ALL ON ALL SEQUENCES IN SCHEMA ${schema} TO ${APP_ROLE}; ` +
+          `ALTER ROLE ${APP_ROLE} SET default_transaction_isolation = 'serializable'; ALTER ROLE ${APP_ROLE} SET bytea_output = 'escape'; ` +
+          `ALTER ROLE ${APP_ROLE} SET synchronous_commit = off; ALTER ROLE ${APP_ROLE} SET standard_conforming_strings = on`
       )
-      const store = PostgresBackend.layer({ url: url.replace("postgres@", "app@"), schema, migrate: false })
+      const store = PostgresBackend.layer({ url: url.replace("postgres@", `${APP_ROLE}@`), schema, migrate: false })
       const written = Uint8Array.from({ length: 256 }, (_, i) => i)
       const read = Effect.andThen(
         Tenant.transact(Transaction.set(["a"], written)),
@@ -218,11 +225,11 @@ describe("PostgresBackend.layer", () => {
   it.live("the PostgreSQL backend works in LATIN1 and SQL_ASCII databases", () =>
     Effect.gen(function*() {
       for (const encoding of ["LATIN1", "SQL_ASCII"]) {
-        const name = `in_${encoding.toLowerCase()}`
+        const name = uniqueName(encoding.toLowerCase())
         yield* run(`CREATE DATABASE ${name} ENCODING '${encoding}' TEMPLATE template0 LC_COLLATE 'C' LC_CTYPE 'C'`)
         const store = Layer.provide(
           Tenant.layer(["tänant"]),
-          PostgresBackend.layer({ url: url.replace(/postgres$/, name) })
+          PostgresBackend.layer({ url: urlOfDatabase(name) })
         )
         const value = new TextEncoder().encode("価値")
         const written = Effect.andThen(

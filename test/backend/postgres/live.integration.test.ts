@@ -1,3 +1,4 @@
+// @module-tag own-postgres because a test kills and restores the server.
 /** Subscriptions and followers on PostgreSQL: caller-managed transactions, a crash of the server and a restore. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Queue, Stream } from "effect"
@@ -5,7 +6,9 @@ import { PostgresBackend, Tenant } from "effect-dgen"
 import { chats, errorTag, follow } from "../../server/events/support.ts"
 import { client, ISOLATION_LEVELS, live } from "../../store/userTransaction/userClient.ts"
 import { Counter, increment, tuid } from "./counter.ts"
-import { server } from "./support.ts"
+import { ownServer } from "./support.ts"
+
+const server = ownServer()
 
 const chat = chats()
 

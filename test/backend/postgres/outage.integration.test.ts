@@ -16,7 +16,7 @@ const WARNING = "notifications are not arriving"
 describe.concurrent("PostgreSQL behind a failing network", () => {
   for (const fault of ["is silent", "refuses connections"] as const) {
     it.live(`operations time out, scopes close and the process exits when the network ${fault}`, () =>
-      Effect.flatMap(scopedProxy(server.port), (proxy) =>
+      Effect.flatMap(scopedProxy(server), (proxy) =>
         assertEndsDuringOutage(
           proxy.url,
           fault,
@@ -26,7 +26,7 @@ describe.concurrent("PostgreSQL behind a failing network", () => {
 
   it.live("calls between processes succeed while their listening connections are silent, which is logged and repaired", () =>
     Effect.gen(function*() {
-      const proxy = yield* scopedProxy(server.port)
+      const proxy = yield* scopedProxy(server)
       const listening = new Set<ProxiedConnection>()
       proxy.onConnection((connection) =>
         connection.onData(

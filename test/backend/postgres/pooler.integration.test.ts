@@ -20,7 +20,7 @@ const pooler = Effect.flatMap(Effect.promise(freePort), (port) =>
     temporaryFolder(),
     [
       "[databases]",
-      `postgres = host=127.0.0.1 port=${server.port} user=postgres`,
+      `${server.database} = host=127.0.0.1 port=${server.port} user=postgres`,
       "[pgbouncer]",
       "listen_addr = 127.0.0.1",
       `listen_port = ${port}`,

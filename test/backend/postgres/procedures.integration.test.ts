@@ -81,6 +81,7 @@ const machine = Effect.fnUntraced(function*({ folder }: Server, name: string, po
 
 /** A server whose copies start without options, although the user cannot write to the default socket directory. */
 const startPrimary = Effect.tap(
+  // The procedures reconfigure, kill and restore servers, so each test starts its own.
   scopedServer(() => startServer()),
   (server) => Effect.promise(() => server.run(`ALTER SYSTEM SET unix_socket_directories = '${server.folder}'`))
 )
@@ -235,7 +236,7 @@ describe("the PostgreSQL procedures in the operating guide", () => {
       yield* runAs(admin, managedSteps.role)
       const DATABASE_CA = yield* requireTls(server)
       const standby = yield* scopedServer(() => startStandby(server))
-      const endpoint = yield* scopedProxy(server.port)
+      const endpoint = yield* scopedProxy(server)
       const DATABASE_TOKEN_FILE = path.join(server.folder, "token")
       const setToken = (token: string) =>
         Effect.map(

@@ -18,7 +18,7 @@ const candidates = (): Array<string> => {
 
 /** A directory can hold only the client programs, or links to only some of the programs. */
 const isComplete = (folder: string) =>
-  ["postgres", "initdb", "pg_basebackup"].every((name) =>
+  ["postgres", "initdb", "pg_ctl", "pg_basebackup"].every((name) =>
     fs.existsSync(path.join(folder, process.platform === "win32" ? `${name}.exe` : name))
   )
 

@@ -11,7 +11,7 @@ import { untilStopped } from "../../support/stoppedProcess.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { createTables, insertEvents, sqlLayer } from "./projectedTable.ts"
 import { type ProxiedConnection, scopedProxy } from "./proxy.ts"
-import { run as query, server, untilRows } from "./support.ts"
+import { run as query, server, uniqueName, untilRows, urlOfDatabase } from "./support.ts"
 
 type Handler = (batch: Batch) => Effect.Effect<unknown, unknown, SqlClient.SqlClient>
 
@@ -187,7 +187,7 @@ describe("layerProjectionSql", () => {
   for (const [fault, inject] of Object.entries(faults)) {
     test(`a SQL projection applies each event once when ${fault}`, (schema) =>
       Effect.gen(function*() {
-        const proxy = yield* scopedProxy(Number(new URL(server.url).port))
+        const proxy = yield* scopedProxy(server)
         let [runs, injected] = [0, 0]
         let isArmed = false
         // The transaction's last statement before its COMMIT stages the cursor.
@@ -248,8 +248,8 @@ describe("layerProjectionSql", () => {
 
   test("a SQL projection is rejected on another store, and with a client for another database", (schema) =>
     Effect.gen(function*() {
-      yield* query(`CREATE DATABASE ${schema}`)
-      const otherDatabase = yield* Effect.flip(start(() => Effect.void, {}, server.url.replace(/\w+$/, schema)))
+      yield* query(`CREATE DATABASE ${uniqueName(schema)}`)
+      const otherDatabase = yield* Effect.flip(start(() => Effect.void, {}, urlOfDatabase(uniqueName(schema))))
       assert.match(otherDatabase.message, /projection "p".*one PostgreSQL database.*different store/)
       assert.isEmpty((yield* Tenant.transact(Admin.projections.list())).items)
       const memory = Layer.provide(Tenant.layer(["app"]), MemoryBackend.layer)

@@ -8,6 +8,7 @@
 import { Effect, type Scope } from "effect"
 import { once } from "node:events"
 import * as net from "node:net"
+import type { Database } from "./throwawayServer.ts"
 
 /** Requests go to the server, and responses to the client. */
 export type Direction = "requests" | "responses"
@@ -109,11 +110,13 @@ const connect = (client: net.Socket, port: number, delayMillis: () => number, on
   return connection
 }
 
-/** Starts a proxy for the port `to` of this machine. */
-export const startProxy = async (to: number): Promise<Proxy> => {
+export type Target = Pick<Database, "port" | "database">
+
+/** Starts a proxy for a port of this machine. */
+const startProxy = async (to: Target): Promise<Proxy> => {
   const open = new Set<ProxiedConnection>()
   const listeners: Array<(connection: ProxiedConnection) => void> = []
-  let [target, delayMillis] = [to, 0]
+  let [target, delayMillis] = [to.port, 0]
   let newConnections: "forward" | "refuse" | "silence" = "forward"
   const proxy = net.createServer({ noDelay: true, allowHalfOpen: true }, (client) => {
     if (newConnections === "refuse") return void client.on("error", () => {}).resetAndDestroy()
@@ -130,7 +133,7 @@ export const startProxy = async (to: number): Promise<Proxy> => {
   }
   return {
     port,
-    url: `postgres://postgres@127.0.0.1:${port}/postgres`,
+    url: `postgres://postgres@127.0.0.1:${port}/${to.database}`,
     connections: () => [...open],
     onConnection: (listener) => void listeners.push(listener),
     delay: (millis) => void (delayMillis = millis),
@@ -159,5 +162,5 @@ export const startProxy = async (to: number): Promise<Proxy> => {
 }
 
 /** A proxy that stops when the scope closes. */
-export const scopedProxy = (to: number): Effect.Effect<Proxy, never, Scope.Scope> =>
+export const scopedProxy = (to: Target): Effect.Effect<Proxy, never, Scope.Scope> =>
   Effect.acquireRelease(Effect.promise(() => startProxy(to)), ({ stop }) => Effect.sync(stop))

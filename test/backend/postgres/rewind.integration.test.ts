@@ -1,3 +1,4 @@
+// @module-tag own-postgres because the tests restore the server and fail over.
 /** Servers and hosts on a PostgreSQL server that loses commits or is not the primary. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Schema } from "effect"
@@ -8,8 +9,10 @@ import { until, untilTrue } from "../../support/until.ts"
 import { countingProxy } from "./countingProxy.ts"
 import { dropSchema, dump, restoreDump } from "./dump.ts"
 import { scopedProxy } from "./proxy.ts"
-import { freshSchema, server } from "./support.ts"
+import { freshSchema, ownServer } from "./support.ts"
 import { scopedServer, startStandby } from "./throwawayServer.ts"
+
+const server = ownServer()
 
 /** A process counts as idle when it has sent no query for this long. */
 const QUIET_MILLIS = 500
@@ -63,7 +66,7 @@ describe("hosts on a PostgreSQL server that changes", () => {
     Effect.gen(function*() {
       const schema = freshSchema()
       const standby = yield* scopedServer(() => startStandby(server, "asynchronous"))
-      const proxy = yield* scopedProxy(server.port)
+      const proxy = yield* scopedProxy(server)
       const handled = yield* startHost(proxy.url, schema)
       const notes = yield* startCaller(proxy.url, schema)
       yield* notes.cast("Add", "kept")
@@ -83,7 +86,7 @@ describe("hosts on a PostgreSQL server that changes", () => {
   it.live("after a point-in-time restore, an idle host sends only a few queries", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
-      const proxy = yield* countingProxy(server.port)
+      const proxy = yield* countingProxy(server)
       const handled = yield* startHost(proxy.url, schema)
       const notes = yield* startCaller(server.url, schema)
       yield* notes.call("List")
@@ -107,7 +110,7 @@ describe("hosts on a PostgreSQL server that changes", () => {
   it.live("a host whose schema is dropped handles messages again after pg_restore", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
-      const proxy = yield* scopedProxy(server.port)
+      const proxy = yield* scopedProxy(server)
       const handled = yield* startHost(proxy.url, schema)
       const notes = yield* startCaller(server.url, schema)
       yield* Effect.andThen(notes.cast("Add", "kept"), notes.call("List"))
@@ -129,7 +132,7 @@ describe("hosts on a PostgreSQL server that changes", () => {
   it.live("while the address points at a standby nothing stale is read, and afterwards writes resume", () =>
     Effect.gen(function*() {
       const standby = yield* scopedServer(() => startStandby(server, "asynchronous"))
-      const proxy = yield* scopedProxy(server.port)
+      const proxy = yield* scopedProxy(server)
       const context = yield* Layer.build(tenant(proxy.url, freshSchema()))
       const set = (key: string, value: string) =>
         Effect.provide(Tenant.transact(Transaction.set([key], bytes(value))), context)

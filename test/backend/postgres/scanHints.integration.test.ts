@@ -43,7 +43,7 @@ describe("a range that starts with dead rows", () => {
         }
       }))
       // A session reports its statistics when it ends.
-      yield* untilRows("SELECT FROM pg_stat_activity WHERE application_name = 'effect-dgen' HAVING count(*) = 0")
+      yield* untilRows("SELECT FROM this_database.sessions WHERE application_name = 'effect-dgen' HAVING count(*) = 0")
       const [{ read }] = yield* untilRows(
         `SELECT idx_tup_read::int AS read FROM pg_stat_user_indexes WHERE relid = '${schema}.data'::regclass AND idx_tup_read >= ${DEAD_ROWS}`
       )

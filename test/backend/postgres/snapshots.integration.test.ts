@@ -23,7 +23,7 @@ describe("a shared snapshot", () => {
       assert.strictEqual(yield* withDriver(backend!, (driver) => get(driver, "a")), "1")
       assert.isUndefined(yield* get(last!, "a"))
       assert.strictEqual(yield* outcome(commit(last!, [put("a", "2")], { reads: [point("a")] })), "Conflict")
-      yield* untilRows("SELECT FROM pg_stat_activity WHERE state = 'idle in transaction' HAVING count(*) = 0")
+      yield* untilRows("SELECT FROM this_database.sessions WHERE state = 'idle in transaction' HAVING count(*) = 0")
     }))
 
   it.live("a transaction that begins after a commit does not join an earlier snapshot whose first read is still pending", () =>
@@ -35,7 +35,7 @@ describe("a shared snapshot", () => {
       // Every read queries this table, but a commit of short keys does not.
       yield* blocker(`BEGIN; LOCK ${schema}.long_keys`)
       const early = yield* read
-      yield* untilRows("SELECT FROM pg_locks WHERE NOT granted")
+      yield* untilRows("SELECT FROM this_database.locks WHERE NOT granted")
       yield* write(backend!, put("a", "1"))
       const late = yield* read
       yield* blocker("COMMIT")
@@ -49,13 +49,15 @@ describe("a shared snapshot", () => {
       const holdConnections = yield* Effect.forkScoped(Effect.forever(beginReaders(backend!, 1)))
       // Of the default ten connections, one listens and two commit.
       const held = 7
-      yield* untilRows(`SELECT FROM pg_stat_activity WHERE state = 'idle in transaction' HAVING count(*) >= ${held}`)
+      yield* untilRows(
+        `SELECT FROM this_database.sessions WHERE state = 'idle in transaction' HAVING count(*) >= ${held}`
+      )
       const result = yield* withDriver(backend!, (driver) => {
         driver.markUrgent!()
         return Effect.andThen(get(driver, "a"), outcome(commit(driver, [put("a", "1")], { reads: [point("a")] })))
       })
       assert.strictEqual(result, "success")
-      assert.lengthOf(yield* run("SELECT FROM pg_stat_activity WHERE state = 'idle in transaction'"), held)
+      assert.lengthOf(yield* run("SELECT FROM this_database.sessions WHERE state = 'idle in transaction'"), held)
       yield* Fiber.interrupt(holdConnections)
     }))
 
@@ -77,6 +79,6 @@ describe("a shared snapshot", () => {
       advance(Backend.TRANSACTION_LIMIT_MILLIS + 1)
       for (const driver of all) assert.strictEqual(yield* outcome(get(driver, "b")), "TransactionTooOld")
       yield* beginReaders(backend!, 3)
-      assert.lengthOf(yield* run("SELECT FROM pg_stat_activity WHERE state = 'idle in transaction'"), 3)
+      assert.lengthOf(yield* run("SELECT FROM this_database.sessions WHERE state = 'idle in transaction'"), 3)
     }))
 })

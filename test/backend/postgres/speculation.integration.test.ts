@@ -26,7 +26,7 @@ describe("speculative reads on PostgreSQL", () => {
         yield* write(backendA!, put("a", "1"))
         const releaseLock = yield* holdPartitionLock(schema)
         const waiting = (count: number) =>
-          untilRows(`SELECT FROM pg_locks WHERE NOT granted HAVING count(*) = ${count}`)
+          untilRows(`SELECT FROM this_database.locks WHERE NOT granted HAVING count(*) = ${count}`)
         yield* Effect.andThen(Effect.forkChild(write(backendB!, put(key, "2"))), waiting(1))
         const speculated = yield* Effect.forkChild(withSpeculativeReads(backendA!, commitWrite))
         yield* Effect.andThen(waiting(2), releaseLock)
@@ -133,8 +133,11 @@ describe("a call with speculative reads", () => {
     yield* warmUp(() => localHandle.call("Add", 0, LONG_TIMEOUT))
     const releaseLock = yield* holdPartitionLock(schema)
     const calling = yield* Effect.forkChild(localHandle.call("Add", 1, LONG_TIMEOUT))
-    yield* untilRows("SELECT FROM pg_locks WHERE NOT granted")
-    yield* Effect.andThen(run("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE NOT granted"), releaseLock)
+    yield* untilRows("SELECT FROM this_database.locks WHERE NOT granted")
+    yield* Effect.andThen(
+      run("SELECT pg_terminate_backend(pid) FROM this_database.locks WHERE NOT granted"),
+      releaseLock
+    )
     assert.deepStrictEqual([yield* Fiber.join(calling), yield* localHandle.call("Add", 0, LONG_TIMEOUT)], [1, 1])
   })
 })
@@ -175,6 +178,6 @@ describe("Tenant.transact with a speculative read", () => {
     const body = Effect.all([speculateAbsent(["new"]), Deferred.succeed(speculated, undefined), Effect.never])
     const running = yield* Effect.forkChild(local(Tenant.transact(body)))
     yield* Effect.andThen(Deferred.await(speculated), Fiber.interrupt(running))
-    assert.isEmpty(yield* run("SELECT FROM pg_locks WHERE NOT granted"))
+    assert.isEmpty(yield* run("SELECT FROM this_database.locks WHERE NOT granted"))
   })
 })

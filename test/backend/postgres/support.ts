@@ -1,21 +1,49 @@
-/** Starts one PostgreSQL server per test file and stops it afterwards. Tests isolate their stores by schema. */
+/**
+ * Gives a test file a database on the shared PostgreSQL server. Tests isolate their stores by schema. A file that kills,
+ * reconfigures or measures the whole server gets its own, with the module tag `own-postgres` followed by the reason.
+ */
 import { Context, Effect, Layer } from "effect"
 import { Backend, PostgresBackend } from "effect-dgen"
 import { Client } from "pg"
-import { afterAll } from "vitest"
+import { afterAll, TestRunner } from "vitest"
 import { partitionLockId } from "../../../src/internal/backend/postgres/partitions.ts"
 import { until } from "../../support/until.ts"
-import { startServer } from "./throwawayServer.ts"
+import { createDatabase } from "./sharedServer.ts"
+import { type Database, databaseAt, type Server, startServer } from "./throwawayServer.ts"
 
-export const server = await startServer()
+const startOwnServer = async () => {
+  const started = await startServer()
+  // If all tests of a file are skipped, Vitest runs no hook and ends the worker with SIGTERM, which skips the exit handlers.
+  const exit = () => process.exit(143)
+  process.once("SIGTERM", exit)
+  afterAll(() => {
+    process.off("SIGTERM", exit)
+    started.stop()
+  })
+  return started
+}
 
-// If all tests of a file are skipped, Vitest runs no hook and ends the worker with SIGTERM, which skips the exit handlers.
-const exit = () => process.exit(143)
-process.once("SIGTERM", exit)
-afterAll(() => {
-  process.off("SIGTERM", exit)
-  server.stop()
-})
+const own = TestRunner.getCurrentSuite().file.tags?.includes("own-postgres") ? await startOwnServer() : undefined
+
+export const server: Database = own ?? await createDatabase()
+
+/** Returns `server` with the functions that kill, restart and back it up. */
+export const ownServer = (): Server => {
+  if (own === undefined) throw new Error("This file shares its server. Give it the module tag own-postgres.")
+  return own
+}
+
+// The system views cover all databases. The lock of database 0 orders the notifications of the whole server.
+await server.run(`CREATE SCHEMA this_database;
+  CREATE VIEW this_database.sessions AS SELECT * FROM pg_stat_activity WHERE datname = current_database();
+  CREATE VIEW this_database.locks AS SELECT * FROM pg_locks
+    WHERE pid IN (SELECT pid FROM this_database.sessions) AND database IS DISTINCT FROM 0`)
+
+/** Makes the name of a role or a database unique to this file, because all files of a server share those names. */
+export const uniqueName = (name: string): string => `${server.database}_${name}`
+
+/** Returns the URL of another database on the same server. */
+export const urlOfDatabase = (name: string): string => databaseAt(server.port, name).url
 
 /** Matches the SQL text of a commit request. */
 export const COMMIT_QUERY = /\.commit\(/
@@ -35,7 +63,12 @@ export const backends = (count: number, schema = freshSchema(), url = server.url
     count
   )
 
-export const run = (text: string) => Effect.promise(() => server.run(text))
+const WHOLE_SERVER = /pg_stat_activity|pg_locks|ALTER SYSTEM/i
+
+export const run = (text: string) =>
+  own === undefined && WHOLE_SERVER.test(text)
+    ? Effect.die(`Other files share this server. Use this_database.sessions or this_database.locks in: ${text}`)
+    : Effect.promise(() => server.run(text))
 
 /** Waits until a query returns at least one row. */
 export const untilRows = (text: string) => until(run(text), (rows) => rows.length > 0)

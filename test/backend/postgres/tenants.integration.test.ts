@@ -1,3 +1,4 @@
+// @module-tag own-postgres because a test restores the server.
 /** Tests tenants that are removed from a PostgreSQL store, or lost in a restore. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger } from "effect"
@@ -6,7 +7,9 @@ import { IdleMap } from "../../../src/internal/backend/postgres/removedPartition
 import { put, write as writeRaw } from "../../support/driver.ts"
 import { until } from "../../support/until.ts"
 import { Hosted, hostLayer, readCounts } from "../../system/simulation/rewind.ts"
-import { backends, freshSchema, run, server } from "./support.ts"
+import { backends, freshSchema, ownServer, run } from "./support.ts"
+
+const server = ownServer()
 
 const write = (value: number) => Tenant.transact(Transaction.set(["k"], Uint8Array.of(value)))
 const read = Effect.map(Tenant.transact(Transaction.get(["k"])), (bytes) => bytes?.[0])

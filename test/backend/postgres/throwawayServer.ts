@@ -3,7 +3,7 @@
  * backups. A server stops when this process exits, at the latest.
  */
 import { Effect, type Scope } from "effect"
-import { type ChildProcess, execFile, spawn, spawnSync } from "node:child_process"
+import { type ChildProcess, execFile, execFileSync, spawn, spawnSync } from "node:child_process"
 import { once } from "node:events"
 import * as fs from "node:fs"
 import * as net from "node:net"
@@ -29,13 +29,18 @@ export const freePort = (): Promise<number> =>
     })
   })
 
-export interface Server {
+export interface Database {
   readonly url: string
   readonly port: number
-  /** Holds the data directory `data`, the log `server.log` and the backups. */
-  readonly folder: string
+  /** The name of the database in `url`. */
+  readonly database: string
   /** Runs SQL statements as the superuser and returns the rows of the last one. */
   readonly run: (text: string) => Promise<Array<any>>
+}
+
+export interface Server extends Database {
+  /** Holds the data directory `data`, the log `server.log` and the backups. */
+  readonly folder: string
   /** Kills all of the server's processes with SIGKILL. */
   readonly kill: () => Promise<void>
   /** Restarts the server and waits until it accepts queries. */
@@ -46,6 +51,8 @@ export interface Server {
   readonly stop: () => void
   /** Takes a base backup of the running server, and returns its directory. */
   readonly backUp: () => Promise<string>
+  /** Shuts the server down, copies its data directory and restarts it. Returns the directory of the copy. */
+  readonly coldCopy: () => Promise<string>
   /**
    * Kills the server and restarts it, on the same port, from a copy of a backup. A "point-in-time" restore starts a new
    * WAL timeline. A "snapshot" restore looks like crash recovery and keeps the timeline, as a disk snapshot does.
@@ -69,6 +76,30 @@ const environment = { ...process.env, LC_ALL: "C", TZ: "UTC" }
 /** Runs a program as the server's user. */
 const runAsUser = (file: string, ...args: Array<string>) =>
   promisify(execFile)(file, args, { env: environment, cwd: os.tmpdir(), ...asUser })
+
+const giveToUser = (file: string) => {
+  if ("uid" in asUser) fs.chownSync(file, UNPRIVILEGED_ID, UNPRIVILEGED_ID)
+}
+
+const createSignalFile = (file: string) => {
+  fs.writeFileSync(file, "")
+  giveToUser(file)
+}
+
+const copyData = (from: string, to: string) => {
+  fs.cpSync(from, to, { recursive: true })
+  fs.chmodSync(to, 0o700)
+  for (const entry of [".", ...fs.readdirSync(to, { recursive: true, encoding: "utf8" })]) {
+    giveToUser(path.join(to, entry))
+  }
+}
+
+/** In a Vitest run, `globalSetup.ts` provides an unused data directory, because copying one is faster than `initdb`. */
+const initializeData = async (data: string) => {
+  const template = process.env.EFFECT_DGEN_POSTGRES_TEMPLATE
+  if (template !== undefined) return copyData(template, data)
+  await runAsUser(program("initdb"), ..."-U postgres -A trust -E UTF8 --locale=C --no-sync -D".split(" "), data)
+}
 
 const pollUntil = async (what: string, isDone: () => Promise<boolean>) => {
   const limit = Date.now() + WAIT_TIMEOUT_MILLIS
@@ -103,13 +134,7 @@ export const startServer = (
   settings: ReadonlyArray<string> = [],
   parentFolder = fastestFolder(),
   variables: NodeJS.ProcessEnv = {}
-): Promise<Server> =>
-  startOn(
-    settings,
-    parentFolder,
-    (data) => runAsUser(program("initdb"), ..."-U postgres -A trust -E UTF8 --locale=C --no-sync -D".split(" "), data),
-    variables
-  )
+): Promise<Server> => startOn(settings, parentFolder, initializeData, variables)
 
 /**
  * Starts a standby of the running server `primary`. Once a standby is synchronous, the primary's commits wait while that
@@ -121,7 +146,7 @@ export const startStandby = async (
 ): Promise<Standby> => {
   const standby = await startOn([], fastestFolder(), async (data) => {
     await baseBackup(primary.port, data)
-    await runAsUser("touch", path.join(data, "standby.signal"))
+    createSignalFile(path.join(data, "standby.signal"))
   })
   const name = `standby_${standby.port}`
   const catchUp = async () => {
@@ -174,10 +199,20 @@ const runOn = (url: string) => async (text: string) => {
   }
 }
 
+/** Addresses a database on a port of this machine, as the superuser. */
+export const databaseAt = (port: number, database: string): Database => {
+  const url = `postgres://postgres@127.0.0.1:${port}/${database}`
+  return { url, port, database, run: runOn(url) }
+}
+
 const hasExited = (child: ChildProcess) => child.exitCode !== null || child.signalCode !== null
 
 const killWithChildren = (postmaster: ChildProcess) => {
   if (hasExited(postmaster)) return
+  if (process.platform === "win32") {
+    spawnSync("taskkill", ["/pid", String(postmaster.pid), "/t", "/f"])
+    return
+  }
   // A stopped postmaster forks no process that the list would miss.
   postmaster.kill("SIGSTOP")
   const found = spawnSync("pgrep", ["-P", String(postmaster.pid)], { encoding: "utf8" }).stdout ?? ""
@@ -190,6 +225,10 @@ const killWithChildren = (postmaster: ChildProcess) => {
   }
   postmaster.kill("SIGKILL")
 }
+
+/** Unlike Node.js, `pg_ctl` can also send a signal on Windows. */
+const shutDown = ({ pid }: ChildProcess) =>
+  execFileSync(program("pg_ctl"), ["kill", "INT", String(pid)], { cwd: os.tmpdir(), ...asUser })
 
 /** Controls the processes of a server whose data directory is in `folder`. */
 const makeControls = (folder: string, settings: Array<string>, env: NodeJS.ProcessEnv, run: Server["run"]) => {
@@ -227,7 +266,7 @@ const makeControls = (folder: string, settings: Array<string>, env: NodeJS.Proce
     fs.rmSync(folder, { recursive: true, force: true, maxRetries: 10, retryDelay: 50 })
   }
   process.once("exit", stop)
-  return { start, stop, kill: exitAfter(killWithChildren), end: exitAfter((child) => child.kill("SIGINT")) }
+  return { start, stop, kill: exitAfter(killWithChildren), end: exitAfter(shutDown) }
 }
 
 const startOn = async (
@@ -238,27 +277,31 @@ const startOn = async (
 ): Promise<Server> => {
   const folder = fs.mkdtempSync(path.join(parentFolder, "effect-dgen-pg-"))
   fs.chmodSync(folder, 0o755)
-  if ("uid" in asUser) fs.chownSync(folder, UNPRIVILEGED_ID, UNPRIVILEGED_ID)
+  giveToUser(folder)
   const data = path.join(folder, "data")
   await createData(data).catch((error) => {
     fs.rmSync(folder, { recursive: true, force: true })
     throw error
   })
   const port = await freePort()
-  const url = `postgres://postgres@127.0.0.1:${port}/postgres`
-  const run = runOn(url)
+  const database = databaseAt(port, "postgres")
   const options = ["listen_addresses=127.0.0.1", `port=${port}`, "unix_socket_directories=", "shared_buffers=64MB"]
   // A killed server would leave its shared memory segments behind. As files in the data directory, they are deleted with it.
   if (parentFolder === MEMORY_FOLDER) options.push("dynamic_shared_memory_type=mmap")
-  const controls = makeControls(folder, [...options, ...settings], { ...environment, ...variables }, run)
+  const controls = makeControls(folder, [...options, ...settings], { ...environment, ...variables }, database.run)
   await controls.start()
   let backups = 0
   return {
     ...controls,
-    url,
-    port,
+    ...database,
     folder,
-    run,
+    coldCopy: async () => {
+      const copy = path.join(folder, `backup-${++backups}`)
+      await controls.end()
+      copyData(data, copy)
+      await controls.start()
+      return copy
+    },
     backUp: async () => {
       const backup = path.join(folder, `backup-${++backups}`)
       await baseBackup(port, backup)
@@ -267,14 +310,14 @@ const startOn = async (
     restore: async (backup, kind = "point-in-time") => {
       await controls.kill()
       await fs.promises.rm(data, { recursive: true, maxRetries: 10 })
-      await runAsUser("cp", "-a", backup, data)
+      copyData(backup, data)
       if (kind === "point-in-time") {
         // There is no WAL archive, so recovery ends where the backup ends.
         fs.appendFileSync(path.join(data, "postgresql.auto.conf"), "restore_command = 'false'\n")
-        await runAsUser("touch", path.join(data, "recovery.signal"))
+        createSignalFile(path.join(data, "recovery.signal"))
       }
       await controls.start()
-      await untilTrue({ run }, "NOT pg_is_in_recovery()")
+      await untilTrue(database, "NOT pg_is_in_recovery()")
     }
   }
 }

@@ -1,8 +1,8 @@
+// @module-tag own-postgres because the tests restart and restore the server.
 /** A PostgreSQL store that loses commits, is replaced, or is not on a primary, as the driver sees it. */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Layer } from "effect"
 import { Backend, PostgresBackend } from "effect-dgen"
-import { execFileSync } from "node:child_process"
 import { clear, outcome, put, write } from "../../support/driver.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { assertContinuesAfterRestore, finalFailure, read, retrying } from "../../support/timeline.ts"
@@ -10,8 +10,10 @@ import { until } from "../../support/until.ts"
 import { dropSchema, dump, restoreDump } from "./dump.ts"
 import { isPgBouncerInstalled, startPgBouncer } from "./pgBouncer.ts"
 import { scopedProxy } from "./proxy.ts"
-import { freshSchema, run, server, session } from "./support.ts"
+import { freshSchema, ownServer, run, session } from "./support.ts"
 import { freePort, scopedServer, setSetting, startStandby } from "./throwawayServer.ts"
+
+const server = ownServer()
 
 const open = (schema: string, url = server.url) =>
   Effect.map(Layer.build(Layer.fresh(PostgresBackend.layer({ url, schema }))), Context.get(Backend.Backend))
@@ -27,10 +29,7 @@ const restores: Record<string, (schema: string) => Effect.Effect<Effect.Effect<u
     Effect.map(Effect.promise(server.backUp), (backup) => Effect.promise(() => server.restore(backup))),
   "a cold copy of the data directory is put back": () =>
     Effect.promise(async () => {
-      const copy = `${server.folder}/cold-copy`
-      await server.end()
-      execFileSync("cp", ["-a", `${server.folder}/data`, copy])
-      await server.start()
+      const copy = await server.coldCopy()
       return Effect.promise(() => server.restore(copy, "snapshot"))
     }),
   "its schema is dropped and restored from a dump": (schema) =>
@@ -110,7 +109,7 @@ describe("the PostgreSQL driver on a store that loses commits", () => {
     () =>
       Effect.gen(function*() {
         const standby = yield* scopedServer(() => startStandby(server, "asynchronous"))
-        const proxy = yield* scopedProxy(server.port)
+        const proxy = yield* scopedProxy(server)
         const port = yield* Effect.promise(freePort)
         const { url } = yield* startPgBouncer(
           temporaryFolder(),

@@ -29,6 +29,7 @@ const holdSnapshot = Effect.fnUntraced(function*(url: string) {
 
 it.live("a problem and a log line name the session, prepared transaction, standby or slot that blocks vacuum", () =>
   Effect.gen(function*() {
+    // A blocker affects all databases, so the test starts its own server.
     const server = yield* scopedServer(() => startServer())
     // A standby needs the same setting, and copies it only from the files.
     yield* Effect.promise(() =>

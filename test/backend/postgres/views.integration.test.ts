@@ -1,3 +1,4 @@
+// @module-tag own-postgres because a test gives the server a standby.
 /** The SQL views, their functions and their page of queries, and the CLI for a role that may only read. */
 import { assert, describe, it } from "@effect/vitest"
 import { type DateTime, Effect, Fiber, Layer, Logger, Result, Schema } from "effect"
@@ -19,8 +20,10 @@ import {
   until
 } from "../../tools/dashboard/support.ts"
 import { define, Gate, openGate, untilResult } from "../../workflows/support.ts"
-import { freshSchema, layer, run, server, session, sessionOn } from "./support.ts"
+import { freshSchema, layer, ownServer, run, session, sessionOn } from "./support.ts"
 import { scopedServer, startStandby } from "./throwawayServer.ts"
+
+const server = ownServer()
 
 const SECRET = "hunter2"
 

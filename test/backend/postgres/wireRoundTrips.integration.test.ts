@@ -55,7 +55,7 @@ const makeDeployment = Effect.gen(function*() {
   // The driver ends the snapshot of a connection that stays idle, which a slow machine would add to the counts.
   yield* withoutTimersFrom(IDLE_TIMER_MILLIS)
   const areListening = yield* trackListeners
-  const proxy = yield* countingProxy(server.port)
+  const proxy = yield* countingProxy(server)
   const schema = freshSchema()
   const query = yield* session
   yield* query(PostgresBackend.sql(schema))

@@ -17,7 +17,7 @@ const Flow = define("Flow")
 /** Execution 0 waits for the gate after its steps. A remote caller has its own layers, as another process would. */
 const startWorker = Effect.fnUntraced(function*(steps: number, caller: "local" | "remote" = "local") {
   yield* freezeTime
-  const proxy = yield* countingProxy(server.port)
+  const proxy = yield* countingProxy(server)
   const worker = Flow.toLayer(Effect.fnUntraced(function*({ n }) {
     for (let index = 0; index < steps; index++) yield* step([], `step ${index}`)
     return n === 0 ? yield* DurableDeferred.await(Gate) : "done"

@@ -11,12 +11,11 @@ import { randomUUID } from "node:crypto"
 import { once } from "node:events"
 import * as path from "node:path"
 import { createInterface } from "node:readline"
-import { afterAll } from "vitest"
 import { Api } from "../../../examples/tickets/api.ts"
 import { CheckoutWorker } from "../../../examples/tickets/checkout.ts"
 import { Order } from "../../../examples/tickets/order.ts"
 import { SEATS, Show, show } from "../../../examples/tickets/show.ts"
-import { startServer } from "../../backend/postgres/throwawayServer.ts"
+import { temporaryDatabase } from "../../backend/postgres/sharedServer.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { browse, browserTest, newPage, useBrowser } from "../../tools/dashboard/browser.ts"
 import { root } from "../documents.ts"
@@ -157,22 +156,18 @@ const sellOut = Effect.fnUntraced(function*(store: string, count: number) {
   assert.deepStrictEqual(ends, [...killAt.map(() => "SIGKILL"), ...killAt.map(() => "0")], example.lines.join("\n"))
 })
 
-const server = await startServer()
-afterAll(() => server.stop())
+const testSellOut = (title: string, store: string, count: number) =>
+  it.live(
+    `the tickets example sells each seat once ${title} while processes are killed (seed ${SEED})`,
+    () => sellOut(store, count).pipe(Effect.scoped, Random.withSeed(SEED), Effect.provide(FetchHttpClient.layer)),
+    400_000
+  )
 
 describe("the tickets example", () => {
-  for (
-    const [title, store, count] of [
-      ["in one process on SQLite", path.join(temporaryFolder(), "tickets.db"), 1],
-      ["in three processes on PostgreSQL", server.url, 3]
-    ] as const
-  ) {
-    it.live(
-      `the tickets example sells each seat once ${title} while processes are killed (seed ${SEED})`,
-      () => sellOut(store, count).pipe(Effect.scoped, Random.withSeed(SEED), Effect.provide(FetchHttpClient.layer)),
-      400_000
-    )
-  }
+  testSellOut("in one process on SQLite", path.join(temporaryFolder(), "tickets.db"), 1)
+  describe("with a database server", () => {
+    testSellOut("in three processes on PostgreSQL", temporaryDatabase().url, 3)
+  })
 
   browserTest(
     "the page of the tickets example marks only the user's own seats, and lists the orders",

@@ -157,7 +157,7 @@ describe.each(ISOLATION_LEVELS)("transactWith at %s", (level) => {
         yield* transactWith(second.pg, Transaction.add(["n"], 1))
         yield* second.run(`INSERT INTO ${children} VALUES (1)`)
         const waiting = yield* Effect.forkChild(second.code("COMMIT"))
-        yield* untilRows(`SELECT FROM pg_locks WHERE pid = ${pid} AND NOT granted`)
+        yield* untilRows(`SELECT FROM this_database.locks WHERE pid = ${pid} AND NOT granted`)
         yield* transactWith(first.pg, Transaction.add(["n"], 1))
         assert.deepStrictEqual([yield* first.code("COMMIT"), yield* Fiber.join(waiting)], ["none", "none"])
         assert.strictEqual(yield* stored("n"), 2)

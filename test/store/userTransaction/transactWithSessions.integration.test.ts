@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Schema } from "effect"
 import { Jobs, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { scopedProxy } from "../../backend/postgres/proxy.ts"
-import { freshSchema, run as runAsAdmin, server } from "../../backend/postgres/support.ts"
+import { freshSchema, run as runAsAdmin, server, uniqueName, urlOfDatabase } from "../../backend/postgres/support.ts"
 import { scopedServer, startServer, startStandby } from "../../backend/postgres/throwawayServer.ts"
 import { Ledger } from "../../server/ledger.ts"
 import { until } from "../../support/until.ts"
@@ -85,8 +85,8 @@ describe("transactWith never loses writes silently", () => {
     "transactWith rejects a client on another database, with or without a store",
     (schema) =>
       Effect.gen(function*() {
-        yield* runAsAdmin("CREATE DATABASE elsewhere")
-        const { pg, run } = yield* clientOf(server.url.replace(/postgres$/, "elsewhere"))
+        yield* runAsAdmin(`CREATE DATABASE ${uniqueName("elsewhere")}`)
+        const { pg, run } = yield* clientOf(urlOfDatabase(uniqueName("elsewhere")))
         for (const prepare of ["SELECT 1", PostgresBackend.sql(schema)]) {
           yield* Effect.all([run(prepare), run("BEGIN")])
           assert.include((yield* Effect.flip(transactWith(pg, set("n", 1)))).message, "a different store")
@@ -185,7 +185,7 @@ describe("the reads of transactWith", () => {
 
   live("transactWith can be interrupted while the network is silent", () =>
     Effect.gen(function*() {
-      const proxy = yield* scopedProxy(server.port)
+      const proxy = yield* scopedProxy(server)
       const { pg, run } = yield* clientOf(proxy.url)
       yield* run("BEGIN")
       const isStaging = Promise.withResolvers<void>()
@@ -203,7 +203,7 @@ describe("the reads of transactWith", () => {
 describe("the cost of transactWith", () => {
   live("a loop of 400 calls transfers as many bytes for its last calls as for its first", () =>
     Effect.gen(function*() {
-      const proxy = yield* scopedProxy(server.port)
+      const proxy = yield* scopedProxy(server)
       const { pg, run } = yield* clientOf(proxy.url)
       let bytes = 0
       for (const direction of ["requests", "responses"] as const) {

@@ -8,7 +8,7 @@ import { Backend, Tenant } from "effect-dgen"
 import { randomInt } from "node:crypto"
 import * as path from "node:path"
 import { onFoundationDb } from "../../backend/foundationdb/support.ts"
-import { server as postgres } from "../../backend/postgres/support.ts"
+import { temporaryDatabase } from "../../backend/postgres/sharedServer.ts"
 import { backendOf } from "../../server/host/shared.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until, untilTrue } from "../../support/until.ts"
@@ -167,6 +167,8 @@ const define = (name: string, store: string) =>
 
 describe("linearizability", () => {
   define("SQLite", path.join(temporaryFolder(), "lists.db"))
-  define("PostgreSQL", postgres.url)
+  describe("with a database server", () => {
+    define("PostgreSQL", temporaryDatabase().url)
+  })
   onFoundationDb("linearizability on FoundationDB", (_, file) => define("FoundationDB", `foundationdb:${file}`))
 })

@@ -120,7 +120,7 @@ export const makeDeployment = Effect.fnUntraced(function*(seed: number, silenceM
   const slots = yield* Effect.forEach(
     ROLES,
     (role) =>
-      Effect.flatMap(scopedProxy(primary.port), (proxy) =>
+      Effect.flatMap(scopedProxy(primary), (proxy) =>
         Effect.acquireRelease(
           Effect.sync(() => new Slot(role, proxy, history, seed)),
           (slot) => Effect.sync(() => slot.kill())
