@@ -20,10 +20,9 @@
  * values are hidden unless the option `values` is set, and operations that must notify a server fail with
  * `DefinitionUnknown`.
  *
- * **Unknown names.** A name that does not exist is an error, in queries and filters too: `NameNotFound` for a
- * definition, a job type, a timer or a tenant, and otherwise `AddressNotFound`, `DeadLetterNotFound`, `JobNotFound` or
- * `ScheduleNotFound`. The error's `suggestions` has the closest existing names, and nothing is created or changed. An
- * invalid argument fails with `InvalidOption`.
+ * **Unknown names.** A name that does not exist is an error, in queries and filters too: `JobNotFound` for a job, and
+ * otherwise `NameNotFound`, whose `kind` says what is missing. The error's `suggestions` has the closest existing names,
+ * and nothing is created or changed. An invalid argument fails with `InvalidOption`.
  *
  * @stability unstable
  * @since 0.1.0
@@ -34,9 +33,8 @@ import * as Result from "effect/Result"
 import type * as Stream from "effect/Stream"
 import type { Backend } from "./Backend.ts"
 import type { BackendError } from "./BackendError.ts"
-import type { DeadLetterNotFound } from "./DgenQueue.ts"
 import type { Page } from "./internal/base/encoding/page.ts"
-import type { InvalidId, JobNotFound, ScheduleNotFound } from "./internal/jobs/definition/errors.ts"
+import type { InvalidId, JobNotFound } from "./internal/jobs/definition/errors.ts"
 import type { State } from "./internal/jobs/definition/layout.ts"
 import type { DurableTag } from "./internal/server/definition/durable.ts"
 import type { CursorExpired } from "./internal/server/definition/eventErrors.ts"
@@ -47,13 +45,7 @@ import { type Activity, activity, type ActivityOptions } from "./internal/tools/
 import type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
 import * as TenantCheck from "./internal/tools/admin/check/tenant.ts"
 import * as DurableActions from "./internal/tools/admin/durableActions.ts"
-import type {
-  DefinitionUnknown,
-  InvalidMessage,
-  JobTypeLookupError,
-  NameNotFound,
-  ServerLookupError
-} from "./internal/tools/admin/errors.ts"
+import type { DefinitionUnknown, InvalidMessage, LookupError, NameNotFound } from "./internal/tools/admin/errors.ts"
 import { InvalidOption } from "./internal/tools/admin/errors.ts"
 import type * as EventAdmin from "./internal/tools/admin/events.ts"
 import type { HistoryRow } from "./internal/tools/admin/history.ts"
@@ -87,21 +79,18 @@ import type * as Tuple from "./Tuple.ts"
 
 export { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 export type { Page } from "./internal/base/encoding/page.ts"
-export { ScheduleNotFound } from "./internal/jobs/definition/errors.ts"
 export type { HistoryOutcome } from "./internal/server/history/storage.ts"
 export type { DurableAction, DurableCounts, DurableListOptions, DurableState } from "./internal/server/outbox/admin.ts"
-export { DurableActionNotFound } from "./internal/server/outbox/admin.ts"
 export type { Activity, ActivityBucket, ActivityOptions } from "./internal/tools/admin/activity.ts"
 export type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
 export type { DurableActionRow } from "./internal/tools/admin/durableActions.ts"
-export { AddressNotFound, DefinitionUnknown, InvalidMessage, NameNotFound } from "./internal/tools/admin/errors.ts"
+export { DefinitionUnknown, InvalidMessage, NameNotFound } from "./internal/tools/admin/errors.ts"
 export type { EventPageOptions, EventRow } from "./internal/tools/admin/events.ts"
 export type { HistoryRow } from "./internal/tools/admin/history.ts"
 export type { IndexProblemRow, IndexRow } from "./internal/tools/admin/indexes.ts"
 export type { BulkJobOptions, JobListOptions, JobRow } from "./internal/tools/admin/jobs.ts"
 export type { JobTypeRow } from "./internal/tools/admin/jobTypes.ts"
 export type { ProcessRef } from "./internal/tools/admin/liveness.ts"
-export { MessageNotFound } from "./internal/tools/admin/messages.ts"
 export type { ListOptions } from "./internal/tools/admin/pagination.ts"
 export type { ElementRow, Problem, StuckReason, Subject } from "./internal/tools/admin/problem.ts"
 export type { ProcessRow } from "./internal/tools/admin/processes.ts"
@@ -241,12 +230,12 @@ export const processes: ProcessAdmin = toFunctions(processOperations)
 type ScheduleOperation<A> = (
   type: Tuple.Element,
   name: string
-) => Effect.Effect<A, ScheduleNotFound | JobTypeLookupError, Transaction>
+) => Effect.Effect<A, LookupError, Transaction>
 
 /**
  * Operations on servers.
  *
- * An operation on one server fails with `NameNotFound` if the definition does not exist, and with `AddressNotFound` if
+ * An operation on one server fails with `NameNotFound` if the definition does not exist, or if
  * nothing is stored at the address.
  *
  * @since 0.1.0
@@ -279,14 +268,14 @@ export const servers: {
     definition: string,
     tuid: Tuple.Tuple,
     options?: ServerState.StateOptions
-  ) => Effect.Effect<ServerState.StatePage, ServerLookupError, Transaction>
+  ) => Effect.Effect<ServerState.StatePage, LookupError, Transaction>
 
   /** Returns one server with its state, its lock, the message that holds the lock, and a summary of its manifest. */
   readonly get: (
     definition: string,
     tuid: Tuple.Tuple,
     options?: ServerDetail.ReadOptions
-  ) => Effect.Effect<ServerDetail.ServerDetail, ServerLookupError, Transaction>
+  ) => Effect.Effect<ServerDetail.ServerDetail, LookupError, Transaction>
 
   /**
    * Returns a page of the messages in a server's queue, starting at the head. The message that holds the lock is not
@@ -296,21 +285,21 @@ export const servers: {
     definition: string,
     tuid: Tuple.Tuple,
     options?: ServerDetail.PageOptions
-  ) => Effect.Effect<Page<ServerDetail.MessageRow>, ServerLookupError, Transaction>
+  ) => Effect.Effect<Page<ServerDetail.MessageRow>, LookupError, Transaction>
 
   /** Returns a page of a server's timers, ordered by due time. */
   readonly timers: (
     definition: string,
     tuid: Tuple.Tuple,
     options?: ServerDetail.PageOptions
-  ) => Effect.Effect<Page<ServerDetail.TimerRow>, ServerLookupError, Transaction>
+  ) => Effect.Effect<Page<ServerDetail.TimerRow>, LookupError, Transaction>
 
   /** Returns a page of a server's idempotency records, ordered by key. */
   readonly idempotencyKeys: (
     definition: string,
     tuid: Tuple.Tuple,
     options?: ServerDetail.PageOptions
-  ) => Effect.Effect<Page<ServerDetail.IdempotencyKeyRow>, ServerLookupError, Transaction>
+  ) => Effect.Effect<Page<ServerDetail.IdempotencyKeyRow>, LookupError, Transaction>
 
   /**
    * Returns a page of a server's events, oldest first unless `reverse` is set. A server that has only events is found
@@ -320,7 +309,7 @@ export const servers: {
     definition: string,
     tuid: Tuple.Tuple,
     options?: EventAdmin.EventPageOptions
-  ) => Effect.Effect<Page<EventAdmin.EventRow>, ServerLookupError | CursorExpired, Transaction>
+  ) => Effect.Effect<Page<EventAdmin.EventRow>, LookupError | CursorExpired, Transaction>
 
   /**
    * Returns a page of the messages that a server has handled last, newest first. The page is empty unless the server's
@@ -330,7 +319,7 @@ export const servers: {
     definition: string,
     tuid: Tuple.Tuple,
     options?: ServerDetail.PageOptions
-  ) => Effect.Effect<Page<HistoryRow>, ServerLookupError, Transaction>
+  ) => Effect.Effect<Page<HistoryRow>, LookupError, Transaction>
 
   /**
    * Returns a page of a server's durable actions with their jobs: those that have not ended, in the order in which they
@@ -346,7 +335,7 @@ export const servers: {
   readonly lock: (
     definition: string,
     tuid: Tuple.Tuple
-  ) => Effect.Effect<Option.Option<LockInfo>, ServerLookupError, Transaction>
+  ) => Effect.Effect<Option.Option<LockInfo>, LookupError, Transaction>
 
   /**
    * Breaks the lock of a server and returns whether it was locked.
@@ -357,7 +346,7 @@ export const servers: {
   readonly unlock: (
     definition: string,
     tuid: Tuple.Tuple
-  ) => Effect.Effect<boolean, ServerLookupError | DefinitionUnknown, Transaction>
+  ) => Effect.Effect<boolean, LookupError | DefinitionUnknown, Transaction>
 
   /**
    * Permanently deletes a server with its state, queue, dead letters, timers, idempotency records and events. Waiting calls
@@ -366,7 +355,7 @@ export const servers: {
   readonly kill: (
     definition: string,
     tuid: Tuple.Tuple
-  ) => Effect.Effect<void, ServerLookupError | BackendError, Tenant>
+  ) => Effect.Effect<void, LookupError | BackendError, Tenant>
 
   /**
    * Permanently deletes everything that is stored for the servers whose tuid starts with `prefix`, like the `purge` of
@@ -376,7 +365,7 @@ export const servers: {
   readonly purge: (
     definition: string,
     options: PurgeOptions
-  ) => Effect.Effect<number, ServerLookupError | BackendError, Tenant>
+  ) => Effect.Effect<number, LookupError | BackendError, Tenant>
 
   /**
    * Casts a message to a server. `payload` is the JSON encoding of the payload, or `undefined` if the message has none.
@@ -397,7 +386,7 @@ export const servers: {
     tag: string,
     payload?: unknown,
     options?: ServerAdmin.CastOptions
-  ) => Effect.Effect<void, ServerLookupError | DefinitionUnknown | InvalidMessage, Transaction>
+  ) => Effect.Effect<void, LookupError | DefinitionUnknown | InvalidMessage, Transaction>
 
   /**
    * Cancels a timer, even if its message is already queued but not yet handled. Fails with `NameNotFound` if the server
@@ -407,7 +396,7 @@ export const servers: {
     definition: string,
     tuid: Tuple.Tuple,
     id: string
-  ) => Effect.Effect<void, ServerLookupError, Transaction>
+  ) => Effect.Effect<void, LookupError, Transaction>
 } = {
   ...toFunctions(serverOperations),
   listAll: toStream(serverOperations.list),
@@ -417,7 +406,7 @@ export const servers: {
 
 /**
  * Operations on one message of a server: `retry`, `deadLetter` and `remove`. `id` comes from `servers.queue`, or from the
- * `failingMessage` or `lockedMessage` of `servers.get`. They fail with `MessageNotFound` if the message is gone, for
+ * `failingMessage` or `lockedMessage` of `servers.get`. They fail with `NameNotFound` if the message is gone, for
  * example because a consumer has handled it in the meantime.
  *
  * Dead-lettering or deleting a message frees its idempotency key, and the messages behind it run at once. If the message
@@ -455,7 +444,7 @@ export const messages: MessageAdmin = toFunctions(messageOperations)
 /**
  * Operations on the dead letters of a server.
  *
- * They fail with `NameNotFound` if the definition does not exist, and with `AddressNotFound` if nothing is stored at the
+ * They fail with `NameNotFound` if the definition does not exist, or if nothing is stored at the
  * address.
  *
  * @since 0.1.0
@@ -467,18 +456,18 @@ export const deadLetters: {
     definition: string,
     tuid: Tuple.Tuple,
     options?: ServerDetail.PageOptions
-  ) => Effect.Effect<Page<ServerDetail.DeadLetterRow>, ServerLookupError, Transaction>
+  ) => Effect.Effect<Page<ServerDetail.DeadLetterRow>, LookupError, Transaction>
 
   /**
    * Moves a dead letter to the end of its server's queue, resets its delivery attempts and notifies the server.
    *
-   * Fails with `DeadLetterNotFound` for an unknown id, and with `DefinitionUnknown` if the definition has no manifest.
+   * Fails with `NameNotFound` for an unknown id, and with `DefinitionUnknown` if the definition has no manifest.
    */
   readonly requeue: (
     definition: string,
     tuid: Tuple.Tuple,
     id: string
-  ) => Effect.Effect<void, ServerLookupError | DefinitionUnknown | DeadLetterNotFound, Transaction>
+  ) => Effect.Effect<void, LookupError | DefinitionUnknown, Transaction>
 
   /**
    * Requeues all dead letters that exist when the operation starts, and returns their number.
@@ -489,20 +478,20 @@ export const deadLetters: {
   readonly requeueAll: (
     definition: string,
     tuid: Tuple.Tuple
-  ) => Effect.Effect<number, ServerLookupError | DefinitionUnknown | BackendError, Tenant>
+  ) => Effect.Effect<number, LookupError | DefinitionUnknown | BackendError, Tenant>
 
-  /** Permanently deletes a dead letter. Fails with `DeadLetterNotFound` for an unknown id. */
+  /** Permanently deletes a dead letter. Fails with `NameNotFound` for an unknown id. */
   readonly remove: (
     definition: string,
     tuid: Tuple.Tuple,
     id: string
-  ) => Effect.Effect<void, ServerLookupError | DeadLetterNotFound, Transaction>
+  ) => Effect.Effect<void, LookupError, Transaction>
 
   /** Permanently deletes all dead letters of a server and returns their number. Runs its own transactions. */
   readonly removeAll: (
     definition: string,
     tuid: Tuple.Tuple
-  ) => Effect.Effect<number, ServerLookupError | BackendError, Tenant>
+  ) => Effect.Effect<number, LookupError | BackendError, Tenant>
 } = toFunctions(deadLetterOperations)
 
 /**
@@ -521,13 +510,13 @@ export const jobs: {
    */
   readonly types: (
     options?: ListOptions & { readonly type?: Tuple.Element | undefined }
-  ) => Effect.Effect<Page<JobTypeRow>, JobTypeLookupError, Transaction>
+  ) => Effect.Effect<Page<JobTypeRow>, LookupError, Transaction>
 
   /** Returns a page of the jobs of a type, optionally filtered by state. */
   readonly list: (
     type: Tuple.Element,
     options?: JobAdmin.JobListOptions
-  ) => Effect.Effect<ScanPage<JobAdmin.JobRow>, JobTypeLookupError, Transaction>
+  ) => Effect.Effect<ScanPage<JobAdmin.JobRow>, LookupError, Transaction>
 
   /**
    * Streams all jobs that `list` would return. Each page is read in its own transaction, so a job that changes state
@@ -536,14 +525,14 @@ export const jobs: {
   readonly listAll: (
     type: Tuple.Element,
     options?: JobAdmin.JobListOptions
-  ) => Stream.Stream<JobAdmin.JobRow, JobTypeLookupError | BackendError, Tenant>
+  ) => Stream.Stream<JobAdmin.JobRow, LookupError | BackendError, Tenant>
 
   /** Returns one job. Fails with `InvalidOption` if its stored row is damaged. */
   readonly get: (
     type: Tuple.Element,
     id: Tuple.Element,
     options?: ServerDetail.ReadOptions
-  ) => Effect.Effect<JobAdmin.JobRow, JobTypeLookupError | InvalidId | JobNotFound, Transaction>
+  ) => Effect.Effect<JobAdmin.JobRow, LookupError | InvalidId | JobNotFound, Transaction>
 
   /**
    * Runs a job again and returns its new state.
@@ -554,7 +543,7 @@ export const jobs: {
   readonly requeue: (
     type: Tuple.Element,
     id: Tuple.Element
-  ) => Effect.Effect<State, JobTypeLookupError | InvalidId | JobNotFound, Transaction>
+  ) => Effect.Effect<State, LookupError | InvalidId | JobNotFound, Transaction>
 
   /**
    * Requeues all dead jobs of a type, or all finished jobs with `state: "finished"`, and returns their number. Runs its
@@ -563,7 +552,7 @@ export const jobs: {
   readonly requeueAll: (
     type: Tuple.Element,
     options?: JobAdmin.BulkJobOptions
-  ) => Effect.Effect<number, JobTypeLookupError | BackendError, Tenant>
+  ) => Effect.Effect<number, LookupError | BackendError, Tenant>
 
   /**
    * Deletes a job in any state, even if its stored row is damaged. If a worker is running the job, its handler is
@@ -572,25 +561,25 @@ export const jobs: {
   readonly remove: (
     type: Tuple.Element,
     id: Tuple.Element
-  ) => Effect.Effect<void, JobTypeLookupError | InvalidId | JobNotFound, Transaction>
+  ) => Effect.Effect<void, LookupError | InvalidId | JobNotFound, Transaction>
 
   /** Deletes all jobs of a type, or all jobs in one state, and returns their number. Runs its own transactions. */
   readonly removeAll: (
     type: Tuple.Element,
     options?: JobAdmin.BulkJobOptions
-  ) => Effect.Effect<number, JobTypeLookupError | BackendError, Tenant>
+  ) => Effect.Effect<number, LookupError | BackendError, Tenant>
 
   /** Pauses a job type, so that no process claims its jobs. Running jobs continue. */
-  readonly pause: (type: Tuple.Element) => Effect.Effect<void, JobTypeLookupError, Transaction>
+  readonly pause: (type: Tuple.Element) => Effect.Effect<void, LookupError, Transaction>
 
   /** Resumes a paused job type. */
-  readonly resume: (type: Tuple.Element) => Effect.Effect<void, JobTypeLookupError, Transaction>
+  readonly resume: (type: Tuple.Element) => Effect.Effect<void, LookupError, Transaction>
 } = { ...toFunctions(JobAdmin.jobOperations), listAll: toStream(JobAdmin.jobOperations.list) }
 
 /**
  * Operations on the schedules of a job type. A schedule is stored once a process has started its `layerCron`.
  *
- * They fail with `NameNotFound` if the job type does not exist, and with `ScheduleNotFound` if it has no schedule of
+ * They fail with `NameNotFound` if the job type does not exist, or if it has no schedule of
  * that name.
  *
  * @since 0.1.0
@@ -601,7 +590,7 @@ export const schedules: {
   readonly list: (
     type: Tuple.Element,
     options?: ListOptions
-  ) => Effect.Effect<Page<ScheduleAdmin.ScheduleRow>, JobTypeLookupError, Transaction>
+  ) => Effect.Effect<Page<ScheduleAdmin.ScheduleRow>, LookupError, Transaction>
 
   /** Pauses a schedule in all processes, also across restarts. Its occurrences add no jobs until it is resumed. */
   readonly pause: ScheduleOperation<void>
@@ -719,13 +708,13 @@ export const durableActions: DurableActions.DurableActionsByName & {
   /**
    * Moves a dead action to the end of its server's outbox and resets its attempts.
    *
-   * Fails with `DurableActionNotFound` if no dead action has this id, and with `InvalidOption` if the stored action is
+   * Fails with `NameNotFound` if no dead action has this id, and with `InvalidOption` if the stored action is
    * too damaged to identify its server.
    */
   readonly requeue: <Actions>(
     definition: DefinitionWithDurableActions<Actions>,
     id: string
-  ) => Effect.Effect<void, InvalidOption | OutboxAdmin.DurableActionNotFound, Transaction>
+  ) => Effect.Effect<void, InvalidOption | NameNotFound, Transaction>
 
   /**
    * Requeues all dead actions and returns their number. Runs its own transactions.
@@ -737,11 +726,11 @@ export const durableActions: DurableActions.DurableActionsByName & {
     definition: DefinitionWithDurableActions<Actions>
   ) => Effect.Effect<number, InvalidOption | BackendError, Tenant>
 
-  /** Deletes a dead action. Fails with `DurableActionNotFound` if no dead action has this id. */
+  /** Deletes a dead action. Fails with `NameNotFound` if no dead action has this id. */
   readonly remove: <Actions>(
     definition: DefinitionWithDurableActions<Actions>,
     id: string
-  ) => Effect.Effect<void, InvalidOption | OutboxAdmin.DurableActionNotFound, Transaction>
+  ) => Effect.Effect<void, InvalidOption | NameNotFound, Transaction>
 
   /**
    * Deletes all dead actions, or at most `limit` of them, and returns their number. Actions in other states are not

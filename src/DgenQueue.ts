@@ -16,11 +16,10 @@ import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
-import * as Schema from "effect/Schema"
 import { type BackendError, InvalidArgument } from "./BackendError.ts"
-import { formatSuggestion, Suggestions } from "./internal/base/diagnostics/closestNames.ts"
 import { formatThrownMessage } from "./internal/base/diagnostics/formatError.ts"
 import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
+import { NameNotFound } from "./internal/base/diagnostics/nameNotFound.ts"
 import type { Page } from "./internal/base/encoding/page.ts"
 import { allReads } from "./internal/base/runtime/eager.ts"
 import * as DeadLetters from "./internal/queue/deadLetters.ts"
@@ -98,24 +97,7 @@ export interface DeadLetter {
   readonly bytes: Uint8Array
 }
 
-/**
- * The queue has no dead letter with this id. Nothing was written.
- *
- * @since 0.1.0
- * @category errors
- */
-export class DeadLetterNotFound
-  extends Schema.TaggedError<DeadLetterNotFound>("effect-dgen/DgenQueue/DeadLetterNotFound")("DeadLetterNotFound", {
-    id: Schema.String,
-    /** The most similar existing ids. Only `Admin` operations set this field. */
-    suggestions: Suggestions
-  })
-{
-  override get message(): string {
-    return `dead letter ${this.id} not found: it was requeued or removed, or belongs to another queue. List the dead letters again` +
-      formatSuggestion(this.suggestions)
-  }
-}
+export { NameNotFound } from "./internal/base/diagnostics/nameNotFound.ts"
 
 const withQueue = <A, E>(
   queue: DgenQueue,
@@ -317,7 +299,7 @@ export const deadLetterCount = (queue: DgenQueue): Effect.Effect<number, never, 
 
 /**
  * Moves a dead letter to the end of the queue and resets its delivery attempts. Use it after fixing the cause of the
- * failure. Fails with `DeadLetterNotFound`.
+ * failure. Fails with `NameNotFound`.
  *
  * **Example** (Requeuing a message after fixing its handler)
  *
@@ -361,7 +343,7 @@ export const deadLetterCount = (queue: DgenQueue): Effect.Effect<number, never, 
 export const requeue = (
   queue: DgenQueue,
   id: string
-): Effect.Effect<void, DeadLetterNotFound, Transaction> =>
+): Effect.Effect<void, NameNotFound, Transaction> =>
   withQueue(
     queue,
     (tx, keys) => Effect.flatMap(DeadLetters.requeue(tx, keys, id), (isFound) => requireFound(isFound, id))
@@ -388,11 +370,11 @@ export const requeueAll: (queue: DgenQueue) => Effect.Effect<number, BackendErro
   }
 )
 
-const requireFound = (isFound: boolean, id: string): Effect.Effect<void, DeadLetterNotFound> =>
-  isFound ? Effect.void : Effect.fail(new DeadLetterNotFound({ id: formatValue(id) }))
+const requireFound = (isFound: boolean, id: string): Effect.Effect<void, NameNotFound> =>
+  isFound ? Effect.void : Effect.fail(new NameNotFound({ kind: "dead letter", missing: formatValue(id) }))
 
 /**
- * Permanently deletes a dead letter. Fails with `DeadLetterNotFound`.
+ * Permanently deletes a dead letter. Fails with `NameNotFound`.
  *
  * @since 0.1.0
  * @category dead letters
@@ -400,7 +382,7 @@ const requireFound = (isFound: boolean, id: string): Effect.Effect<void, DeadLet
 export const remove = (
   queue: DgenQueue,
   id: string
-): Effect.Effect<void, DeadLetterNotFound, Transaction> =>
+): Effect.Effect<void, NameNotFound, Transaction> =>
   withQueue(
     queue,
     (tx, keys) => Effect.flatMap(discardDeadLetter(tx, keys, id), (isFound) => requireFound(isFound, id))

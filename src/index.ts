@@ -22,10 +22,9 @@
  * values are hidden unless the option `values` is set, and operations that must notify a server fail with
  * `DefinitionUnknown`.
  *
- * **Unknown names.** A name that does not exist is an error, in queries and filters too: `NameNotFound` for a
- * definition, a job type, a timer or a tenant, and otherwise `AddressNotFound`, `DeadLetterNotFound`, `JobNotFound` or
- * `ScheduleNotFound`. The error's `suggestions` has the closest existing names, and nothing is created or changed. An
- * invalid argument fails with `InvalidOption`.
+ * **Unknown names.** A name that does not exist is an error, in queries and filters too: `JobNotFound` for a job, and
+ * otherwise `NameNotFound`, whose `kind` says what is missing. The error's `suggestions` has the closest existing names,
+ * and nothing is created or changed. An invalid argument fails with `InvalidOption`.
  *
  * @stability unstable
  * @since 0.1.0

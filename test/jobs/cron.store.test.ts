@@ -499,7 +499,7 @@ jobsSuite("schedules", ({ timed }) => {
   )
 
   timed(
-    "admin operations on a missing schedule fail with ScheduleNotFound",
+    "admin operations on a missing schedule fail with NameNotFound",
     START,
     Effect.gen(function*() {
       yield* started(everyHour)
@@ -507,7 +507,7 @@ jobsSuite("schedules", ({ timed }) => {
       const changes = [pause, resume, reset, run, remove]
       for (const change of changes) {
         const error = yield* Effect.flip(transact(Effect.asVoid(change("work", "none"))))
-        assert.strictEqual(error._tag, "ScheduleNotFound")
+        assert.deepInclude(error, { _tag: "NameNotFound", kind: "schedule" })
         assert.include(error.message, "\"none\"")
       }
     })

@@ -86,7 +86,7 @@ describe("layerDurable and Admin.durableActions", () => {
       Effect.Effect<Admin.DurableCounts, DgenServer.InvalidOption, Transaction.Transaction>
     >()
     expect(Admin.durableActions.requeue(Shop, "id")).type.toBe<
-      Effect.Effect<void, DgenServer.InvalidOption | Admin.DurableActionNotFound, Transaction.Transaction>
+      Effect.Effect<void, DgenServer.InvalidOption | Admin.NameNotFound, Transaction.Transaction>
     >()
     expect(Admin.durableActions.removeAll(Shop, { limit: 7 })).type.toBe<
       Effect.Effect<number, DgenServer.InvalidOption | BackendError.BackendError, Tenant.Tenant>

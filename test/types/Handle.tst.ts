@@ -308,14 +308,14 @@ describe("admin operations", () => {
     expect(Admin.servers.lock("Counter", ["Counter"])).type.toBe<
       Effect.Effect<
         Option.Option<Admin.LockInfo>,
-        Admin.InvalidOption | Admin.NameNotFound | Admin.AddressNotFound,
+        Admin.InvalidOption | Admin.NameNotFound,
         Transaction.Transaction
       >
     >()
     expect(Admin.servers.unlock("Counter", ["counter", 1])).type.toBe<
       Effect.Effect<
         boolean,
-        Admin.InvalidOption | Admin.NameNotFound | Admin.AddressNotFound | Admin.DefinitionUnknown,
+        Admin.InvalidOption | Admin.NameNotFound | Admin.DefinitionUnknown,
         Transaction.Transaction
       >
     >()
@@ -325,7 +325,6 @@ describe("admin operations", () => {
         boolean,
         | Admin.InvalidOption
         | Admin.NameNotFound
-        | Admin.AddressNotFound
         | Admin.DefinitionUnknown
         | BackendError.BackendError,
         Tenant.Tenant

@@ -97,7 +97,7 @@ describe("the CLI on PostgreSQL", () => {
       yield* cli("servers", "unlock", "Cart", "[\"cart\",2]")
       yield* cli("servers", "kill", "Cart", "[\"cart\",2]", "--yes")
       const notFound = yield* Effect.flip(cli("servers", "get", "Cart", "[\"cart\",2]"))
-      assert.strictEqual(notFound._tag, "AddressNotFound")
+      assert.deepInclude(notFound, { _tag: "NameNotFound", kind: "server" })
       yield* cli("jobs", "requeue-all", "letters")
       yield* cli("jobs", "remove-all", "letters", "--state", "finished", "--yes")
       assert.deepStrictEqual((yield* cliJson("jobs", "list", "letters")).map(({ state }) => state), [

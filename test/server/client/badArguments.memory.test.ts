@@ -293,7 +293,7 @@ storeSuite((name, backend) => {
         }
         for (const id of [undefined, 5, bare, "x"]) {
           const error: any = yield* Effect.flip(Tenant.transact(operations.requeue(queue, id)))
-          assert.strictEqual(error._tag, "DeadLetterNotFound")
+          assert.deepInclude(error, { _tag: "NameNotFound", kind: "dead letter" })
         }
         assert.deepStrictEqual(yield* scan(tuid), [])
       })

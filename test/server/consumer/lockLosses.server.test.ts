@@ -293,14 +293,14 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "reading or breaking the lock of a server that does not exist fails with AddressNotFound",
+      "reading or breaking the lock of a server that does not exist fails with NameNotFound",
       Effect.gen(function*() {
         yield* startLockServer(() => Effect.never)
         for (const operation of [Admin.servers.lock, Admin.servers.unlock]) {
           const error = yield* Effect.flip(
             Tenant.transact<unknown, { readonly _tag: string }>(operation("LockServer", ["missing"]))
           )
-          assert.strictEqual(error._tag, "AddressNotFound")
+          assert.deepInclude<object>(error, { _tag: "NameNotFound", kind: "server" })
         }
         assert.deepStrictEqual(yield* scan(["missing"]), [])
         const error = yield* Effect.flip(Tenant.transact(Admin.servers.lock("LockServer", [])))

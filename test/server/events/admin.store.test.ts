@@ -27,7 +27,10 @@ storeSuite((store, backend) =>
         assert.deepStrictEqual(yield* shown(), ["Hidden", "Hidden"])
         assert.deepStrictEqual(yield* shown({ values: true, reverse: true }), ["b", "a"])
         assert.deepStrictEqual(yield* shown({ values: true, cursor: (yield* read({ limit: 1 })).cursor }), ["b"])
-        assert.strictEqual(yield* errorTag(Tenant.transact(Admin.servers.events("Chat", ["bob"]))), "AddressNotFound")
+        assert.deepInclude(yield* Effect.flip(Tenant.transact(Admin.servers.events("Chat", ["bob"]))), {
+          _tag: "NameNotFound",
+          kind: "server"
+        })
       })
     )
 

@@ -141,7 +141,10 @@ storeSuite((store, backend) => {
         const [cursor] = yield* cursors
         const { layer, mayClean } = yield* withBlockedCleaner
         yield* inTenant(layer)(Admin.servers.kill("Chat", tuid))
-        assert.strictEqual(yield* errorTag(Tenant.transact(Admin.servers.get("Chat", tuid))), "AddressNotFound")
+        assert.deepInclude(yield* Effect.flip(Tenant.transact(Admin.servers.get("Chat", tuid))), {
+          _tag: "NameNotFound",
+          kind: "server"
+        })
         yield* kept.append(["new"])
         assert.isAbove((yield* eventRows).length, 2_200)
         assert.deepStrictEqual([yield* texts(), yield* texts({ reverse: true })], [["new"], ["new"]])

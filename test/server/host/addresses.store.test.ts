@@ -58,12 +58,15 @@ storeSuite((store, backend) => {
             yield* Effect.all([client.state, client.locked, client.queueLength, client.timers, client.result("same")]),
             [undefined, false, 0, [], { _tag: "Unknown" }]
           )
-          assert.strictEqual((yield* Effect.flip(Admin.servers.kill("Cart", tuid)))._tag, "NameNotFound")
+          assert.deepInclude(yield* Effect.flip(Admin.servers.kill("Cart", tuid)), {
+            _tag: "NameNotFound",
+            kind: "definition"
+          })
           const cart = yield* populate(carts)
-          assert.strictEqual(
-            (yield* Effect.flip(transact(Admin.deadLetters.remove("Cart", tuid, id))))._tag,
-            "DeadLetterNotFound"
-          )
+          assert.deepInclude(yield* Effect.flip(transact(Admin.deadLetters.remove("Cart", tuid, id))), {
+            _tag: "NameNotFound",
+            kind: "dead letter"
+          })
           assert.isFalse(yield* transact(Admin.servers.unlock("Cart", tuid)))
           yield* transact(Admin.servers.cancelTimer("Cart", tuid, "same"))
           assert.strictEqual(yield* Admin.deadLetters.requeueAll("Cart", tuid), 1)

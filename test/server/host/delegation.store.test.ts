@@ -28,7 +28,7 @@ const client = (id: string) => Effect.orDie(upgraded.Diary.client({ tuid: [id] }
 const detail = (id: string) => Tenant.transact(Admin.servers.get("Diary", [id]))
 
 const attempts = (id: string) =>
-  Effect.catchTag(Effect.map(detail(id), (server) => server.attempts), "AddressNotFound", () => Effect.succeed(0))
+  Effect.catchTag(Effect.map(detail(id), (server) => server.attempts), "NameNotFound", () => Effect.succeed(0))
 
 const problems = (id: string) => Effect.map(detail(id), ({ stuck }) => stuck)
 

@@ -41,7 +41,10 @@ storeSuite((name, backend) => {
         assert.notInclude(JSON.stringify([first, second]), "secret")
         const missing = yield* Effect.flip(Admin.indexes.drop("User", "email", 2))
         assert.include(missing.message, "[\"email\",1]")
-        assert.strictEqual((yield* Effect.flip(Tenant.transact(Admin.indexes.list("Usr"))))._tag, "NameNotFound")
+        assert.deepInclude(yield* Effect.flip(Tenant.transact(Admin.indexes.list("Usr"))), {
+          _tag: "NameNotFound",
+          kind: "definition"
+        })
       })
     )
 

@@ -288,7 +288,10 @@ storeSuite((store, backend) => {
           assert.strictEqual(error._tag, "InvalidOption")
           assert.include(error.message, "Ticket")
         }
-        assert.strictEqual((yield* Effect.flip(Admin.servers.purge("Tiket", { prefix: [ADA] })))._tag, "NameNotFound")
+        assert.deepInclude(yield* Effect.flip(Admin.servers.purge("Tiket", { prefix: [ADA] })), {
+          _tag: "NameNotFound",
+          kind: "definition"
+        })
         assert.strictEqual((yield* Effect.flip(Admin.servers.purge(7 as never, {} as never)))._tag, "InvalidOption")
         assert.strictEqual(yield* open.queueLength, 1)
       })

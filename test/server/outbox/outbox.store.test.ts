@@ -106,13 +106,13 @@ storeSuite((name, backend) => {
           isFixed = true
           recorder.runs.length = 0
           yield* Tenant.transact(Admin.durableActions.requeue(definition, ids[0]!))
-          assert.instanceOf(
+          assert.deepInclude(
             yield* Effect.flip(Tenant.transact(Admin.durableActions.requeue(definition, ids[0]!))),
-            Admin.DurableActionNotFound
+            { _tag: "NameNotFound", kind: "dead durable action" }
           )
-          assert.instanceOf(
+          assert.deepInclude(
             yield* Effect.flip(Tenant.transact(Admin.durableActions.requeue(definition, "unknown"))),
-            Admin.DurableActionNotFound
+            { _tag: "NameNotFound", kind: "dead durable action" }
           )
           assert.strictEqual(yield* Admin.durableActions.removeAll(definition), 1)
           yield* Deferred.succeed(gate, undefined)
@@ -160,7 +160,7 @@ storeSuite((name, backend) => {
           const remove = (id: string) =>
             Tenant.transact(Admin.durableActions.remove(definition, id)).pipe(
               Effect.as(true),
-              Effect.catchTag("DurableActionNotFound", () => Effect.succeed(false))
+              Effect.catchTag("NameNotFound", () => Effect.succeed(false))
             )
           const [good, bad] = recorder.runs
           assert.deepStrictEqual([yield* remove(good!.id), yield* remove(bad!.id), yield* remove(bad!.id)], [

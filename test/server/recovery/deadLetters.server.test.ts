@@ -36,7 +36,7 @@ class Sink extends Context.Service<Sink, { readonly put: (letter: DgenServer.Dea
   "Sink"
 ) {}
 
-const assertNotFound = (error: { readonly _tag: string }) => assert.strictEqual(error._tag, "DeadLetterNotFound")
+const assertNotFound = (error: object) => assert.deepInclude(error, { _tag: "NameNotFound", kind: "dead letter" })
 
 storeSuite((name, backend) => {
   const live = makeTests(backend, "dead letters")
@@ -311,7 +311,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "requeue and remove fail with DeadLetterNotFound for an invalid or removed id",
+        "requeue and remove fail with NameNotFound for an invalid or removed id",
         Effect.gen(function*() {
           yield* makeDeadLetters(["a"])
           const [a] = yield* peek()

@@ -138,8 +138,12 @@ storeSuite((name, backend) => {
         yield* operate("remove", (yield* queued)[2]!.id)
         yield* operate("remove", id)
         assert.deepStrictEqual(yield* promptly(server.call("Ids")), ["a", "c"])
-        assert.deepInclude(yield* Effect.flip(operate("remove", id)), { _tag: "MessageNotFound", definition: "Desk" })
-        assert.deepInclude(yield* Effect.flip(operate("retry", "nonsense")), { _tag: "MessageNotFound" })
+        assert.deepInclude(yield* Effect.flip(operate("remove", id)), {
+          _tag: "NameNotFound",
+          kind: "message",
+          definition: "Desk"
+        })
+        assert.deepInclude(yield* Effect.flip(operate("retry", "nonsense")), { _tag: "NameNotFound", kind: "message" })
         assert.deepInclude(yield* Effect.flip(operate("retry", 7 as never)), { _tag: "InvalidOption", option: "id" })
         yield* assertConsistent
       })

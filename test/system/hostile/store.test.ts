@@ -141,10 +141,10 @@ const drainDeadLetters = (random: SeededRandom) =>
         const operation = random.chance(0.5) ? DgenQueue.remove : DgenQueue.requeue
         const taken = yield* Effect.result(Tenant.transact(operation(Log.queue(), id)))
         assert.isTrue(Result.isSuccess(taken), id)
-        assert.strictEqual(
-          (yield* Effect.flip(Tenant.transact(DgenQueue.remove(Log.queue(), `${id}0`))))._tag,
-          "DeadLetterNotFound"
-        )
+        assert.deepInclude(yield* Effect.flip(Tenant.transact(DgenQueue.remove(Log.queue(), `${id}0`))), {
+          _tag: "NameNotFound",
+          kind: "dead letter"
+        })
       }
       const now = (yield* rowsUnder(dead)).length
       assert.isBelow(now, left)
@@ -188,7 +188,7 @@ describe(`corrupt rows (seed ${seed})`, () => {
             assert.strictEqual(error.reason._tag, "InvalidArgument")
             for (const operation of [DgenQueue.remove, DgenQueue.requeue]) {
               const missing = yield* Effect.flip(Tenant.transact(operation(Log.queue(), after as any)))
-              assert.strictEqual(missing._tag, "DeadLetterNotFound")
+              assert.deepInclude(missing, { _tag: "NameNotFound", kind: "dead letter" })
             }
           }
         }))

@@ -145,10 +145,10 @@ storeSuite((store, backend) => {
           }
           assert.deepStrictEqual((yield* transact(Admin.servers.list({ definition: name }))).items, [listed!])
           assert.deepStrictEqual((yield* transact(Admin.servers.list({ prefix: ["journal"] }))).items, [listed!])
-          assert.strictEqual(
-            (yield* Effect.flip(transact(Admin.servers.list({ definition: "Other" }))))._tag,
-            "NameNotFound"
-          )
+          assert.deepInclude(yield* Effect.flip(transact(Admin.servers.list({ definition: "Other" }))), {
+            _tag: "NameNotFound",
+            kind: "definition"
+          })
           for (const none of [{ prefix: ["journal", 8] }, { stuck: true }]) {
             assert.deepStrictEqual((yield* transact(Admin.servers.list(none))).items, [])
           }
@@ -244,7 +244,7 @@ storeSuite((store, backend) => {
             for (const missingId of [deadLetters[0]!.id, deadLetters[1]!.id, "none", "key-00"]) {
               const removed = yield* Effect.flip(transact(Admin.deadLetters.remove(name, tuid, missingId)))
               const requeued = yield* Effect.flip(transact(Admin.deadLetters.requeue(name, tuid, missingId)))
-              assert.deepStrictEqual([removed._tag, requeued._tag], ["DeadLetterNotFound", "DeadLetterNotFound"])
+              assert.deepStrictEqual([removed._tag, requeued._tag], ["NameNotFound", "NameNotFound"])
             }
             assert.strictEqual(yield* Admin.deadLetters.requeueAll(name, tuid), 2)
             yield* until(journal.call("Read"), (lines) => lines.length === 3)
@@ -288,7 +288,7 @@ storeSuite((store, backend) => {
         })
       )
       test(
-        "Admin casts to a server, rejects invalid casts, kills the server, and then fails with AddressNotFound",
+        "Admin casts to a server, rejects invalid casts, kills the server, and then fails with NameNotFound",
         Effect.gen(function*() {
           yield* run()
           const journal = yield* client
@@ -331,7 +331,10 @@ storeSuite((store, backend) => {
               Admin.servers.kill(name, tuid)
             ]
           ) {
-            assert.strictEqual((yield* Effect.flip(none as Effect.Effect<unknown, any>))._tag, "AddressNotFound")
+            assert.deepInclude(yield* Effect.flip(none as Effect.Effect<unknown, any>), {
+              _tag: "NameNotFound",
+              kind: "server"
+            })
           }
           assert.deepStrictEqual((yield* transact(Admin.servers.list({ definition: name }))).items, [])
         })
@@ -351,10 +354,10 @@ storeSuite((store, backend) => {
           assert.strictEqual(second.cursor, undefined)
           assert.strictEqual((yield* firstServer())?.timers, 2)
           yield* transact(Admin.servers.cancelTimer(name, tuid, "one"))
-          assert.strictEqual(
-            (yield* Effect.flip(transact(Admin.servers.cancelTimer(name, tuid, "one"))))._tag,
-            "NameNotFound"
-          )
+          assert.deepInclude(yield* Effect.flip(transact(Admin.servers.cancelTimer(name, tuid, "one"))), {
+            _tag: "NameNotFound",
+            kind: "timer"
+          })
           assert.strictEqual((yield* journal.timers).length, 1)
         })
       )
@@ -582,7 +585,7 @@ storeSuite((store, backend) => {
         yield* transact(Admin.schedules.resume("emails", "nightly"))
         yield* transact(Admin.schedules.reset("emails", "nightly"))
         const error = yield* Effect.flip(transact(Admin.schedules.reset("emails", "none")))
-        assert.strictEqual(error._tag, "ScheduleNotFound")
+        assert.deepInclude(error, { _tag: "NameNotFound", kind: "schedule" })
       })
     )
   })

@@ -311,7 +311,10 @@ storeSuite((store, backend) => {
         const job = yield* transact(Admin.jobs.get(chargeType, items[0]!.id))
         assert.deepStrictEqual(job.action, { definition: "Cart", tuid: items[0]!.tuid, tag: "Charge" })
         assert.strictEqual((yield* transact(Admin.durableActions.counts("Cart"))).pending, 3)
-        assert.strictEqual((yield* Effect.flip(transact(Admin.durableActions.counts("Card"))))._tag, "NameNotFound")
+        assert.deepInclude(yield* Effect.flip(transact(Admin.durableActions.counts("Card"))), {
+          _tag: "NameNotFound",
+          kind: "definition"
+        })
 
         yield* transact(Admin.jobs.remove(chargeType, items[0]!.id))
         yield* until(transact(Admin.durableActions.counts("Cart")), ({ finished }) => finished === 2)

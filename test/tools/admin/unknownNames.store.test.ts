@@ -37,9 +37,11 @@ const scheduleOperations = (type: string, name: string): ReadonlyArray<Operation
   [Admin.schedules.pause, Admin.schedules.resume, Admin.schedules.reset, Admin.schedules.remove, Admin.schedules.run]
     .map((operation) => transact<unknown, Effect.Error<ReturnType<typeof operation>>>(operation(type, name)))
 
-/** Returns the test cases: the expected error tag, the name that the error must suggest, and the operations to run. */
-const unknownNameCases = (deadLetterId: string): ReadonlyArray<readonly [string, string, ReadonlyArray<Operation>]> => [
-  ["NameNotFound", `"llm"`, [
+const missing = (kind: Admin.NameNotFound["kind"]) => ({ _tag: "NameNotFound", kind })
+
+/** Returns the test cases: the fields of the error, the name that the error must suggest, and the operations to run. */
+const unknownNameCases = (deadLetterId: string): ReadonlyArray<readonly [object, string, ReadonlyArray<Operation>]> => [
+  [missing("job type"), `"llm"`, [
     transact(Admin.jobs.pause("lmm")),
     transact(Admin.jobs.resume("lmm")),
     transact(Admin.jobs.pause("ll")),
@@ -53,26 +55,28 @@ const unknownNameCases = (deadLetterId: string): ReadonlyArray<readonly [string,
     ...jobOperations("lmm", "prompt-1"),
     ...scheduleOperations("lmm", "nightly")
   ]],
-  ["JobNotFound", `"prompt-1"`, jobOperations("llm", "promt-1")],
-  ["ScheduleNotFound", `"nightly"`, scheduleOperations("llm", "nighty")],
-  ["ScheduleNotFound", `"nightly"`, scheduleOperations("llm", "longer than any key".repeat(1_000))],
-  ["NameNotFound", `"Cart"`, [
+  [{ _tag: "JobNotFound" }, `"prompt-1"`, jobOperations("llm", "promt-1")],
+  [missing("schedule"), `"nightly"`, scheduleOperations("llm", "nighty")],
+  [missing("schedule"), `"nightly"`, scheduleOperations("llm", "longer than any key".repeat(1_000))],
+  [missing("definition"), `"Cart"`, [
     ...serverOperations("Crat", ["ada"]),
     transact(Admin.servers.cast("Crat", ["ada"], "Add")),
     transact(Admin.servers.list({ definition: "Crat" })),
     Stream.runDrain(Admin.servers.listAll({ definition: "cart" }))
   ]],
-  ["AddressNotFound", `["ada"]`, [
+  [missing("server"), `["ada"]`, [
     ...serverOperations("Cart", ["aad"]),
     transact(Admin.servers.cast("Cart", ["aad"], "Add"))
   ]],
-  ["AddressNotFound", `["page views"]`, [
+  [missing("server"), `["page views"]`, [
     transact(Admin.servers.cast("Counter", ["page-views"], "Add")),
     transact(Admin.servers.cast("Counter", ["page-views"], "Add", undefined, { create: true }))
   ]],
-  ["InvalidMessage", `"Add"`, [transact(Admin.servers.cast("Cart", ["new"], "Ad", undefined, { create: true }))]],
-  ["NameNotFound", `"reminder"`, [transact(Admin.servers.cancelTimer("Cart", ["ada"], "remainder"))]],
-  ["DeadLetterNotFound", `"${deadLetterId}"`, [
+  [{ _tag: "InvalidMessage" }, `"Add"`, [
+    transact(Admin.servers.cast("Cart", ["new"], "Ad", undefined, { create: true }))
+  ]],
+  [missing("timer"), `"reminder"`, [transact(Admin.servers.cancelTimer("Cart", ["ada"], "remainder"))]],
+  [missing("dead letter"), `"${deadLetterId}"`, [
     transact(Admin.deadLetters.requeue("Cart", ["ada"], deadLetterId.slice(1))),
     transact(Admin.deadLetters.remove("Cart", ["ada"], deadLetterId.slice(1)))
   ]]
@@ -119,10 +123,10 @@ storeSuite((store, backend) => {
     test("every Admin operation rejects an unknown name, suggests the closest one, and changes no row", (deadLetterId) =>
       Effect.gen(function*() {
         const before = yield* tenantRows
-        for (const [tag, closest, operations] of unknownNameCases(deadLetterId)) {
+        for (const [fields, closest, operations] of unknownNameCases(deadLetterId)) {
           for (const [index, operation] of operations.entries()) {
             const error = yield* Effect.flip(operation)
-            assert.strictEqual(error._tag, tag, `${closest} ${index}: ${error.message}`)
+            assert.deepInclude(error, fields, `${closest} ${index}: ${error.message}`)
             assert.include(error.message, `The closest existing name is ${closest}`)
           }
         }

@@ -28,7 +28,7 @@ it.live("the CLI leads with a failing message's error, and retries, dead-letters
     yield* Effect.andThen(cli("messages retry", id), failing(2))
     yield* cli("messages dead-letter", id)
     const second = yield* failing()
-    assert.deepInclude(yield* Effect.flip(cli("messages remove", id)), { _tag: "MessageNotFound" })
+    assert.deepInclude(yield* Effect.flip(cli("messages remove", id)), { _tag: "NameNotFound", kind: "message" })
     assert.deepInclude(yield* Effect.flip(cli("messages remove", second.id)), { _tag: "NotConfirmed" })
     yield* cli("messages remove", second.id, "--yes")
     assert.deepStrictEqual([yield* server.call("Ids"), (yield* deadLetters).length], [["last"], 1])

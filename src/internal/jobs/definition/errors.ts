@@ -147,23 +147,3 @@ export class InvalidId extends Schema.TaggedError<InvalidId>("effect-dgen/Jobs/I
     return `jobs of type ${formatElement(this.type)}: invalid id: ${this.problem}`
   }
 }
-
-/**
- * The job type has no schedule with this name. Nothing was written.
- *
- * @since 0.1.0
- * @category errors
- */
-export class ScheduleNotFound
-  extends Schema.TaggedError<ScheduleNotFound>("effect-dgen/Admin/ScheduleNotFound")("ScheduleNotFound", {
-    type: Schema.Unknown,
-    name: Schema.String,
-    /** The most similar existing names. Only `Admin` sets this field. */
-    suggestions: Suggestions
-  })
-{
-  override get message(): string {
-    return `jobs of type ${formatElement(this.type)}: schedule ${formatElement(this.name)} does not exist: ` +
-      `no process has started it with layerCron, or it was removed${formatSuggestion(this.suggestions)}`
-  }
-}

@@ -3,8 +3,8 @@
  * or not it runs the schedule.
  */
 import * as Effect from "effect/Effect"
+import { NameNotFound } from "../../base/diagnostics/nameNotFound.ts"
 import type { InvalidOption } from "../definition/errors.ts"
-import { ScheduleNotFound } from "../definition/errors.ts"
 import { SchedulesWatch } from "../definition/layout.ts"
 import { invalidOption, jobOperation, type JobScope, validateElement } from "../definition/model.ts"
 import { deferredWrites } from "../storage/deferredWrites.ts"
@@ -22,7 +22,9 @@ const onSchedule = <A>(use: (jobScope: JobScope, name: string, row: Row) => Effe
   jobOperation(Effect.fnUntraced(function*(jobScope, name: string) {
     const { keys, model, tx } = jobScope
     const row = validateElement(name) === undefined ? yield* Schedules.of(keys).get(tx, [name]) : undefined
-    if (row === undefined) return yield* new ScheduleNotFound({ type: model.type, name })
+    if (row === undefined) {
+      return yield* new NameNotFound({ kind: "schedule", type: model.type, missing: JSON.stringify(name) })
+    }
     const result = yield* use(jobScope, name, row)
     deferredWrites(tx).notify(SchedulesWatch.prefixOf(keys))
     return result

@@ -1,7 +1,7 @@
 /** The errors of the library that a handler may leave uncaught without declaring them (decision 55). */
-import { DeadLetterNotFound } from "../../../DgenQueue.ts"
 import { StateError } from "../../../StateCodec.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { NameNotFound } from "../../base/diagnostics/nameNotFound.ts"
 import {
   Halt,
   JobExists,
@@ -26,7 +26,7 @@ const TRANSACTION_ERRORS = [
   UndecodableEvent,
   IndexNotReady,
   UniqueViolation,
-  DeadLetterNotFound,
+  NameNotFound,
   JobExists,
   JobNotFound,
   JobTooLarge,

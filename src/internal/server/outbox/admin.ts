@@ -6,12 +6,12 @@ import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
-import * as Schema from "effect/Schema"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { NameNotFound } from "../../base/diagnostics/nameNotFound.ts"
 import { unpackValue } from "../../base/encoding/codec.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
 import { validateFilterOptions } from "../../base/encoding/filterOptions.ts"
@@ -100,21 +100,6 @@ export interface DurableAction<out Tag extends string, out Payload> {
  * @category models
  */
 export type DurableListOptions = Listing.ListOptions
-
-/**
- * The definition has no dead durable action with this id. Nothing was changed.
- *
- * @since 0.1.0
- * @category errors
- */
-export class DurableActionNotFound extends Schema.TaggedError<DurableActionNotFound>(
-  "effect-dgen/Admin/DurableActionNotFound"
-)("DurableActionNotFound", { definition: Schema.String, id: Schema.String }) {
-  override get message(): string {
-    return `${this.definition}: there is no dead durable action ${formatValue(this.id)}: it is not dead, or it was ` +
-      "requeued or removed. List the dead actions again"
-  }
-}
 
 type Action = DurableAction<string, unknown>
 
@@ -287,7 +272,7 @@ const findDeadAction = Effect.fnUntraced(function*(service: unknown, id: string)
     const row = yield* tryLoad(jobScope, id)
     if (row !== undefined && row !== "unreadable" && row.state === "dead") return { jobScope, name, tag, row }
   }
-  return yield* new DurableActionNotFound({ definition: name, id })
+  return yield* new NameNotFound({ kind: "dead durable action", definition: name, missing: formatValue(id) })
 })
 
 export const requeue = Effect.fnUntraced(function*(service: unknown, id: string) {

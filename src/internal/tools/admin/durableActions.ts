@@ -17,7 +17,7 @@ import { actionJobType } from "../../server/outbox/storage.ts"
 import type { Tenant } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
-import type { InvalidOption, NameNotFound } from "./errors.ts"
+import type { LookupError } from "./errors.ts"
 import { firstLine } from "./format.ts"
 import * as Input from "./input.ts"
 import { jobState } from "./jobs.ts"
@@ -42,8 +42,6 @@ export interface DurableActionRow extends Omit<OutboxAdmin.DurableAction<string,
   readonly job: { readonly type: ElementRow; readonly id: ElementRow } | undefined
 }
 
-type LookupError = InvalidOption | NameNotFound
-
 /** The operations of `Admin.durableActions` when they are given the name of a definition. */
 export interface DurableActionsByName {
   readonly counts: (definition: string) => Effect.Effect<OutboxAdmin.DurableCounts, LookupError, Transaction>
@@ -54,12 +52,12 @@ export interface DurableActionsByName {
   readonly requeue: (
     definition: string,
     id: string
-  ) => Effect.Effect<void, LookupError | OutboxAdmin.DurableActionNotFound, Transaction>
+  ) => Effect.Effect<void, LookupError, Transaction>
   readonly requeueAll: (definition: string) => Effect.Effect<number, LookupError | BackendError, Tenant>
   readonly remove: (
     definition: string,
     id: string
-  ) => Effect.Effect<void, LookupError | OutboxAdmin.DurableActionNotFound, Transaction>
+  ) => Effect.Effect<void, LookupError, Transaction>
   readonly removeAll: (
     definition: string,
     options?: { readonly limit?: number | undefined }

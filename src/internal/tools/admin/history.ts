@@ -8,7 +8,7 @@ import type { Page } from "../../base/encoding/page.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
 import { History, type HistoryOutcome } from "../../server/history/storage.ts"
 import * as Header from "../../server/storage/header.ts"
-import type { ServerLookupError } from "./errors.ts"
+import type { LookupError } from "./errors.ts"
 import type * as Input from "./input.ts"
 import { readManifest } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
@@ -44,7 +44,7 @@ export interface HistoryRow {
 
 /** The label of a cursor is the number of entries on earlier pages, which ends the list at the history's length. */
 export const listHistory = Effect.fnUntraced(
-  function*(options: Input.ServerPage): Effect.fn.Return<Page<HistoryRow>, ServerLookupError, Transaction> {
+  function*(options: Input.ServerPage): Effect.fn.Return<Page<HistoryRow>, LookupError, Transaction> {
     const [listed, cursor] = options.cursor === undefined ? [0] : Cursor.splitLabel(options.cursor)
     if (!Schema.is(Schema.Natural)(listed)) return yield* Pagination.invalidCursor(options.cursor)
     const { keys, tx } = yield* findServer(options)

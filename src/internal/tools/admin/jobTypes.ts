@@ -4,8 +4,9 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
+import { NameNotFound } from "../../base/diagnostics/nameNotFound.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
-import { JobNotFound, ScheduleNotFound } from "../../jobs/definition/errors.ts"
+import { JobNotFound } from "../../jobs/definition/errors.ts"
 import {
   genericModel,
   getJobKeys,
@@ -128,10 +129,11 @@ const withSuggestions = Effect.fnUntraced(function*<E>(tx: Attempt, type: Tuple.
     const suggestions = yield* suggestNames(tx, error.id as Tuple.Element, JobRows.prefixOf(keys))
     return new JobNotFound({ type, id: error.id, suggestions }) as E
   }
-  if (!(error instanceof ScheduleNotFound)) return error
-  const { name } = error
+  if (!(error instanceof NameNotFound) || error.kind !== "schedule") return error
+  const { kind, missing } = error
+  const name: string = JSON.parse(missing)
   const suggestions = yield* suggestNames(tx, name.slice(0, MAX_TYPE_BYTES).toWellFormed(), Schedules.prefixOf(keys))
-  return new ScheduleNotFound({ type, name, suggestions }) as E
+  return new NameNotFound({ kind, type, missing, suggestions }) as E
 })
 
 /** Reads the counts and settings of one job type. */

@@ -17,7 +17,7 @@ import { outboxTuidPrefixes } from "../../server/outbox/purge.ts"
 import { type Address, serversPrefix } from "../../server/storage/layout.ts"
 import { Manifests, type ServerManifest } from "../../server/storage/manifest.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
-import { AddressNotFound, NameNotFound } from "./errors.ts"
+import { NameNotFound } from "./errors.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
 /**
@@ -126,7 +126,7 @@ export const requireServer = Effect.fnUntraced(function*(
   tx: Attempt,
   { name, tuid }: Address,
   canCreate = false
-): Effect.fn.Return<void, NameNotFound | AddressNotFound> {
+): Effect.fn.Return<void, NameNotFound> {
   const servers = Tuple.pack([name], serversPrefix(tx.prefix))
   if (yield* isStored(tx, tuid, servers)) return
   for (const prefix of yield* outboxTuidPrefixes(tx, name, DeadActions)) if (yield* isStored(tx, tuid, prefix)) return
@@ -134,9 +134,10 @@ export const requireServer = Effect.fnUntraced(function*(
   if (log.hasMore || log.trimmed !== undefined) return
   yield* requireDefinition(tx, name)
   const suggestions = yield* suggestNames(tx, tuid, servers)
-  return yield* new AddressNotFound({
+  return yield* new NameNotFound({
+    kind: "server",
     definition: sanitizeText(name),
-    tuid: formatElement(tuid),
+    missing: formatElement(tuid),
     suggestions,
     canCreate
   })

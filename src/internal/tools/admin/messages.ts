@@ -1,9 +1,9 @@
 /** Admin operations on one queued message, or on the message that holds the lock. */
 import * as Effect from "effect/Effect"
-import * as Schema from "effect/Schema"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { closestNames, formatSuggestion, Suggestions } from "../../base/diagnostics/closestNames.ts"
+import { closestNames } from "../../base/diagnostics/closestNames.ts"
+import { NameNotFound } from "../../base/diagnostics/nameNotFound.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { formatId } from "../../queue/ids.ts"
 import * as Queue from "../../queue/queue.ts"
@@ -11,38 +11,17 @@ import * as Messages from "../../server/recovery/messageAdmin.ts"
 import { ServerKeys } from "../../server/storage/layout.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
-import type { ServerLookupError } from "./errors.ts"
+import type { LookupError } from "./errors.ts"
 import * as Input from "./input.ts"
 import { readManifest, requireServer } from "./lookup.ts"
 import * as Operation from "./operation.ts"
 import { formatAddress, formatElement } from "./tupleSyntax.ts"
 
-/**
- * The server has no message with this id. It may have been handled, dead-lettered or removed, or have taken the lock,
- * which changes its id. Nothing was changed. `suggestions` has the closest ids near the head of the queue.
- *
- * @since 0.1.0
- * @category errors
- */
-export class MessageNotFound
-  extends Schema.TaggedError<MessageNotFound>("effect-dgen/Admin/MessageNotFound")("MessageNotFound", {
-    definition: Schema.String,
-    tuid: Schema.String,
-    id: Schema.String,
-    suggestions: Suggestions
-  })
-{
-  override get message(): string {
-    return `${this.definition} ${this.tuid}: there is no message ${this.id}: it has left the queue or taken the lock. ` +
-      `List the queue again${formatSuggestion(this.suggestions)}`
-  }
-}
-
 type MessageOperation<A> = (
   definition: string,
   tuid: Tuple.Tuple,
   id: string
-) => Effect.Effect<A, ServerLookupError | MessageNotFound, Transaction>
+) => Effect.Effect<A, LookupError, Transaction>
 
 /** The operations of `Admin.messages`. */
 export interface MessageAdmin {
@@ -79,10 +58,11 @@ const onMessage = <A>(run: (tx: Attempt, keys: ServerKeys, found: Messages.Found
     if (found !== undefined) return yield* Effect.tap(run(tx, keys, found), () => Queue.dieIfAborted(tx))
     const missing = formatElement(sanitizeText(id, 100))
     const items = yield* Queue.peek(tx, keys, MAX_SUGGESTION_CANDIDATES)
-    return yield* new MessageNotFound({
+    return yield* new NameNotFound({
+      kind: "message",
       definition: sanitizeText(name),
       tuid: formatElement(tuid),
-      id: missing,
+      missing,
       suggestions: closestNames(missing, items.map((item) => formatElement(formatId(keys.items, item))))
     })
   })

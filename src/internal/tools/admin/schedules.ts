@@ -3,16 +3,16 @@ import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
+import type { NameNotFound } from "../../base/diagnostics/nameNotFound.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
 import type { Page } from "../../base/encoding/page.ts"
-import type { ScheduleNotFound } from "../../jobs/definition/errors.ts"
 import type { JobTypeModel } from "../../jobs/definition/model.ts"
 import * as ScheduleAdmin from "../../jobs/schedules/admin.ts"
 import { Schedules } from "../../jobs/schedules/row.ts"
 import { readTypes } from "../../jobs/storage/typeFamilies.ts"
 import { isIntact } from "../../store/table/table.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
-import type { InvalidOption, JobTypeLookupError } from "./errors.ts"
+import type { InvalidOption, LookupError } from "./errors.ts"
 import * as Input from "./input.ts"
 import { jobType, MAX_SCHEDULES_PER_PAGE, type OfType, withExistingType } from "./jobTypes.ts"
 import * as Operation from "./operation.ts"
@@ -41,7 +41,7 @@ export interface ScheduleRow {
   readonly nextOccurrenceAt: DateTime.Utc | undefined
 }
 
-type SchedulePage = Effect.fn.Return<Page<ScheduleRow>, JobTypeLookupError, Transaction>
+type SchedulePage = Effect.fn.Return<Page<ScheduleRow>, LookupError, Transaction>
 
 const readOfType = Effect.fnUntraced(function*(type: Tuple.Element, limit: number, start?: string): SchedulePage {
   const tx = yield* CurrentAttempt
@@ -92,7 +92,7 @@ const formatSchedule = ({ name, type }: Schedule): string =>
 
 /** The fields of a mutation of one schedule. */
 const onOne = <A>(
-  use: (model: JobTypeModel, name: string) => Effect.Effect<A, ScheduleNotFound | InvalidOption, Transaction>,
+  use: (model: JobTypeModel, name: string) => Effect.Effect<A, NameNotFound | InvalidOption, Transaction>,
   pastTense: string
 ) => ({
   arguments: { type: jobType, name: Input.text("Name of the schedule") },

@@ -8,9 +8,9 @@ import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
-import { DeadLetterNotFound } from "../../../DgenQueue.ts"
 import { suggest } from "../../base/diagnostics/closestNames.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { NameNotFound } from "../../base/diagnostics/nameNotFound.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { descriptionChecksum } from "../../base/encoding/schemaDescription.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
@@ -62,11 +62,11 @@ const resolveServer = Effect.fnUntraced(function*({ definition: name, tuid }: In
 /** A dead letter or a timer of a server. */
 export type ServerItem = Input.Server & { readonly id: string }
 
-/** Fails with `DeadLetterNotFound`, with suggestions from the oldest dead letters. */
+/** Fails with `NameNotFound`, with suggestions from the oldest dead letters. */
 const deadLetterNotFound = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, id: string) {
   const rows = yield* DeadLetters.peek(tx, keys, MAX_SUGGESTION_CANDIDATES, undefined)
   const suggestions = yield* suggest(formatValue(id), rows.map((row) => formatElement(row.id)))
-  return yield* new DeadLetterNotFound({ id: formatValue(id), suggestions })
+  return yield* new NameNotFound({ kind: "dead letter", missing: formatValue(id), suggestions })
 })
 
 export const requeueDeadLetter = Effect.fnUntraced(function*(input: ServerItem) {

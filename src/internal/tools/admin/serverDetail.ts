@@ -25,7 +25,7 @@ import { STATE_LIMIT_BYTES } from "../../server/storage/stateSize.ts"
 import * as TimerRows from "../../server/timers/storage.ts"
 import { type TimerRecurrence, Timers } from "../../server/timers/storage.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
-import type { ServerLookupError } from "./errors.ts"
+import type { LookupError } from "./errors.ts"
 import type * as Input from "./input.ts"
 import { readManifest } from "./lookup.ts"
 import { findServer, readServerSummary, type ServerRow } from "./serverList.ts"
@@ -313,7 +313,7 @@ const readLockedMessage = (context: ReadContext, { attempts = 0, token }: Header
 
 export const getServer = Effect.fnUntraced(function*(
   input: Input.Server & ReadOptions
-): Effect.fn.Return<ServerDetail, ServerLookupError, Transaction> {
+): Effect.fn.Return<ServerDetail, LookupError, Transaction> {
   const context = yield* makeReadContext(input)
   const { keys, manifest, tx } = context
   const summary = yield* readServerSummary(tx, keys.ref)

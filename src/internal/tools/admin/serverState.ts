@@ -17,7 +17,7 @@ import type { ServerManifest } from "../../server/storage/manifest.ts"
 import { loadResumably } from "../../server/storage/state.ts"
 import { STATE_LIMIT_BYTES } from "../../server/storage/stateSize.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
-import type { InvalidOption, ServerLookupError } from "./errors.ts"
+import type { InvalidOption, LookupError } from "./errors.ts"
 import type * as Input from "./input.ts"
 import { readManifest } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
@@ -206,7 +206,7 @@ const toValuePage = (value: Value): Omit<StatePage, "path"> => ({
 export const getState = Effect.fnUntraced(
   function*(
     options: Input.ServerPage & { readonly path: ReadonlyArray<string | number> }
-  ): Effect.fn.Return<StatePage, ServerLookupError, Transaction> {
+  ): Effect.fn.Return<StatePage, LookupError, Transaction> {
     const { cursor = "0", limit, path: segments } = options
     if (!/^\d{1,9}$/.test(cursor)) return yield* Pagination.invalidCursor(cursor)
     const path = segments.map(String)

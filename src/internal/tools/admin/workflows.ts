@@ -14,7 +14,7 @@ import * as Executions from "../../workflows/executions.ts"
 import * as Layout from "../../workflows/layout.ts"
 import { erase, eraseEarlySignals, ExecutionInUse, readParentLinks } from "../../workflows/removal.ts"
 import { defectExit } from "../../workflows/values.ts"
-import type { InvalidOption, NameNotFound } from "./errors.ts"
+import type { InvalidOption, LookupError } from "./errors.ts"
 import { formatDuration, formatTime } from "./format.ts"
 import * as Input from "./input.ts"
 import * as Operation from "./operation.ts"
@@ -25,8 +25,6 @@ import { formatElement } from "./tupleSyntax.ts"
 import { type ExecutionDetail, getExecution, listSteps, MAX_STEPS_PER_PAGE, type StepRow } from "./workflowDetail.ts"
 import * as List from "./workflowList.ts"
 import * as Retry from "./workflowRetry.ts"
-
-type LookupError = InvalidOption | NameNotFound
 
 /** The type of `Admin.workflows`. */
 export interface WorkflowAdmin {

@@ -165,7 +165,7 @@ export const openStore = Effect.fnUntraced(function*(selection: TenantSelection)
 /** Runs an effect on the tenants of a store. The error for a missing tenant gets the syntax of `--tenant`. */
 export const inStore = <A, E, R>(backend: Backend["Service"], use: Effect.Effect<A, E, R>) =>
   Effect.mapError(Effect.provideService(use, Backend, backend), (error) => {
-    if (!(error instanceof NameNotFound)) return error
+    if (!(error instanceof NameNotFound) || error.kind !== "tenant") return error
     const format = (json: string) => formatTenantPath(JSON.parse(json))
     const { kind, missing, suggestions = [] } = error
     return new NameNotFound({ kind, missing: format(missing), suggestions: suggestions.map(format) })

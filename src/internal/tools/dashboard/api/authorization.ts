@@ -48,7 +48,10 @@ export class RequestError
      * Existing names that are similar to a missing name. They are not sent without authorization: see `suggestions.ts`.
      */
     suggestions: Schema.optionalKey(Schema.Struct({
-      kind: Schema.Literals([...NameNotFound.fields.kind.literals, "server", "dead letter", "job", "schedule"]),
+      kind: Schema.Literals([
+        ...NameNotFound.fields.kind.literals.filter((kind) => kind !== "message" && kind !== "dead durable action"),
+        "job"
+      ]),
       names: Schema.Array(Schema.String)
     }))
   })

@@ -4,38 +4,25 @@
  */
 import * as Effect from "effect/Effect"
 import { BackendError } from "../../../../BackendError.ts"
-import type { DeadLetterNotFound } from "../../../../DgenQueue.ts"
 import { formatSuggestion } from "../../../base/diagnostics/closestNames.ts"
 import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
-import type { JobNotFound, ScheduleNotFound } from "../../../jobs/definition/errors.ts"
-import type { AddressNotFound, NameNotFound } from "../../admin/errors.ts"
-import type { MessageNotFound } from "../../admin/messages.ts"
+import type { JobNotFound } from "../../../jobs/definition/errors.ts"
+import type { NameNotFound } from "../../admin/errors.ts"
 import type { Failure } from "../../admin/operation.ts"
 import { RequestError } from "./authorization.ts"
 
-const KINDS = {
-  DeadLetterNotFound: "dead letter",
-  JobNotFound: "job",
-  ScheduleNotFound: "schedule",
-  AddressNotFound: "server"
-} as const
-
-type NotFoundFailure =
-  | AddressNotFound
-  | DeadLetterNotFound
-  | JobNotFound
-  | MessageNotFound
-  | NameNotFound
-  | ScheduleNotFound
+type NotFoundFailure = JobNotFound | NameNotFound
 
 /** Creates a 404 whose message omits the suggested name, because the requester may not be allowed to see it. */
 const notFound = (failure: NotFoundFailure): RequestError => {
   const { message, suggestions: names = [] } = failure
   const withoutSuggestion = message.slice(0, message.length - formatSuggestion(names).length)
-  // The page never misspells a message's id, so a similar id is that of another message.
-  if (failure._tag === "MessageNotFound") return new RequestError({ status: 404, message: withoutSuggestion })
-  const kind = failure._tag === "NameNotFound" ? failure.kind : KINDS[failure._tag]
+  const kind = failure._tag === "NameNotFound" ? failure.kind : "job"
+  // The page never misspells these ids, so a similar id is that of another message or action.
+  if (kind === "message" || kind === "dead durable action") {
+    return new RequestError({ status: 404, message: withoutSuggestion })
+  }
   return new RequestError({ status: 404, message: withoutSuggestion, suggestions: { kind, names } })
 }
 
