@@ -18,7 +18,7 @@
  * runs its workers or sends redacted values. The manifest lists the messages, whether the servers are hosted, and which
  * parts of states, payloads and job data are `Schema.Redacted`. Results omit the redacted parts. Without a manifest,
  * values are hidden unless the option `values` is set, and operations that must notify a server fail with
- * `DefinitionUnknown`.
+ * `OperationRefused`.
  *
  * **Unknown names.** A name that does not exist is an error, in queries and filters too: `JobNotFound` for a job, and
  * otherwise `NameNotFound`, whose `kind` says what is missing. The error's `suggestions` has the closest existing names,
@@ -33,6 +33,7 @@ import * as Result from "effect/Result"
 import type * as Stream from "effect/Stream"
 import type { Backend } from "./Backend.ts"
 import type { BackendError } from "./BackendError.ts"
+import type { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
 import type { Page } from "./internal/base/encoding/page.ts"
 import type { InvalidId, JobNotFound } from "./internal/jobs/definition/errors.ts"
 import type { State } from "./internal/jobs/definition/layout.ts"
@@ -45,7 +46,7 @@ import { type Activity, activity, type ActivityOptions } from "./internal/tools/
 import type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
 import * as TenantCheck from "./internal/tools/admin/check/tenant.ts"
 import * as DurableActions from "./internal/tools/admin/durableActions.ts"
-import type { DefinitionUnknown, InvalidMessage, LookupError, NameNotFound } from "./internal/tools/admin/errors.ts"
+import type { InvalidMessage, LookupError, NameNotFound } from "./internal/tools/admin/errors.ts"
 import { InvalidOption } from "./internal/tools/admin/errors.ts"
 import type * as EventAdmin from "./internal/tools/admin/events.ts"
 import type { HistoryRow } from "./internal/tools/admin/history.ts"
@@ -78,13 +79,14 @@ import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
 export { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
+export { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
 export type { Page } from "./internal/base/encoding/page.ts"
 export type { HistoryOutcome } from "./internal/server/history/storage.ts"
 export type { DurableAction, DurableCounts, DurableListOptions, DurableState } from "./internal/server/outbox/admin.ts"
 export type { Activity, ActivityBucket, ActivityOptions } from "./internal/tools/admin/activity.ts"
 export type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
 export type { DurableActionRow } from "./internal/tools/admin/durableActions.ts"
-export { DefinitionUnknown, InvalidMessage, NameNotFound } from "./internal/tools/admin/errors.ts"
+export { InvalidMessage, NameNotFound } from "./internal/tools/admin/errors.ts"
 export type { EventPageOptions, EventRow } from "./internal/tools/admin/events.ts"
 export type { HistoryRow } from "./internal/tools/admin/history.ts"
 export type { IndexProblemRow, IndexRow } from "./internal/tools/admin/indexes.ts"
@@ -94,7 +96,6 @@ export type { ProcessRef } from "./internal/tools/admin/liveness.ts"
 export type { ListOptions } from "./internal/tools/admin/pagination.ts"
 export type { ElementRow, Problem, StuckReason, Subject } from "./internal/tools/admin/problem.ts"
 export type { ProcessRow } from "./internal/tools/admin/processes.ts"
-export { EventNotFailing, EventsExpired } from "./internal/tools/admin/projections.ts"
 export type { ProjectionListOptions, ProjectionRow } from "./internal/tools/admin/projections.ts"
 export type { ScanPage } from "./internal/tools/admin/scan.ts"
 export type { ScheduleRow } from "./internal/tools/admin/schedules.ts"
@@ -129,10 +130,8 @@ export {
   type RetryAllOptions,
   type RetryAllResult,
   type RetryOptions,
-  type RetryPlan,
-  RetryRefused
+  type RetryPlan
 } from "./internal/tools/admin/workflowRetry.ts"
-export { ExecutionInUse } from "./internal/workflows/removal.ts"
 export type { RepeatedStep } from "./internal/workflows/retry.ts"
 
 /**
@@ -341,12 +340,12 @@ export const servers: {
    * Breaks the lock of a server and returns whether it was locked.
    *
    * The message that held the lock is requeued with one more failed delivery attempt, unless it was sent out of band.
-   * Its locked handler can no longer commit. Fails with `DefinitionUnknown` if the definition has no manifest.
+   * Its locked handler can no longer commit. Fails with `OperationRefused` if the definition has no manifest.
    */
   readonly unlock: (
     definition: string,
     tuid: Tuple.Tuple
-  ) => Effect.Effect<boolean, LookupError | DefinitionUnknown, Transaction>
+  ) => Effect.Effect<boolean, LookupError | OperationRefused, Transaction>
 
   /**
    * Permanently deletes a server with its state, queue, dead letters, timers, idempotency records and events. Waiting calls
@@ -371,7 +370,7 @@ export const servers: {
    * Casts a message to a server. `payload` is the JSON encoding of the payload, or `undefined` if the message has none.
    *
    * The server must exist, so that a misspelt tuid creates nothing. With `create: true`, a server of a hosted
-   * definition is created if needed. Fails with `DefinitionUnknown` if the definition has no manifest.
+   * definition is created if needed. Fails with `OperationRefused` if the definition has no manifest.
    *
    * The tag and the payload are validated against the manifest. The cast fails with `InvalidMessage` if the payload
    * does not match, has an excess property, or has no schema description in the manifest. The error names the fields
@@ -386,7 +385,7 @@ export const servers: {
     tag: string,
     payload?: unknown,
     options?: ServerAdmin.CastOptions
-  ) => Effect.Effect<void, LookupError | DefinitionUnknown | InvalidMessage, Transaction>
+  ) => Effect.Effect<void, LookupError | OperationRefused | InvalidMessage, Transaction>
 
   /**
    * Cancels a timer, even if its message is already queued but not yet handled. Fails with `NameNotFound` if the server
@@ -461,24 +460,24 @@ export const deadLetters: {
   /**
    * Moves a dead letter to the end of its server's queue, resets its delivery attempts and notifies the server.
    *
-   * Fails with `NameNotFound` for an unknown id, and with `DefinitionUnknown` if the definition has no manifest.
+   * Fails with `NameNotFound` for an unknown id, and with `OperationRefused` if the definition has no manifest.
    */
   readonly requeue: (
     definition: string,
     tuid: Tuple.Tuple,
     id: string
-  ) => Effect.Effect<void, LookupError | DefinitionUnknown, Transaction>
+  ) => Effect.Effect<void, LookupError | OperationRefused, Transaction>
 
   /**
    * Requeues all dead letters that exist when the operation starts, and returns their number.
    *
-   * Runs its own transactions, each of which requeues up to 100 dead letters. Fails with `DefinitionUnknown` if the
+   * Runs its own transactions, each of which requeues up to 100 dead letters. Fails with `OperationRefused` if the
    * definition has no manifest.
    */
   readonly requeueAll: (
     definition: string,
     tuid: Tuple.Tuple
-  ) => Effect.Effect<number, LookupError | DefinitionUnknown | BackendError, Tenant>
+  ) => Effect.Effect<number, LookupError | OperationRefused | BackendError, Tenant>
 
   /** Permanently deletes a dead letter. Fails with `NameNotFound` for an unknown id. */
   readonly remove: (

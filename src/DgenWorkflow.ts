@@ -27,6 +27,7 @@ import type * as Workflow from "effect/workflow/Workflow"
 import { WorkflowEngine, type WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import type { BackendError } from "./BackendError.ts"
 import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
+import type { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
 import * as Options from "./internal/base/encoding/options.ts"
 import { testClockCrypto } from "./internal/base/runtime/webCrypto.ts"
 import { currentTraceContext } from "./internal/base/telemetry/traceContext.ts"
@@ -39,7 +40,7 @@ import { transactionalActivity, withPatches } from "./internal/workflows/activit
 import { makeEngine } from "./internal/workflows/engine.ts"
 import * as Executions from "./internal/workflows/executions.ts"
 import * as FlowControl from "./internal/workflows/limits.ts"
-import { type ExecutionInUse, removeWithChildren } from "./internal/workflows/removal.ts"
+import { removeWithChildren } from "./internal/workflows/removal.ts"
 import { commitSqlStep } from "./internal/workflows/sqlSteps.ts"
 import * as Values from "./internal/workflows/values.ts"
 import type { RateLimit } from "./Jobs.ts"
@@ -47,7 +48,7 @@ import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
-export { ExecutionInUse } from "./internal/workflows/removal.ts"
+export { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
 
 /**
  * The options of `layer`. They apply to the workflows that are registered with that layer.
@@ -324,7 +325,7 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
  * parent keeps its copy of the result. Succeeds with `false` if there is no such execution, and then deletes the signals
  * that were sent to that key, such as one that arrived after an earlier removal.
  *
- * Fails with `ExecutionInUse`, and changes nothing, if the execution or one of those children has not finished, or an
+ * Fails with `OperationRefused`, and changes nothing, if the execution or one of those children has not finished, or an
  * unfinished parent has not received the result.
  *
  * **Example** (Starting a key again)
@@ -360,7 +361,7 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
  * @since 0.1.0
  * @category transactions
  */
-export const removeTx = ({ _tag }: Workflow.Any, key: string): Effect.Effect<boolean, ExecutionInUse, Transaction> =>
+export const removeTx = ({ _tag }: Workflow.Any, key: string): Effect.Effect<boolean, OperationRefused, Transaction> =>
   withAttempt((tx) => removeWithChildren(tx, { workflow: _tag, id: Values.computeExecutionId(_tag, key) }))
 
 /**

@@ -20,7 +20,7 @@
  * runs its workers or sends redacted values. The manifest lists the messages, whether the servers are hosted, and which
  * parts of states, payloads and job data are `Schema.Redacted`. Results omit the redacted parts. Without a manifest,
  * values are hidden unless the option `values` is set, and operations that must notify a server fail with
- * `DefinitionUnknown`.
+ * `OperationRefused`.
  *
  * **Unknown names.** A name that does not exist is an error, in queries and filters too: `JobNotFound` for a job, and
  * otherwise `NameNotFound`, whose `kind` says what is missing. The error's `suggestions` has the closest existing names,

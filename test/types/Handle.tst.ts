@@ -315,7 +315,7 @@ describe("admin operations", () => {
     expect(Admin.servers.unlock("Counter", ["counter", 1])).type.toBe<
       Effect.Effect<
         boolean,
-        Admin.InvalidOption | Admin.NameNotFound | Admin.DefinitionUnknown,
+        Admin.InvalidOption | Admin.NameNotFound | Admin.OperationRefused,
         Transaction.Transaction
       >
     >()
@@ -325,7 +325,7 @@ describe("admin operations", () => {
         boolean,
         | Admin.InvalidOption
         | Admin.NameNotFound
-        | Admin.DefinitionUnknown
+        | Admin.OperationRefused
         | BackendError.BackendError,
         Tenant.Tenant
       >

@@ -6,8 +6,8 @@
  *    Otherwise something else relies on its result, and a new start would repeat its effects.
  */
 import * as Effect from "effect/Effect"
-import * as Schema from "effect/Schema"
 import * as Tuple from "../../Tuple.ts"
+import { OperationRefused } from "../base/diagnostics/operationRefused.ts"
 import * as Ranges from "../base/encoding/tuple/ranges.ts"
 import { allReads } from "../base/runtime/eager.ts"
 import { genericJobScope } from "../jobs/definition/model.ts"
@@ -17,23 +17,14 @@ import * as Executions from "./executions.ts"
 import * as Layout from "./layout.ts"
 import { nameToElement, queueJobType } from "./persistedQueueJobs.ts"
 
-/**
- * An execution was not removed, because it has not finished or a parent still needs its result. Nothing was changed.
- *
- * @since 0.1.0
- * @category errors
- */
-export class ExecutionInUse extends Schema.TaggedError<ExecutionInUse>("effect-dgen/ExecutionInUse")("ExecutionInUse", {
-  workflow: Schema.String,
-  id: Schema.String,
-  reason: Schema.Literals(["unfinished", "parent"])
-}) {
-  override get message(): string {
-    const problem = this.reason === "unfinished"
-      ? "it has not finished. Interrupt it first, so that its compensations run"
-      : "an unfinished parent has not received its result. Wait until the parent has finished"
-    return `${Layout.formatAddress(this)} cannot be removed: ${problem}, or use \`workflows remove\` with --force`
-  }
+/** Creates the error for an execution that has not finished, or whose result a parent still needs. */
+export const removalRefused = ({ id, workflow }: Layout.Address, reason: "unfinished" | "parent"): OperationRefused => {
+  const problem = reason === "unfinished"
+    ? "it has not finished. Interrupt it first, so that its compensations run"
+    : "an unfinished parent has not received its result. Wait until the parent has finished"
+  const message = `${Layout.formatAddress({ workflow, id })} cannot be removed: ${problem}, ` +
+    "or use `workflows remove` with --force"
+  return new OperationRefused({ reason, message, workflow, id })
 }
 
 /** Effect's name for the deferred of a `DurableQueue` element, and that of its offer: the queue's name and the element's id. */
@@ -94,7 +85,7 @@ export const removeWithChildren = Effect.fnUntraced(function*(tx: Attempt, root:
     else writes.push(Effect.sync(() => tx.clear(link)))
   })
   for (const { address, state } of removed.values()) {
-    if (!Layout.isFinished(state)) return yield* new ExecutionInUse({ ...address, reason: "unfinished" })
+    if (!Layout.isFinished(state)) return yield* removalRefused(address, "unfinished")
     const [children, offers, results] = yield* allReads([
       readPaths(tx, address, "child"),
       readPaths(tx, address, "value", `offer/${Layout.DURABLE_QUEUE_PREFIX}`),
@@ -107,6 +98,6 @@ export const removeWithChildren = Effect.fnUntraced(function*(tx: Attempt, root:
     writes.push(erase(tx, address, state))
   }
   const isAwaited = (yield* readParentLinks(tx, root, Infinity)).parents.some(({ isWaiting }) => isWaiting)
-  if (isAwaited) return yield* new ExecutionInUse({ ...root, reason: "parent" })
+  if (isAwaited) return yield* removalRefused(root, "parent")
   return yield* Effect.as(Effect.all(writes, { discard: true }), true)
 })

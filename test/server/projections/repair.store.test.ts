@@ -81,10 +81,10 @@ storeSuite((store, backend) => {
           assert.include(problem!.description, "has stopped")
           assert.match(problem!.remedy, new RegExp(`projections retry.*projections skip.*${cursor}`))
 
-          assert.strictEqual((yield* Effect.flip(skip(later.cursor)))._tag, "EventNotFailing")
+          assert.deepInclude(yield* Effect.flip(skip(later.cursor)), { _tag: "OperationRefused", reason: "notFailing" })
           yield* skip(cursor)
           const next = yield* untilStopped
-          assert.strictEqual((yield* Effect.flip(skip(cursor)))._tag, "EventNotFailing")
+          assert.deepInclude(yield* Effect.flip(skip(cursor)), { _tag: "OperationRefused", reason: "notFailing" })
           yield* Effect.andThen(skip(next.event!.cursor), caughtUp())
           assert.deepStrictEqual(yield* storedList, [...range(0, 217), ...range(219, 300)])
         })
@@ -160,7 +160,7 @@ storeSuite((store, backend) => {
         yield* emit([3, 4])
         const before = yield* caughtUp()
         assert.deepInclude(before, { hasExpiredEvents: true, isPartial: false })
-        assert.strictEqual((yield* Effect.flip(reset()))._tag, "EventsExpired")
+        assert.deepInclude(yield* Effect.flip(reset()), { _tag: "OperationRefused", reason: "eventsExpired" })
         assert.deepStrictEqual(yield* status(), before)
         yield* reset(true)
         assert.deepInclude(yield* caughtUp(), { isPartial: true })
@@ -175,7 +175,10 @@ storeSuite((store, backend) => {
         const expireOnce = yield* Effect.cached(Effect.provideContext(Effect.orDie(expire([0])), main))
         yield* run(Feed.layerProjectionTx("p", appendToList))
         const slow = yield* interceptedTenant({ before: () => Effect.asVoid(expireOnce) })
-        assert.strictEqual((yield* Effect.flip(inTenant(slow)(reset())))._tag, "EventsExpired")
+        assert.deepInclude(yield* Effect.flip(inTenant(slow)(reset())), {
+          _tag: "OperationRefused",
+          reason: "eventsExpired"
+        })
       })
     )
 

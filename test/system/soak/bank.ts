@@ -152,7 +152,7 @@ export const operate = (options: DgenServer.Options) =>
       if (round % 5 === 0) {
         // The manifest is missing until some process has started an account.
         yield* Tenant.transact(Admin.servers.unlock("Account", makeTuid(round % ACCOUNTS.length))).pipe(
-          Effect.catchTag("DefinitionUnknown", () => Effect.void)
+          Effect.catchTag("OperationRefused", () => Effect.void)
         )
       }
       yield* Effect.scoped(Effect.gen(function*() {

@@ -177,7 +177,7 @@ storeSuite((store, backend) => {
           assert.deepInclude(shown?.payload, { _tag: "Shown", value: { text: "b" } })
           const before = yield* scan(tuid)
           const rejection = yield* Effect.flip(transact(Admin.servers.cast(name, tuid, "Bare")))
-          assert.strictEqual(rejection._tag, "DefinitionUnknown")
+          assert.deepInclude(rejection, { _tag: "OperationRefused", reason: "noManifest" })
           assert.include(String(rejection.message), "Start or host one of its servers")
           assert.deepStrictEqual(yield* scan(tuid), before)
           // Starting or hosting the server writes the manifest again.

@@ -53,7 +53,7 @@ it.live("the CLI names the event at which a projection fails, retries it, and sk
     const skip = (...flags: ReadonlyArray<string>) => cli("projections", "skip", "Feed", "p", cursor, ...flags)
     assert.deepInclude(yield* Effect.flip(skip()), { _tag: "NotConfirmed" })
     assert.include(yield* skip("--yes"), "skipped one event")
-    assert.deepInclude(yield* Effect.flip(skip("--yes")), { _tag: "EventNotFailing" })
+    assert.deepInclude<object>(yield* Effect.flip(skip("--yes")), { _tag: "OperationRefused", reason: "notFailing" })
   }).pipe(Effect.scoped, Effect.provide(app)))
 
 it.live("the CLI resets a projection whose events have expired only with --force", () =>

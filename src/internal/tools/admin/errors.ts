@@ -14,25 +14,6 @@ export { InvalidOption, NameNotFound }
 export type LookupError = InvalidOption | NameNotFound
 
 /**
- * The operation must notify a server, but the server's definition has no manifest, so it is unknown whether the server
- * is hosted. Nothing was written. Start or host a server of the definition, then retry.
- *
- * @since 0.1.0
- * @category errors
- */
-export class DefinitionUnknown
-  extends Schema.TaggedError<DefinitionUnknown>("effect-dgen/Admin/DefinitionUnknown")("DefinitionUnknown", {
-    tuid: Schema.String,
-    definition: Schema.String,
-    problem: Schema.String
-  })
-{
-  override get message(): string {
-    return `${this.definition} ${this.tuid}: the server cannot be notified: ${this.problem}`
-  }
-}
-
-/**
  * A message cannot be cast, because the definition has no cast with this tag or the payload is invalid. Nothing was
  * written.
  *

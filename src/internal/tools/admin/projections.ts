@@ -1,10 +1,10 @@
 /** Admin operations on projections. They use only the stored rows, so they work in any process. */
 import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
-import * as Schema from "effect/Schema"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { OperationRefused } from "../../base/diagnostics/operationRefused.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
 import type { Page } from "../../base/encoding/page.ts"
@@ -39,46 +39,6 @@ import { toOptionalDateTime } from "./values.ts"
 
 /** Maximum number of definitions that one page searches for projections. */
 const MAX_DEFINITIONS = 100
-
-/**
- * Retention has deleted events that a projection has consumed, so a reset could not deliver them again. Nothing was
- * changed.
- *
- * @since 0.1.0
- * @category errors
- */
-export class EventsExpired
-  extends Schema.TaggedError<EventsExpired>("effect-dgen/Admin/EventsExpired")("EventsExpired", {
-    definition: Schema.String,
-    projection: Schema.String
-  })
-{
-  override get message(): string {
-    const label = formatProjection(this.definition, this.projection)
-    return `${label} was not reset, because retention has deleted events ` +
-      "that it has consumed. To rebuild it from the remaining events, pass --force or { force: true }"
-  }
-}
-
-/**
- * A projection is not failing at the event with this cursor. It may have handled or skipped the event since. Nothing was
- * changed.
- *
- * @since 0.1.0
- * @category errors
- */
-export class EventNotFailing
-  extends Schema.TaggedError<EventNotFailing>("effect-dgen/Admin/EventNotFailing")("EventNotFailing", {
-    definition: Schema.String,
-    projection: Schema.String
-  })
-{
-  override get message(): string {
-    const label = formatProjection(this.definition, this.projection)
-    return `${label} is not failing at this event, so nothing was skipped. ` +
-      "Run `projections get` to see its failing event"
-  }
-}
 
 /**
  * The status of a projection.
@@ -143,10 +103,10 @@ export interface ProjectionAdmin {
   readonly get: ProjectionOperation<ProjectionRow>
   /**
    * Restarts a projection at the oldest retained event. A batch in progress is interrupted and cannot store its cursor.
-   * Delete what the projection has derived in the same transaction. Fails with `EventsExpired` if retention has deleted
+   * Delete what the projection has derived in the same transaction. Fails with `OperationRefused` if retention has deleted
    * events that the projection has consumed, unless `force` is set.
    */
-  readonly reset: ProjectionOperation<void, EventsExpired, [options?: { readonly force?: boolean | undefined }]>
+  readonly reset: ProjectionOperation<void, OperationRefused, [options?: { readonly force?: boolean | undefined }]>
   /**
    * Ends the delay of a failing projection in every process, and restarts its retry schedule even if that has ended.
    * Returns `false` if the projection is not failing.
@@ -154,9 +114,9 @@ export interface ProjectionAdmin {
   readonly retry: ProjectionOperation<boolean>
   /**
    * Moves a projection past the event or deletion that fails, whose cursor is `lastError.event.cursor`. The event stays in
-   * its log. Fails with `EventNotFailing` for any other cursor, so repeating the call skips nothing else.
+   * its log. Fails with `OperationRefused` for any other cursor, so repeating the call skips nothing else.
    */
-  readonly skip: ProjectionOperation<void, EventNotFailing, [cursor: string]>
+  readonly skip: ProjectionOperation<void, OperationRefused, [cursor: string]>
   /**
    * Deletes a projection's cursor and its unconsumed deletions, so that retention no longer waits for it. Running processes stop delivering its
    * events. It is registered again, as a new projection, when any process builds its layer.
@@ -256,12 +216,23 @@ const findProjection = Effect.fnUntraced(function*({ definition, name }: Project
   return yield* new NameNotFound({ kind: "projection", missing: formatElement(name), suggestions })
 })
 
+const REFUSALS = {
+  eventsExpired: "was not reset, because retention has deleted events that it has consumed. " +
+    "To rebuild it from the remaining events, pass --force or { force: true }",
+  notFailing: "is not failing at this event, so nothing was skipped. Run `projections get` to see its failing event"
+}
+
+const refused = ({ definition, name }: Projection, reason: keyof typeof REFUSALS): OperationRefused => {
+  const message = `${formatProjection(definition, name)} ${REFUSALS[reason]}`
+  return new OperationRefused({ reason, message, definition, projection: name })
+}
+
 /** Rule E8. */
 const reset = Effect.fnUntraced(function*(input: Projection & { readonly force: boolean }) {
   const { keys, row = INITIAL_ROW, tx } = yield* findProjection(input)
   const trimmed = yield* readTrimmedPosition(tx, keys.events)
   const isLossy = Tuple.compareBytes(trimmed, row.origin) > 0
-  if (isLossy && !input.force) return yield* new EventsExpired({ definition: input.definition, projection: input.name })
+  if (isLossy && !input.force) return yield* refused(input, "eventsExpired")
   keys.initialize(tx, trimmed)
 })
 
@@ -275,9 +246,7 @@ const skip = Effect.fnUntraced(function*(input: Projection & { readonly cursor: 
   const { keys, tx } = yield* findProjection(input)
   const row = (yield* keys.read(tx))?.value
   const event = yield* readIsolated(tx, keys, row)
-  if (event === undefined || encodeCursor(event) !== input.cursor) {
-    return yield* new EventNotFailing({ definition: input.definition, projection: input.name })
-  }
+  if (event === undefined || encodeCursor(event) !== input.cursor) return yield* refused(input, "notFailing")
   keys.advance(tx, { ...row!, lease: null }, positionOfId(event.id), event.isDeletion)
   keys.notify(tx, "change")
 })

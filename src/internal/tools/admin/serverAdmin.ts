@@ -11,6 +11,7 @@ import * as Result from "effect/Result"
 import { suggest } from "../../base/diagnostics/closestNames.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { NameNotFound } from "../../base/diagnostics/nameNotFound.ts"
+import { OperationRefused } from "../../base/diagnostics/operationRefused.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { descriptionChecksum } from "../../base/encoding/schemaDescription.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
@@ -31,14 +32,14 @@ import { CurrentTenant } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
-import { DefinitionUnknown, InvalidMessage } from "./errors.ts"
+import { InvalidMessage } from "./errors.ts"
 import * as Input from "./input.ts"
 import { readManifest, requireDefinition, requireName, requireServer } from "./lookup.ts"
 import { explainInvalidTag, formatMismatch, validatePayload } from "./messageCheck.ts"
 import { runTransaction } from "./scan.ts"
 import { findServer } from "./serverList.ts"
 import { readLockInfo } from "./serverProblems.ts"
-import { formatElement } from "./tupleSyntax.ts"
+import { formatAddress, formatElement } from "./tupleSyntax.ts"
 
 /** Number of dead letters that are read for suggestions. */
 const MAX_SUGGESTION_CANDIDATES = 100
@@ -49,10 +50,12 @@ const resolveServer = Effect.fnUntraced(function*({ definition: name, tuid }: In
   const manifest = yield* readManifest(tx, name)
   if (manifest === undefined) {
     yield* requireDefinition(tx, name)
-    return yield* new DefinitionUnknown({
+    return yield* new OperationRefused({
+      reason: "noManifest",
       definition: sanitizeText(name),
       tuid: formatElement(tuid),
-      problem: `the tenant has no manifest for the definition ${formatValue(name)}. Start or host ` +
+      message: `${formatAddress(name, tuid)}: the server cannot be notified: ` +
+        `the tenant has no manifest for the definition ${formatValue(name)}. Start or host ` +
         "one of its servers, which writes the manifest, and retry"
     })
   }

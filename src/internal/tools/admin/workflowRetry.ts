@@ -1,9 +1,9 @@
 /** Retries executions of workflows, and describes what that repeats (rule W17). */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
-import * as Schema from "effect/Schema"
 import * as Stream from "effect/Stream"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
+import { OperationRefused } from "../../base/diagnostics/operationRefused.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
@@ -26,27 +26,10 @@ const REFUSALS = {
     "Name the step to start from with --from or { from }"
 }
 
-/**
- * An execution was not retried, and nothing was changed. `reason` is one of:
- *
- * - `status`: it is neither failed nor stopped.
- * - `compensated`: a compensation or a finalizer of `Workflow.addFinalizer` has run, and `force` is not set.
- * - `ambiguous`: `from` is not set, and the history does not show which step has made the execution fail.
- *
- * @since 0.1.0
- * @category errors
- */
-export class RetryRefused extends Schema.TaggedError<RetryRefused>("effect-dgen/Admin/RetryRefused")("RetryRefused", {
-  workflow: Schema.String,
-  id: Schema.String,
-  status: Schema.Literals(Layout.STATUSES),
-  reason: Schema.Literals(["status", "compensated", "ambiguous"])
-}) {
-  override get message(): string {
-    return `${Layout.formatAddress(this)} has the status ${this.status}, and cannot be retried: ${
-      REFUSALS[this.reason]
-    }`
-  }
+const retryRefused = (address: Layout.Address, status: string, reason: keyof typeof REFUSALS): OperationRefused => {
+  const execution = Layout.formatAddress(address)
+  const message = `${execution} has the status ${status}, and cannot be retried: ${REFUSALS[reason]}`
+  return new OperationRefused({ reason, message, ...address, status })
 }
 
 /**
@@ -95,7 +78,7 @@ export const retryExecution = (input: RetryInput) => retryAs(input, false)
 const retryAs = Effect.fnUntraced(function*({ dryRun, force, id, workflow, ...options }: RetryInput, isStart: boolean) {
   const [tx, address] = [yield* CurrentAttempt, { workflow, id }]
   const state = yield* Effect.flatMap(List.requireExecution(tx, address, false), List.requireIntact)
-  const refuse = (reason: RetryRefused["reason"]) => new RetryRefused({ workflow, id, status: state.status, reason })
+  const refuse = (reason: keyof typeof REFUSALS) => retryRefused(address, state.status, reason)
   if (state.status !== "failed" && state.status !== "stopped") return yield* refuse("status")
   const history = yield* Retry.readHistory(tx, address, state)
   const result = yield* Layout.readEntry(tx, address, "result")
@@ -173,7 +156,7 @@ export const retryAll = Effect.fnUntraced(function*(
     const retry = Effect.filterOrFail(
       retryAs({ ...input, id }, true),
       (plan) => !plan.isCompensated || input.force,
-      () => new RetryRefused({ workflow: input.workflow, id, status: "failed", reason: "compensated" })
+      () => retryRefused({ workflow: input.workflow, id }, "failed", "compensated")
     )
     return transact(tenant, retry).pipe(
       Effect.map((plan) => {
@@ -182,7 +165,7 @@ export const retryAll = Effect.fnUntraced(function*(
           Retry.addRepeated(repeated, step, MAX_RESULT_ROWS * (step.isTransaction ? 2 : 1))
         }
       }),
-      Effect.catchTag(["RetryRefused", "NameNotFound", "InvalidOption"], refuse),
+      Effect.catchTag(["OperationRefused", "NameNotFound", "InvalidOption"], refuse),
       // One damaged history must not keep the others from being retried.
       Effect.catchDefect(refuse)
     )

@@ -6,13 +6,14 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
+import type { OperationRefused } from "../../base/diagnostics/operationRefused.ts"
 import type { Page } from "../../base/encoding/page.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import * as Executions from "../../workflows/executions.ts"
 import * as Layout from "../../workflows/layout.ts"
-import { erase, eraseEarlySignals, ExecutionInUse, readParentLinks } from "../../workflows/removal.ts"
+import { erase, eraseEarlySignals, readParentLinks, removalRefused } from "../../workflows/removal.ts"
 import { defectExit } from "../../workflows/values.ts"
 import type { InvalidOption, LookupError } from "./errors.ts"
 import { formatDuration, formatTime } from "./format.ts"
@@ -90,13 +91,13 @@ export interface WorkflowAdmin {
    * transactions that have committed. Timers that had not ended before the step start again. Earlier steps, received
    * signals and the results of children are kept. With `dryRun: true`, it only returns what would be repeated.
    *
-   * Fails with `NameNotFound` for an unknown step, and with `RetryRefused` for any other status or after a compensation.
+   * Fails with `NameNotFound` for an unknown step, and with `OperationRefused` for any other status or after a compensation.
    */
   readonly retry: (
     workflow: string,
     id: string,
     options?: Retry.RetryOptions
-  ) => Effect.Effect<Retry.RetryPlan, LookupError | Retry.RetryRefused, Transaction>
+  ) => Effect.Effect<Retry.RetryPlan, LookupError | OperationRefused, Transaction>
 
   /**
    * Retries the failed executions of a workflow, or those that started in a range of time, each in its own transaction.
@@ -111,7 +112,7 @@ export interface WorkflowAdmin {
    * Permanently deletes an execution with its history and its job. Its id can then start a new execution. Its children
    * remain, and so does the copy of its result in the history of a parent.
    *
-   * Fails with `ExecutionInUse` if the execution has not finished, or an unfinished parent has not received its result.
+   * Fails with `OperationRefused` if the execution has not finished, or an unfinished parent has not received its result.
    * With `force: true`, it is deleted anyway and no compensation runs. A run in progress is abandoned and can write
    * nothing more. Waiting callers and those parents get a defect that says that the execution was removed.
    */
@@ -119,7 +120,7 @@ export interface WorkflowAdmin {
     workflow: string,
     id: string,
     options?: { readonly force?: boolean | undefined }
-  ) => Effect.Effect<void, LookupError | ExecutionInUse, Transaction>
+  ) => Effect.Effect<void, LookupError | OperationRefused, Transaction>
 }
 
 const changeExisting = Effect.fnUntraced(function*(
@@ -144,11 +145,11 @@ const remove = Effect.fnUntraced(function*({ force, id, workflow }: Layout.Addre
   if (yield* eraseEarlySignals(tx, address)) return
   const state = yield* List.requireExecution(tx, address, false)
   if (!force && !Layout.isFinished(yield* List.requireIntact(state))) {
-    return yield* new ExecutionInUse({ workflow, id, reason: "unfinished" })
+    return yield* removalRefused({ workflow, id }, "unfinished")
   }
   const links = yield* readParentLinks(tx, address, Infinity)
   const parents = links.parents.flatMap((parent) => parent.isWaiting ? [parent.address] : [])
-  if (!force && parents.length > 0) return yield* new ExecutionInUse({ workflow, id, reason: "parent" })
+  if (!force && parents.length > 0) return yield* removalRefused({ workflow, id }, "parent")
   const exit = defectExit(new Error(`${Layout.formatAddress(address)}: an operator has removed the execution`))
   for (const parent of parents) Executions.linkChild(tx, parent, address, { value: exit })
   yield* Executions.wakeParents(tx, address, parents)

@@ -1,0 +1,48 @@
+/** The error for an operation that its target's state does not allow, shared by workflows and admin operations. */
+import * as Schema from "effect/Schema"
+
+/**
+ * The current state of an execution, a projection or a definition does not allow the operation. Nothing was changed, so
+ * it is safe to try again after doing what `message` says. `reason` is one of:
+ *
+ * - `unfinished`: an execution was not removed, because it has not finished.
+ * - `parent`: an execution was not removed, because an unfinished parent still needs its result.
+ * - `status`: an execution was not retried, because it is neither failed nor stopped.
+ * - `compensated`: an execution was not retried, because a compensation or a finalizer of `Workflow.addFinalizer` has
+ *   run, and `force` is not set.
+ * - `ambiguous`: an execution was not retried, because `from` is not set, and its history does not show which step has
+ *   made it fail.
+ * - `eventsExpired`: a projection was not reset, because retention has deleted events that it has consumed.
+ * - `notFailing`: an event was not skipped, because the projection is not failing at it.
+ * - `noManifest`: a server cannot be notified, because its definition has no manifest to say whether it is hosted.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class OperationRefused
+  extends Schema.TaggedError<OperationRefused>("effect-dgen/OperationRefused")("OperationRefused", {
+    reason: Schema.Literals([
+      "unfinished",
+      "parent",
+      "status",
+      "compensated",
+      "ambiguous",
+      "eventsExpired",
+      "notFailing",
+      "noManifest"
+    ]),
+    message: Schema.String,
+    /** The workflow of the execution. */
+    workflow: Schema.optionalKey(Schema.String),
+    /** The id of the execution. */
+    id: Schema.optionalKey(Schema.String),
+    /** The status of an execution that was not retried. */
+    status: Schema.optionalKey(Schema.String),
+    /** The definition of the projection or the server. */
+    definition: Schema.optionalKey(Schema.String),
+    /** The name of the projection. */
+    projection: Schema.optionalKey(Schema.String),
+    /** The address of the server. */
+    tuid: Schema.optionalKey(Schema.String)
+  })
+{}
