@@ -35,7 +35,7 @@ import type { Backend } from "./Backend.ts"
 import type { BackendError } from "./BackendError.ts"
 import type { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
 import type { Page } from "./internal/base/encoding/page.ts"
-import type { InvalidId, JobNotFound } from "./internal/jobs/definition/errors.ts"
+import type { JobNotFound } from "./internal/jobs/definition/errors.ts"
 import type { State } from "./internal/jobs/definition/layout.ts"
 import type { DurableTag } from "./internal/server/definition/durable.ts"
 import type { CursorExpired } from "./internal/server/definition/eventErrors.ts"
@@ -46,7 +46,7 @@ import { type Activity, activity, type ActivityOptions } from "./internal/tools/
 import type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
 import * as TenantCheck from "./internal/tools/admin/check/tenant.ts"
 import * as DurableActions from "./internal/tools/admin/durableActions.ts"
-import type { InvalidMessage, LookupError, NameNotFound } from "./internal/tools/admin/errors.ts"
+import type { LookupError, NameNotFound } from "./internal/tools/admin/errors.ts"
 import { InvalidOption } from "./internal/tools/admin/errors.ts"
 import type * as EventAdmin from "./internal/tools/admin/events.ts"
 import type { HistoryRow } from "./internal/tools/admin/history.ts"
@@ -86,7 +86,7 @@ export type { DurableAction, DurableCounts, DurableListOptions, DurableState } f
 export type { Activity, ActivityBucket, ActivityOptions } from "./internal/tools/admin/activity.ts"
 export type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
 export type { DurableActionRow } from "./internal/tools/admin/durableActions.ts"
-export { InvalidMessage, NameNotFound } from "./internal/tools/admin/errors.ts"
+export { NameNotFound } from "./internal/tools/admin/errors.ts"
 export type { EventPageOptions, EventRow } from "./internal/tools/admin/events.ts"
 export type { HistoryRow } from "./internal/tools/admin/history.ts"
 export type { IndexProblemRow, IndexRow } from "./internal/tools/admin/indexes.ts"
@@ -372,7 +372,7 @@ export const servers: {
    * The server must exist, so that a misspelt tuid creates nothing. With `create: true`, a server of a hosted
    * definition is created if needed. Fails with `OperationRefused` if the definition has no manifest.
    *
-   * The tag and the payload are validated against the manifest. The cast fails with `InvalidMessage` if the payload
+   * The tag and the payload are validated against the manifest. The cast fails with `InvalidOption` if the payload
    * does not match, has an excess property, or has no schema description in the manifest. The error names the fields
    * but not their values.
    *
@@ -385,7 +385,7 @@ export const servers: {
     tag: string,
     payload?: unknown,
     options?: ServerAdmin.CastOptions
-  ) => Effect.Effect<void, LookupError | OperationRefused | InvalidMessage, Transaction>
+  ) => Effect.Effect<void, LookupError | OperationRefused, Transaction>
 
   /**
    * Cancels a timer, even if its message is already queued but not yet handled. Fails with `NameNotFound` if the server
@@ -497,7 +497,7 @@ export const deadLetters: {
  * Operations on job types and jobs.
  *
  * An operation on one type fails with `NameNotFound` if nothing is stored for that type. An operation on one job also
- * fails with `InvalidId` or `JobNotFound`.
+ * fails with `InvalidOption` or `JobNotFound`.
  *
  * @since 0.1.0
  * @category operations
@@ -531,7 +531,7 @@ export const jobs: {
     type: Tuple.Element,
     id: Tuple.Element,
     options?: ServerDetail.ReadOptions
-  ) => Effect.Effect<JobAdmin.JobRow, LookupError | InvalidId | JobNotFound, Transaction>
+  ) => Effect.Effect<JobAdmin.JobRow, LookupError | JobNotFound, Transaction>
 
   /**
    * Runs a job again and returns its new state.
@@ -542,7 +542,7 @@ export const jobs: {
   readonly requeue: (
     type: Tuple.Element,
     id: Tuple.Element
-  ) => Effect.Effect<State, LookupError | InvalidId | JobNotFound, Transaction>
+  ) => Effect.Effect<State, LookupError | JobNotFound, Transaction>
 
   /**
    * Requeues all dead jobs of a type, or all finished jobs with `state: "finished"`, and returns their number. Runs its
@@ -560,7 +560,7 @@ export const jobs: {
   readonly remove: (
     type: Tuple.Element,
     id: Tuple.Element
-  ) => Effect.Effect<void, LookupError | InvalidId | JobNotFound, Transaction>
+  ) => Effect.Effect<void, LookupError | JobNotFound, Transaction>
 
   /** Deletes all jobs of a type, or all jobs in one state, and returns their number. Runs its own transactions. */
   readonly removeAll: (

@@ -83,7 +83,6 @@ export {
   ServerStopped,
   TooManyIdempotencyKeys,
   TooManyTimers,
-  UnknownMessage,
   WouldDeadlock
 } from "./internal/server/definition/errors.ts"
 export { CursorExpired, UndecodableEvent } from "./internal/server/definition/eventErrors.ts"

@@ -28,7 +28,6 @@ import type { Page } from "./internal/base/encoding/page.ts"
 import { type Continuation, type JobEnd, jobEndSchema } from "./internal/jobs/definition/continuation.ts"
 import type {
   Halt,
-  InvalidId,
   InvalidOption,
   JobExists,
   JobNotFound,
@@ -67,7 +66,6 @@ export type { Continuation, JobEnd } from "./internal/jobs/definition/continuati
 export {
   Halt,
   InvalidData,
-  InvalidId,
   JobExists,
   JobNotFound,
   JobTooLarge,
@@ -175,7 +173,7 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
 /**
  * The definition of a job type, as returned by `make`. An operation that requires `Transaction` commits together with
  * the other writes of its transaction, and writes nothing if it fails. In such an operation, an invalid id, option or
- * data is a defect: `InvalidId`, `InvalidOption` or `InvalidData`.
+ * data is a defect: `InvalidOption` or `InvalidData`.
  *
  * @since 0.1.0
  * @category models
@@ -423,7 +421,7 @@ export interface JobType<in out A> {
    */
   awaitEnd(
     id: Tuple.Element
-  ): Effect.Effect<FinalChange<A>, JobNotFound | UndecodableData | InvalidId | BackendError, Tenant>
+  ): Effect.Effect<FinalChange<A>, JobNotFound | UndecodableData | InvalidOption | BackendError, Tenant>
 
   /**
    * Subscribes to the changes of a job until the scope closes. The subscription holds the job's current state and data;
@@ -434,7 +432,7 @@ export interface JobType<in out A> {
     id: Tuple.Element
   ): Effect.Effect<
     Subscriptions.Subscription<A>,
-    JobNotFound | UndecodableData | InvalidId | BackendError,
+    JobNotFound | UndecodableData | InvalidOption | BackendError,
     Scope.Scope | Tenant
   >
 
@@ -446,7 +444,7 @@ export interface JobType<in out A> {
     id: Tuple.Element
   ): Stream.Stream<
     Change<A>,
-    JobNotFound | UndecodableData | InvalidId | BackendError,
+    JobNotFound | UndecodableData | InvalidOption | BackendError,
     Tenant
   >
 

@@ -294,7 +294,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "an unknown message, or a message of the wrong kind, fails with UnknownMessage",
+        "an unknown message, or a message of the wrong kind, fails with InvalidOption",
         Effect.gen(function*() {
           const server = untyped(yield* start({ consume: false }))
           for (
@@ -305,7 +305,7 @@ storeSuite((name, backend) => {
               server.info("Record", { item: "a" })
             ]
           ) {
-            assert.strictEqual((yield* Effect.flip(run))._tag, "UnknownMessage")
+            assert.deepInclude(yield* Effect.flip(run), { _tag: "InvalidOption", option: "tag" })
           }
           yield* nothingWritten
         })

@@ -107,7 +107,6 @@ describe("CallError", () => {
       | DgenServer.ServerStopped
       | DgenServer.TooManyIdempotencyKeys
       | DgenServer.UniqueViolation
-      | DgenServer.UnknownMessage
       | DgenServer.WouldDeadlock
     >()
     expect<BackendError.BackendError>().type.toBeAssignableTo<DgenServer.CallError>()

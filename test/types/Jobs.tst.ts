@@ -154,14 +154,14 @@ describe("subscriptions", () => {
 })
 
 describe("results and errors", () => {
-  it("operations without options cannot fail with InvalidOption", () => {
+  it("an invalid id is a typed error only outside a transaction", () => {
     const remove = Work.remove("id")
     expect<Effect.Error<typeof finish>>().type.toBe<Jobs.Halt | Jobs.JobTooLarge>()
     expect<Effect.Error<ReturnType<typeof Work.release>>>().type.toBe<Jobs.Halt>()
     expect<Effect.Error<typeof Work.counts>>().type.toBe<never>()
     expect<Effect.Error<typeof Work.pause>>().type.toBe<never>()
     expect<Effect.Error<typeof remove>>().type.toBe<Jobs.JobNotFound>()
-    expect<Jobs.InvalidOption>().type.not.toBeAssignableTo<Effect.Error<typeof subscribe>>()
+    expect<Jobs.InvalidOption>().type.toBeAssignableTo<Effect.Error<typeof subscribe>>()
   })
 
   it("list returns a Page, and times are DateTime.Utc", () => {

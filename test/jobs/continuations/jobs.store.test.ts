@@ -251,15 +251,15 @@ storeSuite((name, backend) => {
       const untyped = Chat.continuation as (tag: string, address?: unknown) => any
       const Numbers = Jobs.make("work", { data: Schema.Int })
       const cases = [
-        [Work.add(1, "", { onEnd: "Ended" as any }), "InvalidOption", "continuation method"],
-        [Work.add(1, "", { onEnd: untyped("Missing", { tuid }) }), "UnknownMessage", "Missing"],
-        [Work.add(1, "", { onEnd: untyped("Other", { tuid }) }), "UnknownMessage", "payload"],
-        [Work.add(1, "", { onEnd: untyped("Ended", { tuid: [] }) }), "InvalidTuid", "Chat"],
-        [Numbers.add(1, 1, { onEnd: onEnd as any }), "InvalidOption", `"Ended" of Chat`]
+        [Work.add(1, "", { onEnd: "Ended" as any }), { _tag: "InvalidOption", option: "onEnd" }, "continuation method"],
+        [Work.add(1, "", { onEnd: untyped("Missing", { tuid }) }), { _tag: "InvalidOption", option: "tag" }, "Missing"],
+        [Work.add(1, "", { onEnd: untyped("Other", { tuid }) }), { _tag: "InvalidOption", option: "tag" }, "payload"],
+        [Work.add(1, "", { onEnd: untyped("Ended", { tuid: [] }) }), { _tag: "InvalidTuid" }, "Chat"],
+        [Numbers.add(1, 1, { onEnd: onEnd as any }), { _tag: "InvalidOption", option: "onEnd" }, `"Ended" of Chat`]
       ] as const
-      for (const [operation, tag, text] of cases) {
+      for (const [operation, fields, text] of cases) {
         const defect = yield* Effect.flip(failWithDefect(transact(operation)))
-        assert.strictEqual(defect._tag, tag)
+        assert.deepInclude<object>(defect, fields)
         assert.include(defect.message, text)
       }
       assert.strictEqual((yield* transact(Work.counts)).pending, 0)

@@ -142,13 +142,13 @@ storeSuite((name, backend) => {
       })
     )
     testWritesNothing(
-      "an invalid message tag fails with UnknownMessage, which names the operation",
+      "an invalid message tag fails with InvalidOption, which names the operation",
       (server) =>
         Effect.gen(function*() {
           for (const tag of [undefined, null, 5, bare, Symbol("x"), "__proto__", "constructor", ["Note"]]) {
             for (const operation of ["call", "cast", "priorityCall", "priorityCast", "info"]) {
               const error: any = yield* Effect.flip(server[operation](tag, {}))
-              assert.deepStrictEqual(summarize(error), ["UnknownMessage", "Account"])
+              assert.deepStrictEqual(summarize(error, "option"), ["InvalidOption", "Account", "tag"])
               assert.include(error.message, operation)
             }
           }
@@ -163,7 +163,7 @@ storeSuite((name, backend) => {
               failWithDefect(Tenant.transact(untyped.castAllTx(messages, { tuid })))
             ]
           ) {
-            assert.deepStrictEqual(summarize(yield* Effect.flip(cast)), ["UnknownMessage", "Account"])
+            assert.deepStrictEqual(summarize(yield* Effect.flip(cast), "option"), ["InvalidOption", "Account", "tag"])
           }
         }
       }))

@@ -295,7 +295,7 @@ storeSuite((name, backend) => {
           }
           assert.strictEqual((yield* Effect.flip(reminder.cancelTimer("x".repeat(20_000))))._tag, "InvalidOption")
           const call = yield* Effect.flip(reminder.castLater("GetLog" as never, { delay: 1 } as never))
-          assert.strictEqual(call._tag, "UnknownMessage")
+          assert.deepInclude(call, { _tag: "InvalidOption", option: "tag" })
           assert.deepStrictEqual((yield* timerRows(hosted)).map((rows) => rows.length), [0, 0, 0])
         })
       )

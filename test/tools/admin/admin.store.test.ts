@@ -318,7 +318,7 @@ storeSuite((store, backend) => {
           ]
           for (const [tag, payload, problem] of invalidCasts) {
             const error = yield* Effect.flip(transact(Admin.servers.cast(name, tuid, tag, payload)))
-            assert.strictEqual(error._tag, "InvalidMessage")
+            assert.deepInclude(error, { _tag: "InvalidOption", server: name, tag })
             assert.include(error.message, problem)
           }
           assert.isFalse(yield* transact(Admin.servers.unlock(name, tuid)))

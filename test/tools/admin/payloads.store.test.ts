@@ -81,7 +81,7 @@ storeSuite((store, backend) => {
         const before = yield* tenantRows
         for (const [tag, payload, pattern] of INVALID) {
           const error = yield* Effect.flip(cast(tag, payload))
-          assert.strictEqual(error._tag, "InvalidMessage")
+          assert.deepInclude(error, { _tag: "InvalidOption", server: "Importer", tag })
           assert.match(error.message, pattern)
           assert.notInclude(JSON.stringify(error), "hunter2")
           const { status, text } = yield* send({

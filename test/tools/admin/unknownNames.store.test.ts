@@ -72,7 +72,7 @@ const unknownNameCases = (deadLetterId: string): ReadonlyArray<readonly [object,
     transact(Admin.servers.cast("Counter", ["page-views"], "Add")),
     transact(Admin.servers.cast("Counter", ["page-views"], "Add", undefined, { create: true }))
   ]],
-  [{ _tag: "InvalidMessage" }, `"Add"`, [
+  [{ _tag: "InvalidOption", option: "tag" }, `"Add"`, [
     transact(Admin.servers.cast("Cart", ["new"], "Ad", undefined, { create: true }))
   ]],
   [missing("timer"), `"reminder"`, [transact(Admin.servers.cancelTimer("Cart", ["ada"], "remainder"))]],

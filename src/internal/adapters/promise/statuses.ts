@@ -3,8 +3,9 @@ import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import type * as Schema from "effect/Schema"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { sharedWeakMap } from "../../base/runtime/acrossCopies.ts"
-import { InvalidData, InvalidId, JobExists, JobNotFound, JobTooLarge } from "../../jobs/definition/errors.ts"
+import { InvalidData, JobExists, JobNotFound, JobTooLarge } from "../../jobs/definition/errors.ts"
 import { type Protocol, ProtocolTypeId } from "../../server/definition/protocol.ts"
 import { declaredErrors, findStatus } from "../proxy/definition/errors.ts"
 import { libraryStatus } from "../proxy/server/sanitizeErrors.ts"
@@ -13,7 +14,6 @@ import { Interrupted } from "./runner.ts"
 /** The errors that the proxy never meets. */
 const OTHER_STATUSES: ReadonlyArray<readonly [new(...args: any) => unknown, number]> = [
   [InvalidData, 400],
-  [InvalidId, 400],
   [JobNotFound, 404],
   [JobExists, 409],
   [JobTooLarge, 413],
@@ -37,7 +37,11 @@ export const declaredStatus =
   (...owners: ReadonlyArray<{ readonly error: Schema.Top } | undefined>) => (error: unknown) =>
     findStatus(owners.flatMap((owner) => owner ? declaredErrors(owner.error) : []), error)
 
+/** The id of a job usually comes from the request, whereas its options come from the application's code. */
+const jobIdStatus = (error: unknown): number | undefined =>
+  isInstanceOf(error, InvalidOption) && error.type !== undefined && error.option === "id" ? 400 : undefined
+
 export const statusOf = (error: unknown, definition?: Protocol<string, any, unknown>): number =>
-  knownStatuses.get(error as object) ?? libraryStatus(error) ??
+  knownStatuses.get(error as object) ?? jobIdStatus(error) ?? libraryStatus(error) ??
     OTHER_STATUSES.find(([type]) => isInstanceOf(error, type))?.[1] ??
     declaredStatus(...Object.values<any>(definition?.[ProtocolTypeId]?.messages ?? {}))(error) ?? 500

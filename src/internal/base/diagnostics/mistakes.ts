@@ -8,10 +8,8 @@ import * as Effect from "effect/Effect"
 const MISTAKE_TAGS = [
   "InvalidOption",
   "InvalidPayload",
-  "UnknownMessage",
   "InvalidTuid",
-  "InvalidData",
-  "InvalidId"
+  "InvalidData"
 ] as const
 
 export interface Mistake {

@@ -132,18 +132,3 @@ export class JobTooLarge extends Schema.TaggedError<JobTooLarge>("effect-dgen/Jo
       "Store the data elsewhere and put a reference to it in the job"
   }
 }
-
-/**
- * The id is not a tuple element, or its packed form exceeds 4,000 bytes. Nothing was written.
- *
- * @since 0.1.0
- * @category errors
- */
-export class InvalidId extends Schema.TaggedError<InvalidId>("effect-dgen/Jobs/InvalidId")("InvalidId", {
-  type: Schema.Unknown,
-  problem: Schema.String
-}) {
-  override get message(): string {
-    return `jobs of type ${formatElement(this.type)}: invalid id: ${this.problem}`
-  }
-}

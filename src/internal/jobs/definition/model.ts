@@ -22,7 +22,7 @@ import { isResolved } from "../../base/runtime/eager.ts"
 import { logError } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
-import { InvalidData, InvalidId, InvalidOption, JobTooLarge, UndecodableData } from "./errors.ts"
+import { InvalidData, InvalidOption, JobTooLarge, UndecodableData } from "./errors.ts"
 import { JobKeys, JobType } from "./layout.ts"
 
 /**
@@ -363,10 +363,11 @@ export const jobOperation =
   <Args extends ReadonlyArray<unknown>, A, E>(use: (jobScope: JobScope, ...args: Args) => Effect.Effect<A, E>) =>
   (model: JobTypeModel, ...args: Args) => withJobScope(model, (jobScope) => use(jobScope, ...args))
 
-/** Fails with `InvalidId` if the id cannot be part of a store key. */
-export const checkId = (model: JobTypeModel, id: Tuple.Element): Effect.Effect<void, InvalidId> => {
+/** Fails with `InvalidOption` if the id cannot be part of a store key. */
+export const checkId = (model: JobTypeModel, id: Tuple.Element): Effect.Effect<void, InvalidOption> => {
   const problem = validateElement(id)
-  return problem === undefined ? Effect.void : Effect.fail(new InvalidId({ type: model.type, problem }))
+  if (problem === undefined) return Effect.void
+  return Effect.fail(new InvalidOption({ type: model.type, option: "id", problem: `is invalid: ${problem}` }))
 }
 
 /** Returns the reason why an element cannot be part of a job's keys, or `undefined` if it is valid. */

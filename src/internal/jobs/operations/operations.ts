@@ -18,7 +18,6 @@ import type { Continuation, JobEnd } from "../definition/continuation.ts"
 import {
   type Halt,
   InvalidData,
-  type InvalidId,
   type InvalidOption,
   JobExists,
   JobNotFound,
@@ -91,7 +90,7 @@ export interface AddOptions<in A = any> extends DependencyOptions {
  */
 export type AddResult = "added" | "resubmitted" | "ignored"
 
-export type AddError = InvalidId | InvalidOption | InvalidData | JobTooLarge | JobExists | ParentNotFound
+export type AddError = InvalidOption | InvalidData | JobTooLarge | JobExists | ParentNotFound
 
 /** Converts a time option to milliseconds since the epoch. Returns `undefined` if the option is absent. */
 export const parseTimeOption = (

@@ -1,8 +1,9 @@
 /** Builds the `HandlerContext` that a job handler receives. */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
+import type { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
-import type { Halt, InvalidData, InvalidId, JobNotFound, JobTooLarge, UndecodableData } from "../definition/errors.ts"
+import type { Halt, InvalidData, JobNotFound, JobTooLarge, UndecodableData } from "../definition/errors.ts"
 import type { JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import * as Dependencies from "../operations/dependencies.ts"
@@ -38,14 +39,14 @@ export interface HandlerContext<in out A> {
   /** Reads the job's parents and their outcomes. */
   readonly parents: Effect.Effect<
     ReadonlyArray<Dependencies.Parent>,
-    JobNotFound | InvalidId | BackendError
+    JobNotFound | InvalidOption | BackendError
   >
   /** Reads the job's parents of one job type, with the final data of those that finished. */
   readonly results: <B>(
     definition: Dependencies.TypedDefinition<B>
   ) => Effect.Effect<
     ReadonlyArray<Dependencies.ParentResult<B>>,
-    JobNotFound | UndecodableData | InvalidId | BackendError
+    JobNotFound | UndecodableData | InvalidOption | BackendError
   >
 }
 

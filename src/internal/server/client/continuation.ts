@@ -2,9 +2,9 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { type Continuation, fromSource } from "../../jobs/definition/continuation.ts"
 import { validateContinuationTag, validateEncodedPayload } from "../definition/continuations.ts"
-import { UnknownMessage } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import { formatTuid } from "../storage/layout.ts"
 import { declarePayloadSecrets } from "../storage/manifest.ts"
@@ -22,7 +22,9 @@ export const makeContinuation = (definition: Definition, tag: string, address: u
       return problem === undefined
         // The process that sends the message may not know which of its parts are secret.
         ? Effect.as(declarePayloadSecrets(tx, definition), { name, hosted, tuid, tag })
-        : Effect.die(new UnknownMessage({ server: name, tuid: formatTuid(tuid), tag: formatValue(tag), problem }))
+        : Effect.die(
+          new InvalidOption({ server: name, tuid: formatTuid(tuid), tag: formatValue(tag), option: "tag", problem })
+        )
     },
     validate: (payload) => validateEncodedPayload(definition.messages, tag, payload)
   })

@@ -25,7 +25,7 @@ import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
 import { speculate } from "../../store/transaction/speculation.ts"
 import { traceToStore } from "../../store/transaction/strictMode.ts"
 import type { InvalidPayload } from "../definition/errors.ts"
-import { type InvalidOption, PayloadTooLarge, QueueFull, UnknownMessage } from "../definition/errors.ts"
+import { InvalidOption, PayloadTooLarge, QueueFull } from "../definition/errors.ts"
 import type { CastInput, Definition, Message, MessageKind, SendTerms } from "../definition/model.ts"
 import { serverIdentity, ServerKeys } from "../storage/layout.ts"
 import { declarePayloadSecrets, hasSecretPayloads } from "../storage/manifest.ts"
@@ -64,10 +64,10 @@ export interface CheckedMessage extends SendTerms {
   readonly data: unknown
 }
 
-type MessageValidationError = InvalidPayload | UnknownMessage | InvalidOption
+type MessageValidationError = InvalidPayload | InvalidOption
 
 const failUnknown = (server: Recipient, tag: unknown, problem: string) =>
-  Result.fail(new UnknownMessage({ ...serverIdentity(server), tag: formatValue(tag), problem }))
+  Result.fail(new InvalidOption({ ...serverIdentity(server), tag: formatValue(tag), option: "tag", problem }))
 
 /** Validates a message's tag, kind and payload against the server's definition. */
 export const checkMessage = (

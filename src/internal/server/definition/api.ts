@@ -37,10 +37,10 @@ import type { TransactionError } from "./transactionError.ts"
  * @since 0.1.0
  * @category errors
  */
-export type CastError = InvalidMessageError | Errors.QueueFull | Errors.InvalidOption | BackendError
+export type CastError = InvalidMessageError | Errors.QueueFull | BackendError
 
 /** The errors that can reject any message, whether queued or out of band. */
-type InvalidMessageError = Errors.InvalidPayload | Errors.UnknownMessage | Errors.PayloadTooLarge
+type InvalidMessageError = Errors.InvalidPayload | Errors.InvalidOption | Errors.PayloadTooLarge
 
 /**
  * The errors of a cast inside a transaction. A failed cast writes nothing. An invalid tag, payload, option or tuid is a
@@ -57,7 +57,7 @@ export type CastTxError = Errors.QueueFull | Errors.PayloadTooLarge
  * @since 0.1.0
  * @category errors
  */
-export type CastLaterError = CastLaterTxError | InvalidMessageError | Errors.InvalidOption
+export type CastLaterError = CastLaterTxError | InvalidMessageError
 
 /**
  * The errors of setting a timer inside a transaction. A failed operation writes nothing. An invalid tag, payload, option
@@ -109,7 +109,6 @@ export type CallError =
   | PriorityError
   | Errors.CallTimeout
   | Errors.DeadLettered
-  | Errors.InvalidOption
   | Errors.IdempotencyKeyReused
   | Errors.TooManyIdempotencyKeys
   | Errors.WouldDeadlock

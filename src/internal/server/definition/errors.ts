@@ -161,21 +161,6 @@ export class InvalidPayload extends Schema.TaggedError<InvalidPayload>("effect-d
 }
 
 /**
- * The server's protocol has no message with this tag, or the message is of another kind. Nothing was written.
- *
- * @since 0.1.0
- * @category errors
- */
-export class UnknownMessage extends Schema.TaggedError<UnknownMessage>("effect-dgen/DgenServer/UnknownMessage")(
-  "UnknownMessage",
-  { ...messageFields, problem: Schema.String }
-) {
-  override get message(): string {
-    return `${this.server} ${this.tuid}: "${this.tag}": ${this.problem}`
-  }
-}
-
-/**
  * The value is not a valid tuid. Nothing was written.
  *
  * @since 0.1.0

@@ -10,7 +10,7 @@ import { StateError } from "../../../StateCodec.ts"
 import { isInstanceOf, tryOr } from "../../base/diagnostics/formatValue.ts"
 import { getValidator, isTooDeep } from "../../base/encoding/codec.ts"
 import { UnstorableValue } from "../../base/encoding/codecError.ts"
-import { InvalidId, JobTooLarge } from "../../jobs/definition/errors.ts"
+import { JobTooLarge } from "../../jobs/definition/errors.ts"
 import { isConflict, isUnstorable } from "../../store/transaction/failures.ts"
 import { ReplyTooLarge } from "../client/replyCodec.ts"
 import { InvalidOption, InvalidTuid, Locked, PayloadTooLarge, QueueFull, TooManyTimers } from "../definition/errors.ts"
@@ -77,7 +77,6 @@ export const findPause = (cause: Cause.Cause<unknown>): Pause | undefined =>
 const REJECTIONS = [
   UniqueViolation,
   InvalidIndexKeys,
-  InvalidId,
   InvalidTuid,
   JobTooLarge,
   PayloadTooLarge,

@@ -21,6 +21,7 @@ import * as Tracer from "effect/Tracer"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { traced } from "../../base/telemetry/tracing.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
@@ -30,7 +31,7 @@ import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
 import { type CheckedMessage, checkMessage, restoreCurrentServer, roundTripPayload } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
 import type { Recipient } from "../client/target.ts"
-import { HandlerCrashed, Locked, UnknownMessage } from "../definition/errors.ts"
+import { HandlerCrashed, Locked } from "../definition/errors.ts"
 import type { Behaviour, Options } from "../definition/model.ts"
 import { calleeStateErrors, isRejectedState } from "../dispatch/backpressure.ts"
 import {
@@ -86,7 +87,7 @@ const checkCall = (recipient: Recipient, tag: string, payload: unknown): Result.
       : undefined
     return problem === undefined
       ? Result.map(roundTripPayload(recipient, checked, undefined), (decoded) => ({ ...checked, ...decoded }))
-      : Result.fail(new UnknownMessage({ ...serverIdentity(recipient), tag, problem }))
+      : Result.fail(new InvalidOption({ ...serverIdentity(recipient), tag, option: "tag", problem }))
   })
 
 const runCall = (

@@ -228,7 +228,7 @@ export const jobState = Input.oneOf(STATES, "Only jobs in this state")
 
 const BULK_OPTIONS = { state: Input.filter(jobState), onProgress: Input.onProgress }
 
-/** `checkId` does the rest of the validation, and fails with `InvalidId`. */
+/** `checkId` does the rest of the validation, and fails with `InvalidOption`. */
 const jobId = Input.fromValidator<Tuple.Element>(
   (id) => id === undefined ? "is required" : undefined,
   "element",

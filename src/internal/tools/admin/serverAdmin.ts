@@ -10,6 +10,7 @@ import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import { suggest } from "../../base/diagnostics/closestNames.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { NameNotFound } from "../../base/diagnostics/nameNotFound.ts"
 import { OperationRefused } from "../../base/diagnostics/operationRefused.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
@@ -32,7 +33,6 @@ import { CurrentTenant } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
-import { InvalidMessage } from "./errors.ts"
 import * as Input from "./input.ts"
 import { readManifest, requireDefinition, requireName, requireServer } from "./lookup.ts"
 import { explainInvalidTag, formatMismatch, validatePayload } from "./messageCheck.ts"
@@ -146,23 +146,28 @@ export const cast = Effect.fnUntraced(function*(
   const { keys, manifest, tx } = yield* resolveServer(input)
   // Only hosted servers can be created: no consumer would handle the message of a server that was never started.
   if (!manifest.hosted || create !== true) yield* requireServer(tx, { name, tuid }, manifest.hosted)
-  const invalidMessage = (problem: string) => new InvalidMessage({ definition: name, tag: sanitizeText(tag), problem })
+  const invalidArgument = (option: "tag" | "payload", problem: string) =>
+    new InvalidOption({ server: name, tuid: formatElement(tuid), tag: sanitizeText(tag), option, problem })
   const message = manifest.messages.find((candidate) => candidate.tag === tag)
-  if (message?.kind !== "cast") return yield* invalidMessage(explainInvalidTag(manifest, tag))
+  if (message?.kind !== "cast") return yield* invalidArgument("tag", explainInvalidTag(manifest, tag))
   const checkedWith = descriptionChecksum(message.description)
   const bytes = Envelopes.tryEncode({ tag, payload, caller: undefined, checkedWith, ...terms, ...metadata })
   if (Result.isFailure(bytes)) {
     const { field, problem } = bytes.failure
     const path = field === "" ? [] : field.split(".")
-    return yield* invalidMessage(`the payload cannot be stored: ${formatMismatch(message.mask, { path, problem })}`)
+    return yield* invalidArgument(
+      "payload",
+      `the payload cannot be stored: ${formatMismatch(message.mask, { path, problem })}`
+    )
   }
   if (bytes.success.length > MAX_MESSAGE_BYTES) {
-    return yield* invalidMessage(
+    return yield* invalidArgument(
+      "payload",
       `the message has ${bytes.success.length} bytes, which exceeds the limit of ${MAX_MESSAGE_BYTES} bytes`
     )
   }
   const invalid = validatePayload(message, payload)
-  if (invalid !== undefined) return yield* invalidMessage(invalid)
+  if (invalid !== undefined) return yield* invalidArgument("payload", invalid)
   push(tx, keys, [bytes.success])
   yield* Queue.dieIfAborted(tx)
 })

@@ -41,7 +41,7 @@ export const failUsage = (message: string): Effect.Effect<never, UsageError> => 
 /** Returns the exit code for an error. */
 export const exitCodeFor = (error: unknown): number => {
   const tag = Predicate.hasProperty(error, "_tag") ? String(error._tag) : ""
-  if (["UsageError", "InvalidOption", "InvalidId", "InvalidMessage"].includes(tag)) return 2
+  if (["UsageError", "InvalidOption"].includes(tag)) return 2
   if (tag.endsWith("NotFound")) return 3
   if (tag === "NotConfirmed") return 4
   return tag === "CheckFailed" ? 5 : 1

@@ -69,11 +69,9 @@ const copyError = (type: ErrorClass, error: unknown, values: object): unknown =>
     ...values
   })
 
-/** Errors that indicate a bug in the serving application. */
-const INTERNAL_ERRORS: ReadonlyArray<ErrorClass> = [Errors.UnknownMessage, Errors.WouldDeadlock]
-
+/** Returns whether an error indicates a bug in the serving application. */
 const isInternalError = (error: unknown): boolean =>
-  INTERNAL_ERRORS.some((type) => isInstanceOf(error, type)) ||
+  isInstanceOf(error, Errors.WouldDeadlock) ||
   (isInstanceOf(error, Errors.InvalidOption) && !CLIENT_OPTIONS.has(error.option))
 
 /** Returns the status of the error that `sanitizeCause` makes of one of the library's errors. */
