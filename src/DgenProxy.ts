@@ -61,7 +61,6 @@ import type * as Tuple from "./Tuple.ts"
 
 export {
   BodyTimeout,
-  BodyTooLarge,
   InternalError,
   ServerNotFound,
   StoreUnavailable,

@@ -89,9 +89,9 @@ describe("HTTP clients", () => {
     expect(api.counters.Increment).type.not.toBeCallableWith({ params, payload: { by: "2" } })
     expect(api.counters.Increment).type.not.toBeCallableWith({ params: { tuid: "one" }, payload: { by: 2 } })
   })
-  test("an HTTP client fails with the errors of the message and the proxy, or with BodyTooLarge", () => {
+  test("an HTTP client fails with the errors of the message and the proxy, or with BodyTimeout", () => {
     const increment = api.counters.Increment({ params, payload: { by: 2 } })
-    expect<Overflow | DgenProxy.CallError | DgenProxy.BodyTooLarge>().type.toBeAssignableTo<ErrorOf<typeof increment>>()
+    expect<Overflow | DgenProxy.CallError | DgenProxy.BodyTimeout>().type.toBeAssignableTo<ErrorOf<typeof increment>>()
     const add = api.counters.Add({ params, payload: { by: 2 } })
     expect<DgenProxy.CastError>().type.toBeAssignableTo<ErrorOf<typeof add>>()
     expect<Overflow>().type.not.toBeAssignableTo<ErrorOf<typeof add>>()

@@ -32,7 +32,7 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", 
         const withLength = yield* post("/small/echo/1", { json: long })
         assert.deepStrictEqual([withLength.status, withLength.body], [
           413,
-          { _tag: "BodyTooLarge", server: "Account", tag: "Echo", limitBytes: 100 }
+          { _tag: "PayloadTooLarge", server: "Account", tuid: "1", tag: "Echo", limitBytes: 100 }
         ])
         const chunk = `c8\r\n${long}\r\n`
         const unknown = yield* sendRaw(

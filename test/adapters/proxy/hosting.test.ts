@@ -138,7 +138,7 @@ describe("proxied servers", () => {
     Effect.gen(function*() {
       const { started } = yield* HttpApiClient.make(Api)
       const error = yield* Effect.flip(started.Add({ params: { tuid: "started" }, payload: { by: 12_345 } }))
-      assert.deepInclude(error, { _tag: "BodyTooLarge", limitBytes: 10 })
+      assert.deepInclude(error, { _tag: "PayloadTooLarge", limitBytes: 10 })
       assert.strictEqual(yield* started.Add({ params: { tuid: "started" }, payload: { by: 1 } }), 101)
     }).pipe(Effect.provide(
       Layer.provideMerge(HttpFrontend, StartedCounterLive).pipe(

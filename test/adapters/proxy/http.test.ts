@@ -136,6 +136,7 @@ layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (
       Effect.gen(function*() {
         const { body, status } = yield* post("/accounts/put/large", { json: { note: "a".repeat(6_000_000) } })
         assert.deepStrictEqual([status, body._tag, body.tuid], [413, "PayloadTooLarge", "large"])
+        assert.isAbove(body.bytes, body.limitBytes)
       }))
   })
 

@@ -129,17 +129,21 @@ export class ServerKilled extends Schema.TaggedError<ServerKilled>("effect-dgen/
 }
 
 /**
- * A message is too large for one transaction. Nothing was written.
+ * A message is too large for one transaction, or the body of an HTTP request exceeds its endpoint's limit. Nothing was
+ * written. `bytes` is absent for a request body, which is not read beyond the limit.
  *
  * @since 0.1.0
  * @category errors
  */
 export class PayloadTooLarge extends Schema.TaggedError<PayloadTooLarge>("effect-dgen/DgenServer/PayloadTooLarge")(
   "PayloadTooLarge",
-  { ...messageFields, bytes: Schema.Number, limitBytes: Schema.Number }
+  { ...messageFields, bytes: Schema.optionalKey(Schema.Number), limitBytes: Schema.Number }
 ) {
   override get message(): string {
-    return `${this.server} ${this.tuid}: message "${this.tag}" is ${this.bytes} bytes, which exceeds the limit of ${this.limitBytes} bytes. Send a reference to the data instead`
+    const subject = this.bytes === undefined
+      ? `the request body of "${this.tag}"`
+      : `message "${this.tag}" is ${this.bytes} bytes, which`
+    return `${this.server} ${this.tuid}: ${subject} exceeds the limit of ${this.limitBytes} bytes. Send a reference to the data instead`
   }
 }
 

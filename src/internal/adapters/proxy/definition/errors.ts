@@ -46,21 +46,6 @@ export class StoreUnavailable extends Schema.TaggedError<StoreUnavailable>("effe
 }
 
 /**
- * The request body exceeds the endpoint's limit. Nothing was sent to the server.
- *
- * @since 0.1.0
- * @category errors
- */
-export class BodyTooLarge extends Schema.TaggedError<BodyTooLarge>("effect-dgen/DgenProxy/BodyTooLarge")(
-  "BodyTooLarge",
-  { ...requestFields, limitBytes: Schema.Number }
-) {
-  override get message(): string {
-    return `${this.server}: the request body of "${this.tag}" exceeds ${this.limitBytes} bytes. Send a reference to the data instead`
-  }
-}
-
-/**
  * The request body was not received completely within `bodyTimeout`. Nothing was sent to the server.
  *
  * @since 0.1.0
@@ -112,12 +97,14 @@ export class TooManySubscriptions
 const withStatus = <S extends Schema.Top>(status: number, schema: S, description?: string): S["Rebuild"] =>
   schema.annotate({ httpApiStatus: status, ...(description === undefined ? {} : { description }) } as never)
 
+const payloadTooLarge = withStatus(413, Errors.PayloadTooLarge, "The request body or the message is too large.")
+
 /** The errors of a cast. Except for `StoreUnavailable` and `InternalError`, they mean that nothing was sent. */
 export const castErrors = [
   withStatus(400, Errors.InvalidPayload, "The payload does not match its schema."),
   withStatus(400, Errors.InvalidTuid, "The server address is invalid."),
   withStatus(400, Errors.InvalidOption, "The idempotency key is invalid."),
-  withStatus(413, Errors.PayloadTooLarge, "The message exceeds the size limit."),
+  payloadTooLarge,
   withStatus(429, Errors.QueueFull, "The server's queue is full."),
   withStatus(500, InternalError, "An internal error occurred. The cause is logged with this id."),
   withStatus(503, StoreUnavailable, "The store is unavailable. The message may or may not have been processed.")
@@ -178,7 +165,7 @@ export const eventErrors = [
 /** The errors of reading an HTTP request body. */
 export const bodyErrors = [
   withStatus(408, BodyTimeout, "The request body was not received in time."),
-  withStatus(413, BodyTooLarge, "The request body is too large.")
+  payloadTooLarge
 ] as const
 
 /**

@@ -25,7 +25,7 @@ import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { schemaErrorToProblem } from "../../../base/encoding/codec.ts"
 import * as Errors from "../../../server/definition/errors.ts"
 import { MessageExpired } from "../../../server/definition/messageErrors.ts"
-import { BodyTimeout, BodyTooLarge, StoreUnavailable, TooManySubscriptions } from "../definition/errors.ts"
+import { BodyTimeout, StoreUnavailable, TooManySubscriptions } from "../definition/errors.ts"
 import { Exposed, type Exposure } from "../definition/options.ts"
 import { admit } from "./admission.ts"
 import { sanitizeCause } from "./sanitizeErrors.ts"
@@ -67,7 +67,7 @@ const readBody = Effect.fnUntraced(function*(exposure: Exposure, tuid: string) {
     Effect.provideService(MaxBodySize, ByteSize.bytes(maxBodyBytes)),
     Effect.mapError((error) =>
       error.reason._tag === "RequestParseError" && error.reason.reason === "BodyTooLarge"
-        ? new BodyTooLarge({ server, tag, limitBytes: maxBodyBytes })
+        ? new Errors.PayloadTooLarge({ server, tuid, tag, limitBytes: maxBodyBytes })
         : new Errors.InvalidPayload({ server, tuid, tag, field: "", problem })
     ),
     Effect.forkScoped({ startImmediately: true }),
