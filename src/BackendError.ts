@@ -76,20 +76,13 @@ export class CommitUnknown extends reason<CommitUnknown>()("CommitUnknown", "may
 export class Unavailable extends reason<Unavailable>()("Unavailable", "retryable") {}
 
 /**
- * A key exceeds the limit of 10,000 bytes, of which 64 are reserved for the tenant's prefix.
+ * A key exceeds the limit of 10,000 bytes, of which 64 are reserved for the tenant's prefix, or a value exceeds the
+ * limit of 100,000 bytes. `message` says which.
  *
  * @since 0.1.0
  * @category errors
  */
-export class KeyTooLarge extends reason<KeyTooLarge>()("KeyTooLarge") {}
-
-/**
- * A value exceeds the limit of 100,000 bytes.
- *
- * @since 0.1.0
- * @category errors
- */
-export class ValueTooLarge extends reason<ValueTooLarge>()("ValueTooLarge") {}
+export class EntryTooLarge extends reason<EntryTooLarge>()("EntryTooLarge") {}
 
 /**
  * The mutations and conflict ranges of a transaction exceed the limit of 10,000,000 bytes.
@@ -188,8 +181,7 @@ export type Reason =
   | TransactionTooOld
   | CommitUnknown
   | Unavailable
-  | KeyTooLarge
-  | ValueTooLarge
+  | EntryTooLarge
   | TransactionTooLarge
   | AccessedUnreadable
   | InvalidArgument
@@ -212,8 +204,7 @@ export const Reason: Schema.Codec<Reason, unknown> = Schema.Union([
   TransactionTooOld,
   CommitUnknown,
   Unavailable,
-  KeyTooLarge,
-  ValueTooLarge,
+  EntryTooLarge,
   TransactionTooLarge,
   AccessedUnreadable,
   InvalidArgument,

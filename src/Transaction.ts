@@ -192,7 +192,7 @@ const decodeRows = (
  * Sets the value of a key, replacing any existing value.
  *
  * The packed key may have up to 9,936 bytes, and the value up to 100,000 bytes. Exceeding a limit fails the transaction
- * with `BackendError` (`KeyTooLarge` or `ValueTooLarge`), and nothing is written.
+ * with `BackendError` (`EntryTooLarge`), and nothing is written.
  *
  * @since 0.1.0
  * @category writing

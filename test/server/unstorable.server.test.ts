@@ -11,9 +11,9 @@ import { inTenant, interceptedTenant, makeTests, serverKeys, touches, until } fr
 /** A part of the error for each kind of message. */
 const CAUSES = {
   id: `the state at "items.kkk`,
-  key: "KeyTooLarge",
+  key: "EntryTooLarge: a key",
   surrogate: "InvalidArgument",
-  value: "ValueTooLarge",
+  value: "EntryTooLarge: a value",
   transaction: "TransactionTooLarge",
   timers: "maxTimers",
   timerId: "InvalidOption",

@@ -195,8 +195,8 @@ describe("FoundationDB error codes", () => {
     [1213, "read", "Unavailable"],
     [2004, "commit", "InvalidArgument"],
     [2101, "commit", "TransactionTooLarge"],
-    [2102, "commit", "KeyTooLarge"],
-    [2103, "commit", "ValueTooLarge"],
+    [2102, "commit", "EntryTooLarge"],
+    [2103, "commit", "EntryTooLarge"],
     [4100, "commit", "Unavailable"]
   ]
   for (const [code, operation, tag] of cases) {

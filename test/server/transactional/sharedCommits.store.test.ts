@@ -107,7 +107,7 @@ storeSuite((name, backend) => {
         failing(3, Effect.exit(Transaction.set(["large"], new Uint8Array(100_001)))),
         () => process.pay(4)
       ])
-      assert.deepStrictEqual(results, ["Overdrawn", 102, "Die", "ValueTooLarge", 103])
+      assert.deepStrictEqual(results, ["Overdrawn", 102, "Die", "EntryTooLarge", 103])
       assert.deepStrictEqual([process.commits, yield* stored(...range(5))], [1, [1, 4]])
       assert.strictEqual(yield* process.run(process.add("hot", 0)), 103)
     })

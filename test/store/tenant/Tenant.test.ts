@@ -95,7 +95,7 @@ describe("enqueue batching", () => {
       )
       assert.deepStrictEqual(exits.map(Exit.isSuccess), [true, true, false, true])
       const error = yield* Effect.flip(exits[2]!)
-      assert.isTrue(BackendError.isBackendError(error) && error.reason._tag === "ValueTooLarge")
+      assert.isTrue(BackendError.isBackendError(error) && error.reason._tag === "EntryTooLarge")
       const driver = yield* backend.begin
       for (const name of ["first", "second", "third"]) assert.isDefined(yield* driver.get(key(name)))
       driver.close()

@@ -47,8 +47,8 @@ const DIAGNOSES: Readonly<Record<number, Diagnosis>> = {
   [DATABASE_LOCKED]: ["Unavailable", "an operator has locked the database. Use fdbcli for details"],
   1036: ["AccessedUnreadable", "a versionstamped key or value cannot be read before the commit"],
   2101: ["TransactionTooLarge", "split the work into several transactions"],
-  2102: ["KeyTooLarge", "shorten the key's elements"],
-  2103: ["ValueTooLarge", "split the value across several keys"]
+  2102: ["EntryTooLarge", "shorten the key's elements"],
+  2103: ["EntryTooLarge", "split the value across several keys"]
 }
 
 const diagnose = (code: number, kind: FdbOperationKind, elapsedMillis: number): Diagnosis => {

@@ -526,7 +526,7 @@ export class Attempt {
     if (length <= KEY_LIMIT_BYTES) return true
     const [bytes, limit] = [length - KEY_PREFIX_ALLOWANCE_BYTES, KEY_LIMIT_BYTES - KEY_PREFIX_ALLOWANCE_BYTES]
     const message = `a key of ${bytes} bytes exceeds the limit of ${limit} bytes. Shorten its elements`
-    this.fail(new BackendError.KeyTooLarge({ message }))
+    this.fail(new BackendError.EntryTooLarge({ message }))
     return false
   }
 
@@ -536,7 +536,7 @@ export class Attempt {
     const limit = VALUE_LIMIT_BYTES - reservedBytes
     if (value === undefined || value.length <= limit) return true
     const message = `a value of ${value.length} bytes exceeds the limit of ${limit} bytes. Split it over several keys`
-    this.fail(new BackendError.ValueTooLarge({ message }))
+    this.fail(new BackendError.EntryTooLarge({ message }))
     return false
   }
 

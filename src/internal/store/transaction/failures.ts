@@ -6,8 +6,7 @@ import { BackendError, InvalidArgument, isBackendError, type Reason } from "../.
 import { backendError } from "../../backend/shared/errors.ts"
 
 const LIMIT_REASONS: ReadonlySet<Reason["_tag"]> = new Set([
-  "KeyTooLarge",
-  "ValueTooLarge",
+  "EntryTooLarge",
   "TransactionTooLarge",
   "AccessedUnreadable"
 ])

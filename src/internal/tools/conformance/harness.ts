@@ -61,8 +61,11 @@ export const group = (name: string, define: (test: Declare) => void): ReadonlyAr
 export const bytes = (...values: ReadonlyArray<number>): Uint8Array => Uint8Array.from(values)
 
 /** Asserts that an effect fails for the reason with the tag `expected`. */
-export const assertFails = <A, R>(expected: ReasonTag, effect: Effect.Effect<A, BackendError, R>) =>
+export const assertFails = <A, R>(expected: ReasonTag, effect: Effect.Effect<A, BackendError, R>, message?: RegExp) =>
   Effect.match(effect, {
-    onFailure: (error) => assert.strictEqual(error.reason._tag, expected),
+    onFailure: (error) => {
+      assert.strictEqual(error.reason._tag, expected)
+      if (message !== undefined) assert.match(error.message, message)
+    },
     onSuccess: () => assert.fail("the operation succeeded, but it must fail")
   })

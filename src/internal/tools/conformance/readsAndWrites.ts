@@ -118,7 +118,7 @@ export const atomicity = group("atomicity", (test) => {
       yield* Effect.exit(Transaction.set(["big"], new Uint8Array(100_001)))
       return "continued"
     })
-    yield* assertFails("ValueTooLarge", Tenant.transact(swallow))
+    yield* assertFails("EntryTooLarge", Tenant.transact(swallow), /a value of/)
     assert.deepStrictEqual(yield* Tenant.transact(Transaction.getRange([])), [])
   })
   test("two interleaved read-modify-write transactions on one key lose no update", function*() {

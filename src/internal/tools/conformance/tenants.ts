@@ -18,15 +18,15 @@ const increment = Effect.fnUntraced(function*(key: Tuple.Tuple) {
 })
 
 export const limits = group("limits and invalid input", (test) => {
-  test("a key of 9,936 bytes is accepted, and one more byte fails with KeyTooLarge", function*() {
+  test("a key of 9,936 bytes is accepted, and one more byte fails with EntryTooLarge", function*() {
     // The tenant's user prefix takes one byte, and the encoding of a string takes two more.
     const key = (length: number) => ["k".repeat(length - 3)]
     yield* Tenant.transact(Transaction.set(key(9_936), bytes(1)))
-    yield* assertFails("KeyTooLarge", Tenant.transact(Transaction.set(key(9_937), bytes(1))))
+    yield* assertFails("EntryTooLarge", Tenant.transact(Transaction.set(key(9_937), bytes(1))), /a key of/)
   })
-  test("a value of 100,000 bytes is accepted, and one more byte fails with ValueTooLarge", function*() {
+  test("a value of 100,000 bytes is accepted, and one more byte fails with EntryTooLarge", function*() {
     yield* Tenant.transact(Transaction.set(["v"], new Uint8Array(100_000)))
-    yield* assertFails("ValueTooLarge", Tenant.transact(Transaction.set(["v"], new Uint8Array(100_001))))
+    yield* assertFails("EntryTooLarge", Tenant.transact(Transaction.set(["v"], new Uint8Array(100_001))), /a value of/)
     assert.strictEqual((yield* Tenant.transact(Transaction.get(["v"])))?.length, 100_000)
   })
   test("a transaction over 10,000,000 bytes fails with TransactionTooLarge and writes nothing", function*() {
