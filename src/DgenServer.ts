@@ -66,11 +66,9 @@ export type {
   DurableWorkerOptions
 } from "./internal/server/definition/durable.ts"
 export {
-  ActionTimeout,
   CallTimeout,
   DeadLettered,
   HandlerCrashed,
-  HandlerTimeout,
   IdempotencyKeyReused,
   ImpureHandler,
   InvalidPayload,

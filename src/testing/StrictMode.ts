@@ -16,7 +16,7 @@
 import * as Layer from "effect/Layer"
 import { StrictMode } from "../internal/store/transaction/strictMode.ts"
 
-export { ImpureTransaction, StateChanged } from "../internal/store/transaction/strictMode.ts"
+export { ImpureTransaction } from "../internal/store/transaction/strictMode.ts"
 
 /**
  * Enables strict mode for the layers and effects that it is provided to.

@@ -199,9 +199,6 @@ export class WouldDeadlock extends Schema.TaggedError<WouldDeadlock>("effect-dge
 /**
  * The defect raised when an action or a dead-letter handler exceeds the server's `actionTimeout`. `description` names
  * the action or handler.
- *
- * @since 0.1.0
- * @category errors
  */
 export class ActionTimeout extends Schema.TaggedError<ActionTimeout>("effect-dgen/DgenServer/ActionTimeout")(
   "ActionTimeout",
@@ -215,9 +212,6 @@ export class ActionTimeout extends Schema.TaggedError<ActionTimeout>("effect-dge
 
 /**
  * The defect raised when a handler is still computing at the end of its transaction's time limit (5 seconds).
- *
- * @since 0.1.0
- * @category errors
  */
 export class HandlerTimeout extends Schema.TaggedError<HandlerTimeout>("effect-dgen/DgenServer/HandlerTimeout")(
   "HandlerTimeout",

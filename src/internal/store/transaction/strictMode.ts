@@ -40,9 +40,6 @@ export class ImpureTransaction extends Schema.TaggedError<ImpureTransaction>("ef
 /**
  * The defect raised when a handler, an action or a locked handler (named by `handler`) mutates a server's state in place.
  * The change would be lost, because an object with the same identity is assumed to be unchanged.
- *
- * @since 0.1.0
- * @category errors
  */
 export class StateChanged extends Schema.TaggedError<StateChanged>("effect-dgen/testing/StateChanged")("StateChanged", {
   server: Schema.String,
