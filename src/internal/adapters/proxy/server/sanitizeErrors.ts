@@ -62,12 +62,11 @@ const toInternalError = (request: FailedRequest, cause: Cause.Cause<unknown>): E
 /** The part of an error class that `copyError` uses. */
 type ErrorClass = (new(fields: any) => object) & { readonly fields: object }
 
-/** Returns a copy of an error with some fields replaced. */
-const copyError = (type: ErrorClass, error: unknown, values: object): unknown =>
-  new type({
-    ...Object.fromEntries(Object.keys(type.fields).map((field) => [field, (error as any)[field]])),
-    ...values
-  })
+/** Returns a copy of an error with some fields replaced. An optional field stays absent, because it rejects `undefined`. */
+const copyError = (type: ErrorClass, error: unknown, values: object): unknown => {
+  const fields = Object.keys(type.fields).map((field) => [field, (error as any)[field]])
+  return new type({ ...Object.fromEntries(fields.filter(([, value]) => value !== undefined)), ...values })
+}
 
 /** Returns whether an error indicates a bug in the serving application. */
 const isInternalError = (error: unknown): boolean =>
