@@ -193,6 +193,8 @@ describe("jobs and workflows", () => {
     const { dgen } = await start()
     const emails = dgen.jobs(Emails)
     const options = { signal: new AbortController().signal }
+    const invalidId = await rejection(emails.add({} as never, "ada"))
+    expect([invalidId.option, DgenPromise.httpStatus(invalidId)]).toEqual(["id", 400])
     await emails.add("a", "ada", options)
     await emails.add("b", "bob", { ...options, scheduledAt: "2100-01-01" })
     expect(await dgen.runUntilIdle({ ...options, timeout: "1 minute" })).toEqual(new Date("2100-01-01"))
