@@ -497,7 +497,7 @@ export const deadLetters: {
  * Operations on job types and jobs.
  *
  * An operation on one type fails with `NameNotFound` if nothing is stored for that type. An operation on one job also
- * fails with `InvalidOption` or `JobNotFound`.
+ * fails with `JobNotFound`, or with `InvalidOption` for an invalid id.
  *
  * @since 0.1.0
  * @category operations
