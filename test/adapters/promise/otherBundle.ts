@@ -1,4 +1,4 @@
-/** What one route of a framework imports. `bundles.test.ts` bundles it, with its own copies of the library and of Effect. */
+/** What one route of a framework imports. `bundles.integration.test.ts` bundles it, with its own copies of the library and of Effect. */
 import * as DgenServer from "effect-dgen/DgenServer"
 import * as Jobs from "effect-dgen/Jobs"
 import * as Effect from "effect/Effect"

@@ -1,5 +1,5 @@
 // @module-tag own-postgres because the tests time the flushes of the WAL, which all databases share.
-/** When a commit releases its lock before its flush. `durability.test.ts` shows that doing so is safe. */
+/** When a commit releases its lock before its flush. `durability.integration.test.ts` shows that doing so is safe. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { put, write } from "../../support/driver.ts"

@@ -1,4 +1,4 @@
-/** The adapters of the guide. `adapters.test.ts` checks that the guide shows the same code. */
+/** The adapters of the guide. `adapters.integration.test.ts` checks that the guide shows the same code. */
 import { type SQL, sql as drizzleSql } from "drizzle-orm"
 import type { PostgresBackend } from "effect-dgen"
 import type { Knex } from "knex"

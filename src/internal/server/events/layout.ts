@@ -40,7 +40,7 @@ export const eventsPrefix = (tenantPrefix: Uint8Array): Uint8Array => EventSpace
 const bytesOfLength = (length: number) =>
   Value.custom<Uint8Array>((bytes) => bytes, (bytes) => bytes.length === length ? bytes : undefined)
 
-/** The length of a position and a nonce (`eventEntry.ts`). */
+/** The length of a position and a nonce (`entry.ts`). */
 export const ID_BYTES = POSITION_BYTES + 8
 
 export const Events = Table.make(LogSpace, "event", {

@@ -1,10 +1,10 @@
 /**
- * Appends to event logs and reads them (`eventLayout.ts`).
+ * Appends to event logs and reads them (`layout.ts`).
  *
  * 1. An append reads nothing. It writes the event row and the order row under the same position, and changes the log's
  *    head and the definition's append watch key.
  * 2. An event row and its order row are deleted together, and the events of a log are deleted oldest first
- *    (`eventRemoval.ts`). So if a reader finds the event of its cursor, it has missed nothing.
+ *    (`removal.ts`). So if a reader finds the event of its cursor, it has missed nothing.
  * 3. Events below the log's floor belong to a killed server. No read returns them.
  * 4. Every read is limited in rows and in bytes.
  */

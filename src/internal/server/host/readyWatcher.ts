@@ -1,6 +1,6 @@
 /**
  * Finds the ready servers that are placed on one host. It follows the definition's notification log
- * (`storage/notificationLog.ts`), and scans the ready index whenever it may have missed a notification.
+ * (`queue/notificationLog.ts`), and scans the ready index whenever it may have missed a notification.
  *
  * Owner: one watcher per host. Its loops run in the host's scope.
  *
