@@ -3,7 +3,7 @@
  * confirmation email is sent. A second worker then sends that email and the later ones, in order.
  *
  * ```sh
- * node --conditions=effect-dgen-source examples/mails/main.ts
+ * npm run example:mails
  * ```
  */
 import { Console, Effect, Fiber, Queue } from "effect"

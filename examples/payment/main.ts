@@ -1,4 +1,4 @@
-/** Pays orders through an external payment service and charges each order once. The server is in `paymentServer.ts`. */
+/** Pays orders through an external payment service and charges each order once. The server is in `server.ts`. */
 import { Console, Effect, Layer } from "effect"
 import { temporaryTenant } from "../support/temporaryStore.ts"
 import { behaviour, Declined, Order, OrderLocked, Payments } from "./server.ts"

@@ -3,7 +3,7 @@
  * bars follow the jobs' changes.
  *
  * ```sh
- * node --conditions=effect-dgen-source examples/thumbnails/main.ts [output folder]
+ * npm run example:thumbnails -- [output folder]
  * ```
  */
 import { Console, Effect, Layer, Schema, Stream } from "effect"
