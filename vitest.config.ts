@@ -10,6 +10,7 @@ import type { Reporter, TestModule } from "vitest/node"
 import { whyNoBrowser } from "./scripts/chromium.mjs"
 import { whySkipped, withLibrary } from "./scripts/foundationDb.mjs"
 import { NOT_INSTALLED, programFolder } from "./test/backend/postgres/programs.ts"
+import { seed } from "./test/support/seed.ts"
 import { whyNoSpin } from "./test/system/models/spin.ts"
 
 const src = path.join(import.meta.dirname, "src")
@@ -27,9 +28,10 @@ process.env.NODE_OPTIONS = `${process.env.NODE_OPTIONS ?? ""} --conditions=effec
 if (process.versions.node.startsWith("22.")) process.env.NODE_OPTIONS += " --disable-warning=ExperimentalWarning"
 // The compile cache halves the start-up time of those processes.
 process.env.NODE_COMPILE_CACHE ??= path.join(import.meta.dirname, "node_modules", ".cache", "node")
-process.env.NODE_OPTIONS += ` --import=${
-  pathToFileURL(path.join(import.meta.dirname, "test/support/resolutionCache.ts"))
-}`
+for (const name of ["resolutionCache.ts", "seedProcess.ts"]) {
+  process.env.NODE_OPTIONS += ` --import=${pathToFileURL(path.join(import.meta.dirname, "test/support", name))}`
+}
+process.env.SEED = String(seed)
 
 /** Only the quick tier runs without PostgreSQL. Elsewhere, a test that needs it fails. */
 const hasPostgres = programFolder !== undefined
@@ -125,6 +127,7 @@ export default defineConfig(({ mode }) => {
       projects: projects.map((test) => ({ extends: true, test })),
       provide: { fullTier },
       globalSetup: "test/support/page.ts",
+      setupFiles: ["test/support/seedTests.ts"],
       tags: [
         { name: "own-postgres", description: "The file does not share its PostgreSQL server." },
         { name: "slow", description: "Runs in the full tier, or when its file is named.", timeout: 300_000 }

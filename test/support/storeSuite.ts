@@ -1,7 +1,7 @@
 /** Provides each suite file with an empty store of the kind that its vitest project names (see `vitest.config.ts`). */
 import { Context, Effect, Layer } from "effect"
 import { Backend, FoundationDbBackend, MemoryBackend, PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
-import { randomBytes } from "node:crypto"
+import { randomUUID } from "node:crypto"
 import * as path from "node:path"
 import { afterAll, inject, type ProvidedContext } from "vitest"
 import { make } from "../../src/internal/backend/foundationdb/layer.ts"
@@ -92,7 +92,7 @@ const stores: Record<ProvidedContext["store"], (root: string) => SuiteStore> = {
 export const storeSuite = (
   define: (name: string, backend: Store, shared: { readonly location: string; readonly root: string }) => void
 ): void => {
-  const root = `test_${randomBytes(6).toString("hex")}`
+  const root = `test_${randomUUID().slice(-12)}`
   const { backend, location = "", name } = stores[inject("store")](root)
   define(inject("hosted") ? `hosted on ${name}` : name, backend, { location, root })
 }

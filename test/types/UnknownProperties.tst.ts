@@ -135,7 +135,7 @@ describe("an unknown property of the state", () => {
     }) {}
     const init = Effect.succeed(null)
     Order.behaviour({
-      init: Effect.sync(() => Math.random() < 0.5 ? { _tag: "Open", lines: 0 } : { _tag: "Paid", cents: 0 }),
+      init: Effect.sync(() => Date.now() > 0 ? { _tag: "Open", lines: 0 } : { _tag: "Paid", cents: 0 }),
       handlers: { Pay: (_, s) => noReply(s?._tag === "Open" ? { _tag: "Paid", cents: s.lines } : s && { ...s }) }
     })
     // @ts-expect-error unknown property lines

@@ -7,14 +7,13 @@ import { TestClock } from "effect/testing"
 import { Activity, DurableClock, DurableDeferred, Workflow, WorkflowEngine } from "effect/workflow"
 import { SeededRandom } from "../../src/internal/backend/memory/simulation/random.ts"
 import { idle } from "../support/idle.ts"
+import { seeds } from "../support/seed.ts"
 import { byTier } from "../support/tier.ts"
 import { withLocalDigest } from "../support/virtualTime.ts"
 import { countRows, define, Gate, openGate, startProcess, untilResult } from "./support.ts"
 
 const Flow = define("Flow")
-const SEEDS = process.env.SEED
-  ? [Number(process.env.SEED)]
-  : Array.from({ length: byTier({ quick: 25, full: 100 }) }, (_, i) => i)
+const SEEDS = seeds(byTier({ quick: 25, full: 100 }))
 const schemas = { success: Schema.String, error: Schema.String }
 
 type Program = Effect.Effect<

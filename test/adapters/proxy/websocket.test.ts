@@ -4,10 +4,12 @@
  */
 import { assert, describe, layer } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
-import * as crypto from "node:crypto"
 import * as net from "node:net"
+import { makeRandom } from "../../support/seed.ts"
 import { until } from "../../support/until.ts"
 import { Account, countWaiting, layerTestServer, LogLines, untilWaiting, Url } from "./support.ts"
+
+const random = makeRandom()
 
 const bearer = [["authorization", "Bearer token-of-ada"]]
 
@@ -20,7 +22,7 @@ const frame = (data: Buffer, opcode: number): Buffer => {
     ? Buffer.from([0x80 | opcode, 0x80 | data.length])
     : Buffer.from([0x80 | opcode, 0x80 | 127, 0, 0, 0, 0, 0, 0, 0, 0])
   if (data.length >= 126) head.writeUInt32BE(data.length, 6)
-  const mask = crypto.randomBytes(4)
+  const mask = random.bytes(4)
   return Buffer.concat([head, mask, data.map((byte, at) => byte ^ mask[at % 4]!)])
 }
 
@@ -74,7 +76,7 @@ const GARBAGE: ReadonlyArray<readonly [string, Buffer]> = [
   ["a number", text("1\n")],
   ["an object", text("{}\n")],
   ["a lone surrogate", text("\"\\ud800\"\n")],
-  ["random bytes", frame(crypto.randomBytes(1_000), 2)],
+  ["random bytes", frame(Buffer.from(random.bytes(1_000)), 2)],
   ["a text frame with invalid UTF-8", frame(Buffer.from([0xff, 0xfe, 0xfd, 0x0a]), 1)],
   ["a frame with a reserved opcode", frame(Buffer.from("x"), 7)],
   ["a frame without a mask", Buffer.from([0x81, 0x01, 0x78])],

@@ -18,8 +18,7 @@ import {
   withDriver,
   write
 } from "../../support/driver.ts"
-
-const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
+import { seed } from "../../support/seed.ts"
 
 /** Returns a seeded generator of integers below a limit (mulberry32). */
 const seededRandom = (from: number) => {

@@ -2,6 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Random } from "effect"
 import { SortedMap } from "../../../src/internal/backend/embedded/sortedMap.ts"
+import { seed } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
 
 const STEPS = byTier({ quick: 2_000, full: 20_000 })
@@ -44,7 +45,7 @@ for (const [order, stride] of Object.entries({ rising: 1, falling: KEYS - 1, sca
         assert.strictEqual(map.size, rows.length)
       }
       assert.deepStrictEqual(map.range("", "z"), rows)
-    }).pipe(Random.withSeed(stride)))
+    }).pipe(Random.withSeed(`${seed} ${stride}`)))
 }
 
 it("a sorted map returns the remaining keys while it is emptied key by key", () => {

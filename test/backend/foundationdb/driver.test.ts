@@ -7,6 +7,7 @@ import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { Ledger, ledger, ledgerActions } from "../../server/ledger.ts"
 import { bytes, commit, get, outcome, point, put, range, withDriver, write } from "../../support/driver.ts"
 import { idle } from "../../support/idle.ts"
+import { seed } from "../../support/seed.ts"
 import { type Fake, fdbError, makeFake } from "./fake.ts"
 
 const settings = {
@@ -374,7 +375,6 @@ describe("the FoundationDB driver", () => {
         }))
     }
 
-    const seed = Number(process.env.SEED ?? Math.floor(Math.random() * 2 ** 31))
     it.live(
       `no message is lost or duplicated under random unknown commit results, conflicts and other faults (seed ${seed})`,
       () =>

@@ -27,7 +27,7 @@ const cluster = skipped !== undefined
 export const clusterFile = cluster?.clusterFile
 
 /** Name of this run's root directory. */
-const root = `test-${Buffer.from(globalThis.crypto.getRandomValues(new Uint8Array(6))).toString("hex")}`
+const root = `test-${crypto.randomUUID().slice(-12)}`
 
 const layer: Layer.Layer<Backend.Backend, BackendError.BackendError> = Layer.effect(
   Backend.Backend,

@@ -8,12 +8,12 @@ import { assert, describe, it } from "@effect/vitest"
 import { Cause, Effect, Logger, Stream } from "effect"
 import { Admin, Tenant } from "effect-dgen"
 import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
+import { seeds } from "../../support/seed.ts"
 import { until } from "../../support/until.ts"
 import { type Deployment, makeDeployment } from "./chaos/deployment.ts"
 import { type Fault, MACHINE_FAULTS, NETWORK_FAULTS } from "./chaos/faults.ts"
 import { Account, ACCOUNTS, Forwarder, readLog, Shipments, tenantLayer } from "./chaos/workload.ts"
 
-const FIRST_SEED = Number(process.env.SEED ?? Date.now() % 1_000_000)
 const RUNS = Number(process.env.CHAOS_RUNS ?? 1)
 
 /** When silent connections are dropped. In the long form they never are, so the library must give up on them. */
@@ -88,7 +88,7 @@ const injectAndCheck = Effect.fnUntraced(function*(deployment: Deployment, seed:
 })
 
 describe("PostgresBackend under network faults, restarts and failover", () => {
-  for (let seed = FIRST_SEED; seed < FIRST_SEED + RUNS; seed++) {
+  for (const seed of seeds(RUNS)) {
     it.live(
       `nothing acknowledged is lost or duplicated, every call ends within its timeout, and the store stays consistent (seed ${seed})`,
       () =>

@@ -19,6 +19,7 @@ import {
   write
 } from "../../support/driver.ts"
 import { freezeTime } from "../../support/frozenTime.ts"
+import { seed } from "../../support/seed.ts"
 import { backends, freshSchema, holdPartitionLock, run, server, untilRows } from "./support.ts"
 
 const KEYS = [..."abcdefghijklmnop", "c\0", `g${"x".repeat(2_100)}`].sort()
@@ -70,7 +71,6 @@ const countCommits = (schema: string) =>
   Effect.map(run(`SELECT count(*)::int FROM ${schema}.conflict_log`), ([{ count }]) => count as number)
 
 describe("group commit on PostgreSQL", () => {
-  const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
   it.live("groups of random requests with different snapshots are serializable in versionstamp order", () =>
     Effect.gen(function*() {
       const [local, remote] = yield* backends(2)

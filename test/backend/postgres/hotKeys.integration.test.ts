@@ -6,9 +6,8 @@ import { SeededRandom } from "../../../src/internal/backend/memory/simulation/ra
 import { addBytes } from "../../../src/internal/base/encoding/counters.ts"
 import * as User from "../../store/userTransaction/userClient.ts"
 import { between, bytes, clear, get, put, range, text, withDriver, write } from "../../support/driver.ts"
+import { seed } from "../../support/seed.ts"
 import { backends, freshSchema, run, session } from "./support.ts"
-
-const SEED = Number(process.env.SEED ?? Date.now() % 1_000_000)
 
 const holdSnapshot = Effect.flatMap(session, (query) => query("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"))
 
@@ -20,9 +19,9 @@ const keysOf = (from: string) =>
   Effect.map(run(`SELECT key FROM ${from} ORDER BY key`), (rows) => rows.map(({ key }) => text(key)!))
 
 describe("hot keys on PostgreSQL", () => {
-  it.live(`random commits on hot keys read like a map (SEED=${SEED})`, () =>
+  it.live(`random commits on hot keys read like a map (SEED=${seed})`, () =>
     Effect.gen(function*() {
-      const [random, schema, model] = [new SeededRandom(SEED), freshSchema(), new Map<string, string>()]
+      const [random, schema, model] = [new SeededRandom(seed), freshSchema(), new Map<string, string>()]
       const backend = (yield* backends(1, schema))[0]!
       const randomKey = () => `k${random.between(0, 5)}`
       const randomMutation = (): Backend.Mutation => {

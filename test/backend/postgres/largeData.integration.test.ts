@@ -5,11 +5,13 @@ import { DgenPersistence, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenan
 import { DgenTest } from "effect-dgen/testing"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, Workflow } from "effect/workflow"
-import { randomBytes } from "node:crypto"
 import { Client } from "pg"
 import { afterAll } from "vitest"
+import { makeRandom } from "../../support/seed.ts"
 import { COST_SETTINGS, measureCosts } from "./statementCosts.ts"
 import { startServer } from "./throwawayServer.ts"
+
+const random = makeRandom()
 
 // The costs depend on settings and on the oldest transaction of the whole server, so this file has its own.
 const server = await startServer([...COST_SETTINGS, "fsync=off"])
@@ -23,7 +25,7 @@ const tenant = () =>
 const BYTES = 50_000
 
 /** Returns a text that PostgreSQL cannot compress. */
-const randomText = (length: number) => randomBytes(length).toString("base64").slice(0, length)
+const randomText = (length: number) => Buffer.from(random.bytes(length)).toString("base64").slice(0, length)
 
 const Mail = Jobs.make("mail", { data: Schema.String, retry: Schedule.spaced(0) })
 const Flow = Workflow.make("Flow", {

@@ -3,6 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Random } from "effect"
 import type { Backend } from "effect-dgen"
 import { bytes, clear, get, put, range, withDriver, write } from "../../support/driver.ts"
+import { seed } from "../../support/seed.ts"
 import { backends, freshSchema, run, session, untilRows } from "./support.ts"
 
 /** Number of dead rows. Scanning them counts as a slow read on any machine. */
@@ -67,7 +68,7 @@ describe("a range that starts with dead rows", () => {
         yield* write(step % 2 === 0 ? hinted : other, wasPresent ? clear(key) : mutations[step % mutations.length]!)
         if (yield* Random.nextBoolean) assert.deepStrictEqual(yield* firstKeys, [...present].sort().slice(0, 2))
       }
-    }).pipe(Random.withSeed("floors")))
+    }).pipe(Random.withSeed(seed)))
 
   it.live("reading an inverted range does not move the scan hint before the start of the range", () =>
     Effect.gen(function*() {

@@ -1,13 +1,12 @@
 /** Runs the soak workload and its checks on one PostgreSQL server while the processes are repeatedly killed. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"
+import { seed } from "../../support/seed.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { soak } from "../../system/soak/soak.ts"
 import { server } from "./support.ts"
 
 const MILLIS = 5_000
-
-const seed = Date.now() % 1_000_000
 
 describe("PostgresBackend under SIGKILL", () => {
   it.live(

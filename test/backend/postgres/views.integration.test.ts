@@ -8,6 +8,7 @@ import * as fs from "node:fs"
 import { VIEW_NAMES } from "../../../src/internal/backend/postgres/views.ts"
 import { buildTuple } from "../../base/encoding/tuple/arbitrary.ts"
 import { hex } from "../../base/encoding/tuple/support.ts"
+import { seed } from "../../support/seed.ts"
 import { run as runCli } from "../../tools/cli/run.ts"
 import {
   Cart,
@@ -297,7 +298,6 @@ describe("the SQL views", () => {
 
   test("decode_tuple formats any tuple so that the CLI parses it, and gives NULL for other bytes", () =>
     Effect.gen(function*() {
-      const seed = Number(process.env["SEED"] ?? 1)
       let state = seed
       const recipe = () => Array.from({ length: 60 }, () => (state = (state * 48_271) % 2_147_483_647) & 255)
       const tuples = Array.from({ length: 400 }, () => buildTuple(recipe(), false))

@@ -11,6 +11,7 @@ import { SeededRandom } from "../../../src/internal/backend/memory/simulation/ra
 import { MAX_LOG_BYTES } from "../../../src/internal/backend/sqlite/changeLog.ts"
 import { SqliteFile } from "../../../src/internal/backend/sqlite/database.ts"
 import { bytes, commit, put, range, withDriver, write } from "../../support/driver.ts"
+import { seeds } from "../../support/seed.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { untilTrue } from "../../support/until.ts"
 import { keyAt, withBackend } from "./support.ts"
@@ -38,7 +39,7 @@ const allRows = (file: SqliteFile) =>
 
 describe("range clears in a SQLite file", () => {
   it("reads match an in-memory model after any sequence of clears, writes and dead row deletions", () => {
-    for (let seed = 1; seed <= 6; seed++) {
+    for (const seed of seeds(6)) {
       const random = new SeededRandom(seed)
       const file = SqliteFile.open(path.join(folder, `model${seed}.db`))
       const model = new Map<string, string>()

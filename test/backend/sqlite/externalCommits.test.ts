@@ -14,13 +14,13 @@ import { SqliteStore } from "../../../src/internal/backend/sqlite/store.ts"
 import { between, bytes, clear, commit, get, outcome, point, put, range, text } from "../../support/driver.ts"
 import { withDriver, write } from "../../support/driver.ts"
 import { freezeTime } from "../../support/frozenTime.ts"
+import { seed } from "../../support/seed.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { SLOW } from "../../support/tier.ts"
 
 type Service = Backend.Backend["Service"]
 
 const folder = temporaryFolder()
-const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
 let files = 0
 
 const openProcess = (filename: string) =>

@@ -11,6 +11,7 @@ import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { SqliteFile } from "../../../src/internal/backend/sqlite/database.ts"
 import { fastestFolder } from "../../support/fastestFolder.ts"
+import { makeRandom, seed } from "../../support/seed.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { type DiskEvent, parseTrace, RecordedDisk } from "./recordedDisk.ts"
 import { keyAt } from "./support.ts"
@@ -52,16 +53,7 @@ const record = (filename: string, role: string): ReadonlyArray<DiskEvent> => {
   return parseTrace(fs.readFileSync(trace, "latin1"), files, `${filename}-acked`)
 }
 
-/** Returns a deterministic generator of numbers from 0 to 1. */
-const seededRandom = (seed: number) => () => {
-  seed = (seed + 0x6d2b79f5) | 0
-  let t = Math.imul(seed ^ (seed >>> 15), 1 | seed)
-  t = (t + Math.imul(t ^ (t >>> 7), 61 | t)) ^ t
-  return ((t ^ (t >>> 14)) >>> 0) / 2 ** 32
-}
-
-const seed = Number(process.env.SEED ?? Date.now() % 2 ** 31)
-const random = seededRandom(seed)
+const random = makeRandom()
 
 /**
  * Loss models. Each one decides from the position and kind of an unsynced change whether it survives the power loss.
@@ -70,13 +62,13 @@ const survivalModels: Record<string, () => (change: number, changes: number, isT
   "nothing": () => () => false,
   "everything": () => () => true,
   "only truncations and deletions": () => (_, __, isTruncate) => isTruncate,
-  "half of the sectors": () => () => random() < 0.5,
-  "nearly all sectors": () => () => random() < 0.97,
+  "half of the sectors": () => () => random.next() < 0.5,
+  "nearly all sectors": () => () => random.next() < 0.97,
   "the latest changes": () => (change, changes) => change > changes * 0.7,
   "most changes": () => {
     const seen = new Map<number, boolean>()
     return (change) => {
-      if (!seen.has(change)) seen.set(change, random() < 0.8)
+      if (!seen.has(change)) seen.set(change, random.next() < 0.8)
       return seen.get(change)!
     }
   }
@@ -107,7 +99,7 @@ const recoverKeyCount = (disk: RecordedDisk, filename: string, model: keyof type
   return rows.length
 }
 
-/** The expected number of crash points besides the truncations. Each run has another seed, and so other points. */
+/** The expected number of crash points besides the truncations. The seed chooses them. */
 const CRASH_POINTS = 100
 
 /** Picks random positions in the trace at which to simulate a power loss, favouring truncations and syncs. */
@@ -115,7 +107,7 @@ const pickCrashPoints = (events: ReadonlyArray<DiskEvent>): ReadonlySet<number> 
   const first = events.findIndex(({ _tag }) => _tag === "Acknowledged")
   const weights = events.map(({ _tag }, i): number => i < first ? 0 : _tag === "Write" ? 1 : 50)
   const total = weights.reduce((sum, weight) => sum + weight)
-  const isPicked = (i: number) => events[i]!._tag === "Truncate" || random() < CRASH_POINTS * weights[i]! / total
+  const isPicked = (i: number) => events[i]!._tag === "Truncate" || random.next() < CRASH_POINTS * weights[i]! / total
   return new Set([...events.keys()].slice(first).filter(isPicked))
 }
 
@@ -135,7 +127,7 @@ describe("SqliteBackend after a power loss", () => {
         if (event._tag === "Acknowledged") acknowledged = Math.max(acknowledged, Number(event.text))
         if (!crashPoints.has(i)) return
         const names = Object.keys(survivalModels)
-        const models = event._tag === "Truncate" ? names : ["nothing", names[Math.floor(random() * names.length)]!]
+        const models = event._tag === "Truncate" ? names : ["nothing", names[Math.floor(random.next() * names.length)]!]
         for (const model of models) {
           const found = recoverKeyCount(disk, filename, model)
           assert.isAtLeast(found, acknowledged, `event ${i}, surviving changes: ${model}`)

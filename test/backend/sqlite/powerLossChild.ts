@@ -10,8 +10,11 @@ import { Backend, SqliteBackend } from "effect-dgen"
 import { fork } from "node:child_process"
 import * as fs from "node:fs"
 import { commit, get, put, range, withDriver, write } from "../../support/driver.ts"
+import { makeRandom } from "../../support/seed.ts"
 import { untilTrue } from "../../support/until.ts"
 import { keyAt } from "./support.ts"
+
+const random = makeRandom()
 
 /** Number of commits in flight at a time. */
 const CONCURRENCY = 6
@@ -55,7 +58,7 @@ const writeConcurrently = (backend: Backend.Backend["Service"]) =>
       return Effect.map(write(backend, put(keyAt(i), valueAt(i))), () => acknowledge(done = Math.max(done, i + 1)))
     })
     const delayedCommit = Effect.suspend(() =>
-      Effect.andThen(awaitRestart(next), Effect.delay(commitNext, Math.random() * MAX_DELAY_MILLIS))
+      Effect.andThen(awaitRestart(next), Effect.delay(commitNext, random.next() * MAX_DELAY_MILLIS))
     )
     yield* Effect.all(Array.from({ length: Number(commits) }, () => delayedCommit), {
       concurrency: CONCURRENCY,

@@ -7,11 +7,10 @@ import { vi } from "vitest"
 import { SqliteFile } from "../../../src/internal/backend/sqlite/database.ts"
 import { ReadCache } from "../../../src/internal/backend/sqlite/readCache.ts"
 import { bytes, clear, get, outcome, put, range, withDriver, write } from "../../support/driver.ts"
+import { seed } from "../../support/seed.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 
 const folder = temporaryFolder()
-
-const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
 
 const withFile = <A, E>(
   name: string,

@@ -9,8 +9,7 @@ import * as Bytes from "../../../src/internal/base/encoding/bytes.ts"
 import { getCodec } from "../../../src/internal/base/encoding/codec.ts"
 import type { Message } from "../../../src/internal/server/definition/model.ts"
 import { computeFingerprint } from "../../../src/internal/server/idempotency/fingerprint.ts"
-
-const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
+import { seed } from "../../support/seed.ts"
 
 type AnySchema = Schema.Codec<any, any>
 

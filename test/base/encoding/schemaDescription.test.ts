@@ -65,7 +65,9 @@ const cases: Record<string, readonly [AnySchema, ReadonlyArray<unknown>, Readonl
   "a number": [Schema.Number, [1.5, "NaN"], [["1", ""]]],
   "a bounded integer": [Schema.Int.check(Schema.isInt32()), [1], [[1.5, ""], [2 ** 40, ""], ["NaN", ""]]],
   "a pattern": [Schema.String.check(Schema.isPattern(/^a+$/i), Schema.isMinLength(2)), ["aA"], [["a", ""], ["bb", ""]]],
-  "a brand": [Schema.String.check(Schema.isUUID()).pipe(Schema.brand("Id")), [crypto.randomUUID()], [["1", ""]]],
+  "a brand": [Schema.String.check(Schema.isUUID()).pipe(Schema.brand("Id")), ["3f2b8c1e-7a4d-4e9b-8c55-0d6f1a2b3c4d"], [
+    ["1", ""]
+  ]],
   "a tagged union": [Shape, [{ _tag: "Square", side: 1 }], [[{ _tag: "Circle", radius: "" }, "radius"], [{}, ""]]],
   "literals": [Schema.Literals(["a", 1, 2n]), ["a", 1, "2"], [["b", ""]]],
   "an enum": [Schema.Enum({ A: "a", B: 2 }), ["a", 2], [["A", ""]]],

@@ -3,6 +3,7 @@ import { Effect } from "effect"
 import { spawn } from "node:child_process"
 import * as path from "node:path"
 import { onFoundationDb } from "../../backend/foundationdb/support.ts"
+import { seed } from "../../support/seed.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 
 const folder = temporaryFolder()
@@ -11,7 +12,7 @@ const folder = temporaryFolder()
 const run = (store: string): Effect.Effect<{ readonly code: number | null; readonly output: string }> =>
   Effect.callback((resume) => {
     const main = path.join(import.meta.dirname, "../../../examples/cluster/main.ts")
-    const child = spawn(process.execPath, [main, store], {
+    const child = spawn(process.execPath, [main, store, String(seed)], {
       stdio: ["ignore", "pipe", "pipe"]
     })
     let output = ""

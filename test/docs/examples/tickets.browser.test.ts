@@ -16,13 +16,13 @@ import { CheckoutWorker } from "../../../examples/tickets/checkout.ts"
 import { Order } from "../../../examples/tickets/order.ts"
 import { SEATS, Show, show } from "../../../examples/tickets/show.ts"
 import { temporaryDatabase } from "../../backend/postgres/sharedServer.ts"
+import { seed } from "../../support/seed.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { browse, browserTest, newPage, useBrowser } from "../../tools/dashboard/browser.ts"
 import { root } from "../documents.ts"
 
 useBrowser()
 
-const SEED = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 31))
 const BUYERS = 200
 const PARTY = SEATS / BUYERS
 const params = { tuid: "hamlet" } as const
@@ -158,8 +158,8 @@ const sellOut = Effect.fnUntraced(function*(store: string, count: number) {
 
 const testSellOut = (title: string, store: string, count: number) =>
   it.live(
-    `the tickets example sells each seat once ${title} while processes are killed (seed ${SEED})`,
-    () => sellOut(store, count).pipe(Effect.scoped, Random.withSeed(SEED), Effect.provide(FetchHttpClient.layer)),
+    `the tickets example sells each seat once ${title} while processes are killed (seed ${seed})`,
+    () => sellOut(store, count).pipe(Effect.scoped, Random.withSeed(seed), Effect.provide(FetchHttpClient.layer)),
     400_000
   )
 

@@ -6,10 +6,9 @@ import { StrictMode } from "effect-dgen/testing"
 import { encodeMsgpack } from "../../../src/internal/base/encoding/msgpack.ts"
 import { diffEntries } from "../../../src/internal/server/state/hashMapDiff.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { seed } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
 import { makeTestState, rows, testLayer, transactOnState } from "./support.ts"
-
-const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
 
 const Value = Schema.Struct({ n: Schema.Int })
 const TermMap = Schema.HashMap(Schema.String, Value)

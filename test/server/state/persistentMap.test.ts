@@ -1,6 +1,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Random } from "effect"
 import * as PersistentMap from "../../../src/internal/server/state/persistentMap.ts"
+import { seed } from "../../support/seed.ts"
 
 it.effect("every version of a persistent map matches its model after later updates", () =>
   Effect.gen(function*() {
@@ -28,4 +29,4 @@ it.effect("every version of a persistent map matches its model after later updat
     }
     const none = PersistentMap.update(versions.at(-1)![0], (put) => ids.forEach((id) => put(id, undefined)))
     assert.deepStrictEqual(none, PersistentMap.empty)
-  }).pipe(Random.withSeed(1)))
+  }).pipe(Random.withSeed(seed)))

@@ -2,6 +2,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Random } from "effect"
 import { fromLatin1 } from "../../../src/internal/base/encoding/bytes.ts"
 import { Overlay } from "../../../src/internal/store/transaction/overlay.ts"
+import { seed } from "../../support/seed.ts"
 
 const keys = Array.from({ length: 300 }, (_, n) => `${100 + n}`)
 
@@ -33,7 +34,7 @@ it.effect("an overlay matches its model under many range clears and rollbacks", 
       assert.deepStrictEqual(overlay.keysBetween("0", "9"), [...model.written].sort())
       assert.deepStrictEqual(keys.filter((key) => overlay.isCleared(key)), [...model.cleared].sort())
     }
-  }).pipe(Random.withSeed(1)))
+  }).pipe(Random.withSeed(seed)))
 
 it("a rollback restores a write whose range was cleared and whose key was then written again", () => {
   const overlay = new Overlay()

@@ -5,8 +5,7 @@ import { TestClock } from "effect/testing"
 import type { DriverTransaction, KeyValue } from "../../../src/Backend.ts"
 import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
 import { ReadCache } from "../../../src/internal/store/transaction/readCache.ts"
-
-const SEED = Number(process.env.SEED ?? Date.now() % 1_000_000)
+import { seed } from "../../support/seed.ts"
 
 const key = (n: number) => Uint8Array.of(n)
 
@@ -86,9 +85,9 @@ describe("the read cache", () => {
       assert.deepStrictEqual(requests.slice(250), ["0", "249"])
     }))
 
-  it.effect(`random reads return what the store holds, and a repeated one is not sent (seed ${SEED})`, () =>
+  it.effect(`random reads return what the store holds, and a repeated one is not sent (seed ${seed})`, () =>
     Effect.gen(function*() {
-      const random = new SeededRandom(SEED)
+      const random = new SeededRandom(seed)
       for (let round = 0; round < 200; round++) {
         const rows = rowsOf(Array.from({ length: 30 }, (_, n) => n).filter(() => random.chance(0.4)))
         const { cache, requests, select } = makeCache(rows, Effect.void)

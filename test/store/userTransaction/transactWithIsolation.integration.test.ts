@@ -5,6 +5,7 @@ import { DgenServer, Jobs, PostgresBackend, Tenant, Transaction, Tuple } from "e
 import { MAX_BACKLOG } from "../../../src/internal/backend/postgres/pendingCommits.ts"
 import { freshSchema, run as runAsAdmin, server, untilRows } from "../../backend/postgres/support.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
+import { seed } from "../../support/seed.ts"
 import { until } from "../../support/until.ts"
 import { client, get, ISOLATION_LEVELS, live, record, set, start, stored, tenantLayer } from "./userClient.ts"
 
@@ -248,8 +249,6 @@ describe("pending commits", () => {
       })
   )
 })
-
-const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
 
 it.live(`random calls, savepoints and isolation levels read and write like a map (seed ${seed})`, () =>
   Effect.gen(function*() {

@@ -1,10 +1,5 @@
 /** Seeded generators of fuzz input: random bytes and mutations of valid data. */
-import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
-
-/** The seed, which appears in test titles. Set `HOSTILE_SEED=<seed>` to replay a run. */
-export const seed = Number(process.env.HOSTILE_SEED ?? Date.now() % 1_000_000)
-
-export const makeRandom = (stream: number): SeededRandom => new SeededRandom(seed, stream)
+import type { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
 
 /** Type codes and range boundaries of the tuple and MessagePack formats. */
 const SIGNIFICANT_BYTES = Buffer.from(

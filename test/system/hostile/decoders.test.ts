@@ -9,8 +9,9 @@ import * as Replies from "../../../src/internal/server/client/replyCodec.ts"
 import type { Definition, Message } from "../../../src/internal/server/definition/model.ts"
 import * as Header from "../../../src/internal/server/storage/header.ts"
 import * as Chunks from "../../../src/internal/store/transaction/chunks.ts"
+import { makeRandom, seed } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
-import { makeRandom, mutateBytes, mutateList, randomBytes, randomValue, seed } from "./bytes.ts"
+import { mutateBytes, mutateList, randomBytes, randomValue } from "./bytes.ts"
 
 const RUNS = byTier({ quick: 2_000, full: 20_000 })
 

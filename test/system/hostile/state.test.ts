@@ -6,8 +6,9 @@ import type { SeededRandom } from "../../../src/internal/backend/memory/simulati
 import { packValue } from "../../../src/internal/base/encoding/codec.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { testLayer, transactOnState } from "../../server/state/support.ts"
+import { makeRandom, seed } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
-import { makeRandom, mutateBytes, randomValue, seed } from "./bytes.ts"
+import { mutateBytes, randomValue } from "./bytes.ts"
 
 const RUNS = byTier({ quick: 500, full: 3_000 })
 /** Test timeout, in milliseconds. */

@@ -22,8 +22,9 @@ import {
   until
 } from "../../server/support.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
+import { makeRandom, seed } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
-import { makeRandom, mutateBytes, mutateList, randomBytes, randomValue, seed } from "./bytes.ts"
+import { mutateBytes, mutateList, randomBytes, randomValue } from "./bytes.ts"
 
 class Log extends DgenServer.Service<Log>()("Log", {
   state: Schema.Array(Schema.String),

@@ -4,10 +4,13 @@ import { Effect, Exit, Layer, Logger, Schema, Scope } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
-import { randomUUID } from "node:crypto"
+import { makeRandom } from "../../support/seed.ts"
 import { retainedBytes } from "./measure.ts"
 
-const text = (length: number) => Buffer.from(randomUUID().repeat(length / 36)).toString()
+const random = makeRandom()
+
+const text = (length: number) =>
+  Buffer.from(Buffer.from(random.bytes(18)).toString("hex").repeat(length / 36)).toString()
 
 /** Runs `use` with the layers, and returns the heap that closing them frees. */
 const retainedBy = Effect.fnUntraced(function*<A, E, R>(

@@ -2,6 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Random } from "effect"
 import { Check } from "effect-dgen/testing"
+import { seed } from "../../support/seed.ts"
 import { findViolations, type Operation, prefixOf } from "./checker.ts"
 
 const replied = (value: number | undefined, begin: number, end: number, list: ReadonlyArray<number>): Operation => ({
@@ -72,8 +73,6 @@ const randomHistory = Effect.gen(function*() {
   return { history, final }
 })
 
-const SEED = 1
-
 describe("the linearizability checker", () => {
   for (const [title, history, final] of LINEARIZABLE) {
     it(`the checker accepts ${title}`, () => assert.deepStrictEqual(findViolations(history, final), []))
@@ -83,7 +82,7 @@ describe("the linearizability checker", () => {
     it(`the checker rejects ${title}`, () => assert.isNotEmpty(findViolations(history, final)))
   }
 
-  it.effect(`the checker agrees with an exhaustive search on random histories (seed ${SEED})`, () =>
+  it.effect(`the checker agrees with an exhaustive search on random histories (seed ${seed})`, () =>
     Effect.gen(function*() {
       let accepted = 0
       for (const { final, history } of yield* Effect.replicateEffect(randomHistory, 1_000)) {
@@ -93,5 +92,5 @@ describe("the linearizability checker", () => {
       }
       assert.isAbove(accepted, 200)
       assert.isBelow(accepted, 800)
-    }).pipe(Random.withSeed(SEED)))
+    }).pipe(Random.withSeed(seed)))
 })

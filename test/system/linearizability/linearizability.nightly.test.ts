@@ -5,11 +5,12 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Random } from "effect"
 import { Backend, Tenant } from "effect-dgen"
-import { randomInt } from "node:crypto"
+import { randomUUID } from "node:crypto"
 import * as path from "node:path"
 import { onFoundationDb } from "../../backend/foundationdb/support.ts"
 import { temporaryDatabase } from "../../backend/postgres/sharedServer.ts"
 import { backendOf } from "../../server/host/shared.ts"
+import { seed } from "../../support/seed.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { findViolations } from "./checker.ts"
@@ -25,8 +26,6 @@ import {
   type Version
 } from "./lists.ts"
 import { type Child, type History, makeHistory, type Recorded, runCaller, startChild } from "./recorder.ts"
-
-const seed = Number(process.env.SEED ?? randomInt(2 ** 31))
 
 const HOSTS = 3
 const CALLERS = 16
@@ -122,7 +121,7 @@ const record = Effect.fnUntraced(function*(history: History, store: string, root
 }, Effect.scoped)
 
 const testLinearizability = (store: string) => {
-  const root = `linearizability-${randomInt(2 ** 31)}`
+  const root = `linearizability-${randomUUID()}`
   return Effect.gen(function*() {
     const history = makeHistory()
     yield* Random.withSeed(record(history, store, root), seed)

@@ -9,15 +9,12 @@ import { libraryPrefix } from "../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { listSchedules } from "../../jobs/schedules.ts"
 import { makeTests, overwrite, until } from "../../server/support.ts"
+import { seeds } from "../../support/seed.ts"
 import * as Neighbours from "../../support/similarNames.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 
 const { transact } = Tenant
 const { identity } = Neighbours
-
-/** First random seed. Set `SEED=n SEEDS=count` to test different or more names. */
-const FIRST_SEED = Number(process.env.SEED ?? 1)
-const SEEDS = Number(process.env.SEEDS ?? 2)
 
 /** One kind of named object. Each object holds a unique label. */
 interface Kind<Name, R> {
@@ -58,7 +55,7 @@ const isolated = <Name extends Tuple.Element, R>(
 const forEachSeed = <R>(property: (random: SeededRandom) => Effect.Effect<void, unknown, R>) =>
   Effect.gen(function*() {
     const { path } = yield* CurrentTenant
-    for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
+    for (const seed of seeds(2)) {
       yield* property(new SeededRandom(seed)).pipe(
         Effect.scoped,
         Effect.provide(Tenant.layer([...path, String(seed)])),

@@ -6,6 +6,7 @@ import { DgenTest, Simulation } from "effect-dgen/testing"
 import { Activity } from "effect/workflow"
 import { Members } from "../../../src/internal/server/host/membership.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { seeds } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
 import { behaviour, Emails, Order, Payment, type Perform, Shipping, tenant, workers } from "./shop.ts"
 
@@ -363,7 +364,7 @@ test("a short run fails if the store is failing at its timeout", () =>
     )
   }))
 
-for (let seed = 1; seed <= byTier({ quick: 1, full: 20 }); seed++) {
+for (const seed of seeds(byTier({ quick: 1, full: 20 }))) {
   it.live(`short runs that crash and meet faults finish all work, and handle each message once (seed ${seed})`, () =>
     Simulation.run(
       { seed, faults: { ...Simulation.allFaults, death: 0.004 } },

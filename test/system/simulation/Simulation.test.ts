@@ -3,6 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Logger, Schema } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
 import { run } from "../../../src/testing/Simulation.ts"
+import { seeds } from "../../support/seed.ts"
 import { byTier, SLOW } from "../../support/tier.ts"
 import { scenarios } from "./scenarios.ts"
 
@@ -57,7 +58,7 @@ for (const scenario of scenarios) {
   // A variant, such as "journal-no-crashes", runs the program of another scenario with other faults or options.
   const isVariant = scenarios.some(({ name }) => scenario.name.startsWith(`${name}-`))
   describe(`simulation scenario ${scenario.name}`, isVariant ? SLOW : {}, () => {
-    for (let seed = 1; seed <= SEEDS; seed++) {
+    for (const seed of seeds(SEEDS)) {
       it.live(`nothing is lost and nothing happens twice under simulated faults (seed ${seed})`, () =>
         Effect.gen(function*() {
           const { history, problems } = yield* scenario.run(seed)

@@ -7,8 +7,8 @@ import { Clock, Effect, Layer, Logger, Queue, Schema } from "effect"
 import { Backend, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import { run, type World } from "../../../src/testing/Simulation.ts"
+import { seed } from "../../support/seed.ts"
 
-const SEED = Number(process.env.SEED ?? 1)
 const COUNT = 30
 const DELAY_MILLIS = 1_500
 
@@ -112,7 +112,7 @@ const startReplicas = Effect.fnUntraced(function*(world: World, count: number, l
 })
 
 const simulate = <A, E>(scenario: (world: World) => Effect.Effect<A, E, Tenant.Tenant>) =>
-  run({ seed: SEED, faults: { latencyMillis: 2 } }, (world) => Effect.provide(scenario(world), tenant)).pipe(
+  run({ seed: seed, faults: { latencyMillis: 2 } }, (world) => Effect.provide(scenario(world), tenant)).pipe(
     Effect.map(({ value }) => value),
     Effect.provide(Logger.layer([]))
   )
@@ -135,7 +135,7 @@ const measure = (kind: Kind, replicas: number) =>
     return { attempts: 1 + (state.attempts - before) / COUNT, lateMillis: Math.max(...lateness) }
   }))
 
-describe(`replicas (seed ${SEED})`, () => {
+describe(`replicas (seed ${seed})`, () => {
   for (const [name, kind] of Object.entries(KINDS)) {
     it.live(`a ${name} costs six processes at most half as much again as two, and starts at once`, () =>
       Effect.gen(function*() {

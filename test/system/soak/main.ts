@@ -10,6 +10,7 @@ import * as fs from "node:fs"
 import * as os from "node:os"
 import * as path from "node:path"
 import { parseArgs } from "node:util"
+import { seed as defaultSeed } from "../../support/seed.ts"
 import { growthSoak, type Sample } from "./growth/growth.ts"
 import { plot } from "./growth/plot.ts"
 import { runKillRounds } from "./killRounds.ts"
@@ -21,7 +22,7 @@ const { values } = parseArgs({
     /** The folder for the database files, which selects the file system under test. */
     folder: { type: "string", default: os.tmpdir() },
     /** Selects the processes that are killed on SQLite. */
-    seed: { type: "string", default: String(Date.now() % 1_000_000) },
+    seed: { type: "string", default: String(defaultSeed) },
     /** Calls per second on PostgreSQL, and the file for the plot. */
     rate: { type: "string", default: "30" },
     plot: { type: "string", default: path.join(os.tmpdir(), "effect-dgen-soak.svg") }

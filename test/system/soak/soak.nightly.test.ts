@@ -4,14 +4,13 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"
 import * as path from "node:path"
+import { seed } from "../../support/seed.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { soak } from "./soak.ts"
 
 const folder = temporaryFolder()
 
 const MILLIS = 5_000
-
-const seed = Date.now() % 1_000_000
 
 describe("SqliteBackend under SIGKILL", () => {
   it.live(

@@ -4,6 +4,7 @@ import { Result } from "effect"
 import { Admin, Tuple } from "effect-dgen"
 import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
 import { parseElementArgument } from "../../../src/internal/tools/admin/tupleSyntax.ts"
+import { seeds } from "../../support/seed.ts"
 import { identity, tuples } from "../../support/similarNames.ts"
 
 const NUMBERS: Tuple.Tuple = [
@@ -19,7 +20,7 @@ const NUMBERS: Tuple.Tuple = [
 ]
 
 it("parseTuid returns the tuid that formatTuid formatted", () => {
-  for (let seed = 1; seed <= 200; seed++) {
+  for (const seed of seeds(200)) {
     for (const tuid of [NUMBERS, ...tuples(new SeededRandom(seed))]) {
       const text = Admin.formatTuid(tuid)
       assert.strictEqual(identity(Result.getOrThrow(Admin.parseTuid(text))), identity(tuid), `seed ${seed}: ${text}`)

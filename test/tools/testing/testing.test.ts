@@ -4,6 +4,7 @@ import { Cause, DateTime, Effect, Exit, Layer, Logger, Random, Schedule, Schema,
 import { DgenServer, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { Check, Simulation, StrictMode } from "effect-dgen/testing"
 import { until } from "../../server/support.ts"
+import { seeds } from "../../support/seed.ts"
 
 describe("Check.exactlyOnce", () => {
   const sent = { acknowledged: new Map([["a", ["a1", "a2"]], ["b", ["b1"]]]), rejected: ["a3"] }
@@ -261,6 +262,7 @@ describe("StrictMode", () => {
     init: Effect.succeed(0),
     handlers: {
       Fair: () => Effect.map(Random.next, (n) => DgenServer.reply(n, n)),
+      // oxlint-disable-next-line no-restricted-properties -- the handler is impure on purpose
       Loaded: () => DgenServer.reply(undefined, Math.random())
     }
   })
@@ -285,7 +287,7 @@ describe("MemoryBackend.layerSimulation", () => {
     const value = (yield* Transaction.get(["n"]))?.[0] ?? 0
     yield* Transaction.set(["n"], Uint8Array.of(value + 1))
   })
-  for (let seed = 1; seed <= 5; seed++) {
+  for (const seed of seeds(5)) {
     it.live(`transact applies each transaction once despite injected faults (seed ${seed})`, () =>
       Effect.gen(function*() {
         yield* Effect.repeat(Tenant.transact(increment), { times: 49 })

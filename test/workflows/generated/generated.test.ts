@@ -1,18 +1,17 @@
 /**
  * Runs generated workflows with a fault at each commit, and compares them with a model (rules W9 to W13).
- * `WORKFLOW_SEEDS=1-500` runs other seeds.
+ * `SEEDS=500` runs more seeds.
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Array, Effect } from "effect"
+import { seeds } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
 import { findProblems } from "./check.ts"
 import { format, generate, generateDeploy, leaf, nodesOf, type Program, sequence, TICK_MILLIS } from "./program.ts"
 import { type Fault, observe, type Scenario } from "./run.ts"
 
 const FULL_TIER_SEEDS = 24
-const range = process.env.WORKFLOW_SEEDS ?? `1-${byTier({ quick: 2, full: FULL_TIER_SEEDS })}`
-const [from, to = from] = range.split("-").map(Number)
-const seeds = Array.range(from!, to!)
+const SEEDS = seeds(byTier({ quick: 2, full: FULL_TIER_SEEDS }))
 
 /** Runs a scenario, asserts that it has no problems, and returns the number of its commits. */
 const verify = Effect.fnUntraced(function*(scenario: Scenario, mayStop = false) {
@@ -75,7 +74,7 @@ describe("generated workflows", () => {
       verifyAllCommits(program, 0))
   }
 
-  it("the seeds of the full tier use every construct, and both kinds of interrupt and of compensation", () => {
+  it("the fixed seeds of the full tier use every construct, and both kinds of interrupt and of compensation", () => {
     const programs = Array.range(1, FULL_TIER_SEEDS).map(generate)
     const nodes = programs.flatMap(({ root }) => nodesOf(root))
     const leaves = ["activity", "activityTx", "retry", "queue", "child", "sleep", "namedSleep", "signal", "fail"]
@@ -85,7 +84,7 @@ describe("generated workflows", () => {
     assert.includeMembers(nodes.map((node) => "undo" in node && node.undo), ["activity", "activityTx"])
   })
 
-  for (const seed of seeds) {
+  for (const seed of SEEDS) {
     it.live(`a workflow that loses its run at any commit ends like some run without a crash (seed ${seed})`, () =>
       verifyAllCommits(generate(seed), seed))
 
