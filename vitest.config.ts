@@ -47,6 +47,13 @@ const skipReporter = (isQuickTier: boolean): Reporter => ({
       "Models",
       whyNoSpin()
     ]] as const
+    const notes = modules.flatMap((module) => [...module.children.allTests("skipped")]).flatMap((test) => {
+      const result = test.result()
+      return result.state === "skipped" && result.note !== undefined ? [result.note] : []
+    })
+    for (const note of new Set(notes)) {
+      process.stdout.write(`${notes.filter((other) => other === note).length} skipped: ${note}\n`)
+    }
     for (const [what, why] of reasons) {
       if (why === undefined) continue
       const tests = modules.flatMap((module) => [...module.children.allTests("skipped")])

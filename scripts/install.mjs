@@ -1,7 +1,7 @@
 // Installs the dependencies of a folder that is a package of its own, such as site/ and bench/.
-import { spawnSync } from "node:child_process"
 import { statSync, utimesSync } from "node:fs"
 import { basename, join } from "node:path"
+import { runCommand } from "./portable.mjs"
 
 const modifiedAt = (file) => statSync(file, { throwIfNoEntry: false })?.mtimeMs ?? 0
 
@@ -12,7 +12,7 @@ export const installIfNeeded = (folder) => {
   console.log(`Installing the dependencies of ${basename(folder)}/ ...`)
   // `npm ci` would fail on a registry that lacks the optional packages of other platforms.
   const args = ["install", "--no-save", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]
-  const { status } = spawnSync("npm", args, { cwd: folder, stdio: "inherit", shell: process.platform === "win32" })
+  const { status } = runCommand("npm", args, { cwd: folder, stdio: "inherit" })
   if (status !== 0) process.exit(status ?? 1)
   // npm does not write this file if nothing has changed.
   utimesSync(installed, new Date(), new Date())

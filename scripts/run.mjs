@@ -2,19 +2,18 @@
 // the PATH. The machine therefore needs only npm and Node 18 or newer.
 //
 //   node scripts/run.mjs vitest run
-import { spawnSync } from "node:child_process"
 import { existsSync, mkdirSync, rmSync, statSync, symlinkSync } from "node:fs"
 import { delimiter, dirname, join } from "node:path"
 import { fileURLToPath } from "node:url"
 import { findFoundationDb, withLibrary } from "./foundationDb.mjs"
+import { runCommand } from "./portable.mjs"
 
 const root = dirname(dirname(fileURLToPath(import.meta.url)))
 const bin = join(root, "node_modules", ".bin")
 const installed = join(root, "node_modules", ".package-lock.json")
 const projectNode = join(bin, process.platform === "win32" ? "node.cmd" : "node")
 
-const run = (command, args, env) =>
-  spawnSync(command, args, { cwd: root, env, stdio: "inherit", shell: process.platform === "win32" })
+const run = (command, args, env) => runCommand(command, args, { cwd: root, env, stdio: "inherit" })
 
 const needsInstall = () =>
   !existsSync(installed) || !existsSync(projectNode) ||

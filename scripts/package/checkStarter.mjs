@@ -3,13 +3,14 @@
 //
 //   npm run check:runtimes -- bun deno /opt/node22/bin/node
 import assert from "node:assert/strict"
-import { spawn, spawnSync } from "node:child_process"
+import { spawn } from "node:child_process"
 import { once } from "node:events"
 import { readdirSync } from "node:fs"
 import { basename, join } from "node:path"
 import { createInterface } from "node:readline"
 import { fileURLToPath } from "node:url"
 import { freePort, startServer } from "../../test/backend/postgres/throwawayServer.ts"
+import { runCommand } from "../portable.mjs"
 import { folder, install, pack, run } from "./tarball.mjs"
 
 const TIMEOUT_MILLIS = 60_000
@@ -83,7 +84,7 @@ export const checkStarter = async (tarball, runtimes) => {
   const project = join(folder, "my-app")
   const written = readdirSync(project)
   assert.ok([".gitignore", ".dockerignore", "Dockerfile"].every((name) => written.includes(name)), String(written))
-  assert.match(spawnSync("npm", init, { cwd: folder, encoding: "utf8" }).stderr, /is not empty/)
+  assert.match(runCommand("npm", init, { cwd: folder, encoding: "utf8" }).stderr, /is not empty/)
   install(project, tarball)
   run("compiling the starter", "npm", ["run", "check"], project)
 

@@ -1,8 +1,8 @@
 // Helpers for the checks of the packed package.
-import { spawnSync } from "node:child_process"
 import { mkdtempSync, readdirSync, rmSync } from "node:fs"
 import { tmpdir } from "node:os"
 import { join } from "node:path"
+import { runCommand } from "../portable.mjs"
 
 /** A temporary folder that is removed when the process exits. */
 export const folder = mkdtempSync(join(tmpdir(), "effect-dgen-pack-"))
@@ -10,7 +10,7 @@ process.on("exit", () => rmSync(folder, { recursive: true, force: true }))
 
 /** Runs a command and returns its output. Throws if it fails. */
 export const run = (title, command, args, cwd = process.cwd()) => {
-  const result = spawnSync(command, args, { cwd, encoding: "utf8", timeout: 10 * 60_000 })
+  const result = runCommand(command, args, { cwd, encoding: "utf8", timeout: 10 * 60_000 })
   if (result.status !== 0) {
     throw new Error(`${title} failed\n${result.stdout}\n${result.stderr}`, { cause: result.error })
   }

@@ -4,6 +4,7 @@ import * as fs from "node:fs"
 import { createRequire } from "node:module"
 import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
+import { pathToFileURL } from "node:url"
 import { promisify } from "node:util"
 import { afterAll, assert, beforeAll, describe, it } from "vitest"
 import { temporaryFolder } from "../support/temporary.ts"
@@ -41,7 +42,7 @@ describe("examples in docstrings", () => {
     it(`the example at ${block.location} returns the documented values`, async () => {
       const { code, comparisons } = withAssertions(block)
       assert.isAbove(comparisons, 0, "the example has no assertion: add a line // => value")
-      await import(/* @vite-ignore */ write(blockFile(block, "run"), code))
+      await import(/* @vite-ignore */ pathToFileURL(write(blockFile(block, "run"), code)).href)
     })
   }
 })
@@ -49,7 +50,7 @@ describe("examples in docstrings", () => {
 describe("assertions in docstring examples", () => {
   const example = (code: string) => withAssertions({ language: "ts", info: "", code, location: "nowhere" })
   const runs = (name: string, code: string) =>
-    import(/* @vite-ignore */ write(path.join(folder, "run", `${name}.ts`), example(code).code))
+    import(/* @vite-ignore */ pathToFileURL(write(path.join(folder, "run", `${name}.ts`), example(code).code)).href)
 
   it("a // => assertion checks the value of a multi-line statement or of a constant", async () => {
     await runs(

@@ -5,6 +5,7 @@ import * as path from "node:path"
 import { promisify } from "node:util"
 import { assert, onTestFinished } from "vitest"
 import { freePort } from "../backend/postgres/throwawayServer.ts"
+import { skipUnless } from "../support/skipUnless.ts"
 import { markdownBlocks, read, root } from "./documents.ts"
 import { fileName, write } from "./programs.ts"
 
@@ -24,6 +25,7 @@ export const writeProject = (folder: string, document: string) => {
 
 /** Saves the reader's files inside the repository, where they can import the package and its dependencies. */
 export const openProject = (document: string, databaseUrl?: string) => {
+  skipUnless("sh")
   const blocks = readingPath.flatMap(markdownBlocks)
   fs.mkdirSync(path.join(root, ".data"), { recursive: true })
   const cwd = fs.mkdtempSync(path.join(root, ".data", "project-"))

@@ -4,6 +4,7 @@ import { Effect, Fiber } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
 import { type ChildProcess, spawn } from "node:child_process"
 import * as path from "node:path"
+import { skipUnless } from "../support/skipUnless.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { until } from "../support/until.ts"
 import { finishCountKey, layerStore, Work, Worker } from "./child.ts"
@@ -73,6 +74,7 @@ it.live(
     const filename = path.join(temporaryFolder(), "poison.db")
     const COUNT = 9
     return Effect.gen(function*() {
+      skipUnless("signals")
       yield* transact(Effect.forEach(Array.from({ length: COUNT }, (_, n) => n), (n) => Crashing.add(n, { n })))
       let crashes = 0
       for (;;) {

@@ -5,7 +5,9 @@ import * as path from "node:path"
 import { afterAll } from "vitest"
 
 export const temporaryFolder = (parent = os.tmpdir()): string => {
-  const folder = fs.mkdtempSync(path.join(parent, "effect-dgen-"))
-  afterAll(() => fs.rmSync(folder, { recursive: true, force: true }))
+  // On macOS the temporary folder is behind a symbolic link, and errors name the real path.
+  const folder = fs.mkdtempSync(path.join(fs.realpathSync.native(parent), "effect-dgen-"))
+  // Windows cannot delete a file until a killed process has released it.
+  afterAll(() => fs.rmSync(folder, { recursive: true, force: true, maxRetries: 10 }))
   return folder
 }

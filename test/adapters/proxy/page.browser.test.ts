@@ -39,8 +39,8 @@ describe("a definition in a browser", () => {
     const { code, modules } = await bundle(page)
     assert.deepStrictEqual(modules.filter(isNodeModule), [])
     assert.notMatch(code.replaceAll(/\/\*[\s\S]*?\*\/|\/\/.*$/gm, ""), /\bBuffer\.|\bprocess\.\w|\brequire\(/)
-    const libraryModules = modules.filter((id) => id.startsWith(path.join(root, "src")))
-      .map((id) => path.relative(path.join(root, "src"), id))
+    const libraryModules = modules.filter((id) => path.normalize(id).startsWith(path.join(root, "src")))
+      .map((id) => path.relative(path.join(root, "src"), id).replaceAll(path.sep, "/"))
     assert.includeMembers(libraryModules, ["Protocol.ts", "DgenProxy.ts"])
     const unexpected = libraryModules.filter((id) =>
       id !== "internal/base/runtime/effectInternals.ts" &&

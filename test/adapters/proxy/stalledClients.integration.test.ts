@@ -3,6 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { once } from "node:events"
 import { connect, type Socket } from "node:net"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { until } from "../../support/until.ts"
 import { startRooms } from "./roomsProcess.ts"
 
@@ -124,6 +125,7 @@ describe("shutting down with open streams", () => {
   for (const order of ["store first", "listener first", "merged"] as const) {
     it.live(`SIGTERM ends idle and stalled streams without the graceful timeout, with layers ${order}`, () =>
       Effect.gen(function*() {
+        skipUnless("signals")
         const { child, post, url } = yield* startRooms(order)
         yield* Effect.forEach(["/say/a/first/0", "/fill/large/20/1000000"], post)
         for (const client of ["HTTP", "RPC over HTTP", "WebSocket"] as const) {

@@ -9,6 +9,7 @@ import { Activity, WorkflowEngine } from "effect/workflow"
 import { spawn } from "node:child_process"
 import * as path from "node:path"
 import { ISOLATION_LEVELS, live } from "../../store/userTransaction/userClient.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { untilStopped } from "../../support/stoppedProcess.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { awaitSignal, Flow, signal, start, undoable, untilStatus } from "../../workflows/observe.ts"
@@ -276,6 +277,7 @@ describe("activitySql and faults", () => {
 
   test("a SQL step commits once when its process is killed between its statements and its commit", (schema) =>
     Effect.gen(function*() {
+      skipUnless("signals")
       yield* start()
       const child = yield* startChild(schema, "SIGKILL")
       yield* untilTrue(() => child.signalCode !== null)
@@ -285,6 +287,7 @@ describe("activitySql and faults", () => {
 
   test("a SQL step takes over from a stopped process that holds row locks, which then commits nothing", (schema) =>
     Effect.gen(function*() {
+      skipUnless("signals", "ps")
       yield* start()
       const child = yield* startChild(schema, "SIGSTOP")
       yield* untilRows(

@@ -6,6 +6,7 @@ import { type Backend, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { afterAll } from "vitest"
 import { bytes, commit, get, outcome, put, range, withDriver, write } from "../../support/driver.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until } from "../../support/until.ts"
 import { untilListening } from "./listening.ts"
@@ -259,6 +260,7 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
 
 it.live("transactWith leaves synchronous_commit off, and what a reader has seen of its commit survives a crash", () =>
   Effect.gen(function*() {
+    skipUnless("signals")
     const primary = yield* scopedServer(() => startServer(["bgwriter_lru_maxpages=0", "autovacuum=off"]))
     const provide = yield* tenantOn(freshSchema(), primary.url)
     const app = yield* sessionOn(primary.url)

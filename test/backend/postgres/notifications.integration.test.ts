@@ -14,6 +14,7 @@ import { partitionLockId } from "../../../src/internal/backend/postgres/partitio
 import { PartitionWatches, WatchRegistry } from "../../../src/internal/backend/postgres/watches.ts"
 import { between, bytes, commit, get, outcome, point, put, withDriver, write } from "../../support/driver.ts"
 import { withoutFallbackTimers, withoutListenerChecks, withoutTimersFrom } from "../../support/fallbackTimers.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { increment } from "./counter.ts"
 import { untilListening } from "./listening.ts"
@@ -137,6 +138,7 @@ describe("PostgreSQL notifications", () => {
 
   it.live("a watch fires for the last commit of a series whose writer is killed before it notifies", () =>
     Effect.gen(function*() {
+      skipUnless("signals")
       const schema = freshSchema()
       yield* withoutTimersFrom(10_000)
       const [reader] = yield* backends(1, schema)

@@ -1,13 +1,15 @@
 /** Runs the code blocks of `docs/operations/postgresql-procedures.md`, while an application uses the store. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, beforeEach, describe, it } from "@effect/vitest"
 import { ConfigProvider, Effect, Fiber, Layer, Logger, Schedule, type Scope } from "effect"
 import { type Backend, PostgresBackend, Tenant } from "effect-dgen"
 import { execFile, spawnSync } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
+import { pathToFileURL } from "node:url"
 import { promisify } from "node:util"
 import { Client } from "pg"
 import { markdownBlocks, read, root } from "../../docs/documents.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { Account, CONSEQUENCES, hostLayer, readLog } from "./chaos/workload.ts"
 import { isPgBouncerInstalled, startPgBouncer } from "./pgBouncer.ts"
@@ -22,6 +24,8 @@ import {
   startServer,
   startStandby
 } from "./throwawayServer.ts"
+
+beforeEach(() => skipUnless("bash"))
 
 const DOCUMENT = "docs/operations/postgresql-procedures.md"
 const TENANT = "shop"
@@ -100,7 +104,9 @@ const importBackend = Effect.fnUntraced(function*(name: string, code: string, en
   const file = path.join(root, ".data", `procedure-${process.pid}-${name}.ts`)
   fs.mkdirSync(path.dirname(file), { recursive: true })
   fs.writeFileSync(file, code)
-  const module = yield* Effect.promise(() => import(/* @vite-ignore */ file).finally(() => fs.rmSync(file)))
+  const module = yield* Effect.promise(() =>
+    import(/* @vite-ignore */ pathToFileURL(file).href).finally(() => fs.rmSync(file))
+  )
   const backend: Layer.Layer<Backend.Backend, unknown> = module.BackendLive
   return Layer.provide(backend, ConfigProvider.layer(ConfigProvider.fromEnv({ env })))
 })

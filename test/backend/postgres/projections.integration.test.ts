@@ -7,6 +7,7 @@ import { spawn } from "node:child_process"
 import * as path from "node:path"
 import { type Batch, caughtUp, emit, Feed, range, run, status, untilAttempts } from "../../server/projections/feed.ts"
 import { live, tenantLayer } from "../../store/userTransaction/userClient.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { untilStopped } from "../../support/stoppedProcess.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { createTables, insertEvents, sqlLayer } from "./projectedTable.ts"
@@ -154,6 +155,7 @@ describe("layerProjectionSql", () => {
 
   test("a SQL projection applies each event once when its process is killed inside a transaction", (schema) =>
     Effect.gen(function*() {
+      skipUnless("signals")
       yield* emit(range(0, 10))
       const child = yield* startChild(schema, "SIGKILL")
       yield* untilTrue(() => child.signalCode !== null)
@@ -164,6 +166,7 @@ describe("layerProjectionSql", () => {
 
   test("a SQL projection takes over from a stopped process that holds row locks, which then commits nothing", (schema) =>
     Effect.gen(function*() {
+      skipUnless("signals", "ps")
       yield* emit(range(0, 10))
       const child = yield* startChild(schema, "SIGSTOP")
       yield* untilRows(`SELECT FROM ${schema}_events_id_seq WHERE last_value = 6`)

@@ -1,10 +1,13 @@
 /** Runs the soak workload and its checks on one PostgreSQL server while the processes are repeatedly killed. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, beforeEach, describe, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"
 import { seed } from "../../support/seed.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { soak } from "../../system/soak/soak.ts"
 import { server } from "./support.ts"
+
+beforeEach(() => skipUnless("signals"))
 
 const MILLIS = 5_000
 

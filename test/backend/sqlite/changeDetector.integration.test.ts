@@ -7,6 +7,7 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { beforeEach, vi } from "vitest"
 import { bytes, commit, withDriver } from "../../support/driver.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until } from "../../support/until.ts"
 import { keyAt, withBackend } from "./support.ts"
@@ -72,7 +73,9 @@ const setups: Record<string, (filename: string) => void> = {
   "when the version file cannot be created": (filename) => fs.mkdirSync(`${filename}-version`)
 }
 
-describe.skipIf(process.platform !== "linux")("SqliteBackend change detection between processes", () => {
+describe("SqliteBackend change detection between processes", () => {
+  beforeEach(() => skipUnless("Linux"))
+
   for (const [name, prepare] of Object.entries(setups)) {
     it.live(`file system events alone report an external commit ${name}`, () =>
       Effect.gen(function*() {

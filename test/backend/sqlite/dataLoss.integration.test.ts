@@ -1,5 +1,5 @@
 /** A SQLite file that lost its latest commits is rejected. A file that lost nothing is never rejected. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, beforeEach, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import type { BackendError } from "effect-dgen"
 import { type ChildProcess, execFileSync, fork } from "node:child_process"
@@ -12,6 +12,7 @@ import { vi } from "vitest"
 import { SqliteFile } from "../../../src/internal/backend/sqlite/database.ts"
 import { VersionFile } from "../../../src/internal/backend/sqlite/versionFile.ts"
 import { outcome } from "../../support/driver.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { countKeyPrefix, withBackend, writeKeys } from "./support.ts"
 
@@ -126,6 +127,7 @@ describe("SqliteBackend with a damaged WAL", () => {
 
   it.live("deleting the WAL of an open database fails further opens and commits, but loses no acknowledged commit", () =>
     Effect.gen(function*() {
+      skipUnless("removal of open files")
       const filename = makeDatabasePath("open")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
@@ -261,10 +263,11 @@ describe("SqliteBackend with an intact database", () => {
     }
   }
   for (const [name, make] of Object.entries(irregularFiles)) {
-    it.live.skipIf(process.platform === "win32")(
+    it.live(
       `a database whose version file is ${name} opens and commits without writing to another file`,
       () =>
         Effect.gen(function*() {
+          skipUnless("mkfifo", "symbolic links")
           const filename = makeDatabasePath(`version is ${name}`)
           make(`${filename}-version`)
           yield* withBackend(filename, (backend) => writeKeys(backend, 0, 3))
@@ -278,6 +281,7 @@ describe("SqliteBackend with an intact database", () => {
 
   it.live("commits succeed after the version file is deleted, and data loss is detected again after reopening", () =>
     Effect.gen(function*() {
+      skipUnless("removal of open files")
       const filename = makeDatabasePath("deleted")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
@@ -318,7 +322,9 @@ describe("SqliteBackend with an unwritable version file", () => {
     }))
 })
 
-describe.skipIf(process.platform !== "linux")("SqliteBackend file descriptors and permissions", () => {
+describe("SqliteBackend file descriptors and permissions", () => {
+  beforeEach(() => skipUnless("Linux"))
+
   const descriptorTarget = (fd: string): string | undefined => {
     try {
       return fs.readlinkSync(`/proc/self/fd/${fd}`, "utf8")
@@ -354,6 +360,7 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend file descriptors an
 
   it.live("the version file has the same owner, group and mode as the database", () =>
     Effect.gen(function*() {
+      skipUnless("POSIX users and permissions")
       const filename = makeDatabasePath("modes")
       yield* withBackend(filename, (backend) => writeKeys(backend, 0, 1))
       fs.rmSync(`${filename}-version`)

@@ -1,5 +1,5 @@
 /** A full disk or a damaged file causes typed errors and never a wrong value. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, beforeEach, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Schema } from "effect"
 import { BackendError, DgenServer, SqliteBackend, Tenant } from "effect-dgen"
 import { execFileSync } from "node:child_process"
@@ -7,6 +7,7 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { afterAll } from "vitest"
 import { get, outcome, put, range, withDriver, write } from "../../support/driver.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { countKeyPrefix, keyAt, valueAt, withBackend } from "./support.ts"
 
@@ -133,7 +134,9 @@ describe("SqliteBackend on a full disk", () => {
   )
 })
 
-describe.skipIf(process.platform === "win32")("SqliteBackend with a file size limit", () => {
+describe("SqliteBackend with a file size limit", () => {
+  beforeEach(() => skipUnless("sh"))
+
   it.live("commits fail at the file size limit, and the next process finds exactly the successful commits", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("limited")

@@ -9,6 +9,7 @@ import { vi } from "vitest"
 import { FORMAT_VERSION } from "../../../src/internal/backend/shared/format.ts"
 import { SqliteFile } from "../../../src/internal/backend/sqlite/database.ts"
 import { commit, get, outcome, point, put, withDriver, write } from "../../support/driver.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until } from "../../support/until.ts"
 import { run } from "../../tools/cli/run.ts"
@@ -69,6 +70,7 @@ describe("SqliteBackend errors", () => {
 
   it.effect("SqliteBackend rejects a filename that is too long or is a symbolic link loop", () =>
     Effect.gen(function*() {
+      skipUnless("symbolic links")
       const { dir } = makeDatabasePath("names")
       const loop = path.join(dir, "loop.db")
       fs.symlinkSync(loop, loop)
@@ -79,6 +81,7 @@ describe("SqliteBackend errors", () => {
 
   it.effect("SqliteBackend rejects a device or a pipe without blocking on it", () =>
     Effect.gen(function*() {
+      skipUnless("mkfifo")
       const { dir } = makeDatabasePath("pipe")
       const pipe = path.join(dir, "pipe.db")
       execFileSync("mkfifo", [pipe])
@@ -198,6 +201,7 @@ describe("SqliteBackend errors", () => {
 
   it.effect("SqliteBackend rejects a database without write permission", () =>
     Effect.gen(function*() {
+      skipUnless("POSIX users and permissions")
       const { dir, filename } = makeDatabasePath("readonly")
       yield* withBackend(filename, (backend) => write(backend, put("a", "1")))
       fs.chmodSync(folder, 0o755)
@@ -219,6 +223,7 @@ describe("SqliteBackend errors", () => {
 
   it.effect("SqliteBackend fails to create a database in a directory without write permission", () =>
     Effect.gen(function*() {
+      skipUnless("POSIX users and permissions")
       const { dir, filename } = makeDatabasePath("readonly folder")
       fs.chmodSync(folder, 0o755)
       fs.chmodSync(dir, 0o555)

@@ -15,6 +15,7 @@ import { between, bytes, clear, commit, get, outcome, point, put, range, text } 
 import { withDriver, write } from "../../support/driver.ts"
 import { freezeTime } from "../../support/frozenTime.ts"
 import { seed } from "../../support/seed.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { SLOW } from "../../support/tier.ts"
 
@@ -149,25 +150,24 @@ describe("SqliteBackend transactions during external commits", () => {
     assert.deepStrictEqual(seen.map(([, value]) => value), ["theirs", "mine"])
   })
 
-  if (process.platform === "linux") {
-    twoProcesses("a reader does not wait for the sync of commits whose keys it did not read", function*(local, other) {
-      const syncs: Array<(failure: null) => void> = []
-      const spy = vi.spyOn(SqliteFile.prototype, "sync").mockImplementation((done) => void syncs.push(done))
-      yield* Effect.addFinalizer(() =>
-        Effect.sync(() => {
-          spy.mockRestore()
-          for (const done of syncs) done(null)
-        })
-      )
-      yield* start(write(other, put("b", "2")))
-      yield* start(write(local, put("c", "2")))
-      const isImmediate = (key: string) =>
-        Effect.map(start(read(local, key)), (fiber) => fiber.pollUnsafe() !== undefined)
-      assert.isTrue(yield* isImmediate("a"))
-      while (syncs.length < 2) yield* nextLoopIteration
-      assert.deepStrictEqual(yield* Effect.forEach(["a", "b", "c"], isImmediate), [true, false, false])
-    })
-  }
+  twoProcesses("a reader does not wait for the sync of commits whose keys it did not read", function*(local, other) {
+    skipUnless("Linux")
+    const syncs: Array<(failure: null) => void> = []
+    const spy = vi.spyOn(SqliteFile.prototype, "sync").mockImplementation((done) => void syncs.push(done))
+    yield* Effect.addFinalizer(() =>
+      Effect.sync(() => {
+        spy.mockRestore()
+        for (const done of syncs) done(null)
+      })
+    )
+    yield* start(write(other, put("b", "2")))
+    yield* start(write(local, put("c", "2")))
+    const isImmediate = (key: string) =>
+      Effect.map(start(read(local, key)), (fiber) => fiber.pollUnsafe() !== undefined)
+    assert.isTrue(yield* isImmediate("a"))
+    while (syncs.length < 2) yield* nextLoopIteration
+    assert.deepStrictEqual(yield* Effect.forEach(["a", "b", "c"], isImmediate), [true, false, false])
+  })
 
   it.live(
     `random transactions of three processes are strictly serializable (seed ${seed})`,

@@ -2,7 +2,7 @@
  * Database files that are deleted, replaced or truncated while a process has them open. Later commits would be lost, so
  * the process must not acknowledge any.
  */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, beforeEach, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Logger, Schema } from "effect"
 import { BackendError, DgenServer, SqliteBackend, Tenant } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
@@ -13,6 +13,7 @@ import { vi } from "vitest"
 import { SqliteFile } from "../../../src/internal/backend/sqlite/database.ts"
 import { DirectoryStat, SETTLE_MILLIS } from "../../../src/internal/backend/sqlite/directoryStat.ts"
 import { bytes, commit, get, outcome, put, withDriver, write } from "../../support/driver.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import type { CommitReport } from "./fileIdentityChild.ts"
 import { countKeyPrefix, withBackend, writeKeys } from "./support.ts"
@@ -123,7 +124,9 @@ const counter = Counter.behaviour({
   handlers: { Add: (_, count) => DgenServer.reply(count + 1, count + 1) }
 })
 
-describe.skipIf(process.platform === "win32")("SqliteBackend with files that change while they are open", () => {
+describe("SqliteBackend with files that change while they are open", () => {
+  beforeEach(() => skipUnless("removal of open files"))
+
   for (const [name, { preservesCommits, pattern, tamper }] of Object.entries(tamperings)) {
     it.live(`after ${name}, every commit fails immediately and reads fail soon`, () =>
       Effect.gen(function*() {
@@ -207,6 +210,7 @@ describe.skipIf(process.platform === "win32")("SqliteBackend with files that cha
 
   it.live("a process keeps committing after it loses permission to access the database's directory", () =>
     Effect.gen(function*() {
+      skipUnless("POSIX users and permissions")
       const filename = makeDatabasePath("permissions")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
@@ -265,9 +269,11 @@ describe.skipIf(process.platform === "win32")("SqliteBackend with files that cha
     }))
 })
 
-describe.skipIf(process.platform === "win32")(
+describe(
   "file identity checks in a directory that has not changed recently",
   () => {
+    beforeEach(() => skipUnless("removal of open files"))
+
     /** Repeats the identity check until it relies on the directory's timestamp. Returns whether that happened. */
     const settleDirectory = (file: SqliteFile): boolean => {
       const spy = vi.spyOn(DirectoryStat.prototype, "isUnchanged")

@@ -1,5 +1,5 @@
 /** A process that waits for SQLite's write lock is woken when the lock is released, and does not starve. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, beforeEach, describe, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import * as path from "node:path"
 import { vi } from "vitest"
@@ -8,6 +8,7 @@ import { CLAIM_AFTER_MILLIS, CLAIM_MILLIS, LockQueue } from "../../../src/intern
 import { NO_CLAIM } from "../../../src/internal/backend/sqlite/versionFile.ts"
 import { put, write } from "../../support/driver.ts"
 import { freezeTime } from "../../support/frozenTime.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { readFromFile, withBackend } from "./support.ts"
 
@@ -53,7 +54,9 @@ const lockTest = (
       })))
   })
 
-describe.skipIf(process.platform !== "linux")("SQLite's write lock", () => {
+describe("SQLite's write lock", () => {
+  beforeEach(() => skipUnless("Linux"))
+
   lockTest("a commit takes a released write lock without waiting for a timer", function*({ other, startWrite }) {
     other.execute("BEGIN IMMEDIATE")
     const writer = yield* startWrite

@@ -11,6 +11,7 @@ import * as path from "node:path"
 import { fileURLToPath } from "node:url"
 import { Worker } from "node:worker_threads"
 import { get, put, withDriver, write } from "../../support/driver.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { countKeyPrefix, withBackend, writeKeys } from "./support.ts"
 
@@ -31,7 +32,7 @@ const copyLibrary = (): string => {
   const copy = path.join(folder, "copy")
   fs.cpSync(path.join(root, "src"), path.join(copy, "src"), { recursive: true })
   fs.copyFileSync(path.join(root, "package.json"), path.join(copy, "package.json"))
-  fs.symlinkSync(path.join(root, "node_modules"), path.join(copy, "node_modules"))
+  fs.symlinkSync(path.join(root, "node_modules"), path.join(copy, "node_modules"), "junction")
   return copy
 }
 
@@ -55,6 +56,7 @@ describe("SqliteBackend with a database that is open twice in one process", () =
   for (const method of OPEN_METHODS) {
     it.live(`a killed process loses no acknowledged commit after it opened its database a second time through ${method}`, () =>
       Effect.gen(function*() {
+        if (method === "a symbolic link") skipUnless("symbolic links")
         const filename = path.join(folder, `${method}.db`)
         const child = fork(path.join(import.meta.dirname, "multipleOpensChild.ts"), [filename, method, copy])
         yield* awaitMessage(child, "open")
@@ -77,6 +79,7 @@ describe("SqliteBackend with a database that is open twice in one process", () =
 
   it.live("layers that open one database under different names see each other's writes immediately", () =>
     Effect.gen(function*() {
+      skipUnless("symbolic links")
       const filename = path.join(folder, "names.db")
       const [soft, early, hard] = ["soft", "early", "hard"].map((name) => `${filename}.${name}`) as [
         string,

@@ -1,5 +1,5 @@
 /** On a fast disk, syncs run on the calling thread. A single writer has the same guarantees as other writers. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, beforeEach, describe, it } from "@effect/vitest"
 import { Effect, Fiber, type Scope } from "effect"
 import type { Backend } from "effect-dgen"
 import nodeFs from "node:fs"
@@ -10,6 +10,7 @@ import { vi } from "vitest"
 import { SqliteFile } from "../../../src/internal/backend/sqlite/database.ts"
 import { between, bytes, commit, get, outcome, point, put, withDriver, write } from "../../support/driver.ts"
 import { freezeTime } from "../../support/frozenTime.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { commitUnsynced, keyAt, readFromFile, withBackend, writeKeys } from "./support.ts"
 
@@ -77,7 +78,9 @@ const clearLargeRange = (backend: SingleWriterFixture["backend"]) =>
     write(backend, { op: "clearRange", ...between("k", "l") })
   )
 
-describe.skipIf(process.platform !== "linux")("SqliteBackend with a single writer", () => {
+describe("SqliteBackend with a single writer", () => {
+  beforeEach(() => skipUnless("Linux"))
+
   singleWriterTest(
     "a single writer's commit is acknowledged only after its writes are synced",
     function*({ change, filename }) {

@@ -1,5 +1,5 @@
 /** A commit is acknowledged only after the WAL is synced. The sync runs on another thread. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, beforeEach, describe, it } from "@effect/vitest"
 import { Context, Effect, Exit, Fiber, Layer, Scope } from "effect"
 import { Backend, SqliteBackend } from "effect-dgen"
 import nodeFs, * as fs from "node:fs"
@@ -9,6 +9,7 @@ import { crc32 } from "node:zlib"
 import { vi } from "vitest"
 import { Checkpointer } from "../../../src/internal/backend/sqlite/checkpointer.ts"
 import { commit, get, outcome, put, withDriver, write } from "../../support/driver.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { commitUnsynced, readFromFile, withBackend, writeKeys } from "./support.ts"
@@ -82,7 +83,9 @@ class PausedSyncs {
 const read = (backend: Service, key: string) =>
   withDriver(backend, (driver) => Effect.tap(get(driver, key), () => commit(driver, [])))
 
-describe.skipIf(process.platform !== "linux")("SqliteBackend WAL syncs", () => {
+describe("SqliteBackend WAL syncs", () => {
+  beforeEach(() => skipUnless("Linux"))
+
   it.live("a commit waits for the sync that covers it, while later commits are written", () =>
     Effect.gen(function*() {
       const filename = databasePath("covered")
@@ -238,7 +241,9 @@ describe("SqliteBackend without a checkpointer thread", () => {
     }))
 })
 
-describe.skipIf(process.platform !== "linux")("a WAL that is truncated during a sync", () => {
+describe("a WAL that is truncated during a sync", () => {
+  beforeEach(() => skipUnless("Linux"))
+
   const truncateDuringSync = (
     name: string,
     commitsBefore: number,

@@ -17,6 +17,7 @@ import { Order } from "../../../examples/tickets/order.ts"
 import { SEATS, Show, show } from "../../../examples/tickets/show.ts"
 import { temporaryDatabase } from "../../backend/postgres/sharedServer.ts"
 import { seed } from "../../support/seed.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { browse, browserTest, newPage, useBrowser } from "../../tools/dashboard/browser.ts"
 import { root } from "../documents.ts"
@@ -107,6 +108,7 @@ const buy = Effect.fnUntraced(function*(example: Example, buyer: number, freeBlo
 })
 
 const sellOut = Effect.fnUntraced(function*(store: string, count: number) {
+  skipUnless("signals")
   const example = yield* startExample(store, count, "12 seconds")
   // The buyers share the live map of the first one.
   const { shows } = yield* connect(example, "buyer0")

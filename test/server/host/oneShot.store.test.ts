@@ -5,6 +5,7 @@ import { Effect } from "effect"
 import { DgenWorkflow, Tenant } from "effect-dgen"
 import { execFile } from "node:child_process"
 import * as path from "node:path"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { Emails, Order, Shipping, tenant } from "../../system/shortRuns/shop.ts"
 import { backendOf } from "./shared.ts"
@@ -37,6 +38,7 @@ storeSuite((name, _, { location, root }) => {
 
   it.live(`${name}: one process per request and a cron entry run all work, and a job whose process was killed`, () =>
     Effect.gen(function*() {
+      skipUnless("signals")
       yield* Tenant.transact(Emails.add("first", "ada"))
       assert.deepStrictEqual(yield* run("killed"), ["SIGKILL"])
       assert.strictEqual(yield* Tenant.transact(Emails.getState("first")), "running")

@@ -1,6 +1,6 @@
 // @module-tag slow
 /** Tests hosts in separate processes that shut down, are killed, or are suspended for longer than any lease. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, beforeEach, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Logger, Schedule } from "effect"
 import { Tenant, Transaction, Tuple } from "effect-dgen"
 import { fork } from "node:child_process"
@@ -8,10 +8,13 @@ import { once } from "node:events"
 import * as path from "node:path"
 import { libraryPrefix } from "../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { check, makeObservations, readFinalState, send, setTick, tenant } from "../../system/simulation/hosting.ts"
 import { rowsUnder } from "../support.ts"
 import { backendOf, Probe } from "./shared.ts"
+
+beforeEach(() => skipUnless("signals"))
 
 const KILLS = 6
 

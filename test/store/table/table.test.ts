@@ -3,6 +3,7 @@ import { Effect, Layer, Schema } from "effect"
 import { MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import * as fs from "node:fs"
 import * as path from "node:path"
+import { pathToFileURL } from "node:url"
 import type { Page } from "../../../src/internal/base/encoding/page.ts"
 import * as Key from "../../../src/internal/store/table/key.ts"
 import * as Table from "../../../src/internal/store/table/table.ts"
@@ -101,7 +102,7 @@ describe("typed tables", () => {
     )
     assert.isAbove(declarations.length, 10)
     return Promise.all(declarations.map(async ({ file, name }) => {
-      const table = (await import(path.join(src, file)))[name]
+      const table = (await import(/* @vite-ignore */ pathToFileURL(path.join(src, file)).href))[name]
       assert.isTrue(TABLES.includes(table), `Export ${name} from ${file}, and add that module to check/catalog.ts`)
     }))
   })

@@ -2,7 +2,7 @@
  * Records calls, priority calls, transactions, state reads and subscriptions from real processes while hosts and guests are killed and suspended, and checks
  * that the history of every server is linearizable. A killed host restarts in a new version. `SEED` repeats the random choices of a run, but not its timing.
  */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, beforeEach, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Random } from "effect"
 import { Backend, Tenant } from "effect-dgen"
 import { randomUUID } from "node:crypto"
@@ -11,6 +11,7 @@ import { onFoundationDb } from "../../backend/foundationdb/support.ts"
 import { temporaryDatabase } from "../../backend/postgres/sharedServer.ts"
 import { backendOf } from "../../server/host/shared.ts"
 import { seed } from "../../support/seed.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { findViolations } from "./checker.ts"
@@ -26,6 +27,8 @@ import {
   type Version
 } from "./lists.ts"
 import { type Child, type History, makeHistory, type Recorded, runCaller, startChild } from "./recorder.ts"
+
+beforeEach(() => skipUnless("signals"))
 
 const HOSTS = 3
 const CALLERS = 16

@@ -1,12 +1,15 @@
 /**
  * Repeatedly kills processes that share one SQLite file. This test runs for seconds; `npm run soak` runs for longer.
  */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, beforeEach, describe, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"
 import * as path from "node:path"
 import { seed } from "../../support/seed.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { soak } from "./soak.ts"
+
+beforeEach(() => skipUnless("signals"))
 
 const folder = temporaryFolder()
 

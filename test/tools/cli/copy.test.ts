@@ -19,6 +19,7 @@ import * as ProgressBar from "../../../src/internal/tools/cli/progress.ts"
 import { forEachBatch } from "../../../src/internal/tools/cli/tenantScan.ts"
 import { Ledger, ledger, ledgerActions } from "../../server/ledger.ts"
 import { withDriver } from "../../support/driver.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { SLOW } from "../../support/tier.ts"
 
@@ -292,6 +293,7 @@ describe("the effect-dgen executable", () => {
     "a copy between SQLite files that is killed midway completes when it is run again",
     () =>
       Effect.gen(function*() {
+        skipUnless("signals")
         const [source, target] = [path.join(folder, "source.db"), path.join(folder, "target.db")]
         const behaviour = Note.behaviour({
           init: Effect.succeed({ text: "saved" }),

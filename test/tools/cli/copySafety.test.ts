@@ -7,6 +7,7 @@ import * as path from "node:path"
 import { Readable } from "node:stream"
 import { runTo } from "../../../src/internal/tools/cli/command.ts"
 import { copy, type CopyProgress } from "../../../src/internal/tools/cli/copy.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 
 const folder = temporaryFolder()
@@ -61,6 +62,7 @@ const defaultOptions = { restart: false as const, progress: () => Effect.void }
 describe("effect-dgen copy", () => {
   it.live("copy rejects an overlapping source and target, whichever path names the store", () =>
     Effect.gen(function*() {
+      skipUnless("symbolic links")
       const store = yield* storeWith("app/old", "app/other")
       const before = yield* store.contents
       const [symlink, hardLink] = [path.join(folder, "symlink.db"), path.join(folder, "hard.db")]

@@ -4,6 +4,7 @@ import { Effect, Layer, Logger } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import { type ChildProcess, spawn } from "node:child_process"
 import * as path from "node:path"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { SLOW } from "../../support/tier.ts"
 import { cast, httpRequest, signIn } from "../dashboard/support.ts"
@@ -47,6 +48,7 @@ const storeArgs = ["--store", `sqlite:${filename}`, "--tenant", "shop"]
 describe("effect-dgen dashboard", () => {
   it.live("the dashboard command serves a tenant on loopback, requires the printed token and exits on SIGINT", () =>
     Effect.gen(function*() {
+      skipUnless("signals")
       yield* Effect.provide(cast("Add", "one"), store)
       const dashboard = yield* startDashboard(...storeArgs, "--read-only")
       const url = dashboard.out().trim()

@@ -3,6 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect } from "effect"
 import * as fs from "node:fs"
 import * as path from "node:path"
+import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { run } from "./run.ts"
 
@@ -26,10 +27,11 @@ it.live("init refuses a folder that has only a hidden file, and writes nothing",
     assert.deepStrictEqual(fs.readdirSync(path.join(root, "used")), [".env"])
   }))
 
-it.live.skipIf(process.platform === "win32")(
+it.live(
   "init reports an empty folder that it cannot write to",
   () =>
     Effect.gen(function*() {
+      skipUnless("POSIX users and permissions")
       fs.chmodSync(root, 0o755)
       fs.mkdirSync(path.join(root, "locked"), { mode: 0o555 })
       // Permissions do not apply to root.

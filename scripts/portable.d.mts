@@ -1,0 +1,1 @@
+export declare const readText: (file: string | URL, encoding?: BufferEncoding) => string
