@@ -2,9 +2,10 @@
 // The report lists every export and every type that is reachable from one, without comments or file names, so it changes
 // only when a public type does. docs/decisions/0004-dependencies.md explains why this is not API Extractor.
 import { spawnSync } from "node:child_process"
-import { existsSync, readFileSync, writeFileSync } from "node:fs"
+import { existsSync, writeFileSync } from "node:fs"
 import { resolve, sep } from "node:path"
 import ts from "typescript-6"
+import { readText } from "./portable.mjs"
 
 const REPORT = "docs/api-report.md"
 const ENTRY_POINTS = {
@@ -112,7 +113,7 @@ const report = [
 
 if (!process.argv.includes("--check")) {
   writeFileSync(REPORT, report)
-} else if (!existsSync(REPORT) || readFileSync(REPORT, "utf8") !== report) {
+} else if (!existsSync(REPORT) || readText(REPORT) !== report) {
   spawnSync("git", ["--no-pager", "diff", "--no-index", "--", REPORT, "-"], {
     input: report,
     stdio: ["pipe", "inherit", "inherit"]

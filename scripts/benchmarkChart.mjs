@@ -2,7 +2,8 @@
 //
 //   node scripts/benchmarkChart.mjs           writes docs/images/benchmark.svg
 //   node scripts/benchmarkChart.mjs --check   fails if that file is out of date
-import { readFileSync, writeFileSync } from "node:fs"
+import { writeFileSync } from "node:fs"
+import { readText } from "./portable.mjs"
 
 const SOURCE = new URL("../docs/reference/benchmarks.md", import.meta.url)
 const TARGET = new URL("../docs/images/benchmark.svg", import.meta.url)
@@ -13,7 +14,7 @@ const PANEL_WIDTH = LABEL_WIDTH + BAR_WIDTH + 64
 const ROW_HEIGHT = 24
 const MARGIN = 16
 
-const tables = readFileSync(SOURCE, "utf8").match(/^(?:\|.*\n)+/gm)
+const tables = readText(SOURCE).match(/^(?:\|.*\n)+/gm)
   .map((table) => table.trim().split("\n").map((line) => line.split("|").slice(1).map((cell) => cell.trim())))
 
 /** Returns a function that reads a cell of the first table whose header begins with a match of `title`. */
@@ -117,7 +118,7 @@ ${
 `
 
 if (!process.argv.includes("--check")) writeFileSync(TARGET, svg)
-else if (readFileSync(TARGET, "utf8") !== svg) {
+else if (readText(TARGET) !== svg) {
   console.error(
     "docs/images/benchmark.svg does not match docs/reference/benchmarks.md. Run node scripts/benchmarkChart.mjs."
   )

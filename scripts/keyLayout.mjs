@@ -2,8 +2,9 @@
 //
 //   node scripts/keyLayout.mjs          updates the document
 //   node scripts/keyLayout.mjs --check  fails if the document is out of date
-import { readFileSync, writeFileSync } from "node:fs"
+import { writeFileSync } from "node:fs"
 import { TABLES } from "../src/internal/tools/admin/check/catalog.ts"
+import { readText } from "./portable.mjs"
 
 const DOCUMENT = "docs/internals/key-layout.md"
 const MARKER = "<!-- npm run layout writes the rest of this document. -->"
@@ -30,7 +31,7 @@ const sections = [...Map.groupBy(TABLES, ({ space }) => formatSpace(space))]
     ].join("\n")
   )
 
-const current = readFileSync(DOCUMENT, "utf8")
+const current = readText(DOCUMENT)
 const text = `${current.split(MARKER)[0]}${MARKER}\n\n${sections.join("\n\n")}\n`
 if (!process.argv.includes("--check")) writeFileSync(DOCUMENT, text)
 else if (text !== current) {

@@ -13,6 +13,7 @@
 import { spawnSync } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
+import { readText } from "../../scripts/portable.mjs"
 
 const root = path.join(import.meta.dirname, "../..")
 const PAGE = path.join(root, "docs/reference/benchmarks.md")
@@ -25,7 +26,7 @@ const node = (...args: Array<string>) =>
 
 const pattern = new RegExp(process.argv[2] ?? "")
 
-for (const [, block, command] of fs.readFileSync(PAGE, "utf8").matchAll(SECTION)) {
+for (const [, block, command] of readText(PAGE).matchAll(SECTION)) {
   if (!pattern.test(command!)) continue
   const startedAt = performance.now()
   const { status, stdout } = node("bench/main.mjs", ...command!.split(" "))
@@ -37,7 +38,7 @@ for (const [, block, command] of fs.readFileSync(PAGE, "utf8").matchAll(SECTION)
     continue
   }
   const renew = (section: string, start: string) => start === block ? [block, ...tables].join("\n") : section
-  fs.writeFileSync(PAGE, fs.readFileSync(PAGE, "utf8").replace(SECTION, renew))
+  fs.writeFileSync(PAGE, readText(PAGE).replace(SECTION, renew))
 }
 
 if (node("scripts/benchmarkChart.mjs").status !== 0) process.exitCode = 1

@@ -1,7 +1,7 @@
 // The folders and addresses of the site.
-import { readFileSync } from "node:fs"
 import { dirname, join } from "node:path"
 import { fileURLToPath } from "node:url"
+import { readText } from "../../scripts/portable.mjs"
 
 export const siteFolder = dirname(fileURLToPath(import.meta.url))
 export const root = dirname(siteFolder)
@@ -9,7 +9,7 @@ export const root = dirname(siteFolder)
 export const pagesFolder = join(siteFolder, ".data", "pages")
 export const outputFolder = join(siteFolder, "dist")
 
-export const read = (file) => readFileSync(join(root, file), "utf8")
+export const read = (file) => readText(join(root, file))
 
 export const manifest = JSON.parse(read("package.json"))
 export const repositoryUrl = manifest.repository.url.replace(/^git\+|\.git$/g, "")

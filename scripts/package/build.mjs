@@ -1,12 +1,13 @@
 // Builds the JavaScript of the package into dist; tsc writes only the declarations. The result has one file for each set
 // of entry points that share code, because Node's time to import grows with the number of files.
 // docs/decisions/0004-dependencies.md explains the choices.
-import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs"
+import { mkdirSync, readdirSync, rmSync, writeFileSync } from "node:fs"
 import { join, posix } from "node:path"
 import { build } from "rolldown"
 import { build as buildDashboard } from "../dashboard.mjs"
+import { readText } from "../portable.mjs"
 
-const { bin, exports } = JSON.parse(readFileSync("package.json", "utf8"))
+const { bin, exports } = JSON.parse(readText("package.json"))
 const toModule = (file) => file.replace(/^\.\/dist\/|\.js$/g, "")
 const exported = Object.values(exports).flatMap((target) => target.default ?? []).map(toModule)
 
@@ -14,7 +15,7 @@ const exported = Object.values(exports).flatMap((target) => target.default ?? []
 // bundler could remove nothing.
 const NAMESPACE = /^export \* as (\w+) from "(.+)\.ts"$/gm
 const barrels = new Map(
-  exported.map((module) => [module, [...readFileSync(`src/${module}.ts`, "utf8").matchAll(NAMESPACE)]])
+  exported.map((module) => [module, [...readText(`src/${module}.ts`).matchAll(NAMESPACE)]])
     .filter(([, namespaces]) => namespaces.length > 0)
 )
 const entryPoints = [...exported, ...Object.values(bin).map(toModule)].flatMap((module) =>
@@ -43,7 +44,7 @@ const embedDashboard = {
     filter: { id: /dashboard[\\/]builtFiles\.ts$/ },
     handler: async () => {
       const folder = await buildDashboard()
-      const files = readdirSync(folder).map((name) => [name, readFileSync(join(folder, name), "utf8")])
+      const files = readdirSync(folder).map((name) => [name, readText(join(folder, name))])
       return `export const readBuiltFile = (name) => (${JSON.stringify(Object.fromEntries(files))})[name]`
     }
   }

@@ -1,7 +1,8 @@
 // Checks that the installed package has what a user needs and nothing else, and that its documents have no broken link.
-import { existsSync, globSync, readFileSync, statSync } from "node:fs"
+import { existsSync, globSync, statSync } from "node:fs"
 import { join, posix } from "node:path"
 import { anchorLinks, headingAnchors } from "../../test/docs/anchors.ts"
+import { readText } from "../portable.mjs"
 
 const ALLOWED = [
   /^(?:package\.json|LICENSE|(?:README|AGENTS|CHANGELOG)\.md)$/,
@@ -17,14 +18,14 @@ const MAX_BYTES = 5_800_000
 
 /** Returns the broken links of a document. A link to the release on GitHub must lead to a file of this checkout. */
 const brokenLinks = (folder, document) => {
-  const text = readFileSync(join(folder, document), "utf8")
+  const text = readText(join(folder, document))
   const locate = (target) => target === "" ? join(folder, document) : join(folder, posix.dirname(document), target)
   const missingFiles = Array.from(text.matchAll(/\]\(([^)#\s]+)/g), ([, link]) => link).filter((link) => {
     const inRepository = /\/effect-dgen\/(?:blob|raw)\/v[^/]+\/(.+)/.exec(link)?.[1]
     return inRepository === undefined ? !/^[a-z]+:/.test(link) && !existsSync(locate(link)) : !existsSync(inRepository)
   })
   const missingAnchors = anchorLinks(text).filter(({ anchor, target }) =>
-    existsSync(locate(target)) && !headingAnchors(readFileSync(locate(target), "utf8")).includes(anchor)
+    existsSync(locate(target)) && !headingAnchors(readText(locate(target))).includes(anchor)
   )
   return [...missingFiles, ...missingAnchors.map(({ anchor, target }) => `${target}#${anchor}`)]
 }

@@ -4,10 +4,11 @@
 //
 //   node scripts/package/links.mjs             before packing
 //   node scripts/package/links.mjs --restore   after packing
-import { globSync, readFileSync, renameSync, writeFileSync } from "node:fs"
+import { globSync, renameSync, writeFileSync } from "node:fs"
 import { posix } from "node:path"
+import { readText } from "../portable.mjs"
 
-const { files, repository, version } = JSON.parse(readFileSync("package.json", "utf8"))
+const { files, repository, version } = JSON.parse(readText("package.json"))
 
 /** A pattern of `files` can name a folder. */
 const find = (patterns) =>
@@ -33,7 +34,7 @@ const toPath = (link, document) => {
 const convert = process.argv.includes("--restore") ? toPath : toUrl
 
 for (const document of packed.filter((file) => /\.(?:md|txt)$/.test(file))) {
-  const text = readFileSync(document, "utf8")
+  const text = readText(document)
   const converted = text.replace(
     /^ *```[\s\S]*?^ *```|`[^`\n]*`|(?<=\]\()([^)#\s]+)/gm,
     (match, link) => link === undefined ? match : convert(link, document)

@@ -1,6 +1,7 @@
 /** Extracts fenced code blocks from docstrings and Markdown files, and turns their `// =>` comments into assertions. */
 import * as fs from "node:fs"
 import * as path from "node:path"
+import { readText } from "../../scripts/portable.mjs"
 
 export const root = path.dirname(path.dirname(import.meta.dirname))
 
@@ -28,7 +29,7 @@ export const markdown = [
   ...["docs", "src", "test"].flatMap((folder) => filesUnder(folder, ".md"))
 ]
 
-export const read = (file: string): string => fs.readFileSync(path.join(root, file), "utf8")
+export const read = (file: string): string => readText(path.join(root, file))
 
 /** Returns the fenced blocks in `text`, which starts at line number `line` of `file`. */
 const parseBlocks = (file: string, text: string, line = 1): ReadonlyArray<Block> =>

@@ -4,7 +4,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { type DateTime, Effect, Fiber, Layer, Logger, Result, Schema } from "effect"
 import { Admin, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { DurableDeferred } from "effect/workflow"
-import * as fs from "node:fs"
+import { readText } from "../../../scripts/portable.mjs"
 import { VIEW_NAMES } from "../../../src/internal/backend/postgres/views.ts"
 import { buildTuple } from "../../base/encoding/tuple/arbitrary.ts"
 import { hex } from "../../base/encoding/tuple/support.ts"
@@ -122,7 +122,7 @@ const assertView = Effect.fnUntraced(function*(view: string, expected: ReadonlyA
   )
 })
 
-const QUERIES = /```sql\n(.*?)```/s.exec(fs.readFileSync("docs/operations/sql-views.md", "utf8"))![1]!.split("\n\n")
+const QUERIES = /```sql\n(.*?)```/s.exec(readText("docs/operations/sql-views.md"))![1]!.split("\n\n")
 
 describe("the SQL views", () => {
   test("the view tenants shows each tenant under the name that the CLI lists", () =>
@@ -317,7 +317,7 @@ describe("the SQL views", () => {
 
   test("the documented statements rebuild the indexes while a process commits", () =>
     Effect.gen(function*() {
-      const statements = fs.readFileSync("docs/operations/postgresql.md", "utf8").match(/^REINDEX .*/gm)!
+      const statements = readText("docs/operations/postgresql.md").match(/^REINDEX .*/gm)!
       const increment = Tenant.transact(Transaction.add(["n"], 1))
       let count = 0
       const writer = yield* Effect.forkChild(

@@ -4,6 +4,7 @@ import { MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { pathToFileURL } from "node:url"
+import { readText } from "../../../scripts/portable.mjs"
 import type { Page } from "../../../src/internal/base/encoding/page.ts"
 import * as Key from "../../../src/internal/store/table/key.ts"
 import * as Table from "../../../src/internal/store/table/table.ts"
@@ -97,7 +98,7 @@ describe("typed tables", () => {
   it("every table that the library declares is in the catalog of the consistency check", () => {
     const src = path.join(import.meta.dirname, "../../../src")
     const declarations = fs.globSync("**/*.ts", { cwd: src }).flatMap((file) =>
-      fs.readFileSync(path.join(src, file), "utf8").match(/^(export )?const \w+(: .*)? = Table\.make\(/gm)
+      readText(path.join(src, file)).match(/^(export )?const \w+(: .*)? = Table\.make\(/gm)
         ?.map((declaration) => ({ file, name: /const (\w+)/.exec(declaration)![1]! })) ?? []
     )
     assert.isAbove(declarations.length, 10)

@@ -1,5 +1,5 @@
 /** The files in `fixtures/<format version>/` (rule U2). */
-import * as fs from "node:fs"
+import { readText } from "../../../scripts/portable.mjs"
 import { FORMAT_VERSION } from "../../../src/internal/backend/shared/format.ts"
 
 const FOLDER = new URL("fixtures/", import.meta.url)
@@ -11,6 +11,6 @@ export const FORMATS = Array.from({ length: FORMAT_VERSION - FIRST_FORMAT + 1 },
 
 export const fileOf = (name: string, format = FORMAT_VERSION) => new URL(`${format}/${name}`, FOLDER)
 
-export const read = (name: string, format?: number): string => fs.readFileSync(fileOf(name, format), "latin1")
+export const read = (name: string, format?: number): string => readText(fileOf(name, format), "latin1")
 
 export const readDumps = (format?: number) => [read("running.txt", format), read("crashed.txt", format)]

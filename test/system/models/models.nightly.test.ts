@@ -2,6 +2,7 @@
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { assert, describe, it, type TestContext } from "vitest"
+import { readText } from "../../../scripts/portable.mjs"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { SLOW } from "../../support/tier.ts"
 import { compile, type Search, whyNoSpin } from "./spin.ts"
@@ -20,7 +21,7 @@ const withoutComments = (source: string) => source.replaceAll(/\/\*[\s\S]*?\*\/|
 
 const readModel = (name: string) => {
   const file = path.join(import.meta.dirname, name)
-  const text = fs.readFileSync(file, "utf8")
+  const text = readText(file)
   const code = withoutComments(text)
   return {
     name,
@@ -42,7 +43,7 @@ const readModel = (name: string) => {
 const findMissing = ({ names, source }: ReturnType<typeof readModel>["references"][number]) => {
   const file = ["internal", ".", ".."].map((base) => path.join(SRC, base, source)).find((file) => fs.existsSync(file))
   if (file === undefined) return [source]
-  const words = new Set(withoutComments(fs.readFileSync(file, "utf8")).match(/[\w#]+/g))
+  const words = new Set(withoutComments(readText(file)).match(/[\w#]+/g))
   return names.filter((name) => !words.has(name)).map((name) => `${name} in ${source}`)
 }
 

@@ -3,6 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect } from "effect"
 import * as fs from "node:fs"
 import * as path from "node:path"
+import { readText } from "../../../scripts/portable.mjs"
 import { subcommandsOf } from "./subcommands.ts"
 
 const root = path.join(import.meta.dirname, "../../..")
@@ -13,7 +14,7 @@ const FILES = fs.globSync(["{src,examples,starter,scripts}/**/*.{ts,mjs,md}", "d
 })
 
 const findMentions = (file: string) => {
-  const text = fs.readFileSync(path.join(root, file), "utf8")
+  const text = readText(path.join(root, file))
   // Every code span in the advice of a problem is a command.
   const advice = file.endsWith("Problems.ts") ? text.match(/"[^"\n]*`[^"\n]*"/g) ?? [] : []
   return [

@@ -5,6 +5,7 @@ import { Admin, DgenServer, DgenWorkflow, Jobs, SqliteBackend, Tenant } from "ef
 import { Workflow } from "effect/workflow"
 import * as fs from "node:fs"
 import * as path from "node:path"
+import { readText } from "../../../scripts/portable.mjs"
 import { exitCodeFor } from "../../../src/internal/tools/cli/errors.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { SLOW } from "../../support/tier.ts"
@@ -12,7 +13,7 @@ import { until } from "../../support/until.ts"
 import { run } from "./run.ts"
 import { subcommandsOf } from "./subcommands.ts"
 
-const guide = fs.readFileSync(path.join(import.meta.dirname, "../../../docs/operations/troubleshooting.md"), "utf8")
+const guide = readText(path.join(import.meta.dirname, "../../../docs/operations/troubleshooting.md"))
 
 const folder = temporaryFolder()
 

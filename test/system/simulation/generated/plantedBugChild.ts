@@ -1,5 +1,6 @@
 /** Loads the library with one planted bug, and prints the first seed that catches it. Prints nothing if none does. */
 import { registerHooks } from "node:module"
+import { readText } from "../../../../scripts/portable.mjs"
 import { PLANTED_BUGS, sourceOf } from "./plantedBugs.ts"
 
 /** Any change of the library can change which seed catches a bug, so the range is many times what a search needs. */
@@ -11,7 +12,7 @@ registerHooks({
   load: (url, context, nextLoad) => {
     const loaded = nextLoad(url, context)
     if (url !== sourceOf(bug).href) return loaded
-    return { ...loaded, source: String(loaded.source).replace(bug.text, () => bug.replacement) }
+    return { ...loaded, source: readText(sourceOf(bug)).replace(bug.text, () => bug.replacement) }
   }
 })
 

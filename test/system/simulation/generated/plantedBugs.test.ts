@@ -1,9 +1,9 @@
 /** Shows that the generated scenario can fail. Each bug is planted in a child process, so it affects no other test. */
 import { execFile } from "node:child_process"
-import * as fs from "node:fs"
 import * as path from "node:path"
 import { promisify } from "node:util"
 import { assert, describe, it } from "vitest"
+import { readText } from "../../../../scripts/portable.mjs"
 import { SLOW } from "../../../support/tier.ts"
 import { PLANTED_BUGS, sourceOf } from "./plantedBugs.ts"
 
@@ -11,7 +11,7 @@ const CHILD = path.join(import.meta.dirname, "plantedBugChild.ts")
 
 describe("planted bugs", () => {
   it("the text that each planted bug replaces occurs exactly once in its file", () => {
-    const outdated = PLANTED_BUGS.filter((bug) => fs.readFileSync(sourceOf(bug), "utf8").split(bug.text).length !== 2)
+    const outdated = PLANTED_BUGS.filter((bug) => readText(sourceOf(bug)).split(bug.text).length !== 2)
     assert.deepStrictEqual(outdated.map(({ name }) => name), [])
   })
 
