@@ -1,5 +1,5 @@
 // Installs the dependencies of a folder that is a package of its own, such as site/ and bench/.
-import { statSync, utimesSync } from "node:fs"
+import { statSync } from "node:fs"
 import { basename, join } from "node:path"
 import { runCommand } from "./portable.mjs"
 
@@ -10,10 +10,7 @@ export const installIfNeeded = (folder) => {
   const installed = join(folder, "node_modules", ".package-lock.json")
   if (modifiedAt(installed) >= modifiedAt(join(folder, "package-lock.json"))) return
   console.log(`Installing the dependencies of ${basename(folder)}/ ...`)
-  // `npm ci` would fail on a registry that lacks the optional packages of other platforms.
-  const args = ["install", "--no-save", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]
+  const args = ["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]
   const { status } = runCommand("npm", args, { cwd: folder, stdio: "inherit" })
   if (status !== 0) process.exit(status ?? 1)
-  // npm does not write this file if nothing has changed.
-  utimesSync(installed, new Date(), new Date())
 }

@@ -19,10 +19,11 @@ const needsInstall = () =>
   !existsSync(installed) || !existsSync(projectNode) ||
   statSync(installed).mtimeMs < statSync(join(root, "package-lock.json")).mtimeMs
 
-// `npm ci` would fail on a registry that lacks the optional packages of other platforms.
 if (needsInstall()) {
   console.log("Installing missing dependencies ...")
-  const result = run("npm", ["install", "--no-save", "--no-audit", "--no-fund", "--loglevel=error"], process.env)
+  // `npm ci` first deletes node_modules, from which this script's own Node.js may be running.
+  const install = existsSync(projectNode) ? ["install", "--no-save"] : ["ci"]
+  const result = run("npm", [...install, "--no-audit", "--no-fund", "--loglevel=error"], process.env)
   if (result.status !== 0) process.exit(result.status ?? 1)
 }
 

@@ -7,6 +7,5 @@ runs:
       with:
         node-version: 24
         cache: npm
-    # `npm ci` rejects a lock file that lacks the optional packages of other platforms.
-    - run: npm install --no-save --no-audit --no-fund
+    - run: npm ci --no-audit --no-fund
       shell: bash
