@@ -9,13 +9,25 @@ permissions:
   contents: read
 
 jobs:
+  all:
+    name: Every test, with a random seed
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/setup
+      - run: sudo apt-get update && sudo apt-get install --yes postgresql pgbouncer nginx spin strace
+      - run: SEED=random npm run test:all
+        env:
+          CHROMIUM: /usr/bin/google-chrome
+
   chaos:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
-      - run: npm test -- test/backend/postgres/chaos.nightly.test.ts
+      - run: SEED=random npm run test:all -- test/backend/postgres/chaos.nightly.test.ts
         env:
           CHAOS_RUNS: 20
 

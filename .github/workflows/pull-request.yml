@@ -11,17 +11,17 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  full:
-    name: Full tier, package and site
+  # push.yml runs the gate.
+  package:
+    name: Package, site and benchmarks
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
-      - run: sudo apt-get update && sudo apt-get install --yes postgresql pgbouncer nginx spin
-      - run: .ci/run
-        env:
-          CHROMIUM: /usr/bin/google-chrome
+      - run: sudo apt-get update && sudo apt-get install --yes postgresql
+      - run: npm run pack:check
+      - run: npm run docs:build
       - run: npm run bench -- check
 
   postgres:
@@ -48,8 +48,8 @@ jobs:
           postgres=$(find /usr/lib/postgresql -name postgres -type f)
           "$postgres" --version
           echo "EFFECT_DGEN_POSTGRES=$(dirname "$postgres")" >> "$GITHUB_ENV"
-      - run: npm run test:all -- --project postgres --project postgres-hosted
-      - run: npm run test:all -- test/backend/postgres
+      - run: npm run test:gate -- --project postgres
+      - run: npm run test:gate -- --project integration test/backend/postgres test/store/userTransaction
 
   foundationdb:
     name: FoundationDB

@@ -11,13 +11,35 @@ permissions:
   contents: read
 
 jobs:
-  check:
+  gate:
+    name: Gate
     if: github.event_name != 'pull_request' || github.event.pull_request.head.repo.fork
     runs-on: ubuntu-24.04
-    timeout-minutes: 15
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
+      - run: sudo apt-get update && sudo apt-get install --yes postgresql pgbouncer nginx spin strace
+      - run: .ci/run
+        env:
+          CHROMIUM: /usr/bin/google-chrome
+
+  systems:
+    name: Quick tier, SQLite and static checks on ${{ matrix.os }}
+    if: github.event_name != 'pull_request' || github.event.pull_request.head.repo.fork
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-latest, windows-latest]
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/setup
+      - run: npm test
+      # PowerShell would remove the "--".
+      - run: npm run test:gate -- --project sqlite
+        shell: bash
       - run: npm run check
 
   quick:
@@ -37,7 +59,7 @@ jobs:
         env:
           NODE_MAJOR: ${{ matrix.node }}
         run: |
-          oldest=$(npm pkg get peerDependencies.effect | tr -d '"^')
+          oldest=$(npm pkg get peerDependencies.effect | tr -d '"~')
           npm install --no-save "node@$NODE_MAJOR" {effect,@effect/platform-node,@effect/sql-pg,@effect/vitest}"@$oldest"
           node scripts/run.mjs node --version | grep "^v$NODE_MAJOR\."
       - run: npm run check:types
