@@ -28,7 +28,7 @@ jobs:
           DOCS_BASE: ${{ steps.pages.outputs.base_path }}/
       - uses: actions/upload-pages-artifact@v4
         with:
-          path: site/dist
+          path: docs/site/dist
 
   deploy:
     needs: build

@@ -1,6 +1,6 @@
 // Finds the Markdown documents that become pages, and assigns each a route and a place in the sidebar.
-import { existsSync, readdirSync } from "node:fs"
-import { join, sep } from "node:path"
+import { globSync } from "node:fs"
+import { posix, sep } from "node:path"
 import { read, root } from "./project.mjs"
 
 /** The numbered list of docs/README.md. */
@@ -11,13 +11,17 @@ const READING_PATH = [...read("docs/README.md").matchAll(/^\d+\. \[.+?\]\((.+?)\
  * goes to the internals, so the sidebar cannot omit a page.
  */
 const SECTIONS = [
-  { text: "Getting started", files: ["README.md", "docs/README.md"] },
+  { text: "Getting started", files: ["README.md", "examples/README.md", "docs/README.md"] },
   { text: "From zero to production", files: READING_PATH },
   { text: "Guides", folder: "docs/guides/", files: ["docs/concepts/events-projections-and-indexes.md"] },
   { text: "How-to guides", folder: "docs/how-to/" },
   { text: "Operations", folder: "docs/operations/" },
   { text: "Reference", folder: "docs/reference/", files: ["CHANGELOG.md", "AGENTS.md"] },
-  { text: "Internals", folder: "docs/internals/", files: ["ARCHITECTURE.md", "CONTRIBUTING.md", "SECURITY.md"] },
+  {
+    text: "Internals",
+    folder: "docs/internals/",
+    files: ["ARCHITECTURE.md", "CONTRIBUTING.md", ".github/SECURITY.md"]
+  },
   { text: "Decision records", folder: "docs/decisions/", collapsed: true }
 ]
 
@@ -25,7 +29,12 @@ const SECTIONS = [
 const TITLES = { "README.md": "Introduction", "docs/README.md": "All pages", "AGENTS.md": "Notes for coding agents" }
 
 /** The route `index` belongs to the home page. */
-const ROUTES = { "README.md": "introduction", "docs/README.md": "contents" }
+const ROUTES = {
+  "README.md": "introduction",
+  "docs/README.md": "contents",
+  "examples/README.md": "examples",
+  ".github/SECURITY.md": "security"
+}
 
 const sectionOf = (file) =>
   SECTIONS.find(({ files }) => files?.includes(file)) ??
@@ -37,8 +46,10 @@ const routeOf = (file) => ROUTES[file] ?? file.replace(/^docs\/|\.md$/g, "").toL
 
 /** Returns the documents in alphabetical order. `file` is relative to the repository. */
 export const findDocuments = () =>
-  [...readdirSync(root), ...readdirSync(join(root, "docs"), { recursive: true }).map((name) => join("docs", name))]
-    .filter((file) => file.endsWith(".md"))
+  globSync(["*.md", "docs/**/*.md", "examples/README.md", ".github/SECURITY.md"], {
+    cwd: root,
+    exclude: ["docs/site", "docs/api-report.md"]
+  })
     .map((file) => file.replaceAll(sep, "/"))
     .sort()
     .map((file) => ({
@@ -49,12 +60,13 @@ export const findDocuments = () =>
 
 /** Within a folder, documents follow the reading order of llms.txt. The ones that it does not mention come last. */
 export const documentSidebar = (documents) => {
-  const index = existsSync(join(root, "llms.txt")) ? read("llms.txt") : ""
+  const index = read("docs/llms.txt")
   return SECTIONS.map((section) => {
     const { collapsed = false, files = [], text } = section
-    const rank = ({ file, route }) => {
+    const rank = ({ file }) => {
       if (files.includes(file)) return files.indexOf(file) - files.length
-      return [file, `/${route})`].map((name) => index.indexOf(name)).find((at) => at >= 0) ?? index.length
+      const position = index.indexOf(`(${posix.relative("docs", file)})`)
+      return position === -1 ? index.length : position
     }
     const items = documents.filter(({ file }) => sectionOf(file) === section).sort((a, b) => rank(a) - rank(b))
     return { text, collapsed, items: items.map(({ route, title }) => ({ text: title, link: `/${route}` })) }

@@ -1,6 +1,6 @@
 // Builds or serves the documentation site. CONTRIBUTING.md describes it.
 //
-//   node docs/site/main.mjs build   writes site/dist and checks its links
+//   node docs/site/main.mjs build   writes docs/site/dist and checks its links
 //   node docs/site/main.mjs serve   serves the site, and reloads a page when its document changes
 import { installIfNeeded } from "../../scripts/install.mjs"
 import { checkLinks } from "./links.mjs"

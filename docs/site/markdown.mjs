@@ -28,9 +28,9 @@ const resolveHtml = (html, resolve) =>
   })
 
 export const gitHubMarkdown = (md) => {
+  const documents = findDocuments()
   md.core.ruler.push("github", ({ env, tokens }) => {
     const source = env.frontmatter?.source
-    const documents = source === undefined ? [] : findDocuments()
     const resolve = (href) => source === undefined ? href : resolveLink(href, source, documents)
     for (const token of tokens.flatMap((block) => [block, ...block.children ?? []])) {
       // The words after the language are for the tests of the documentation.

@@ -1,7 +1,7 @@
 // Assembles the folder that VitePress reads.
-import { cpSync, existsSync, mkdirSync, rmSync, watchFile, writeFileSync } from "node:fs"
+import { cpSync, mkdirSync, rmSync, watchFile, writeFileSync } from "node:fs"
 import { dirname, join } from "node:path"
-import { apiPages } from "./api/pages.mjs"
+import { writeApiReference } from "./api.mjs"
 import { withDiagrams } from "./diagrams.mjs"
 import { documentSidebar, findDocuments } from "./documents.mjs"
 import { resolveLink } from "./markdown.mjs"
@@ -21,8 +21,8 @@ const writeDocument = async ({ file, route }) =>
 
 /** Publishes llms.txt with the addresses of the pages in place of its relative links. */
 const writeLlmsText = (documents) => {
-  const toUrl = (href) => resolveLink(href, "llms.txt", documents).replace(/^\//, publishedUrl)
-  write("public/llms.txt", read("llms.txt").replace(/(?<=\]\()[^)\s]+/g, toUrl))
+  const toUrl = (href) => resolveLink(href, "docs/llms.txt", documents).replace(/^\//, publishedUrl)
+  write("public/llms.txt", read("docs/llms.txt").replace(/(?<=\]\()[^)\s]+/g, toUrl))
 }
 
 /** The home page shows the README's program, which the tests of the documentation run. */
@@ -40,16 +40,13 @@ export const writePages = async () => {
   writeHome()
   const documents = findDocuments()
   for (const document of documents) await writeDocument(document)
-  if (existsSync(join(root, "llms.txt"))) writeLlmsText(documents)
-  const api = await apiPages()
-  for (const { route, text } of api.pages) {
-    writePage(route, { editLink: false, pageClass: "api", outline: [2, 4] }, text)
-  }
+  writeLlmsText(documents)
+  const apiSidebars = await writeApiReference()
 
   const overview = { text: "API reference", link: "/api/" }
   const sidebar = documentSidebar(documents)
   sidebar.find(({ text }) => text === "Reference").items.unshift(overview)
-  write("sidebar.json", JSON.stringify({ "/": sidebar, "/api/": [overview, ...api.sidebar] }))
+  write("sidebar.json", JSON.stringify({ "/": sidebar, ...apiSidebars }))
 }
 
 export const watchDocuments = () => {

@@ -4,7 +4,7 @@ import { fileURLToPath } from "node:url"
 import { readText } from "../../scripts/portable.mjs"
 
 export const siteFolder = dirname(fileURLToPath(import.meta.url))
-export const root = dirname(siteFolder)
+export const root = join(siteFolder, "..", "..")
 /** The input of VitePress: copies of the documents, the API reference and the diagrams. */
 export const pagesFolder = join(siteFolder, ".data", "pages")
 export const outputFolder = join(siteFolder, "dist")

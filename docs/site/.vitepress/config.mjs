@@ -4,10 +4,6 @@ import { join } from "node:path"
 import { gitHubMarkdown } from "../markdown.mjs"
 import { base, manifest, outputFolder, pagesFolder, repositoryUrl, siteFolder } from "../project.mjs"
 
-/** An anchor of the API reference is the name itself, such as `Client.call`, because names can differ only in case. */
-const anchorOf = (title, { env }) =>
-  env.frontmatter?.pageClass === "api" ? title.replace(/[^\w.]+/g, "-").replace(/-$/, "") : slug(title)
-
 export default {
   title: manifest.name,
   description: manifest.description,
@@ -21,7 +17,10 @@ export default {
   // links.mjs checks the links, with their anchors.
   ignoreDeadLinks: true,
   head: [["link", { rel: "icon", href: `${base}icon.svg` }]],
-  markdown: { anchor: { slugifyWithState: anchorOf }, attrs: { disable: true }, config: gitHubMarkdown },
+  markdown: { anchor: { slugify: slug }, attrs: { disable: true }, config: gitHubMarkdown },
+  transformPageData: ({ frontmatter, relativePath }) => {
+    if (relativePath.startsWith("api/")) Object.assign(frontmatter, { editLink: false, pageClass: "api" })
+  },
   // The search index is one large chunk, which loads when the search opens.
   vite: { build: { chunkSizeWarningLimit: 4000, reportCompressedSize: false } },
   themeConfig: {
