@@ -3,7 +3,7 @@
 import { readFileSync } from "node:fs"
 import { join, posix, sep } from "node:path"
 import { Application, Comment, CommentTag, Converter, OptionDefaults, ReflectionKind } from "typedoc"
-import { MarkdownTheme } from "typedoc-plugin-markdown"
+import { CompactTheme, ExportRouter } from "./apiTheme.mjs"
 import { manifest, pagesFolder, read, root, siteFolder } from "./project.mjs"
 
 /** The modules that the barrel of each entry point exports. `id` is TypeDoc's name, such as `testing/Check`. */
@@ -26,8 +26,10 @@ const moduleComment = ({ entryPoint, file, name }) => {
   const docstring = /^\/\*\*\n([\s\S]*?)\n \*\//.exec(read(file))[1].replace(/^ \* ?/gm, "")
   const [description] = docstring.split(/^@(?:since|stability) /m)
   const stability = /^@stability (.+)/m.exec(docstring)?.[1]
+  const markdown = `${description}\n\`\`\`ts\nimport { ${name} } from "${entryPoint}"\n\`\`\``
   return new Comment(
-    [toText(`${description}\n\`\`\`ts\nimport { ${name} } from "${entryPoint}"\n\`\`\``)],
+    // TypeDoc escapes text, and leaves code as it is.
+    markdown.split(/(```[\s\S]*?```|`[^`]+`)/).map((text) => ({ kind: text.startsWith("`") ? "code" : "text", text })),
     stability === undefined ? [] : [new CommentTag("@stability", [toText(stability)])]
   )
 }
@@ -40,14 +42,12 @@ const showStability = (reflection) => {
   if (tag !== undefined) reflection.comment?.summary.unshift(toText(`**${capitalize(tag.content[0].text.trim())}.** `))
 }
 
-/** Whether a declaration tells a reader nothing, such as a type id or a hidden type that only computes other types. */
+/** Whether a declaration tells a reader nothing, such as a type id or a type that words a compiler error. */
 const isNoise = (reflection) => {
   if (reflection.kindOf(ReflectionKind.Constructor)) return true
   if (reflection.kindOf(ReflectionKind.Accessor)) return reflection.name === "message"
   if (reflection.kindOf(ReflectionKind.Property)) return /^[[~]/.test(reflection.name)
-  if (reflection.parent?.name !== "Supporting types") return false
-  return reflection.name.endsWith("TypeId") ||
-    ["conditional", "mapped", "indexedAccess"].includes(reflection.type?.type)
+  return reflection.isDeclaration() && /(?:TypeId|Mistakes?)$/.test(reflection.name)
 }
 
 const adaptProject = ({ project }) => {
@@ -64,8 +64,9 @@ const adaptProject = ({ project }) => {
 
 /** Keeps the types of a signature as they are written. The compiler's expansion of one can fill a screen. */
 const useWrittenTypes = (context, signature, node) => {
+  const scope = context.withScope(signature)
   const convert = (reflection, typeNode) => {
-    if (typeNode !== undefined) reflection.type = context.converter.convertType(context.withScope(reflection), typeNode)
+    if (typeNode !== undefined) reflection.type = context.converter.convertType(scope, typeNode)
   }
   // A `this` parameter only carries the compiler's error messages.
   signature.parameters = signature.parameters?.filter(({ name }) => name !== "this")
@@ -73,30 +74,6 @@ const useWrittenTypes = (context, signature, node) => {
     convert(parameter, node?.parameters?.find(({ name }) => name.text === parameter.name)?.type)
   }
   convert(signature, node?.type)
-}
-
-/** Returns the members of an object type that is written in place. */
-const inlineMembers = (type) => type?.types?.flatMap(inlineMembers) ?? type?.declaration?.children ?? []
-
-/** Leaves out the sections that repeat a signature. */
-class CompactTheme extends MarkdownTheme {
-  getRenderContext(page) {
-    const context = super.getRenderContext(page)
-    const { declarationTitle, typeDeclarationList } = context.partials
-    Object.assign(context.partials, {
-      pageTitle: () => page.model.getFriendlyFullName().replace(/^\w+\/|^.*Supporting types\./, ""),
-      hierarchy: () => "",
-      inheritance: () => "",
-      declarationTitle: (model) =>
-        model.kindOf(ReflectionKind.Variable) && model.type.declaration?.children ? "" : declarationTitle(model),
-      // In place of the return type, list the fields of the options and of the result that have docstrings.
-      signatureReturns: (model, { headingLevel }) => {
-        const fields = [...model.parameters ?? [], model].flatMap(({ type }) => inlineMembers(type))
-        return typeDeclarationList(fields.filter((field) => field.hasComment()), { headingLevel: headingLevel - 1 })
-      }
-    })
-    return context
-  }
 }
 
 /** Writes the pages, and returns their sidebars by path. A sidebar lists all modules, and the exports of one. */
@@ -109,6 +86,7 @@ export const writeApiReference = async () => {
     docsRoot: pagesFolder,
     out
   })
+  application.renderer.defineRouter("exports", ExportRouter)
   application.renderer.defineTheme("compact", CompactTheme)
   application.converter.on(Converter.EVENT_CREATE_SIGNATURE, useWrittenTypes)
   application.converter.on(Converter.EVENT_RESOLVE_BEGIN, adaptProject)
