@@ -85,10 +85,10 @@ writeFileSync(
     include: ["page.ts"]
   })
 )
-// Use the full path, because `typescript-6` also provides a `tsc`.
+// Use the full path, because `typescript-6` also provides a `tsc`. Several threads would each load Effect's types.
 const tsc = join(process.cwd(), "node_modules", "typescript", "bin", "tsc")
-run("compiling the test project", "node", [tsc, "-p", "."], project)
-run("compiling the browser modules", "node", [tsc, "-p", "page.json"], project)
+run("compiling the test project", "node", [tsc, "--singleThreaded", "-p", "."], project)
+run("compiling the browser modules", "node", [tsc, "--singleThreaded", "-p", "page.json"], project)
 const printed = run("running the test project", "node", ["main.ts"], project).trim()
 if (printed !== "41 ok 1") {
   console.error(`The test project printed ${JSON.stringify(printed)}, expected "41 ok 1"`)

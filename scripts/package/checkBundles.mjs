@@ -102,6 +102,8 @@ export const checkBundles = async (project) => {
 /** The most modules that importing an entry point may load in addition to those of `effect`, Node's own included. */
 const MAX_MODULES = {
   "effect-dgen": 160,
+  "effect-dgen/driver": 160,
+  "effect-dgen/testing": 160,
   "effect-dgen/DgenServer": 18,
   "effect-dgen/DgenClient": 12,
   "effect-dgen/promise": 24,
@@ -143,10 +145,15 @@ export const checkCosts = async (project) => {
   // Each entry point is imported first in a process, which also shows a wrong order among the package's files.
   for (const path of Object.keys(manifest.exports).filter((path) => path !== "./package.json")) {
     const name = path.replace(".", "effect-dgen")
-    const limit = MAX_MODULES[name] ?? MAX_MODULES["effect-dgen"]
+    const limit = MAX_MODULES[name]
+    // The limit of the main entry point covers its modules. Counting is slow, because it imports all of Effect.
+    if (limit === undefined) {
+      run(`importing ${name}`, "node", ["--input-type=module", "-e", `import "${name}"`], project)
+      continue
+    }
     const count = Number(run(`importing ${name}`, "node", ["--input-type=module", "-e", COUNT_MODULES, name], project))
     const report = `Importing ${name} loads ${count} more modules than importing effect`
-    if (name in MAX_MODULES) console.log(report)
+    console.log(report)
     assert.ok(count > 0 && count <= limit, `${report}. The limit is ${limit}`)
   }
   for (const bundler of Object.keys(BUNDLERS)) {
