@@ -8,9 +8,9 @@ import { subcommandsOf } from "./subcommands.ts"
 
 const root = path.join(import.meta.dirname, "../../..")
 
-const FILES = fs.globSync(["{src,examples,starter,scripts}/**/*.{ts,mjs,md}", "docs/**/*.md", "README.md"], {
+const FILES = fs.globSync(["{src,examples,scripts}/**/*.{ts,mjs,md}", "docs/**/*.md", "README.md"], {
   cwd: root,
-  exclude: ["**/node_modules", "docs/decisions"]
+  exclude: ["**/node_modules", "docs/decisions", "docs/site", "docs/api-report.md"]
 })
 
 const findMentions = (file: string) => {
