@@ -43,7 +43,14 @@ export class CompactTheme extends MarkdownTheme {
       sources: () => "",
       footer: () => page.model.sources === undefined ? "" : sourceLink(page.model.sources[0]),
       referenceType: (type) => referenceType(Object.assign(type, { name: qualifiedName(type) })),
-      hierarchy: (model, options) => page.model.children?.length > 0 ? "" : hierarchy(model, options),
+      hierarchy: (model, options) => {
+        // The members of a service are a type argument of its base class.
+        const members = page.model.extendedTypes?.[0].typeArguments?.flatMap(inlineMembers) ?? []
+        if (page.model.kindOf(ReflectionKind.Class) && members.length > 0) {
+          return typeDeclarationList(members, { headingLevel: 1 })
+        }
+        return page.model.children?.length > 0 ? "" : hierarchy(model, options)
+      },
       inheritance: () => "",
       declaration: (model, options) => {
         const members = model === page.model ? combinedMembers(model.type) : []
