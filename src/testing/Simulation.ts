@@ -32,6 +32,7 @@ import { SeededRandom } from "../internal/backend/memory/simulation/random.ts"
 import { StoreHistory } from "../internal/backend/memory/simulation/storeHistory.ts"
 import { ProcessRuntime, VirtualTime } from "../internal/backend/memory/simulation/virtualTime.ts"
 import { formatThrownMessage } from "../internal/base/diagnostics/formatError.ts"
+import { seededRandom } from "../internal/base/runtime/seededRandom.ts"
 import { makeWebCrypto } from "../internal/base/runtime/webCrypto.ts"
 
 /**
@@ -168,6 +169,8 @@ class SimulationState {
   readonly store = this.storeHistory.store
   readonly lines: Array<string> = []
   readonly random: SeededRandom
+  /** A `SeededRandom` draws 32 bits. This supplies the integers of `Random`, and the other 21 bits of its fractions. */
+  readonly #wideRandom = seededRandom(() => String(this.seed))
   readonly seed: number
   readonly runtimes: Array<ProcessRuntime> = []
   readonly context: Context.Context<never>
@@ -202,8 +205,8 @@ class SimulationState {
       Context.add(Scheduler.Scheduler, runtime.scheduler),
       Context.add(WebCrypto, makeWebCrypto(runtime.schedule)),
       Context.add(Random.Random, {
-        nextDoubleUnsafe: () => random.next(),
-        nextIntUnsafe: () => random.between(Number.MIN_SAFE_INTEGER, Number.MAX_SAFE_INTEGER)
+        nextDoubleUnsafe: () => random.next() + Math.floor(this.#wideRandom.nextDoubleUnsafe() * 2 ** 21) / 2 ** 53,
+        nextIntUnsafe: () => this.#wideRandom.nextIntUnsafe()
       })
     ) as Context.Context<never>
   }

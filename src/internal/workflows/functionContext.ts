@@ -15,22 +15,13 @@ import * as Scheduler from "effect/Scheduler"
 import * as Supervisor from "effect/Supervisor"
 import * as Tracer from "effect/Tracer"
 import * as DurableClock from "effect/workflow/DurableClock"
-import { hash } from "node:crypto"
 import { makeClock } from "../base/runtime/clock.ts"
+import { seededRandom } from "../base/runtime/seededRandom.ts"
 import { makeWebCrypto } from "../base/runtime/webCrypto.ts"
 import type { EventLoop } from "./eventLoop.ts"
 
 /** Its digests take the same number of microtasks, so they complete in request order (rule W9). */
 const orderedCrypto = makeWebCrypto((task) => task())
-
-const seededRandom = (seed: string): Random.Random => {
-  let draws = 0
-  const draw = () => hash("sha256", `${draws++}:${seed}`, "buffer").readBigInt64BE()
-  return {
-    nextDoubleUnsafe: () => Number(BigInt.asUintN(53, draw())) / 2 ** 53,
-    nextIntUnsafe: () => Number(draw() % BigInt(Number.MAX_SAFE_INTEGER))
-  }
-}
 
 /** A span that no tracer sees. The span of the current run takes its place as a parent. */
 class SilentSpan extends Tracer.NativeSpan {}
@@ -51,7 +42,7 @@ export class FunctionContext {
     const nanos = () => BigInt(Math.floor(loop.timeMillis)) * 1_000_000n
     replace(Clock.Clock, () => makeClock(() => loop.timeMillis, nanos, sleep))
     replace(Scheduler.Scheduler, () => loop.scheduler)
-    replace(Random.Random, () => seededRandom(seed))
+    replace(Random.Random, () => seededRandom(() => seed))
     replace(WebCrypto, () => orderedCrypto)
     replace(Supervisor.Supervisor, (outer) => outer ? Supervisor.combine(outer, loop.fibers) : loop.fibers)
     replace(

@@ -31,11 +31,13 @@ import * as Tracer from "effect/Tracer"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import { TransactionTooOld } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
+import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { CountingScheduler } from "../../base/runtime/countingScheduler.ts"
 import { evaluateEager } from "../../base/runtime/eager.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
+import { seededRandom } from "../../base/runtime/seededRandom.ts"
 import { logSafely } from "../../base/telemetry/logging.ts"
 import { MetricContext } from "../../base/telemetry/metrics.ts"
 import { guardedTracer, isTraced } from "../../base/telemetry/tracing.ts"
@@ -109,31 +111,6 @@ class FrozenClock implements Clock.Clock {
     return Duration.toMillis(duration) === 0 ? Effect.yieldNow : Effect.suspend(() => Effect.die(this.#impureError()))
   }
 }
-
-/** The mulberry32 generator. It is small and not cryptographically secure. */
-class SeededRandom {
-  readonly #seed: string
-  /** `undefined` until the first number is requested. */
-  #state: number | undefined
-
-  constructor(seed: string) {
-    this.#seed = seed
-  }
-
-  nextDoubleUnsafe(): number {
-    const state = ((this.#state ?? Bytes.hash(this.#seed)) + 0x6d2b79f5) | 0
-    this.#state = state
-    let t = Math.imul(state ^ (state >>> 15), 1 | state)
-    t = (t + Math.imul(t ^ (t >>> 7), 61 | t)) ^ t
-    return ((t ^ (t >>> 14)) >>> 0) / 4_294_967_296
-  }
-
-  nextIntUnsafe(): number {
-    return Math.floor(this.nextDoubleUnsafe() * SAFE_INTEGER_COUNT) + Number.MIN_SAFE_INTEGER
-  }
-}
-
-const SAFE_INTEGER_COUNT = Number.MAX_SAFE_INTEGER - Number.MIN_SAFE_INTEGER + 1
 
 /**
  * Time limit for all handlers of one transaction attempt, in milliseconds. It is below the transaction limit, so that
@@ -266,11 +243,7 @@ export class PureRunner {
   /** Builds the handler's context from a single map. Adding services one at a time would copy the map each time. */
   #makeContext(spanContext: Context.Context<never>): Context.Context<Transaction> {
     const outer = this.#outer
-    const message = this.#message
     const identity = serverIdentity(this.server)
-    const seed = message === undefined
-      ? `${identity.server} ${identity.tuid} ${this.#tx.transactionId}`
-      : `${identity.server} ${identity.tuid} ${message.id} ${message.attempt} ${this.#seed}`
     const services = new Map<string, unknown>([
       [CurrentAttempt.key, this.#tx],
       [CurrentRunner.key, this],
@@ -278,7 +251,7 @@ export class PureRunner {
       [StrictMode.key, this.isStrict],
       [HandlerGuard.key, (operation: string) => this.#impureError(operation)],
       [Clock.Clock.key, new FrozenClock(this.#tx.timeMillis, () => this.#impureError())],
-      [Random.Random.key, new SeededRandom(seed)],
+      [Random.Random.key, seededRandom(() => this.#makeSeed())],
       [Scheduler.Scheduler.key, this.scheduler],
       [Logger.CurrentLoggers.key, new Set([this.logs.loggerFor(outer)])],
       [References.MinimumLogLevel.key, Context.get(outer, References.MinimumLogLevel)],
@@ -289,6 +262,14 @@ export class PureRunner {
     if (span !== undefined) services.set(Tracer.ParentSpan.key, span)
     if (this.#tx.isLookAhead) services.set(Metric.MetricRegistry.key, Context.get(outer, Metric.MetricRegistry))
     return Context.makeUnsafe(services)
+  }
+
+  /** Identifies the running handler in every attempt. It has the packed tuid, because a formatted one is abbreviated. */
+  #makeSeed(): string {
+    const { definition, keys } = this.server
+    const message = this.#message
+    const run = message === undefined ? this.#tx.transactionId : [message.id, message.attempt, this.#seed]
+    return JSON.stringify([definition.name, Bytes.toHex(Tuple.pack(keys.tuid)), this.tag, run])
   }
 
   #nowMillis(): number {
