@@ -1,10 +1,11 @@
 /** Limits that several modules share. */
 import { memoize } from "effect/Function"
+import { writeSequenceId } from "../../base/encoding/sequenceId.ts"
 
 /** Maximum timeout of a call. A call that is older than this has no waiting caller. */
 export const MAX_CALL_TIMEOUT_MILLIS = 24 * 60 * 60 * 1000
 
-/** Length in bytes of a tenant layer's unique id: a 16-byte process id and a 4-byte counter. */
+/** Length in bytes of a tenant layer's unique id. */
 export const INSTANCE_ID_BYTES = 20
 
 /** Largest absolute timestamp that `Date` can represent. */
@@ -17,13 +18,12 @@ export const isTime = (millis: unknown): millis is number =>
 /** Returns whether an untrusted value is a non-negative safe integer. */
 export const isCount = (value: unknown): value is number => Number.isSafeInteger(value) && (value as number) >= 0
 
-/** Returns a function that makes ids of `INSTANCE_ID_BYTES`: a backend's process id, followed by a sequence number. */
+/** Returns a function that makes ids of `INSTANCE_ID_BYTES` from a backend's process id and a sequence number. */
 export const makeIdSource = (): (backend: { readonly processId: Uint8Array }) => Uint8Array => {
   const counterOf = memoize((_processId: Uint8Array) => ({ next: 0 }))
   return ({ processId }) => {
     const id = new Uint8Array(INSTANCE_ID_BYTES)
-    id.set(processId.subarray(0, 16))
-    new DataView(id.buffer).setUint32(16, counterOf(processId).next++)
+    writeSequenceId(id, processId, counterOf(processId).next++)
     return id
   }
 }

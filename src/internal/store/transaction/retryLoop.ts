@@ -38,10 +38,10 @@ import type * as Fiber from "effect/Fiber"
 import { memoize } from "effect/Function"
 import { type DriverTransaction, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import { equalsBytes } from "../../../Tuple.ts"
 import { confirmReads } from "../../backend/shared/confirmReads.ts"
 import { isRemovedError } from "../../backend/shared/errors.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { readSequenceNumber, writeSequenceId } from "../../base/encoding/sequenceId.ts"
 import { sleepAfterContention } from "../../base/runtime/clock.ts"
 import { evaluateEager, isResolved } from "../../base/runtime/eager.ts"
 import { isStackDeep } from "../../base/runtime/stackDepth.ts"
@@ -125,13 +125,12 @@ export interface TransactionObserver<A> {
 }
 
 /** The next transaction number of each backend instance, keyed by its unique `processId`. */
-const transactionCounter = memoize((_processId: Uint8Array) => ({ next: 0 }))
+export const transactionCounter = memoize((_processId: Uint8Array) => ({ next: 0 }))
 
-/** Returns a unique attempt id: process id (16 bytes), transaction number (4 bytes) and attempt number (2 bytes). */
+/** Returns a unique attempt id: the transaction id (20 bytes) and the attempt number (2 bytes). */
 const makeAttemptId = (processId: Uint8Array, transactionNumber: number, attempts: number): Uint8Array => {
   const id = new Uint8Array(22)
-  id.set(processId)
-  Bytes.writeUint32(id, 16, transactionNumber)
+  writeSequenceId(id, processId, transactionNumber)
   id[20] = Math.min(attempts, 0xffff) >>> 8
   id[21] = Math.min(attempts, 0xffff)
   return id
@@ -140,7 +139,7 @@ const makeAttemptId = (processId: Uint8Array, transactionNumber: number, attempt
 /** Returns a test for the ids of the transactions that a backend has begun so far. */
 export const transactionsSoFar = ({ processId }: Keyspace["backend"]): (id: Uint8Array) => boolean => {
   const { next } = transactionCounter(processId)
-  return (id) => equalsBytes(id.subarray(0, processId.length), processId) && Bytes.viewAt(id, 16).getUint32(0) < next
+  return (id) => (readSequenceNumber(id, processId) ?? Infinity) < next
 }
 
 /** Runs `body` as one transaction. Dies if it is called from a handler or another pure callback (`handlerGuard.ts`). */
