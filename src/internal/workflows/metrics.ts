@@ -1,8 +1,7 @@
 /** Workflow metrics, labelled by workflow. docs/reference/telemetry.md lists them. */
-import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Metric from "effect/Metric"
-import { byLabel, counter, MetricContext, recordMetricSync, series } from "../base/telemetry/metrics.ts"
+import { byLabel, counter, recordMetricSync, series } from "../base/telemetry/metrics.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 
 const started = counter("effect_dgen_workflows_started", "Executions that were started")
@@ -38,8 +37,7 @@ export const recordMetric = (
   value = 1
 ): Effect.Effect<void> =>
   Effect.withFiber(({ context }) => {
-    const target = Context.get(context, MetricContext) ?? context
-    const record = () => recordMetricSync(getMetrics(workflow)[metric], value, target)
+    const record = () => recordMetricSync(getMetrics(workflow)[metric], value, context)
     if (tx === undefined) record()
     else tx.onCommit.push(record)
     return Effect.void

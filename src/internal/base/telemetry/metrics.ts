@@ -1,14 +1,9 @@
 /** Helpers for defining and updating metrics. */
-import * as Context from "effect/Context"
+import type * as Context from "effect/Context"
 import * as Metric from "effect/Metric"
 import * as Record from "effect/Record"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import { prefixOf } from "../diagnostics/sanitize.ts"
-
-/** Set while a handler runs, whose own context has no metric registry. It is the context that receives the library's metrics. */
-export const MetricContext = Context.Reference<Context.Context<never> | undefined>("effect-dgen/MetricContext", {
-  defaultValue: () => undefined
-})
 
 /** Updates a metric synchronously. Exceptions from the metric registry are ignored. */
 export const recordMetricSync = <A>(

@@ -59,6 +59,7 @@ import * as Replies from "./replyCodec.ts"
 import { markWaiting } from "./replyDelivery.ts"
 import { awaitDequeue } from "./resent.ts"
 import { checkSendOptions } from "./sendOptions.ts"
+import { inSendSpan } from "./sendSpan.ts"
 import type { ClientTarget } from "./target.ts"
 
 /** Validates a tuid of the application and returns the server's keys. */
@@ -244,14 +245,14 @@ export const exists = ({ keys, tenant }: ClientTarget): Effect.Effect<boolean, B
 const isLocked = (keys: ServerKeys) => Effect.map(readHeader(keys), (header) => header?.lock !== undefined)
 
 /** Validates casts and enqueues them in one transaction. */
-export const sendCasts = (target: ClientTarget, operation: string, messages: ReadonlyArray<CastInput>) =>
-  forbidInHandler(
-    operation,
-    Effect.flatMap(currentSendMetadata, (metadata): Effect.Effect<void, unknown> => {
-      const items = encodeCasts(target, operation, messages, metadata)
-      return Result.isFailure(items) ? Effect.fail(items.failure) : enqueueCasts(target, items.success)
-    })
-  )
+export const sendCasts = (target: ClientTarget, operation: string, messages: ReadonlyArray<CastInput>) => {
+  const send = Effect.flatMap(currentSendMetadata, (metadata): Effect.Effect<void, unknown> => {
+    const items = encodeCasts(target, operation, messages, metadata)
+    return Result.isFailure(items) ? Effect.fail(items.failure) : enqueueCasts(target, items.success)
+  })
+  const tag = operation === "castAll" ? undefined : messages[0]![0]
+  return forbidInHandler(operation, inSendSpan(send, target, operation, tag))
+}
 
 /** Creates a client that sends its calls with `call`. */
 export const make = (target: ClientTarget, call = makeQueuedCall(target)) => {
@@ -285,9 +286,14 @@ export const makeQueuedCall = (target: ClientTarget): CallMethod => {
       hosts?.get(definition.name)?.call(keys.ref, tag, payload, timeoutMillis, terms) ??
         (hosts &&
           localGuests(tenant.services).get(definition.name)?.[0]?.(keys.ref, tag, payload, timeoutMillis, terms)) ??
-        withCancellation(
-          runCall(target, queuedCall, checkMessage(target, ["call"], "call", tag, payload, terms), timeoutMillis),
-          timeoutSignal(target, tag, timeoutMillis)
+        inSendSpan(
+          withCancellation(
+            runCall(target, queuedCall, checkMessage(target, ["call"], "call", tag, payload, terms), timeoutMillis),
+            timeoutSignal(target, tag, timeoutMillis)
+          ),
+          target,
+          "call",
+          tag
         )
     )
 }

@@ -41,6 +41,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { allReads, awaitEager } from "../../base/runtime/eager.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
+import { withDefaultTelemetry } from "../../base/telemetry/settings.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { isCausedByTransaction } from "../../store/transaction/failures.ts"
 import { runTransaction } from "../../store/transaction/retryLoop.ts"
@@ -171,7 +172,7 @@ export const sendDirect = (
       input,
       data,
       seed: 0,
-      context,
+      context: withDefaultTelemetry(context, server.context),
       toEnvelope: isInline ? (tx) => encodeAsQueued(sender, tx.timeMillis) : undefined,
       wasAttempted: false,
       permit: undefined,

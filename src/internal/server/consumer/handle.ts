@@ -13,7 +13,6 @@ import * as Result from "effect/Result"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
-import { traced } from "../../base/telemetry/tracing.ts"
 import type * as Envelopes from "../../queue/envelope.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
@@ -29,6 +28,7 @@ import {
   roundTripPayload
 } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
+import { inSendSpan } from "../client/sendSpan.ts"
 import { CallTimeout, type InvalidPayload, type PayloadTooLarge, ServerKilled } from "../definition/errors.ts"
 import type { CallMethod, MessageKind } from "../definition/model.ts"
 import { isEnded, type ServerInstance, stopKilled } from "../dispatch/instance.ts"
@@ -144,7 +144,7 @@ const makeCallMethod =
       run,
       route === Clients.queuedCall ? eitherSignal(timeout, onServerEnd(server)) : timeout
     )
-    const call = traced(cancellable, "DgenServer.call", () => ({ attributes: { ...serverIdentity(server), tag } }))
+    const call = inSendSpan(cancellable, server, "call", tag)
     return route === guestRoute ? call : failIfEnded(server, detectKillOnTimeout(server, call))
   }
 
@@ -161,7 +161,7 @@ const makeOneWayMethod =
   (server: ServerInstance, kinds: ReadonlyArray<MessageKind>, operation: string) => (tag: string, payload: unknown) => {
     const checked = Effect.fromResult(checkMessage(server, kinds, operation, tag, payload))
     const send = Effect.flatMap(checked, (message) => sendOneWay(server, message))
-    return forbidInHandler(operation, failIfEnded(server, send))
+    return forbidInHandler(operation, failIfEnded(server, inSendSpan(send, server, operation, tag)))
   }
 
 /**

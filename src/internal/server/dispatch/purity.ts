@@ -23,7 +23,6 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import * as Logger from "effect/Logger"
-import * as Metric from "effect/Metric"
 import * as Random from "effect/Random"
 import * as References from "effect/References"
 import * as Scheduler from "effect/Scheduler"
@@ -39,7 +38,7 @@ import { evaluateEager } from "../../base/runtime/eager.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { seededRandom } from "../../base/runtime/seededRandom.ts"
 import { logSafely } from "../../base/telemetry/logging.ts"
-import { MetricContext } from "../../base/telemetry/metrics.ts"
+import { telemetrySettings } from "../../base/telemetry/settings.ts"
 import { guardedTracer, isTraced } from "../../base/telemetry/tracing.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { HandlerGuard } from "../../store/transaction/handlerGuard.ts"
@@ -57,7 +56,11 @@ export class LogBuffer {
 
   /** Returns a logger that appends to this buffer, on behalf of the loggers of `context`. */
   loggerFor(context: Context.Context<never>): Logger.Logger<unknown, void> {
-    return Logger.make((line) => void this.#lines.push([line, context]))
+    return Logger.make((line) => {
+      // A logger reads the annotations and the console from the fiber, which drops its context when it ends.
+      const fiber = Object.create(line.fiber, { context: { value: line.fiber.context } })
+      this.#lines.push([{ ...line, fiber }, context])
+    })
   }
 
   /** Writes the buffered lines and empties the buffer. */
@@ -245,22 +248,20 @@ export class PureRunner {
     const outer = this.#outer
     const identity = serverIdentity(this.server)
     const services = new Map<string, unknown>([
+      ...telemetrySettings(outer),
       [CurrentAttempt.key, this.#tx],
       [CurrentRunner.key, this],
-      [MetricContext.key, Context.get(outer, MetricContext) ?? outer],
       [StrictMode.key, this.isStrict],
       [HandlerGuard.key, (operation: string) => this.#impureError(operation)],
       [Clock.Clock.key, new FrozenClock(this.#tx.timeMillis, () => this.#impureError())],
       [Random.Random.key, seededRandom(() => this.#makeSeed())],
       [Scheduler.Scheduler.key, this.scheduler],
       [Logger.CurrentLoggers.key, new Set([this.logs.loggerFor(outer)])],
-      [References.MinimumLogLevel.key, Context.get(outer, References.MinimumLogLevel)],
       [References.CurrentLogAnnotations.key, { ...Context.get(outer, References.CurrentLogAnnotations), ...identity }],
       [Tracer.Tracer.key, guardedTracer(Context.get(outer, Tracer.Tracer))]
     ])
     const span = Context.getOrUndefined(spanContext, Tracer.ParentSpan)
     if (span !== undefined) services.set(Tracer.ParentSpan.key, span)
-    if (this.#tx.isLookAhead) services.set(Metric.MetricRegistry.key, Context.get(outer, Metric.MetricRegistry))
     return Context.makeUnsafe(services)
   }
 

@@ -3,7 +3,7 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type * as Tuple from "../../../Tuple.ts"
-import { MetricContext, recordMetricSync } from "../../base/telemetry/metrics.ts"
+import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import { traced } from "../../base/telemetry/tracing.ts"
 import { dieIfAborted } from "../../queue/queue.ts"
 import { localGuests } from "../../store/tenant/localHosts.ts"
@@ -64,7 +64,7 @@ export const emitTx = (definition: Definition, tuid: Tuple.Tuple, event: unknown
   withAttempt(Effect.fnUntracedEager(function*(tx, context) {
     const encoded = yield* encode(definition, tuid, event)
     yield* declareEventSecrets(tx, definition)
-    append(tx, definition, tuid, encoded, Context.get(context, MetricContext) ?? context)
+    append(tx, definition, tuid, encoded, context)
     yield* dieIfAborted(tx)
   }))
 

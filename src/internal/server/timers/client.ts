@@ -12,6 +12,7 @@ import { runTransaction, transact } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
 import { checkMessage, encodeMessage, transactionSendMetadata } from "../client/enqueue.ts"
 import { checkSendOptions } from "../client/sendOptions.ts"
+import { inSendSpan } from "../client/sendSpan.ts"
 import type { ClientTarget } from "../client/target.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
@@ -96,7 +97,12 @@ export const makeTimerClient = (target: ClientTarget) => {
   const { definition, keys, tenant } = target
   return {
     castLater: (tag: string, ...args: ReadonlyArray<unknown>) =>
-      runTransaction(tenant, () => castLaterTx(definition, keys.tuid, "castLater", tag, args)),
+      inSendSpan(
+        runTransaction(tenant, () => castLaterTx(definition, keys.tuid, "castLater", tag, args)),
+        target,
+        "castLater",
+        tag
+      ),
     cancelTimer: (id: unknown) => transact(tenant, cancelTimerTx(definition, keys.tuid, id)),
     timers: listTimers(target)
   }

@@ -14,8 +14,6 @@ import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
-import * as Logger from "effect/Logger"
-import * as References from "effect/References"
 import * as Result from "effect/Result"
 import * as Tracer from "effect/Tracer"
 import type { Transaction } from "../../../Transaction.ts"
@@ -23,13 +21,14 @@ import * as Tuple from "../../../Tuple.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import { traced } from "../../base/telemetry/tracing.ts"
+import { telemetrySettings } from "../../base/telemetry/settings.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { exclusiveSection } from "../../store/transaction/exclusiveSection.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
 import { type CheckedMessage, checkMessage, restoreCurrentServer, roundTripPayload } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
+import { inSendSpan } from "../client/sendSpan.ts"
 import type { Recipient } from "../client/target.ts"
 import { HandlerCrashed, Locked } from "../definition/errors.ts"
 import type { Behaviour, Options } from "../definition/model.ts"
@@ -73,7 +72,7 @@ export const callTx = (
       Effect.fromResult(checkCall(recipient, tag, payload)),
       (checked) => Effect.withFiber(({ context }) => runCall(tx, context, behaviour, recipient.keys, checked))
     )
-    return traced(call, "DgenServer.callTx", () => ({ attributes: { ...serverIdentity(recipient), tag } }))
+    return inSendSpan(call, recipient, "callTx", tag)
   })
 
 type CheckedCall = CheckedMessage & { readonly payload: unknown }
@@ -173,13 +172,12 @@ export const findCycle = (
 
 const formatServer = (server: PureRunner["server"]): string => Object.values(serverIdentity(server)).join(" ")
 
-/** Returns the transaction's context, with the span and the loggers of the calling handler (invariants 2, 4). */
+/** Returns the transaction's context, with the span and the telemetry of the calling handler (invariants 2, 4). */
 const leaveSandbox = (tx: Attempt, caller: PureRunner, sandbox: Context.Context<never>): Context.Context<never> =>
-  Context.merge(
+  Context.mergeAll(
     Context.add(caller.context, CurrentAttempt, tx),
-    Context.pick(CurrentRunner, Logger.CurrentLoggers, References.CurrentLogAnnotations, Tracer.ParentSpan)(
-      sandbox as Context.Context<Tracer.ParentSpan>
-    )
+    Context.makeUnsafe<never>(telemetrySettings(sandbox)),
+    Context.pick(CurrentRunner, Tracer.ParentSpan)(sandbox as Context.Context<Tracer.ParentSpan>)
   )
 
 const useCachedState = (server: ServerInstance, states: AttemptStates): void => {

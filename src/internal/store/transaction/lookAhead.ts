@@ -17,6 +17,7 @@
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import * as ErrorReporter from "effect/ErrorReporter"
 import * as Fiber from "effect/Fiber"
 import { memoize } from "effect/Function"
 import * as Logger from "effect/Logger"
@@ -98,7 +99,7 @@ export const lookAheadOnMiss = (tx: Attempt, kind: object, plan: () => Work | un
     const context = tx.reads.context!.pipe(
       Context.add(Logger.CurrentLoggers, new Set()),
       Context.add(Tracer.Tracer, defaultTracer),
-      Context.omit(Tracer.ParentSpan),
+      Context.omit(Tracer.ParentSpan, ErrorReporter.CurrentErrorReporters),
       Context.add(Metric.MetricRegistry, new Map())
     )
     fiber = Effect.runForkWith(context)(

@@ -1,0 +1,114 @@
+/** Tests that every route of a message uses the metric registry, the tracer and the loggers that were provided. */
+import { assert, describe } from "@effect/vitest"
+import { Context, Effect, Layer, Logger, Metric, Option, References, Schema, Tracer } from "effect"
+import { DgenClient, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { itVirtual } from "../support/itVirtual.ts"
+
+const messages = { Ask: DgenServer.call({ transactional: true }), Tell: DgenServer.cast(), Tick: DgenServer.info() }
+class Meter extends DgenServer.Service<Meter>()("Meter", { hosted: true, state: Schema.Int, messages }) {}
+const address = { tuid: ["a"] }
+
+const runs = Metric.counter("meter_runs")
+const observe = Effect.andThen(Metric.update(runs, 1), Effect.log("handled")).pipe(
+  Effect.annotateLogs("step", "inner"),
+  Effect.withSpan("inside")
+)
+const meter = Meter.behaviour({
+  init: Effect.succeed(0),
+  handlers: {
+    Ask: (_, state) => Effect.as(observe, DgenServer.reply(undefined, state)),
+    Tell: (_, state) => Effect.as(observe, DgenServer.noReply(state)),
+    Tick: (_, state) => Effect.as(observe, DgenServer.noReply(state))
+  }
+})
+
+const makeTelemetry = () => {
+  const spans: Array<Tracer.Span> = []
+  const lines: Array<Readonly<Record<string, unknown>>> = []
+  const tracer = Tracer.make({
+    span: (options) => {
+      spans.push(new Tracer.NativeSpan(options))
+      return spans.at(-1)!
+    }
+  })
+  const logger = Logger.map(Logger.formatStructured, ({ annotations }) => void lines.push(annotations))
+  const context = Context.empty().pipe(
+    Context.add(Metric.MetricRegistry, new Map()),
+    Context.add(Metric.CurrentMetricAttributes, { region: "west" }),
+    Context.add(Tracer.Tracer, tracer),
+    Context.add(References.TracerSpanAnnotations, { region: "west" }),
+    Context.add(Logger.CurrentLoggers, new Set([logger]))
+  )
+  const named = (name: string) => spans.filter((span) => span.name === name)
+  const assertOneRun = () => {
+    assert.strictEqual(runs.valueUnsafe(context).count, 1)
+    assert.deepStrictEqual(named("inside").map((span) => span.attributes.get("region")), ["west"])
+    assert.deepStrictEqual(lines, [{ server: "Meter", tuid: `["a"]`, step: "inner" }])
+  }
+  return { context, named, assertOneRun }
+}
+
+const tenant = () => Tenant.layer(["telemetry"])
+const inMemory = Effect.provide(Layer.provideMerge(tenant(), MemoryBackend.layer))
+
+const hosted = Meter.hosted(address)
+const withoutHost = Effect.provide(Layer.fresh(tenant()))
+const remote = DgenClient.make("Meter", { hosted: true, state: Schema.Int, messages }).client(address)
+
+const ROUTES = [
+  ["an inline call", "call", Effect.flatMap(hosted, (client) => client.call("Ask"))],
+  ["a client's call beside a host", "call", Effect.flatMap(Meter.client(address), (client) => client.call("Ask"))],
+  ["a call without a host", "call", withoutHost(Effect.flatMap(Meter.client(address), (client) => client.call("Ask")))],
+  ["a call of a DgenClient", "call", withoutHost(Effect.flatMap(remote, (client) => client.call("Ask")))],
+  ["a priority call", "call", Effect.flatMap(hosted, (client) => client.priorityCall("Ask"))],
+  ["a cast", "cast", withoutHost(Effect.flatMap(remote, (client) => client.cast("Tell")))],
+  ["castAll", "castAll", Effect.flatMap(hosted, (client) => client.castAll([["Tell"]]))],
+  ["castLater", "castLater", Effect.flatMap(hosted, (client) => client.castLater("Tell", { delay: 0 }))],
+  ["a priority cast", "priorityCast", Effect.flatMap(hosted, (client) => client.priorityCast("Tell"))],
+  ["an info message", "info", Effect.flatMap(hosted, (client) => client.info("Tick"))]
+] as const
+
+describe("provided telemetry", () => {
+  for (const [route, operation, send] of ROUTES) {
+    const handle = Effect.gen(function*() {
+      yield* send
+      yield* Tenant.runUntilIdle()
+    })
+
+    itVirtual(`${route} has one span, which is the parent of the handler's span`, () =>
+      Effect.gen(function*() {
+        const { assertOneRun, context, named } = makeTelemetry()
+        yield* handle.pipe(Effect.provide(Meter.layerHost(meter)), inMemory, Effect.provide(context))
+        const spans = named(`DgenServer.${operation}`)
+        assert.deepStrictEqual(spans.map((span) => span.attributes.get("server")), ["Meter"])
+        assert.strictEqual(Option.getOrThrow(named("DgenServer.handler")[0]!.parent).spanId, spans[0]!.spanId)
+        assertOneRun()
+      }))
+
+    itVirtual(`the handler of ${route} uses what was provided only to its host`, () =>
+      Effect.gen(function*() {
+        const { assertOneRun, context } = makeTelemetry()
+        yield* handle.pipe(
+          Effect.provide(Layer.provide(Meter.layerHost(meter), Layer.succeedContext(context))),
+          inMemory
+        )
+        assertOneRun()
+      }))
+  }
+
+  const callTx = Tenant.transact(meter.callTx("Ask", undefined, address))
+
+  itVirtual("the handler of callTx uses what was provided to the transaction", () =>
+    Effect.gen(function*() {
+      const { assertOneRun, context } = makeTelemetry()
+      yield* callTx.pipe(Effect.provide(context), inMemory)
+      assertOneRun()
+    }))
+
+  itVirtual("a handler creates no span while tracing is disabled", () =>
+    Effect.gen(function*() {
+      const { context, named } = makeTelemetry()
+      yield* callTx.pipe(Effect.withTracerEnabled(false), Effect.provide(context), inMemory)
+      assert.isEmpty(named("inside"))
+    }))
+})
