@@ -7,11 +7,11 @@
  * @since 0.1.0
  */
 import * as Effect from "effect/Effect"
+import type { Client as ServerClient, InvalidTuid } from "./DgenServer.ts"
 import { resolveTuidUnchecked, withCallOptions } from "./internal/server/client/arguments.ts"
 import { makeQueuedCall, makeServerKeys, sendCasts } from "./internal/server/client/client.ts"
-import type { Client as ServerClient, DefinitionOptions } from "./internal/server/definition/api.ts"
+import type { DefinitionOptions } from "./internal/server/definition/api.ts"
 import { compileDefinition, compileProtocol, resolveNameAndOptions } from "./internal/server/definition/compile.ts"
-import type { InvalidTuid } from "./internal/server/definition/errors.ts"
 import type { CastInput } from "./internal/server/definition/model.ts"
 import type { Address, AddressArgs } from "./internal/server/definition/options.ts"
 import type * as Types from "./internal/server/definition/protocol.ts"

@@ -109,6 +109,7 @@ export type {
   HaltActions,
   Lock,
   NoReply,
+  OnlyDurableActions,
   Reply,
   Stop,
   Terminate,
@@ -127,6 +128,7 @@ export type {
   HandlerContext,
   Info,
   LockedContext,
+  StateType,
   TransactionalCall
 } from "./internal/server/definition/protocol.ts"
 export type { PurgeOptions } from "./internal/server/definition/purge.ts"
@@ -138,7 +140,8 @@ export type {
   LockedOf,
   Requirements
 } from "./internal/server/definition/requirements.ts"
-export type { CallTxError } from "./internal/server/definition/transactional.ts"
+export type { StateKeys } from "./internal/server/definition/stateKeys.ts"
+export type { CallTxError, HostedMessages } from "./internal/server/definition/transactional.ts"
 export type { TransactionError } from "./internal/server/definition/transactionError.ts"
 export { STATE_LIMIT_BYTES } from "./internal/server/storage/stateSize.ts"
 

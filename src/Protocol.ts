@@ -13,7 +13,16 @@ import * as Compile from "./internal/server/definition/compile.ts"
 import type * as ProtocolTypes from "./internal/server/definition/protocol.ts"
 import type * as Tuple from "./Tuple.ts"
 
-export type { Call, Cast, Info, Protocol, TransactionalCall } from "./internal/server/definition/protocol.ts"
+export type {
+  Call,
+  Cast,
+  Info,
+  PayloadInput,
+  PayloadSchema,
+  Protocol,
+  PureSchema,
+  TransactionalCall
+} from "./internal/server/definition/protocol.ts"
 
 /**
  * Defines a call: a message whose caller waits for a reply.

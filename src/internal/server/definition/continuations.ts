@@ -1,8 +1,9 @@
 /** The types that check continuations against a definition's messages, and the same checks for untyped callers. */
 import * as Result from "effect/Result"
+import type { Continuation } from "../../../Jobs.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { getCodec } from "../../base/encoding/codec.ts"
-import { type ActionEnd, type Continuation, type JobEnd, MAX_TAG_BYTES } from "../../jobs/definition/continuation.ts"
+import { type ActionEnd, type JobEnd, MAX_TAG_BYTES } from "../../jobs/definition/continuation.ts"
 import type { Durable } from "./durable.ts"
 import type { Action, Message } from "./model.ts"
 import type { AddressArgs } from "./options.ts"

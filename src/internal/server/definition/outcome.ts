@@ -126,6 +126,13 @@ export interface ReplyRequired {
 export interface TerminateNotAllowed extends Terminate {
   readonly "the handler of a transactional call cannot terminate the server": never
 }
+
+/**
+ * Marks the request of a durable action, the only kind that the handler of a transactional call can return.
+ *
+ * @since 0.1.0
+ * @category utility types
+ */
 export interface OnlyDurableActions<
   out Hint extends string = "the handler of a transactional call can request only durable actions"
 > {

@@ -32,7 +32,12 @@ import type {
 import type { TransactionError } from "./transactionError.ts"
 import type { StateVersions } from "./versions.ts"
 
-/** A schema that requires no services. */
+/**
+ * A schema that requires no services.
+ *
+ * @since 0.1.0
+ * @category utility types
+ */
 export type PureSchema = Schema.Codec<any, any, never, never>
 
 /** Struct fields whose schemas require no services. */
@@ -41,15 +46,30 @@ export type PureFields = { readonly [field: string]: PureSchema }
 /** The `tuid` option: a schema of tuples whose encoded elements are tuple elements. */
 export type TuidSchema<Tuid> = Schema.Codec<Tuid, Tuple.Tuple, never, never>
 
-/** The type of a state schema, or of its latest version. */
+/**
+ * The type of a state schema, or of its latest version.
+ *
+ * @since 0.1.0
+ * @category utility types
+ */
 export type StateType<S> = S extends StateVersions<infer Newest> ? Newest["Type"]
   : S extends PureSchema ? S["Type"]
   : never
 
-/** The `payload` option: a schema, struct fields, or `undefined` for no payload. */
+/**
+ * The `payload` option: a schema, struct fields, or `undefined` for no payload.
+ *
+ * @since 0.1.0
+ * @category utility types
+ */
 export type PayloadInput = PureSchema | PureFields | undefined
 
-/** The schema for a `payload` option. */
+/**
+ * The schema for a `payload` option.
+ *
+ * @since 0.1.0
+ * @category utility types
+ */
 export type PayloadSchema<P> = P extends PureSchema ? P
   : P extends PureFields ? Schema.Struct<P>
   : undefined

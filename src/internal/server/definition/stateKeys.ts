@@ -28,7 +28,12 @@ type MemberKeys<S> = unknown extends S ? any
 
 type OrAny<Keys> = [Keys] extends [never] ? any : Keys
 
-/** The names of the properties of a state or of any member of a union, or `any` if the type does not determine them. */
+/**
+ * The names of the properties of a state or of any member of a union, or `any` if the type does not determine them.
+ *
+ * @since 0.1.0
+ * @category utility types
+ */
 export type StateKeys<State> = UnlessGeneric<OrAny<MemberKeys<State>>, any>
 
 /**

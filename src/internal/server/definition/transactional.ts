@@ -33,6 +33,9 @@ export type CallTxError =
 /**
  * Carries the messages and the tuid type of a hosted definition on its class. A behaviour finds them through the class, so that
  * `Behaviour<Account>` is a complete type annotation.
+ *
+ * @since 0.1.0
+ * @category utility types
  */
 export interface HostedMessages<M, Tuid> {
   readonly "~effect-dgen/DgenServer/HostedMessages"?: { readonly messages: M; readonly tuid: Tuid }
