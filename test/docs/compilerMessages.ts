@@ -4,6 +4,7 @@ import { Context, Data, Effect, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 class OutOfStock extends Data.TaggedError("OutOfStock") {}
 class Mailer extends Context.Service<Mailer, string>()("Mailer") {}
+class Sms extends Context.Service<Sms, string>()("Sms") {}
 class Other extends DgenServer.Service<Other>()("Other", { state: Schema.Int, messages: { Go: DgenServer.cast() } }) {}
 declare const other: Other["Service"]
 const state = Schema.Struct({ a: Schema.Int, b: Schema.Array(Schema.Struct({ c: Schema.String, d: Schema.Boolean })) })
@@ -55,7 +56,7 @@ export const MISTAKES: Record<string, ReadonlyArray<string>> = {
     `Effect.andThen(Mailer, other.cast("Go"))`
   ),
   [`the handler of Take requires a service", Scope, "but`]: running("Effect.scope"),
-  [`the handler of Take requires a service", Mailer | Scope, "but`]: running("Effect.andThen(Mailer, Effect.scope)"),
+  [`the handler of Take requires a service", Mailer | Sms, "but`]: running("Effect.andThen(Mailer, Sms)"),
   [`init requires a service", Mailer, "but`]: withInit("Effect.andThen(Mailer, init)"),
   "the handler of Take is async": handlers("Cast", "async (_, state) => noReply(state)"),
   "the handler of Take can fail with OutOfStock: catch it, or declare it as the call's error": handlers(
