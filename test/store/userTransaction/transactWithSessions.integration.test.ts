@@ -97,6 +97,7 @@ describe("transactWith never loses writes silently", () => {
 
   it.live("transactWith commits while the notification queue is full, and still refuses PREPARE TRANSACTION", () =>
     Effect.gen(function*() {
+      // The shared server allows no prepared transactions, which would block the vacuum of all its databases.
       const primary = yield* scopedServer(() => startServer(["max_prepared_transactions=2"]))
       yield* Effect.gen(function*() {
         const { code, pg, run } = yield* clientOf(primary.url)
@@ -118,6 +119,7 @@ describe("transactWith never loses writes silently", () => {
 
   it.live("transactWith refuses PREPARE TRANSACTION, a standby and a promoted copy of the database", () =>
     Effect.gen(function*() {
+      // The shared server allows no prepared transactions, which would block the vacuum of all its databases.
       const primary = yield* scopedServer(() => startServer(["max_prepared_transactions=2"]))
       yield* Effect.gen(function*() {
         const { code, pg, run } = yield* clientOf(primary.url)
