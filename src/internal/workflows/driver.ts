@@ -125,7 +125,7 @@ class Driver {
     return now < this.#deliveredAt + HOLD_TIMEOUT_MILLIS
   }
 
-  /** Invariant 8. */
+  /** Whether new calls wait for a cancelled one, as the code after a race waits for the loser's finalizers in Effect. */
   #holdsCalls(now: number): boolean {
     const { cancelled, cancelledAt } = this.#run.calls
     return cancelled.size > 0 && now < cancelledAt + LINGER_MILLIS
@@ -198,7 +198,7 @@ class Driver {
     return history.isNotified || (!hold && loop.nextDeadline <= now) ? this.#commit() : this.#wait(now, hold)
   }
 
-  /** Invariant 5. */
+  /** Whether a requested interrupt can take effect at this point of the function. */
   #mayInterrupt(now: number, hold: Hold): boolean {
     const { calls, isUnsafe, loop, patches } = this.#run
     // An activity that waits for a call of its own is in progress, even before that call starts.
@@ -287,7 +287,7 @@ class Driver {
     })
   }
 
-  /** Invariant 5. */
+  /** Interrupts the children that the history names, and then records the interrupt. */
   #interrupt(wait: Wait): Effect.Effect<void> {
     const children = [...wait.isRecorded ? [] : this.#run.history.entries].flatMap(([key, { value }]) => {
       const path = Layout.fromEventKey(key)

@@ -299,7 +299,7 @@ export class EventLoop {
     return this.#ahead.first
   }
 
-  /** Invariant 4. */
+  /** Whether the next recorded event is not awaited: its step was removed, or a new wait precedes it. */
   get hasGap(): boolean {
     const [ahead, next] = [this.#ahead.first, this.#deliverable.first]
     return ahead !== undefined && (next === undefined || compareRecorded(next, ahead) > 0)
@@ -494,7 +494,7 @@ export class EventLoop {
     return waiters
   }
 
-  /** Invariants 3 and 8. */
+  /** Cancels a wait that has lost its last waiter, and detects whether its branch has diverged from the history. */
   #cancel(wait: Wait): void {
     this.#close(wait)
     const { id, key, precedes } = wait

@@ -217,7 +217,7 @@ export const linkChild = (tx: Attempt, parent: Address, child: Address, link: Om
 export const announce = (tx: Attempt, address: Address, path: Path, ordinal: number): void =>
   tx.set(keyOf(tx, address, "inbox", [ordinal, Tuple.pack(path.map(fitToKey))]), EMPTY)
 
-/** Invariant 2. */
+/** Records the end of a wait. A run reads the inbox when it suspends, so one of the two transactions sees the other. */
 const addToInbox = (tx: Attempt, address: Address, state: State, path: Path, ordinal: number): Effect.Effect<void> => {
   announce(tx, address, path, ordinal)
   signal(tx, address, state)

@@ -83,7 +83,7 @@ export class Lease {
   readonly #address: Address
   readonly #jobKey: Tuple.KeyRange
   readonly #stateKey: Tuple.KeyRange
-  /** Invariant 3. */
+  /** The rows as the run last saw them. The commit validates them, which saves a step the round trip of a read. */
   #rows: LeasedRows | undefined
   #job: StoredJobRow | undefined
 

@@ -80,7 +80,7 @@ export class Patches {
     return undefined
   }
 
-  /** Invariant 2. */
+  /** Stages a marker as a new event, so that it commits before the next call has an effect. */
   #store(key: string, value: Asker): void {
     const { history, loop, now } = this.#run
     const marker = history.entries.get(key)

@@ -69,7 +69,7 @@ export const makeRunner = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>,
     [Symbol.asyncIterator]() {
       const iterator = Stream.toAsyncIterableWith(stream, context)[Symbol.asyncIterator]()
       const ended = Latch.makeUnsafe()
-      // Invariant 2.
+      // This fiber closes the iterator, so an abort releases the stream even if no read is pending.
       const closed = run(Effect.ensuring(ended.await, Effect.promise(() => iterator.return!())), options).catch(
         constVoid
       )

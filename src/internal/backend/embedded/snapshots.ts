@@ -122,7 +122,8 @@ export class Snapshots {
       return this.#read(transaction, read)
     }
     if (this.#versions.provisionalStampReads !== provisionalStampReads) {
-      if (this.isContended) throw new BaseStoreBusy(invalidatedError(), this.#awaitApplied()) // invariant 3
+      // A rebase on the commits of other processes would change this versionstamp, so the read waits.
+      if (this.isContended) throw new BaseStoreBusy(invalidatedError(), this.#awaitApplied())
       transaction.hasReadProvisionalStamp = true
     }
     transaction.hasReadPending ||= this.#versions.pendingReads !== pendingReads

@@ -194,7 +194,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     this.#session.end(this.#transaction, this.#committed)
   }
 
-  /** Invariant 8. */
+  /** Returns `value` only if the store is still in the epoch in which this transaction began. */
   #confirm<A>(value: A): Effect.Effect<A, BackendError> {
     return this.#session.restoreDetector.confirm(this.#epoch, value)
   }

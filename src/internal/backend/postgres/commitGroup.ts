@@ -83,13 +83,13 @@ class GroupWrites {
   /** The operand length of each key with an atomic add. */
   readonly #adds = new Map<string, number>()
 
-  /** Invariant 1. */
+  /** Whether a request has read something that an earlier request of the group writes. */
   conflictsWith({ readKeys, readRanges }: ReadWriteSet): boolean {
     return readKeys.some((key) => this.#keys.has(key) || this.#cleared.has(key)) ||
       readRanges.some((range) => this.#keys.overlaps(range) || this.#cleared.overlaps(range))
   }
 
-  /** Invariants 2 and 4. */
+  /** Whether the group's merged writes would still equal its requests in order, and hide no write from a watch. */
   canAppend({ clears, points }: ReadWriteSet): boolean {
     for (const [key, point] of points) {
       const length = this.#adds.get(key)
@@ -99,7 +99,7 @@ class GroupWrites {
     return !clears.some((range) => this.#keys.overlaps(range) || this.#watched.overlaps(range))
   }
 
-  /** Invariant 4. */
+  /** Reports the watched keys that earlier requests of the group write, so that their watches fire at once. */
   reportChangedKeys({ changedKeys, watchedKeys = [] }: CommitInput): void {
     for (const key of watchedKeys) if (this.#keys.has(key) || this.#cleared.has(key)) changedKeys?.push(key)
   }

@@ -109,7 +109,7 @@ export class Connector<R = never> {
     return typeof value === "string" ? value : rejectOption("the effect of password must return a string or a Redacted")
   }
 
-  /** Invariant 1. */
+  /** Returns the first connection that passes `check`, starting with the host that succeeded last. */
   async #tryHosts(password: string | undefined, check: ConnectionCheck, signal: AbortSignal): Promise<Connection> {
     const { pg, target } = this.#options
     const untried = [...new Set([this.#preferred, ...target.addresses])]

@@ -250,7 +250,7 @@ export class GroupCommitter {
     return { text: `CALL ${this.#options.schema}.publish(${placeholders(values.length)})`, values }
   }
 
-  /** Invariant 2. */
+  /** Fails a group's requests. After a rollback each is retried alone, so that only the one at fault fails. */
   #fail(queue: CommitQueue, group: Group, cause: unknown, isSent: boolean): void {
     if (isSent && mayHaveCommitted(cause)) queue.notifier.requestPoll()
     else if (isSent && group.length > 1 && !isWrongServer(cause)) {

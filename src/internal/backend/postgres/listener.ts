@@ -268,7 +268,7 @@ export class NotificationListener {
     }
   }
 
-  /** Invariant 1. */
+  /** Sends a notification to this session, because a pooler may accept LISTEN and never deliver anything. */
   async #probe(session: Session): Promise<void> {
     const payload = randomUUID()
     const arrival = new Promise<void>((resolve) => session.probe = { payload, resolve })
@@ -288,7 +288,7 @@ export class NotificationListener {
     }
   }
 
-  /** Invariant 4. */
+  /** Reads the versions of the watched partitions, and probes again if commits have come without notifications. */
   async #check(session: Session): Promise<void> {
     const { channels, connection } = session
     // The repeated LISTEN has no effect, except that `pg_stat_activity` keeps showing what the session is for.

@@ -234,7 +234,7 @@ export class ConnectionPool {
     this.#release(connection, false)
   }
 
-  /** Invariant 5. */
+  /** Continues with the connections that are open. The waiters fail only if there is none. */
   #onOpenFailure(error: BackendError): void {
     this.#opening = undefined
     if (this.#usages.size > 0) return this.#reduceLimit(error)
@@ -294,7 +294,7 @@ export class ConnectionPool {
     if (!await connection.end()) this.#lost.addUnconfirmed(connection)
   }
 
-  /** Invariant 6. */
+  /** Closes all connections that have not responded lately, so that they do not time out one after the other. */
   #closeSuspects(): void {
     const error = new ConnectionLost("the server did not respond on another connection, nor lately on this one")
     this.#options.log.warn("the server did not respond to a query in time. Replacing the connections that are silent")

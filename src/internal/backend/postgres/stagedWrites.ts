@@ -48,7 +48,7 @@ const settingOrNull = (name: string): string => `NULLIF(current_setting(${name},
 /** Builds the addresses of the transaction's rows, in call order (invariant 3). */
 export const stagedRowIds = (s: string): string => `${settingOrNull(storeSetting(s, "rows"))}::tid[]`
 
-/** Invariant 5. */
+/** Refuses to continue unless this call is the latest that has begun in the current transaction. */
 const CHECK_CALL = `IF ${settingOrNull(CALL_SETTING)} IS NULL THEN ${refuse("noTransaction")}; END IF;
   IF current_setting(${CALL_SETTING}) <> a_call THEN ${refuse("concurrent")}; END IF;`
 

@@ -246,7 +246,7 @@ export class PartitionWatches {
     for (const watch of this.#all()) if (this.#remove(watch)) watch.request.fail(failure)
   }
 
-  /** Invariant 3. */
+  /** Whether a commit after the watch's base version may have written its key. The answer needs no query. */
   #mayHaveChanged(watch: ArmedWatch): boolean {
     for (const { summary, version } of watch.baseVersion < this.#newestReported ? this.#recent.values() : []) {
       if (isLater(version, watch) && includes(summary, watch)) return true
@@ -371,7 +371,7 @@ export class WatchRegistry {
     for (const watches of this.#partitions.values()) watches.close(failure)
   }
 
-  /** Invariants 5 and 6. */
+  /** Forgets partitions that have had no watch for a while, and checks the others for commits that were not notified. */
   #onCheckInterval(): void {
     for (const [partition, watches] of this.#partitions) {
       watches.unusedIntervals = watches.hasWatches ? 0 : watches.unusedIntervals + 1

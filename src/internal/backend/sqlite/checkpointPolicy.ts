@@ -136,7 +136,8 @@ export class CheckpointPolicy {
         if (hasFailed || (!isForced && result.remainingFrames > MAX_REMAINING_FRAMES)) {
           return this.#finish(result, isForced)
         }
-        if (!this.#isWalLarge()) return this.#finish({ remainingFrames: 0, isRestarted: true }, isForced) // invariant 5
+        // Another process may have restarted the WAL meanwhile, and then no commit needs to be blocked.
+        if (!this.#isWalLarge()) return this.#finish({ remainingFrames: 0, isRestarted: true }, isForced)
         this.#isBlockingCommits = true
         this.#hooks.onRestarting()
         const waitMillis = isForced ? FORCE_TIMEOUT_MILLIS : RESTART_TIMEOUT_MILLIS

@@ -107,7 +107,7 @@ export class JobSubscriber {
       this.failure = Exit.failCause(update.cause)
       return this.#end()
     }
-    // Invariant 3.
+    // A removal is the last update, and a damaged row has no state to report.
     if (this.latest === REMOVED || update.value === DAMAGED) return
     this.latest = update.value
     this.#wake()

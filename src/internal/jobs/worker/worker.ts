@@ -352,7 +352,7 @@ export class Worker<E> implements IsolationMember {
     })
   }
 
-  /** Invariant 7. */
+  /** Delays the next claim of an idle worker if another process has claimed a job since the previous scan. */
   #recordScan({ jobs, remoteClaims }: ClaimResult, txStartMillis: number): void {
     const isLost = this.#usedSlots === 0 && remoteClaims > this.#remoteClaims
     if (isLost) this.#backoff.recordLoss(this.#now - txStartMillis, IDLE_LOSS_FACTOR)

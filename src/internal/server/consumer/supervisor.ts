@@ -50,7 +50,7 @@ import { failedItem, handleTurnFailure, runTurn } from "./turn.ts"
 
 const DEFAULT_RESTART = cappedBackoff("50 millis", "30 seconds")
 
-/** Invariant 6. */
+/** A random delay, so that two servers that call each other with `callTx` do not keep locking at the same time. */
 const jitter = Effect.flatMap(Random.nextBetween(0, 100), (millis) => Effect.sleep(millis))
 
 /**
@@ -191,7 +191,7 @@ export class Supervisor {
     this.#failedKey = key
   }
 
-  /** Invariant 4. */
+  /** Runs `wait`, but returns `fallback` as soon as the server stops. */
   #untilStopped<A>(wait: Effect.Effect<A>, fallback: A): Effect.Effect<A> {
     return Effect.raceFirst(Effect.as(Deferred.await(this.#server.ended), fallback), wait)
   }
@@ -209,7 +209,7 @@ export class Supervisor {
     })
   }
 
-  /** Invariant 8. */
+  /** Shortens the delay to the expiry of the failed message, so that the next turn drops that message. */
   #endAtExpiry(delay: Delay, item: Queue.Item, nowMillis: number): Delay {
     const lifeMillis = (Envelopes.tryDecode(item.message)?.expiresMillis ?? Infinity) - nowMillis
     if (lifeMillis >= delay.millis || this.#hasSkippedDelay) return delay

@@ -290,7 +290,7 @@ const validateOutcome = (server: ServerInstance, message: Message, outcome: Outc
   })
 }
 
-/** Rule X2. */
+/** The handler of a transactional call can only reply, with durable actions at most. */
 const validateTransactionalOutcome = ({ definition }: ServerInstance, name: string, outcome: Outcome) => {
   const reason = "because its call is declared with transactional: true"
   if (outcome._tag !== "Reply") return `${name} must return DgenServer.reply, ${reason}`

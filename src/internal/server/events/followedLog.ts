@@ -82,7 +82,7 @@ const retryRead = <A>(
   )
 
 export interface StreamPage extends LogPage {
-  /** Invariant 6. */
+  /** The server's access period. Only the pages of a proxy's followers have it. */
   readonly period?: AccessPeriod
 }
 
@@ -193,13 +193,13 @@ class FollowedLog {
     tryOr(() => followers.modifyUnsafe(change, this.#tenant.keyWatcher.context), undefined)
   }
 
-  /** Invariants 3 and 4. */
+  /** Whether a cached page is recent enough to miss no earlier commit and to contain no erased event. */
   #isUsable({ offset, read }: CachedPage, firstRead: number): boolean {
     return read.number === Infinity || read.number >= firstRead && read.epoch === this.#tenant.backend.timeline.epoch &&
         (read.page?.events.length !== offset || read.changes === this.#changes)
   }
 
-  /** Invariant 5. */
+  /** Waits for the log to change. The last follower to wait empties the cache, so an idle log holds no events. */
   #awaitChange(changes: number): Effect.Effect<void> {
     return Effect.suspend(() => {
       if (changes !== this.#changes) return Effect.void

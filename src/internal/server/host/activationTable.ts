@@ -121,7 +121,7 @@ export class ActivationTable {
     return activation.server = server
   }
 
-  /** Invariant 1. */
+  /** Passivates an idle activation. One that is in use must stay, and only loses its cached state. */
   readonly #evict = (activation: Activation): void =>
     activation.status === "idle" && !isInUse(activation) ? this.#passivate(activation) : dropCache(activation.server!)
 

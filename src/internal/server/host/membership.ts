@@ -250,7 +250,7 @@ export class Membership implements HeartbeatUser {
       // The read conflict keeps a late commit from restoring the row of a layer that has left.
       tx.addReadConflict(Bytes.singleKeyRange(this.#members.pack([instance])))
       const intact = rows.filter(Table.isIntact)
-      // Invariant 5.
+      // A short-lived host sees no row expire, so a layer's first transaction looks for processes that are gone.
       const areGone = yield* allReads(this.#peers === undefined ? intact.map(({ key }) => isGone(tx, key[0])) : [])
       for (const [index, { key: [other], rawKey, value: row }] of intact.entries()) {
         const id = Bytes.toLatin1(other)

@@ -51,7 +51,7 @@ import { ServerKeys, serversPrefix } from "../storage/layout.ts"
 import { checkPrefix } from "../validation.ts"
 import { removeAll } from "./kill.ts"
 
-/** Invariant 3. */
+/** Maximum number of scans. Messages can create purged servers again, so a scan may never come up empty. */
 const MAX_PASSES = 3
 
 /** Maximum number of servers in a group, and of rows per read of the scan. */
@@ -68,7 +68,7 @@ interface Scan extends Tuple.KeyRange {
   readonly parent: Uint8Array
 }
 
-/** Invariant 2. */
+/** Scans every key range that names a tuid, because a server can have rows but no state. */
 const makeScans = Effect.fnUntraced(function*(tx: Attempt, name: string, prefix: Tuple.Tuple) {
   const parents = [
     Tuple.pack([name], serversPrefix(tx.prefix)),

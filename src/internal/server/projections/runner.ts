@@ -187,7 +187,7 @@ export class Runner {
     })
   }
 
-  /** Invariant 2. */
+  /** Releases the lease of a failed batch. A batch of several events is halved, in order to find the one that fails. */
   #onFailure(batch: Batch, cause: Cause.Cause<unknown>): Effect.Effect<void, BackendError> {
     return Effect.gen({ self: this }, function*() {
       const cursor = this.#cursor
@@ -223,7 +223,7 @@ export class Runner {
     }).pipe(Effect.catchCause(() => Effect.succeed(Infinity)))
   }
 
-  /** Invariant 4. */
+  /** Gives the current batch `shutdownGrace` to end, and releases the lease. */
   #close(fiber: Fiber.Fiber<unknown>): Effect.Effect<void> {
     return Effect.gen({ self: this }, function*() {
       const { tenant } = this.#cursor

@@ -105,7 +105,7 @@ const isInUse = (tx: Attempt): Effect.Effect<boolean> => {
   return Effect.map(allReads(reads), (found) => found.some((rows) => rows.length > 0))
 }
 
-/** Invariant 2. */
+/** Adds an hour and deletes those beyond `MAX_HOURS`. It counts hours, so a wrong clock deletes no recent rows. */
 const beginHour = (tx: Attempt, hours: ReadonlyArray<number> | undefined, hour: number): void => {
   const all = [...hours ?? [], hour]
   if (hours === undefined) Hour.clear(tx, [])

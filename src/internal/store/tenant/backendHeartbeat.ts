@@ -163,12 +163,12 @@ export class BackendHeartbeat {
     return id === this.id || this.#peers.has(id)
   }
 
-  /** Invariant 2. */
+  /** A peer is live only once it has been seen to write, because its row may be left from a crashed process. */
   isLive(id: string): boolean {
     return id === this.id || this.#peers.get(id)?.isLive === true
   }
 
-  /** Invariant 3. */
+  /** A peer's silence in milliseconds. Only time in which this layer's own heartbeats have succeeded counts. */
   silenceOf(id: string): number {
     return this.#peers.get(id)?.silence?.countedMillis ?? 0
   }

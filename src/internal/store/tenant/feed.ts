@@ -173,7 +173,7 @@ class FeedLoader {
     return Effect.onError(load, () => Effect.sync(() => batch.forEach((feed) => this.#request(feed))))
   }
 
-  /** Invariant 5. */
+  /** Loads a large value in a transaction of its own, so that it does not delay the small ones. */
   #loadLarge(feed: Feed): Effect.Effect<void, BackendError> {
     feed.isDue = false
     const recheck = Effect.sync(() => {

@@ -210,7 +210,7 @@ export class ProcessHeartbeat {
     this.#markersInUse++
   }
 
-  /** Invariant 4. */
+  /** A commit can write its marker after the layer has closed, so the last release deletes the layer's keys again. */
   onMarkerReleased(): void {
     if (--this.#markersInUse === 0 && this.#isClosed) Effect.runForkWith(this.context)(this.close())
   }
@@ -250,7 +250,7 @@ export class ProcessHeartbeat {
     return Effect.map(reads, ([hasKeys, hasRoles]) => {
       if (hasRoles) roles.clear(tx, id)
       if (!hasKeys) return
-      // Invariant 4.
+      // A marker that is created meanwhile writes the record, and must make this deletion conflict.
       tx.addReadConflict(Bytes.singleKeyRange(this.key))
       Process.clear(tx, id)
       if (this.#markersInUse > 0) this.write(tx)

@@ -87,7 +87,7 @@ class Registration implements HeartbeatUser {
     }))
   }
 
-  /** Invariant 3. */
+  /** The end of a role causes a renewal, except for started servers, of which very many can start and stop. */
   #release([kind]: Role, id: string): void {
     if (--this.#roles.get(id)!.count > 0 || kind === "started") return
     this.#roles.delete(id)

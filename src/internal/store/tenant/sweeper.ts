@@ -59,7 +59,7 @@ export interface Sweeper extends Omit<RetryOptions, "retry"> {
   readonly wakeKey?: Uint8Array
 }
 
-/** Invariants 2, 3. */
+/** Returns a runner that shrinks a batch that exceeds the store's limits, and pauses if a batch keeps conflicting. */
 export const makeBatchRunner = (tenant: TenantRuntime, maxItems: number): RunBatch => {
   const size = new BatchSize(maxItems)
   const batch: RunBatch = (step) =>

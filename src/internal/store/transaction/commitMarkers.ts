@@ -123,7 +123,7 @@ export class CommitMarkerPool {
   /** The markers whose transactions have ended with an unknown result, and the latest fiber that deletes them (invariant 5). */
   readonly #inDoubt: Array<CommitMarker> = []
   #deletion: Fiber.Fiber<void, BackendError> | undefined
-  /** Invariant 6. */
+  /** The commits that interrupted transactions have left in flight. They must end before a marker is given out. */
   readonly #interruptedCommits = new Set<Fiber.Fiber<unknown>>()
   readonly #prefix: Uint8Array
   readonly #heartbeat: HeartbeatSource

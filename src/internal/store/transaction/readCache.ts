@@ -118,7 +118,7 @@ export class ReadCache {
     this.#inFlight?.forEach(({ fiber }) => fiber?.interruptUnsafe())
   }
 
-  /** Invariant 4. */
+  /** False after the time limit of a transaction, so that the store ends a body that keeps reading the same key. */
   get #isUsable(): boolean {
     return this.context === undefined ||
       Context.get(this.context, Clock.Clock).currentTimeMillisUnsafe() - this.#startMillis <= TRANSACTION_LIMIT_MILLIS
@@ -132,7 +132,7 @@ export class ReadCache {
     return span !== undefined && (isBelow ? key <= span.high : key < span.high) && this.#isUsable ? span : undefined
   }
 
-  /** Invariant 2. */
+  /** Caches the part of a range that a read has covered. No span in `#spans` may contain another. */
   #addSpan(read: RangeRead, low: string, high: string, rows: Rows): void {
     const bytes = rows.reduce((sum, { key, value }) => sum + OVERHEAD_BYTES + key.length + value.length, 0)
     if (bytes > MAX_BYTES) return void (this.fetchedBytes += bytes)

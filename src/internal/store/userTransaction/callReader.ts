@@ -87,7 +87,7 @@ export class CallReader implements Reads {
     return Effect.map(Effect.all(all, { concurrency: "unbounded" }), (digests) => digests.flat())
   }
 
-  /** Invariant 1. */
+  /** Queues a read. Only one statement can be in flight, so the reads that wait for it are sent together. */
   #fetch(read: RangeRead): Effect.Effect<RangeResult, BackendError> {
     return Effect.suspend(() => {
       const entry: { readonly read: RangeRead; result?: RangeResult } = { read }

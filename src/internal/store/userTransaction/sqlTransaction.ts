@@ -143,7 +143,7 @@ export const runSqlTransaction = <A, E, B>(
         failure = Cause.die(new Error("a statement must not make the library's transaction READ ONLY"))
         return yield* Effect.failCause(failure)
       }
-      // Invariant 4.
+      // The failure is the application's only if the connection has survived, which this statement tests.
       yield* Effect.catchIf(prepare, (error) => sqlStateOf(error) === ABORTED, () => Effect.void)
       return yield* Effect.failCause(failure = exit.cause)
     })

@@ -40,7 +40,7 @@ const METHODS = [
 type Statement = Effect.Effect<unknown, SqlError>
 type Method = (query: string | ReadonlyArray<readonly [text: string]>, ...args: Array<unknown>) => Statement
 
-/** Invariant 2. */
+/** Runs statements one at a time in savepoints, so that one that fails or is interrupted undoes only itself. */
 const makeSavepoints = (connection: Connection) => {
   const permit = Semaphore.makeUnsafe(1)
   const control = (verb: string) => connection.executeUnprepared(`${verb} effect_dgen_statement`, [], undefined)

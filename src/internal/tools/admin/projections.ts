@@ -227,7 +227,7 @@ const refused = ({ definition, name }: Projection, reason: keyof typeof REFUSALS
   return new OperationRefused({ reason, message, definition, projection: name })
 }
 
-/** Rule E8. */
+/** Resets a projection. It requires `force` if retention has deleted events that the projection has consumed. */
 const reset = Effect.fnUntraced(function*(input: Projection & { readonly force: boolean }) {
   const { keys, row = INITIAL_ROW, tx } = yield* findProjection(input)
   const trimmed = yield* readTrimmedPosition(tx, keys.events)

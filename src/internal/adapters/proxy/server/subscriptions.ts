@@ -150,7 +150,7 @@ class Outlet {
     )
   )
 
-  /** Invariant 2. */
+  /** Ends the stream. A client that has stopped reading cannot receive the end, and is disconnected after the grace. */
   end(graceMillis = SHUTDOWN_GRACE_MILLIS): void {
     if (this.ended.isOpen()) return
     this.#after(graceMillis, () => this.#abort())
@@ -198,7 +198,7 @@ class Outlet {
   }
 }
 
-/** Invariants 1 and 2. */
+/** Opens a subscription that counts towards `maxSubscriptions`, and that ends after its lifetime or at shutdown. */
 const acquireOutlet = ({ openSubscriptions }: Serving, { limits, server, tag }: Exposure) => {
   const { maxSubscriptionBytes: maxBytes, maxSubscriptions: max, subscriptionLifetimeMillis: lifetimeMillis } = limits
   const open = openSubscriptions.get(limits) ?? new Set()

@@ -57,7 +57,8 @@ let pooledWriter: Writer | undefined
 const acquireWriter = (stampAllowed: boolean): Writer => {
   const writer = pooledWriter ??
     { bytes: new Uint8Array(INITIAL_BUFFER_BYTES), length: 0, path: [], stampAllowed, stampOffset: -1 }
-  pooledWriter = undefined // invariant 1
+  // A getter on the caller's array can pack another tuple, and that nested call needs a writer of its own.
+  pooledWriter = undefined
   writer.length = 0
   writer.stampAllowed = stampAllowed
   writer.stampOffset = -1
@@ -67,7 +68,8 @@ const acquireWriter = (stampAllowed: boolean): Writer => {
 const finish = (writer: Writer): Uint8Array => {
   if (writer.length > maximumPackedBytes) throw tooLarge()
   const result = writer.bytes.slice(0, writer.length)
-  if (writer.bytes.length <= MAX_POOLED_BUFFER_BYTES) pooledWriter = writer // invariant 3
+  // A large buffer is not reused, because the pool would keep its memory forever.
+  if (writer.bytes.length <= MAX_POOLED_BUFFER_BYTES) pooledWriter = writer
   return result
 }
 
@@ -171,7 +173,8 @@ const writeNested = (writer: Writer, tuple: ReadonlyArray<unknown>, depth: numbe
   }
   writeCode(writer, Code.nested)
   for (let i = 0; i < tuple.length; i++) {
-    writer.path[depth + 1] = i // invariant 4
+    // An error reports this path as the position of the element.
+    writer.path[depth + 1] = i
     writeElement(writer, tuple[i], depth + 1)
   }
   writeCode(writer, 0x00)
