@@ -76,7 +76,9 @@ export const layerSimulation = (
         rewindCount: () => 0,
         clock,
         step: () => Effect.void,
-        detach: (effect) => void Effect.runForkWith(context)(effect),
+        detach: (effect) => {
+          Effect.runForkWith(context)(effect)
+        },
         callback: (run) => run()
       }, random.bytes(16))
     })

@@ -416,4 +416,6 @@ const runScheduler = <A, E>(
     return Effect.sync(stop)
   })
 
-const yieldToEventLoop = (run: () => void): void => void setImmediate(run)
+const yieldToEventLoop = (run: () => void): void => {
+  setImmediate(run)
+}

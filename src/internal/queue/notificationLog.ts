@@ -167,8 +167,9 @@ const pendingNotifications = commitBuffer<Notification>((tx, notifications) => {
 })
 
 /** Notifies a server's host that the server is ready or, if `alarmMillis` is given, that it has a new alarm. */
-export const notifyHosts = (tx: Attempt, server: NotifiedServer, alarmMillis?: number): void =>
-  void pendingNotifications(tx).push({ server, alarmMillis })
+export const notifyHosts = (tx: Attempt, server: NotifiedServer, alarmMillis?: number): void => {
+  pendingNotifications(tx).push({ server, alarmMillis })
+}
 
 /** Makes all hosts scan the indexes (invariant 2). */
 export const requestScan = (tx: Attempt, keys: IndexKeys): void => {

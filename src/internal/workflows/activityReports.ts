@@ -54,9 +54,9 @@ export const startReports = Effect.fnUntraced(function*(tenant: TenantRuntime, a
     [...calls.open].flatMap(({ startedAt, wait }): Array<Report> => {
       const path = fromEventKey(wait.key)
       if (path[0] !== "step") return []
-      return lease.lostRuns > 0 || now - startedAt >= REPORT_MILLIS
-        ? [[...path, startedAt]]
-        : (request.openUnsafe(), [])
+      if (lease.lostRuns > 0 || now - startedAt >= REPORT_MILLIS) return [[...path, startedAt]]
+      request.openUnsafe()
+      return []
     }).slice(0, MAX_ACTIVITIES)
   const isOutdated = (run: Run): boolean => {
     const shown = stored.get(run.lease)?.filter(([kind, name, attempt]) => !run.history.get([kind, name, attempt]))

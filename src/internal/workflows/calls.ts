@@ -128,12 +128,17 @@ export class Calls {
     const commit = Effect.suspend(() =>
       history.commit(run.lease, {
         transactor,
-        read: (tx) => transactor ? Effect.undefined : (expectEmpty(tx, key), readEntryAt(tx, run.address, key)),
+        read: (tx) => {
+          if (transactor) return Effect.undefined
+          expectEmpty(tx, key)
+          return readEntryAt(tx, run.address, key)
+        },
         prepare: (existing) =>
           Effect.flatMap(existing ? Effect.void : produce, (produced) => {
             value = produced
             if (turn === undefined) this.turnRequests.add(grant)
-            return (run.onChange(), granted.await)
+            run.onChange()
+            return granted.await
           }),
         write: (tx, existing) => {
           const at = tx.timeMillis
@@ -153,7 +158,11 @@ export class Calls {
       Effect.onInterrupt(() =>
         turn && !transactor && !loop.isDropped && !run.lease.isLost ? run.lease.fence : Effect.void
       ),
-      Effect.ensuring(Effect.suspend(() => (this.turnRequests.delete(grant), run.onChange(), ended.open))),
+      Effect.ensuring(Effect.suspend(() => {
+        this.turnRequests.delete(grant)
+        run.onChange()
+        return ended.open
+      })),
       // The driver abandons the run.
       Effect.catchCauseIf(() => run.lease.isLost, () => Effect.never)
     )
@@ -173,7 +182,9 @@ export class Calls {
 
   #fork(wait: Wait, path: Path, outer: Context.Context<never>, body: Effect.Effect<unknown>): void {
     const run = this.#run
-    const fibers = new FiberStates(() => fibers.counts.event > 0 && run.onChange())
+    const fibers = new FiberStates(() => {
+      if (fibers.counts.event > 0) run.onChange()
+    })
     const startedAt = run.now
     const call: Call = { wait, fibers, startedAt, hasEnded: false }
     let value: unknown

@@ -66,14 +66,24 @@ type Turn = Outcome | Effect.Effect<unknown> | undefined
 export const advance = Effect.fnUntraced(function*(run: Run, lease: Lease) {
   const { tenant } = run.owner
   const signalKey = Layout.keyOf(tenant, run.address, "signal")
-  const notify = () => (run.history.isNotified = true, run.onChange())
+  const notify = () => {
+    run.history.isNotified = true
+    run.onChange()
+  }
   run.idle = undefined
   run.lease = lease
   run.services.span = yield* Effect.serviceOption(Tracer.ParentSpan)
   const stopListening = tenant.backend.notifier.listen(Bytes.toLatin1(signalKey), notify)
   let stopWatching: (() => void) | undefined
-  yield* Effect.addFinalizer(() => Effect.sync(() => (stopListening(), stopWatching?.())))
-  const driver = new Driver(run, lease, () => void (stopWatching ??= tenant.keyWatcher.listen(signalKey, notify)))
+  yield* Effect.addFinalizer(() =>
+    Effect.sync(() => {
+      stopListening()
+      stopWatching?.()
+    })
+  )
+  const driver = new Driver(run, lease, () => {
+    stopWatching ??= tenant.keyWatcher.listen(signalKey, notify)
+  })
   for (;;) {
     const turn = driver.takeTurn()
     if (Effect.isEffect(turn)) yield* turn
@@ -136,7 +146,10 @@ class Driver {
     const { calls, history, loop } = run
     if (loop.isDropped || this.#lease.isLost) return Effect.interrupt
     run.isChanged = true
-    if (this.#isInterruptDue) this.#isInterruptDue = (this.#deliver(), false)
+    if (this.#isInterruptDue) {
+      this.#deliver()
+      this.#isInterruptDue = false
+    }
     const progress = loop.run()
     if (progress === "yielded") return run.owner.isStopping() ? this.#leave(SHUTDOWN) : Effect.yieldNow
     if (++this.#turns % TURNS_PER_SLICE === 0) return Effect.yieldNow
@@ -187,7 +200,10 @@ class Driver {
       const isFirst = next === undefined || compareArrivals(this.#lease.state!.interruptedAt!, next) <= 0
       if (isFirst) return this.#interrupt(interrupt)
     }
-    if (next !== undefined) return void loop.record([next], now)
+    if (next !== undefined) {
+      loop.record([next], now)
+      return
+    }
     const started = hold !== "async" || loop.nextAhead === undefined ? this.#startCalls(now, hold) : undefined
     if (started !== undefined) return started
     const [grantTurn] = calls.turnRequests
@@ -219,7 +235,9 @@ class Driver {
       (semaphore > 0 && (isPatient || isHeld))
     const isBusy = isInProgress || isHeld || isBlocked || holdsCalls
     if (this.#run.owner.isStopping() && !isInProgress && !holdsCalls && (isBusy || loop.unstarted.size > 0)) {
-      return (loop.markAwaited(), this.#run.stageMarks(), this.#leave(SHUTDOWN))
+      loop.markAwaited()
+      this.#run.stageMarks()
+      return this.#leave(SHUTDOWN)
     }
     if (isBlocked && !isPatient && !this.#isReportedBlocked) return this.#reportBlocked(true)
     const deadline = isHeld ? Infinity : loop.nextDeadline
@@ -237,7 +255,8 @@ class Driver {
     // If the primitive belongs to others and the run is dropped, nothing would wake the execution.
     const retryAt = semaphore + shared > 0 ? now + Math.max(HOLD_TIMEOUT_MILLIS, now - loop.timeMillis) : Infinity
     const suspended = this.#run.suspended ?? [...calls.open].find((call) => call.suspended)?.suspended
-    return this.#run.idle = { _tag: "Idle", wakeAt: Math.min(deadline, retryAt), suspended }
+    this.#run.idle = { _tag: "Idle", wakeAt: Math.min(deadline, retryAt), suspended }
+    return this.#run.idle
   }
 
   #sleepUntil(at: number): Effect.Effect<void> {
@@ -314,7 +333,10 @@ class Driver {
       isBlocked ? logWarning(`${Layout.formatAddress(this.#run.address)}: ${message}`) : Effect.void,
       this.#lease.commit(
         (tx) => Layout.readState(tx, this.#run.address),
-        (tx, state) => Effect.sync(() => void writeState(tx, this.#run.address, state, { problem }))
+        (tx, state) =>
+          Effect.sync(() => {
+            writeState(tx, this.#run.address, state, { problem })
+          })
       )
     )
   }

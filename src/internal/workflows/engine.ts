@@ -360,8 +360,13 @@ const claimWorkflow = (tenant: TenantRuntime, workflow: Workflow.Any, run: unkno
 
 const addRunner = ({ runners }: Engine, name: string, starts: FreshRuns): Effect.Effect<void, never, Scope.Scope> =>
   Effect.acquireRelease(
-    Effect.sync(() => void runners.set(name, starts)),
-    () => Effect.sync(() => runners.get(name) === starts && runners.delete(name))
+    Effect.sync(() => {
+      runners.set(name, starts)
+    }),
+    () =>
+      Effect.sync(() => {
+        if (runners.get(name) === starts) runners.delete(name)
+      })
   )
 
 export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, settings: Settings) {

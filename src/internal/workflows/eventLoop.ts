@@ -201,7 +201,11 @@ export class EventLoop {
     this.wasSealed = this.#isSealed = marks.at(-1)?.[0] === SEAL[0]
     const dispatcher: Scheduler.SchedulerDispatcher = {
       scheduleTask: (task) => {
-        if (!this.isDropped) return void (this.#tasks.push(task), onChange())
+        if (!this.isDropped) {
+          this.#tasks.push(task)
+          onChange()
+          return
+        }
         if (this.#ops < MAX_OPS) afterDrop.scheduleTask(task, 0)
       },
       flush: () => {}
@@ -254,11 +258,17 @@ export class EventLoop {
   wait(key: string, source: Source): Effect.Effect<void> {
     return Effect.callback((resume) => {
       if (this.isDropped) return this.#droppedWaitsLeft-- > 0 ? resume(Effect.interrupt) : undefined
-      if (source.isOrdered && this.#delivered.has(key)) return (this.#ops += REPEAT_OPS, resume(Effect.void))
+      if (source.isOrdered && this.#delivered.has(key)) {
+        this.#ops += REPEAT_OPS
+        return resume(Effect.void)
+      }
       const wait = this.waits.get(toSlot(key, source.isOrdered)) ?? this.#open(key, source)
       wait.waiters.add(resume)
       this.#onChange()
-      return Effect.sync(() => void (wait.waiters.delete(resume) && wait.waiters.size === 0 && this.#cancel(wait)))
+      return Effect.sync(() => {
+        const wasWaiting = wait.waiters.delete(resume)
+        if (wasWaiting && wait.waiters.size === 0) this.#cancel(wait)
+      })
     }, { blockedOn: EVENT })
   }
 
@@ -434,10 +444,14 @@ export class EventLoop {
   #apply([id, fact, position]: Mark): void {
     const index = this.#markCount++
     this.#isSealed = id === SEAL[0]
-    if (fact === "noted") return void this.#noted.add(id)
+    if (fact === "noted") {
+      this.#noted.add(id)
+      return
+    }
     const isQueued = position !== undefined
     if (typeof fact === "number") {
-      return void this.#pending.set(id, { position: position ?? index, index, at: fact, isQueued })
+      this.#pending.set(id, { position: position ?? index, index, at: fact, isQueued })
+      return
     }
     this.#pending.delete(id)
     if (fact === "cancelled") this.#cancelled.add(id)

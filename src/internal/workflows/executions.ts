@@ -161,7 +161,9 @@ export const markRunning = (tx: Attempt, address: Address, state: State, change?
 }
 
 export const wake = (tx: Attempt, address: Address, state: State, change?: Partial<State>, isStart = false) =>
-  Effect.map(setJob(tx, address, "due", state, isStart), () => void markRunning(tx, address, state, change))
+  Effect.map(setJob(tx, address, "due", state, isStart), () => {
+    markRunning(tx, address, state, change)
+  })
 
 /** Writes the rows of a new execution, whose job the caller adds. */
 export const create = (
@@ -245,8 +247,10 @@ export const writeOnce = Effect.fnUntraced(function*(
   // The result of a queue element cannot precede its execution, so that execution was removed.
   if (state === undefined && String(path[1]).startsWith(DURABLE_QUEUE_PREFIX)) return undefined
   // The first run reads the whole history.
-  if (state === undefined) yield* (signal(tx, address, state), setJob(tx, address, "finished", state))
-  else if (!isOwn) yield* addToInbox(tx, address, state, path, ordinal)
+  if (state === undefined) {
+    signal(tx, address, state)
+    yield* setJob(tx, address, "finished", state)
+  } else if (!isOwn) yield* addToInbox(tx, address, state, path, ordinal)
   const entry = { at: tx.timeMillis, ordinal, value, ...isOwn && { isOwn } }
   return writeEntry(tx, keyOf(tx, address, "history", path), entry)
 })

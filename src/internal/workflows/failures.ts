@@ -22,7 +22,10 @@ export class Callers {
     return withFrame((frame) => {
       const [key, caller] = [childKey(address), { frame }]
       const add = () => this.#callers.set(key, (this.#callers.get(key) ?? new Set()).add(caller)).get(key)!
-      const remove = (all: Set<object>) => all.delete(caller) && all.size === 0 && this.#callers.delete(key)
+      const remove = (all: Set<object>) => {
+        const wasWaiting = all.delete(caller)
+        if (wasWaiting && all.size === 0) this.#callers.delete(key)
+      }
       return Effect.acquireUseRelease(Effect.sync(add), () => wait, (all) => Effect.sync(() => remove(all)))
     })
   }

@@ -48,7 +48,9 @@ export class FunctionContext {
     replace(
       Logger.CurrentLoggers,
       (loggers) =>
-        new Set([Logger.make((options) => loop.isReplaying || loggers.forEach((logger) => logger.log(options)))])
+        new Set([Logger.make((options) => {
+          if (!loop.isReplaying) loggers.forEach((logger) => logger.log(options))
+        })])
     )
     replace(Metric.MetricRegistry, (registry) =>
       new Proxy(registry, {

@@ -146,7 +146,9 @@ export class History {
       const apply = (tx: Attempt) =>
         Effect.forEach(this.#staged.slice(0, this.#countPage()), ({ write }) => write(tx, lease))
       // An activity can stage a write between two attempts, and the earlier one can be the one that commits.
-      const unstage = (applied: ReadonlyArray<unknown>) => void this.#staged.splice(0, applied.length)
+      const unstage = (applied: ReadonlyArray<unknown>) => {
+        this.#staged.splice(0, applied.length)
+      }
       if (prepare === undefined && this.isFull) {
         return Effect.flatMap(
           Effect.map(lease.commit(() => Effect.void, apply), unstage),
@@ -171,7 +173,11 @@ export class History {
         prepare !== undefined,
         transactor
       )
-      return Effect.map(committed, ({ applied, inbox, result }) => (unstage(applied), this.#receive(inbox), result))
+      return Effect.map(committed, ({ applied, inbox, result }) => {
+        unstage(applied)
+        this.#receive(inbox)
+        return result
+      })
     })
   }
 
@@ -186,7 +192,11 @@ export class History {
         return Effect.succeed<Inbox | undefined>(inbox)
       }
     )
-    return Effect.map(current, (inbox) => inbox !== undefined && (this.#receive(inbox), true))
+    return Effect.map(current, (inbox) => {
+      if (inbox === undefined) return false
+      this.#receive(inbox)
+      return true
+    })
   }
 
   /** Reads the whole history. Returns the state in which the run found the execution, unless there is nothing to run. */
@@ -209,9 +219,15 @@ export class History {
           const path = Tuple.unpack(Chunks.keyOf(value), prefix.length) as unknown as Layout.Path
           const entry = yield* Layout.requireEntry(this.#address, value)
           if (path[0] !== "turn") this.remember(path, entry)
-          else this.#turns = (this.marks.push(...entry.value as ReadonlyArray<Mark>), path[1] + 1)
+          else {
+            this.marks.push(...entry.value as ReadonlyArray<Mark>)
+            this.#turns = path[1] + 1
+          }
         }
-        if (isEnd) return (this.#receive(inbox), first)
+        if (isEnd) {
+          this.#receive(inbox)
+          return first
+        }
         cursor = Bytes.keyAfter(values.at(-1)!.keys.at(-1)!)
       }
     })
@@ -283,7 +299,11 @@ export class History {
       }
       const mapKey = Bytes.toLatin1(key)
       this.#consumed.add(mapKey)
-      this.stage(0, (tx) => Effect.sync(() => (tx.clear(key), tx.onCommit.push(() => this.#consumed.delete(mapKey)))))
+      this.stage(0, (tx) =>
+        Effect.sync(() => {
+          tx.clear(key)
+          tx.onCommit.push(() => this.#consumed.delete(mapKey))
+        }))
     }
   }
 }

@@ -151,7 +151,10 @@ export class Lease {
         }
       )
     }
-    const lose = Effect.suspend(() => (this.isLost = true, Effect.interrupt))
+    const lose = Effect.suspend(() => {
+      this.isLost = true
+      return Effect.interrupt
+    })
     return Effect.catch(
       transactor?.(body) ?? persist(this.#tenant, this.#address, body, lose, runsUserCode),
       (error) => error === LEASE_LOST ? lose : Effect.fail(error as E)

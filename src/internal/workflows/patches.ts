@@ -46,8 +46,12 @@ export class Patches {
     const key = toEventKey(["patch", name])
     this.#unasked.delete(key)
     if (history.entries.has(key)) return true
-    if (this.#refused.has(key) || !(isEager || loop.isPastHistory)) return (this.#refused.add(key), false)
-    return (this.#store(key, isFinalizing ? "finalizer" : "function"), true)
+    if (this.#refused.has(key) || !(isEager || loop.isPastHistory)) {
+      this.#refused.add(key)
+      return false
+    }
+    this.#store(key, isFinalizing ? "finalizer" : "function")
+    return true
   }
 
   /** An execution without a marker gets one, because a version that still has the old code must not run it. */

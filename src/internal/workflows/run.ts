@@ -127,7 +127,10 @@ export class Run {
   readonly onChange = (): void => {
     if (this.isChanged) return
     this.isChanged = true
-    this.#dispatcher.scheduleTask(() => (this.changed.openUnsafe(), this.onWake?.()), 0)
+    this.#dispatcher.scheduleTask(() => {
+      this.changed.openUnsafe()
+      this.onWake?.()
+    }, 0)
   }
 
   /** Returns the context in which a call of one of the run's fibers runs. */
@@ -154,7 +157,9 @@ export class Run {
     const wait = this.loop.wait(Layout.toEventKey(path), {
       kind: name.startsWith(Layout.SLEEP_PREFIX) ? "timer" : "signal",
       ...placeOf(call),
-      onRecord: ({ ordinal }) => ordinal === undefined && end(true),
+      onRecord: ({ ordinal }) => {
+        if (ordinal === undefined) end(true)
+      },
       onCancel: () => end(false)
     })
     const fired = { _tag: "Success", value: null }
@@ -193,7 +198,10 @@ export class Run {
   /** Ends the run without a trace in the store (rule W12). */
   drop(): void {
     this.onWake = undefined
-    this.loop.drop(() => (this.root?.beforeDrop(), this.root?.fiber.interruptUnsafe()))
+    this.loop.drop(() => {
+      this.root?.beforeDrop()
+      this.root?.fiber.interruptUnsafe()
+    })
     this.onChange()
   }
 

@@ -159,10 +159,11 @@ const commitSuspension = Effect.fnUntraced(function*<E>({ cache, tenant }: Runne
   const isSuspended = yield* history.commit(lease, {
     inbox: "conflict",
     read: (tx) => Executions.readToEndRun(tx, address),
-    write: (tx, state, hasNews) =>
-      hasNews || state.interrupt !== interrupt
-        ? Effect.succeed(false)
-        : (trackLocalCompletion(tx, lease.token), Effect.as(Executions.suspend(tx, address, state, suspension), true))
+    write: (tx, state, hasNews) => {
+      if (hasNews || state.interrupt !== interrupt) return Effect.succeed(false)
+      trackLocalCompletion(tx, lease.token)
+      return Effect.as(Executions.suspend(tx, address, state, suspension), true)
+    }
   })
   // Its callers keep waiting, so none of them receives the failure.
   if (isSuspended && suspended?.failed && suspended.cause) {
@@ -174,7 +175,10 @@ const commitSuspension = Effect.fnUntraced(function*<E>({ cache, tenant }: Runne
     if (state?.status === "suspended") yield* Executions.wake(tx, address, state)
   })
   const fork = Effect.runForkWith(yield* Effect.context<never>())
-  run.onWake = () => (run.onWake = undefined, void fork(persist(tenant, address, wakeIfSuspended)))
+  run.onWake = () => {
+    run.onWake = undefined
+    fork(persist(tenant, address, wakeIfSuspended))
+  }
   cache.add({ run, token: suspension.cachedRun!, epoch: lease.epoch })
   if (run.isChanged) run.onWake?.()
   return true
@@ -294,7 +298,10 @@ const runJob = Effect.fnUntraced(function*<E>(runner: Runner<E>, job: Job<unknow
       if (outcome._tag !== "Idle" || (yield* commitSuspension(runner, run, outcome))) return outcome
     }
   })
-  const leave = () => (runner.active.delete(run), runner.cache.has(run) ? Effect.void : run.close)
+  const leave = () => {
+    runner.active.delete(run)
+    return runner.cache.has(run) ? Effect.void : run.close
+  }
   const outcome = yield* Effect.onExit(drive, leave)
   if (outcome._tag === "Complete" || outcome._tag === "Idle") return COMPLETED
   // Invariant 4. Another process continues a released job at once.
@@ -370,7 +377,10 @@ export const startRunner = Effect.fnUntraced(function*<E>(
     { jobs: () => concurrency, isBatched: false, startsEagerly: !Jobs.hasSharedLimit(model) },
     () => (job) => handleJob(runner, job, freshRuns.get(job))
   )
-  const stop = Effect.sync(() => (isStopping = true, runner.active.forEach((run) => run.onChange())))
+  const stop = Effect.sync(() => {
+    isStopping = true
+    runner.active.forEach((run) => run.onChange())
+  })
   yield* Effect.forkScoped(Effect.interruptible(Effect.andThen(freshRuns.worker.stopping, stop)))
   yield* Effect.addFinalizer(() => stop)
   // A short run must not end before the stopped executions have been woken.

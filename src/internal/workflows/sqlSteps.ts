@@ -71,7 +71,12 @@ const attempt = (step: Step<never>, sql: SqlClient): Effect.Effect<Entry, StepFa
         // The lease is lost, or a cancelled call has committed the step. `resolve` finds out which.
         Effect.filterOrFail(() => history.get(path) === undefined),
         Effect.mapError(conflictError),
-        Effect.map(([, result]) => committed = Effect.sync(() => (tx.onCommit.forEach((hook) => hook()), result)))
+        Effect.map(([, result]) =>
+          committed = Effect.sync(() => {
+            tx.onCommit.forEach((hook) => hook())
+            return result
+          })
+        )
       )
     )
     const settle = Effect.suspend(() => resolve(step, committed && fence))

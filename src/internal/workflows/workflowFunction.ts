@@ -33,7 +33,9 @@ export type Execute<E> = (payload: object, executionId: string) => Effect.Effect
  */
 class AwaitCounts extends Map<string, number> {
   override set(name: string, count: number): this {
-    return count > 0 ? super.set(name, count) : (this.delete(name), this)
+    if (count > 0) return super.set(name, count)
+    this.delete(name)
+    return this
   }
 }
 
@@ -67,7 +69,12 @@ export const releaseInstance = ({ address }: Run, instance: Instance): Effect.Ef
 export const noteCompensation = ({ loop }: Run, instance: Instance, key: string): Effect.Effect<void> =>
   instance.scope.state._tag === "Empty" ? Effect.void : Scope.addFinalizer(
     instance.scope,
-    Effect.sync(() => instance.abandoned || (loop.note(key), loop.hasNewEvents = true))
+    Effect.sync(() => {
+      if (!instance.abandoned) {
+        loop.note(key)
+        loop.hasNewEvents = true
+      }
+    })
   )
 
 const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance, execute: Execute<E>) {
@@ -81,7 +88,10 @@ const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance,
   )
   let isInterrupted = false
   const interrupt = yield* loop.wait(INTERRUPT, { kind: "manual", isOrdered: true }).pipe(
-    Effect.map(() => (isInterrupted = true, body.interruptUnsafe())),
+    Effect.map(() => {
+      isInterrupted = true
+      body.interruptUnsafe()
+    }),
     Effect.forkChild({ startImmediately: true })
   )
   const exit = yield* Fiber.await(body)

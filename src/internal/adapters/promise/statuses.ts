@@ -30,7 +30,10 @@ const knownStatuses = sharedWeakMap<object, number | undefined>("promise/statuse
 export const withStatus = <A, E, R>(effect: Effect.Effect<A, E, R>, status: (error: E) => number | undefined) =>
   Effect.tapError(
     effect,
-    (error) => Effect.sync(() => Predicate.isObjectKeyword(error) && knownStatuses.set(error, status(error)))
+    (error) =>
+      Effect.sync(() => {
+        if (Predicate.isObjectKeyword(error)) knownStatuses.set(error, status(error))
+      })
   )
 
 export const declaredStatus =

@@ -43,7 +43,8 @@ export class Directories {
       if (this.#read(USED + prefix) === undefined) throw removedError()
       this.#entries.set(prefix, { prefix, version: ++this.#changes })
     }
-    return this.#latest = this.#entries.get(prefix)
+    this.#latest = this.#entries.get(prefix)
+    return this.#latest
   }
 
   versionOf(prefix: Uint8Array): number | undefined {

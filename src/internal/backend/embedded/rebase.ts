@@ -78,7 +78,8 @@ export class Rebase {
     if (this.hasDirtyRead(commit.history) || !validateReads(this.#readsToRepeat(commit), commit.history, latestRows)) {
       this.#revised.addAll(commit.writeSet)
       this.#discarded.addAll(commit.writeSet)
-      return void this.rejected.push(commit)
+      this.rejected.push(commit)
+      return
     }
     this.accepted.push(commit)
     if (commit.isReadOnly) return

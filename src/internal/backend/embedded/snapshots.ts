@@ -72,7 +72,8 @@ export class Snapshots {
     if (transaction.readVersion !== undefined) return transaction.readVersion
     transaction.startedMillis = transaction.clock.currentTimeMillisUnsafe()
     transaction.readerNode = this.#readers.append(transaction)
-    return transaction.readVersion = this.#source.version
+    transaction.readVersion = this.#source.version
+    return transaction.readVersion
   }
 
   /** Releases the transaction's snapshot. Returns whether it had one. */

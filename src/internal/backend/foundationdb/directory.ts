@@ -122,7 +122,10 @@ export const make = (session: FoundationDbSession): Directory => ({
     let found = false
     const remove = (transaction: FdbTransaction) => {
       session.restoreDetector.forget(path)
-      return session.fdb.directory.removeIfExists(transaction, path).then((was) => void (found ||= was))
+      return session.fdb.directory.removeIfExists(transaction, path).then((was) => {
+        found ||= was
+        return undefined
+      })
     }
     const mismatch = yield* runTransaction(
       session,

@@ -78,7 +78,9 @@ export class RestoreDetector {
     if (previous !== undefined && !sameValue(previous.value, value)) this.timeline.advance()
     if (this.#timer !== undefined) return
     this.#checkedAtMillis = performance.now()
-    this.#timer = setInterval(() => void this.#joinCheck(), CHECK_INTERVAL_MILLIS).unref()
+    this.#timer = setInterval(() => {
+      void this.#joinCheck()
+    }, CHECK_INTERVAL_MILLIS).unref()
   }
 
   /** Stops checking a directory and its descendants, because this backend layer is about to remove them. */

@@ -130,7 +130,8 @@ export class FoundationDbSession {
   /** Ends a transaction. If it has not committed, this cancels the transaction and its watches. */
   end(transaction: FdbTransaction, committed: boolean): void {
     this.#committing.delete(transaction)
-    if (this.#cancellable.delete(transaction) && !committed) transaction.rawCancel()
+    const wasCancellable = this.#cancellable.delete(transaction)
+    if (wasCancellable && !committed) transaction.rawCancel()
   }
 
   /** Exempts a committing transaction from immediate cancellation when the backend layer closes (invariant 2). */
@@ -179,7 +180,9 @@ export class FoundationDbSession {
     }
     this.#watches.set(watch, { fire, fail })
     watch.promise.then(() => settle(fire), (cause) => settle(() => fail(toBackendError(cause, "watch"))))
-    return () => void (this.#watches.delete(watch) && watch.cancel())
+    return () => {
+      if (this.#watches.delete(watch)) watch.cancel()
+    }
   }
 
   /** Cancels all watches and returns their callbacks. */

@@ -316,10 +316,10 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
       }
       return Effect.onExitPrimitive(
         Effect.map(this.#session.run(commit, "commit", this.#elapsedMillis), toUint8Array),
-        (exit) =>
-          void (Exit.isSuccess(exit)
-            ? readVersionCache.recordCommit(exit.value, usesCachedVersion)
-            : readVersionCache.invalidate())
+        (exit) => {
+          if (Exit.isSuccess(exit)) readVersionCache.recordCommit(exit.value, usesCachedVersion)
+          else readVersionCache.invalidate()
+        }
       )
     })
   }

@@ -133,7 +133,8 @@ export const takeGroup = <A extends CommitInput>(waiting: Array<A>, limit: numbe
       writeCount += rwSet.points.size + rwSet.versionstampedKeys.length + rwSet.clears.length
       bytes += rwSet.bytes
     } else break
-    if (--remaining === 0 || writeCount >= MAX_GROUP_WRITES || bytes >= MAX_GROUP_BYTES) break
+    remaining--
+    if (remaining === 0 || writeCount >= MAX_GROUP_WRITES || bytes >= MAX_GROUP_BYTES) break
     if (group.at(-1) === request) writes.append(request, minStamp)
   }
   waiting.splice(0, group.length + rejected.length)

@@ -106,7 +106,10 @@ export class Connection {
    */
   readonly #queryTimer: NodeJS.Timeout = setTimeout(() => {
     if (this.#pendingRejects.size === 0) return
-    if (++this.#waitedSeconds < this.timeoutSeconds) return void this.#queryTimer.refresh()
+    if (++this.#waitedSeconds < this.timeoutSeconds) {
+      this.#queryTimer.refresh()
+      return
+    }
     this.hasTimedOut = true
     this.destroy(new ConnectionLost(`the server did not respond within ${this.timeoutSeconds} seconds`))
   }, 1_000).unref()
@@ -167,7 +170,9 @@ export class Connection {
     return new Promise((resolve, reject) => {
       if (this.#lostError !== undefined) return reject(this.#lostError)
       this.#client.query(
-        new PipelinedQuery(all, (row) => void (this.isLost || rows.push(row)), (error) => {
+        new PipelinedQuery(all, (row) => {
+          if (!this.isLost) rows.push(row)
+        }, (error) => {
           this.#pendingRejects.delete(reject)
           this.responseCount++
           if (!error) return resolve(rows)

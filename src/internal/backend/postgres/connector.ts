@@ -142,7 +142,12 @@ export class Connector<R = never> {
           failures.set(address, { address, error })
           if (failures.size === target.addresses.length) return reject(combineFailures([...failures.values()]))
           if (error.reason._tag !== "InvalidArgument") {
-            retryTimers.set(address, setTimeout(() => void tryHost(address).catch(reject), NEXT_HOST_DELAY_MILLIS))
+            retryTimers.set(
+              address,
+              setTimeout(() => {
+                tryHost(address).catch(reject)
+              }, NEXT_HOST_DELAY_MILLIS)
+            )
           }
           tryNext()
         }

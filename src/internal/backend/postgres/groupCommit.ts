@@ -137,7 +137,9 @@ export class GroupCommitter {
       readPartition: partitions[0]!,
       partitions: locks.map(({ partition }) => partition),
       lockIds,
-      notifier: new CommitNotifier(async () => void await pool.execute(lockIds.map((id) => notifyStatement(id))))
+      notifier: new CommitNotifier(async () => {
+        await pool.execute(lockIds.map((id) => notifyStatement(id)))
+      })
     }
   }
 

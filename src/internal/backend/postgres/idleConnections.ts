@@ -49,7 +49,8 @@ export class IdleConnections {
     const idle: IdleConnection = { connection, rollbackTimer: undefined, commits: 0 }
     const previous = this.#stack.at(-1)
     if (previous?.connection.needsRollback === true && !connection.needsRollback) {
-      return void this.#stack.splice(-1, 0, idle)
+      this.#stack.splice(-1, 0, idle)
+      return
     }
     if (previous !== undefined) this.#scheduleRollback(previous, ROLLBACK_DELAY_MILLIS)
     this.#stack.push(idle)
@@ -65,7 +66,9 @@ export class IdleConnections {
   /** Records a commit in the store, whose dead rows an open snapshot retains (invariant 1). */
   recordCommit(): void {
     const next = this.#stack.at(-1)
-    if (next !== undefined && ++next.commits === NEXT_ROLLBACK_COMMITS) this.#scheduleRollback(next, 0)
+    if (next === undefined) return
+    next.commits++
+    if (next.commits === NEXT_ROLLBACK_COMMITS) this.#scheduleRollback(next, 0)
   }
 
   #scheduleRollback(idle: IdleConnection, millis: number): void {

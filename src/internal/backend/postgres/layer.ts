@@ -240,7 +240,9 @@ export const make = Effect.fnUntraced(
       inspection,
       advanceVersion: (version) => {
         const statement = { text: `SELECT ${context.schema}.advance_version($1)`, values: [String(version)] }
-        return Effect.promise(async () => void await context.readPool.execute([statement]))
+        return Effect.promise(async () => {
+          await context.readPool.execute([statement])
+        })
       }
     })
     internalsByBackend.set(backend, { context, storeId })

@@ -197,7 +197,10 @@ export class NotificationListener {
   #open(): void {
     this.#isStarted = true
     this.#options.open().then((connection) => {
-      if (this.#closed) return void connection.end()
+      if (this.#closed) {
+        void connection.end()
+        return
+      }
       const session: Session = this.#session = {
         connection,
         channels: new Set(),
@@ -314,7 +317,10 @@ export class NotificationListener {
     session.hasNotification = true
     const [, announcer] = ANNOUNCEMENT_PAYLOAD.exec(payload) ?? []
     if (announcer === this.#id) return
-    if (announcer !== undefined) return void this.#receivedAtMillis.set(partition, performance.now())
+    if (announcer !== undefined) {
+      this.#receivedAtMillis.set(partition, performance.now())
+      return
+    }
     this.#options.onNotification()
     const watches = this.#options.watches().of(partition)!
     const [, body, previous, version, text, signature] = COMMIT_PAYLOAD.exec(payload) ?? []

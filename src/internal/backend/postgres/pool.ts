@@ -128,7 +128,8 @@ export class ConnectionPool {
     if (previous !== undefined) await this.#close(previous)
     if (this.#refusal !== undefined) throw this.#refusal
     try {
-      return this.#listener = await this.#options.openListener(this.#closed.signal)
+      this.#listener = await this.#options.openListener(this.#closed.signal)
+      return this.#listener
     } catch (error) {
       if (isTooManyConnections(error) && this.#usages.size > 0) this.#reduceLimit(error)
       throw error

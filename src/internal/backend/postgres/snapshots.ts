@@ -173,7 +173,9 @@ export class Snapshot {
     this.#pendingReads.push(request)
     if (this.#isReading) return
     this.#isReading = true
-    setImmediate(() => void this.#sendReads())
+    setImmediate(() => {
+      void this.#sendReads()
+    })
   }
 
   leave(): void {

@@ -34,7 +34,9 @@ export const vacuum = Effect.fnUntraced(function*<R>(
         await requirePrimary(candidate)
         await openStore(candidate, { schema, migrate: false, readOnly: true })
       }, signal)
-      signal.addEventListener("abort", () => void connection.end())
+      signal.addEventListener("abort", () => {
+        void connection.end()
+      })
       connection.timeoutSeconds = Infinity
       try {
         if ((await connection.execute([{ text: SKIPPED_TABLES, values: [schema] }])).length > 0) {

@@ -188,7 +188,9 @@ export class PartitionWatches {
       for (const [, watches] of this.#byKey.range(begin, end)) for (const watch of watches) matches.push(watch)
     }
     for (const watch of matches) {
-      if (!isLater(version, watch) || !this.#remove(watch)) continue
+      if (!isLater(version, watch)) continue
+      const wasArmed = this.#remove(watch)
+      if (!wasArmed) continue
       if (watch.request.isSubscription === true) this.#options.listener.announceSubscribers(this.#partition)
       watch.request.fire()
     }
@@ -279,7 +281,8 @@ export class PartitionWatches {
     const [withHash, withKey] = [this.#byHash.get(watch.hash), this.#byKey.get(watch.key)]
     if (withHash?.delete(watch) !== true) return false
     if (withHash.size === 0) this.#byHash.delete(watch.hash)
-    if (withKey!.delete(watch) && withKey!.size === 0) this.#byKey.delete(watch.key)
+    const wasListed = withKey!.delete(watch)
+    if (wasListed && withKey!.size === 0) this.#byKey.delete(watch.key)
     return true
   }
 }
@@ -344,8 +347,9 @@ export class WatchRegistry {
     if (this.#isCheckingThroughPool) return
     this.#isCheckingThroughPool = true
     // A fenced store refuses new connections (invariant 7).
-    const onFailure = (cause: unknown) =>
-      isBackendError(cause) && cause.reason._tag === "FormatMismatch" && this.rewind()
+    const onFailure = (cause: unknown) => {
+      if (isBackendError(cause) && cause.reason._tag === "FormatMismatch") this.rewind()
+    }
     void this.check(this.#options.execute).catch(onFailure).finally(() => this.#isCheckingThroughPool = false)
   }
 
@@ -371,7 +375,7 @@ export class WatchRegistry {
     for (const watches of this.#partitions.values()) watches.close(failure)
   }
 
-  /** Forgets partitions that have had no watch for a while, and checks the others for commits that were not notified. */
+  /** Forgets partitions that have had no watch for a while, and starts the periodic check for missed commits. */
   #onCheckInterval(): void {
     for (const [partition, watches] of this.#partitions) {
       watches.unusedIntervals = watches.hasWatches ? 0 : watches.unusedIntervals + 1

@@ -64,8 +64,14 @@ export const requireMarker = (driver: DriverTransaction): DriverTransaction => {
   }
   return {
     readVersion: Effect.suspend(() => driver.readVersion),
-    get: (key) => (marker ??= markerOf(key), driver.get(key)),
-    getRange: (begin, end, options) => (marker ??= markerOf(begin), driver.getRange(begin, end, options)),
+    get: (key) => {
+      marker ??= markerOf(key)
+      return driver.get(key)
+    },
+    getRange: (begin, end, options) => {
+      marker ??= markerOf(begin)
+      return driver.getRange(begin, end, options)
+    },
     commit,
     close: () => driver.close(),
     markUrgent: driver.markUrgent?.bind(driver),

@@ -44,6 +44,11 @@ export const acquireLocalNotifier = Effect.fnUntraced(function*(store: string) {
   const entry = localNotifiers.get(store) ?? { notifier: new LocalNotifier(), layers: 0 }
   entry.layers++
   localNotifiers.set(store, entry)
-  yield* Effect.addFinalizer(() => Effect.sync(() => --entry.layers === 0 && localNotifiers.delete(store)))
+  yield* Effect.addFinalizer(() =>
+    Effect.sync(() => {
+      entry.layers--
+      if (entry.layers === 0) localNotifiers.delete(store)
+    })
+  )
   return entry.notifier
 }, Effect.uninterruptible)

@@ -27,7 +27,9 @@ export class StoreTimeline implements Timeline {
   listen(listener: () => void): () => void {
     const entry = () => listener()
     this.#listeners.add(entry)
-    return () => void this.#listeners.delete(entry)
+    return () => {
+      this.#listeners.delete(entry)
+    }
   }
 
   /** Starts a new epoch. The driver calls it before it delivers any data of the changed store. */

@@ -50,7 +50,10 @@ export class ChangeDetector {
   /** Starts the detector, or lets it stop (invariant 4). */
   setNeeded(isNeeded: boolean): void {
     this.#isNeeded = isNeeded
-    if (!isNeeded) return void this.#pollTimer?.unref()
+    if (!isNeeded) {
+      this.#pollTimer?.unref()
+      return
+    }
     this.#pollTimer ??= setInterval(() => {
       if (!this.#isNeeded) return this.stop()
       this.#watch()

@@ -97,7 +97,9 @@ export class CheckpointPolicy {
 
   get #needsCheckpoint(): boolean {
     if (this.#file.walBytes > WAL_SIZE_LIMIT_BYTES) return true
-    return this.#commits++ % COMMITS_PER_SIZE_CHECK === 0 && this.#file.needsCheckpoint
+    const isCheckDue = this.#commits % COMMITS_PER_SIZE_CHECK === 0
+    this.#commits++
+    return isCheckDue && this.#file.needsCheckpoint
   }
 
   /** Like `#needsCheckpoint`, but always reads the WAL. */
@@ -112,7 +114,10 @@ export class CheckpointPolicy {
    * thread.
    */
   stopThread(onStopped: () => void): void {
-    if (this.#isRunning) return void this.#idleCallbacks.push(() => this.stopThread(onStopped))
+    if (this.#isRunning) {
+      this.#idleCallbacks.push(() => this.stopThread(onStopped))
+      return
+    }
     const thread = this.#thread
     this.#thread = undefined
     if (thread === undefined) onStopped()

@@ -35,7 +35,8 @@ export class DirectoryStat {
       return this.#isSupported && this.#compare(fs.statSync(this.#path))
     } catch {
       // The directory was deleted or is not readable.
-      return this.#isSupported = false
+      this.#isSupported = false
+      return false
     }
   }
 
@@ -52,7 +53,8 @@ export class DirectoryStat {
     if (current.ctimeMs !== previous?.ctimeMs || current.ino !== previous.ino || current.dev !== previous.dev) {
       this.#lastStat = current
       this.#firstSeenMillis = performance.now()
-      return this.#isSettled = false
+      this.#isSettled = false
+      return false
     }
     if (this.#isSettled) return true
     if (performance.now() - this.#firstSeenMillis >= SETTLE_MILLIS && current.ctimeMs % 1_000 !== 0) {

@@ -187,7 +187,8 @@ export class KvTable {
   #getTombstones(): ReadonlyArray<StringRange> {
     if (this.#tombstones !== undefined) return this.#tombstones
     const version = Number(this.#db.prepare("SELECT value FROM meta WHERE name = 'version'").get()?.value)
-    return this.#tombstones = version < 0 ? this.#loadTombstones() : []
+    this.#tombstones = version < 0 ? this.#loadTombstones() : []
+    return this.#tombstones
   }
 
   #stagedTable(): TableStatements {

@@ -78,7 +78,9 @@ export class RangeDeleter {
       return performance.now() - start
     } catch {
       // If the rollback fails too, the store's next commit reports the error.
-      tryOr(() => this.#file.inTransaction && this.#file.execute("ROLLBACK"), undefined)
+      tryOr(() => {
+        if (this.#file.inTransaction) this.#file.execute("ROLLBACK")
+      }, undefined)
       return BACKOFF_MILLIS * (1 + Math.random())
     }
   }

@@ -161,7 +161,8 @@ export class SqliteStore {
   onDrained(callback: () => void): void {
     if (this.#isFlushScheduled) {
       this.#lockQueue.limitWaitForClose()
-      return void this.#drainCallbacks.push(callback)
+      this.#drainCallbacks.push(callback)
+      return
     }
     this.#walSync.onIdle(() => {
       this.#checkpoints.stopThread(() => {
@@ -250,7 +251,10 @@ export class SqliteStore {
     this.#schemaVersion = schemaVersion
     if (version < this.#version || (mayBeRestored && !this.#continuesHistory(version))) return this.#rewind(version)
     // Another program may have edited rows without increasing the version.
-    if (version === this.#version) return void this.#cache.clear()
+    if (version === this.#version) {
+      this.#cache.clear()
+      return undefined
+    }
     const { changes, lastId } = this.#file.changeLog.read(this.#changeLogId, this.#version, version)
     this.#version = version
     this.#changeLogId = lastId

@@ -186,7 +186,10 @@ export class WalSync {
     const deadline = performance.now() + NOTIFY_SLICE_MILLIS
     for (let first = this.#notifyQueue[0]; first !== undefined; first = this.#notifyQueue[0]) {
       while (this.#notifyIndex < first.waiters.length) {
-        if (performance.now() > deadline) return void setImmediate(() => this.#notifySlice())
+        if (performance.now() > deadline) {
+          setImmediate(() => this.#notifySlice())
+          return
+        }
         first.waiters[this.#notifyIndex++]!(first.failure)
       }
       this.#notifyIndex = 0

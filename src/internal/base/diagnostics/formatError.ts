@@ -105,8 +105,9 @@ class ReadFailed {}
 
 const formatHeader = (name: string, message: string): string => message === "" ? name : `${name}: ${message}`
 
-const defineHidden = (error: Error, key: string, value: unknown): void =>
-  void Object.defineProperty(error, key, { value, enumerable: false, configurable: true, writable: true })
+const defineHidden = (error: Error, key: string, value: unknown): void => {
+  Object.defineProperty(error, key, { value, enumerable: false, configurable: true, writable: true })
+}
 
 /**
  * Creates a plain `Error`. `nestedErrors` goes directly after the message, so that truncating the stack does not remove

@@ -82,7 +82,8 @@ const reachesSecret = (roots: ReadonlyArray<SchemaAST.AST>): boolean => {
   const found = new Set(roots)
   let suspends = 0
   for (const ast of found) {
-    if (isRedacted(ast) || (SchemaAST.isSuspend(ast) && ++suspends > MAX_SUSPENDS)) return true
+    if (SchemaAST.isSuspend(ast)) suspends++
+    if (isRedacted(ast) || suspends > MAX_SUSPENDS) return true
     for (const part of [...childNodes(ast), ...linkTargets(ast.encoding)]) found.add(part)
   }
   return false

@@ -36,7 +36,11 @@ export class BatchSize {
     isTooMuch: (error: E) => boolean
   ): Effect.Effect<A, E, R> {
     return Effect.matchEffect(Effect.suspend(() => run(this.limit)), {
-      onSuccess: (result) => Effect.sync(() => (this.grow(), result)),
+      onSuccess: (result) =>
+        Effect.sync(() => {
+          this.grow()
+          return result
+        }),
       onFailure: (error) => {
         if (this.limit === 1 || !isTooMuch(error)) return Effect.fail(error)
         this.shrink()

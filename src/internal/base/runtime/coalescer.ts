@@ -113,7 +113,9 @@ export class Coalescer<A> {
       // A batch that was split has not succeeded.
       return batch.length === 0
         ? Effect.void
-        : Effect.map(run(batch), () => this.#size.limit < limit || this.#size.grow())
+        : Effect.map(run(batch), () => {
+          if (this.#size.limit >= limit) this.#size.grow()
+        })
     })
     const step = retryUntilSuccess(this.#options, isDelayed ? Effect.andThen(Effect.yieldNow, runNext) : runNext)
     return Effect.flatMap(step, () => {

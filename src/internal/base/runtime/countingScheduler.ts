@@ -50,7 +50,11 @@ export class CountingScheduler implements Scheduler.Scheduler {
       flush: () => inner.flush(),
       scheduleTask: (task, priority) => {
         this.pending++
-        inner.scheduleTask(() => this.#isPaused ? void (this.#held ??= []).push(task) : this.#run(task), priority)
+        inner.scheduleTask(() => {
+          if (!this.#isPaused) return this.#run(task)
+          this.#held ??= []
+          this.#held.push(task)
+        }, priority)
       }
     }
   }

@@ -28,7 +28,8 @@ export class LinkedList<A> {
     const node: ListNode<A> = { value, previous: this.#last, next: undefined }
     if (this.#last === undefined) this.#first = node
     else this.#last.next = node
-    return this.#last = node
+    this.#last = node
+    return node
   }
 
   /** Removes a node and returns whether it was in the list. */

@@ -91,7 +91,8 @@ export const setSharedTimeout = (
   const { cancel, callbacks } = timer
   callbacks.add(callback)
   return () => {
-    if (!callbacks.delete(callback) || callbacks.size > 0 || timers.get(deadlineMillis)?.callbacks !== callbacks) return
+    const wasPending = callbacks.delete(callback)
+    if (!wasPending || callbacks.size > 0 || timers.get(deadlineMillis)?.callbacks !== callbacks) return
     timers.delete(deadlineMillis)
     cancel()
   }

@@ -85,7 +85,9 @@ export class TestTime {
       const timestamp = Math.abs(end - Math.round(end)) < ROUNDING_ERROR_MILLIS ? Math.round(end) : end
       const sleeper = { timestamp, latch: { openUnsafe: () => resume(Effect.void) } }
       sleeps.splice(sleeps.findLastIndex((other) => other.timestamp > timestamp) + 1, 0, sleeper)
-      return Effect.sync(() => sleeps.includes(sleeper) && sleeps.splice(sleeps.indexOf(sleeper), 1))
+      return Effect.sync(() => {
+        if (sleeps.includes(sleeper)) sleeps.splice(sleeps.indexOf(sleeper), 1)
+      })
     })
   }
 
@@ -105,7 +107,9 @@ export class TestTime {
   /** Calls `listener` once, after the next write. Returns a function that removes it. */
   onNextWrite(listener: () => void): () => void {
     this.#writeListeners.add(listener)
-    return () => void this.#writeListeners.delete(listener)
+    return () => {
+      this.#writeListeners.delete(listener)
+    }
   }
 
   /** `heldSinceMillis` is the real time at which the barrier that this one replaces began to hold the clock. */

@@ -111,7 +111,9 @@ const getSlicer = (clock: Clock.Clock): TimeSlicer | undefined => {
 }
 
 /** Declares that `clock` belongs to a simulated process with its own event loop. */
-export const setTimeSlicer = (clock: Clock.Clock, slicer: TimeSlicer): void => void slicers.set(clock, slicer)
+export const setTimeSlicer = (clock: Clock.Clock, slicer: TimeSlicer): void => {
+  slicers.set(clock, slicer)
+}
 
 /** Returns whether only a test advances the clock, so that even a short sleep may never end. */
 export const isManualClock = (clock: Clock.Clock): boolean => getSlicer(clock) === undefined

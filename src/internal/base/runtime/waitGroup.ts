@@ -24,7 +24,9 @@ export class WaitGroup {
   track<A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
     return withFinalizer((setFinalizer) => {
       this.enter()
-      setFinalizer(() => void this.leave())
+      setFinalizer(() => {
+        this.leave()
+      })
       return effect
     })
   }

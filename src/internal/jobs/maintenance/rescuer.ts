@@ -257,7 +257,10 @@ const updateCheckpoint = Effect.fnUntraced(function*(jobScope: JobScope, spent: 
     Settings.TimeoutChange.of(keys).get(tx, [], true),
     Settings.read(jobScope)
   ])
-  if (oldest === undefined) return void (stored && checkpoints.clear(tx, []))
+  if (oldest === undefined) {
+    if (stored) checkpoints.clear(tx, [])
+    return
+  }
   const later = (stamp: Uint8Array) => Tuple.compareBytes(stamp, change) < 0 ? change : stamp
   let checkpoint = stored?.value
   if (

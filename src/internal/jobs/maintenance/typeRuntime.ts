@@ -96,7 +96,10 @@ export class JobTypeRuntime {
 
   /** Adds a user until the scope closes. */
   readonly acquire: Effect.Effect<void, never, Scope.Scope> = Effect.acquireRelease(
-    Effect.sync(() => (this.#totalAcquires++, this.#users.enter())),
+    Effect.sync(() => {
+      this.#totalAcquires++
+      this.#users.enter()
+    }),
     () => Effect.sync(() => this.#users.leave())
   )
 
@@ -116,9 +119,17 @@ export class JobTypeRuntime {
   registerWorker(model: JobTypeModel): Effect.Effect<void, never, Scope.Scope> {
     const worker = { model }
     return Effect.acquireRelease(
-      Effect.sync(() => this.#updateActiveModel(() => void this.#workers.push(worker))),
+      Effect.sync(() =>
+        this.#updateActiveModel(() => {
+          this.#workers.push(worker)
+        })
+      ),
       () =>
-        Effect.sync(() => this.#updateActiveModel(() => void this.#workers.splice(this.#workers.indexOf(worker), 1)))
+        Effect.sync(() =>
+          this.#updateActiveModel(() => {
+            this.#workers.splice(this.#workers.indexOf(worker), 1)
+          })
+        )
     )
   }
 

@@ -351,7 +351,9 @@ const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronS
   const check = Effect.map(isIdle, (is) => is ? [] : [`${label} is due`])
   const loop = backgroundLoop({ component: "jobs", name: label }, iteration)
   // The timers of a process that was frozen can have stood still.
-  const wake = Effect.map(Clock.currentTimeMillis, (now) => (last?.wakeAtMillis ?? Infinity) <= now && watch.wakeAll())
+  const wake = Effect.map(Clock.currentTimeMillis, (now) => {
+    if ((last?.wakeAtMillis ?? Infinity) <= now) watch.wakeAll()
+  })
   const due = dueUnlessBusy(Effect.andThen(wake, check), () => last?.dueMillis ?? Infinity)
   return Effect.andThen(addIdleCheck(runtime.tenant, check, due), Effect.forkScoped(loop))
 }

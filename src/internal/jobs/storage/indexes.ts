@@ -85,7 +85,9 @@ export const prefetchData = (jobScope: JobScope, ids: () => ReadonlyArray<Tuple.
     return tx.prefetch(() =>
       rows.flatMap((bytes, index) => {
         const body = bytes && decodeRow(bytes)?.body
-        return body === undefined || (bytesLeft -= sizeOf(body)) < 0 ? [] : chunkKeys(keys, all[index]!, body)
+        if (body === undefined) return []
+        bytesLeft -= sizeOf(body)
+        return bytesLeft < 0 ? [] : chunkKeys(keys, all[index]!, body)
       })
     )
   })

@@ -116,7 +116,9 @@ export class JobBatcher<A, E> {
       batch.isRunning = true
       this.#runningBatches++
       this.#runningJobs += members.length
-      addFinalizer((exit) => void this.#finishBatch(batch, members, exit as Exit.Exit<unknown, E>))
+      addFinalizer((exit) => {
+        this.#finishBatch(batch, members, exit as Exit.Exit<unknown, E>)
+      })
       return runInChildFiber(Effect.suspend(() => this.#run(members.map(({ job }) => job))))
     }))
   }

@@ -210,7 +210,10 @@ const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: U
   }
   // A caller with a future `maxScheduledTime` must still respect the delay of an undecodable job.
   if (row.undecodableSince !== undefined && row.scheduledAt > jobScope.tx.timeMillis) return
-  if (scan.declined.leaveDeclined(pendingKey, id, row)) return void scan.dequeuedUnclaimed++
+  if (scan.declined.leaveDeclined(pendingKey, id, row)) {
+    scan.dequeuedUnclaimed++
+    return
+  }
   if (row.concurrencyKey !== undefined && !(yield* scan.hasCapacity(row.concurrencyKey))) {
     writeJob(jobScope, id, row, { ...row, isParked: true })
     scan.dequeuedUnclaimed++
@@ -386,7 +389,9 @@ const recordClaims = Effect.fnUntraced(function*(scan: ClaimScan) {
   )
   yield* allReads([...keys.values()].map((key) => Effect.when(unpark(jobScope, key), scan.hasCapacity(key))))
   const { rateLimit, rateLimitPerConcurrencyKey } = jobScope.model
-  jobScope.tx.onCommit.push(() => void (scan.runtime.claimCount += jobs.length))
+  jobScope.tx.onCommit.push(() => {
+    scan.runtime.claimCount += jobs.length
+  })
   yield* countOnCommit(jobScope.tx, jobScope.model.type, "claimed", jobs.length)
   if (rateLimit !== undefined && starts > 0) yield* Rates.recordStarts(jobScope, rateLimit, starts)
   if (rateLimitPerConcurrencyKey !== undefined) {

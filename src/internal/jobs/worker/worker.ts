@@ -294,7 +294,9 @@ export class Worker<E> implements IsolationMember {
   get #loop(): Effect.Effect<never> {
     const step = Effect.flatten(withFinalizer((setFinalizer) => {
       this.#betweenIterations.closeUnsafe()
-      setFinalizer(() => void this.#betweenIterations.openUnsafe())
+      setFinalizer(() => {
+        this.#betweenIterations.openUnsafe()
+      })
       return this.#iteration
     }))
     return backgroundLoop(this.#leases.retryOptions("completing or claiming jobs"), step)

@@ -75,7 +75,11 @@ const findCycle = Effect.fnUntraced(function*(tx: Attempt, start: Address) {
     const waiters = (yield* allReads(level.map((callee) => readWaiters(tx, callee)))).flat()
     const cycle = waiters.find((waiter) => idOf(waiter) === idOf(start))
     if (cycle !== undefined) return cycle.calls
-    level = waiters.filter((waiter) => seen.size < MAX_SERVERS && !seen.has(idOf(waiter)) && seen.add(idOf(waiter)))
+    level = waiters.filter((waiter) => {
+      if (seen.size >= MAX_SERVERS || seen.has(idOf(waiter))) return false
+      seen.add(idOf(waiter))
+      return true
+    })
   }
 })
 

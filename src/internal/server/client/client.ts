@@ -194,7 +194,11 @@ export const enqueueCall = (
       markWaiting(tx, keys, call.caller)
       const itemKey = Queue.push(tx, keys, item.success, header)
       keys.notify(tx)
-      if (expiresMillis < endMillis) tx.onCommit.push(() => void (itemId = committedId(tx, itemKey)))
+      if (expiresMillis < endMillis) {
+        tx.onCommit.push(() => {
+          itemId = committedId(tx, itemKey)
+        })
+      }
       // A slow commit can outlast the call, and then writes the marker after the call has cleared it.
       tx.onCommit.push(() => {
         if (!tenant.pendingReplies.has(instance, id)) tenant.cleanupQueue.add(keys.waitingKey(millis, instance, id))
@@ -234,7 +238,9 @@ export const awaitIfInProgress = (
 ): Effect.Effect<Uint8Array, BackendError | ServerStopped> =>
   key === undefined || !Replies.isInProgress(bytes) ? Effect.succeed(bytes) : withFinalizer((addFinalizer) => {
     const { reply, unregister } = target.tenant.pendingReplies.register()
-    addFinalizer(() => void unregister())
+    addFinalizer(() => {
+      unregister()
+    })
     return Effect.raceFirst(awaitResult(target, key), awaitReply(target, { reply }))
   })
 

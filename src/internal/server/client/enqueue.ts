@@ -193,7 +193,10 @@ export const enqueueCasts = (
   items: ReadonlyArray<Cast>
 ): Effect.Effect<void, BackendError | QueueFull> => {
   let admitted = items
-  const run = (tx: Attempt) => Effect.mapEager(admitCasts(tx, server, items), (casts) => void (admitted = casts))
+  const run = (tx: Attempt) =>
+    Effect.mapEager(admitCasts(tx, server, items), (casts) => {
+      admitted = casts
+    })
   return server.tenant.enqueueBatcher.enqueue(
     items.reduce((bytes, item) => bytes + item.bytes.length, 0),
     (tx) => pushCasts(tx, server, admitted),

@@ -82,7 +82,9 @@ export class Occupancy {
   whileInProgress<A, E>(key: string | undefined, call: Effect.Effect<A, E>): Effect.Effect<A, E> {
     return key === undefined ? call : withFinalizer((setFinalizer) => {
       const releaseKey = this.#holdKey(key)
-      setFinalizer(() => void releaseKey())
+      setFinalizer(() => {
+        releaseKey()
+      })
       return call
     })
   }

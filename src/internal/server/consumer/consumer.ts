@@ -62,7 +62,10 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: W
   const turnAndWait = Effect.catch(
     loop.iterate(Effect.tap(
       Effect.uninterruptible(Effect.exit(supervisor.turn)),
-      (exit) => Effect.sync(() => Exit.isSuccess(exit) && prepareWait(exit.value))
+      (exit) =>
+        Effect.sync(() => {
+          if (Exit.isSuccess(exit)) prepareWait(exit.value)
+        })
     )),
     (error) => Effect.as(pauseAfterWatchFailure(server, error), Exit.void)
   )

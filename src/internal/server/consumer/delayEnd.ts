@@ -44,7 +44,8 @@ export const endOfRequeuedDelay = (keys: ServerKeys, messageId: string, delayMil
       allReads([Queue.count(tx, keys.pop), keys.countDetached(tx), Queue.peek(tx, keys, 1)]),
       ([count, locked, [head]]) => {
         if (head?.retryRequests !== undefined) return "retried"
-        const wasDequeued = count !== (initialCount ??= count) || isMissing
+        initialCount ??= count
+        const wasDequeued = count !== initialCount || isMissing
         return wasDequeued && locked === 0 && (head === undefined || !isFailing(head)) ? "removed" : undefined
       }
     )

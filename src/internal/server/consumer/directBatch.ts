@@ -152,7 +152,9 @@ export const countAsQueued = <A, E>(server: ServerInstance, kind: DirectKind, ca
   kind !== "guest" && server.options.isAdaptive ? call : withFinalizer((setFinalizer) => {
     const list = waitLists[kind](server)
     list.queuedCalls++
-    setFinalizer(() => void list.queuedCalls--)
+    setFinalizer(() => {
+      list.queuedCalls--
+    })
     return call
   })
 
@@ -182,7 +184,7 @@ export const sendDirect = (
     }
     setFinalizer(() => {
       list.senders.delete(sender)
-      return void removeHolder(sender)
+      removeHolder(sender)
     })
     return submit(list, sender)
   })
@@ -212,7 +214,7 @@ const submitWithPermit = (list: WaitList, sender: Sender, limit: Limit) =>
     const includeInLimit = Context.get(sender.context, CurrentExecution)?.excludeFromLimit?.()
     setFinalizer(() => {
       limit.waiters.delete(permit)
-      return void includeInLimit?.()
+      includeInLimit?.()
     })
     const wake = () => permit.tryAcquire() ? Deferred.doneUnsafe(acquired, Exit.void) : limit.addWaiter(permit, wake)
     limit.addWaiter(permit, wake)
@@ -237,7 +239,7 @@ const startBatch = (list: WaitList): void => {
   // While the queue drains, the consumer must get the chance to ask for the permit first.
   const run = Effect.onExitPrimitive(list.drain === undefined ? batch : Effect.andThen(Effect.yieldNow, batch), () => {
     list.hasBatch = false
-    return void startBatch(list)
+    startBatch(list)
   })
   forkInServer(list.server, list.senders.values().next().value!, run)
 }
@@ -380,10 +382,16 @@ const onFailed = (
     return enqueue(list, [...list.senders])
   }
   const size = shorterBatchSize(progress, error)
-  if (size !== undefined) return void (list.batchLimit = size)
+  if (size !== undefined) {
+    list.batchLimit = size
+    return
+  }
   if (error instanceof LimitCrash) {
     if (isInline) return enqueue(list, senders.slice(0, 1))
-    return void (list.senders.delete(senders[0]!) && report(senders[0]!, { _tag: "AtLimit", limit: error.limit }))
+    const sender = senders[0]!
+    const wasWaiting = list.senders.delete(sender)
+    if (wasWaiting) report(sender, { _tag: "AtLimit", limit: error.limit })
+    return
   }
   // A strict mode violation remains a defect, so that it reaches the sender.
   if (isInstanceOf(defect, ImpureTransaction)) {

@@ -90,8 +90,9 @@ export interface Sender extends Delivery {
   wasAttempted: boolean
 }
 
-export const report = ({ result }: Sender, progress: MessageProgress | AtLimit): void =>
-  void Deferred.doneUnsafe(result, Exit.succeed(progress))
+export const report = ({ result }: Sender, progress: MessageProgress | AtLimit): void => {
+  Deferred.doneUnsafe(result, Exit.succeed(progress))
+}
 
 /** Runs `work` as in-flight work of the server, in the sender's context. A failure becomes the sender's result. */
 export const forkInServer = (
@@ -101,8 +102,8 @@ export const forkInServer = (
 ): void => {
   const run = Effect.onExitPrimitive(work, (exit) => {
     server.inFlight.leave()
-    const isReported = Exit.isSuccess(exit) ||
-      Deferred.doneUnsafe(sender.result, exit as Exit.Exit<never, DirectFailure>)
+    if (Exit.isSuccess(exit)) return undefined
+    const isReported = Deferred.doneUnsafe(sender.result, exit as Exit.Exit<never, DirectFailure>)
     return isReported ? undefined : logLateFailure(server, exit.cause)
   })
   server.inFlight.enter()
@@ -154,7 +155,13 @@ export const reportApplied = (
     const { permit } = sender
     sender.permit = undefined
     const run = runLockedSection(server, sender, acquired, permit)
-    forkInServer(server, sender, Effect.onExitPrimitive(run, () => void permit?.release()))
+    forkInServer(
+      server,
+      sender,
+      Effect.onExitPrimitive(run, () => {
+        permit?.release()
+      })
+    )
     if (reply === undefined) return
   }
   // The sender resumes synchronously and may send again at once. The actions start first, so that the next message's

@@ -58,7 +58,9 @@ export const inSection = <A, E>({ lock }: AcquiredLock, effect: Effect.Effect<A,
   withFinalizer((setFinalizer) => {
     const token = Bytes.toLatin1(lock.token)
     runningSections.add(token)
-    setFinalizer(() => void runningSections.delete(token))
+    setFinalizer(() => {
+      runningSections.delete(token)
+    })
     return effect
   })
 
@@ -72,7 +74,9 @@ const ownLocks = new WeakMap<ServerInstance, ServerLock>()
 export const awaitOwnExpiry = (server: ServerInstance, { expiryMillis, lock }: AcquiredLock): Effect.Effect<void> =>
   withFinalizer((setFinalizer) => {
     ownLocks.set(server, lock)
-    setFinalizer(() => void (ownLocks.get(server) === lock && ownLocks.delete(server)))
+    setFinalizer(() => {
+      if (ownLocks.get(server) === lock) ownLocks.delete(server)
+    })
     return Effect.flatMap(monotonicTimeMillis, (now) => Effect.sleep(Math.max(0, expiryMillis - now)))
   })
 

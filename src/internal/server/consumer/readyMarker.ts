@@ -37,7 +37,7 @@ export const tryClearReadyMarker = (
     if (alarmMillis <= tx.timeMillis) return Effect.succeed(false)
     // A turn that finds neither messages nor a marker writes nothing.
     return last === undefined
-      ? Effect.mapEager(tx.get(keys.ref.readyKey), (marker) => marker === undefined || clear())
+      ? Effect.mapEager(tx.get(keys.ref.readyKey), (marker) => marker === undefined ? true : clear())
       : Effect.succeed(clear())
   })
 }

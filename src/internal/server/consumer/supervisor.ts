@@ -228,7 +228,9 @@ export class Supervisor {
     )
     const awaitNotifications = withFinalizer((setFinalizer) => {
       const notified = this.#notified = Latch.makeUnsafe(true)
-      setFinalizer(() => void (this.#notified = undefined))
+      setFinalizer(() => {
+        this.#notified = undefined
+      })
       const next = Effect.andThen(notified.whenOpen(notified.close), read(check))
       return Effect.repeat(next, { until: (reason) => reason !== undefined })
     })

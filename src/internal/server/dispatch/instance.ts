@@ -255,7 +255,9 @@ export const loadState = (
   // A large state can have been cached by an attempt that did not commit.
   if (cached !== undefined && !isLarge || !server.mayHaveLoadFailure) return load
   return withAttempt((tx) => {
-    tx.onCommit.push(() => void (server.mayHaveLoadFailure = false))
+    tx.onCommit.push(() => {
+      server.mayHaveLoadFailure = false
+    })
     const reads = prefetchState(server, tx, cached === undefined)
     return Effect.flatMapEager(reads, () => clearingLoadFailure(tx, server.keys, load))
   })
@@ -423,7 +425,9 @@ const setCache = (server: ServerInstance, saved: SavedState): void => {
   recordCacheUse(server)
 }
 
-export const dropCache = (server: ServerInstance): void => void (server.cache = undefined)
+export const dropCache = (server: ServerInstance): void => {
+  server.cache = undefined
+}
 
 const cacheOnPreCommit = (server: ServerInstance, tx: Attempt, saved: SavedState): SavedState => {
   if (server.options.cache && saved.stored !== undefined) tx.onPreCommitted.push(() => setCache(server, saved))

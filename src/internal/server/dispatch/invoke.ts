@@ -230,9 +230,9 @@ const runInstrumented = <A, E>(
 ): Effect.Effect<A, E> => {
   const timed = (): Effect.Effect<A, E> => {
     const startMillis = preciseMonotonicMillis(runner.clock)
-    const recordDuration = () => {
+    const recordDuration = (): undefined => {
       runner.handlerMillis = preciseMonotonicMillis(runner.clock) - startMillis
-      return void record(server, server.metrics.handlerMillis, runner.handlerMillis)
+      record(server, server.metrics.handlerMillis, runner.handlerMillis)
     }
     const run = runner.run(input.message.tag, handlerEffect)
     if (!isResolved(run)) return Effect.onExitPrimitive(run, recordDuration)

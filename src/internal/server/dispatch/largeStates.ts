@@ -26,8 +26,8 @@ export const reportLargeState = (
   tx: Attempt,
   size: number,
   previousSize: number
-): void =>
-  void tx.onCommit.push(() => {
+): void => {
+  tx.onCommit.push(() => {
     record(server, server.metrics.stateBytes, size)
     const level = WARNING_LEVELS.findLast((share) => size >= share * STATE_LIMIT_BYTES)
     if (level === undefined || size <= previousSize) return
@@ -43,3 +43,4 @@ export const reportLargeState = (
         "divide it among several servers"
     ))
   })
+}

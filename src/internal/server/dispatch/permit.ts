@@ -18,7 +18,9 @@ export class Permit {
   /** Runs `effect` uninterruptibly while holding the permit. */
   run<A, E>(effect: Effect.Effect<A, E>): Effect.Effect<A, E> {
     return Effect.uninterruptible(Effect.suspend(() => {
-      const held = Effect.onExitPrimitive(effect, () => void this.#release())
+      const held = Effect.onExitPrimitive(effect, () => {
+        this.#release()
+      })
       const waiters = this.#waiters
       this.#waiters ??= []
       if (waiters === undefined) return held

@@ -306,9 +306,13 @@ export class PureRunner {
       let checks = 0
       const check = () => {
         if (fiber.pollUnsafe() !== undefined) return
-        if (this.#tx.pendingReads > 0) return void (waitingSinceMillis ??= this.#nowMillis())
+        if (this.#tx.pendingReads > 0) {
+          waitingSinceMillis ??= this.#nowMillis()
+          return
+        }
         const timeoutError = this.#checkTimeout()
-        const mayLoop = this.#tx.isLookAhead && ++checks > MAX_LOOK_AHEAD_TASKS
+        if (this.#tx.isLookAhead) checks++
+        const mayLoop = this.#tx.isLookAhead && checks > MAX_LOOK_AHEAD_TASKS
         if (timeoutError === undefined && this.scheduler.pending > 0 && !mayLoop) return
         if (mayLoop || timeoutError !== undefined && this.#storeMillis > timeoutError.elapsedMillis / 2) {
           this.#tx.fail(new TransactionTooOld({ message: "the store answered the reads of a handler too slowly" }))

@@ -204,7 +204,9 @@ class FollowedLog {
     return Effect.suspend(() => {
       if (changes !== this.#changes) return Effect.void
       if (++this.#waiting === this.#followers) this.#evict(0)
-      const stopWaiting = Effect.sync(() => void (changes === this.#changes && this.#waiting--))
+      const stopWaiting = Effect.sync(() => {
+        if (changes === this.#changes) this.#waiting--
+      })
       return Effect.onInterrupt(Deferred.await(this.#changed), () => stopWaiting)
     })
   }

@@ -77,7 +77,10 @@ const loadBodies = (
   maxBytes: number
 ): Effect.Effect<ReadonlyArray<StoredEvent>> => {
   let bytes = 0
-  const fitting = events.filter(({ size }, index) => (bytes += size) <= tx.pageSize(maxBytes) || index === 0)
+  const fitting = events.filter(({ size }, index) => {
+    bytes += size
+    return bytes <= tx.pageSize(maxBytes) || index === 0
+  })
   return allReads(fitting.map((event) =>
     event.size <= MAX_INLINE_BYTES ? Effect.succeed(event) : Effect.mapEager(
       Chunks.read(tx, positionKey(EventBodies.prefixOf(event.log), positionOfId(event.id)), true),

@@ -141,9 +141,10 @@ export const cleanKilledLog = Effect.fnUntracedEager(function*(tx: Attempt, log:
   const rows = yield* tx.getRange(prefix, Bytes.keyAfter(positionKey(prefix, positionOf(floor))), { limit })
   let bytes = 0
   const positions = rows
-    .filter(({ key, value }, index) =>
-      (bytes += decodeEventRow(log, positionOf(key), value).size) <= MAX_BYTES || !index
-    )
+    .filter(({ key, value }, index) => {
+      bytes += decodeEventRow(log, positionOf(key), value).size
+      return bytes <= MAX_BYTES || index === 0
+    })
     .map(({ key }) => positionOf(key))
   for (const position of positions) tx.clear(positionKey(log.shared.order, position))
   const isDone = rows.length < limit && positions.length === rows.length

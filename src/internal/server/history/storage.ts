@@ -157,7 +157,9 @@ interface Append {
 const clearedCount = (position: number, next: number): number => 2 ** Math.max(4, 32 - Math.clz32(position ^ next))
 
 // The other buffers are written first, so that `hasWrites` includes them.
-const pendingAppends = commitBuffer<Append>((tx, appends) => void tx.beforeCommit.push(() => write(tx, appends)))
+const pendingAppends = commitBuffer<Append>((tx, appends) => {
+  tx.beforeCommit.push(() => write(tx, appends))
+})
 
 const write = (tx: Attempt, all: ReadonlyArray<Append>): void => {
   // After the writes of an earlier member of a shared commit, a snapshot is valid only if its reads do not conflict.
@@ -193,7 +195,9 @@ export const appendHistory = (
 ): Effect.Effect<void> =>
   entries.length === 0 ? Effect.void : Effect.mapEager(
     readPosition(tx, keys),
-    (position) => void pendingAppends(tx).push({ keys, length, position, entries, isResized })
+    (position) => {
+      pendingAppends(tx).push({ keys, length, position, entries, isResized })
+    }
   )
 
 /**

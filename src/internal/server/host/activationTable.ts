@@ -118,7 +118,8 @@ export class ActivationTable {
     const server = make({ ...this.#config, definition, keys, host: this.#hostServices, isHosted: true })
     server.cacheEntry = new CacheEntry(activation, this.#evict)
     activation.resident = undefined
-    return activation.server = server
+    activation.server = server
+    return server
   }
 
   /** Passivates an idle activation. One that is in use must stay, and only loses its cached state. */
@@ -168,7 +169,9 @@ export class ActivationTable {
   withPinned<A, E>(id: ServerId, use: (server: ServerInstance) => Effect.Effect<A, E>): Effect.Effect<A, E> {
     return withFinalizer((addFinalizer) => {
       const { release, server } = this.pin(id)
-      addFinalizer(() => void release())
+      addFinalizer(() => {
+        release()
+      })
       return use(server)
     })
   }

@@ -264,7 +264,9 @@ export class Host implements LocalHost {
     })
     const execution = { server, blocksQueue: true, isFinished: false, onWait: () => this.#releaseSlot(activation) }
     const fork = Effect.runForkWith(Context.add(this.config.context, CurrentExecution, execution))
-    return () => void fork(turn)
+    return () => {
+      fork(turn)
+    }
   }
 
   /** Frees what a turn holds, and schedules the next one. After a failure, `result` is the delay in milliseconds. */

@@ -214,7 +214,10 @@ export class Membership implements HeartbeatUser {
     // The transaction is idempotent and needs no commit marker.
     const run = transact({ ...this.#tenant, commitMarkers: undefined }, body, { isPoll: true })
     return this.#lock.withPermit(Effect.map(run, (result) => {
-      if (result === undefined) return void (this.#peers = undefined)
+      if (result === undefined) {
+        this.#peers = undefined
+        return
+      }
       const { hasJoined, hasWritten, own, peers, sequences } = result
       for (const [id, { heartbeat, timeoutMillis }] of [[this.#selfId, own] as const, ...peers]) {
         const isNew = !hasJoined && this.#peers !== undefined && this.#peers.get(id)?.heartbeat !== heartbeat

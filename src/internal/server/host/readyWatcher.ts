@@ -151,7 +151,9 @@ export class ReadyWatcher {
     })
     const scheduleScan = Effect.map(
       sleepBeforePoll(SCAN_INTERVAL_MILLIS),
-      () => gate.tryPoll(SCAN_INTERVAL_MILLIS) && this.#needsScan.openUnsafe()
+      () => {
+        if (gate.tryPoll(SCAN_INTERVAL_MILLIS)) this.#needsScan.openUnsafe()
+      }
     )
     const loops = [
       withWatchLoop(tenant, (logLoop) => loop("reading the notification log", this.#followLog(logLoop))),
@@ -168,7 +170,9 @@ export class ReadyWatcher {
     const stop = Effect.withFiber(({ context }) => {
       if (this.#hasRefusedLocal) this.handOver()
       // The yield lets the notifications of one commit share a request.
-      this.#forkHandOver = () => void Effect.runForkWith(context)(Effect.andThen(Effect.yieldNow, lastHandOver))
+      this.#forkHandOver = () => {
+        Effect.runForkWith(context)(Effect.andThen(Effect.yieldNow, lastHandOver))
+      }
       return lastHandOver
     })
     return Effect.andThen(

@@ -47,7 +47,8 @@ export class RunQueue<A> {
   take(): A | undefined {
     if (this.#healthy.length + this.#crashed.length === 0) return undefined
     if (this.#slots.size >= Math.min(this.#window, this.#concurrency)) return undefined
-    const prefersCrashed = ++this.#turn % CRASHED_TURN_INTERVAL === 0 && this.#crashed.length > 0
+    this.#turn++
+    const prefersCrashed = this.#turn % CRASHED_TURN_INTERVAL === 0 && this.#crashed.length > 0
     const item = MutableList.take(prefersCrashed || this.#healthy.length === 0 ? this.#crashed : this.#healthy) as A
     this.#slots.set(item, this.#now())
     return item

@@ -148,7 +148,10 @@ class Backfill {
 
   get run(): Effect.Effect<never> {
     const options = { component: "hosts", name: `${this.#definition.name}: indexing "${this.#index.name}"` } as const
-    const setBusy = (isBusy: boolean) => Effect.sync(() => void (this.#isBusy = isBusy))
+    const setBusy = (isBusy: boolean) =>
+      Effect.sync(() => {
+        this.#isBusy = isBusy
+      })
     return withWatchLoop(this.#tenant, (loop) => {
       const step = Effect.ensuring(Effect.andThen(setBusy(true), this.#step(loop)), setBusy(false))
       return backgroundLoop(options, loop.iterate(step))

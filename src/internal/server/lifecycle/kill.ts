@@ -94,7 +94,9 @@ export const removeAll = <A>(
     let conflicts = 0
     // `maxAttempts` would also count outages, and has no effect after a commit with an unknown result.
     const atomic = transact(tenant, Effect.when(deletion, Effect.sync(() => conflicts < MAX_CONFLICTS)), {
-      onRetry: (error) => void (isConflict(error) && conflicts++)
+      onRetry: (error) => {
+        if (isConflict(error)) conflicts++
+      }
     })
     const result = yield* Effect.catchIf(atomic, isConflict, () => Effect.succeedNone)
     if (result._tag === "Some") return result.value

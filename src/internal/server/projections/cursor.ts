@@ -137,7 +137,9 @@ export class ProjectionCursor {
 
   /** Releases the lease if this runner has it. */
   release(tx: Attempt): Effect.Effect<void> {
-    return Effect.map(this.readOwnRow(tx), (row) => row && this.#release(tx, row))
+    return Effect.map(this.readOwnRow(tx), (row) => {
+      if (row) this.#release(tx, row)
+    })
   }
 
   // --- internal ---

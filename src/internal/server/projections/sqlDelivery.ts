@@ -44,11 +44,16 @@ export const makeSqlDelivery = (
       () => Effect.filterOrFail(runInUserTransaction(tenant, sql, advance(cursor, batch)), Boolean, () => STALE)
     ).pipe(
       Effect.matchEffect({
-        onSuccess: (exit) => (conflicts = 0, exit),
-        onFailure: (error) =>
-          error === STALE || isConflict(error) && ++conflicts <= MAX_IMMEDIATE_RETRIES
-            ? Effect.succeed(false)
-            : Effect.fail(error)
+        onSuccess: (exit) => {
+          conflicts = 0
+          return exit
+        },
+        onFailure: (error) => {
+          if (error === STALE) return Effect.succeed(false)
+          if (!isConflict(error)) return Effect.fail(error)
+          conflicts++
+          return conflicts <= MAX_IMMEDIATE_RETRIES ? Effect.succeed(false) : Effect.fail(error)
+        }
       }),
       Effect.timeoutOrElse({ duration: timeoutMillis, orElse: () => Effect.fail(new Cause.TimeoutError(tooSlow)) })
     )

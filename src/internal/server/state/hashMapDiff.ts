@@ -66,7 +66,8 @@ export const diffEntries = (
   const set: Array<Pair> = []
   for (const [key, value] of nextPairs) {
     const before = remaining.get(key)
-    if (!remaining.delete(key) || !Object.is(before, value)) set.push([key, value])
+    const existed = remaining.delete(key)
+    if (!existed || !Object.is(before, value)) set.push([key, value])
   }
   return { removed: [...remaining.keys()], set }
 }

@@ -237,7 +237,8 @@ export const toJson = (stored: StoredNode, path: Path): unknown => {
     if (stored.json !== undefined) return stored.json
     const { bytes, problem } = Chunks.join(stored.chunks)
     if (problem !== undefined) throw new CodecError(path, `the value is damaged: ${problem}`)
-    return stored.json = decodeMsgpack(bytes, path)
+    stored.json = decodeMsgpack(bytes, path)
+    return stored.json
   }
   if (!stored.hasMarker) throw new CodecError(path, "entries are stored without their marker key")
   if (stored.tag === COMPONENTS) {

@@ -154,7 +154,9 @@ const planAst = (ast: SchemaAST.AST, parent: PlanContext): StoragePlan => {
   let override = getOverride(ast)
   let target = ast
   let suspended = parent.suspended
-  while (SchemaAST.isSuspend(target) && target.encoding === undefined && suspended++ < MAX_SUSPENDS) {
+  while (SchemaAST.isSuspend(target) && target.encoding === undefined) {
+    suspended++
+    if (suspended > MAX_SUSPENDS) break
     target = target.thunk()
     override ??= getOverride(target)
   }
@@ -271,7 +273,9 @@ const makeKeyCheck = (indexes: ReadonlyArray<SchemaAST.IndexSignature>): Assigns
     indexes.map(({ parameter }) => new SchemaAST.IndexSignature(parameter, SchemaAST.unknown))
   )
   const codec = getStrictCodec(toSchema(keys))
-  return (key, path) => void encode(codec, { [key]: null }, path)
+  return (key, path) => {
+    encode(codec, { [key]: null }, path)
+  }
 }
 
 const structConverters = (struct: SchemaAST.Objects): Pick<AssignsPlan, "toEntries" | "fromEntries"> => {
@@ -337,7 +341,9 @@ const makeCheck = (ast: SchemaAST.AST): (value: unknown, path: Path) => void => 
     toSchema(ast),
     Schema.decodeUnknownResult(toSchema(new SchemaAST.Any(undefined, ast.checks)))
   )
-  return (value, path) => void runOrThrow(check, value, path)
+  return (value, path) => {
+    runOrThrow(check, value, path)
+  }
 }
 
 // --- components ---

@@ -166,7 +166,8 @@ const writeAssigns = (
   let isInOrder = true
   previous?.entries.forEach((shape, name) => {
     if (plan.fields.has(name) || shape.value === OMITTED || isEnumerable(input, name)) {
-      return void entries.set(name, shape)
+      entries.set(name, shape)
+      return
     }
     clearStored(writes, Layout.entryPrefix(prefix, name, path), shape)
     size -= shape.size

@@ -275,7 +275,11 @@ const rescheduleSkewedTimers = Effect.fnUntraced(function*(
       warnings.push(`timer "${timer.id}" was set by a skewed clock and has been rescheduled`)
     }
   }
-  if (count > 0) tx.onCommit.push(() => void (rescheduleState.rescheduledMillis = now))
+  if (count > 0) {
+    tx.onCommit.push(() => {
+      rescheduleState.rescheduledMillis = now
+    })
+  }
   return count > 0
 })
 

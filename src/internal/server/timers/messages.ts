@@ -45,7 +45,9 @@ export const trackRequeued = (
   generation: Uint8Array,
   item: Chunks.AppendedKey
 ): Effect.Effect<void> =>
-  Effect.map(tx.get(recordKey(keys, generation)), (record) => record && track(tx, keys, generation, item))
+  Effect.map(tx.get(recordKey(keys, generation)), (record) => {
+    if (record) track(tx, keys, generation, item)
+  })
 
 export const clear = (tx: Attempt, keys: ServerKeys, generation: Uint8Array): void =>
   tx.clear(recordKey(keys, generation))

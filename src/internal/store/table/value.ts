@@ -86,7 +86,10 @@ export const fields = <const F extends Record<string, Field>>(
     (packed) => {
       const stored = Result.getOrUndefined(unpackValue(packed))
       if (!Array.isArray(stored) || stored.length !== start.length + all.length) return undefined
-      if (format !== undefined && stored.shift() !== format) return undefined
+      if (format !== undefined) {
+        const storedFormat = stored.shift()
+        if (storedFormat !== format) return undefined
+      }
       const value: any = {}
       for (const [index, { codec, is, name }] of all.entries()) {
         const field: unknown = stored[index] ?? undefined

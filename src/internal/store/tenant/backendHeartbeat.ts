@@ -142,7 +142,10 @@ export class BackendHeartbeat {
   }
 
   detach(user: HeartbeatUser): Effect.Effect<void> {
-    return Effect.suspend(() => this.#users.delete(user) && this.#users.size === 0 ? this.#stop : Effect.void)
+    return Effect.suspend(() => {
+      const wasAttached = this.#users.delete(user)
+      return wasAttached && this.#users.size === 0 ? this.#stop : Effect.void
+    })
   }
 
   /** Runs the deletion of rows that name the id during a shutdown, and takes a new id unless it succeeds (invariant 5). */
@@ -154,7 +157,9 @@ export class BackendHeartbeat {
         onSuccess: () => isDone = true,
         onFailure: ({ reason }) => isDone = reason._tag === "Closed"
       })
-      const check = Effect.sync(() => isDone || this.#takeNewId())
+      const check = Effect.sync(() => {
+        if (!isDone) this.#takeNewId()
+      })
       return Effect.ensuring(awaitStoreDuringShutdown(this.#target.backend, run), check)
     })
   }
@@ -233,7 +238,11 @@ export class BackendHeartbeat {
   }
 
   #keepPeers(ids: ReadonlySet<string>): void {
-    for (const [id, peer] of this.#peers) if (!ids.has(id) && this.#peers.delete(id)) cancelWatch(peer)
+    for (const [id, peer] of this.#peers) {
+      if (ids.has(id)) continue
+      this.#peers.delete(id)
+      cancelWatch(peer)
+    }
   }
 
   /** Writes a heartbeat or a renewal if one is due (invariant 1), and sets the time of the next. */
@@ -286,8 +295,9 @@ export class BackendHeartbeat {
       const sequences = allReads(isSteady ? [] : peers.map(([id]) => readSequence(tx, id)))
       return Effect.zipWith(sequences, isSweep ? sweep(tx) : Effect.void, (read) => ({ millis, read }))
     })
-    const onError = ({ reason }: BackendError) =>
-      reason._tag === "Conflict" || peers.forEach(([, p]) => restartCount(p))
+    const onError = ({ reason }: BackendError) => {
+      if (reason._tag !== "Conflict") peers.forEach(([, p]) => restartCount(p))
+    }
     const run = transact(this.#target, body, { isUrgent: true, isPoll: true, onRetry: onError })
     return Effect.map(Effect.tapError(run, (error) => Effect.sync(() => onError(error))), ({ millis, read }) => {
       if (isSweep) this.#sweptMillis = millis
@@ -317,7 +327,9 @@ export class BackendHeartbeat {
   }
 }
 
-const restartCount = (peer: Peer): void => void (peer.silence &&= { ...peer.silence, countedMillis: 0 })
+const restartCount = (peer: Peer): void => {
+  peer.silence &&= { ...peer.silence, countedMillis: 0 }
+}
 
 const cancelWatch = (peer: Peer): void => {
   const { watch } = peer
@@ -327,7 +339,9 @@ const cancelWatch = (peer: Peer): void => {
 }
 
 const makeWatch = (id: string, peer: Peer): WatchRequest => {
-  const fire = () => void (peer.hasFired ||= peer.watch === request)
+  const fire = () => {
+    peer.hasFired ||= peer.watch === request
+  }
   const request: WatchRequest = { key: rows.pack([Bytes.fromLatin1(id)]), fire, fail: () => {}, onCancel: undefined }
   return request
 }

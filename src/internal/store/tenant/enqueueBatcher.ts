@@ -104,7 +104,9 @@ export class EnqueueBatcher {
       const request: EnqueueRequest = { write, precheck }
       if (this.#busy || this.#isConcurrent) return this.#wait(request, bytes) as Effect.Effect<void, BackendError | E>
       this.#busy = true
-      setFinalizer(() => void this.#startNextBatch())
+      setFinalizer(() => {
+        this.#startNextBatch()
+      })
       const result = Effect.flatMap(this.#commit([request]), (rejections) => resultFor(rejections, request))
       return result as Effect.Effect<void, BackendError | E>
     })

@@ -119,7 +119,12 @@ export class KeyWatcher {
       const scope = yield* Scope.Scope
       const watcher = new KeyWatcher(target, scope, captureContext(yield* Effect.context<never>()))
       const stopListening = target.backend.timeline.listen(() => watcher.#entries.forEach((e) => watcher.#fire(e)))
-      yield* Effect.addFinalizer(() => Effect.sync(() => (stopListening(), watcher.#close())))
+      yield* Effect.addFinalizer(() =>
+        Effect.sync(() => {
+          stopListening()
+          watcher.#close()
+        })
+      )
       return watcher
     })
   }
@@ -138,7 +143,10 @@ export class KeyWatcher {
     if (this.closedError !== undefined) return () => {}
     const entry = this.#getEntry(toWatchedKey(this.#target, key))
     entry.listeners.add(listener)
-    return () => void (entry.listeners.delete(listener) && entry.listeners.size === 0 && this.#remove(entry))
+    return () => {
+      const wasListening = entry.listeners.delete(listener)
+      if (wasListening && entry.listeners.size === 0) this.#remove(entry)
+    }
   }
 
   /**
@@ -173,7 +181,8 @@ export class KeyWatcher {
     this.#cancelWatch(entry)
     this.#toArm.delete(entry)
     for (const group of [this.#unwatched, this.#unreliable]) {
-      if (!group.entries.delete(entry) || group.entries.size > 0) continue
+      const wasMember = group.entries.delete(entry)
+      if (!wasMember || group.entries.size > 0) continue
       group.cancelTimer?.()
       group.cancelTimer = undefined
     }
@@ -229,7 +238,9 @@ export class KeyWatcher {
     }
     const request: WatchRequest = {
       key: entry.key,
-      fire: () => void (entry.request === request && this.#fire(entry)),
+      fire: () => {
+        if (entry.request === request) this.#fire(entry)
+      },
       fail: () => {
         if (entry.request !== request) return
         this.#cancelWatch(entry)
@@ -266,12 +277,19 @@ export class KeyWatcher {
         entry.value = toText(values[index])
         if (hasFired || entry.value !== previous) callListeners(entry)
       })
-    const armAgain = () => entries.forEach((entry) => entry.listeners.size > 0 && this.#fire(entry))
+    const armAgain = () =>
+      entries.forEach((entry) => {
+        if (entry.listeners.size > 0) this.#fire(entry)
+      })
     return transact(this.#target, arm).pipe(
       Effect.map(onArmed),
       Effect.onError(() => Effect.sync(armAgain)),
       // The listeners see a permanent failure in their own reads.
-      Effect.tapError((error) => Effect.sync(() => error.isRetryable || entries.forEach(callListeners)))
+      Effect.tapError((error) =>
+        Effect.sync(() => {
+          if (!error.isRetryable) entries.forEach(callListeners)
+        })
+      )
     )
   }
 }

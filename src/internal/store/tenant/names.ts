@@ -29,5 +29,10 @@ export const claimName = <E>(
     if (owner.some((part, i) => !Object.is(part, claim.owner[i]))) return onTaken
     claims.set(key, claim)
     claim.count++
-    return Effect.addFinalizer(() => Effect.sync(() => --claim.count === 0 && claims.delete(key)))
+    return Effect.addFinalizer(() =>
+      Effect.sync(() => {
+        claim.count--
+        if (claim.count === 0) claims.delete(key)
+      })
+    )
   }))

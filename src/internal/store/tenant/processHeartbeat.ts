@@ -212,14 +212,17 @@ export class ProcessHeartbeat {
 
   /** A commit can write its marker after the layer has closed, so the last release deletes the layer's keys again. */
   onMarkerReleased(): void {
-    if (--this.#markersInUse === 0 && this.#isClosed) Effect.runForkWith(this.context)(this.close())
+    this.#markersInUse--
+    if (this.#markersInUse === 0 && this.#isClosed) Effect.runForkWith(this.context)(this.close())
   }
 
   #sweep(tx: Attempt): Effect.Effect<void> {
     const range = { begin: processesPrefix(tx.prefix), end: registryPrefix(tx.prefix) }
     const page = Process.children(tx, [], { range, cursor: this.#cursor, limit: MAX_LAYERS_PER_SWEEP })
     return Effect.flatMap(page, ({ cursor, items }) => {
-      tx.onCommit.push(() => void (this.#cursor = cursor))
+      tx.onCommit.push(() => {
+        this.#cursor = cursor
+      })
       return Effect.asVoid(allReads(items.flatMap(({ key }) => key ? [removeIfExpired(tx, key[0])] : [])))
     })
   }

@@ -89,7 +89,9 @@ class Registration implements HeartbeatUser {
 
   /** The end of a role causes a renewal, except for started servers, of which very many can start and stop. */
   #release([kind]: Role, id: string): void {
-    if (--this.#roles.get(id)!.count > 0 || kind === "started") return
+    const role = this.#roles.get(id)!
+    role.count--
+    if (role.count > 0 || kind === "started") return
     this.#roles.delete(id)
     this.#changes++
     this.#requestRenewal()
@@ -108,7 +110,10 @@ class Registration implements HeartbeatUser {
     heartbeat.hasRoles = true
     heartbeat.shared.attach(this, heartbeat.context)
     pollingTenants(backend).count++
-    const detach = Effect.suspend(() => (pollingTenants(backend).count--, heartbeat.shared.detach(this)))
+    const detach = Effect.suspend(() => {
+      pollingTenants(backend).count--
+      return heartbeat.shared.detach(this)
+    })
     return Effect.andThen(
       Scope.addFinalizer(scope, detach),
       Scope.provide(recovery.addStep(withAttempt((tx) => Effect.sync(() => this.#writeAll(tx)))), scope)
@@ -120,19 +125,28 @@ class Registration implements HeartbeatUser {
     const target = { ...this.#tenant, commitMarkers: undefined }
     const renew = Effect.matchEffect(runTransaction(target, (tx) => this.#renew(tx), { isPoll: true }), {
       onSuccess: () => Effect.sync(() => this.#hasFailed = false),
-      onFailure: (error) => (this.#hasFailed = true, logDebug("failed to renew the process record", error))
+      onFailure: (error) => {
+        this.#hasFailed = true
+        return logDebug("failed to renew the process record", error)
+      }
     })
     requestTaskUnsafe(this.#tenant, this, Effect.delay(renew, ROLE_END_DELAY_MILLIS), target.heartbeat.context)
   }
 
   /** Invariant 2. The read conflict keeps a late commit from restoring the keys of a closed layer. */
   #renew(tx: Attempt): Effect.Effect<void> {
-    for (const [id, { count }] of this.#roles) if (count === 0 && this.#roles.delete(id)) this.#changes++
+    for (const [id, { count }] of this.#roles) {
+      if (count !== 0) continue
+      this.#roles.delete(id)
+      this.#changes++
+    }
     const [first] = this.#roles.keys()
     if (first === undefined) {
       // The read keeps the layer from committing, both while it is idle and after its tenant was removed.
       const hasRows = Roles.in(tx.prefix, []).has(tx, [this.#tenant.instance])
-      return Effect.map(hasRows, (has) => void (has && this.#writeAll(tx)))
+      return Effect.map(hasRows, (has) => {
+        if (has) this.#writeAll(tx)
+      })
     }
     return Effect.map(tx.get(Bytes.fromLatin1(first)), (stored) => {
       const { heartbeat } = this.#tenant

@@ -70,7 +70,10 @@ export const makeBatchRunner = (tenant: TenantRuntime, maxItems: number): RunBat
       ),
       // Another process's range clear can also make this transaction's snapshot too old.
       ({ reason }) => reason._tag === "Conflict" || reason._tag === "TransactionTooOld" && size.limit > 1,
-      () => (size.shrink(), Effect.andThen(sleepAfterContention(CONTENTION_PAUSE_MILLIS), batch(step)))
+      () => {
+        size.shrink()
+        return Effect.andThen(sleepAfterContention(CONTENTION_PAUSE_MILLIS), batch(step))
+      }
     )
   return batch
 }
@@ -112,7 +115,10 @@ export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effe
     const run = backgroundLoop({ ...sweeper, retry: pollMillis ? POLL_RETRY : undefined }, loop.iterate(step))
     return wakeKey === undefined ? run : Effect.acquireUseRelease(
       Effect.sync(() =>
-        tenant.backend.notifier.listen(Bytes.toLatin1(wakeKey), () => (isNotified = true, loop.wake()))
+        tenant.backend.notifier.listen(Bytes.toLatin1(wakeKey), () => {
+          isNotified = true
+          loop.wake()
+        })
       ),
       () => run,
       Effect.sync

@@ -488,7 +488,10 @@ export class Attempt {
     return Effect.suspend(() => {
       this.pendingReads++
       return Effect.matchCauseEffect(read, {
-        onSuccess: (value) => (this.#endRead(), Effect.succeed(value)),
+        onSuccess: (value) => {
+          this.#endRead()
+          return Effect.succeed(value)
+        },
         onFailure: (cause) => {
           this.#endRead()
           const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error

@@ -17,7 +17,9 @@ export const commitBuffer = <A>(
     tx.setLocal(name, items)
     tx.addSavepointParticipant(() => {
       const { length } = items
-      return () => void (items.length = length)
+      return () => {
+        items.length = length
+      }
     })
     tx.beforeCommit.push(() => items.length === 0 ? undefined : flush(tx, items))
     return items

@@ -172,7 +172,10 @@ export class CommitMarkerPool {
       }
       setFinalizer(() => {
         const commit = marker.interruptedCommit
-        if (commit === undefined) return void release()
+        if (commit === undefined) {
+          release()
+          return
+        }
         this.#interruptedCommits.add(commit)
         commit.addObserver(() => {
           this.#interruptedCommits.delete(commit)
@@ -235,7 +238,10 @@ const commitWithRetries = (
     Effect.uninterruptibleMask((restore) => completeWrite(backend, held, restore))
   )
   return retryIdempotent(
-    Effect.tapError(run, (error) => Effect.sync(() => isRemovedError(error) && recovery?.recordRefusal())),
+    Effect.tapError(run, (error) =>
+      Effect.sync(() => {
+        if (isRemovedError(error)) recovery?.recordRefusal()
+      })),
     (error) => recovery !== undefined && isRemovedError(error)
   ).pipe(Effect.mapError(toWaiterError))
 }

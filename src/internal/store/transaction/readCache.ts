@@ -135,7 +135,10 @@ export class ReadCache {
   /** Caches the part of a range that a read has covered. No span in `#spans` may contain another. */
   #addSpan(read: RangeRead, low: string, high: string, rows: Rows): void {
     const bytes = rows.reduce((sum, { key, value }) => sum + OVERHEAD_BYTES + key.length + value.length, 0)
-    if (bytes > MAX_BYTES) return void (this.fetchedBytes += bytes)
+    if (bytes > MAX_BYTES) {
+      this.fetchedBytes += bytes
+      return
+    }
     this.#admit(read, OVERHEAD_BYTES + low.length + high.length + bytes)
     if (rows.length >= read.limit) {
       const last = toLatin1(rows.at(-1)!.key)

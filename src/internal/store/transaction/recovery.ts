@@ -83,7 +83,9 @@ export class Recovery implements RecoveryGate {
   static make(options: RecoveryOptions): Effect.Effect<Recovery, never, Scope.Scope> {
     return Effect.gen(function*() {
       const recovery = new Recovery(options, yield* Effect.context<never>())
-      const stopListening = options.target.backend.timeline.listen(() => void recovery.#start())
+      const stopListening = options.target.backend.timeline.listen(() => {
+        recovery.#start()
+      })
       yield* Effect.addFinalizer(() => {
         stopListening()
         recovery.#stopWith(closedError("the tenant layer's scope has closed"))

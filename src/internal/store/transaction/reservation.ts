@@ -204,7 +204,10 @@ export class Reservation implements Candidate {
         // The first attempts that wait for a time slice can then join.
         yield* yieldIfTimeSliceOver
         const candidates = this.#findCandidates()
-        if (candidates.length === 1) return void this.#tryTurn()
+        if (candidates.length === 1) {
+          this.#tryTurn()
+          return
+        }
         for (const candidate of candidates) candidate.#isCandidate = true
         // The commit must start even if this fiber is interrupted, but only when it waits again.
         Effect.runForkWith(context)(Effect.andThen(Effect.yieldNow, runSharedCommit(candidates, this.#clock)))
@@ -262,7 +265,11 @@ export class Reservation implements Candidate {
       busyMillis: 0,
       users: 0
     }
-    if (list.users++ === 0 && !this.#shared.idle.delete(id)) this.#shared.lists.set(id, list)
+    list.users++
+    if (list.users === 1) {
+      const wasIdle = this.#shared.idle.delete(id)
+      if (!wasIdle) this.#shared.lists.set(id, list)
+    }
     return list
   }
 
@@ -291,7 +298,10 @@ export class Reservation implements Candidate {
     return Effect.map(allReads(keys.map((key) => tx.get(key))), (values) => {
       const requested = Math.min(MAX_TURN_MILLIS, Math.max(...values.map(Counters.decode)))
       // The same length is this transaction's own request, or one for which it has paused already.
-      if (requested > 0 && requested !== this.#pauseMillis) return this.#pauseMillis = requested
+      if (requested > 0 && requested !== this.#pauseMillis) {
+        this.#pauseMillis = requested
+        return requested
+      }
       if (this.#conflicts < STARVATION_CONFLICTS) return 0
       this.#pauseMillis = Math.min(MAX_TURN_MILLIS, 2 * Math.ceil(this.#attemptMillis))
       for (const key of keys) tx.set(key, Counters.encode(this.#pauseMillis))
@@ -350,7 +360,11 @@ export class Reservation implements Candidate {
     })
     const endLongTurns = () => {
       const startMillis = monotonicMillis(this.#clock) - MAX_TURN_MILLIS
-      for (let other; (other = this.#findBlocker()) !== undefined && other.#turnMillis <= startMillis;) other.leave()
+      let blocker = this.#findBlocker()
+      while (blocker !== undefined && blocker.#turnMillis <= startMillis) {
+        blocker.leave()
+        blocker = this.#findBlocker()
+      }
       return this.#turn()
     }
     return Effect.suspend(() => {

@@ -46,8 +46,9 @@ export const readResumably = Effect.fnUntraced(function*<A, E>(
 ): Effect.fn.Return<A, E> {
   const [id, identity] = [toLatin1(begin), [tx.epoch, ...reader.identity]]
   const history = mayResume ? tx.history : undefined
-  const retained = history && (history.retained ??= new Map())
-  const earlier: Progress<A> | undefined = retained?.get(id)
+  if (history !== undefined) history.retained ??= new Map()
+  const retained = history?.retained
+  const earlier = retained?.get(id) as Progress<A> | undefined
   // The copy keeps concurrent reads of one attempt apart.
   const progress: Progress<A> = identity.every((part, i) => part === earlier?.identity[i])
     ? { ...earlier! }
@@ -65,5 +66,6 @@ export const readResumably = Effect.fnUntraced(function*<A, E>(
     progress.limit = limit = Math.min(MAX_ROWS, 2 * limit, Math.ceil(limit * PAGE_BYTES / bytes))
     if (history !== undefined && !progress.isRestarted && page.length > 0) history.spentMillis = 0
   }
-  return progress.result = yield* reader.decode(progress.rows)
+  progress.result = yield* reader.decode(progress.rows)
+  return progress.result
 })

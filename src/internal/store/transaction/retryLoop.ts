@@ -192,7 +192,9 @@ export const transactIn = <A, E>(
       member: undefined,
       retained: undefined
     }
-    return Effect.onExitPrimitive(nextAttempt(state), () => void state.reservation?.close())
+    return Effect.onExitPrimitive(nextAttempt(state), () => {
+      state.reservation?.close()
+    })
   }
   return target.commitMarkers === undefined ? begin(undefined) : target.commitMarkers.withMarker(target, clock, begin)
 }
@@ -203,7 +205,9 @@ export const transactReportingFailures = <A>(
   body: Effect.Effect<A, never, Transaction>,
   onStoreFailure: () => void
 ): Effect.Effect<A, BackendError> => {
-  const report = (error: BackendError) => void (isStoreFailure(error) && onStoreFailure())
+  const report = (error: BackendError) => {
+    if (isStoreFailure(error)) onStoreFailure()
+  }
   return Effect.tapError(transact(target, body, { onRetry: report }), (error) => Effect.sync(() => report(error)))
 }
 
@@ -334,8 +338,9 @@ const commitInTurn = <A, E>(tx: Attempt, value: A, state: RetryState<A, E>): Eff
   const { observer, target: { writes } } = state
   if (writes !== undefined && observer.isPoll !== true && tx.hasWrites) writes.count++
   const objects = tx.contendedObjects
-  const isAdmitted = objects === undefined || !tx.hasWrites || tx.failure !== undefined ||
-    (state.reservation ??= new Reservation(tx, state.clock)).admit(tx, objects, state.member !== undefined)
+  if (objects === undefined || !tx.hasWrites || tx.failure !== undefined) return commitAttempt(tx, value, state)
+  state.reservation ??= new Reservation(tx, state.clock)
+  const isAdmitted = state.reservation.admit(tx, objects, state.member !== undefined)
   return isAdmitted ? commitAttempt(tx, value, state) : Effect.succeed(failed(NOT_IN_TURN, false))
 }
 
@@ -386,7 +391,11 @@ const runWithDriver = <A, E>(
   })
   if (state.member !== undefined) state.member.tx = tx
   const testTime = observer.isPoll === true ? undefined : getTestTime(state.clock)
-  if (testTime !== undefined) tx.onCommit.push(() => tx.hasWrites && testTime.recordWrite())
+  if (testTime !== undefined) {
+    tx.onCommit.push(() => {
+      if (tx.hasWrites) testTime.recordWrite()
+    })
+  }
   if (observer.isUrgent === true) driver.markUrgent?.()
   tx.maySpeculate = state.maySpeculate && !isStrict
   const run = Effect.matchCauseEffect(

@@ -170,7 +170,10 @@ class SharedCommit {
           resume(Effect.void)
         })
         if (monotonicMillis(clock) > endMillis || !candidate.start(member)) resume(Effect.void)
-        return Effect.sync(() => (member.close(), candidate.leave()))
+        return Effect.sync(() => {
+          member.close()
+          candidate.leave()
+        })
       })
     const realMillis = getTestTime(clock) === undefined ? Infinity : SLOW_MILLIS
     return completesWithin(Effect.forEach(candidates, run, { discard: true }), SLOW_MILLIS, realMillis)

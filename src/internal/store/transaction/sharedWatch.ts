@@ -153,7 +153,9 @@ export class SharedWatch {
   get #start(): Effect.Effect<void> {
     return Effect.suspend(() => {
       if (this.#fiber !== undefined || this.#target.backend.signals !== undefined) return Effect.void
-      return Effect.map(Effect.forkIn(this.#run, this.#scope), (fiber) => void (this.#fiber = fiber))
+      return Effect.map(Effect.forkIn(this.#run, this.#scope), (fiber) => {
+        this.#fiber = fiber
+      })
     })
   }
 

@@ -28,8 +28,12 @@ export const watchKey = (tx: Attempt, key: Uint8Array): Watch => {
   const deferred = Deferred.makeUnsafe<void, BackendError>()
   const request: WatchRequest = {
     key,
-    fire: () => void Deferred.doneUnsafe(deferred, Exit.void),
-    fail: (error) => void Deferred.doneUnsafe(deferred, Exit.fail(error)),
+    fire: () => {
+      Deferred.doneUnsafe(deferred, Exit.void)
+    },
+    fail: (error) => {
+      Deferred.doneUnsafe(deferred, Exit.fail(error))
+    },
     onCancel: undefined
   }
   tx.watch(request)
@@ -62,4 +66,6 @@ export const sendSignal = (tx: Attempt, key: Uint8Array): void => {
  * Withdraws the attempt's requests to notify other processes without delay, because none is likely to wait. A driver can
  * then combine the notifications of several commits. Call it after the attempt's last write.
  */
-export const allowLateNotification = (tx: Attempt): void => void tx.beforeCommit.push(() => tx.isAwaited = false)
+export const allowLateNotification = (tx: Attempt): void => {
+  tx.beforeCommit.push(() => tx.isAwaited = false)
+}

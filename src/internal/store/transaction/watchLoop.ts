@@ -330,7 +330,9 @@ export const withWatchLoop = <A, E, R>(
 ): Effect.Effect<A, E, R> =>
   withFinalizer((setFinalizer, fiber) => {
     const loop = new WatchLoop(target, fiber.context, fiber.getRef(Clock.Clock))
-    setFinalizer(() => void loop.close())
+    setFinalizer(() => {
+      loop.close()
+    })
     return use(loop)
   })
 

@@ -20,7 +20,7 @@ import { ABORTED, sqlStateOf } from "./clientAdapter.ts"
 /** A serialization failure and a deadlock. */
 export const CONFLICTS = ["40001", "40P01"]
 
-/** Invariant 1. 53100 is a full disk. */
+/** The errors that application code must not see, because it could catch them. 53100 is a full disk. */
 const NEEDS_NEW_TRANSACTION = new Set([ABORTED, ...CONFLICTS, "53100"])
 
 const ENDS_TRANSACTION = /^\s*(?:COMMIT|END|ABORT|PREPARE\s+TRANSACTION|ROLLBACK(?!\s+(?:\w+\s+)?TO))\b/i
@@ -69,7 +69,10 @@ export const guardStatements = Effect.fnUntraced(function*<A, E>(
     return Effect.catchIf(
       isolate(method.call(connection, query, ...args), texts.some((text) => USES_SAVEPOINT.test(text))),
       (error) => NEEDS_NEW_TRANSACTION.has(sqlStateOf(error)),
-      (error) => (problem ??= error, Effect.interrupt)
+      (error) => {
+        problem ??= error
+        return Effect.interrupt
+      }
     )
   }
   const methods = connection as unknown as Record<string, Method | undefined>

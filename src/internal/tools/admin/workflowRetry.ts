@@ -150,9 +150,10 @@ export const retryAll = Effect.fnUntraced(function*(
   const repeated = new Map<string, Retry.RepeatedStep>()
   const retryOne = ({ id }: Layout.Address) => {
     const refuse = (error: unknown) =>
-      Effect.sync(() =>
-        result.refused++ < MAX_RESULT_ROWS && result.refusals.push({ id, message: formatThrownMessage(error) })
-      )
+      Effect.sync(() => {
+        result.refused++
+        if (result.refused <= MAX_RESULT_ROWS) result.refusals.push({ id, message: formatThrownMessage(error) })
+      })
     const retry = Effect.filterOrFail(
       retryAs({ ...input, id }, true),
       (plan) => !plan.isCompensated || input.force,

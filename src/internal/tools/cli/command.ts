@@ -82,8 +82,9 @@ const presenter: CliOutput.Presenter = {
 
 /** Creates a `Console` that sends the output of Effect's CLI module to the given streams. */
 const makeConsole = ({ err, out }: Output): Console.Console => {
-  const line = (stream: Output["out"]) => (...values: ReadonlyArray<unknown>) =>
-    void stream.write(`${values.map(String).join(" ")}\n`)
+  const line = (stream: Output["out"]) => (...values: ReadonlyArray<unknown>) => {
+    stream.write(`${values.map(String).join(" ")}\n`)
+  }
   return { ...globalThis.console, log: line(out), info: line(out), error: line(err), warn: line(err) }
 }
 

@@ -34,7 +34,9 @@ export const CurrentOutput = Context.Service<Output, Output>("effect-dgen/cli/Ou
 
 /** Writes to stdout without escaping. */
 export const write = (text: string): Effect.Effect<void, never, Output> =>
-  Effect.map(CurrentOutput, ({ out }) => void out.write(text))
+  Effect.map(CurrentOutput, ({ out }) => {
+    out.write(text)
+  })
 
 /** Escapes line breaks, control characters and invisible characters, so that a string prints safely on one line. */
 export const escapeLine = (text: string): string =>
@@ -133,7 +135,9 @@ export const toLines = (title: string, text: string | undefined): ReadonlyArray<
 
 /** Writes one escaped line to stderr, so that it does not mix with piped rows. */
 export const writeNote = (text: string): Effect.Effect<void, never, Output> =>
-  Effect.map(CurrentOutput, ({ err }) => void err.write(`${escapeLine(text)}\n`))
+  Effect.map(CurrentOutput, ({ err }) => {
+    err.write(`${escapeLine(text)}\n`)
+  })
 
 /**
  * Creates a one-line progress indicator, which is shown only on a terminal. `show` skips a text that follows the last

@@ -39,8 +39,12 @@ const watch = Effect.fnUntraced(function*(key: Uint8Array) {
   const fired = yield* Deferred.make<void>()
   const driver = yield* begin
   yield* driver.get(key)
-  const fire = () => void Deferred.doneUnsafe(fired, Effect.void)
-  const fail = (error: unknown) => void Deferred.doneUnsafe(fired, Effect.die(error))
+  const fire = () => {
+    Deferred.doneUnsafe(fired, Effect.void)
+  }
+  const fail = (error: unknown) => {
+    Deferred.doneUnsafe(fired, Effect.die(error))
+  }
   yield* commit(driver, [], { watches: [{ key, fire, fail, onCancel: undefined }] })
   const orElse = () => Effect.sync(() => assert.fail("the driver did not fire the watch within 30 seconds"))
   // @effect-diagnostics-next-line returnEffectInGen:off

@@ -79,8 +79,11 @@ export const findConnection = (context: Context.Context<never>): Connection | un
         if (typeof response === "function") setTimeout(() => stream.destroy(), SHUTDOWN_GRACE_MILLIS).unref()
         listener()
       }
-      const listeners = server && shutdownListeners(server).add(notify)
-      const remove = () => void listeners?.delete(notify)
+      const listeners = server && shutdownListeners(server)
+      listeners?.add(notify)
+      const remove = () => {
+        listeners?.delete(notify)
+      }
       return remove
     }
   }

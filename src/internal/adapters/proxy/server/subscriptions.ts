@@ -227,7 +227,10 @@ const makePull = (outlet: Outlet, read: Effect.Effect<Batch, unknown>) => {
   const readWithRoom = (reserved: number) =>
     Effect.andThen(
       share.awaitAdd(reserved),
-      Effect.flatMap(read, (batch) => (share.add(sizeOf(batch) - reserved), deliver(batch)))
+      Effect.flatMap(read, (batch) => {
+        share.add(sizeOf(batch) - reserved)
+        return deliver(batch)
+      })
     )
   const next: Pull.Pull<NonEmptyReadonlyArray<Element>, unknown> = Effect.flatMap(read, (batch) => {
     const bytes = sizeOf(batch)

@@ -228,7 +228,9 @@ const simulatedWatch = ({ callback, detach, faults, random }: FaultEnvironment, 
   const isLost = random.chance(faults.lostWatch)
   const request: WatchRequest = {
     key: watch.key,
-    fire: () => void (isLost || callback(watch.fire)),
+    fire: () => {
+      if (!isLost) callback(watch.fire)
+    },
     fail: (error) => callback(() => watch.fail(error)),
     onCancel: undefined
   }

@@ -108,7 +108,9 @@ export class VirtualTime {
     const timer: Timer = { atMillis: this.nowMillis + Math.max(0, millis), owner, run, cancelled: false }
     // Timers with the same due time keep their creation order.
     this.#timers.splice(countBefore(this.#timers, ({ atMillis }) => atMillis <= timer.atMillis), 0, timer)
-    return () => void (timer.cancelled = true)
+    return () => {
+      timer.cancelled = true
+    }
   }
 
   sleep(millis: number, owner: ProcessRuntime): Effect.Effect<void> {

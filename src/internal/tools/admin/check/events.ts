@@ -75,7 +75,10 @@ export const EVENT_RULES = [
   ),
   rule(EventOrder, (tx, { expect, key, path: [name], rawKey, report, value }) => {
     const row = makeOrderRowDecoder(getEventKeys(tx.prefix, name))({ key: rawKey, value })
-    if (isDamagedOrderRow(row)) return void report("unreadable", "a row of the events' order index cannot be decoded")
+    if (isDamagedOrderRow(row)) {
+      report("unreadable", "a row of the events' order index cannot be decoded")
+      return
+    }
     const problem = `the order index refers to an event of ${formatElement(row.log.tuid)} that does not exist`
     return expect(Events.of(row.log).has(tx, key, true), "orphan", problem)
   })

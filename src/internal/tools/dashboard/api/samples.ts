@@ -58,7 +58,9 @@ export const make = Effect.map(Effect.scope, (scope) => {
     jobTypes: share(readJobTypes()),
     definitions: share(readDefinitionTotals(undefined, new Map())),
     names: share(transact(withAttempt((tx) => readDefinitionNames(tx, MAX_NAMES)))),
-    invalidate: Effect.sync(() => void generation++)
+    invalidate: Effect.sync(() => {
+      generation++
+    })
   }
 })
 

@@ -64,7 +64,9 @@ export const queryPath = (path: string, params: Params = {}): string => {
 /** The event that makes every query on the page refresh after a mutation. */
 const MUTATED = "mutated"
 
-export const refreshQueries = (): void => void document.dispatchEvent(new Event(MUTATED))
+export const refreshQueries = (): void => {
+  document.dispatchEvent(new Event(MUTATED))
+}
 
 /** Sends a mutation. */
 export const mutate = (body: object): Promise<{ readonly message: string }> => {

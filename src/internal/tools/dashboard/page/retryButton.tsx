@@ -45,7 +45,9 @@ const RetryForm = ({ body, set }: { readonly body: object; readonly set: (fields
           data-first=""
           placeholder="The step that has failed"
           spellcheck={false}
-          onInput={({ currentTarget: { value } }) => value !== from && change(() => setFrom(value))}
+          onInput={({ currentTarget: { value } }) => {
+            if (value !== from) change(() => setFrom(value))
+          }}
         />
       </label>
       <label class="check">

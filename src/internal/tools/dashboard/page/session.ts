@@ -33,7 +33,9 @@ export const credentials = (): Record<string, string> => {
 /** If the URL has a token, exchanges it for a session secret and removes it from the address bar. */
 export const signIn = async (): Promise<void> => {
   // Pasting the URL into an open tab changes only the fragment, which does not reload the page.
-  addEventListener("hashchange", () => tokenInUrl() !== undefined && location.reload())
+  addEventListener("hashchange", () => {
+    if (tokenInUrl() !== undefined) location.reload()
+  })
   const token = tokenInUrl()
   if (token === undefined) return
   history.replaceState(null, "", "#/")
