@@ -172,7 +172,7 @@ export const updateHeader = (
     const stored = decodeHeader(value)
     const isSameMessage = item.keys.length > 1 || value.length - stored.length === item.message.length
     // If a damaged first chunk has no header, the item's attempts were decoded from the next chunk's bytes.
-    if (!isSameMessage || stored.length > 0 && stored.attempts !== item.attempts) return false
+    if (!isSameMessage || (stored.length > 0 && stored.attempts !== item.attempts)) return false
     tx.set(key, withHeader(value.subarray(stored.length), { ...stored, ...change(stored) }))
     return true
   })

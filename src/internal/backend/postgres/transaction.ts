@@ -346,7 +346,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
         readVersion,
         // A backend layer hears of subscribers only in partitions in which it has watches (`listener.ts`).
         isAwaited: request.isAwaited === true ||
-          request.mayHaveSubscribers === true && this.#context.watches.of(rwSet.partitions[0]!) === undefined,
+          (request.mayHaveSubscribers === true && this.#context.watches.of(rwSet.partitions[0]!) === undefined),
         speculativeReads: this.#speculativeReads && [...this.#speculativeReads.values()],
         watchedKeys: keys.filter((_, i) => startsAtCommit[i]),
         changedKeys,

@@ -131,7 +131,7 @@ export class PartitionWatches {
 
   /** Whether the watches depend on frequent checks, because notifications are unavailable or a poll has failed. */
   get needsPolling(): boolean {
-    return this.hasWatches && (!this.#isListening || this.#needsPoll && !this.#isPolling)
+    return this.hasWatches && (!this.#isListening || (this.#needsPoll && !this.#isPolling))
   }
 
   get #isListening(): boolean {

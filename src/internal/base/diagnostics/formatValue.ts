@@ -29,7 +29,8 @@ export const tryOr = <A, B>(read: () => A, fallback: B): A | B => {
  */
 export const isInstanceOf = <A>(value: unknown, type: abstract new(...args: Array<any>) => A): value is A =>
   tryOr(
-    () => value instanceof type || "identifier" in type && (value as any)?.constructor?.identifier === type.identifier,
+    () =>
+      value instanceof type || ("identifier" in type && (value as any)?.constructor?.identifier === type.identifier),
     false
   )
 

@@ -140,7 +140,7 @@ export const isStackOverflow = (thrown: unknown): boolean =>
 /** Returns whether an error quotes `TOO_DEEP`, or is the stack overflow of a schema that Effect's adapter has wrapped. */
 export const isTooDeep = (error: unknown): boolean =>
   formatThrownMessage(error).includes(TOO_DEEP) ||
-  error instanceof Error && Cause.isCause(error.cause) && isStackOverflow(error)
+  (error instanceof Error && Cause.isCause(error.cause) && isStackOverflow(error))
 
 /** Returns a cached function that validates a value against a schema without encoding it. */
 export const getValidator = memoize((schema: AnySchema): (value: unknown) => Result.Result<unknown, CodecProblem> =>

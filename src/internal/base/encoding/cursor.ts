@@ -42,5 +42,5 @@ export const withLabel = (label: string | number, cursor = ""): string => Bytes.
 /** Reverses `withLabel`. The caller must check the label's type, and reject the cursor if it is wrong. */
 export const splitLabel = (labelled: string): readonly [label: unknown, cursor: string | undefined] => {
   const found = unpackLeading(Bytes.fromHex(labelled), 0, 1)
-  return [found?.elements[0], found && labelled.slice(2 * found.offset) || undefined]
+  return [found?.elements[0], (found && labelled.slice(2 * found.offset)) || undefined]
 }

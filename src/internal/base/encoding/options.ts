@@ -87,7 +87,7 @@ export const positiveInteger = rule(IntegerBetween(1, Number.MAX_SAFE_INTEGER), 
 
 /** A limit that `Infinity` switches off. */
 export const limit = rule(
-  Schema.Number.check(Schema.makeFilter((n) => n === Infinity || Number.isSafeInteger(n) && n >= 1)),
+  Schema.Number.check(Schema.makeFilter((n) => n === Infinity || (Number.isSafeInteger(n) && n >= 1))),
   "a positive integer or Infinity"
 )
 

@@ -18,7 +18,7 @@ const YEAR = /\d{4}/
 const isNumber = (value: unknown): boolean => typeof value === "number" && !Number.isNaN(value)
 
 const hasOnly = (input: object, names: ReadonlySet<string>): boolean =>
-  Object.entries(input).every(([name, value]) => value === undefined || names.has(name) && isNumber(value))
+  Object.entries(input).every(([name, value]) => value === undefined || (names.has(name) && isNumber(value)))
 
 const isDurationInput = (input: unknown): boolean => {
   if (typeof input !== "object" || input === null || Duration.isDuration(input)) return !Number.isNaN(input)

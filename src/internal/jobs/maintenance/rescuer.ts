@@ -266,7 +266,7 @@ const updateCheckpoint = Effect.fnUntraced(function*(jobScope: JobScope, spent: 
   if (
     checkpoint === undefined || Tuple.compareBytes(checkpoint.stamp, later(oldest.key![0])) < 0 ||
     checkpoint.seenAtMillis > tx.timeMillis + MAX_CLOCK_SKEW_MILLIS ||
-    spent && Tuple.equalsBytes(spent, checkpoint.stamp)
+    (spent && Tuple.equalsBytes(spent, checkpoint.stamp))
   ) checkpoints.set(tx, [], checkpoint = { stamp: later(newest!.key![0]).slice(), seenAtMillis: tx.timeMillis })
   const propagationMillis = Tuple.compareBytes(oldest.key![0], change) < 0 ? TIMEOUT_PROPAGATION_MILLIS : 0
   const expiryMillis = checkpoint.seenAtMillis + propagationMillis + leaseTimeoutMillis

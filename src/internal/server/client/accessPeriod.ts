@@ -36,8 +36,8 @@ export const readAccessPeriod = (tx: Attempt, keys: ServerKeys, log?: EventLogKe
 }
 
 export const isIncarnationOver = (seen: AccessPeriod, current: AccessPeriod): boolean =>
-  seen.incarnation !== undefined && seen.incarnation !== current.incarnation ||
-  current.lastTermination !== undefined && current.lastTermination !== seen.lastTermination
+  (seen.incarnation !== undefined && seen.incarnation !== current.incarnation) ||
+  (current.lastTermination !== undefined && current.lastTermination !== seen.lastTermination)
 
 export const isPeriodOver = (seen: AccessPeriod, current: AccessPeriod): boolean =>
   isIncarnationOver(seen, current) || seen.lastEnd !== current.lastEnd

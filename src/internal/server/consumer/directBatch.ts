@@ -132,7 +132,7 @@ const now = ({ context }: ServerInstance): number => monotonicMillis(Context.get
 
 const isBusyForGuest = ({ conflictMillis, queuedCalls, senders, server }: WaitList): boolean =>
   senders.size + queuedCalls >= SEVERAL_CALLS ||
-  conflictMillis !== undefined && now(server) - conflictMillis < RECENT_CONFLICT_MILLIS
+  (conflictMillis !== undefined && now(server) - conflictMillis < RECENT_CONFLICT_MILLIS)
 
 /**
  * Returns whether a call is enqueued without an inline attempt. A host at `maxActions` starts no handler. A guest does
@@ -142,9 +142,9 @@ export const skipsInline = (server: ServerInstance, kind: DirectKind, key: strin
   const { definition, hasBacklog, host, occupancy } = server
   const list = waitLists[kind](server)
   return list.isGuest
-    ? list.senders.size === 0 && isBusyForGuest(list) || (occupancy?.waiting ?? 0) >= definition.maxQueueLength
+    ? (list.senders.size === 0 && isBusyForGuest(list)) || (occupancy?.waiting ?? 0) >= definition.maxQueueLength
     : list.isInline &&
-      (hasBacklog && !waitsForDrain(list) || host?.actionLimit.isReached || occupancy?.needsStoreCheck(key)) === true
+      ((hasBacklog && !waitsForDrain(list)) || host?.actionLimit.isReached || occupancy?.needsStoreCheck(key)) === true
 }
 
 /** Runs a call that was enqueued instead of running inline (invariants 5, 8). */
@@ -275,7 +275,7 @@ const runBatch = (list: WaitList): Effect.Effect<void> => {
   const run = runTransaction(
     server.tenant,
     (tx, context) => batchBody(list, tx, context, senders.slice(0, tx.pageSize(senders.length)), progress),
-    isGuest || isInline && list.senders.size === 1 && !server.definition.hasTransactionalCalls
+    isGuest || (isInline && list.senders.size === 1 && !server.definition.hasTransactionalCalls)
       ? { runsUserCode: true, maxAttempts: 1 }
       : { runsUserCode: true, onRetry, contention: server.contention }
   )
@@ -399,12 +399,12 @@ const onFailed = (
   }
   if (
     error._tag === "Crash" ||
-    error._tag === "BackendError" && isCausedByTransaction(error) && !progress.isInStateTransfer
+    (error._tag === "BackendError" && isCausedByTransaction(error) && !progress.isInStateTransfer)
   ) {
     const crash = error._tag === "Crash" ? error : new HandlerCrash(senders[0]!.input.message.tag, Cause.die(error))
     return settle(list, senders.slice(0, 1), (sender) => reportCrash(server, sender, crash, progress.logs))
   }
-  if (!isInline || error._tag !== "BackendError" || !error.isRetryable && !isCausedByTransaction(error)) {
+  if (!isInline || error._tag !== "BackendError" || (!error.isRetryable && !isCausedByTransaction(error))) {
     return settle(list, senders, (sender) => reportFailure(server, sender, error))
   }
   recordAttempt(list, senders, error)

@@ -218,7 +218,7 @@ const failServer = (server: ServerInstance, error: ServerFailure): Effect.Effect
 
 /** Fails a message, unless the state is unreadable and the message can be enqueued for a host of another version. */
 export const reportFailure = (server: ServerInstance, sender: Sender, error: ServerFailure): void => {
-  const mayDelegate = error._tag === "Unreadable" && server.host?.hasOtherVersions || Effect.succeed(false)
+  const mayDelegate = (error._tag === "Unreadable" && server.host?.hasOtherVersions) || Effect.succeed(false)
   const run = Effect.flatMap(
     mayDelegate,
     (isEnqueued) => isEnqueued ? Effect.sync(() => report(sender, ENQUEUE)) : failServer(server, error)

@@ -187,7 +187,7 @@ export class Supervisor {
 
   /** Resets the schedule if another message failed before the one under `key` (invariant 3). */
   #onFailed(key: Uint8Array): void {
-    if (this.#lockedAttempt > 0 || this.#failedKey !== undefined && !equalsBytes(this.#failedKey, key)) this.#reset()
+    if (this.#lockedAttempt > 0 || (this.#failedKey !== undefined && !equalsBytes(this.#failedKey, key))) this.#reset()
     this.#failedKey = key
   }
 

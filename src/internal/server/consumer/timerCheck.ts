@@ -35,7 +35,7 @@ export const checkTimers = (
   if (!server.isHosted) return fireTimers(server, tx, consumer, header)
   // A hosted server's alarm covers all its timers, and was read together with the queue.
   return Effect.flatMapEager(readAlarmMillis(server, tx, true), (alarmMillis) => {
-    const canSkip = alarmMillis === Infinity || alarmMillis > tx.timeMillis && isBusy
+    const canSkip = alarmMillis === Infinity || (alarmMillis > tx.timeMillis && isBusy)
     if (!canSkip) return fireTimers(server, tx, consumer, header)
     consumer.timers = { dueMillis: Infinity, checkedMillis: tx.timeMillis }
     return Effect.succeed(false)

@@ -83,7 +83,7 @@ const resetAttempt = (consumer: ConsumerState): void => {
 /** Makes the next transaction attempt of a batch less likely to fail (invariant 2). */
 const prepareRetry = (server: ServerInstance, consumer: ConsumerState, error: BackendError, attempts: number): void => {
   const { _tag } = error.reason
-  if (_tag === "TransactionTooOld" || _tag === "Conflict" && attempts > MAX_CONFLICTS) {
+  if (_tag === "TransactionTooOld" || (_tag === "Conflict" && attempts > MAX_CONFLICTS)) {
     consumer.batchLimit = Math.max(1, Math.floor(consumer.startedCount / 2))
   }
   resetAttempt(consumer)
@@ -213,7 +213,7 @@ const recordFailure = (
 ): Effect.Effect<void, BackendError> => {
   consumer.logs.flush()
   const item = failedItem(consumer)
-  if (item === undefined || error._tag === "BackendError" && !exceedsStoreLimits(error)) return Effect.void
+  if (item === undefined || (error._tag === "BackendError" && !exceedsStoreLimits(error))) return Effect.void
   const fault = findFault(consumer, error)
   return recordDeliveryFailure(server, item, {
     error: describeCause(error._tag === "Crash" ? error.cause : Cause.die(error)),

@@ -98,7 +98,7 @@ export const isRejection = (cause: Cause.Cause<unknown>): boolean => {
     () =>
       REJECTIONS.some((type) => isInstanceOf<unknown>(error, type)) || isUnstorable(error) || isRejectedState(error) ||
       isTooDeep(error) ||
-      isInstanceOf(error, InvalidOption) && DATA_OPTIONS.has(error.option),
+      (isInstanceOf(error, InvalidOption) && DATA_OPTIONS.has(error.option)),
     false
   )
 }
@@ -110,6 +110,6 @@ export const isRejection = (cause: Cause.Cause<unknown>): boolean => {
 export const findErrorReply = (message: Message, cause: Cause.Cause<unknown>): Cause.Fail<unknown> | undefined => {
   const failure = message.kind === "call" ? cause.reasons.find(Cause.isFailReason) : undefined
   if (isInstanceOf(failure?.error, UniqueViolation)) return failure
-  if (failure === undefined || !isTransactionError(failure.error) && findPause(cause) === undefined) return failure
+  if (failure === undefined || (!isTransactionError(failure.error) && findPause(cause) === undefined)) return failure
   return Result.isSuccess(getValidator(message.error)(failure.error)) ? failure : undefined
 }

@@ -253,7 +253,7 @@ export const loadState = (
   const isLarge = (header.stateSize ?? 0) >= LARGE_STATE_BYTES
   const load = cached === undefined ? readAndCache(server, header, isLarge) : Effect.succeed(cached)
   // A large state can have been cached by an attempt that did not commit.
-  if (cached !== undefined && !isLarge || !server.mayHaveLoadFailure) return load
+  if ((cached !== undefined && !isLarge) || !server.mayHaveLoadFailure) return load
   return withAttempt((tx) => {
     tx.onCommit.push(() => {
       server.mayHaveLoadFailure = false

@@ -314,7 +314,7 @@ export class PureRunner {
         if (this.#tx.isLookAhead) checks++
         const mayLoop = this.#tx.isLookAhead && checks > MAX_LOOK_AHEAD_TASKS
         if (timeoutError === undefined && this.scheduler.pending > 0 && !mayLoop) return
-        if (mayLoop || timeoutError !== undefined && this.#storeMillis > timeoutError.elapsedMillis / 2) {
+        if (mayLoop || (timeoutError !== undefined && this.#storeMillis > timeoutError.elapsedMillis / 2)) {
           this.#tx.fail(new TransactionTooOld({ message: "the store answered the reads of a handler too slowly" }))
         }
         this.scheduler.taskBudget = MAX_FINALIZER_TASKS

@@ -195,8 +195,9 @@ class FollowedLog {
 
   /** Whether a cached page is recent enough to miss no earlier commit and to contain no erased event. */
   #isUsable({ offset, read }: CachedPage, firstRead: number): boolean {
-    return read.number === Infinity || read.number >= firstRead && read.epoch === this.#tenant.backend.timeline.epoch &&
-        (read.page?.events.length !== offset || read.changes === this.#changes)
+    return read.number === Infinity ||
+      (read.number >= firstRead && read.epoch === this.#tenant.backend.timeline.epoch &&
+        (read.page?.events.length !== offset || read.changes === this.#changes))
   }
 
   /** Waits for the log to change. The last follower to wait empties the cache, so an idle log holds no events. */

@@ -212,7 +212,7 @@ export const resizeAndAppend = (
 ): Effect.Effect<void> =>
   Effect.flatMapEager(tx.get(keys.header), (bytes) => {
     const header = Header.tryDecode(bytes)
-    if (header === undefined || length > 0 && entries.length === 0) return Effect.void
+    if (header === undefined || (length > 0 && entries.length === 0)) return Effect.void
     const isResized = (header.historyLength ?? 0) !== length
     if (isResized) writeHeader(tx, keys, { ...header, historyLength: length || undefined })
     return length === 0 ? Effect.succeed(clearHistory(tx, keys)) : appendHistory(tx, keys, length, entries, isResized)

@@ -131,7 +131,7 @@ export class ActivationTable {
     const { server } = activation
     activation.status = "idle"
     activation.resident = undefined
-    if (server === undefined || isEnded(server) && !isInUse(activation)) return this.#passivate(activation)
+    if (server === undefined || (isEnded(server) && !isInUse(activation))) return this.#passivate(activation)
     resetGauges(server)
     server.keys.trim()
     activation.lastUsedMillis = monotonicMillis(this.#clock)

@@ -75,8 +75,8 @@ const headItemId = ({ consumer: { items }, server }: ResidentServer): string | u
 export const needsOtherVersion = (resident: ResidentServer, cause: Cause.Cause<unknown>): boolean => {
   const { undecodableWait } = resident.consumer
   const error = findPause(cause)?.error
-  return isInstanceOf(error, StateError) && error.reason === "NewerVersion" ||
-    undecodableWait !== undefined && undecodableWait.itemId === headItemId(resident)
+  return (isInstanceOf(error, StateError) && error.reason === "NewerVersion") ||
+    (undecodableWait !== undefined && undecodableWait.itemId === headItemId(resident))
 }
 
 export class Delegator {

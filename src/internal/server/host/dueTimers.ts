@@ -66,7 +66,7 @@ const fireEach = Effect.fnUntraced(function*(
       // Either more timers are due than were fired, or nothing fired because the clock was set back. Mark the server
       // ready and make its alarm overdue, so that its next turn checks the timers and writes the next alarm.
       const dueMillis = Math.min(fired.dueMillis, fired.keysDueMillis)
-      if (dueMillis <= tx.timeMillis || fired.processedCount === 0 && dueMillis < Infinity) {
+      if (dueMillis <= tx.timeMillis || (fired.processedCount === 0 && dueMillis < Infinity)) {
         fireAlarm(tx, keys, alarmKey(keys.ref, dueMillis))
       }
     }

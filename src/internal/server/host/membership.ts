@@ -259,7 +259,7 @@ export class Membership implements HeartbeatUser {
         const id = Bytes.toLatin1(other)
         if (id === this.#selfId) stored = row
         // A row that this layer has not seen before shows that its process has written since it fell silent.
-        else if (areGone[index] || this.#peers?.get(id)?.heartbeat === row.heartbeat && this.#isExpired(row)) {
+        else if (areGone[index] || (this.#peers?.get(id)?.heartbeat === row.heartbeat && this.#isExpired(row))) {
           tx.addReadConflict(Bytes.singleKeyRange(rawKey))
           tx.clear(rawKey)
           if (!areGone[index]) tx.set(failedKey(tx.prefix, other), new Uint8Array(0))
@@ -286,7 +286,7 @@ export class Membership implements HeartbeatUser {
     for (const [id, row] of peers) {
       if (this.#heartbeat.isLive(row.heartbeat) && !this.#isExpired(row)) this.#live.add(id)
       const isChanged = (name: string) =>
-        this.#live.has(id) !== wereLive.has(id) || this.#live.has(id) && !before?.get(id)?.names.includes(name)
+        this.#live.has(id) !== wereLive.has(id) || (this.#live.has(id) && !before?.get(id)?.names.includes(name))
       for (const name of row.names) if (isChanged(name)) changedNames.add(name)
     }
     for (const [id, { names }] of before ?? []) {

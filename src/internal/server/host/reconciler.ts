@@ -92,7 +92,7 @@ const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect
     pollMillis: PASS_INTERVAL_MILLIS,
     isJittered: true,
     firstPollMillis: PASS_INTERVAL_MILLIS,
-    isCaughtUp: () => !hosts?.size || isScanComplete() && cursors.size === 0 && !isClockSetBack(),
+    isCaughtUp: () => !hosts?.size || (isScanComplete() && cursors.size === 0 && !isClockSetBack()),
     pass: () => Effect.as(pass, Infinity)
   })
 })
@@ -121,7 +121,7 @@ const reconcileServers = Effect.fnUntraced(
       if (found.address !== undefined && hosted.has(found.address.name)) yield* reconcileServer(tx, found.address)
     }
     if (!isIdle && !Tuple.equalsBytes(cursor, start)) stored.set(tx, [], cursor)
-    const isWhole = Tuple.equalsBytes(start, begin) || scan.isWhole && !scan.isAtEnd
+    const isWhole = Tuple.equalsBytes(start, begin) || (scan.isWhole && !scan.isAtEnd)
     return { cursor, isWhole, isAtEnd: cursor === begin }
   }
 )

@@ -135,7 +135,7 @@ export const recordKey = (keys: ServerKeys, key: string): Uint8Array => Records.
 
 /** Returns whether a record makes another message with its key a duplicate (invariant 1). */
 export const isLive = (record: IdempotencyRecord, nowMillis: number): boolean =>
-  record._tag === "Open" || record._tag === "Done" && record.expiryMillis > nowMillis
+  record._tag === "Open" || (record._tag === "Done" && record.expiryMillis > nowMillis)
 
 /** Reads the record of an idempotency key, with a read conflict (invariant 2). */
 export const read = (tx: Attempt, keys: ServerKeys, key: string): Effect.Effect<IdempotencyRecord | undefined> =>

@@ -105,7 +105,7 @@ const visitServer = Effect.fnUntraced(function*(definition: Definition, keys: Se
   ])
   const isIndexed = Header.tryDecode(bytes)?.indexes?.includes(id) === true
   const hasRows = mark !== undefined || stored !== undefined || isSkipped
-  if (!Storage.isActive(catalog, id) || !hasRows && (isIndexed || bytes === undefined)) return "unchanged"
+  if (!Storage.isActive(catalog, id) || (!hasRows && (isIndexed || bytes === undefined))) return "unchanged"
   if (!isIndexed) tx.addReadConflict(Bytes.singleKeyRange(keys.header))
   const found = bytes && (yield* indexStoredServer(definition, keys, id, bytes, catalog))
   if (found === undefined) {
@@ -118,7 +118,7 @@ const visitServer = Effect.fnUntraced(function*(definition: Definition, keys: Se
   const known = stored?.value
   // A host that cannot read the state must not replace the finding of a host that can.
   const isKnown = known !== undefined && (problem.kind === "unreadableState" ||
-    known.kind === problem.kind && Tuple.compare(known.holder ?? [], problem.holder ?? []) === 0)
+    (known.kind === problem.kind && Tuple.compare(known.holder ?? [], problem.holder ?? []) === 0))
   if (isKnown) return "unchanged"
   entries.setProblem(problem)
   return problem

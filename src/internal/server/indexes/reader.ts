@@ -110,7 +110,7 @@ export class IndexReader {
   readServer(tuid: Tuple.Tuple): Effect.Effect<UnindexedServer | "indexed" | undefined> {
     return Effect.gen({ self: this }, function*() {
       const [tx, claimant] = [this.#tx, this.#claimant]
-      if (validateTuid(tuid, true) !== undefined || claimant && Tuple.compare(tuid, claimant) === 0) return undefined
+      if (validateTuid(tuid, true) !== undefined || (claimant && Tuple.compare(tuid, claimant) === 0)) return undefined
       const keys = new ServerKeys(tx.prefix, tuid, this.#definition)
       const bytes = yield* tx.get(keys.header, true)
       const header = Header.tryDecode(bytes)

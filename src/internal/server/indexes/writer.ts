@@ -111,7 +111,7 @@ export class IndexWriter {
    */
   backfill(catalog: Storage.Catalog, id: string): Effect.Effect<Storage.IndexProblem | undefined> {
     const missing = this.#server.definition.indexes.filter((index) =>
-      index.id === id || Storage.isActive(catalog, index.id) && !this.#isIndexed(index.id)
+      index.id === id || (Storage.isActive(catalog, index.id) && !this.#isIndexed(index.id))
     )
     return Effect.map(allReads(missing.map((index) => this.#plan(index, this.#previous!, true))), (plans) => {
       this.#write(plans, [...new Set([...this.indexes ?? [], ...plans.filter(isCovered).map(({ index }) => index.id)])])
@@ -194,7 +194,7 @@ export class IndexWriter {
       const text = computed.failure
       const { server, tuid } = serverIdentity(this.#server)
       return Effect.succeed(
-        isVisit || !isIndexed && previous !== undefined && before === undefined
+        isVisit || (!isIndexed && previous !== undefined && before === undefined)
           ? { index, problem: { kind: "invalidKeys", text } }
           : { index, rejection: new InvalidIndexKeys(`${server} ${tuid}: ${text}. The message changed nothing`) }
       )
@@ -211,7 +211,7 @@ export class IndexWriter {
       const next = new Map(keys.map((key) => [key, stored.get(key) ?? 0]))
       const plan = { index, change: { stored, next } }
       if (!index.unique) return Effect.succeed(plan)
-      const kept = keys.filter((key) => isVisit || !isIndexed && before?.has(key))
+      const kept = keys.filter((key) => isVisit || (!isIndexed && before?.has(key)))
       const claimed = isVisit ? [] : keys.filter((key) => isIndexed ? !stored.has(key) : !before?.has(key))
       for (const key of claimed) next.set(key, 0)
       const checks = allReads([this.#claim(index, claimed), this.#rank(index, kept, stored, next)])

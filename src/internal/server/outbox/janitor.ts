@@ -147,7 +147,7 @@ const skipHeadIfDangling = Effect.fnUntraced(function*(tx: Attempt, definition: 
     if (head?.value === undefined) return head !== undefined
     const { keys } = makeJobScope(tx, definition, head.value.tag)
     const job = yield* JobRows.of(keys).read(tx, [head.value.id], isSnapshot)
-    return job === undefined || job.value !== undefined && hasEnded(job.value.state)
+    return job === undefined || (job.value !== undefined && hasEnded(job.value.state))
   })
   if (!(yield* isDangling(true)) || !(yield* isDangling(false))) return false
   yield* promoteNextAction(tx, definition.name, tuid)

@@ -175,7 +175,7 @@ const planLookAheads = (batch: Batch) => {
         const next = (index: number) => {
           if (index === waiting + 1) knownCount = guesses.length
           const isDone = index >= batch.maxCount ||
-            isProbe && index > waiting + PROBED_MESSAGES && guesses.length === knownCount
+            (isProbe && index > waiting + PROBED_MESSAGES && guesses.length === knownCount)
           const delivery = isDone ? undefined : source.next(index)
           return delivery &&
             { ...delivery, context, input: { ...delivery.input, payload: copyData(delivery.input.payload) } }
@@ -218,7 +218,7 @@ const applyAll = Effect.fnUntracedEager(
         if (batch.hasLookedAhead) endMillis = preciseMonotonicMillis(clock) + batch.limitMillis
         batch.hasLookedAhead = false
         if (preciseMonotonicMillis(clock) > endMillis) batch.maxCount = applied.length
-        if (applied.length >= batch.maxCount || adapts && tx.size > MAX_BATCH_BYTES) break
+        if (applied.length >= batch.maxCount || (adapts && tx.size > MAX_BATCH_BYTES)) break
         const normalized = normalize(previous.state)
         // `finishTransaction` rejects an invalid state, unless a later message of a `consumeK` batch repairs it.
         if (normalized !== undefined) previous.state = normalized.value
@@ -248,7 +248,7 @@ const applyAll = Effect.fnUntracedEager(
         break
       }
       applied.push(message)
-      if (endsBatch(message) || adapts && source.kind === "queue" && message.actions.ordinary.length > 0) break
+      if (endsBatch(message) || (adapts && source.kind === "queue" && message.actions.ordinary.length > 0)) break
     }
     progress.isFinishing = true
     return batch

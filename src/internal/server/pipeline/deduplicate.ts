@@ -96,7 +96,7 @@ export const updateIdempotencyRecord = (
     const error = Replies.crashed(result.crashCause)
     return IdempotencyRecords.free(tx, server.keys, { key, messageId: id, tag: message.tag, reply: error })
   }
-  if (result.locks || message.kind === "call" && reply === undefined) {
+  if (result.locks || (message.kind === "call" && reply === undefined)) {
     return IdempotencyRecords.leaveOpen(tx, server.keys, key, id)
   }
   return Effect.map(

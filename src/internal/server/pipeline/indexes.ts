@@ -27,10 +27,10 @@ export const updateIndexes = (
   const isNew = batch.indexWriter?.isNew ?? loaded.stored === undefined
   // A lock, a deferred reply or a write of `init` stores a new server although its state is unchanged (`finish.ts`).
   const mayCreate = isNew &&
-    (loaded.hasInitWrites === true || handled.locks || caller !== undefined && handled.outcome === "noReply")
+    (loaded.hasInitWrites === true || handled.locks || (caller !== undefined && handled.outcome === "noReply"))
   const hasIndexes = server.definition.indexes.length > 0
   const isAffected = hasIndexes || isNew || (batch.indexWriter ?? loaded.header).indexes?.[0] !== undefined
-  if (!isAffected || handled.terminates === true || handled.state === state && !mayCreate) {
+  if (!isAffected || handled.terminates === true || (handled.state === state && !mayCreate)) {
     return Effect.succeed(handled)
   }
   // A backfill computes the keys from the stored state, so they must not depend on what storing it would drop.

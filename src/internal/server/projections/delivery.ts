@@ -79,7 +79,7 @@ export const deliverAtLeastOnce = (handler: Handler<Scope.Scope>): Delivery =>
 
 const exceedsLimits = (error: unknown): boolean =>
   error instanceof HandlerTimeout ||
-  isBackendError(error) && ["TransactionTooLarge", "TransactionTooOld"].includes(error.reason._tag)
+  (isBackendError(error) && ["TransactionTooLarge", "TransactionTooOld"].includes(error.reason._tag))
 
 /** Reads the batch, runs the handler and advances the cursor in one transaction. */
 export const deliverInTransaction = (handler: Handler<Transaction>): Delivery => (cursor, size, onRead) =>
@@ -115,7 +115,7 @@ export const deliverInTransaction = (handler: Handler<Transaction>): Delivery =>
         if (latest === undefined) return Effect.failCause(cause as Cause.Cause<BackendError>)
         const { batch, runner } = latest
         const error = Cause.squash(cause)
-        if (isConflict(error) || batch.items.length > 1 && exceedsLimits(error)) {
+        if (isConflict(error) || (batch.items.length > 1 && exceedsLimits(error))) {
           size.shrink(batch.items.length)
           return Effect.succeed(toOutcome(batch, false))
         }

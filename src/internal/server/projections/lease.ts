@@ -129,7 +129,7 @@ export class Lease {
     const { keys, lease, tenant } = this.#cursor
     const read = Effect.fnUntraced(function*(tx: Attempt) {
       const row = (yield* keys.read(tx, true))?.value
-      if (row === undefined || row.lease !== null && row.lease.owner !== lease.owner) return false
+      if (row === undefined || (row.lease !== null && row.lease.owner !== lease.owner)) return false
       if (remainingMillis(row, backoff, yield* monotonicTimeMillis) > 0) return false
       return (yield* readBacklog(tx, keys, row.position, 1)).count > 0
     })

@@ -146,8 +146,8 @@ export class Runner {
       while (!this.#isClosing) {
         this.#betweenBatches.closeUnsafe()
         const outcome = yield* Effect.ensuring(this.#deliverBatch(), this.#betweenBatches.open)
-        if (outcome === "lost" || outcome !== "idle" && outcome._tag === "Failed") return
-        if (outcome === "idle" || outcome._tag === "Committed" && !outcome.batch.hasMore) {
+        if (outcome === "lost" || (outcome !== "idle" && outcome._tag === "Failed")) return
+        if (outcome === "idle" || (outcome._tag === "Committed" && !outcome.batch.hasMore)) {
           this.#record("lag", 0)
           yield* this.#changes.log
         }

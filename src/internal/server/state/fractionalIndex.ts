@@ -94,7 +94,7 @@ const rebalance = (orders: OrderKeys, index: number, runEnd: number): KeyRun => 
     const low = Math.max(0, index - radius)
     const high = unassignedRunEnd(orders, Math.min(orders.length, runEnd + radius))
     const candidate = generateKeys(orders, low, high)
-    if (candidate.keys.every(isShort) || low === 0 && high === orders.length) return candidate
+    if (candidate.keys.every(isShort) || (low === 0 && high === orders.length)) return candidate
   }
 }
 

@@ -175,7 +175,7 @@ const planAst = (ast: SchemaAST.AST, parent: PlanContext): StoragePlan => {
         : `StateCodec.components: ${location} is not an array of structs with a string "id" or a HashMap with string keys, or it has a transformation`
     )
   }
-  if (plan === undefined || context.inCollection && plan.kind === "assigns" && !plan.alwaysSplit) {
+  if (plan === undefined || (context.inCollection && plan.kind === "assigns" && !plan.alwaysSplit)) {
     return planTerm(ast, context)
   }
   return plan

@@ -58,7 +58,7 @@ export const recordLoadFailure = (
   const body = withAttempt((tx) =>
     Effect.map(allReads([tx.get(keys.header), failures.get(tx, [keys.tuid])]), ([headerBytes, known]) => {
       const header = Header.tryDecode(headerBytes)
-      if (header === undefined || version !== undefined && version !== header.version) return
+      if (header === undefined || (version !== undefined && version !== header.version)) return
       const isSame = known?.version === header.version
       const ageMillis = Math.abs(tx.timeMillis - (known?.latestMillis ?? -Infinity))
       if (ageMillis < (isSame ? REFRESH_MILLIS : REPLACE_MILLIS)) return

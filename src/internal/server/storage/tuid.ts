@@ -46,7 +46,7 @@ const restoreBigInts = (ast: SchemaAST.AST | undefined, element: Tuple.Element):
     if (type._tag === "Arrays" && Array.isArray(element)) {
       return element.map((inner, index) => restoreBigInts(type.elements[index] ?? type.rest[0], inner))
     }
-    const isBigInt = type._tag === "BigInt" || type._tag === "Literal" && typeof type.literal === "bigint"
+    const isBigInt = type._tag === "BigInt" || (type._tag === "Literal" && typeof type.literal === "bigint")
     if (isBigInt && Number.isInteger(element)) return BigInt(element as number)
   }
   return element

@@ -31,7 +31,7 @@ export const readStates = (
   withAttempt((tx, context) => {
     const servers = tuids.map((tuid) => ({ definition, keys: new ServerKeys(tx.prefix, tuid, definition) }))
     const caller = Context.get(context, CurrentRunner)
-    const [cycle] = servers.flatMap((server) => caller && findCycle(caller, server, operation) || [])
+    const [cycle] = servers.flatMap((server) => (caller && findCycle(caller, server, operation)) || [])
     if (cycle !== undefined) return Effect.die(cycle)
     const section = Effect.forEach(
       servers,

@@ -52,7 +52,7 @@ export class LogTrimmer {
       this.#logs.set(prefix, log = { trim: run, appends: 0, fiber: undefined })
     }
     log.appends++
-    if (log.appends < APPENDS_PER_TRIM || log.fiber !== undefined && log.fiber.pollUnsafe() === undefined) return
+    if (log.appends < APPENDS_PER_TRIM || (log.fiber !== undefined && log.fiber.pollUnsafe() === undefined)) return
     log.appends = 0
     // The caller is about to commit, so the trim must not begin synchronously.
     log.fiber = Effect.runForkWith(this.#context)(Effect.andThen(Effect.yieldNow, log.trim))

@@ -69,7 +69,7 @@ export const makeBatchRunner = (tenant: TenantRuntime, maxItems: number): RunBat
         isCausedByTransaction
       ),
       // Another process's range clear can also make this transaction's snapshot too old.
-      ({ reason }) => reason._tag === "Conflict" || reason._tag === "TransactionTooOld" && size.limit > 1,
+      ({ reason }) => reason._tag === "Conflict" || (reason._tag === "TransactionTooOld" && size.limit > 1),
       () => {
         size.shrink()
         return Effect.andThen(sleepAfterContention(CONTENTION_PAUSE_MILLIS), batch(step))

@@ -108,7 +108,7 @@ export class ReadCache {
     const rows = reverse
       ? span.rows.slice(Math.max(from, to - limit), to).reverse()
       : span.rows.slice(from, Math.min(to, from + limit))
-    if (rows.length >= limit || span.low <= low && high <= span.high) return Effect.succeed(rows)
+    if (rows.length >= limit || (span.low <= low && high <= span.high)) return Effect.succeed(rows)
     const rest = reverse ? { end: fromLatin1(span.low) } : { begin: fromLatin1(span.high) }
     const more = this.getRange({ ...read, ...rest, limit: limit - rows.length })
     return Effect.mapEager(more, (more) => rows.concat(more))

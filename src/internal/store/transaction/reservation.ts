@@ -129,7 +129,7 @@ export class Reservation implements Candidate {
       if (object.isWritten) tx.addReadConflict(Bytes.singleKeyRange(object.backoffKey))
       const known = this.#objects.get(id)
       // A member keeps its position, so it cannot join further lists (invariant 2).
-      if (isMember || known !== undefined && (known.isWritten || !object.isWritten)) continue
+      if (isMember || (known !== undefined && (known.isWritten || !object.isWritten))) continue
       hasNewObjects = true
       this.#objects.set(id, { ...object, list: known?.list ?? this.#openList(id) })
     }

@@ -265,7 +265,7 @@ const retryOrFail = <A, E>(
 ): Effect.Effect<A, E | BackendError> => {
   const { clock, observer, marker, reservation, target } = state
   const error = state.member?.isAccepted === false ? NOT_IN_TURN : failure
-  const isDeferred = error === NOT_IN_TURN || state.member !== undefined && error.reason._tag === "Conflict"
+  const isDeferred = error === NOT_IN_TURN || (state.member !== undefined && error.reason._tag === "Conflict")
   state.member = undefined
   if (isDeferred) state.deferrals++
   const attempts = state.attempts - state.deferrals
@@ -289,7 +289,7 @@ const retryOrFail = <A, E>(
     (state.unknownCommitError === undefined && attempts >= (observer.maxAttempts ?? Infinity))
   // The recovery decides, because it creates a directory again that the store has lost.
   const isRefusal = target.recovery !== undefined &&
-    (isRemovedError(error) || isFormatMismatch(error) && target.recovery.finalError === undefined)
+    (isRemovedError(error) || (isFormatMismatch(error) && target.recovery.finalError === undefined))
   if (isRefusal) target.recovery.recordRefusal()
   const retryable = error.isRetryable || isRefusal || (error.isMaybeCommitted && marker !== undefined && inCommit)
   if (isExhausted || !retryable) {
@@ -444,7 +444,7 @@ const closeAfterCommit = <A, E>(
 ): void => {
   if (marker !== undefined) marker.interruptedCommit = commit
   commit.addObserver((exit) => {
-    const isUnknown = Exit.isFailure(exit) || exit.value._tag === "Failed" && exit.value.error.isMaybeCommitted
+    const isUnknown = Exit.isFailure(exit) || (exit.value._tag === "Failed" && exit.value.error.isMaybeCommitted)
     if (isUnknown && marker !== undefined) marker.hasUnknownCommit = true
     for (const watch of tx.watches) watch.onCancel?.()
     tx.close()

@@ -90,7 +90,7 @@ export class Member implements DriverTransaction {
     const isInDoubt = request.mutations.length > 0
     return Effect.mapError(
       Deferred.await(this.#commit.result),
-      (error) => error.reason._tag === "Conflict" || error.isMaybeCommitted && isInDoubt ? error : NOT_IN_TURN
+      (error) => error.reason._tag === "Conflict" || (error.isMaybeCommitted && isInDoubt) ? error : NOT_IN_TURN
     )
   }
 
@@ -135,8 +135,8 @@ class SharedCommit {
     const userPrefix = Bytes.toLatin1(tx.keyspace.userPrefix)
     const isRefused = (mutation: Mutation) =>
       mutation.op === "versionstampedValue" ||
-      mutation.op === "versionstampedKey" && Bytes.toLatin1(mutation.key).startsWith(userPrefix) ||
-      mutation.op === "clearRange" && this.hasStampIn(mutation.begin, mutation.end)
+      (mutation.op === "versionstampedKey" && Bytes.toLatin1(mutation.key).startsWith(userPrefix)) ||
+      (mutation.op === "clearRange" && this.hasStampIn(mutation.begin, mutation.end))
     const isTooLarge = this.#size + tx.size > TRANSACTION_LIMIT_BYTES
     if (isTooLarge || request.watches.length > 0 || request.mutations.some(isRefused)) return false
     this.#size += tx.size
@@ -203,7 +203,7 @@ export const runSharedCommit = Effect.fnUntraced(function*(candidates: ReadonlyA
     )
   }))
   const error = Exit.isFailure(exit) ? exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error : undefined
-  const mayShareAgain = Exit.isSuccess(exit) || error !== NOT_IN_TURN && error?.reason._tag === "Conflict"
+  const mayShareAgain = Exit.isSuccess(exit) || (error !== NOT_IN_TURN && error?.reason._tag === "Conflict")
   for (const candidate of candidates) {
     candidate.mustRunAlone ||= !mayShareAgain
     candidate.release()

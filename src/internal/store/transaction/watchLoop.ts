@@ -294,7 +294,7 @@ export class WatchLoop {
     const fallbackMillis = this.#pollAtMillis - this.#now()
     const fallBack = () => {
       const delayMillis = this.#pollAtMillis - this.#polledMillis
-      if (!this.#gate.hasChanged || this.#isReliable && !this.#gate.isTurn(delayMillis)) {
+      if (!this.#gate.hasChanged || (this.#isReliable && !this.#gate.isTurn(delayMillis))) {
         this.#polledMillis = this.#now()
         this.#pollAtMillis = this.#polledMillis + delayMillis
         this.#cancelTimer?.()

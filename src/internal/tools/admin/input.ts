@@ -191,7 +191,7 @@ export const decodeNamed = (
 ): Effect.Effect<any, InvalidOption> => {
   const fields = fieldsOf(signature)
   const convert = ({ syntax }: Field<unknown>, value: unknown): Result.Result<unknown, string> => {
-    if (value === undefined || syntax === undefined || isJson && syntax === "json") return Result.succeed(value)
+    if (value === undefined || syntax === undefined || (isJson && syntax === "json")) return Result.succeed(value)
     if (typeof value === "string") return parseText(syntax, value)
     return syntax === "tuid" || syntax === "element" ? Result.fail("must be a string") : Result.succeed(value)
   }

@@ -83,7 +83,7 @@ export const readRegistryFrom = Effect.fnUntraced(function*(tx: Attempt, from: U
   const processes = layers.flatMap(({ instance, record: entry, roles: list }) => {
     const roles = new Map(list.map((role) => [formatElement(role), role]))
     // A peer can mark a layer as failed after that layer has deleted its roles.
-    if (entry === undefined || roles.size === 1 && roles.has(FAILED)) return []
+    if (entry === undefined || (roles.size === 1 && roles.has(FAILED))) return []
     const [id, hostname, { pid }] = [Bytes.toHex(instance), sanitizeText(entry.hostname, 255), entry]
     const ageMillis = tx.timeMillis - entry.renewedMillis
     const isAlive = ageMillis < LIVENESS_MILLIS && !roles.has(FAILED)

@@ -125,7 +125,7 @@ const indexProblems = Effect.fnUntraced(function*(definition: string, index: Ind
   const { name, problems: { count }, status, version } = index
   // Only a host runs a backfill, and only for the versions that it declares.
   const hasNoHost = registry.lacks(["index", definition, name, version])
-  if (status === "ready" || status === "dropping" || count === 0 && !hasNoHost) return []
+  if (status === "ready" || status === "dropping" || (count === 0 && !hasNoHost)) return []
   const [first] = (yield* Effect.orDie(indexAdmin.problems(definition, name, version, { limit: 1 }))).items
   return [{
     _tag: "blockedBackfill",
@@ -344,7 +344,8 @@ const collectVisible = Effect.fnUntraced(function*<Row>(
   const source = filterPages(adaptively(100, readPage), Effect.filter((row: Row) => mayRead(subjectOf(row))))
   const { cursor, items, scanned } = yield* collect(source, { limit, scanLimit, timeLimitMillis: TIME_LIMIT_MILLIS })
   // Reaching `scanLimit` alone is no sign of further problems.
-  context.isTruncated ||= cursor !== undefined && (scanned < scanLimit || items.length >= limit) || items.length > limit
+  context.isTruncated ||= (cursor !== undefined && (scanned < scanLimit || items.length >= limit)) ||
+    items.length > limit
   return items.slice(0, limit)
 })
 

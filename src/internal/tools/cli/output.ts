@@ -153,7 +153,7 @@ export const makeProgressLine = (stream: OutputStream) => {
     })
   const show = (text: string, isRequired = false): void => {
     const now = performance.now()
-    if (stream.isTTY !== true || !isRequired && now - lastDrawnAt < REDRAW_INTERVAL_MILLIS) return
+    if (stream.isTTY !== true || (!isRequired && now - lastDrawnAt < REDRAW_INTERVAL_MILLIS)) return
     lastDrawnAt = now
     isOpen = true
     stream.write(`\r${truncate(escapeLine(text), (stream.columns ?? 80) - 1)}\u001b[K`)

@@ -66,7 +66,7 @@ export const findConnection = (context: Context.Context<never>): Connection | un
   return {
     // A pipelined response has no socket until the responses before it have ended.
     position: () =>
-      typeof response === "object" && response.socket === null || stream.destroyed ? 0 : socket.bytesWritten,
+      (typeof response === "object" && response.socket === null) || stream.destroyed ? 0 : socket.bytesWritten,
     acceptedBytes: () => (socket._handle?.bytesWritten ?? 0) - (socket._handle?.writeQueueSize ?? 0),
     hasUnsentBytes,
     whenSent: (listener) => hasUnsentBytes() ? stream.write("", () => listener()) : listener(),

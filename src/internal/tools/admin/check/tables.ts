@@ -34,9 +34,10 @@ const describeKey = (library: Uint8Array, key: Uint8Array) => {
     offset = found?.offset ?? key.length
   }
   // The keys of secondary indexes can be secret.
-  const indexKeyAt = elements[0] === "d" && elements[2] === "index" || elements[0] === "s" && elements[3] === "indexKey"
-    ? 5
-    : undefined
+  const indexKeyAt =
+    (elements[0] === "d" && elements[2] === "index") || (elements[0] === "s" && elements[3] === "indexKey")
+      ? 5
+      : undefined
   const owner = (scope: Finding["scope"], subject: string, length: number) => ({
     scope,
     subject,
@@ -46,7 +47,7 @@ const describeKey = (library: Uint8Array, key: Uint8Array) => {
   if (kind === "j" && name !== undefined) return owner("jobs", formatElement(name), 2)
   if (typeof name !== "string") return owner("tenant", "", 0)
   if (kind === "s" && Key.tuid.is(tuid!)) return owner("server", formatAddress(name, tuid), 3)
-  const isPerServer = kind === "a" || kind === "e" && (tuid === "log" || tuid === "killed")
+  const isPerServer = kind === "a" || (kind === "e" && (tuid === "log" || tuid === "killed"))
   if (isPerServer && Key.tuid.is(elements[3]!)) return owner("server", formatAddress(name, elements[3]), 2)
   return kind === "d" || kind === "e" || kind === "a" ? owner("definition", name, 2) : owner("tenant", "", 0)
 }

@@ -49,7 +49,7 @@ export const endpoints: ReadonlyArray<Endpoint> = [
             (part): StatePart => ({
               entries: part.value === undefined
                 ? part.items.map(({ count, key, kind, value }) =>
-                  value === undefined || value._tag === "Shown" && value.isTruncated
+                  value === undefined || (value._tag === "Shown" && value.isTruncated)
                     ? { _tag: "Large", key, kind, count }
                     : toEntry(key, value)
                 )
