@@ -163,7 +163,7 @@ class Driver {
     if (mismatch !== undefined) return this.#stop(mismatch)
     if (progress === "spinning") return interrupt ? this.#interrupt(interrupt) : this.#stop(SPINNING)
     if (history.hasUnread) return this.#commit()
-    if (this.#isReportedBlocked && this.#isPatient(now)) return this.#reportBlocked(false)
+    if (this.#isReportedBlocked && this.#isPatient(now)) return this.#reportBlocked({ isBlocked: false })
     const hold = this.#findHold(now)
     if (hold === undefined && this.#deliver()) return undefined
     const unpatched = hold === undefined ? run.patches.findMismatch() : undefined
@@ -239,7 +239,7 @@ class Driver {
       this.#run.stageMarks()
       return this.#leave(SHUTDOWN)
     }
-    if (isBlocked && !isPatient && !this.#isReportedBlocked) return this.#reportBlocked(true)
+    if (isBlocked && !isPatient && !this.#isReportedBlocked) return this.#reportBlocked({ isBlocked: true })
     const deadline = isHeld ? Infinity : loop.nextDeadline
     if (isBusy || (deadline <= now + LINGER_MILLIS && this.#run.owner.hasSpareSlot())) {
       if (loop.counts.signal > 0 || (!isInProgress && !(hold === "async" && isPatient))) this.#watch()
@@ -322,7 +322,7 @@ class Driver {
     })
   }
 
-  #reportBlocked(isBlocked: boolean): Effect.Effect<void> {
+  #reportBlocked({ isBlocked }: { readonly isBlocked: boolean }): Effect.Effect<void> {
     this.#isReportedBlocked = isBlocked
     this.#lease.revision++
     const message =

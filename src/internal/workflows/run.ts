@@ -150,7 +150,7 @@ export class Run {
   /** Waits for a deferred, and returns its stored exit. */
   awaitDeferred({ call }: Frame, name: string): Effect.Effect<unknown> {
     const [path, clock] = [["deferred", name], ["clock", name]] as const
-    const end = (hasFired: boolean) => {
+    const end = ({ hasFired }: { readonly hasFired: boolean }) => {
       const entry = this.history.get(clock)
       if (entry && !entry.end?.hasFired) this.history.put(clock, { ...entry, end: { at: this.now, hasFired } })
     }
@@ -158,9 +158,9 @@ export class Run {
       kind: name.startsWith(Layout.SLEEP_PREFIX) ? "timer" : "signal",
       ...placeOf(call),
       onRecord: ({ ordinal }) => {
-        if (ordinal === undefined) end(true)
+        if (ordinal === undefined) end({ hasFired: true })
       },
-      onCancel: () => end(false)
+      onCancel: () => end({ hasFired: false })
     })
     const fired = { _tag: "Success", value: null }
     return Effect.map(wait, () => this.history.get(clock)?.end?.hasFired ? fired : this.history.get(path)?.value)

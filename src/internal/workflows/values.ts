@@ -105,15 +105,15 @@ const convert =
 export const encodeValue = convert("encoded")
 export const decodeValue = convert("decoded")
 
-const defectEncoder = (includeStack: boolean) => {
+const defectEncoder = ({ includeStack }: { readonly includeStack: boolean }) => {
   const encodeOrThrow = Schema.encodeUnknownSync(Schema.Defect({ includeStack }))
   return (defect: unknown): unknown => tryOr(() => encodeOrThrow(defect), undefined) ?? formatThrownMessage(defect)
 }
 
 /** Keeps the stacks of a defect and of its causes (rule W16). */
-export const encodeDefect = defectEncoder(true)
+export const encodeDefect = defectEncoder({ includeStack: true })
 
-const encodeWithoutStack = defectEncoder(false)
+const encodeWithoutStack = defectEncoder({ includeStack: false })
 
 export const decodeDefect: (json: unknown) => unknown = Schema.decodeUnknownSync(Schema.Defect())
 

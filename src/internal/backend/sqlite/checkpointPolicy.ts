@@ -91,8 +91,9 @@ export class CheckpointPolicy {
   /** Starts a checkpoint if the WAL is too large. */
   checkpointIfNeeded(): void {
     if (this.#isRunning || this.#isStopped || !this.#file.defersSync) return
-    if (this.#file.walBytes >= FORCE_THRESHOLD_BYTES && performance.now() >= this.#nextForceAt) this.#start(true)
-    else if (this.#retryTimer === undefined && this.#needsCheckpoint) this.#start(false)
+    if (this.#file.walBytes >= FORCE_THRESHOLD_BYTES && performance.now() >= this.#nextForceAt) {
+      this.#start({ isForced: true })
+    } else if (this.#retryTimer === undefined && this.#needsCheckpoint) this.#start({ isForced: false })
   }
 
   get #needsCheckpoint(): boolean {
@@ -129,7 +130,7 @@ export class CheckpointPolicy {
     clearTimeout(this.#retryTimer)
   }
 
-  #start(isForced: boolean): void {
+  #start({ isForced }: { readonly isForced: boolean }): void {
     clearTimeout(this.#retryTimer)
     this.#retryTimer = undefined
     this.#isRunning = true

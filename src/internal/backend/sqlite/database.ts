@@ -225,7 +225,7 @@ export class SqliteFile {
     this.execute("BEGIN IMMEDIATE")
     const isAdvanced = this.mapErrors(() => this.#compareAndSetVersion.run(next, version).changes === 1)
     this.#advancedTo = isAdvanced ? next : undefined
-    if (isAdvanced) this.#table.refreshTombstones(false)
+    if (isAdvanced) this.#table.refreshTombstones({ hasTombstones: false })
     return isAdvanced
   }
 
@@ -283,7 +283,7 @@ export class SqliteFile {
     return this.mapErrors(() => {
       this.storeIdentity.check()
       const signed = readSignedVersion(this.filename, this.#selectVersion)
-      this.#table.refreshTombstones(signed < 0)
+      this.#table.refreshTombstones({ hasTombstones: signed < 0 })
       return Math.abs(signed)
     })
   }

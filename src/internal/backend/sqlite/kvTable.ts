@@ -98,7 +98,7 @@ export class KvTable {
    * Updates the cached tombstones after a read of the version. `hasTombstones` is true if the stored version is
    * negative (invariant 3).
    */
-  refreshTombstones(hasTombstones: boolean): void {
+  refreshTombstones({ hasTombstones }: { readonly hasTombstones: boolean }): void {
     this.#tombstones = hasTombstones ? this.#loadTombstones() : []
   }
 

@@ -40,7 +40,7 @@ export class RangeDeleter {
    * Schedules a pass if tombstones exist. The pass starts immediately after a local clear, and after a backoff
    * otherwise.
    */
-  scheduleIfNeeded(isLocalClear: boolean): void {
+  scheduleIfNeeded({ isLocalClear }: { readonly isLocalClear: boolean }): void {
     if (this.#isStopped || this.#timer !== undefined || !this.#file.hasTombstones) return
     this.#schedulePass(isLocalClear ? 0 : BACKOFF_MILLIS * (1 + Math.random()))
   }

@@ -154,7 +154,7 @@ export class SqliteStore {
     })
     this.#checkpoints.checkpointIfNeeded()
     this.#rangeDeleter = new RangeDeleter(file, () => this.#checkpoints.checkpointIfNeeded())
-    this.#rangeDeleter.scheduleIfNeeded(false)
+    this.#rangeDeleter.scheduleIfNeeded({ isLocalClear: false })
   }
 
   /** Calls `callback` when no flush or sync is outstanding and the checkpoint thread has stopped. */
@@ -245,7 +245,7 @@ export class SqliteStore {
    */
   #readExternalChanges(): ExternalChanges | undefined {
     const version = this.#file.version()
-    this.#rangeDeleter.scheduleIfNeeded(false)
+    this.#rangeDeleter.scheduleIfNeeded({ isLocalClear: false })
     const { schemaVersion } = this.#file.storeIdentity
     const mayBeRestored = schemaVersion !== this.#schemaVersion
     this.#schemaVersion = schemaVersion
@@ -370,7 +370,7 @@ export class SqliteStore {
     this.#changeLogId = changeLogId
     this.#unsynced.add(changes)
     this.#cache.recordCommit(writeSet)
-    if (ranges.length > 0) this.#rangeDeleter.scheduleIfNeeded(true)
+    if (ranges.length > 0) this.#rangeDeleter.scheduleIfNeeded({ isLocalClear: true })
     const commits = this.store.markApplied()
     return () => {
       this.store.snapshots.resumeReads()

@@ -15,7 +15,7 @@ import { child, type Container, isContainer, type Mask, SECRET, union, UNKNOWN }
 /** Returns the mask of the values stored with `version`, from 1. `masks` has one mask per version, oldest first. */
 export const maskOfVersion = (masks: ReadonlyArray<Mask>, version: number): Mask =>
   masks.slice(version).reduce(
-    (own, later, index, rest) => makeRestrict(rest.slice(index).some(hasSecret))(own, later),
+    (own, later, index, rest) => makeRestrict({ mayMove: rest.slice(index).some(hasSecret) })(own, later),
     masks[version - 1] ?? UNKNOWN
   )
 
@@ -24,7 +24,7 @@ export const maskOfVersion = (masks: ReadonlyArray<Mask>, version: number): Mask
  * the result does not depend on the order. Without a version there is no migration that could move a field.
  */
 export const mergeMasks = (a: Mask, b: Mask): Mask => {
-  const restrict = makeRestrict(false)
+  const restrict = makeRestrict({ mayMove: false })
   return union(restrict(a, b), restrict(b, a))
 }
 
@@ -57,7 +57,7 @@ const hasSecret = (mask: Mask): boolean =>
  * Returns a function that removes from the mask `own` whatever the mask `other` may redact. With `mayMove`, that includes
  * whatever `other` does not describe.
  */
-const makeRestrict = (mayMove: boolean) => {
+const makeRestrict = ({ mayMove }: { readonly mayMove: boolean }) => {
   // Equal inputs must yield the same container, or the mask of a recursive schema would have no end.
   const ids = new Map<Container, number>()
   const idOf = (container: Container) => ids.get(container) ?? ids.set(container, ids.size).size - 1

@@ -124,7 +124,9 @@ export class IndexReader {
       const versions = yield* this.versions
       const current = versions.filter((id) => header?.indexes?.includes(id))
       const known = yield* allReads(
-        (current.length > 0 ? current : versions).map((id) => new Storage.ServerEntries(tx, keys, id).read(true))
+        (current.length > 0 ? current : versions).map((id) =>
+          new Storage.ServerEntries(tx, keys, id).read({ snapshot: true })
+        )
       )
       const unknown = read?._tag === "Failure" && read.failure.reason === "NewerVersion" ? "newer" : "faulty"
       return { tuid, keys: new Set(known.flatMap((stored) => [...stored.keys()])), unknown }

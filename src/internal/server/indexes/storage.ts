@@ -126,7 +126,7 @@ export class ServerEntries {
     return Bytes.concat(this.storedKeys, Bytes.fromLatin1(key))
   }
 
-  read(snapshot: boolean): Effect.Effect<RankedKeys> {
+  read({ snapshot }: { readonly snapshot: boolean }): Effect.Effect<RankedKeys> {
     const { begin, end } = Ranges.descendants(this.storedKeys)
     return Effect.mapEager(
       this.#tx.getRange(begin, end, { snapshot }),

@@ -206,7 +206,7 @@ export class IndexWriter {
     }
     const known = written ?? (this.indexes === undefined ? NO_KEYS : undefined)
     // The keys of an indexed server change only together with its header.
-    const read = known === undefined ? this.#entries(index.id).read(isIndexed) : Effect.succeed(known)
+    const read = known === undefined ? this.#entries(index.id).read({ snapshot: isIndexed }) : Effect.succeed(known)
     return Effect.flatMapEager(read, (stored): Effect.Effect<Plan> => {
       const next = new Map(keys.map((key) => [key, stored.get(key) ?? 0]))
       const plan = { index, change: { stored, next } }

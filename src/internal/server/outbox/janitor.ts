@@ -142,14 +142,16 @@ const repairHeadsPage = Effect.fnUntraced(function*(tx: Attempt, definition: Def
  * head is first checked with snapshot reads. Only a dangling head is checked again with read conflicts.
  */
 const skipHeadIfDangling = Effect.fnUntraced(function*(tx: Attempt, definition: Definition, tuid: Tuple.Tuple) {
-  const isDangling = Effect.fnUntraced(function*(isSnapshot: boolean): Effect.fn.Return<boolean> {
-    const head = yield* Heads.in(tx.prefix, [definition.name]).read(tx, [tuid], isSnapshot)
-    if (head?.value === undefined) return head !== undefined
-    const { keys } = makeJobScope(tx, definition, head.value.tag)
-    const job = yield* JobRows.of(keys).read(tx, [head.value.id], isSnapshot)
-    return job === undefined || (job.value !== undefined && hasEnded(job.value.state))
-  })
-  if (!(yield* isDangling(true)) || !(yield* isDangling(false))) return false
+  const isDangling = Effect.fnUntraced(
+    function*({ isSnapshot }: { readonly isSnapshot: boolean }): Effect.fn.Return<boolean> {
+      const head = yield* Heads.in(tx.prefix, [definition.name]).read(tx, [tuid], isSnapshot)
+      if (head?.value === undefined) return head !== undefined
+      const { keys } = makeJobScope(tx, definition, head.value.tag)
+      const job = yield* JobRows.of(keys).read(tx, [head.value.id], isSnapshot)
+      return job === undefined || (job.value !== undefined && hasEnded(job.value.state))
+    }
+  )
+  if (!(yield* isDangling({ isSnapshot: true })) || !(yield* isDangling({ isSnapshot: false }))) return false
   yield* promoteNextAction(tx, definition.name, tuid)
   return true
 })

@@ -54,7 +54,7 @@ const view = new DataView(new ArrayBuffer(8))
 
 let pooledWriter: Writer | undefined
 
-const acquireWriter = (stampAllowed: boolean): Writer => {
+const acquireWriter = ({ stampAllowed }: { readonly stampAllowed: boolean }): Writer => {
   const writer = pooledWriter ??
     { bytes: new Uint8Array(INITIAL_BUFFER_BYTES), length: 0, path: [], stampAllowed, stampOffset: -1 }
   // A getter on the caller's array can pack another tuple, and that nested call needs a writer of its own.
@@ -92,7 +92,7 @@ const ensureCapacity = (writer: Writer, extra: number): void => {
 
 /** Packs a tuple, which must not contain an incomplete versionstamp. */
 export const packTuple = (tuple: unknown, prefix: Uint8Array | undefined): Uint8Array => {
-  const writer = acquireWriter(false)
+  const writer = acquireWriter({ stampAllowed: false })
   writeAll(writer, tuple, prefix)
   return finish(writer)
 }
@@ -102,7 +102,7 @@ export const packStampedTuple = (
   tuple: unknown,
   prefix: Uint8Array | undefined
 ): { readonly bytes: Uint8Array; readonly position: number } => {
-  const writer = acquireWriter(true)
+  const writer = acquireWriter({ stampAllowed: true })
   writeAll(writer, tuple, prefix)
   const position = writer.stampOffset
   if (position === -1) {
