@@ -1,4 +1,4 @@
-// Installs the dependencies of a folder that is a package of its own, such as site/ and bench/.
+// Installs the dependencies of a folder that is a package of its own, such as docs/site/ and bench/.
 import { statSync } from "node:fs"
 import { basename, join } from "node:path"
 import { runCommand } from "./portable.mjs"
