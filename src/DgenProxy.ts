@@ -205,7 +205,7 @@ export interface HttpOptions<
 
 /** A class created with `HttpApiMiddleware.Service`. */
 interface HttpMiddleware extends Context.Key<any, any>, Pick<HttpApiMiddleware.AnyService, "error"> {
-  readonly "~effect/http-api/HttpApiMiddleware": string
+  readonly [HTTP_MIDDLEWARE_TYPE_ID]: string
 }
 
 /** The identifier of a middleware, or `never` for `"public"`. */

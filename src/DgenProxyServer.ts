@@ -91,7 +91,7 @@ export type HttpViews<Endpoints, State> = {
       : never
   ]: (
     state: State
-  ) => Endpoint extends { readonly "~Success": { readonly Type: infer Value } }
+  ) => HttpApiEndpoint.Success<Endpoint> extends { readonly Type: infer Value }
     ? Value | Effect.Effect<Value, never, HttpApiEndpoint.MiddlewareProvides<Endpoint>>
     : never
 }
@@ -102,10 +102,10 @@ export type HttpViews<Endpoints, State> = {
  * @since 0.1.0
  * @category types
  */
-export type HttpEvents<Endpoints, Event> = Endpoints extends {
-  readonly identifier: "events"
-  readonly "~Success": { readonly Type: Stream.Stream<{ readonly data: infer Data }, unknown> }
-} ? EventMapper<Event, Data, HttpApiEndpoint.MiddlewareProvides<Endpoints>>
+export type HttpEvents<Endpoints, Event> = Endpoints extends { readonly identifier: "events" }
+  ? HttpApiEndpoint.Success<Endpoints> extends { readonly Type: Stream.Stream<{ readonly data: infer Data }, unknown> }
+    ? EventMapper<Event, Data, HttpApiEndpoint.MiddlewareProvides<Endpoints>>
+  : never
   : never
 
 /**

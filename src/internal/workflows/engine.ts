@@ -25,6 +25,7 @@ import * as WorkflowEngine from "effect/workflow/WorkflowEngine"
 import { formatElement } from "../base/diagnostics/formatElement.ts"
 import { packValue } from "../base/encoding/codec.ts"
 import { allReads } from "../base/runtime/eager.ts"
+import { DURABLE_QUEUE_PREFIX, RACE_PREFIX } from "../base/runtime/effectInternals.ts"
 import { optionalReference } from "../base/runtime/optionalReference.ts"
 import { logWarning } from "../base/telemetry/logging.ts"
 import { currentTraceContext } from "../base/telemetry/traceContext.ts"
@@ -289,9 +290,6 @@ const execute = Effect.fnUntraced(function*(
   return yield* decodeResult(workflow, address, history.get(path)!.value)
 })
 
-/** Effect stores the result of a race in a deferred whose name has this prefix. */
-const RACE_PREFIX = "raceAll/"
-
 /** Waits if the caller is `DurableDeferred.await` in a run. Any other caller gets `None` for a deferred without an exit. */
 const deferredResult = Effect.fnUntraced(function*(engine: Engine, deferred: DurableDeferred.AnyWithProps) {
   const { name } = deferred
@@ -433,7 +431,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
     deferredDone: (deferred, options) => {
       const done = (exit: typeof options.exit) =>
         Effect.provideService(base.deferredDone(deferred, { ...options, exit }), CurrentDeferred, deferred)
-      if (!options.deferredName.startsWith(Layout.DURABLE_QUEUE_PREFIX)) return done(options.exit)
+      if (!options.deferredName.startsWith(DURABLE_QUEUE_PREFIX)) return done(options.exit)
       // A worker whose result cannot be encoded would repeat its work, and the execution would wait forever.
       const address = { workflow: options.workflowName, id: options.executionId }
       const subject = { address, name: `the result of "${deferred.name}"` }

@@ -26,6 +26,7 @@ import * as Counters from "../base/encoding/counters.ts"
 import * as Ranges from "../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../base/encoding/unpackOrEmpty.ts"
 import { allReads } from "../base/runtime/eager.ts"
+import { DURABLE_QUEUE_PREFIX } from "../base/runtime/effectInternals.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../base/telemetry/traceContext.ts"
 import { genericJobScope, isPromoted, type JobScope, MAX_TIME_MILLIS, promote } from "../jobs/definition/model.ts"
 import { deferredWrites } from "../jobs/storage/deferredWrites.ts"
@@ -40,7 +41,6 @@ import * as Chunks from "../store/transaction/chunks.ts"
 import {
   type Address,
   decodeState,
-  DURABLE_QUEUE_PREFIX,
   type Entry,
   fitToKey,
   isFinished,

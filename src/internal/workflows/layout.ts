@@ -10,6 +10,7 @@ import * as Tuple from "../../Tuple.ts"
 import { formatElement } from "../base/diagnostics/formatElement.ts"
 import { packValue } from "../base/encoding/codec.ts"
 import * as Ranges from "../base/encoding/tuple/ranges.ts"
+import { SLEEP_PREFIX } from "../base/runtime/effectInternals.ts"
 import * as Key from "../store/table/key.ts"
 import * as Table from "../store/table/table.ts"
 import * as Value from "../store/table/value.ts"
@@ -28,14 +29,8 @@ export const formatAddress = ({ id, workflow }: Address): string =>
 
 export const workflowsPrefix = (tenantPrefix: Uint8Array): Uint8Array => Workflow.prefix(tenantPrefix, [])
 
-/** Effect gives the queue and the deferreds of a `DurableQueue` names with this prefix. */
-export const DURABLE_QUEUE_PREFIX = "DurableQueue/"
-
 /** Returns the path of the first offer of a `DurableQueue` element, given the name of its result. */
 export const offerOf = (result: string): Path => ["value", `offer/${result}#1`]
-
-/** Effect gives the deferred or the activity of a `DurableClock` a name with this prefix. */
-export const SLEEP_PREFIX = "DurableClock/"
 
 /** The start of the name of the operation that starts a child. */
 export const START_CHILD = "startChild"

@@ -10,6 +10,7 @@ import * as Tuple from "../../Tuple.ts"
 import { OperationRefused } from "../base/diagnostics/operationRefused.ts"
 import * as Ranges from "../base/encoding/tuple/ranges.ts"
 import { allReads } from "../base/runtime/eager.ts"
+import { DURABLE_QUEUE_PREFIX, QUEUE_ELEMENT_PATTERN } from "../base/runtime/effectInternals.ts"
 import { genericJobScope } from "../jobs/definition/model.ts"
 import { eraseJob } from "../jobs/storage/removal.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
@@ -28,7 +29,7 @@ export const removalRefused = ({ id, workflow }: Layout.Address, reason: "unfini
 }
 
 /** Effect's name for the deferred of a `DurableQueue` element, and that of its offer: the queue's name and the element's id. */
-const QUEUE_ELEMENT = /^(?:offer\/)?(DurableQueue\/.*)\/([0-9a-f]+)(?:#\d+)?$/s
+const QUEUE_ELEMENT = new RegExp(`^(?:offer/)?${QUEUE_ELEMENT_PATTERN}(?:#[0-9]+)?$`, "s")
 
 /** Returns the job of the `DurableQueue` element to which the name of an entry belongs, if there is one. */
 export const toQueueJob = (name: string) => {
@@ -88,8 +89,8 @@ export const removeWithChildren = Effect.fnUntraced(function*(tx: Attempt, root:
     if (!Layout.isFinished(state)) return yield* removalRefused(address, "unfinished")
     const [children, offers, results] = yield* allReads([
       readPaths(tx, address, "child"),
-      readPaths(tx, address, "value", `offer/${Layout.DURABLE_QUEUE_PREFIX}`),
-      readPaths(tx, address, "deferred", Layout.DURABLE_QUEUE_PREFIX)
+      readPaths(tx, address, "value", `offer/${DURABLE_QUEUE_PREFIX}`),
+      readPaths(tx, address, "deferred", DURABLE_QUEUE_PREFIX)
     ])
     yield* allReads(children.map(([workflow, id]) => addChild(address, { workflow, id })))
     for (const { id, type } of [...offers, ...results].flatMap(([name]) => toQueueJob(name) ?? [])) {

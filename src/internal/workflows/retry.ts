@@ -13,6 +13,7 @@ import * as Equal from "effect/Equal"
 import * as Tuple from "../../Tuple.ts"
 import * as Ranges from "../base/encoding/tuple/ranges.ts"
 import { allReads } from "../base/runtime/eager.ts"
+import { BACKOFF_PREFIX, DURABLE_QUEUE_PREFIX, RACE_PREFIX, SLEEP_PREFIX } from "../base/runtime/effectInternals.ts"
 import { genericJobScope } from "../jobs/definition/model.ts"
 import { eraseJob } from "../jobs/storage/removal.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
@@ -25,11 +26,10 @@ import type { Lease } from "./lease.ts"
 import { toQueueJob } from "./removal.ts"
 import type { StoredExit } from "./values.ts"
 
-/** Effect's `Activity.retry` records the time of each failure as a step, and sleeps, under names with this prefix. */
-const BACKOFF_PREFIX = "Activity.retry/"
-
 /** The operations of a function that have an effect outside the execution when they are repeated. */
-const OUTWARD_OPERATION = /^(signal(?!\/raceAll\/)|offer(?!\/DurableQueue\/)|interrupt|resume|clock)\//
+const OUTWARD_OPERATION = new RegExp(
+  `^(signal(?!/${RACE_PREFIX})|offer(?!/${DURABLE_QUEUE_PREFIX})|interrupt|resume|clock)/`
+)
 
 /** A mark, with the number of the turn that stores it. */
 interface Event {
@@ -90,12 +90,12 @@ const kindOf = (key: string): string => Layout.fromEventKey(key)[0]
 const nameOf = (key: string): string | undefined => {
   const [kind, name] = Layout.fromEventKey(key)
   const isStep = kind === "step" || kind === "deferred" || kind === "clock" || kind === "child"
-  return isStep ? name.replace(new RegExp(`^${Layout.SLEEP_PREFIX}`), "") : undefined
+  return isStep ? name.replace(new RegExp(`^${SLEEP_PREFIX}`), "") : undefined
 }
 
-const isTimer = (key: string): boolean => key.startsWith(`["deferred","${Layout.SLEEP_PREFIX}`)
+const isTimer = (key: string): boolean => key.startsWith(`["deferred","${SLEEP_PREFIX}`)
 
-const isQueueResult = (key: string): boolean => key.startsWith(`["deferred","${Layout.DURABLE_QUEUE_PREFIX}`)
+const isQueueResult = (key: string): boolean => key.startsWith(`["deferred","${DURABLE_QUEUE_PREFIX}`)
 
 const causeOf = (entry: Layout.Entry | undefined) =>
   (entry?.value as Extract<StoredExit, { readonly _tag: "Failure" }> | undefined)?.cause

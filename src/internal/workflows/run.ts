@@ -13,6 +13,7 @@ import * as Latch from "effect/Latch"
 import * as Scheduler from "effect/Scheduler"
 import type * as Workflow from "effect/workflow/Workflow"
 import { completesWithin } from "../base/runtime/clock.ts"
+import { SLEEP_PREFIX } from "../base/runtime/effectInternals.ts"
 import { optionalReference } from "../base/runtime/optionalReference.ts"
 import { MAX_TIME_MILLIS } from "../jobs/definition/model.ts"
 import type { TenantRuntime } from "../store/tenant/service.ts"
@@ -155,7 +156,7 @@ export class Run {
       if (entry && !entry.end?.hasFired) this.history.put(clock, { ...entry, end: { at: this.now, hasFired } })
     }
     const wait = this.loop.wait(Layout.toEventKey(path), {
-      kind: name.startsWith(Layout.SLEEP_PREFIX) ? "timer" : "signal",
+      kind: name.startsWith(SLEEP_PREFIX) ? "timer" : "signal",
       ...placeOf(call),
       onRecord: ({ ordinal }) => {
         if (ordinal === undefined) end({ hasFired: true })
@@ -231,7 +232,7 @@ export class Run {
       // An activity can have a value that has captured the function's clock.
       if (frame?.run !== this || frame.call !== undefined) return this.#clock.sleep(duration)
       if (millis <= 0 && !this.loop.isDropped) return Effect.yieldNow
-      const name = `${Layout.SLEEP_PREFIX}${millis} ms #${this.loop.nextOrdinal(String(millis))}`
+      const name = `${SLEEP_PREFIX}${millis} ms #${this.loop.nextOrdinal(String(millis))}`
       if (millis < Infinity) this.scheduleClock(frame, name, millis)
       return Effect.asVoid(this.awaitDeferred(frame, name))
     })

@@ -1,17 +1,13 @@
 /**
- * Pins every assumption that `src/internal/base/runtime` makes about Effect's runtime and internals. If a test fails after
+ * Pins every assumption that `src/internal/base/runtime` makes about how Effect runs fibers. If a test fails after
  * an upgrade of Effect, its `describe` block names the module to revise.
  */
 import { assert, describe, it } from "@effect/vitest"
-import { Clock, Context, Deferred, Effect, Exit, Fiber, HashMap, Latch, Scheduler, Tracer } from "effect"
-import { HttpApiMiddleware } from "effect/http-api"
-import { Rpc } from "effect/rpc"
+import { Clock, Context, Deferred, Effect, Exit, Fiber, Latch, Scheduler } from "effect"
 import { TestClock } from "effect/testing"
 import { sleepUntil } from "../../../src/internal/base/runtime/clock.ts"
 import { CountingScheduler } from "../../../src/internal/base/runtime/countingScheduler.ts"
 import { awaitEager, evaluateEager, isResolved, suspendEager } from "../../../src/internal/base/runtime/eager.ts"
-import * as Internals from "../../../src/internal/base/runtime/effectInternals.ts"
-import { unsharedEntries } from "../../../src/internal/base/runtime/hashMapNodes.ts"
 import { setSharedTimeout } from "../../../src/internal/base/runtime/sharedTimers.ts"
 import { isStackDeep, trackStackDepth } from "../../../src/internal/base/runtime/stackDepth.ts"
 import { getTestTime } from "../../../src/internal/base/runtime/testTime.ts"
@@ -19,31 +15,6 @@ import { isManualClock } from "../../../src/internal/base/runtime/timeSlice.ts"
 import { withFinalizer } from "../../../src/internal/base/runtime/withFinalizer.ts"
 import { interruptAtEveryStep } from "../../support/interrupting.ts"
 import { offsetClock } from "../../support/setClock.ts"
-
-describe("effectInternals.ts", () => {
-  it("every fiber without its own clock and tracer has the same default instances", () => {
-    const [clock, tracer] = Effect.runSync(Effect.all([Clock.Clock, Tracer.Tracer]))
-    assert.strictEqual(clock, Internals.systemClock)
-    assert.strictEqual(tracer, Internals.defaultTracer)
-  })
-
-  it("an HTTP middleware class has the expected type id", () => {
-    class Guard extends HttpApiMiddleware.Service<Guard>()("Guard") {}
-    assert.isTrue(Internals.HTTP_MIDDLEWARE_TYPE_ID in Guard)
-  })
-
-  it("the handler of an RPC has the expected context key", () => {
-    assert.strictEqual(Rpc.make("Cart.Add").key, Internals.rpcHandlerKey("Cart.Add"))
-  })
-})
-
-describe("hashMapNodes.ts", () => {
-  it("an updated HashMap shares all but a few entries with the original, in nodes of a known structure", () => {
-    const old = HashMap.fromIterable(Array.from({ length: 5_000 }, (_, i) => [`key ${i}`, i] as const))
-    assert.deepStrictEqual(unsharedEntries(old, HashMap.set(old, "key 7", -1)), [[["key 7", 7]], [["key 7", -1]]])
-    assert.deepStrictEqual(unsharedEntries(HashMap.empty(), HashMap.make(["a", 1])), [[], [["a", 1]]])
-  })
-})
 
 describe("eager.ts", () => {
   it("Effect.succeed and mapEager of it return a successful Exit, and no pending effect looks like one", () => {

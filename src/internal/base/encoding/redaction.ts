@@ -12,6 +12,7 @@ import * as Redacted from "effect/Redacted"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import { tryOr } from "../diagnostics/formatValue.ts"
+import { declarationId, isSchemaModuleId, OPTION_SCHEMA_ID, REDACTED_SCHEMA_ID } from "../runtime/effectInternals.ts"
 import { ANY, type Container, isContainer, literal, type Mask, SECRET, union, UNKNOWN } from "./redactionMask.ts"
 
 /**
@@ -23,19 +24,13 @@ const MAX_SUSPENDS = 200
 /** Maximum number of suspended schemas that are nested directly, with no struct or array between them. */
 const MAX_DIRECT_SUSPENDS = 8
 
-const representationId = (ast: SchemaAST.AST): unknown =>
-  SchemaAST.isDeclaration(ast)
-    ? (ast.annotations?.["representation"] as { readonly id?: unknown } | undefined)?.id
-    : undefined
-
-const isRedacted = (ast: SchemaAST.AST): boolean =>
-  representationId(ast) === "effect/schema/Redacted" || declaresRedacted(ast)
+const isRedacted = (ast: SchemaAST.AST): boolean => declarationId(ast) === REDACTED_SCHEMA_ID || declaresRedacted(ast)
 
 /**
  * Returns whether the application declared its own schema for `Redacted`, as in `Schema.declare(Redacted.isRedacted)`.
  */
 const declaresRedacted = (ast: SchemaAST.AST): boolean => {
-  if (!SchemaAST.isDeclaration(ast) || ast.typeParameters.length > 0 || representationId(ast) !== undefined) {
+  if (!SchemaAST.isDeclaration(ast) || ast.typeParameters.length > 0 || declarationId(ast) !== undefined) {
     return false
   }
   const accepts = Schema.is(Schema.make(new SchemaAST.Declaration([], ast.run)))
@@ -165,7 +160,7 @@ const toLiteral = ({ literal: value }: SchemaAST.Literal) => literal(Predicate.i
 const deriveDeclaration = (ast: SchemaAST.Declaration, suspends: number): Mask => {
   const link = getJsonLink(ast)
   const isTransparent = link !== undefined &&
-    (isPassthrough(link) || String(representationId(ast)).startsWith("effect/schema/"))
+    (isPassthrough(link) || isSchemaModuleId(declarationId(ast)))
   if (!isTransparent && reachesSecret(ast.typeParameters)) return SECRET
   return link === undefined ? ANY : derive(link.to, suspends)
 }
@@ -219,7 +214,7 @@ const probe = (link: SchemaAST.Link, input: unknown): unknown =>
  * `Redacted` values itself.
  */
 const unwrapsOption = (ast: SchemaAST.AST, link: SchemaAST.Link): boolean => {
-  if (representationId(ast) !== "effect/schema/Option") return false
+  if (declarationId(ast) !== OPTION_SCHEMA_ID) return false
   const [content] = childNodes(ast)
   const placeholder = Symbol()
   return SchemaAST.toType(content!) === content && probe(link, Option.some(placeholder)) === placeholder

@@ -16,6 +16,7 @@ import * as SchemaRepresentation from "effect/SchemaRepresentation"
 import * as SchemaTransformation from "effect/SchemaTransformation"
 import { crc32, deflateRawSync, inflateRawSync } from "node:zlib"
 import { tryOr } from "../diagnostics/formatValue.ts"
+import { isSchemaModuleId } from "../runtime/effectInternals.ts"
 import * as TransformingSchemas from "./transformingSchemas.ts"
 
 type AnySchema = Schema.Codec<any, any, never, never>
@@ -60,7 +61,7 @@ const REVIVERS = [
 
 /** Effect has a reviver for each of its own filters and declared types. */
 const hasReviver = (representation: { readonly id: string } | undefined): boolean =>
-  representation?.id.startsWith("effect/schema/") === true
+  isSchemaModuleId(representation?.id)
 
 /**
  * Returns whether a transformation only parses JSON. It compares representations, because `fromJsonString` returns a

@@ -3,6 +3,7 @@
  * milliseconds of the same date and time in UTC, so this module does not deal with time zones.
  */
 import type * as Cron from "effect/Cron"
+import { needsDayAndWeekday } from "../runtime/effectInternals.ts"
 import { DAY_MILLIS } from "./timeZone.ts"
 
 /** Maximum number of days to search. The rarest date, 29 February on a given weekday, recurs within 40 years. */
@@ -30,8 +31,7 @@ const sortedOrAll = (values: ReadonlySet<number>, from: number, to: number): Rea
  */
 export const toCronFields = (cron: Cron.Cron): CronFields => {
   const { days, weekdays } = cron
-  // `and` is missing from the `Cron` type, and no public API exposes it.
-  const needsBoth = (cron as { readonly and?: boolean }).and === true
+  const needsBoth = needsDayAndWeekday(cron)
   const matchesDay = (day: number, weekday: number): boolean => {
     const matchesDayOfMonth = days.size === 0 || days.has(day)
     const matchesWeekday = weekdays.size === 0 || weekdays.has(weekday)

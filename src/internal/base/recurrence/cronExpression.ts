@@ -8,6 +8,7 @@ import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as Options from "../encoding/options.ts"
+import { needsDayAndWeekday } from "../runtime/effectInternals.ts"
 import { toCronFields } from "./calendar.ts"
 import { cronRecurrence, type DstPolicy, type RecurrenceRule } from "./occurrences.ts"
 import { getZoneOffset, UTC } from "./timeZone.ts"
@@ -127,9 +128,9 @@ const parse = (
 
 const computeIdentity = (cron: Cron.Cron, timeZone: string, dstPolicy: DstPolicy | undefined): string => {
   const { days, hours, minutes, months, seconds, weekdays } = cron
-  const { and } = cron as { readonly and?: boolean }
+  const dayRule = needsDayAndWeekday(cron) ? "and" : "or"
   const sets = [seconds, minutes, hours, days, months, weekdays].map((set) => Array.from(set).join())
-  return [...sets, and === true ? "and" : "or", timeZone, dstPolicy?.onOverlap, dstPolicy?.onGap].join(" ")
+  return [...sets, dayRule, timeZone, dstPolicy?.onOverlap, dstPolicy?.onGap].join(" ")
 }
 
 /** Parses and validates a cron expression and its options. */

@@ -8,13 +8,9 @@
  */
 import type * as Fiber from "effect/Fiber"
 import type * as Scheduler from "effect/Scheduler"
+import { isBeingInterrupted } from "./effectInternals.ts"
 
 type AnyFiber = Fiber.Fiber<unknown, unknown>
-
-const isBeingInterrupted = (fiber: AnyFiber): boolean => {
-  const { _interruptedCause, interruptible } = fiber as { _interruptedCause?: unknown; interruptible?: boolean }
-  return _interruptedCause !== undefined && interruptible === true
-}
 
 export class CountingScheduler implements Scheduler.Scheduler {
   /** Number of tasks that have not run yet. A pause counts as one. */

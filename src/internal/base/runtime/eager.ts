@@ -7,6 +7,7 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Effectable from "effect/Effectable"
 import type * as Exit from "effect/Exit"
+import { pollDeferred } from "./effectInternals.ts"
 
 /**
  * An effect with a thunk that can be run directly. It is a separate class, because adding a field to one of Effect's
@@ -39,7 +40,7 @@ export const isResolved = <A, E>(read: Effect.Effect<A, E>): read is Exit.Succes
 
 /** Like `Deferred.await`, but returns the result itself if the deferred is already complete. */
 export const awaitEager = <A, E>(deferred: Deferred.Deferred<A, E>): Effect.Effect<A, E> =>
-  deferred.effect ?? Deferred.await(deferred)
+  pollDeferred(deferred) ?? Deferred.await(deferred)
 
 type ReadResults<Reads> = { -readonly [K in keyof Reads]: Effect.Success<Reads[K]> }
 

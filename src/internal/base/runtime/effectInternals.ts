@@ -1,11 +1,22 @@
 /**
- * Values that Effect does not export. `test/base/runtime/assumptions.test.ts` checks each of them, and every other
- * assumption that this folder makes about Effect. This module is safe to load in a browser.
+ * All access to private parts of Effect: fields that it hides or does not document, and names that it does not export.
+ * `test/base/runtime/effectInternals.test.ts` checks each assumption against the installed version. That test and the
+ * linter keep such access out of other modules.
+ *
+ * Browsers and every entry point load this module, so it imports only stable core modules of Effect.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
+import type * as Cron from "effect/Cron"
+import type * as Deferred from "effect/Deferred"
+import type * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
+import * as HashMap from "effect/HashMap"
+import type * as Scheduler from "effect/Scheduler"
+import type * as SchemaAST from "effect/SchemaAST"
 import * as Tracer from "effect/Tracer"
+
+// --- fibers and default services ---
 
 /** Effect's default clock. An application may wrap it, so a comparison with it may only select an optimization. */
 export const systemClock = Context.get(Context.empty(), Clock.Clock)
@@ -13,13 +24,93 @@ export const systemClock = Context.get(Context.empty(), Clock.Clock)
 /** Effect's default tracer, which exports nothing. */
 export const defaultTracer = Context.get(Context.empty(), Tracer.Tracer)
 
+/** Returns the number of operations that a fiber has run since it last waited or yielded. */
+export const opCountOf = (fiber: Fiber.Fiber<unknown, unknown>): number => fiber.currentOpCount
+
+/** Returns whether a fiber has been interrupted and is not in an uninterruptible region. */
+export const isBeingInterrupted = (fiber: Fiber.Fiber<unknown, unknown>): boolean => {
+  const { _interruptedCause, interruptible } = fiber as { _interruptedCause?: unknown; interruptible?: boolean }
+  return _interruptedCause !== undefined && interruptible === true
+}
+
+/** Returns the result of a deferred, or `undefined` if it is not complete. */
+export const pollDeferred = <A, E>(deferred: Deferred.Deferred<A, E>): Effect.Effect<A, E> | undefined =>
+  deferred.effect
+
+// --- TestClock ---
+
+/** A `TestClock` with its private fields. Other modules only pass it to the functions below. */
+export interface TestClockInternals extends Clock.Clock {
+  /** Sorted by due time, latest first. */
+  readonly sleeps: Array<{ readonly timestamp: number; readonly latch: { readonly openUnsafe: () => void } }>
+  readonly scheduler: Scheduler.Scheduler & { readonly clock?: TestClockInternals }
+}
+
+/** Returns the `TestClock` that `clock` is, or of which it is a copy that tells the same time. */
+export const findTestClock = (clock: Clock.Clock): TestClockInternals | undefined => {
+  if (clock === systemClock) return undefined
+  const original = (clock as Partial<TestClockInternals>).scheduler?.clock
+  if (original?.currentTimeMillisUnsafe !== clock.currentTimeMillisUnsafe) return undefined
+  return Array.isArray(original.sleeps) ? original : undefined
+}
+
+/** Returns a dispatcher for whose tasks `TestClock.adjust` waits after it has woken a sleeper. */
+export const makeSleeperDispatcher = (clock: TestClockInternals): Scheduler.SchedulerDispatcher =>
+  clock.scheduler.makeDispatcher()
+
+/** Calls `wake` when the clock reaches exactly `timestamp`. Returns a function that removes the sleeper. */
+export const addSleeper = ({ sleeps }: TestClockInternals, timestamp: number, wake: () => void): () => void => {
+  const sleeper = { timestamp, latch: { openUnsafe: wake } }
+  sleeps.splice(sleeps.findLastIndex((other) => other.timestamp > timestamp) + 1, 0, sleeper)
+  return () => {
+    const index = sleeps.indexOf(sleeper)
+    if (index >= 0) sleeps.splice(index, 1)
+  }
+}
+
+/** Calls `wake` in the next step of `TestClock.adjust`, before the time moves. */
+export const addSleeperDueNow = (clock: TestClockInternals, wake: () => void): void => {
+  clock.sleeps.push({
+    get timestamp() {
+      return clock.currentTimeMillisUnsafe()
+    },
+    latch: { openUnsafe: wake }
+  })
+}
+
+// --- Cron ---
+
+/** Returns whether a date must match both the days of the month and the weekdays, rather than one of them. */
+export const needsDayAndWeekday = (cron: Cron.Cron): boolean => (cron as { readonly and?: boolean }).and === true
+
+// --- Schema ---
+
+export const HASH_MAP_SCHEMA_ID = "effect/schema/HashMap"
+export const OPTION_SCHEMA_ID = "effect/schema/Option"
+export const REDACTED_SCHEMA_ID = "effect/schema/Redacted"
+export const UINT8_ARRAY_SCHEMA_ID = "effect/schema/Uint8Array"
+
+/** Returns the id of a declared type, such as `Schema.Date`, if it has one. */
+export const declarationId = (ast: SchemaAST.AST): unknown =>
+  ast._tag === "Declaration"
+    ? (ast.annotations?.["representation"] as { readonly id?: unknown } | undefined)?.id
+    : undefined
+
+/** Returns whether an id belongs to a declared type or a filter of the module `Schema`. */
+export const isSchemaModuleId = (id: unknown): boolean => typeof id === "string" && id.startsWith("effect/schema/")
+
+/** Returns whether an id belongs to a declared type or a filter of any module of Effect. */
+export const isEffectId = (id: unknown): boolean => typeof id === "string" && id.startsWith("effect/")
+
+// --- HTTP and RPC ---
+
 /** The type id of classes created with `HttpApiMiddleware.Service`. */
 export const HTTP_MIDDLEWARE_TYPE_ID = "~effect/http-api/HttpApiMiddleware"
 
 /** The type of the server-sent event in which an `HttpApiClient` expects the cause of a stream's failure. */
 export const SSE_FAILURE_EVENT = "effect/http-api/stream/failure"
 
-/** `RpcClient.CurrentHeaders`, for programs that do not load the RPC client. `test/adapters/proxy/users.test.ts` checks it. */
+/** `RpcClient.CurrentHeaders`, for programs that do not load the RPC client. */
 export const RpcHeaders = Context.Reference<Readonly<Record<string, string>>>("effect/rpc/RpcClient/CurrentHeaders", {
   defaultValue: () => ({})
 })
@@ -27,5 +118,107 @@ export const RpcHeaders = Context.Reference<Readonly<Record<string, string>>>("e
 /** Returns the context key under which an RPC server looks up the handler of an RPC. */
 export const rpcHandlerKey = (tag: string): string => `effect/rpc/Rpc/${tag}`
 
-/** Returns the number of operations that a fiber has run since it last waited or yielded. */
-export const opCountOf = (fiber: Fiber.Fiber<unknown, unknown>): number => fiber.currentOpCount
+/** Returns Node's `ServerResponse` for a request of `NodeHttpServer`. The request of a WebSocket has none. */
+export const nodeResponseOf = (request: object): { readonly socket: object | null } | undefined => {
+  const { response } = request as { readonly response?: { readonly socket: object | null } | (() => unknown) }
+  return typeof response === "object" ? response : undefined
+}
+
+// --- SQL ---
+
+/**
+ * Makes the later statements of a `SqlClient` transaction use `connection`. It modifies the value of the client's
+ * `transactionService`, because the client finds its `afterCommit` callbacks by the identity of that value.
+ */
+export const replaceConnection = <C>(transaction: readonly [connection: C, depth: number], connection: C): void => {
+  Object.assign(transaction, { 0: connection })
+}
+
+// --- workflows ---
+
+/** Effect gives the queue and the deferreds of a `DurableQueue` names with this prefix. */
+export const DURABLE_QUEUE_PREFIX = "DurableQueue/"
+
+/** The pattern of the name of a `DurableQueue` element's deferred. It captures the queue's name and the element's id. */
+export const QUEUE_ELEMENT_PATTERN = `(${DURABLE_QUEUE_PREFIX}.*)/([0-9a-f]+)`
+
+/** Effect gives the deferred or the activity of a `DurableClock` a name with this prefix. */
+export const SLEEP_PREFIX = "DurableClock/"
+
+/** Effect stores the result of a race in a deferred whose name has this prefix. */
+export const RACE_PREFIX = "raceAll/"
+
+/** Effect's `Activity.retry` records the time of each failure as a step, and sleeps, under names with this prefix. */
+export const BACKOFF_PREFIX = "Activity.retry/"
+
+// --- HashMap ---
+
+type StringHashMap = HashMap.HashMap<string, unknown>
+
+type Pair = readonly [key: string, value: unknown]
+
+/** The expected fields of Effect's internal `HashMap` nodes. */
+interface Node {
+  readonly _tag?: unknown
+  readonly key?: string
+  readonly value?: unknown
+  readonly entries?: unknown
+  readonly children?: unknown
+}
+
+type Level = ReadonlyArray<Node | undefined>
+
+/**
+ * Returns the entries of both maps, skipping shared subtrees. An updated map shares all nodes with the original except
+ * those on the paths to changed entries. Returns `undefined` if the node structure is unexpected.
+ */
+export const unsharedEntries = (
+  old: StringHashMap,
+  next: StringHashMap
+): readonly [ReadonlyArray<Pair>, ReadonlyArray<Pair>] | undefined => {
+  const oldPairs: Array<Pair> = []
+  const nextPairs: Array<Pair> = []
+  let a = rootLevel(old)
+  let b = rootLevel(next)
+  while (a !== undefined && b !== undefined) {
+    if (a.length + b.length === 0) {
+      return HashMap.size(old) - oldPairs.length === HashMap.size(next) - nextPairs.length
+        ? [oldPairs, nextPairs]
+        : undefined
+    }
+    const [onlyA, onlyB] = withoutShared(a, b)
+    a = descend(onlyA, oldPairs)
+    b = descend(onlyB, nextPairs)
+  }
+  return undefined
+}
+
+const rootLevel = (map: StringHashMap): Level | undefined => {
+  const { _root: root } = map as { readonly _root?: Node }
+  return root ? [root] : undefined
+}
+
+/** Removes the nodes that both levels share. Most are at the same index, and are found without a set lookup. */
+const withoutShared = (a: Level, b: Level): readonly [Level, Level] => {
+  const onlyA = new Set(a.filter((node, index) => node !== b[index]))
+  const onlyB = b.filter((node, index) => node !== a[index] && !onlyA.delete(node))
+  return [[...onlyA], onlyB]
+}
+
+/**
+ * Returns the children of `nodes` and appends their leaf entries to `pairs`. Returns `undefined` for an unknown node
+ * type.
+ */
+const descend = (nodes: Level, pairs: Array<Pair>): Level | undefined => {
+  const children: Array<Node | undefined> = []
+  for (const node of nodes) {
+    if (!node || node._tag === "EmptyNode") continue
+    if (node._tag === "LeafNode" && "key" in node && "value" in node) pairs.push([node.key!, node.value])
+    else if (node._tag === "CollisionNode" && Array.isArray(node.entries) && node.entries.every(Array.isArray)) {
+      for (const [key, value] of node.entries) pairs.push([key, value])
+    } else if ((node._tag === "IndexedNode" || node._tag === "ArrayNode") && Array.isArray(node.children)) {
+      children.push(...node.children)
+    } else return undefined
+  }
+  return children
+}

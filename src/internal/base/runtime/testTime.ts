@@ -15,7 +15,13 @@ import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import type * as Scheduler from "effect/Scheduler"
-import { systemClock } from "./effectInternals.ts"
+import {
+  addSleeper,
+  addSleeperDueNow,
+  findTestClock,
+  makeSleeperDispatcher,
+  type TestClockInternals
+} from "./effectInternals.ts"
 
 /** More than the number of yields between two commits of one chain of work. */
 const QUIET_TASKS = 32
@@ -31,13 +37,6 @@ const PAUSE_MILLIS = 100
 /** More than the resolution of a floating-point time. */
 const ROUNDING_ERROR_MILLIS = 0.001
 
-/** The private fields of a `TestClock` that this module uses. `test/base/runtime/assumptions.test.ts` checks them. */
-interface TestClockInternals extends Clock.Clock {
-  /** Sorted by due time, latest first. */
-  readonly sleeps: Array<{ readonly timestamp: number; readonly latch: { readonly openUnsafe: () => void } }>
-  readonly scheduler: Scheduler.Scheduler & { readonly clock?: TestClockInternals }
-}
-
 export class TestTime {
   readonly #clock: TestClockInternals
   readonly #dispatcher: Scheduler.SchedulerDispatcher
@@ -51,7 +50,7 @@ export class TestTime {
 
   constructor(clock: TestClockInternals) {
     this.#clock = clock
-    this.#dispatcher = clock.scheduler.makeDispatcher()
+    this.#dispatcher = makeSleeperDispatcher(clock)
     this.#lastWriteNanos = clock.monotonicTimeNanosUnsafe()
   }
 
@@ -80,14 +79,10 @@ export class TestTime {
    */
   sleepFromFraction(millis: number): Effect.Effect<void> {
     return Effect.callback((resume) => {
-      const { sleeps } = this.#clock
       const end = this.#clock.currentTimeMillisUnsafe() + millis
       const timestamp = Math.abs(end - Math.round(end)) < ROUNDING_ERROR_MILLIS ? Math.round(end) : end
-      const sleeper = { timestamp, latch: { openUnsafe: () => resume(Effect.void) } }
-      sleeps.splice(sleeps.findLastIndex((other) => other.timestamp > timestamp) + 1, 0, sleeper)
-      return Effect.sync(() => {
-        if (sleeps.includes(sleeper)) sleeps.splice(sleeps.indexOf(sleeper), 1)
-      })
+      const removeSleeper = addSleeper(this.#clock, timestamp, () => resume(Effect.void))
+      return Effect.sync(removeSleeper)
     })
   }
 
@@ -114,14 +109,8 @@ export class TestTime {
 
   /** `heldSinceMillis` is the real time at which the barrier that this one replaces began to hold the clock. */
   #addBarrier(heldSinceMillis: number | undefined): void {
-    const clock = this.#clock
     this.#hasBarrier = true
-    clock.sleeps.push({
-      get timestamp() {
-        return clock.currentTimeMillisUnsafe()
-      },
-      latch: { openUnsafe: () => this.#runBarrier(heldSinceMillis ?? performance.now()) }
-    })
+    addSleeperDueNow(this.#clock, () => this.#runBarrier(heldSinceMillis ?? performance.now()))
   }
 
   /** Keeps a task scheduled until the transactions have ended (invariants 2, 3). */
@@ -146,8 +135,6 @@ const testTimeOf = memoize((clock: TestClockInternals) => new TestTime(clock))
 
 /** Returns the `TestTime` of a `TestClock`, or of a copy that tells the same time. Returns `undefined` for other clocks. */
 export const getTestTime = (clock: Clock.Clock): TestTime | undefined => {
-  if (clock === systemClock) return undefined
-  const original = (clock as Partial<TestClockInternals>).scheduler?.clock
-  if (original?.currentTimeMillisUnsafe !== clock.currentTimeMillisUnsafe || !Array.isArray(original.sleeps)) return
-  return testTimeOf(original)
+  const original = findTestClock(clock)
+  return original === undefined ? undefined : testTimeOf(original)
 }

@@ -7,13 +7,12 @@
  * instead. Every container before `C` must equal `toType(C)`, and every container after `C` must equal `toEncoded(C)`.
  */
 import * as SchemaAST from "effect/SchemaAST"
+import { declarationId, HASH_MAP_SCHEMA_ID } from "../../base/runtime/effectInternals.ts"
 
 type Container = SchemaAST.Arrays | SchemaAST.Objects | SchemaAST.Declaration
 
 /** Returns whether a schema was created by `Schema.HashMap`. */
-export const isHashMap = (ast: SchemaAST.AST): ast is SchemaAST.Declaration =>
-  SchemaAST.isDeclaration(ast) &&
-  (ast.annotations?.["representation"] as { readonly id?: unknown } | undefined)?.id === "effect/schema/HashMap"
+export const isHashMap = (ast: SchemaAST.AST): ast is SchemaAST.Declaration => declarationId(ast) === HASH_MAP_SCHEMA_ID
 
 const isContainer = (ast: SchemaAST.AST): ast is Container =>
   SchemaAST.isArrays(ast) || SchemaAST.isObjects(ast) || isHashMap(ast)

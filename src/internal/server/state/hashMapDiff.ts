@@ -2,14 +2,14 @@
  * Diffs a `HashMap` that is stored as components. Its JSON form is a list of key-value pairs, and each pair is stored
  * as an item with the key as its id.
  *
- * 1. Only the nodes that the two maps do not share are visited (`../../base/runtime/hashMapNodes.ts`). If the structure of
+ * 1. Only the nodes that the two maps do not share are visited (`unsharedEntries`). If the structure of
  *    the nodes is unexpected, all entries are compared instead.
  * 2. The map that stays in memory after a write has the same iteration order as a map read from the store. Keys with
  *    the same hash iterate in insertion order, so a new entry is added last both in the store and in memory.
  */
 import * as HashMap from "effect/HashMap"
 import { CodecError, type Path } from "../../base/encoding/codecError.ts"
-import { unsharedEntries } from "../../base/runtime/hashMapNodes.ts"
+import { unsharedEntries } from "../../base/runtime/effectInternals.ts"
 import { isOrderKey, orderKeyAfter } from "./fractionalIndex.ts"
 import * as PersistentMap from "./persistentMap.ts"
 import { type ComponentsPlan, schemaMismatchError } from "./storagePlan.ts"

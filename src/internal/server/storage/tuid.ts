@@ -14,6 +14,7 @@ import { formatTuid } from "../../base/diagnostics/formatTuid.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { catchProblems, type CodecProblem } from "../../base/encoding/codec.ts"
 import { hasSecret } from "../../base/encoding/redaction.ts"
+import { declarationId, isEffectId, UINT8_ARRAY_SCHEMA_ID } from "../../base/runtime/effectInternals.ts"
 import { InvalidTuid } from "../definition/errors.ts"
 import type { AnyCodec, Definition } from "../definition/model.ts"
 
@@ -104,9 +105,9 @@ export const decodeTuid = ({ tuid }: Pick<Definition, "tuid">, stored: Tuple.Tup
   )
 
 /** Effect's own declarations, such as `Schema.Date`, have an id. Only one of them describes a tuple element. */
-const isOtherBuiltIn = ({ _tag, annotations }: SchemaAST.AST): boolean => {
-  const id = (annotations?.["representation"] as { readonly id?: string } | undefined)?.id
-  return _tag === "Declaration" && id?.startsWith("effect/") === true && id !== "effect/schema/Uint8Array"
+const isOtherBuiltIn = (ast: SchemaAST.AST): boolean => {
+  const id = declarationId(ast)
+  return isEffectId(id) && id !== UINT8_ARRAY_SCHEMA_ID
 }
 
 /** Returns whether an encoded schema has values that are certainly not tuple elements. */

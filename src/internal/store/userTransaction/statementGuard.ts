@@ -15,6 +15,7 @@ import * as Semaphore from "effect/Semaphore"
 import type { SqlClient } from "effect/sql/SqlClient"
 import type { Connection } from "effect/sql/SqlConnection"
 import type { SqlError } from "effect/sql/SqlError"
+import { replaceConnection } from "../../base/runtime/effectInternals.ts"
 import { ABORTED, sqlStateOf } from "./clientAdapter.ts"
 
 /** A serialization failure and a deadlock. */
@@ -56,8 +57,7 @@ export const guardStatements = Effect.fnUntraced(function*<A, E>(
   hasSavepoints: boolean,
   code: Effect.Effect<A, E>
 ): Effect.fn.Return<Exit.Exit<A, E>, SqlError> {
-  // The client finds its `afterCommit` callbacks by the identity of this tuple, so a copy cannot replace it.
-  const transaction = Option.getOrThrow(yield* Effect.serviceOption(sql.transactionService)) as [Connection, number]
+  const transaction = Option.getOrThrow(yield* Effect.serviceOption(sql.transactionService))
   const [connection] = transaction
   const isolate = hasSavepoints ? makeSavepoints(connection) : (statement: Statement) => statement
   let problem: SqlError | undefined
@@ -76,9 +76,10 @@ export const guardStatements = Effect.fnUntraced(function*<A, E>(
     )
   }
   const methods = connection as unknown as Record<string, Method | undefined>
-  transaction[0] = Object.create(connection)
-  for (const name of METHODS) Object.assign(transaction[0], { [name]: methods[name] && guard(methods[name]) })
+  const guarded: Connection = Object.create(connection)
+  for (const name of METHODS) Object.assign(guarded, { [name]: methods[name] && guard(methods[name]) })
+  replaceConnection(transaction, guarded)
   const exit = yield* Effect.exit(code)
-  transaction[0] = connection
+  replaceConnection(transaction, connection)
   return problem === undefined ? exit : yield* problem
 })

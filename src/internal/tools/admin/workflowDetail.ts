@@ -14,6 +14,7 @@ import { ANY, child, type Mask, UNKNOWN } from "../../base/encoding/redactionMas
 import { decodeMask } from "../../base/encoding/storedMask.ts"
 import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import { SLEEP_PREFIX } from "../../base/runtime/effectInternals.ts"
 import { Leases } from "../../jobs/definition/layout.ts"
 import { getJobKeys, isPromoted, toDateTime } from "../../jobs/definition/model.ts"
 import { readJobManifest } from "../../jobs/storage/manifest.ts"
@@ -33,7 +34,6 @@ import {
   isFinished,
   keyOf,
   Parents,
-  SLEEP_PREFIX,
   type State
 } from "../../workflows/layout.ts"
 import { toQueueJob } from "../../workflows/removal.ts"

@@ -5,9 +5,10 @@
 import * as Context from "effect/Context"
 import { memoize } from "effect/Function"
 import { HttpServerRequest } from "effect/http/HttpServerRequest"
-import type { Server, ServerResponse } from "node:http"
+import type { Server } from "node:http"
 import type { Socket } from "node:net"
 import { Writable } from "node:stream"
+import { nodeResponseOf } from "../../../base/runtime/effectInternals.ts"
 
 /** Node.js has no event for the start of `server.close()`, so servers are polled at this interval. */
 const SHUTDOWN_POLL_MILLIS = 100
@@ -34,11 +35,10 @@ interface NodeSocket extends Socket {
   readonly _handle?: { readonly bytesWritten?: number; readonly writeQueueSize?: number } | null
 }
 
-/** The parts of a request of `NodeHttpServer`. Only an HTTP/2 request has a `stream`. */
+/** The `source` of a request that Node.js serves. Only an HTTP/2 request has a `stream`. */
 interface NodeRequest {
-  readonly source?: { readonly socket?: NodeSocket; readonly stream?: Writable }
-  /** The request of a WebSocket has a function. */
-  readonly response?: ServerResponse | (() => ServerResponse)
+  readonly socket?: NodeSocket
+  readonly stream?: Writable
 }
 
 /** Returns the listeners that wait for a server's shutdown. Its timer runs until it has closed, and keeps no process alive. */
@@ -57,7 +57,10 @@ const shutdownListeners = memoize((server: Server) => {
 
 /** Returns the connection of the current request, or `undefined` if it is not served by Node.js. */
 export const findConnection = (context: Context.Context<never>): Connection | undefined => {
-  const { response, source } = (Context.getOrUndefined(context, HttpServerRequest) ?? {}) as NodeRequest
+  const request = Context.getOrUndefined(context, HttpServerRequest)
+  if (request === undefined) return undefined
+  const response = nodeResponseOf(request)
+  const source = request.source as NodeRequest | undefined
   const socket = source?.socket
   const stream = source?.stream ?? socket
   if (socket === undefined || !(stream instanceof Writable)) return undefined
@@ -65,8 +68,7 @@ export const findConnection = (context: Context.Context<never>): Connection | un
   const hasUnsentBytes = () => stream.writable && stream.writableLength > 0
   return {
     // A pipelined response has no socket until the responses before it have ended.
-    position: () =>
-      (typeof response === "object" && response.socket === null) || stream.destroyed ? 0 : socket.bytesWritten,
+    position: () => response?.socket === null || stream.destroyed ? 0 : socket.bytesWritten,
     acceptedBytes: () => (socket._handle?.bytesWritten ?? 0) - (socket._handle?.writeQueueSize ?? 0),
     hasUnsentBytes,
     whenSent: (listener) => hasUnsentBytes() ? stream.write("", () => listener()) : listener(),

@@ -19,6 +19,7 @@ import type * as Fiber from "effect/Fiber"
 import type * as Scheduler from "effect/Scheduler"
 import { countBefore } from "../../../base/runtime/binarySearch.ts"
 import { makeClock } from "../../../base/runtime/clock.ts"
+import { opCountOf } from "../../../base/runtime/effectInternals.ts"
 import { setTimeSlicer, TimeSlicer } from "../../../base/runtime/timeSlice.ts"
 import type { SeededRandom } from "./random.ts"
 
@@ -85,7 +86,7 @@ export class ProcessRuntime {
   get scheduler(): Scheduler.Scheduler {
     return {
       executionMode: "async",
-      shouldYield: (fiber: Fiber.Fiber<unknown, unknown>) => fiber.currentOpCount >= MAX_OPS_BEFORE_YIELD,
+      shouldYield: (fiber: Fiber.Fiber<unknown, unknown>) => opCountOf(fiber) >= MAX_OPS_BEFORE_YIELD,
       makeDispatcher: () => ({ scheduleTask: this.schedule, flush: () => {} })
     }
   }
