@@ -42,7 +42,7 @@ jobs:
       - run: npm run simulate -- --seeds 500 --from "$((GITHUB_RUN_NUMBER * 500))"
 
   newest:
-    name: Newest Effect and TypeScript
+    name: Newest patch of Effect, and newest TypeScript
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     steps:
