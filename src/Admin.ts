@@ -139,6 +139,7 @@ export type { RepeatedStep } from "./internal/workflows/retry.ts"
  * Parses a tuid in the format of `formatTuid`: a JSON array, with extra literals for elements that JSON cannot
  * represent, such as `0x00ff` and `uuid(...)`. Fails with `InvalidOption` unless the string is a non-empty array.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category texts
  */
@@ -159,6 +160,7 @@ export const parseTuid = (text: string): Result.Result<Tuple.Tuple, InvalidOptio
 /**
  * Formats a tuid as a string that `parseTuid` accepts, such as `["cart",7]`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category texts
  */
@@ -168,6 +170,7 @@ export const formatTuid = (tuid: Tuple.Tuple): string => TupleSyntax.formatEleme
  * Parses one tuple element, such as a job type or a job id, in the syntax of `parseTuid`. Strings must be quoted. Fails
  * with `InvalidOption` on a syntax error.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category texts
  */
@@ -181,6 +184,7 @@ export const parseElement = (text: string): Result.Result<Tuple.Element, Invalid
 /**
  * Names the subject of a problem or a search result for display, such as `Cart ["ada"]`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category texts
  */
@@ -211,6 +215,7 @@ export const formatSubject: (subject: Problems.Subject) => string = Problems.for
  * // => ['job "welcome-ada" of type "mail"']
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category operations
  */
@@ -222,6 +227,7 @@ export const search: (
 /**
  * Operations on the processes that run a tenant's servers, workers and projections.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category operations
  */
@@ -238,6 +244,7 @@ type ScheduleOperation<A> = (
  * An operation on one server fails with `NameNotFound` if the definition does not exist, or if
  * nothing is stored at the address.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category operations
  */
@@ -436,6 +443,7 @@ export const servers: {
  * // => 1
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category operations
  */
@@ -447,6 +455,7 @@ export const messages: MessageAdmin = toFunctions(messageOperations)
  * They fail with `NameNotFound` if the definition does not exist, or if nothing is stored at the
  * address.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category operations
  */
@@ -500,6 +509,7 @@ export const deadLetters: {
  * An operation on one type fails with `NameNotFound` if nothing is stored for that type. An operation on one job also
  * fails with `JobNotFound`, or with `InvalidOption` for an invalid id.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category operations
  */
@@ -582,6 +592,7 @@ export const jobs: {
  * They fail with `NameNotFound` if the job type does not exist, or if it has no schedule of
  * that name.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category operations
  */
@@ -624,6 +635,7 @@ export const schedules: {
  * Operations on the secondary indexes of a definition. An index is addressed by its name and its version. They fail
  * with `NameNotFound` if the definition or that version does not exist, and they never return an index key.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category operations
  */
@@ -634,6 +646,7 @@ export const indexes: IndexAdmin = indexAdmin
  * definition and its own name, as in `Admin.projections.get("Chat", "search")`. The operations fail with `NameNotFound`
  * if either does not exist.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category operations
  */
@@ -663,6 +676,7 @@ export const projections: ProjectionAdmin = toFunctions(projectionOperations)
  * // => ["running"]
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category operations
  */
@@ -685,6 +699,7 @@ type DeclaredDurableAction<Actions> = {
  * With the name, it returns them as redacted values, with the job of each action, and an unknown name fails with
  * `NameNotFound`. The jobs have the type `["effect-dgen/durable", name, tag]`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category operations
  */
@@ -747,6 +762,7 @@ export const durableActions: DurableActions.DurableActionsByName & {
 /**
  * Operations on whole tenants. `list`, `listAll` and `exists` need only a backend.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category operations
  */

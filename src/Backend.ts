@@ -22,6 +22,7 @@ import type { BackendError } from "./BackendError.ts"
  * Maximum size of a key in bytes, including `KEY_PREFIX_ALLOWANCE_BYTES` for the tenant's prefix. This is
  * FoundationDB's limit.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category limits
  */
@@ -31,6 +32,7 @@ export const KEY_LIMIT_BYTES = 10_000
  * Number of bytes of every key that are reserved for the tenant's prefix. The actual prefix length varies between
  * stores, but the allowance is fixed. A key that fits in one store therefore fits in all.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category limits
  */
@@ -39,6 +41,7 @@ export const KEY_PREFIX_ALLOWANCE_BYTES = 64
 /**
  * Maximum size of a value in bytes. This is FoundationDB's limit.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category limits
  */
@@ -48,6 +51,7 @@ export const VALUE_LIMIT_BYTES = 100_000
  * Maximum size of a transaction in bytes. The size counts the keys and values of its mutations and both bounds of each
  * conflict range. This is FoundationDB's limit.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category limits
  */
@@ -56,6 +60,7 @@ export const TRANSACTION_LIMIT_BYTES = 10_000_000
 /**
  * Maximum duration of a transaction in milliseconds, from its first read to its commit. This is FoundationDB's limit.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category limits
  */
@@ -64,6 +69,7 @@ export const TRANSACTION_LIMIT_MILLIS = 5_000
 /**
  * A stored key and its value.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -75,6 +81,7 @@ export interface KeyValue {
 /**
  * The keys from `begin` (inclusive) to `end` (exclusive).
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -93,6 +100,7 @@ export interface KeyRange {
  * versionstamp is an 8-byte commit version followed by 2 bytes that order the commits of one version, both big-endian.
  * It is greater than every earlier versionstamp and every earlier read version.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -122,6 +130,7 @@ export type Mutation =
  * lost. The driver calls `fail` if it can no longer watch the key, and sets `onCancel` to a function that releases its
  * resources for the watch.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -148,6 +157,7 @@ export interface WatchRequest {
  * keys that it did not read. The properties of a request and of its ranges may be getters, so object spread does not
  * copy them.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -175,6 +185,7 @@ export interface CommitRequest {
  * If an assumption is wrong, the transaction fails with `Conflict` at its first read from the store or at its commit,
  * even if it is read-only.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -189,6 +200,7 @@ export interface SpeculativeReads {
 /**
  * One transaction of a driver. Its snapshot is taken at the first read, or at the commit if it reads nothing.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -230,6 +242,7 @@ export interface DriverTransaction {
 /**
  * Opens and removes directories. A directory is a path of names that maps to a short, unique key prefix.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -260,6 +273,7 @@ export interface Directory {
  * Delivers notifications within one process. A notification carries no data; it tells a waiter to read the store again.
  * Every `notify` calls all listeners that are registered for its key at that time.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -278,6 +292,7 @@ export interface Notifier {
  * have been applied. All watches fire. Later versions and versionstamps are greater than all earlier ones, including
  * those of the lost commits.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -294,6 +309,7 @@ export interface Timeline {
 /**
  * Something outside the library that keeps the store from reclaiming space.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -308,6 +324,7 @@ export interface StoreProblem {
  * An optional capability of drivers, for the admin tools. Neither operation belongs to a transaction, and both read a
  * bounded amount.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -327,6 +344,7 @@ export interface Inspection {
  * `readVersion` is the version of a snapshot of the current epoch that has read `key`. Both functions may report a write
  * that did not happen.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -340,6 +358,7 @@ export interface Signals {
 /**
  * The service through which the library accesses a store.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category services
  */

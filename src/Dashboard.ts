@@ -33,6 +33,7 @@ import type { Tenant } from "./Tenant.ts"
 /**
  * The operation of a request: a query or a mutation. `page` loads the HTML page itself.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -55,6 +56,7 @@ export type Operation = ApiTypes.Operation
  * The subject is known only once the request has been read and parsed. Before the dashboard reports a malformed
  * request, or reads more than 64 KiB of a body, it therefore calls `authorize` for the `page` operation.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -63,6 +65,7 @@ export interface Access extends Authorization.Access {}
 /**
  * Options for mounting the dashboard.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -119,6 +122,7 @@ export interface Options<E, R> {
  * // => [200, 401]
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category layers
  */

@@ -5,6 +5,7 @@
  * All processes of a tenant share the data. Each operation runs its own transactions and is durable when it succeeds, so
  * a server's handler cannot use it. A queue delivers each element at least once, so its handlers must be idempotent.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 import * as Effect from "effect/Effect"
@@ -53,6 +54,7 @@ import type { Tenant } from "./Tenant.ts"
  * // => { text: "Welcome", attempts: 1 }
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category layers
  */
@@ -87,6 +89,7 @@ export const layerPersistedQueue: Layer.Layer<PersistedQueueStore, never, Tenant
  * // => "3"
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category layers
  */
@@ -119,6 +122,7 @@ export const layerKeyValueStore: Layer.Layer<KeyValueStore, never, Tenant> = Lay
  * // => { name: "Ada" }
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category layers
  */
@@ -158,6 +162,7 @@ export const layerBackingPersistence: Layer.Layer<BackingPersistence, never, Ten
  * // => [true, true, false]
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category layers
  */

@@ -79,6 +79,7 @@ export type {
 /**
  * The errors of a proxied cast.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category errors
  */
@@ -87,6 +88,7 @@ export type CastError = typeof castErrors[number]["Type"]
 /**
  * The errors of a proxied call, in addition to its declared error.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category errors
  */
@@ -95,6 +97,7 @@ export type CallError = typeof callErrors[number]["Type"]
 /**
  * The tags of the messages that can be exposed: calls and casts.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category types
  */
@@ -104,6 +107,7 @@ export type Tags<M> = D.CallTag<M> | D.CastTag<M>
  * Computes the idempotency key of a request: a string of 1 to 256 bytes, or `undefined` if the request may take effect
  * each time it is sent. The function can use the services of the authorization middleware to identify the caller.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -114,6 +118,7 @@ export type IdempotencyKeyFn<Address = any, R = never> = (
 /**
  * Options for exposing a server over RPC or HTTP.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -182,6 +187,7 @@ export interface Options<
 /**
  * Options for exposing a server over HTTP.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -225,6 +231,7 @@ type WithErrors<E, Own> = Schema.Codec<Own | (E extends Schema.Top ? E["Type"] :
 /**
  * The procedures derived from a server's name and messages.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category types
  */
@@ -249,6 +256,7 @@ export type ConvertRpcs<
  * The outermost middleware of each procedure, which runs before `authorization`. It prevents defects from reaching
  * clients. `DgenProxyServer.layerRpcHandlers` provides it.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -313,6 +321,7 @@ export class RpcGuard extends RpcMiddleware.Service<RpcGuard>()("effect-dgen/Dge
  * // => ["ink"]
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category constructors
  */
@@ -380,6 +389,7 @@ const requireDistinct = ({ invalid }: ResolvedGroup, problem: string, values: Re
  *   call.pipe(Effect.retry({ times: 3 }), DgenProxy.withIdempotencyKey(crypto.randomUUID()))
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category combinators
  */
@@ -409,6 +419,7 @@ const IdempotencyKeyHeaders = Schema.Struct({ "idempotency-key": Schema.optional
  * request is rejected if the header is empty or too long. The key contains a digest in place of the caller's id, so a shared
  * server keeps no id of a user who has been erased.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category constructors
  */
@@ -437,6 +448,7 @@ const isString = (header: unknown): boolean => typeof header === "string"
  * The middleware of each endpoint. It enforces `maxBodyBytes` and `bodyTimeout`, and converts schema failures to typed
  * errors. It runs after `authorization`, except for a subscription. `DgenProxyServer.layerHttpApi` provides it.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -447,6 +459,7 @@ export class HttpGuard extends HttpApiMiddleware.Service<HttpGuard>()("effect-dg
 /**
  * The HTTP endpoints derived from a server's messages.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category types
  */
@@ -537,6 +550,7 @@ export type ConvertHttpApi<
  * // => ["ink"]
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category constructors
  */

@@ -48,6 +48,7 @@ export type { EventMapper } from "./internal/adapters/proxy/server/events.ts"
 /**
  * The handlers of a server's procedures, as services.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category services
  */
@@ -58,6 +59,7 @@ export type RpcHandlers<Name extends string, M, View extends string = never> = T
 /**
  * The options of a handler layer.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -81,6 +83,7 @@ export interface Options<Views, Events = never> {
 /**
  * The functions of the views among a group's endpoints.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category types
  */
@@ -99,6 +102,7 @@ export type HttpViews<Endpoints, State> = {
 /**
  * The function for the event log among a group's endpoints, or `never` if the group does not expose the log.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category types
  */
@@ -136,6 +140,7 @@ export type HttpEvents<Endpoints, Event> = Endpoints extends { readonly identifi
  *   Effect.provideServiceEffect(handler, User, DgenProxyServer.oncePerRequest("ticket", redeem(headers["ticket"]))))
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category combinators
  */
@@ -238,6 +243,7 @@ const handle = (
  * )
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category layers
  */
@@ -290,6 +296,7 @@ export const layerRpcHandlers = <
  * The layer requires the group's authorization middleware, unless the group is public. Building it is a defect if the
  * names in `views` differ from those that the group declares, or if only one of the group and the options has `events`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category layers
  */

@@ -54,6 +54,7 @@ const MAX_ARGUMENT_CHARACTERS = 60
 /**
  * A reference to a server's queue. The `queue` method of a definition returns it.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -62,6 +63,7 @@ export interface DgenQueue extends QueueRef {}
 /**
  * An item that was consumed from a queue.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -76,6 +78,7 @@ export interface Item {
 /**
  * A message that was moved out of the queue, usually after too many failed delivery attempts.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -123,6 +126,7 @@ const validateLimit = (limit: unknown): string | undefined =>
 /**
  * Appends items to the queue, in order.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category writing
  */
@@ -143,6 +147,7 @@ export const pushAll = (
  * Removes and returns up to `limit` items from the head of the queue, oldest first. A `limit` that is not an integer
  * from 1 to 1,000 fails the transaction with `InvalidArgument`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category writing
  */
@@ -171,6 +176,7 @@ export const consume = (
  * Returns the number of items in the queue, including a message that holds the server's lock while it is handled. This
  * is a snapshot read, so it causes no conflicts.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category reading
  */
@@ -183,6 +189,7 @@ export const length = (queue: DgenQueue): Effect.Effect<number, never, Transacti
  * Create the watch in a read-only transaction. The watch counts as a read, so a concurrent push would make a writing
  * transaction conflict.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category reading
  */
@@ -195,6 +202,7 @@ export const watchPush = (queue: DgenQueue): Effect.Effect<Watch, never, Transac
  * It frees the ids of the timers whose messages it deletes. To find them, it reads one row for each of the server's timers
  * that has an id, and that read counts towards the time limit of the transaction.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category deleting
  */
@@ -238,6 +246,7 @@ export { delete_ as delete }
  * // => ["DeadLettered", [{ tag: "Parse", payload: { text: "one" }, attempts: 2 }]]
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category dead letters
  */
@@ -291,6 +300,7 @@ const toDeadLetter = (row: DeadLetters.DeadLetterRow, redactPayload: RedactPaylo
 /**
  * Returns the number of dead letters. This is a snapshot read, so it causes no conflicts.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category dead letters
  */
@@ -337,6 +347,7 @@ export const deadLetterCount = (queue: DgenQueue): Effect.Effect<number, never, 
  * // => [3, 6]
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category dead letters
  */
@@ -355,6 +366,7 @@ export const requeue = (
  *
  * The operation runs its own transactions, of up to 100 dead letters each, so it is not atomic. Fails with `BackendError`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category dead letters
  */
@@ -376,6 +388,7 @@ const requireFound = (isFound: boolean, id: string): Effect.Effect<void, NameNot
 /**
  * Permanently deletes a dead letter. Fails with `NameNotFound`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category dead letters
  */
@@ -393,6 +406,7 @@ export const remove = (
  *
  * The operation runs its own transactions. Fails with `BackendError`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category dead letters
  */

@@ -8,6 +8,7 @@
  * activities. An ordinary activity runs at least once and must be idempotent. An `activityTx` or `activitySql` takes effect exactly once.
  * `startTx` and `completeTx` start or signal a workflow in the commit of a handler or of any other transaction.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 import type * as Context from "effect/Context"
@@ -53,6 +54,7 @@ export { OperationRefused } from "./internal/base/diagnostics/operationRefused.t
 /**
  * The options of `layer`. They apply to the workflows that are registered with that layer.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -126,6 +128,7 @@ const RULES = {
  * // => "Hello, Ada"
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category layers
  */
@@ -144,6 +147,7 @@ export const layer = (options?: LayerOptions): Layer.Layer<WorkflowEngine, Backe
  * `Jobs.make`. An annotation does not know its workflow, so give the parameter of each function its type, or use
  * `satisfies DgenWorkflow.Limits<Payload>`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -214,6 +218,7 @@ export interface Limits<in Payload = any> {
  * // => 1
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category annotations
  */
@@ -222,6 +227,7 @@ export const Limits: Context.Reference<Limits> = FlowControl.Limits
 /**
  * The options of `startTx`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -268,6 +274,7 @@ export interface StartOptions {
  * // => true
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category transactions
  */
@@ -300,6 +307,7 @@ export const startTx = <
  * exist yet. An invalid token, or an exit that does not match the deferred's schemas, is a defect. An exit that is larger
  * than 4 MB completes the deferred with a defect that says so. See `startTx` for an example.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category transactions
  */
@@ -358,6 +366,7 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
  * // => "paid"
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category transactions
  */
@@ -396,6 +405,7 @@ export const removeTx = ({ _tag }: Workflow.Any, key: string): Effect.Effect<boo
  * // => "pending"
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category transactions
  */
@@ -442,6 +452,7 @@ export const activityTx = <
  *   })
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category transactions
  */
@@ -490,6 +501,7 @@ export const activitySql = <
  * // => "sent a mail"
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category patches
  */
@@ -501,6 +513,7 @@ export const patched = (name: string): Effect.Effect<boolean, never, WorkflowIns
  * need not ask for it, while `patched` stays `true` in versions that still do. An execution that has recorded steps of the
  * old code is stopped before it runs the new code as well. It has the same defects as `patched`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category patches
  */

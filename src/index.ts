@@ -98,6 +98,7 @@ export * as DgenClient from "./DgenClient.ts"
  * All processes of a tenant share the data. Each operation runs its own transactions and is durable when it succeeds, so
  * a server's handler cannot use it. A queue delivers each element at least once, so its handlers must be idempotent.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 export * as DgenPersistence from "./DgenPersistence.ts"
@@ -187,6 +188,7 @@ export * as DgenServer from "./DgenServer.ts"
  * activities. An ordinary activity runs at least once and must be idempotent. An `activityTx` or `activitySql` takes effect exactly once.
  * `startTx` and `completeTx` start or signal a workflow in the commit of a handler or of any other transaction.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 export * as DgenWorkflow from "./DgenWorkflow.ts"

@@ -30,6 +30,7 @@ export type { Test } from "../internal/tools/conformance/harness.ts"
  * results.includes(false) // => false
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category tests
  */
@@ -49,6 +50,7 @@ export const tests: ReadonlyArray<Test> = [
  * The tests for a store that several processes can share. Each test builds the layer twice, and both backends must
  * connect to the same store.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category tests
  */

@@ -20,6 +20,7 @@ type Service = Backend["Service"]
  * The parts of a backend that depend on the store. `Backend.Backend` documents each of them. Without a `timeline`, the
  * library assumes that the store never loses an acknowledged commit.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -71,6 +72,7 @@ const makeDirectory = (begin: Service["begin"]): Directory => {
  * transactions > 0 // => true
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category constructors
  */
@@ -88,6 +90,7 @@ export const make = (options: Options): Service =>
  * Creates a timeline. The driver calls `advance` when it detects that the store has lost commits, before it delivers any
  * data of the changed store. `Backend.Timeline` lists the driver's other duties.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category constructors
  */
@@ -97,6 +100,7 @@ export const makeTimeline = (): Timeline & { readonly advance: () => void } => n
  * Returns the 10-byte versionstamp of a commit. `order` is its position, from 0 to 65,535, among the commits that share
  * the version.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category mutations
  */
@@ -110,6 +114,7 @@ export const versionstamp = (version: bigint, order = 0): Uint8Array => {
 /**
  * A mutation without a placeholder for the versionstamp.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -119,6 +124,7 @@ export type StampedMutation = Exclude<Mutation, { readonly position: number }>
  * Converts a `versionstampedKey` or `versionstampedValue` mutation to a `set` with the commit's versionstamp. Returns any
  * other mutation unchanged. The driver must add the key of a stamped `versionstampedKey` to the commit's write conflicts.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category mutations
  */
@@ -133,6 +139,7 @@ export const stamp = (mutation: Mutation, commitVersionstamp: Uint8Array): Stamp
 /**
  * Returns the result of an `add` mutation on a stored value, which may be absent.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category mutations
  */
@@ -142,6 +149,7 @@ export const add: (value: Uint8Array | undefined, operand: Uint8Array) => Uint8A
  * Returns whether two ranges have a key in common. A commit conflicts if one of its read conflicts overlaps a write
  * conflict of a commit after its snapshot.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category conflicts
  */

@@ -46,7 +46,11 @@ export interface Runtime<in R = Tenant.Tenant> extends AsyncDisposable {
   readonly client: <D extends AnyDefinition>(definition: D, ...address: Parameters<D["client"]>) => ServerClient<D>
   /** Returns the client of a job type. */
   readonly jobs: <A>(type: JobType<A>) => JobsClient<A>
-  /** Returns the client of a workflow. The layer must provide `DgenWorkflow.layer`. */
+  /**
+   * Returns the client of a workflow. The layer must provide `DgenWorkflow.layer`.
+   *
+   * @stability unstable
+   */
   readonly workflow: <N extends string, P extends Workflow.AnyStructSchema, S extends Schema.Top, E extends Schema.Top>(
     this: Runtime<WorkflowEngine>,
     workflow: Workflow.Workflow<N, P, S, E>

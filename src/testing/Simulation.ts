@@ -11,6 +11,7 @@
  * Programs must get time, random numbers and services from Effect. Waiting for real timers, files or sockets stalls the
  * simulation, which then fails with `SimulationStuck`.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 import * as Cause from "effect/Cause"
@@ -39,6 +40,7 @@ import { makeWebCrypto } from "../internal/base/runtime/webCrypto.ts"
  * The fault rates, as probabilities from 0 to 1. Unless stated otherwise, a rate applies to each step of a process,
  * such as a read or a commit.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -59,6 +61,7 @@ export interface Faults extends StoreFaults {
 /**
  * All faults that lose no acknowledged commit, at rates that suit a test with a few hundred messages.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -93,6 +96,7 @@ const ROUNDS_PER_YIELD = 256
 /**
  * The program has not ended, and either no fiber can make progress or the simulation has reached its round limit.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category errors
  */
@@ -108,6 +112,7 @@ export class SimulationStuck extends Schema.TaggedError<SimulationStuck>("effect
 /**
  * A simulated process.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -124,6 +129,7 @@ export interface Process {
 /**
  * The controls of a running simulation.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -154,6 +160,7 @@ export interface World {
 /**
  * The result of a simulation.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -346,6 +353,7 @@ const spawn = <A, E>(
  * value // => [["first"]]
  * ```
  *
+ * @stability unstable
  * @since 0.1.0
  * @category running
  */

@@ -2,50 +2,10 @@
 import * as path from "node:path"
 import { assert, describe, it } from "vitest"
 import { read, sources } from "./documents.ts"
+import { type Exported, exportsOf } from "./exports.ts"
 
 /** Names of the public modules. */
 const modules = sources.filter((file) => /^src.[A-Z]\w*\.ts$/.test(file)).map((file) => path.basename(file, ".ts"))
-
-/** An export and its docstring. */
-interface Exported {
-  readonly name: string
-  readonly isType: boolean
-  readonly docstring: string
-}
-
-const DOCSTRING = String.raw`(?:(?<docstring>/\*\*(?:(?!\*/)[\s\S])*\*/)\s*?\n?[ \t]*)?`
-
-const declarations = (file: string, prefix = "export "): ReadonlyArray<Exported> =>
-  [
-    ...read(file).matchAll(
-      new RegExp(
-        String
-          .raw`^${DOCSTRING}^${prefix}(?:declare |abstract )*(?<kind>const|let|function|class|interface|type|enum|namespace) (?<name>\w+)`,
-        "gm"
-      )
-    )
-  ].map(({ groups }) => ({
-    name: groups!.name!,
-    isType: groups!.kind === "interface" || groups!.kind === "type",
-    docstring: groups!.docstring ?? ""
-  }))
-
-/** Returns the exports in `export { ... }` lists. The API reference shows only the docstring of the declaration. */
-const exportLists = (file: string): ReadonlyArray<Exported> =>
-  [...read(file).matchAll(/^export (type )?\{([\s\S]*?)\n?\}(?: from "(.*)")?/gm)].flatMap((list) => {
-    const [, type, names, from] = list
-    const sourceDeclarations = from === undefined
-      ? declarations(file, "")
-      : declarations(path.join(path.dirname(file), from))
-    const specifier = /(?<type>type )?(?<source>\w+)(?: as (?<name>\w+))?\s*(?:,|$)/g
-    return [...names!.trim().matchAll(specifier)].map(({ groups }) => ({
-      name: groups!.name ?? groups!.source!,
-      isType: type !== undefined || groups!.type !== undefined,
-      docstring: sourceDeclarations.find((other) => other.name === groups!.source)?.docstring ?? ""
-    }))
-  })
-
-const moduleExports = (name: string) => [...declarations(`src/${name}.ts`), ...exportLists(`src/${name}.ts`)]
 
 const isDocumented = ({ docstring }: Exported): boolean =>
   /^\s*(?:\/\*)?\* [^@\s]/m.test(docstring) && / @since \d+\.\d+\.\d+\n/.test(docstring) &&
@@ -54,7 +14,7 @@ const isDocumented = ({ docstring }: Exported): boolean =>
 describe("docstrings", () => {
   for (const name of modules) {
     it(`every export of ${name} has a docstring`, async () => {
-      const found = moduleExports(name)
+      const found = exportsOf(`src/${name}.ts`)
       assert.deepStrictEqual(
         found.filter((entry) => !isDocumented(entry) && !entry.docstring.includes("@internal")).map((entry) =>
           entry.name

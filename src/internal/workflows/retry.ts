@@ -180,6 +180,7 @@ export const findFailedStep = (
 /**
  * Work that a retry discards, and that runs again if the function reaches it again.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

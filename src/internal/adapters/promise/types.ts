@@ -93,6 +93,7 @@ export type DeferredAddress = { readonly token: string } | { readonly executionI
 /**
  * The client of a workflow. A payload that does not match its schema rejects with a `SchemaError`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

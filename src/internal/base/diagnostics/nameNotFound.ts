@@ -25,6 +25,7 @@ const HINTS = {
  * Nothing of this `kind`, such as `"server"`, `"dead letter"` or `"schedule"`, has the name, address or id `missing`.
  * Nothing was created or changed. A missing job is a `JobNotFound` instead.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category errors
  */

@@ -16,6 +16,7 @@ import * as Schema from "effect/Schema"
  * - `notFailing`: an event was not skipped, because the projection is not failing at it.
  * - `noManifest`: a server cannot be notified, because its definition has no manifest to say whether it is hosted.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category errors
  */

@@ -85,6 +85,7 @@ export interface ProjectionOptions<R = never, Tuid = Tuple.Tuple> {
 /**
  * The options of `layerProjectionSql`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -153,6 +154,8 @@ export interface ProjectionOperations<Event, Tuid> {
    * Like `layerProjection`, in a transaction of Effect's `SqlClient`. The handler's statements commit together with
    * the cursor, so each event takes effect exactly once. The layer fails with a `BackendError` whose reason is
    * `InvalidArgument` unless the tenant's store is PostgreSQL and the client is connected to the same database.
+   *
+   * @stability unstable
    */
   readonly layerProjectionSql: <E = never, R = never, R2 = never>(
     name: string,

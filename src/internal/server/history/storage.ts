@@ -54,6 +54,7 @@ const OUTCOMES = [
  * - `expired`: the message's `timeToLive` ended before it was handled.
  * - `removed`: an operator deleted the message from the queue.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

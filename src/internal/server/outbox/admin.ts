@@ -57,6 +57,7 @@ const MAX_CHUNKS_PER_PAGE = 100
  * - `finished`: its handler succeeded. Finished actions are retained for one hour.
  * - `dead`: it will not be retried. Dead actions stay until they are requeued or removed.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -65,6 +66,7 @@ export type DurableState = State
 /**
  * The number of durable actions in each state, over all servers of a definition.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -73,6 +75,7 @@ export type DurableCounts = Listing.Counts
 /**
  * A durable action, as returned by `Admin.durableActions.list`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -96,6 +99,7 @@ export interface DurableAction<out Tag extends string, out Payload> {
 /**
  * Options of `Admin.durableActions.list`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

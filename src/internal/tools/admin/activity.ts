@@ -24,6 +24,7 @@ import { invalidOption } from "./pagination.ts"
 /**
  * Options of `Admin.tenants.activity`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -45,6 +46,7 @@ export interface ActivityOptions {
  * What all processes have recorded for one interval. If no process ran the servers or jobs, the waits are derived from the
  * oldest message or job, and only the last bucket has the length of the backlog.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -82,6 +84,7 @@ export interface ActivityBucket {
 /**
  * The result of `Admin.tenants.activity`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

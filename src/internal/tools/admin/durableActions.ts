@@ -32,6 +32,7 @@ import { toDisplayValue, type Value } from "./values.ts"
 /**
  * A durable action as it is listed without its definition.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -7,6 +7,7 @@ export { InvalidOption, NameNotFound }
 /**
  * The errors of an operation that is given an invalid argument, or a name that does not exist.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category errors
  */

@@ -16,6 +16,7 @@ import { decodeDisplayValue, type Value } from "./values.ts"
 /**
  * An event in a server's log, as returned by `Admin.servers.events`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -31,6 +32,7 @@ export interface EventRow {
 /**
  * Options of `Admin.servers.events`. `limit` is from 1 to 1,000, and defaults to 100.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

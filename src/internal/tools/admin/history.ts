@@ -19,6 +19,7 @@ import { toDisplayValue, type Value } from "./values.ts"
 /**
  * A message in a server's history, as returned by `Admin.servers.history`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

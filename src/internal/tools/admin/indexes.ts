@@ -31,6 +31,7 @@ import { toTuidRow, type Tuid } from "./tupleSyntax.ts"
  * One version of a secondary index. `status` is `ready`, `dropping`, or the work that remains: a `backfill`, servers that
  * are `unindexed`, or `problems`. Most queries succeed in all but `dropping`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -55,6 +56,7 @@ export interface IndexRow {
  * - `invalidKeys`: the index function throws for the server's state, or returns keys that cannot be stored.
  * - `unreadableState`: the host cannot decode or migrate the state.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -34,6 +34,7 @@ import { decodeDisplayValue, type DisplayOptions, type Value } from "./values.ts
 /**
  * A job, as returned by `Admin.jobs.list` and `Admin.jobs.get`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -51,6 +52,7 @@ export interface JobRow extends Omit<Listing.ListedJob<unknown>, "id" | "data"> 
 /**
  * Options of `Admin.jobs.list` and `Admin.jobs.listAll`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -160,6 +162,7 @@ const removeJob = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id, ty
 /**
  * Options of `Admin.jobs.requeueAll` and `Admin.jobs.removeAll`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -14,6 +14,7 @@ import { formatElement } from "./tupleSyntax.ts"
 /**
  * Identifies a process. Each `Tenant.layer` that runs servers, workers or projections counts as one process.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -7,6 +7,7 @@ import { InvalidOption } from "./errors.ts"
 /**
  * Selects one page of a list. Each operation documents its default and maximum `limit`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -6,6 +6,7 @@ import { elementToJson, formatElement, type Tuid } from "./tupleSyntax.ts"
 /**
  * A tuple element, such as a job type or a job id, in two representations.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -38,6 +39,7 @@ export const toElementRow = (element: Tuple.Element): ElementRow => ({
  * - `deadActions`: it has requested a durable action that is dead.
  * - `unindexed`: it is a duplicate in a unique index, or its keys in an index cannot be computed.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -59,6 +61,7 @@ export type StuckReason =
 /**
  * Something that needs an operator's attention.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -81,6 +84,7 @@ export interface Problem<out Tag extends string = StuckReason> {
 /**
  * An object in a tenant, or the store that contains it: the subject of a problem, or a result of a search.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

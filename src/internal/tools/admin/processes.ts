@@ -30,6 +30,7 @@ import { formatElement, type Tuid } from "./tupleSyntax.ts"
 /**
  * A process, as returned by `Admin.processes.list`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -43,6 +43,7 @@ const MAX_DEFINITIONS = 100
 /**
  * The status of a projection.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -76,6 +77,7 @@ export interface ProjectionRow {
 /**
  * The options of `Admin.projections.list`. `limit` is from 1 to 100 and defaults to 100.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -46,6 +46,7 @@ export const readAdaptively = <A, E>(
 /**
  * A `Page` that also reports how many entries were scanned. It can be empty and still have a `cursor`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -24,6 +24,7 @@ import { toOptionalDateTime } from "./values.ts"
 /**
  * A schedule, as returned by `Admin.schedules.list`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

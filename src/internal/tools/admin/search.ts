@@ -28,6 +28,7 @@ import { mayShowKeys } from "./workflowList.ts"
 /**
  * The result of `Admin.search`. Exact matches are first.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

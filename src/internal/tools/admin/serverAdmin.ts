@@ -125,6 +125,7 @@ export const purge = ({ definition, prefix }: PurgeOptions & { readonly definiti
 /**
  * Options of `Admin.servers.cast`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -38,6 +38,7 @@ const DEFAULT_PAGE_SIZE = 50
 /**
  * Options that control how stored values are shown.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -49,6 +50,7 @@ export interface ReadOptions {
 /**
  * Options for listing a server's queue, dead letters, timers or idempotency records.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -62,6 +64,7 @@ export interface PageOptions extends ReadOptions {
 /**
  * A stored message.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -99,6 +102,7 @@ export interface MessageRow {
 /**
  * A dead letter, as returned by `Admin.deadLetters.list`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -113,6 +117,7 @@ export interface DeadLetterRow extends MessageRow {
  * A timer, as returned by `Admin.servers.timers`. If it is damaged, `problem` says why, and `id` and `tag` can be
  * `undefined`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -137,6 +142,7 @@ export interface TimerRow {
  * - `released`: the message ended without being handled, so the key can be used again.
  * - `damaged`: the record cannot be decoded.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -153,6 +159,7 @@ export interface IdempotencyKeyRow {
 /**
  * The details of one server, as returned by `Admin.servers.get`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -178,6 +185,7 @@ export interface ServerDetail extends ServerRow {
 /**
  * A summary of a definition's manifest.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -57,6 +57,7 @@ const MAX_PAGE_BYTES = 5_000_000
 /**
  * The summary of a server, as returned by `Admin.servers.list`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -100,6 +101,7 @@ export interface ServerRow {
 /**
  * Options of `Admin.servers.list` and `Admin.servers.listAll`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -25,6 +25,7 @@ import { toOptionalDateTime } from "./values.ts"
 /**
  * The lock of a server. `tag` and `kind` describe the message that holds it.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

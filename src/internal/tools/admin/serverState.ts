@@ -38,6 +38,7 @@ const STRING_PAGE_CHARS = 20_000
 /**
  * Options of `Admin.servers.state`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -55,6 +56,7 @@ export interface StateOptions {
 /**
  * A part of a state, in the JSON form of its schema. A hidden or unreadable part has the kind `"value"`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -69,6 +71,7 @@ export interface StateNode {
 /**
  * An entry of an object or an array. Append `key` to the path to request it.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -80,6 +83,7 @@ export interface StateItem extends StateNode {
  * A page of one part of a state, as returned by `Admin.servers.state`. An object or an array has its entries in `items`.
  * Any other part has a `value`. A long string continues on the next page.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

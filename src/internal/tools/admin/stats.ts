@@ -33,6 +33,7 @@ const MAX_HOSTS = 1_000
 /**
  * A count that stops at 1,000. If `isAtLeast` is true, the actual number is higher.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -44,6 +45,7 @@ export interface Count {
 /**
  * The statistics of one server definition.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -70,6 +72,7 @@ export interface DefinitionRow {
 /**
  * The statistics of a tenant, as returned by `Admin.tenants.stats`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

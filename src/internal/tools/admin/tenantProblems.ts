@@ -51,6 +51,7 @@ import { readStopCause, STOP_REMEDIES } from "./workflowDetail.ts"
  * - `failingExecution`: the last run of an execution has failed, for example because its payload cannot be decoded, or its
  *   run waits for something that is not an event. Only the oldest running executions of each workflow are examined, up to `limit`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -77,6 +78,7 @@ export interface TenantProblem extends
 /**
  * The options of `Admin.tenants.problems`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -90,6 +92,7 @@ export interface ProblemOptions {
 /**
  * The result of `Admin.tenants.problems`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -96,6 +96,7 @@ const DEFAULT_PAGE_SIZE = 100
 /**
  * Options of `Admin.tenants.list`. `limit` is from 1 to 1,000 and defaults to 100.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -18,6 +18,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 /**
  * A tuid in two representations, for display and for programs that do not use this library.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

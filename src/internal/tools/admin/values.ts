@@ -19,6 +19,7 @@ import { toDateTime } from "../../jobs/definition/model.ts"
  * - `Unreadable`: the stored value is damaged.
  * - `TooLarge`: the value is a state of more than 2 MB, which is not read for display.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -65,6 +65,7 @@ const UNCLAIMED_MILLIS = 10_000
 /**
  * How an execution, an activity or a deferred ended.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -83,6 +84,7 @@ export interface ExitRow {
  * that of a timeout, is named by its duration and its ordinal. One that was cancelled has the outcome `interrupted`. A
  * `patch` is the marker of an execution for which `DgenWorkflow.patched` is true.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -115,6 +117,7 @@ export interface StepRow {
  * - `noJob`: the execution's job is missing or damaged.
  * - `queueElement`: the job of the `DurableQueue` element that the execution waits for is dead or was removed.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -126,6 +129,7 @@ export interface ExecutionProblem {
 /**
  * An execution, as returned by `Admin.workflows.get`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -43,6 +43,7 @@ export const MAX_EXECUTIONS_PER_PAGE = 1_000
  *   `maxLostRuns` runs. Nothing has been compensated, and it waits for `resume` or `interrupt`.
  * - `succeeded`, `failed` or `interrupted`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -51,6 +52,7 @@ export type ExecutionStatus = "running" | "suspended" | "stopped" | "succeeded" 
 /**
  * A workflow with the numbers of its stored executions.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -62,6 +64,7 @@ export interface WorkflowRow {
 /**
  * An execution of a workflow.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -84,6 +87,7 @@ export interface ExecutionRow {
 /**
  * The options of `Admin.workflows.list`. `limit` is from 1 to 1,000 and defaults to 100.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

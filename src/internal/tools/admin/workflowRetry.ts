@@ -35,6 +35,7 @@ const retryRefused = (address: Layout.Address, status: string, reason: keyof typ
 /**
  * The options of `Admin.workflows.retry`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -50,6 +51,7 @@ export interface RetryOptions {
 /**
  * What a retry does, as returned by `Admin.workflows.retry`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -104,6 +106,7 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, force, id, workflow, ...op
 /**
  * The options of `Admin.workflows.retryAll`. A time that is present but `undefined` fails with `InvalidOption`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -117,6 +120,7 @@ export interface RetryAllOptions extends RetryOptions {
 /**
  * What `Admin.workflows.retryAll` has done, or would do in a dry run.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -13,6 +13,7 @@ import type { ReasonTag } from "../../backend/shared/errors.ts"
 /**
  * One conformance test.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -17,6 +17,7 @@ const loggedErrorFields = { ...requestFields, id: Schema.String }
  * between processes. The process that served the request logs the cause with the same `id`. The message may or may not
  * have been processed.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category errors
  */
@@ -32,6 +33,7 @@ export class InternalError
  * The store did not respond or reported an error. The process that served the request logs the cause with the same
  * `id`. The message may or may not have been processed; it is safe to retry with the same idempotency key.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category errors
  */
@@ -48,6 +50,7 @@ export class StoreUnavailable extends Schema.TaggedError<StoreUnavailable>("effe
 /**
  * The request body was not received completely within `bodyTimeout`. Nothing was sent to the server.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category errors
  */
@@ -63,6 +66,7 @@ export class BodyTimeout extends Schema.TaggedError<BodyTimeout>("effect-dgen/Dg
 /**
  * A view was read, but its server does not exist. `tuid` is the address in the request, and `tag` is the view.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category errors
  */
@@ -78,6 +82,7 @@ export class ServerNotFound extends Schema.TaggedError<ServerNotFound>("effect-d
 /**
  * The serving process already has `maxSubscriptions` open subscriptions for this group. Retry later.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category errors
  */

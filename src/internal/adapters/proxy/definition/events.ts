@@ -21,6 +21,7 @@ export const LAST_EVENT_ID = "last-event-id"
 /**
  * The errors of a subscription to an event log.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category errors
  */
@@ -35,6 +36,7 @@ const start = { cursor: Schema.optional(Schema.String), from: Schema.optional(Sc
  * The procedure derived from a group's `events`, or `never` if the group has none. An element without an `event` only moves
  * the cursor.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category types
  */
@@ -61,6 +63,7 @@ export type EventsRpc<
  * is its cursor. An event of the type `cursor` has no data, and only moves the cursor. The derived client receives it with
  * `sseOptions: { dispatchEmptyNamedEvents: true }`.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category types
  */

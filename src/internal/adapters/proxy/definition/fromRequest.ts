@@ -37,6 +37,7 @@ type Source<Value, Address, R> = [Value] extends [never] ? "no exposed message h
 /**
  * The option `fromRequest`: for each field, an effect or a function of the request.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

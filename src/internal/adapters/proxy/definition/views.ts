@@ -15,6 +15,7 @@ import type { Read } from "./reads.ts"
 /**
  * The schemas of a group's views, by name.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -23,6 +24,7 @@ export type ViewSchemas = Readonly<Record<string, PureSchema>>
 /**
  * The errors of reading a view.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category errors
  */
@@ -31,6 +33,7 @@ export type ReadError = typeof readErrors[number]["Type"]
 /**
  * The errors of a subscription.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category errors
  */
@@ -41,6 +44,7 @@ type ErrorSchema<E> = Schema.Codec<E, any, never, never>
 /**
  * The procedures derived from a group's views.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category types
  */
@@ -73,6 +77,7 @@ export type ViewRpcs<
 /**
  * The HTTP endpoints derived from a group's views.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category types
  */

@@ -18,6 +18,7 @@ import { type Batch, type Element, END, type OpenReader, toElement } from "./sub
  * Converts a stored event to the event that clients receive, or returns `undefined` to hide it. It can return an effect that
  * uses the services `R` of the authorization middleware.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

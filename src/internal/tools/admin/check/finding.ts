@@ -20,6 +20,7 @@ export type FindingKind = "unreadable" | "chunks" | "counter" | "orphan" | "miss
  * An inconsistency found by `Admin.tenants.check`. `subject` is a server's address (`Cart ["ada"]`), the name of a
  * definition, or a formatted job type.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -33,6 +34,7 @@ export interface Finding {
 /**
  * The progress of a consistency check.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
