@@ -92,10 +92,10 @@ export * as Dashboard from "./Dashboard.ts"
 export * as DgenClient from "./DgenClient.ts"
 
 /**
- * Stores for the interfaces of `effect/persistence`: persisted queues, key-value stores, persisted caches and rate limiters.
- * Each layer requires only a `Tenant`, so these modules work on every backend without Redis or tables of their own.
+ * A store for Effect's `PersistedQueue`, which a workflow's `DurableQueue` also needs. The layer requires only a `Tenant`,
+ * so these queues work on every backend without Redis or tables of their own.
  *
- * All processes of a tenant share the data. Each operation runs its own transactions and is durable when it succeeds, so
+ * All processes of a tenant share the queues. Each operation runs its own transactions and is durable when it succeeds, so
  * a server's handler cannot use it. A queue delivers each element at least once, so its handlers must be idempotent.
  *
  * @stability unstable

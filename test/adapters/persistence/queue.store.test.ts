@@ -19,7 +19,7 @@ import {
 } from "effect"
 import { Admin, BackendError, DgenPersistence, Jobs, Tenant } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
-import { PersistedQueue, Persistence } from "effect/persistence"
+import { PersistedQueue } from "effect/persistence"
 import { TestClock } from "effect/testing"
 import { allKeys, harness } from "../../jobs/support.ts"
 import { inTenant, interceptedTenant, otherTenantLayer } from "../../server/support.ts"
@@ -284,20 +284,15 @@ storeSuite((name, backend) => {
       })
     )
 
-    it.effect.skipIf(hasRemoteWatches())("queues and caches follow Effect's TestClock", () =>
+    it.effect.skipIf(hasRemoteWatches())("queues follow Effect's TestClock", () =>
       Effect.gen(function*() {
         const { next, queue } = yield* open()
-        const backing = yield* Layer.build(DgenPersistence.layerBackingPersistence)
-        const cache = yield* Context.get(backing, Persistence.BackingPersistence).make("users")
         yield* queue.offer("mail", { delay: "30 days" })
-        const rows = (yield* allKeys).length
-        yield* cache.set("ada", {}, Duration.days(10))
         const taker = yield* Effect.forkScoped(next)
         yield* DgenTest.awaitIdle({ timeout: "1 minute" })
         yield* TestClock.adjust("29 days")
         yield* DgenTest.awaitIdle({ timeout: "1 minute" })
         assert.isUndefined(taker.pollUnsafe())
-        assert.strictEqual((yield* allKeys).length, rows)
         yield* TestClock.adjust("1 day")
         assert.strictEqual((yield* Fiber.join(taker)).value, "mail")
       }).pipe(

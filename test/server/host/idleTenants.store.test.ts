@@ -1,7 +1,7 @@
 /** Counts the store operations of replicas with many idle tenants, and tests their failover (rules G6, H1, H12). */
 import { assert, describe, inject } from "@effect/vitest"
 import { Array, Clock, Context, Effect, Exit, Layer, Schema, Scope } from "effect"
-import { Admin, Backend, BackendError, DgenPersistence, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
+import { Admin, Backend, BackendError, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import { Membership } from "../../../src/internal/server/host/membership.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
@@ -30,8 +30,7 @@ const everything = Layer.mergeAll(
   Meter.layerHost(behaviour, { heartbeatTimeout: "5 minutes" }),
   Meter.layerProjection("search", () => Effect.void),
   Jobs.make("mail", { data: Schema.Null }).layerWorker(() => Effect.void),
-  Layer.provide(Checkout.toLayer(() => Effect.void), DgenWorkflow.layer()),
-  DgenPersistence.layerBackingPersistence
+  Layer.provide(Checkout.toLayer(() => Effect.void), DgenWorkflow.layer())
 )
 
 const refusal = new BackendError.BackendError({ reason: new BackendError.ReadOnly({ message: "injected by a test" }) })

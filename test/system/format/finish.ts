@@ -2,7 +2,6 @@
 import { assert } from "@effect/vitest"
 import { Clock, Effect, HashMap, Layer, Logger, Stream } from "effect"
 import { Admin, type Backend, type BackendError, Tenant } from "effect-dgen"
-import { KeyValueStore } from "effect/persistence"
 import { tracked } from "../../support/idle.ts"
 import { withClockOffset } from "../../support/setClock.ts"
 import { withVirtualTime } from "../../support/virtualTime.ts"
@@ -35,7 +34,6 @@ const finishRunning = Effect.gen(function*() {
   yield* Effect.gen(function*() {
     assert.strictEqual(yield* Scenario.Checkout.execute({ n: 2 }), 20)
     assert.strictEqual(yield* (yield* Scenario.openQueue).take(Effect.succeed), 42)
-    assert.strictEqual(yield* (yield* KeyValueStore.KeyValueStore).get("greeting"), "hello")
   }).pipe(Effect.provide([Scenario.workflowWorkers, Scenario.stores]))
 
   const [ada, locked] = [yield* Scenario.order("ada"), yield* Scenario.order("locked")]

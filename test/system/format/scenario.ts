@@ -1,7 +1,7 @@
 /** A scenario that leaves a tenant with rows of every feature, while its process runs. It must run in a simulation, on virtual time. */
-import { Duration, Effect, Layer, Option, Redacted, Schedule, Schema } from "effect"
+import { type Duration, Effect, Layer, Option, Redacted, Schedule, Schema } from "effect"
 import { DgenPersistence, DgenQueue, DgenServer, DgenWorkflow, Jobs, Tenant, Transaction } from "effect-dgen"
-import { KeyValueStore, PersistedQueue, Persistence, RateLimiter } from "effect/persistence"
+import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 
 const { transact } = Tenant
@@ -209,21 +209,12 @@ const workflows = Effect.gen(function*() {
   yield* Effect.andThen(Effect.provide(Layer.build(shipmentWorker), engine), settle)
 })
 
-export const stores = Layer.mergeAll(
-  Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue),
-  DgenPersistence.layerKeyValueStore,
-  DgenPersistence.layerBackingPersistence,
-  DgenPersistence.layerRateLimiter
-)
+export const stores = Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue)
 
 export const openQueue = PersistedQueue.make({ name: "work", schema: Schema.Int })
 
 const persistence = Effect.gen(function*() {
   yield* (yield* openQueue).offer(42, { id: "answer" })
-  yield* (yield* KeyValueStore.KeyValueStore).set("greeting", "hello")
-  yield* (yield* (yield* Persistence.BackingPersistence).make("cache")).set("latest", { n: 1 }, Duration.days(1))
-  const request = { key: "api", tokens: 1, limit: 10, refillRate: Duration.days(1), allowOverflow: false }
-  yield* (yield* RateLimiter.RateLimiterStore).tokenBucket(request)
 }).pipe(Effect.scoped, Effect.provide(stores))
 
 /** Writes the rows. The hosts and workers run until the scope closes, so that their own rows exist too. */

@@ -324,9 +324,8 @@ const persistence: Scenario = scenario({
   makeObservations: Persistence.makeObservations,
   check: (_, problems: ReadonlyArray<string>) => problems,
   program: Effect.fnUntraced(function*(world, observed) {
-    yield* awaitAll(world, { setup: Persistence.prepare }, true)
     for (const index of [1, 2]) yield* world.spawn(`taker ${index}`, Persistence.take(observed), RESTART)
-    yield* awaitAll(world, { a: Persistence.send(observed), b: Persistence.send(observed) }, true)
+    yield* awaitAll(world, { a: Persistence.send, b: Persistence.send }, true)
     return yield* Persistence.settle(world, observed)
   })
 })

@@ -2,7 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Logger, Option, Schema } from "effect"
 import { DgenPersistence, DgenWorkflow, SqliteBackend, Tenant } from "effect-dgen"
-import { KeyValueStore, PersistedQueue, Persistence } from "effect/persistence"
+import { PersistedQueue } from "effect/persistence"
 import { DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import * as path from "node:path"
 import { exitCodeFor } from "../../../src/internal/tools/cli/errors.ts"
@@ -22,11 +22,7 @@ const application = (filename: string, body: (payload: { readonly n: number }) =
   Effect.provide([
     Flow.toLayer(body).pipe(
       Layer.provideMerge(DgenWorkflow.layer({ shutdownGrace: 0 })),
-      Layer.provideMerge(Layer.mergeAll(
-        DgenPersistence.layerKeyValueStore,
-        DgenPersistence.layerBackingPersistence,
-        Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue)
-      )),
+      Layer.provideMerge(Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue)),
       Layer.provide(Tenant.layer(["app"])),
       Layer.provide(SqliteBackend.layer({ filename }))
     ),
@@ -98,11 +94,7 @@ it.live("running, suspended and finished executions and Effect's persisted data 
         step(log, `first ${n}`),
         n === 1 ? step(log, "work", work) : n === 2 ? DurableDeferred.await(Gate) : Effect.succeed("done")
       )
-    const stores = Effect.all([
-      KeyValueStore.KeyValueStore,
-      Effect.flatMap(Persistence.BackingPersistence, (backing) => backing.make("cache")),
-      PersistedQueue.make({ name: "queue", schema: Schema.String })
-    ])
+    const openQueue = PersistedQueue.make({ name: "queue", schema: Schema.String })
     yield* Effect.gen(function*() {
       for (const n of [1, 2, 3]) yield* Flow.execute({ n }, { discard: true })
       yield* Effect.all([
@@ -110,8 +102,7 @@ it.live("running, suspended and finished executions and Effect's persisted data 
         untilResult(Flow, 2, "Suspended"),
         untilResult(Flow, 3, "Complete")
       ])
-      const [values, cache, queue] = yield* stores
-      yield* Effect.all([values.set("key", "value"), cache.set("key", { a: 1 }, undefined), queue.offer("element")])
+      yield* (yield* openQueue).offer("element")
     }).pipe(Effect.scoped, application(from, body(Effect.never)))
     yield* runCli(["copy", "--from", `sqlite:${from}`, "--to", `sqlite:${to}`, "--tenant", "app"], quiet)
     assert.strictEqual(
@@ -123,9 +114,7 @@ it.live("running, suspended and finished executions and Effect's persisted data 
     yield* Effect.gen(function*() {
       yield* openGate(Flow, 2)
       assert.deepStrictEqual(yield* Effect.forEach([1, 2, 3], (n) => Flow.execute({ n })), ["work", "open", "done"])
-      const [values, cache, queue] = yield* stores
-      const stored = yield* Effect.all([values.get("key"), cache.get("key"), queue.take(Effect.succeed)])
-      assert.deepStrictEqual(stored, ["value", { a: 1 }, "element"])
+      assert.strictEqual(yield* (yield* openQueue).take(Effect.succeed), "element")
     }).pipe(Effect.scoped, application(to, body(Effect.void)))
     assert.deepStrictEqual(log, ["work"])
   }))

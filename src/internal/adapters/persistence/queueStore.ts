@@ -34,7 +34,6 @@ import { formatAddress, isFinished, readEntry, readState } from "../../workflows
 import { nameToElement, QUEUE_TYPE_PREFIX, queueJobType } from "../../workflows/persistedQueueJobs.ts"
 import { readHasOffered, takenElements } from "../../workflows/queueElements.ts"
 import { CurrentFrame, type Run } from "../../workflows/run.ts"
-import { formatName } from "./layout.ts"
 import { QueueConsumer } from "./queueConsumer.ts"
 
 type Store = PersistedQueueStore["Service"]
@@ -52,6 +51,9 @@ const modelOf = (template: Model.JobTypeModel, name: string): Model.JobTypeModel
   ...template,
   type: queueJobType(name)
 })
+
+/** Quotes the start of a name for an error message. */
+const formatName = (name: string): string => JSON.stringify(name.length > 100 ? `${name.slice(0, 100)}…` : name)
 
 const failure = (operation: string, cause: { readonly message: string }) =>
   new PersistedQueueError({ message: `${operation} failed: ${cause.message}`, cause })

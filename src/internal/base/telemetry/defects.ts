@@ -25,7 +25,6 @@ export type InternalErrorSource =
   | "hosts"
   | "jobs"
   | "message"
-  | "persistence"
   | "projections"
   | "replies"
   | "subscriptions"

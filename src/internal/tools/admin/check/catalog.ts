@@ -1,5 +1,4 @@
 /** All tables of the library and their rules. The consistency check and the key layout are derived from them. */
-import * as Persistence from "../../../adapters/persistence/layout.ts"
 import * as JobLayout from "../../../jobs/definition/layout.ts"
 import * as Schedules from "../../../jobs/schedules/row.ts"
 import * as JobManifest from "../../../jobs/storage/manifest.ts"
@@ -37,14 +36,12 @@ import { EVENT_RULES } from "./events.ts"
 import { INDEX_RULES } from "./indexes.ts"
 import { JOB_RULES } from "./jobs.ts"
 import { OUTBOX_RULES } from "./outbox.ts"
-import { PERSISTENCE_RULES } from "./persistence.ts"
 import { PROCESS_RULES } from "./processes.ts"
 import { WORKFLOW_RULES } from "./workflows.ts"
 
 export const TABLES = tablesOf([
   // Tenant
   Activity,
-  Persistence,
   Tenant,
 
   // Processes
@@ -87,7 +84,6 @@ export const TABLES = tablesOf([
 
 export const RULES = [
   // Tenant
-  ...PERSISTENCE_RULES,
   ...PROCESS_RULES,
 
   // Servers
