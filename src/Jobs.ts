@@ -44,7 +44,6 @@ import type { LeaseError } from "./internal/jobs/operations/operations.ts"
 import * as Operations from "./internal/jobs/operations/operations.ts"
 import * as Cron from "./internal/jobs/schedules/cron.ts"
 import type { CronOptions } from "./internal/jobs/schedules/options.ts"
-import type * as FailureEvents from "./internal/jobs/storage/failureEvents.ts"
 import type { Job } from "./internal/jobs/storage/job.ts"
 import * as Settings from "./internal/jobs/storage/settings.ts"
 import * as Subscriptions from "./internal/jobs/subscriptions/subscriptions.ts"
@@ -52,7 +51,6 @@ import type { Change, FinalChange } from "./internal/jobs/subscriptions/wait.ts"
 import type { BatchResult } from "./internal/jobs/worker/batchWorker.ts"
 import * as Claim from "./internal/jobs/worker/claim.ts"
 import type { HandlerContext } from "./internal/jobs/worker/context.ts"
-import * as DeadJobListener from "./internal/jobs/worker/deadJobListener.ts"
 import * as WorkerLayer from "./internal/jobs/worker/layer.ts"
 import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
@@ -77,7 +75,6 @@ export type { Parent, ParentInput, ParentResult } from "./internal/jobs/operatio
 export type { Counts, ListedJob, ListOptions } from "./internal/jobs/operations/list.ts"
 export type { AddOptions, AddResult } from "./internal/jobs/operations/operations.ts"
 export type { CronOptions } from "./internal/jobs/schedules/options.ts"
-export type { DeadJob } from "./internal/jobs/storage/failureEvents.ts"
 export type { Job } from "./internal/jobs/storage/job.ts"
 export type { Subscription } from "./internal/jobs/subscriptions/subscriptions.ts"
 export type { Change, FinalChange } from "./internal/jobs/subscriptions/wait.ts"
@@ -509,20 +506,6 @@ export interface JobType<in out A> {
   ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>>
 
   /**
-   * Calls `handler` for each job of this type that becomes dead, one job at a time and after the commit. Only the
-   * process that marked the job dead is notified. That process either ran the job or found that its lease had expired.
-   * Provide this layer in every process that claims or subscribes to jobs of the type, because each of these processes
-   * checks for expired leases.
-   *
-   * Delivery is at most once. Notifications are buffered in memory, up to 32 MB, and are lost if the process crashes or
-   * the buffer is full. A full buffer is logged. `list({ state: "dead" })` returns all dead jobs. To act on
-   * every dead job exactly once, use the `onEnd` option of `add`.
-   */
-  layerDeadJob<R>(
-    handler: (dead: FailureEvents.DeadJob<A>) => Effect.Effect<unknown, never, R>
-  ): Layer.Layer<never, never, Tenant | Exclude<R, Scope.Scope>>
-
-  /**
    * Runs the schedule `name`, which adds a job at each occurrence of a cron expression. The job's id is `[name,
    * occurrence in milliseconds since the epoch]`. Any number of processes can run the same schedule, and each
    * occurrence is handled at most once.
@@ -599,7 +582,6 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
     changes: (id) => Subscriptions.changes(model, id),
     layerWorker: (handler, options) => WorkerLayer.layerWorker(model, handler, options),
     layerBatchWorker: (handler, options) => WorkerLayer.layerBatchWorker(model, handler, options),
-    layerDeadJob: (handler) => DeadJobListener.layerDeadJob(model, handler),
     layerCron: (name, options) => Cron.layerCron(model, name, options)
   }, model)
 }

@@ -143,7 +143,7 @@ const wakeNextSleeper = (clock: Partial<TestClock.TestClock>, limitMillis: numbe
  * left to do at the current time:
  *
  * - queues are empty, locks are released and due timers have been handled;
- * - actions, due durable actions, due jobs and dead job handlers have ended;
+ * - actions, due durable actions and due jobs have ended;
  * - projections have consumed all events, and indexes are backfilled.
  *
  * It does not wait for work that is due later, such as a timer or the next attempt of a job, nor for work that nothing

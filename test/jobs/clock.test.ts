@@ -4,7 +4,7 @@ import { Clock, Deferred, Duration, Effect, Fiber, Latch, Layer, Logger, Option,
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { memoryWithCommitHook } from "../support/driver.ts"
 import { idle } from "../support/idle.ts"
-import { acceptNow, inOtherProcess, openLayer, pass, setClock } from "./support.ts"
+import { inOtherProcess, openLayer, pass, setClock } from "./support.ts"
 
 const { transact } = Tenant
 const Data = Schema.Struct({ n: Schema.Number })
@@ -277,24 +277,5 @@ describe("leases", () => {
         assert.deepStrictEqual(Object.fromEntries(interrupted), { one: 2 * TIMEOUT, two: 1.65 * TIMEOUT })
       }),
     stallingBackend(stall)
-  )
-
-  timed(
-    "an uninterruptible dead job handler does not block the closing of its scope",
-    () =>
-      Effect.gen(function*() {
-        const Failing = Jobs.make("dies", { data: Data, maxAttempts: 1 })
-        const started = yield* Deferred.make<void>()
-        const uninterruptible = Effect.uninterruptible(Effect.never)
-        const close = yield* openLayer(
-          Failing.layerDeadJob(() => Effect.andThen(Deferred.succeed(started, undefined), uninterruptible))
-        )
-        yield* transact(Failing.add("one", { n: 1 }))
-        yield* transact(Failing.fail((yield* acceptNow(Failing))!, "no"))
-        yield* Deferred.await(started)
-        const closing = yield* Effect.forkChild(close)
-        for (let seconds = 0; seconds < 12; seconds++) yield* pass(1_000)
-        yield* Fiber.join(closing)
-      })
   )
 })

@@ -5,7 +5,7 @@ import { Jobs, Tenant, Transaction } from "effect-dgen"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { failWithDefect } from "../support/defects.ts"
 import { byStore } from "../support/tier.ts"
-import { until, untilTrue } from "../support/until.ts"
+import { until } from "../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, type Harness, inOtherProcess, openLayer, pass, untyped } from "./support.ts"
 
@@ -187,8 +187,6 @@ const parentFailureTests = ({ live }: Harness) => {
     "a dead parent immediately makes its descendants dead with the reason, unless onParentFailure is run",
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("deaths")
-      const dead: Array<Jobs.DeadJob<unknown>> = []
-      yield* openLayer(Children.layerDeadJob((job) => Effect.sync(() => void dead.push(job))))
       yield* transact(Effect.forEach(range(2), (id) => Parents.add(id, data(0))))
       yield* transact(Effect.gen(function*() {
         yield* Children.add("child", { of: "c" }, { dependsOn: parentRefs(Parents, [0, 1]) })
@@ -206,10 +204,8 @@ const parentFailureTests = ({ live }: Harness) => {
       assert.strictEqual(first!.state, "dead")
       assert.include(first!.error, "parent failed")
       assert.strictEqual(second!.data?.done, 9)
-      yield* untilTrue(() => dead.length === 2)
-      assert.deepStrictEqual(dead.map(({ data, id }) => [id, data]), [["child", { of: "c" }], ["grandchild", {
-        of: "g"
-      }]])
+      const deadData = yield* transact(Effect.forEach(["child", "grandchild"], (id) => Children.getData(id)))
+      assert.deepStrictEqual(deadData, [{ of: "c" }, { of: "g" }])
     })
   )
 

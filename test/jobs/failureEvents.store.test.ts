@@ -1,14 +1,14 @@
-/** Tests how attempts and dead jobs are reported: log lines, dead job handlers and metrics. */
+/** Tests how attempts and dead jobs are reported: log lines and metrics. */
 // A process has a limited number of metric labels, which earlier files may have used up.
 import "../support/resetModules.ts"
 
 import { assert } from "@effect/vitest"
-import { Deferred, Effect, Logger, Metric, Option, Schedule, Schema } from "effect"
+import { Effect, Logger, Metric, Option, Result, Schedule } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { MEASURED_JOB_TYPES } from "../support/storeSuite.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, Data, data, inOtherProcess, openLayer, SHORT_LEASE } from "./support.ts"
+import { acceptNow, Data, data, openLayer, SHORT_LEASE } from "./support.ts"
 
 const { transact } = Tenant
 
@@ -33,6 +33,9 @@ const assertLogged = (lines: ReadonlyArray<Line>, level: string, ...parts: Reado
     `${level}: ${parts.join(", ")} in ${JSON.stringify(lines)}`
   )
 
+const untilErrors = (lines: ReadonlyArray<Line>, count: number) =>
+  untilTrue(() => lines.filter(({ level }) => level === "Error").length >= count)
+
 /** Returns the job metrics of a type, by name without the common prefix. */
 const readMetrics = (type: string) =>
   Effect.map(Metric.snapshot, (snapshot) =>
@@ -48,25 +51,17 @@ jobsSuite("failure events and metrics", ({ live }) => {
     withLog((lines) =>
       Effect.gen(function*() {
         const Failing = Jobs.make("failing", { data: Data, retry: Schedule.spaced("1 milli"), maxAttempts: 2 })
-        const notified = yield* Deferred.make<Jobs.DeadJob<unknown>>()
-        yield* openLayer(Failing.layerDeadJob((dead) => Deferred.succeed(notified, dead)))
         yield* openLayer(
           Failing.layerWorker((job) =>
             job.attempt === 1 ? Effect.fail("first failure") : Effect.die(new Error("second failure"))
           )
         )
         yield* transact(Failing.add("letter", data(7)))
-        const dead = yield* Deferred.await(notified)
-        assert.deepStrictEqual({ ...dead, error: "", endedAt: 0 }, {
-          type: "failing",
-          id: "letter",
-          data: data(7),
-          attempts: 2,
-          error: "",
-          endedAt: 0
-        })
+        yield* untilErrors(lines, 1)
+        const dead = (yield* transact(Failing.list({ state: "dead" }))).items[0]!
+        assert.deepInclude(dead, { id: "letter", data: Result.succeed(data(7)), attempts: 2 })
         assert.include(dead.error, "second failure")
-        assert.isAbove(dead.endedAt.epochMilliseconds, 0)
+        assert.isAbove(dead.endedAt!.epochMilliseconds, 0)
         assertLogged(lines, "Warn", "\"failing\"", "\"letter\"", "attempt 1", "first failure")
         assertLogged(lines, "Error", "\"failing\"", "\"letter\"", "attempt 2", "second failure")
         assert.strictEqual(lines.length, 2)
@@ -75,71 +70,34 @@ jobsSuite("failure events and metrics", ({ live }) => {
   )
 
   live(
-    "an expired lease and a manual fail are logged and reported, even if the dead job handler dies",
+    "an expired lease and a manual fail are logged",
     withLog((lines) =>
       Effect.gen(function*() {
         const Once = Jobs.make("once", { data: Data, leaseTimeout: SHORT_LEASE, maxAttempts: 1 })
-        const notified: Array<unknown> = []
-        const all = yield* Deferred.make<void>()
-        yield* openLayer(Once.layerDeadJob((dead) =>
-          Effect.suspend(() => {
-            notified.push([dead.id, dead.data])
-            return notified.length === 2 ? Deferred.succeed(all, undefined) : Effect.die("handler defect")
-          })
-        ))
         yield* transact(Once.add("manual", data(1)))
         const manualJob = (yield* acceptNow(Once))!
         assert.strictEqual(manualJob.id, "manual")
         yield* transact(Once.fail(manualJob, new Error("manual failure")))
         yield* transact(Once.add("stalled", data(2)))
         Option.getOrThrow(yield* Once.accept())
-        yield* Deferred.await(all)
-        assert.deepStrictEqual(notified, [["manual", data(1)], ["stalled", data(2)]])
+        yield* untilErrors(lines, 2)
         assertLogged(lines, "Error", "\"manual\"", "attempt 1", "manual failure")
         assertLogged(lines, "Error", "\"stalled\"", "attempt 1", "the lease expired")
-        assertLogged(lines, "Error", "the dead job handler", "\"manual\"")
       })
     )
   )
 
   live(
-    "a dead job handler that returns a non-Effect still receives the next dead job",
-    Effect.gen(function*() {
-      const Once = Jobs.make("invalid listener", { data: Data, maxAttempts: 1 })
-      const notified: Array<unknown> = []
-      const all = yield* Deferred.make<void>()
-      const listen = (dead: Jobs.DeadJob<unknown>) => {
-        notified.push(dead.id)
-        return notified.length === 3
-          ? Deferred.succeed(all, undefined)
-          : notified.length === 1
-          ? undefined
-          : Promise.resolve()
-      }
-      yield* openLayer(Once.layerDeadJob(listen as (dead: Jobs.DeadJob<unknown>) => Effect.Effect<unknown>))
-      for (const id of [1, 2, 3]) {
-        yield* transact(Once.add(id, data(1)))
-        yield* transact(Once.fail((yield* acceptNow(Once))!, "no"))
-      }
-      yield* Deferred.await(all)
-      assert.deepStrictEqual(notified, [1, 2, 3])
-    })
-  )
-
-  live(
-    "an aborted transaction reports no dead jobs, and a dead job is not reported to another process",
+    "an aborted transaction logs no dead job",
     withLog((lines) =>
       Effect.gen(function*() {
         const Once = Jobs.make("undone", { data: Data, maxAttempts: 1 })
-        const notified: Array<unknown> = []
-        yield* inOtherProcess(openLayer(Once.layerDeadJob(({ id }) => Effect.sync(() => notified.push(id)))))
         yield* transact(Once.add("one", data(1)))
         const job = (yield* acceptNow(Once))!
         yield* Effect.exit(transact(Effect.andThen(Once.fail(job, "no"), Effect.fail("undo"))))
         assert.deepStrictEqual(lines, [])
         yield* transact(Once.fail(job, "yes"))
         assertLogged(lines, "Error", "\"one\"", "yes")
-        assert.deepStrictEqual(notified, [])
       })
     )
   )
@@ -149,64 +107,14 @@ jobsSuite("failure events and metrics", ({ live }) => {
     withLog((lines) =>
       Effect.gen(function*() {
         const Once = Jobs.make("hostile", { data: Data, maxAttempts: 1 })
-        const notified = yield* Deferred.make<Jobs.DeadJob<unknown>>()
-        yield* openLayer(Once.layerDeadJob((dead) => Deferred.succeed(notified, dead)))
         const { proxy, revoke } = Proxy.revocable({}, {})
         revoke()
         yield* openLayer(Once.layerWorker(() => Effect.die(proxy)))
         yield* transact(Once.add("one", data(1)))
-        yield* Deferred.await(notified)
+        yield* untilErrors(lines, 1)
         assertLogged(lines, "Error", "\"one\"")
       })
     )
-  )
-
-  live(
-    "a dead job handler receives all buffered notifications before its scope closes",
-    Effect.gen(function*() {
-      const Once = Jobs.make("late", { data: Data, maxAttempts: 1 })
-      const notified: Array<unknown> = []
-      const gate = yield* Deferred.make<void>()
-      const close = yield* openLayer(
-        Once.layerDeadJob(({ id }) => Effect.andThen(Deferred.await(gate), Effect.sync(() => notified.push(id))))
-      )
-      for (const id of [1, 2, 3]) {
-        yield* transact(Once.add(id, data(id)))
-        yield* transact(Once.fail((yield* acceptNow(Once))!, "no"))
-      }
-      yield* Effect.all([close, Deferred.succeed(gate, undefined)], { concurrency: "unbounded" })
-      assert.deepStrictEqual(notified, [1, 2, 3])
-    })
-  )
-
-  live.slow(
-    "a slow dead job handler misses notifications when the buffer is full, and the loss is logged",
-    withLog((lines) =>
-      Effect.gen(function*() {
-        const Large = Jobs.make("large", { data: Schema.String, maxAttempts: 1 })
-        const notified: Array<unknown> = []
-        const gate = yield* Deferred.make<void>()
-        yield* openLayer(
-          Large.layerDeadJob(({ data, id }) =>
-            Effect.andThen(Deferred.await(gate), Effect.sync(() => notified.push([id, data?.length])))
-          )
-        )
-        const kill = (id: number) =>
-          Effect.gen(function*() {
-            yield* transact(Large.add(id, "x".repeat(3_900_000)))
-            yield* transact(Large.fail((yield* acceptNow(Large))!, "no"))
-          })
-        for (let id = 0; id < 10; id++) yield* kill(id)
-        yield* Deferred.succeed(gate, undefined)
-        yield* untilTrue(() =>
-          lines.some(({ level, text }) => level === "Error" && text.includes("notifications dropped: 2"))
-        )
-        assert.deepStrictEqual(notified, Array.from({ length: 8 }, (_, id) => [id, 3_900_000]))
-        yield* kill(10)
-        yield* untilTrue(() => notified.length === 9)
-      })
-    ),
-    30_000
   )
 
   const [name, manualName] = MEASURED_JOB_TYPES

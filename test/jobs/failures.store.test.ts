@@ -3,7 +3,7 @@ import { assert } from "@effect/vitest"
 import { Deferred, Effect, Option, Schedule } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { hostileValues, isPresentable } from "../support/hostileValues.ts"
-import { until, untilTrue } from "../support/until.ts"
+import { until } from "../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, openLayer, SHORT_LEASE } from "./support.ts"
 
@@ -63,11 +63,6 @@ jobsSuite("failures", ({ live }) => {
       ]
       let next = 0
       const handler = (): Effect.Effect<any> => results[next++ % results.length]!() as any
-      let notified = 0
-      yield* openLayer(Work.layerDeadJob(() => {
-        notified++
-        return handler()
-      }))
       for (const worker of [Work.layerWorker(handler), Work.layerBatchWorker(handler, { maxJobs: 1 })]) {
         const close = yield* openLayer(worker)
         yield* transact(Effect.forEach(results, (_, i) => Work.add(i, data(i))))
@@ -75,7 +70,6 @@ jobsSuite("failures", ({ live }) => {
         yield* close
         assert.strictEqual(yield* Work.removeAll(), results.length)
       }
-      yield* untilTrue(() => notified === 2 * results.length)
     })
   )
 

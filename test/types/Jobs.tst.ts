@@ -119,17 +119,6 @@ describe("processing", () => {
     expect(Work.layerBatchWorker).type.not.toBeCallableWith(() => Effect.succeed(5))
   })
 
-  it("a dead-job handler receives typed data and can require services, but cannot fail", () => {
-    const layer = Work.layerDeadJob((dead) =>
-      Effect.gen(function*() {
-        expect(dead.data).type.toBe<Data | undefined>()
-        yield* (yield* Mailer).send
-      })
-    )
-    expect(layer).type.toBe<Layer.Layer<never, never, Tenant.Tenant | Mailer>>()
-    expect(Work.layerDeadJob).type.not.toBeCallableWith(() => Effect.fail("no"))
-  })
-
   it("layerWorker requires the services of its handler, which returns data or void", () => {
     const worker = Work.layerWorker((job) => Effect.as(Effect.flatMap(Mailer, ({ send }) => send), job.data))
     expect(worker).type.toBe<Layer.Layer<never, Jobs.InvalidOption, Tenant.Tenant | Mailer>>()

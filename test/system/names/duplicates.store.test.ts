@@ -43,11 +43,10 @@ storeSuite((name, backend) => {
     }
 
     test(
-      "workers and listeners of one job type, equal schedules, and a host and its guests can share a name",
+      "workers of one job type, equal schedules, and a host and its guests can share a name",
       Effect.gen(function*() {
         const shared: ReadonlyArray<Component> = [
           Mail.layerWorker(nothing),
-          Mail.layerDeadJob(nothing),
           daily(1),
           Feed.layerInline(behaviour)
         ]

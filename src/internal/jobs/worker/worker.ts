@@ -80,7 +80,7 @@ const MAX_CLAIMS_PER_ITERATION = 200
 const IDLE_LOSS_FACTOR = 5
 
 /** Time that an interrupted handler has to run its finalizers before its job is released anyway, in milliseconds. */
-export const INTERRUPT_TIMEOUT_MILLIS = 1_000
+const INTERRUPT_TIMEOUT_MILLIS = 1_000
 
 /** Lazily created abort signals for a handler. */
 export interface HandlerSignals {
