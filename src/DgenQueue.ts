@@ -1,7 +1,7 @@
 /**
  * A durable FIFO queue with dead letters. Every server stores its messages in such a queue, and the `queue` method of
- * its definition returns it. All operations except `requeueAll` and `removeAll` are transaction effects, so they commit
- * atomically with the other writes of their transaction.
+ * its definition returns it. All operations except `requeueAll` and `removeAllDeadLetters` are transaction effects, so
+ * they commit atomically with the other writes of their transaction.
  *
  * Items are ordered by commit, and within a commit by the order in which they were pushed. A push never conflicts with
  * another push or with a consumer. Two consumers that take the same item conflict, and one of them is retried.
@@ -206,9 +206,7 @@ export const watchPush = (queue: DgenQueue): Effect.Effect<Watch, never, Transac
  * @since 0.1.0
  * @category deleting
  */
-const delete_ = (queue: DgenQueue): Effect.Effect<void, never, Transaction> => withQueue(queue, discardQueue)
-
-export { delete_ as delete }
+export const deleteQueue = (queue: DgenQueue): Effect.Effect<void, never, Transaction> => withQueue(queue, discardQueue)
 
 /**
  * Returns a page of dead letters, in the order in which they were dead-lettered. `limit` is the maximum page size, from
@@ -392,7 +390,7 @@ const requireFound = (isFound: boolean, id: string): Effect.Effect<void, NameNot
  * @since 0.1.0
  * @category dead letters
  */
-export const remove = (
+export const removeDeadLetter = (
   queue: DgenQueue,
   id: string
 ): Effect.Effect<void, NameNotFound, Transaction> =>
@@ -410,5 +408,5 @@ export const remove = (
  * @since 0.1.0
  * @category dead letters
  */
-export const removeAll = (queue: DgenQueue): Effect.Effect<number, BackendError, Tenant> =>
+export const removeAllDeadLetters = (queue: DgenQueue): Effect.Effect<number, BackendError, Tenant> =>
   discardDeadLetters((body) => transact(withQueue(queue, body)))

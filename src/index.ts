@@ -142,8 +142,8 @@ export * as DgenProxyServer from "./DgenProxyServer.ts"
 
 /**
  * A durable FIFO queue with dead letters. Every server stores its messages in such a queue, and the `queue` method of
- * its definition returns it. All operations except `requeueAll` and `removeAll` are transaction effects, so they commit
- * atomically with the other writes of their transaction.
+ * its definition returns it. All operations except `requeueAll` and `removeAllDeadLetters` are transaction effects, so
+ * they commit atomically with the other writes of their transaction.
  *
  * Items are ordered by commit, and within a commit by the order in which they were pushed. A push never conflicts with
  * another push or with a consumer. Two consumers that take the same item conflict, and one of them is retried.

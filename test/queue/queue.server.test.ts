@@ -115,7 +115,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* Tenant.transact(push(1, 2))
         yield* Tenant.transact(take(1))
-        yield* Tenant.transact(DgenQueue.delete(queue))
+        yield* Tenant.transact(DgenQueue.deleteQueue(queue))
         assert.deepStrictEqual(yield* scan(["queue"]), [])
         assert.strictEqual(yield* length, 0)
         yield* Tenant.transact(push(3))

@@ -130,7 +130,7 @@ storeSuite((name, backend) => {
           letter!.bytes.fill(9)
           const [again] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
           assert.deepStrictEqual(again!.bytes, listed)
-          yield* Tenant.transact(DgenQueue.remove(queue, letter!.id))
+          yield* Tenant.transact(DgenQueue.removeDeadLetter(queue, letter!.id))
           assert.deepStrictEqual((yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items, [])
         })
       )

@@ -49,7 +49,7 @@ const lockAfterPayment = Effect.gen(function*() {
 
 const REMOVALS = {
   "DgenQueue.consume": Effect.asVoid(DgenQueue.consume(Till.queue(address), 1)),
-  "DgenQueue.delete": DgenQueue.delete(Till.queue(address))
+  "DgenQueue.deleteQueue": DgenQueue.deleteQueue(Till.queue(address))
 }
 
 storeSuite((name, backend) => {

@@ -14,7 +14,7 @@ const peek = (options?: Parameters<typeof DgenQueue.peekDeadLetters>[1]) =>
   Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(queue, options)), (page) => page.items)
 const count = Tenant.transact(DgenQueue.deadLetterCount(queue))
 const requeue = (id: string) => Tenant.transact(DgenQueue.requeue(queue, id))
-const remove = (id: string) => Tenant.transact(DgenQueue.remove(queue, id))
+const remove = (id: string) => Tenant.transact(DgenQueue.removeDeadLetter(queue, id))
 const readLog = Effect.map(
   Effect.flatMap(FailureServer.client(), (client) => client.state),
   (state) => state?.log ?? []
@@ -271,7 +271,7 @@ storeSuite((name, backend) => {
           const [a, b] = yield* peek()
           const both = Effect.andThen(
             DgenQueue.requeue(queue, a!.id),
-            DgenQueue.remove(queue, b!.id)
+            DgenQueue.removeDeadLetter(queue, b!.id)
           )
           yield* Effect.flip(Tenant.transact(Effect.andThen(both, Effect.fail("no"))))
           assert.strictEqual(yield* count, 2)
@@ -302,7 +302,7 @@ storeSuite((name, backend) => {
           yield* remove(a!.id)
           assert.deepStrictEqual(names(yield* peek()), ["b", "c"])
           assert.strictEqual(yield* count, 2)
-          assert.strictEqual(yield* DgenQueue.removeAll(queue), 2)
+          assert.strictEqual(yield* DgenQueue.removeAllDeadLetters(queue), 2)
           assert.deepStrictEqual(yield* peek(), [])
           assert.strictEqual(yield* count, 0)
           assert.isFalse((yield* scan(["FailureServer"])).some(([kind]) => kind === "dead" || kind === "deadCount"))

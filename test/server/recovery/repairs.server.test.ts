@@ -188,7 +188,7 @@ storeSuite((name, backend) => {
           yield* operate("deadLetter", (yield* failing()).id)
           const [letter] = yield* deadLetters
           if (operation === "removeAll") assert.strictEqual(yield* Admin.deadLetters.removeAll("Desk", TUID), 1)
-          else if (operation === "delete") yield* Tenant.transact(DgenQueue.delete(Desk.queue({ tuid: TUID })))
+          else if (operation === "delete") yield* Tenant.transact(DgenQueue.deleteQueue(Desk.queue({ tuid: TUID })))
           else yield* Tenant.transact(Admin.deadLetters.remove("Desk", TUID, letter!.id))
           assert.lengthOf((yield* scan(TUID)).filter(([kind]) => kind === "timerId"), 1)
           yield* setTimer("next")
@@ -202,7 +202,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const { server } = yield* startElsewhere()
         yield* Effect.andThen(server.castLater("Put", "crash", { delay: 1 }), failing())
-        yield* Tenant.transact(DgenQueue.delete(Desk.queue({ tuid: TUID })))
+        yield* Tenant.transact(DgenQueue.deleteQueue(Desk.queue({ tuid: TUID })))
         assert.deepStrictEqual((yield* scan(TUID)).filter(([kind]) => kind === "timerId"), [])
       })
     )
@@ -244,7 +244,7 @@ storeSuite((name, backend) => {
         const { items } = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
         yield* Tenant.transact(DgenQueue.requeue(queue, items[0]!.id))
         yield* Tenant.transact(DgenQueue.consume(queue, 1))
-        assert.strictEqual(yield* DgenQueue.removeAll(queue), 101)
+        assert.strictEqual(yield* DgenQueue.removeAllDeadLetters(queue), 101)
         assert.deepStrictEqual((yield* scan(TUID)).filter(([kind]) => kind === "timerId"), [])
         yield* assertConsistent
       })

@@ -139,10 +139,10 @@ const drainDeadLetters = (random: SeededRandom) =>
     for (let left = (yield* rowsUnder(dead)).length; left > 0;) {
       for (const { id } of yield* peek(100)) {
         // Rows of one commit can share an id. Each call removes one of them.
-        const operation = random.chance(0.5) ? DgenQueue.remove : DgenQueue.requeue
+        const operation = random.chance(0.5) ? DgenQueue.removeDeadLetter : DgenQueue.requeue
         const taken = yield* Effect.result(Tenant.transact(operation(Log.queue(), id)))
         assert.isTrue(Result.isSuccess(taken), id)
-        assert.deepInclude(yield* Effect.flip(Tenant.transact(DgenQueue.remove(Log.queue(), `${id}0`))), {
+        assert.deepInclude(yield* Effect.flip(Tenant.transact(DgenQueue.removeDeadLetter(Log.queue(), `${id}0`))), {
           _tag: "NameNotFound",
           kind: "dead letter"
         })
@@ -173,7 +173,7 @@ describe(`corrupt rows (seed ${seed})`, () => {
         }
         yield* drainDeadLetters(random)
         assert.deepStrictEqual(yield* peek(10), [])
-        yield* DgenQueue.removeAll(Log.queue())
+        yield* DgenQueue.removeAllDeadLetters(Log.queue())
       })
   )
 
@@ -187,7 +187,7 @@ describe(`corrupt rows (seed ${seed})`, () => {
           ) {
             const error = yield* Effect.flip(peek(1, after as any)) as Effect.Effect<BackendError.BackendError>
             assert.strictEqual(error.reason._tag, "InvalidArgument")
-            for (const operation of [DgenQueue.remove, DgenQueue.requeue]) {
+            for (const operation of [DgenQueue.removeDeadLetter, DgenQueue.requeue]) {
               const missing = yield* Effect.flip(Tenant.transact(operation(Log.queue(), after as any)))
               assert.deepInclude(missing, { _tag: "NameNotFound", kind: "dead letter" })
             }

@@ -149,7 +149,7 @@ for (const kind of ["started", "hosted"]) {
         yield* (yield* Ticker.client({ tuid })).castLater("Tick", schedules.every)
         yield* world.spawn("server", run())
         assert.strictEqual(yield* mostTicks, 1)
-        yield* Tenant.transact(DgenQueue.delete(queue))
+        yield* Tenant.transact(DgenQueue.deleteQueue(queue))
         yield* assertContinues
       }))
 
