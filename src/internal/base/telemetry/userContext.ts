@@ -24,10 +24,6 @@ const guardReference = <R, A>(
   return wrapped === original ? context : Context.add(context, reference, wrapped)
 }
 
-/** Runs application code with guarded loggers and a guarded tracer. */
-export const withGuardedContext = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
-  Effect.updateContext(effect, (context: Context.Context<R>) => guardContext(context))
-
 /**
  * Captures a layer's context for handlers that run later. Guards the loggers and tracer, and removes the current span.
  */
