@@ -757,7 +757,7 @@ export const durableActions: DurableActions.DurableActionsByName & {
     definition: DefinitionWithDurableActions<Actions>,
     options?: { readonly limit?: number | undefined }
   ) => Effect.Effect<number, InvalidOption | BackendError, Tenant>
-} = DurableActions.durableActionAdmin as never
+} = DurableActions.durableActionAdmin
 
 /**
  * Operations on whole tenants. `list`, `listAll` and `exists` need only a backend.

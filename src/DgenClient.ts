@@ -10,11 +10,12 @@ import * as Effect from "effect/Effect"
 import type { Client as ServerClient, InvalidTuid } from "./DgenServer.ts"
 import { resolveTuidUnchecked, withCallOptions } from "./internal/server/client/arguments.ts"
 import { makeQueuedCall, makeServerKeys, sendCasts } from "./internal/server/client/client.ts"
-import type { DefinitionOptions } from "./internal/server/definition/api.ts"
 import { compileDefinition, compileProtocol, resolveNameAndOptions } from "./internal/server/definition/compile.ts"
+import type * as Erased from "./internal/server/definition/erased.ts"
 import type { CastInput } from "./internal/server/definition/model.ts"
 import type { Address, AddressArgs } from "./internal/server/definition/options.ts"
 import type * as Types from "./internal/server/definition/protocol.ts"
+import type { DefinitionOptions } from "./internal/server/definition/serviceClass.ts"
 import type { StateVersions } from "./internal/server/definition/versions.ts"
 import { checkTuidSchema } from "./internal/server/storage/tuid.ts"
 import { CurrentTenant, type Tenant } from "./internal/store/tenant/service.ts"
@@ -112,7 +113,8 @@ export const make: {
       call: withCallOptions(definition, "call", makeQueuedCall(target)),
       cast: (tag: string, payload?: unknown, options?: unknown) => sendCasts(target, "cast", [[tag, payload, options]]),
       castAll: (messages: ReadonlyArray<CastInput>) => sendCasts(target, "castAll", messages)
-    }
+    } satisfies Client<Erased.Messages>
   })
-  return { ...compileProtocol(name, options), client }
+  const protocol = compileProtocol(name, options) as Types.Protocol<string, Erased.Messages>
+  return { ...protocol, client } satisfies Definition<string, Erased.Messages, boolean>
 }

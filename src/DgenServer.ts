@@ -21,7 +21,6 @@
 import type * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import { type ActionEnd, actionEndSchema } from "./internal/jobs/definition/continuation.ts"
-import type { DefinitionOptions, ServiceClass } from "./internal/server/definition/api.ts"
 import type { CheckActionEnds } from "./internal/server/definition/continuations.ts"
 import type * as DurableTypes from "./internal/server/definition/durable.ts"
 import { From as FromSchema } from "./internal/server/definition/from.ts"
@@ -29,6 +28,7 @@ import * as Indexes from "./internal/server/definition/indexes.ts"
 import type * as Model from "./internal/server/definition/model.ts"
 import type { ActionRequest, At, Lock, NoReply, Reply, Stop, Update } from "./internal/server/definition/outcome.ts"
 import type * as ProtocolTypes from "./internal/server/definition/protocol.ts"
+import type { DefinitionOptions, ServiceClass } from "./internal/server/definition/serviceClass.ts"
 import type { StateVersions } from "./internal/server/definition/versions.ts"
 import * as Versions from "./internal/server/definition/versions.ts"
 import * as OutboxDefinition from "./internal/server/outbox/definition.ts"
@@ -55,7 +55,6 @@ export type {
   IdempotencyResult,
   KillableClient,
   PriorityError,
-  ServiceClass,
   StartError,
   TimerInfo
 } from "./internal/server/definition/api.ts"
@@ -140,6 +139,7 @@ export type {
   LockedOf,
   Requirements
 } from "./internal/server/definition/requirements.ts"
+export type { ServiceClass } from "./internal/server/definition/serviceClass.ts"
 export type { StateKeys } from "./internal/server/definition/stateKeys.ts"
 export type { CallTxError, HostedMessages } from "./internal/server/definition/transactional.ts"
 export type { TransactionError } from "./internal/server/definition/transactionError.ts"

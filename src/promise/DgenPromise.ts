@@ -118,9 +118,9 @@ export const make = async <R, E>(
   const runner = makeRunner(runtime, context)
   return {
     ...runner,
-    client: (definition, ...[address]) => Clients.makeServerClient(runner, definition, address),
+    client: (definition, ...[address]) => Clients.makeServerClient(runner, definition, address) as never,
     jobs: (type) => Clients.makeJobsClient(runner, type),
-    workflow: (workflow) => Clients.makeWorkflowClient(runner, context, workflow) as never,
+    workflow: (workflow) => Clients.makeWorkflowClient(runner, context, workflow),
     transact: (effect, options) => runner.run(Tenant.transact(effect), options),
     runUntilIdle: async (options) =>
       Option.getOrUndefined(Option.map(await runner.run(Tenant.runUntilIdle(options), options), DateTime.toDateUtc)),

@@ -7,6 +7,7 @@
 import { type Cause, Context, Effect, Exit, Layer, Scope } from "effect"
 import { DgenServer } from "effect-dgen"
 import { inject } from "vitest"
+import { startConsumer } from "./startConsumer.ts"
 
 export * from "../../src/DgenServer.ts"
 
@@ -27,7 +28,10 @@ const isAlreadyHosted = (reason: Cause.Reason<unknown>): boolean =>
 
 const hostedService = () => (name: string, definition: object) => {
   const Base = (DgenServer.Service as any)()(name, { ...definition, hosted: true })
-  const { client, start } = Base
+  const { client } = Base
+  const start = (behaviour: unknown, options: any) => startConsumer(Base, behaviour, options)
+  Base.layer = (behaviour: unknown, options?: object) =>
+    Layer.effect(Base, start(behaviour, { ...options, tuid: [name] }))
   Base.client = (address: object = { tuid: [name] }) => client(address)
   Base.start = (behaviour: unknown, options: any = {}) =>
     Effect.gen(function*() {

@@ -244,7 +244,7 @@ describe("a server without messages", () => {
     noMessages.cast("Value")
     // @ts-expect-error Argument of type '"Value"' is not assignable to parameter of type 'never'
     noMessages.info("Value")
-    // @ts-expect-error Argument of type '"Value"' is not assignable to parameter of type 'never'
+    // @ts-expect-error Property 'action' does not exist
     NoMessages.action("Value")
   })
 })

@@ -93,7 +93,7 @@ describe("layerDurable and Admin.durableActions", () => {
     >()
     // @ts-expect-error declare an action with DgenServer.durable
     Admin.durableActions.counts(Other)
-    expect(Other.layerDurable).type.toBe<"declare an action of Other with DgenServer.durable">()
+    expect(Other).type.not.toHaveProperty("layerDurable")
   })
 
   it("Admin.durableActions.list narrows the payload by tag", () => {

@@ -29,7 +29,7 @@ describe("an event log", () => {
     expect(chat.emit({ text: "a" })).type.toBe<Effect.Effect<void, DgenServer.EmitError>>()
     expect(chat.emit).type.not.toBeCallableWith("a")
     expect(Chat.emitTx).type.not.toBeCallableWith({ text: 1 }, { tuid })
-    expect(Plain.emitTx).type.not.toBeCallableWith("a")
+    expect(Plain).type.not.toHaveProperty("emitTx")
   })
 
   test("only a hosted definition requires the tuid", () => {

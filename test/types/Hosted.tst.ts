@@ -37,7 +37,7 @@ describe("a hosted definition", () => {
   test("layerInline requires only a tenant, and does not provide Hosted", () => {
     expect(Cart.layerInline(behaviour)).type.toBe<Layer.Layer<never, DgenServer.InvalidOption, Tenant.Tenant>>()
     expect(Cart.layerInline).type.not.toBeCallableWith(failing)
-    expect(Started.layerInline).type.toBe<"define Started with hosted: true">()
+    expect(Started).type.not.toHaveProperty("layerInline")
   })
 
   test("the init of a hosted server cannot fail or choose its tuid", () => {
@@ -73,8 +73,8 @@ describe("a hosted definition", () => {
 
 describe("a definition that is not hosted", () => {
   test("layerHost and hosted are error messages on a definition that is not hosted", () => {
-    expect(Started.layerHost).type.toBe<"define Started with hosted: true">()
-    expect(Started.hosted).type.toBe<"define Started with hosted: true">()
+    expect(Started).type.not.toHaveProperty("layerHost")
+    expect(Started).type.not.toHaveProperty("hosted")
   })
 })
 

@@ -64,7 +64,7 @@ describe("the indexes option", () => {
 describe("reading an index", () => {
   test("find accepts only declared indexes", () => {
     expect(Chat.find).type.not.toBeCallableWith("emial")
-    expect(Plain.find).type.not.toBeCallableWith("email")
+    expect(Plain).type.not.toHaveProperty("find")
   })
 
   test("find is a transaction effect that returns a page", () => {

@@ -108,7 +108,7 @@ describe("the tuid option", () => {
   test("a definition whose schema rejects [name] has no default tuid", () => {
     class Cart extends DgenServer.Service<Cart>()("Cart", { tuid: OrderId, state: Schema.Int, messages: {} }) {}
     expect(Cart.client).type.not.toBeCallableWith()
-    expect(Cart.layer).type.toBe<"the tuid schema of Cart rejects the default tuid: use start">()
+    expect(Cart).type.not.toHaveProperty("layer")
     const cart = Cart.behaviour({ init: Effect.succeed(DgenServer.at([ada, day], 0)), handlers: {} })
     expect(Cart.behaviour).type.not.toBeCallableWith({ init: Effect.succeed(DgenServer.at([42], 0)), handlers: {} })
     expect(Cart.start).type.not.toBeCallableWith(cart, { tuid: [42] })

@@ -4,7 +4,6 @@ import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import * as Stream from "effect/Stream"
-import type { StateError } from "../../StateCodec.ts"
 import type { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
 import { formatValue } from "../base/diagnostics/formatValue.ts"
@@ -16,8 +15,8 @@ import { CurrentTenant } from "../store/tenant/service.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import { transact } from "../store/transaction/retryLoop.ts"
 import { CurrentAttempt } from "../store/transaction/service.ts"
+import type * as Erased from "./definition/erased.ts"
 import { type InvalidOption, InvalidTuid } from "./definition/errors.ts"
-import type { IndexNotReady } from "./definition/indexes.ts"
 import type { Definition } from "./definition/model.ts"
 import type { FindOptions } from "./definition/queries.ts"
 import { parseQuery, readIndexPage } from "./indexes/find.ts"
@@ -31,14 +30,14 @@ import { checkListOptions } from "./validation.ts"
 /** Maximum size of the states of a page, unless it has only one. It is the same as for a page of a projection. */
 const MAX_PAGE_BYTES = 1_000_000
 
-type QueryError = IndexNotReady | InvalidOption
-
 interface Item {
   readonly tuid: Tuple.Tuple
 }
 
 /** Reads the page of a validated query that follows a cursor. */
-type PageReader = (cursor: string | undefined) => Effect.Effect<Page<unknown>, QueryError | StateError, Transaction>
+type PageReader<A, E> = (cursor: string | undefined) => Effect.Effect<Page<A>, E, Transaction>
+
+type PageStart = Pick<FindOptions, "cursor">
 
 /** Returns how many of the first items have states that fit in a page. Only their headers are read, without conflicts. */
 const countFitting = (tx: Attempt, definition: Definition, items: ReadonlyArray<Item>) =>
@@ -52,44 +51,46 @@ const countFitting = (tx: Attempt, definition: Definition, items: ReadonlyArray<
   )
 
 /** Reads a page, decodes its tuids, and adds the states if the query asks for them. */
-const readPage = Effect.fnUntraced(function*<Query extends { readonly limit: number; readonly states: boolean }>(
-  definition: Definition,
-  operation: string,
-  query: Query,
-  read: (query: Query) => Effect.Effect<Page<Item>, QueryError, Transaction>
-) {
-  let page = yield* read(query)
-  if (query.states) {
-    const limit = yield* countFitting(yield* CurrentAttempt, definition, page.items)
-    // The attempt has cached the rows, so reading the shorter page only computes its cursor.
-    if (limit < page.items.length) page = yield* read({ ...query, limit })
+const readPage = Effect.fnUntraced(
+  function*<Query extends { readonly limit: number; readonly states: boolean }, A extends Item, E>(
+    definition: Definition,
+    operation: string,
+    query: Query,
+    read: (query: Query) => Effect.Effect<Page<A>, E, Transaction>
+  ) {
+    let page = yield* read(query)
+    if (query.states) {
+      const limit = yield* countFitting(yield* CurrentAttempt, definition, page.items)
+      // The attempt has cached the rows, so reading the shorter page only computes its cursor.
+      if (limit < page.items.length) page = yield* read({ ...query, limit })
+    }
+    const problems: Array<string> = []
+    const decoded = page.items.flatMap((item) => {
+      const tuid = decodeTuid(definition, item.tuid)
+      if (Result.isFailure(tuid)) problems.push(tuid.failure)
+      return Result.isSuccess(tuid) ? { stored: item.tuid, item: { ...item, tuid: tuid.success } } : []
+    })
+    if (problems.length > 0) {
+      const remedy = "Change the tuid schema so that it accepts them, or delete them with Admin.servers.kill"
+      yield* logWarning(
+        `${definition.name}: ${operation} left out ${problems.length} of its servers. ${remedy}`,
+        problems[0]
+      )
+    }
+    const states = query.states
+      ? yield* readStates(definition, decoded.map(({ stored }) => stored), operation)
+      : undefined
+    const items = decoded.map(({ item }, index) => states ? { ...item, state: states[index] } : item)
+    return { items, cursor: page.cursor }
   }
-  const problems: Array<string> = []
-  const decoded = page.items.flatMap((item) => {
-    const tuid = decodeTuid(definition, item.tuid)
-    if (Result.isFailure(tuid)) problems.push(tuid.failure)
-    return Result.isSuccess(tuid) ? { stored: item.tuid, item: { ...item, tuid: tuid.success } } : []
-  })
-  if (problems.length > 0) {
-    const remedy = "Change the tuid schema so that it accepts them, or delete them with Admin.servers.kill"
-    yield* logWarning(
-      `${definition.name}: ${operation} left out ${problems.length} of its servers. ${remedy}`,
-      problems[0]
-    )
-  }
-  const states = query.states
-    ? yield* readStates(definition, decoded.map(({ stored }) => stored), operation)
-    : undefined
-  const items = decoded.map(({ item }, index) => states ? { ...item, state: states[index] } : item)
-  return { items: states || operation === "find" ? items : items.map(({ tuid }) => tuid), cursor: page.cursor }
-})
+)
 
 /** Reads one page in the current transaction. */
-const onePage = (reader: Effect.Effect<PageReader, InvalidOption>, options: FindOptions | undefined) =>
+const onePage = <A, E>(reader: Effect.Effect<PageReader<A, E>, InvalidOption>, options: PageStart | undefined) =>
   Effect.flatMap(dieOnMistake(reader), (read) => read(options?.cursor))
 
 /** Streams the items of all pages, and reads each page in its own transaction. */
-const allPages = (reader: Effect.Effect<PageReader, InvalidOption>, options: FindOptions | undefined) =>
+const allPages = <A, E>(reader: Effect.Effect<PageReader<A, E>, InvalidOption>, options: PageStart | undefined) =>
   Stream.unwrap(Effect.map(reader, (read) =>
     Stream.paginate(options?.cursor, (cursor) =>
       Effect.map(
@@ -97,17 +98,23 @@ const allPages = (reader: Effect.Effect<PageReader, InvalidOption>, options: Fin
         (page) => [page.items, Option.fromUndefinedOr(page.cursor)] as const
       ))))
 
-export const makeQueryMethods = (definition: Definition) => {
+export const makeQueryMethods = (
+  definition: Definition
+): Pick<Erased.Members, "list" | "listAll" | "find" | "findAll" | "stateTx" | "statesTx"> => {
   const listReader = (options: unknown) =>
     Effect.map(
       checkListOptions(definition, options),
-      (query): PageReader => (cursor) =>
-        readPage(definition, "list", { ...query, cursor }, (query) => list(definition, query))
+      (query) => (cursor: string | undefined) =>
+        Effect.map(
+          readPage(definition, "list", { ...query, cursor }, (query) => list(definition, query)),
+          (page): Page<unknown> => query.states ? page : { ...page, items: page.items.map(({ tuid }) => tuid) }
+        )
     )
-  const indexReader = (index: unknown, options: FindOptions | undefined) =>
+  const indexReader = (index: unknown, options: FindOptions<boolean> | undefined) =>
     Effect.map(
       Effect.suspend(() => parseQuery(definition, index, options)),
-      (query): PageReader => (cursor) => readPage(definition, "find", query, (query) => readIndexPage(query, cursor))
+      (query) => (cursor: string | undefined) =>
+        readPage(definition, "find", query, (query) => readIndexPage(query, cursor))
     )
   const statesTx = Effect.fnUntraced(function*(tuids: unknown, operation: string) {
     if (!Array.isArray(tuids)) {
@@ -118,10 +125,10 @@ export const makeQueryMethods = (definition: Definition) => {
     return yield* readStates(definition, yield* Effect.orDie(Effect.fromResult(stored)), operation)
   })
   return {
-    list: (options?: FindOptions) => onePage(listReader(options), options),
-    listAll: (options?: FindOptions) => allPages(listReader(options), options),
-    find: (index: unknown, options?: FindOptions) => onePage(indexReader(index, options), options),
-    findAll: (index: unknown, options?: FindOptions) => allPages(indexReader(index, options), options),
+    list: (options) => onePage(listReader(options), options),
+    listAll: (options) => allPages(listReader(options), options),
+    find: (index: unknown, options) => onePage(indexReader(index, options), options),
+    findAll: (index: unknown, options) => allPages(indexReader(index, options), options),
     stateTx: (tuid: unknown) => Effect.map(statesTx([tuid], "stateTx"), ([state]) => state),
     statesTx: (tuids: unknown) => statesTx(tuids, "statesTx")
   }

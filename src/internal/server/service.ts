@@ -1,9 +1,11 @@
 /**
  * Builds the service class for a definition. Its methods validate their arguments, because untyped callers can pass
- * anything, and then delegate to the runtime.
+ * anything, and then delegate to the runtime. The class has the methods of every feature, although its public type
+ * offers only those that the definition can use, so that an untyped caller gets an error that names the mistake.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
 import * as Layer from "effect/Layer"
 import * as Option from "effect/Option"
 import * as Predicate from "effect/Predicate"
@@ -22,14 +24,17 @@ import { replyTo } from "./client/deferredReply.ts"
 import { castAllTx, currentServerTuid } from "./client/enqueue.ts"
 import { CurrentExecution } from "./client/reentrancy.ts"
 import * as Runtime from "./consumer/start.ts"
+import type { Behaviour } from "./definition/api.ts"
 import { compileDefinition, compileProtocol, resolveNameAndOptions } from "./definition/compile.ts"
 import { checkActionEnds } from "./definition/continuations.ts"
-import type { DurableWorkerOptions } from "./definition/durable.ts"
+import type * as Erased from "./definition/erased.ts"
 import * as Model from "./definition/model.ts"
 import { DURABLE_RULES } from "./definition/optionRules.ts"
 import type { Address, HostOptions, Options } from "./definition/options.ts"
-import { parseOptions } from "./definition/parse.ts"
+import { invalidOption, parseOptions } from "./definition/parse.ts"
 import type { Messages, Protocol } from "./definition/protocol.ts"
+import type { ActionsOf, DeadLettersOf, Hosted, LockedOf } from "./definition/requirements.ts"
+import type { CastOperations } from "./definition/serviceClass.ts"
 import { makeEventClient } from "./events/client.ts"
 import { emitTx } from "./events/emit.ts"
 import { addressOfRead, readEvents } from "./events/read.ts"
@@ -46,58 +51,67 @@ import { cancelTimerTx, castLaterTx, makeTimerClient, splitCastArguments } from 
 import { callTx } from "./transactional/callTx.ts"
 import { checkBehaviour, checkHandlers, checkHostOptions, checkStartOptions, resolveTuid } from "./validation.ts"
 
-type StartOptions = Options & { readonly tuid: Tuple.Tuple }
+type ServiceKey = Context.ServiceClass<Erased.Self, string, Erased.Handle>
+
+type StartOptions = Options & { readonly tuid: unknown }
 
 /** A guest's cache saves no round trip for most calls, so it is smaller than a host's. */
 const GUEST_OPTIONS: HostOptions = { maxResident: 1_000 }
 
 /** Creates the service keys of a definition's side-effect handlers, and an effect that looks the handlers up. */
-const makeHandlerServices = (definition: Model.Definition) => {
+const makeHandlerServices = memoize((definition: Model.Definition) => {
   const { actions, lockingTags, name } = definition
   const key = (suffix: string) => `effect-dgen/server/${name}/${suffix}`
-  const Actions = Context.Service<any, Model.SideEffectHandlers["actions"]>(key("actions"))
-  const Locked = Context.Service<any, Model.SideEffectHandlers["locked"]>(key("locked"))
-  const DeadLetters = Context.Service<any, Model.DeadLetterHandler>(key("deadLetters"))
-  const effects: Effect.Effect<Model.SideEffectHandlers, never, any> = Effect.all({
+  const Actions = Context.Service<ActionsOf<string>, Model.SideEffectHandlers["actions"]>(key("actions"))
+  const Locked = Context.Service<LockedOf<string>, Model.SideEffectHandlers["locked"]>(key("locked"))
+  const DeadLetters = Context.Service<DeadLettersOf<string>, Model.DeadLetterHandler>(key("deadLetters"))
+  const effects: Effect.Effect<Model.SideEffectHandlers, never, ActionsOf<string> | LockedOf<string>> = Effect.all({
     actions: actions.size > 0 ? Effect.service(Actions) : Effect.succeed(new Map()),
     locked: lockingTags.length > 0 ? Effect.service(Locked) : Effect.succeed(new Map()),
     deadLetter: Effect.map(Effect.serviceOption(DeadLetters), Option.getOrUndefined)
   })
   return { Actions, Locked, DeadLetters, effects }
-}
+})
 
 /**
  * Captures the current services for handlers that run later. `CurrentExecution` is omitted. Otherwise, handlers whose
  * layer is built inside another server's handler would be attributed to that server.
  */
 const captureServices = Effect.map(
-  Effect.context<any>(),
-  (context): Context.Context<any> => captureContext(Context.omit(CurrentExecution)(context))
+  Effect.context<never>(),
+  (context) => captureContext(Context.omit(CurrentExecution)(context)) as Context.Context<unknown>
 )
 
 /** Returns a layer that provides `handlers`, bound to the services that are available when the layer is built. */
-const handlersLayer = (
-  service: Context.Service<any, any>,
+const handlersLayer = <Identifier>(
+  service: Context.Service<Identifier, any>,
   server: string,
   label: string,
   tags: ReadonlyArray<string>,
   handlers: Record<string, (...args: ReadonlyArray<any>) => unknown>
 ) => {
   checkHandlers(server, label, tags, handlers)
-  const bind = (tag: string, context: Context.Context<any>) => (...args: ReadonlyArray<unknown>) => {
+  const bind = (tag: string, context: Context.Context<unknown>) => (...args: ReadonlyArray<unknown>) => {
     const result = handlers[tag]!(...args)
     return Effect.isEffect(result) ? withCapturedContext(result, context) : result
   }
-  const bindAll = (context: Context.Context<any>) => new Map(tags.map((tag) => [tag, bind(tag, context)]))
+  const bindAll = (context: Context.Context<unknown>) => new Map(tags.map((tag) => [tag, bind(tag, context)]))
   return Layer.effect(service, Effect.map(captureServices, bindAll))
 }
 
 /** Runs a public transaction effect on the server at `address`. */
 const withTuid = <A, E>(
   definition: Model.Definition,
-  address: Address | undefined,
+  address: Address<unknown> | undefined,
   use: (tuid: Tuple.Tuple) => Effect.Effect<A, E, Transaction>
 ) => dieOnMistake(Effect.suspend(() => Effect.flatMap(resolveTuid(definition, address), use)))
+
+/** Runs a public transaction effect on the server whose handler is running. */
+const withOwnTuid = <A, E>(
+  definition: Model.Definition,
+  operation: string,
+  use: (tuid: Tuple.Tuple) => Effect.Effect<A, E, Transaction>
+) => dieOnMistake(Effect.flatMap(currentServerTuid(definition, operation), use))
 
 const addressFromTimerOptions = (options: unknown): Address | undefined =>
   Predicate.hasProperty(options, "tuid") ? { tuid: (options as Address).tuid } : undefined
@@ -106,137 +120,195 @@ const addressFromTimerOptions = (options: unknown): Address | undefined =>
 const makeClient = Effect.fnUntraced(function*(definition: Model.Definition, tuid: unknown) {
   const tenant = yield* CurrentTenant
   const target = { definition, tenant, keys: yield* Clients.makeServerKeys(definition, tenant, tuid) }
-  const client = toPublicClient(definition, Clients.make(target))
-  Object.assign(client, makeTimerClient(target), makeEventClient(target))
-  return definition.hosted ? Object.assign(client, { kill: Effect.suspend(() => remove(target)) }) : client
+  const client: Erased.Client = {
+    ...toPublicClient(definition, Clients.make(target)),
+    ...makeTimerClient(target),
+    ...makeEventClient(target)
+  }
+  if (!definition.hosted) return client
+  return { ...client, kill: Effect.suspend(() => remove(target)) } satisfies Erased.KillableClient
 })
 
+/** Runs one server with a consumer of its own until the scope closes, and returns its handle. */
+export const startServer = Effect.fnUntraced(
+  function*(definition: Model.Definition, input: unknown, options: StartOptions) {
+    const behaviour = yield* checkBehaviour(definition, input)
+    const validated = yield* checkStartOptions(definition.name, options)
+    const handlers = yield* makeHandlerServices(definition).effects
+    return toPublicHandle(definition, yield* Runtime.start(behaviour, handlers, validated))
+  }
+)
+
 /** Implements `DgenServer.Service`. Throws a `TypeError` if the definition is invalid. */
-export const define = (nameOrProtocol: string | Protocol<string, Messages>, options: unknown): object => {
+export const define = (
+  nameOrProtocol: string | Protocol<string, Messages>,
+  options: unknown
+): ServiceKey & Erased.Members => {
   const [name, definitionOptions] = resolveNameAndOptions(nameOrProtocol, options)
   const definition = compileDefinition(name, definitionOptions)
   checkActionEnds(name, definition.messages, definition.actions.values())
   checkTuidSchema(definition)
-  return Object.assign(make(definition), compileProtocol(name, definitionOptions))
+  const key: ServiceKey = Context.Service<Erased.Self, Erased.Handle>()(`effect-dgen/server/${name}` as string)
+  const members: Erased.Members = {
+    ...compileProtocol(name, definitionOptions) as Protocol<string, Erased.Messages>,
+    ...makeHandlerMethods(definition),
+    ...makeStartMethods(definition, key),
+    ...makeHostMethods(definition),
+    ...makeCastMethods(definition),
+    ...makeEventMethods(definition),
+    ...makeProjectionMethods(definition),
+    ...makeQueryMethods(definition),
+    behaviour: (input) => toPublicBehaviour(makeBehaviour(definition, input)),
+    client: (address?: Address<unknown>) => makeClient(definition, resolveTuidUnchecked(definition, address)),
+    purge: (options) => purge(name, options, definition.tuid),
+    continuation: (tag, address?) => makeContinuation(definition, tag, resolveTuidUnchecked(definition, address)),
+    replyTo: (from, exit) => replyTo(definition, from, exit),
+    queue: (address?) => serverQueueRef(definition, resolveTuidUnchecked(definition, address)),
+    endSubscriptionsTx: (address?) => withTuid(definition, address, (tuid) => endSubscriptionsTx(definition, tuid)),
+    endSubscriptionsSelfTx: withOwnTuid(
+      definition,
+      "endSubscriptionsSelfTx",
+      (tuid) => endSubscriptionsTx(definition, tuid)
+    )
+  }
+  return Object.assign(key, members, { [Model.DefinitionKey]: definition })
 }
 
-/** Creates the untyped service class. */
-const make = (definition: Model.Definition): object => {
+const endSubscriptionsTx = (definition: Model.Definition, tuid: Tuple.Tuple) =>
+  withAttempt((tx) => Effect.sync(() => endSubscriptions(tx, new ServerKeys(tx.prefix, tuid, definition))))
+
+/** The methods that request side effects, and provide and run their handlers. */
+const makeHandlerMethods = (
+  definition: Model.Definition
+): Pick<Erased.Members, "action" | "layerActions" | "layerLocked" | "layerDeadLetter" | "layerDurable"> => {
   const { lockingTags, name } = definition
-  const Base = Context.Service<any, any>()(`effect-dgen/server/${name}`)
-  const { Actions, DeadLetters, effects, Locked } = makeHandlerServices(definition)
-  const HostService = Context.Service<any, Host>(`effect-dgen/server/${name}/host`)
-  const start = Effect.fnUntraced(function*(behaviour: Model.Behaviour, options: StartOptions) {
-    yield* checkBehaviour(definition, behaviour)
-    const validated = yield* checkStartOptions(name, options)
-    return toPublicHandle(definition, yield* Runtime.start(behaviour, yield* effects, validated))
-  })
-  const layerDurable = (options?: DurableWorkerOptions) =>
-    Layer.effectDiscard(Effect.gen(function*() {
-      const validated = yield* parseOptions(name, DURABLE_RULES, options)
-      yield* Runtime.registerDefinition(definition, yield* CurrentTenant)
-      yield* startOutboxWorker(definition, yield* Actions, validated)
-    }))
-  const checkHost = (behaviour: Model.Behaviour, options: HostOptions | undefined) =>
-    Effect.andThen(checkBehaviour(definition, behaviour), checkHostOptions(name, options))
-  return Object.assign(Base, {
-    [Model.DefinitionKey]: definition,
-    behaviour: (input: any) => makeBehaviour(definition, input),
-    action: (tag: string, payload?: unknown): Model.ActionRequest => ({ server: name, tag, payload }),
-    layerActions: (handlers: any) =>
+  const { Actions, DeadLetters, Locked } = makeHandlerServices(definition)
+  return {
+    action: (tag, payload) => ({ server: name, tag, payload }),
+    layerActions: (handlers) =>
       handlersLayer(Actions, name, "action handler", [...definition.actions.keys()], handlers),
-    layerLocked: (handlers: any) => handlersLayer(Locked, name, "locked handler", lockingTags, handlers),
-    layerDeadLetter: (handler: (deadLetter: Model.DeadLetterMessage) => Effect.Effect<void, never, any>) => {
+    layerLocked: (handlers) => handlersLayer(Locked, name, "locked handler", lockingTags, handlers),
+    layerDeadLetter: (handler) => {
       if (!Predicate.isFunction(handler)) throw new TypeError(`${name}: the dead-letter handler must be a function`)
-      const bind = (context: Context.Context<any>): Model.DeadLetterHandler => (deadLetter) =>
+      const bind = (context: Context.Context<unknown>): Model.DeadLetterHandler => (deadLetter) =>
         withCapturedContext(handler(deadLetter), context)
       return Layer.effect(DeadLetters, Effect.map(captureServices, bind))
     },
-    layer: (behaviour: Model.Behaviour, options: Options = {}) =>
-      Layer.effect(
-        Base,
-        start(behaviour, Predicate.isObject(options) ? { ...options, tuid: [name] } : options as never) as any
-      ),
-    start,
-    ...definition.hasDurableActions && { layerDurable },
-    client: (address?: Address) => makeClient(definition, resolveTuidUnchecked(definition, address)),
-    layerHost: (behaviour: Model.Behaviour, options?: HostOptions) =>
-      Layer.effect(
-        HostService,
-        Effect.flatMap(Effect.zip(checkHost(behaviour, options), effects), ([validated, handlers]) =>
-          startHost(behaviour, handlers, validated))
-      ),
-    layerInline: (behaviour: Model.Behaviour, options?: HostOptions) => {
-      const checked = checkHost(behaviour, { ...GUEST_OPTIONS, maxCacheBytes: options?.maxCacheBytes })
-      return Layer.effectDiscard(Effect.flatMap(checked, (validated) => startGuest(behaviour, validated)))
-    },
-    hosted: Effect.fnUntraced(function*(address?: Address) {
-      const client = yield* makeHostedClient(yield* HostService, resolveTuidUnchecked(definition, address))
-      return toPublicHandle(definition, client)
-    }),
-    ...makeQueryMethods(definition),
-    purge: (options: unknown) => purge(name, options, definition.tuid),
-    ...makeTransactionMethods(definition),
-    ...makeProjectionMethods(definition),
-    continuation: (tag: string, address?: Address) =>
-      makeContinuation(definition, tag, resolveTuidUnchecked(definition, address)),
-    replyTo: (from: Model.From, exit: any) => replyTo(definition, from, exit),
-    queue: (address?: Address) => serverQueueRef(definition, resolveTuidUnchecked(definition, address))
-  })
-}
-
-/** The methods that send messages, set timers, and emit or read events in the current transaction. */
-const makeTransactionMethods = (definition: Model.Definition) => {
-  /** Runs a public transaction effect on the server whose handler is running. */
-  const withOwnTuid = <A, E>(operation: string, use: (tuid: Tuple.Tuple) => Effect.Effect<A, E, Transaction>) =>
-    dieOnMistake(Effect.flatMap(currentServerTuid(definition, operation), use))
-  const end = (tuid: Tuple.Tuple) =>
-    withAttempt((tx) => Effect.sync(() => endSubscriptions(tx, new ServerKeys(tx.prefix, tuid, definition))))
-  return {
-    castSelfTx: (tag: string, payload?: unknown, options?: unknown) =>
-      withOwnTuid("castSelfTx", (tuid) => castAllTx(definition, tuid, "castSelfTx", [[tag, payload, options]])),
-    castLaterTx: (tag: string, ...args: ReadonlyArray<unknown>) => {
-      const address = addressFromTimerOptions(splitCastArguments(definition, tag, args)[1])
-      return withTuid(definition, address, (tuid) => castLaterTx(definition, tuid, "castLaterTx", tag, args))
-    },
-    castLaterSelfTx: (tag: string, ...args: ReadonlyArray<unknown>) =>
-      withOwnTuid("castLaterSelfTx", (tuid) => castLaterTx(definition, tuid, "castLaterSelfTx", tag, args)),
-    cancelTimerTx: (id: unknown, address?: Address) =>
-      withTuid(definition, address, (tuid) => cancelTimerTx(definition, tuid, id)),
-    cancelTimerSelfTx: (id: unknown) => withOwnTuid("cancelTimerSelfTx", (tuid) => cancelTimerTx(definition, tuid, id)),
-    castTx: (tag: string, ...args: ReadonlyArray<unknown>) => {
-      const mayNeedAddress = definition.hosted || definition.tuid !== undefined
-      const [payload, options] = mayNeedAddress ? splitCastArguments(definition, tag, args) : args
-      const address = options as Address | undefined
-      return withTuid(definition, address, (tuid) => castAllTx(definition, tuid, "castTx", [[tag, payload, address]]))
-    },
-    castAllTx: (messages: any, address?: Address) =>
-      withTuid(definition, address, (tuid) =>
-        Effect.flatMapEager(
-          rejectSendOptions(
-            definition,
-            address,
-            "is not part of the address of castAllTx; give it to each message instead"
-          ),
-          () => castAllTx(definition, tuid, "castAllTx", messages)
-        )),
-    endSubscriptionsTx: (address?: Address) => withTuid(definition, address, end),
-    endSubscriptionsSelfTx: withOwnTuid("endSubscriptionsSelfTx", end),
-    emitTx: (event: unknown, address?: Address) =>
-      withTuid(definition, address, (tuid) => emitTx(definition, tuid, event)),
-    emitSelfTx: (event: unknown) => withOwnTuid("emitSelfTx", (tuid) => emitTx(definition, tuid, event)),
-    readEvents: (options?: unknown) =>
-      Effect.flatMap(
-        dieOnMistake(Effect.suspend(() => resolveTuid(definition, addressOfRead(options)))),
-        (tuid) => readEvents(definition, tuid, options)
-      )
+    layerDurable: (options) =>
+      Layer.effectDiscard(Effect.gen(function*() {
+        if (!definition.hasDurableActions) {
+          return yield* invalidOption(name, "actions", "must include a DgenServer.durable action to use layerDurable")
+        }
+        const validated = yield* parseOptions(name, DURABLE_RULES, options)
+        yield* Runtime.registerDefinition(definition, yield* CurrentTenant)
+        yield* startOutboxWorker(definition, yield* Actions, validated)
+      }))
   }
 }
 
+const makeStartMethods = (definition: Model.Definition, key: ServiceKey): Pick<Erased.Members, "start" | "layer"> => {
+  const { hosted, name } = definition
+  const start: Erased.Members["start"] = (behaviour, options) =>
+    hosted
+      ? invalidOption(
+        name,
+        "hosted",
+        "is true in the definition, so use layerHost and client instead of start or layer"
+      )
+      : startServer(definition, behaviour, options)
+  return {
+    start,
+    layer: (behaviour, options = {}) =>
+      Layer.effect(key, start(behaviour, Predicate.isObject(options) ? { ...options, tuid: [name] } : options as never))
+  }
+}
+
+const makeHostMethods = (
+  definition: Model.Definition
+): Pick<Erased.Members, "layerHost" | "layerInline" | "hosted"> => {
+  const { name } = definition
+  const HostService = Context.Service<Hosted<string>, Host>(`effect-dgen/server/${name}/host`)
+  return {
+    layerHost: (input, options) =>
+      Layer.effect(
+        HostService,
+        Effect.gen(function*() {
+          const behaviour = yield* checkBehaviour(definition, input)
+          const validated = yield* checkHostOptions(name, options)
+          return yield* startHost(behaviour, yield* makeHandlerServices(definition).effects, validated)
+        })
+      ),
+    layerInline: (input, options) =>
+      Layer.effectDiscard(Effect.gen(function*() {
+        const behaviour = yield* checkBehaviour(definition, input)
+        const validated = yield* checkHostOptions(name, { ...GUEST_OPTIONS, maxCacheBytes: options?.maxCacheBytes })
+        yield* startGuest(behaviour, validated)
+      })),
+    hosted: Effect.fnUntraced(function*(address) {
+      const client = yield* makeHostedClient(yield* HostService, resolveTuidUnchecked(definition, address))
+      return toPublicHandle(definition, client)
+    })
+  }
+}
+
+/** The methods that send casts, and set or cancel timers, in the current transaction. */
+const makeCastMethods = (
+  definition: Model.Definition
+): Erased.Methods<CastOperations<Erased.Messages, boolean, unknown>> => ({
+  castSelfTx: (tag: string, payload?: unknown, options?: unknown) =>
+    withOwnTuid(
+      definition,
+      "castSelfTx",
+      (tuid) =>
+        // A server's own casts are exempt from `maxQueueLength`.
+        Effect.catchTag(castAllTx(definition, tuid, "castSelfTx", [[tag, payload, options]]), "QueueFull", Effect.die)
+    ),
+  castLaterTx: (tag: string, ...args: ReadonlyArray<unknown>) => {
+    const address = addressFromTimerOptions(splitCastArguments(definition, tag, args)[1])
+    return withTuid(definition, address, (tuid) => castLaterTx(definition, tuid, "castLaterTx", tag, args))
+  },
+  castLaterSelfTx: (tag: string, ...args: ReadonlyArray<unknown>) =>
+    withOwnTuid(definition, "castLaterSelfTx", (tuid) => castLaterTx(definition, tuid, "castLaterSelfTx", tag, args)),
+  cancelTimerTx: (id: unknown, address?) =>
+    withTuid(definition, address, (tuid) => cancelTimerTx(definition, tuid, id)),
+  cancelTimerSelfTx: (id: unknown) =>
+    withOwnTuid(definition, "cancelTimerSelfTx", (tuid) => cancelTimerTx(definition, tuid, id)),
+  castTx: (tag: string, ...args: ReadonlyArray<unknown>) => {
+    const mayNeedAddress = definition.hosted || definition.tuid !== undefined
+    const [payload, options] = mayNeedAddress ? splitCastArguments(definition, tag, args) : args
+    const address = options as Address | undefined
+    return withTuid(definition, address, (tuid) => castAllTx(definition, tuid, "castTx", [[tag, payload, address]]))
+  },
+  castAllTx: (messages, address?) =>
+    withTuid(definition, address, (tuid) =>
+      Effect.flatMapEager(
+        rejectSendOptions(
+          definition,
+          address,
+          "is not part of the address of castAllTx; give it to each message instead"
+        ),
+        () => castAllTx(definition, tuid, "castAllTx", messages)
+      ))
+})
+
+const makeEventMethods = (
+  definition: Model.Definition
+): Pick<Erased.Members, "emitTx" | "emitSelfTx" | "readEvents"> => ({
+  emitTx: (event: unknown, address?) => withTuid(definition, address, (tuid) => emitTx(definition, tuid, event)),
+  emitSelfTx: (event: unknown) => withOwnTuid(definition, "emitSelfTx", (tuid) => emitTx(definition, tuid, event)),
+  readEvents: (options?: unknown) =>
+    Effect.flatMap(
+      dieOnMistake(Effect.suspend(() => resolveTuid(definition, addressOfRead(options)))),
+      (tuid) => readEvents(definition, tuid, options)
+    )
+})
+
+type RuntimeBehaviour = Model.Behaviour & Omit<Behaviour<Erased.Self>, `~${string}`>
+
 const makeBehaviour = (
   definition: Model.Definition,
-  input: { readonly init: any; readonly handlers: Record<string, Model.Handler> }
-): Model.Behaviour => {
+  input: { readonly init: unknown; readonly handlers: object }
+): RuntimeBehaviour => {
   if (!Predicate.isObject(input)) {
     throw new TypeError(`${definition.name}: a behaviour must be an object with init and handlers`)
   }
@@ -254,7 +326,7 @@ const makeBehaviour = (
       (initial: any) => Predicate.isTagged(initial, "At") ? initial as any : { tuid: undefined, state: initial }
     )
   }
-  const behaviour = {
+  const behaviour: RuntimeBehaviour = {
     definition,
     init,
     handlers: new Map(Object.entries(input.handlers)),
@@ -271,12 +343,18 @@ const makeBehaviour = (
   return behaviour
 }
 
+/** Adds the member that exists only in the public type. */
+const toPublicBehaviour = (behaviour: RuntimeBehaviour) => behaviour as RuntimeBehaviour & Behaviour<Erased.Self>
+
 const toPublicClient = <A extends { readonly call: Model.CallMethod }>(definition: Model.Definition, client: A) => ({
   ...client,
   call: withCallOptions(definition, "call", client.call)
 })
 
-const toPublicHandle = (definition: Model.Definition, handle: Record<"call" | "priorityCall", Model.CallMethod>) => ({
+const toPublicHandle = <A extends Record<"call" | "priorityCall", Model.CallMethod>>(
+  definition: Model.Definition,
+  handle: A
+) => ({
   ...toPublicClient(definition, handle),
   priorityCall: withCallOptions(definition, "priorityCall", handle.priorityCall)
 })

@@ -20,7 +20,7 @@ import { encodePrefix, encodeTuid } from "./storage/tuid.ts"
 /** Validates the options of `start` and `layer`, and applies the defaults. */
 export const checkStartOptions = (
   server: string,
-  options: Options & { readonly tuid: Tuple.Tuple }
+  options: Options & { readonly tuid: unknown }
 ): Effect.Effect<Model.Options, InvalidOption> =>
   Effect.map(
     parseOptions(server, START_RULES, options ?? null),
@@ -62,16 +62,16 @@ export const checkPrefix = (
 /** Fails unless `behaviour` was created for `definition`. */
 export const checkBehaviour = (
   definition: Model.Definition,
-  behaviour: Model.Behaviour
-): Effect.Effect<void, InvalidOption> =>
+  behaviour: unknown
+): Effect.Effect<Model.Behaviour, InvalidOption> =>
   (behaviour as Model.Behaviour | null | undefined)?.definition === definition
-    ? Effect.void
+    ? Effect.succeed(behaviour as Model.Behaviour)
     : invalidOption(definition.name, "behaviour", `must be created with ${definition.name}.behaviour`)
 
 /** Returns the stored form of the tuid of an address. The default is `[name]`. */
 export const resolveTuid = (
   definition: Model.Definition,
-  address: Address | undefined
+  address: Address<unknown> | undefined
 ): Effect.Effect<Tuple.Tuple, InvalidTuid> =>
   Effect.fromResult(encodeTuid(definition, resolveTuidUnchecked(definition, address)))
 

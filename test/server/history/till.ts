@@ -1,6 +1,7 @@
 /** A definition with a history, in several application versions. */
 import { Effect, Layer, Schedule, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
+import { startConsumer } from "../startConsumer.ts"
 
 export class Refused extends Schema.TaggedError<Refused>()("Refused", {}) {}
 
@@ -57,7 +58,7 @@ export const till = (history: number) => {
       })
       return Effect.andThen(Layer.build(Layer.fresh(Layer.provide(host, locked))), Till.client(at))
     },
-    start: Effect.provide(Till.start(behaviour, { ...at, lockTimeout: "1 minute" }), locked)
+    start: Effect.provide(startConsumer(Till, behaviour, { ...at, lockTimeout: "1 minute" }), locked)
   }
 }
 

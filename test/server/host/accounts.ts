@@ -7,6 +7,7 @@ import { DgenServer, type Tenant, Tuple } from "effect-dgen"
 import { inSubtree } from "../../../src/internal/base/encoding/tuple/ranges.ts"
 import { libraryPrefix, processesPrefix } from "../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { startConsumer } from "../startConsumer.ts"
 import { fastRestart, rowsUnder } from "../support.ts"
 
 const Lines = Schema.Array(Schema.String)
@@ -88,7 +89,7 @@ export const accounts = (name: string, hosted: boolean, settings: Settings = {})
   })
   const openStarted = (tuid: Tuple.Tuple) =>
     Effect.map(
-      Effect.provide(Account.start(behaviour, { ...common, tuid }), handlers),
+      Effect.provide(startConsumer(Account, behaviour, { ...common, tuid }), handlers),
       (running) => ({ ...running, kill: running.kill })
     ) as unknown as ReturnType<typeof openHosted>
   const { castTx, client, list, queue } = Account

@@ -6,6 +6,7 @@ import { hash } from "node:crypto"
 import type { Attempt } from "../../../src/internal/store/transaction/attempt.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
+import { startConsumer } from "../startConsumer.ts"
 
 import {
   captureLogs,
@@ -155,7 +156,7 @@ storeSuite((name, backend) => {
       "start fails if init returns a state beyond the limit",
       Effect.gen(function*() {
         const large = makeBehaviour(Effect.succeed({ items: makeItems(0, { count: 81, bytes: 100_000 }) }))
-        const error = yield* Effect.flip(Effect.provide(Hosted.start(large, { tuid }), locked))
+        const error = yield* Effect.flip(Effect.provide(startConsumer(Hosted, large, { tuid }), locked))
         assert.deepInclude(error, { _tag: "StateError", reason: "Rejected" })
       })
     )

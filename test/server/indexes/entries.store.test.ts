@@ -3,6 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer, Stream } from "effect"
 import { type Backend, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../../support/storeSuite.ts"
+import { startConsumer } from "../startConsumer.ts"
 import { conflict, defectOf, inTenant, interceptedTenant, makeTests, until } from "../support.ts"
 import { Current, emailIndex, findings, makeUsers, type State, Unindexed } from "./users.ts"
 
@@ -220,10 +221,10 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "a server that is created by a deferred reply or by start has the entries of its initial state",
+      "a server that is created by a deferred reply or by a consumer has the entries of its initial state",
       Effect.gen(function*() {
         const start = (user: string) =>
-          Effect.provide(Effect.scoped(User.start(Current.behaviour, { tuid: [user] })), Current.locked)
+          Effect.provide(Effect.scoped(startConsumer(User, Current.behaviour, { tuid: [user] })), Current.locked)
         yield* start("twin")
         assert.include((yield* Effect.flip(start("twin2"))).message, "unique index \"email\"")
         yield* (yield* client("twin")).kill

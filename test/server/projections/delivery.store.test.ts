@@ -282,7 +282,7 @@ storeSuite((store, backend) => {
         class Plain extends DgenServer.Service<Plain>()("Plain", feedOptions) {}
         const handler = () => Effect.void
         const layers = {
-          events: Plain.layerProjection("p", handler),
+          events: (Plain as unknown as typeof Feed).layerProjection("p", handler),
           name: Feed.layerProjection("\ud800", handler),
           handler: Feed.layerProjectionTx("p", undefined as never),
           batchSize: Feed.layerProjection("p", handler, { batchSize: 0 }),

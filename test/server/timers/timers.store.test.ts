@@ -105,7 +105,7 @@ storeSuite((name, backend) => {
         "a server handles its queue although further timers become due during each of its commits",
         Effect.gen(function*() {
           const Busy = DgenServer.Service<unknown>()("Busy", {
-            hosted: hosted as true,
+            hosted: hosted as boolean,
             state: Schema.Int,
             messages: { Tick: DgenServer.cast(), Ticks: DgenServer.call({ success: Schema.Int }) }
           })

@@ -5,6 +5,7 @@ import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { serverRows } from "../host/accounts.ts"
+import { startConsumer } from "../startConsumer.ts"
 import { captureLogs, conflict, defectOf, inTenant, interceptedTenant, makeTests, until } from "../support.ts"
 import { Account, accountOptions, at, balances, makeBank, Overdrawn } from "./bank.ts"
 
@@ -169,7 +170,10 @@ storeSuite((name, backend) => {
         assert.isTrue(Exit.hasDies(exit))
         assert.include(defectOf(exit), text)
       }
-      const handle = yield* Effect.provide(Odd.start(odd, at("a")), Odd.layerActions({ Beep: () => Effect.void }))
+      const handle = yield* Effect.provide(
+        startConsumer(Odd, odd, at("a")),
+        Odd.layerActions({ Beep: () => Effect.void })
+      )
       assert.include(
         (yield* Effect.flip(handle.priorityCall("Do", "must not terminate"))).message,
         "must not terminate"

@@ -2,6 +2,7 @@
 import { Clock, Effect, Layer, Schedule, Schema } from "effect"
 import { DgenServer, Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
+import { startConsumer } from "../../server/startConsumer.ts"
 
 const definition = {
   state: Schema.Array(Schema.Number),
@@ -66,7 +67,7 @@ export const makeApplication = ({ failingAttempts = 0 } = {}) => {
     times,
     host: Hosted.layerHost(behaviourOf(Hosted), OPTIONS).pipe(Layer.provide(sideEffects(Hosted))),
     started: Layer.effectDiscard(
-      Effect.asVoid(AsHosted.start(behaviourOf(AsHosted), { ...OPTIONS, tuid: ["a"] }))
+      Effect.asVoid(startConsumer(AsHosted, behaviourOf(AsHosted), { ...OPTIONS, tuid: ["a"] }))
     ).pipe(Layer.provide(sideEffects(AsHosted))),
     worker: Reports.layerWorker(
       ({ data }) => Effect.andThen(Effect.sleep(data), record(times.reported)),

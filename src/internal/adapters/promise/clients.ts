@@ -6,6 +6,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Option from "effect/Option"
 import * as Predicate from "effect/Predicate"
+import * as Record from "effect/Record"
 import * as Schema from "effect/Schema"
 import * as Stream from "effect/Stream"
 import * as DurableDeferred from "effect/workflow/DurableDeferred"
@@ -13,9 +14,16 @@ import type * as Workflow from "effect/workflow/Workflow"
 import { WorkflowEngine } from "effect/workflow/WorkflowEngine"
 import * as Tenant from "../../../Tenant.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
-import { ProtocolTypeId } from "../../server/definition/protocol.ts"
+import type * as Erased from "../../server/definition/erased.ts"
+import { type HasServerTypes, ProtocolTypeId } from "../../server/definition/protocol.ts"
 import type { makeRunner } from "./runner.ts"
 import { declaredStatus, withStatus } from "./statuses.ts"
+import type { JobsClient, ServerClient, WorkflowClient } from "./types.ts"
+
+/** The kind of definition whose client has the most members. */
+interface HostedDefinition extends HasServerTypes<unknown, Erased.Messages> {
+  readonly client: () => Effect.Effect<Erased.KillableClient>
+}
 
 type Runner = ReturnType<typeof makeRunner>
 
@@ -24,21 +32,23 @@ export const check = (isValid: boolean, operation: string, expected: string, val
 }
 
 /** Converts members of an Effect client. `positions` tells which argument of each member holds the options. */
-const convert = (
-  positions: Record<string, number | ((args: Array<any>) => number)>,
-  execute: (invoke: (client: any) => any, options: unknown, args: Array<any>) => unknown
-): any =>
-  Object.fromEntries(
-    Object.entries(positions).map(([name, position]) => [name, (...args: Array<any>) => {
-      const index = typeof position === "number" ? position : position(args)
-      const { signal: _, ...options } = args[index] ?? {}
-      const withoutSignal = args[index] === undefined ? args : args.with(index, options)
-      const invoke = ({ [name]: member }: any) => Predicate.isFunction(member) ? member(...withoutSignal) : member
-      return execute(invoke, args[index], args)
-    }])
-  )
+const convert = <Name extends string, Result>(
+  positions: Record<Name, number | ((args: Array<any>) => number)>,
+  execute: (invoke: (client: any) => any, options: unknown, args: Array<any>) => Result
+): Record<Name, (...args: Array<any>) => Result> =>
+  Record.map(positions, (position, name) => (...args: Array<any>) => {
+    const index = typeof position === "number" ? position : position(args)
+    const { signal: _, ...options } = args[index] ?? {}
+    const withoutSignal = args[index] === undefined ? args : args.with(index, options)
+    const invoke = ({ [name]: member }: any) => Predicate.isFunction(member) ? member(...withoutSignal) : member
+    return execute(invoke, args[index], args)
+  })
 
-export const makeServerClient = ({ iterate, run }: Runner, definition: any, address: unknown) => {
+export const makeServerClient = (
+  { iterate, run }: Runner,
+  definition: any,
+  address: unknown
+): ServerClient<HostedDefinition> => {
   const expected = "a class that extends DgenServer.Service, or the result of DgenClient.make(protocol, options)"
   check(Predicate.isFunction(definition?.client), "client", expected, definition)
   const { messages } = definition[ProtocolTypeId]
@@ -51,28 +61,41 @@ export const makeServerClient = ({ iterate, run }: Runner, definition: any, addr
   return {
     ...convert(
       { call: afterPayload },
-      (invoke, options, [tag]) =>
+      (invoke, options, [tag]): Promise<any> =>
         run(withStatus(Effect.flatMap(client, invoke), declaredStatus(messages[tag])), options)
     ),
-    ...convert({ ...reads, ...writes }, (invoke, options) => run(Effect.flatMap(client, invoke), options)),
+    ...convert(
+      { ...reads, ...writes },
+      (invoke, options): Promise<any> => run(Effect.flatMap(client, invoke), options)
+    ),
     ...convert(
       { changes: 0, events: 0 },
-      (invoke, options) => iterate(Stream.unwrap(Effect.map(client, invoke)), options)
+      (invoke, options): AsyncIterable<any> => iterate(Stream.unwrap(Effect.map(client, invoke)), options)
     )
   }
 }
 
-export const makeJobsClient = ({ iterate, run }: Runner, type: any) => {
+export const makeJobsClient = ({ iterate, run }: Runner, type: any): JobsClient<any> => {
   check(Predicate.isFunction(type?.layerWorker), "jobs", "the result of Jobs.make", type)
   const transactional = { add: 2, remove: 1, resubmit: 1, requeue: 1, getData: 1, getState: 1, list: 0, counts: 0 }
   return {
-    ...convert(transactional, (invoke, options) => run(Tenant.transact(Effect.suspend(() => invoke(type))), options)),
-    ...convert({ awaitEnd: 1 }, (invoke, options) => run(Effect.suspend(() => invoke(type)), options)),
-    ...convert({ changes: 1 }, (invoke, options) => iterate(Stream.suspend(() => invoke(type)), options))
+    ...convert(
+      transactional,
+      (invoke, options): Promise<any> => run(Tenant.transact(Effect.suspend(() => invoke(type))), options)
+    ),
+    ...convert({ awaitEnd: 1 }, (invoke, options): Promise<any> => run(Effect.suspend(() => invoke(type)), options)),
+    ...convert(
+      { changes: 1 },
+      (invoke, options): AsyncIterable<any> => iterate(Stream.suspend(() => invoke(type)), options)
+    )
   }
 }
 
-export const makeWorkflowClient = ({ run }: Runner, context: Context.Context<any>, input: Workflow.Any) => {
+export const makeWorkflowClient = (
+  { run }: Runner,
+  context: Context.Context<any>,
+  input: Workflow.Any
+): WorkflowClient<unknown, any, any> => {
   const workflow = input as Workflow.Workflow<string, Workflow.AnyStructSchema, Schema.Top, Schema.Top>
   check(Predicate.isFunction(workflow?.execute), "workflow", "the result of Workflow.make", workflow)
   if (Context.getOrUndefined(context, WorkflowEngine) === undefined) {
@@ -82,11 +105,11 @@ export const makeWorkflowClient = ({ run }: Runner, context: Context.Context<any
   }
   // Effect treats an invalid payload as a defect, but here it usually comes from a request.
   const withPayload =
-    (use: (payload: any) => Effect.Effect<unknown, unknown, any>) => (payload: unknown, options?: unknown) => {
+    <A>(use: (payload: any) => Effect.Effect<A, unknown, any>) => (payload: unknown, options?: unknown) => {
       const made = Effect.mapError(workflow.payloadSchema.makeEffect(payload), (issue) => new Schema.SchemaError(issue))
       return run(Effect.flatMap(withStatus(made, () => 400), use), options)
     }
-  const withId = (use: (id: string) => Effect.Effect<unknown, never, any>) => async (id: string, options?: unknown) => {
+  const withId = <A>(use: (id: string) => Effect.Effect<A, never, any>) => async (id: string, options?: unknown) => {
     check(Predicate.isString(id), "workflow", "an execution id", id)
     return run(use(id), options)
   }

@@ -20,7 +20,10 @@ import { checkSendOptions, SEND_OPTIONS } from "./sendOptions.ts"
  * returns an invalid tuid for it, and the tuid is rejected when it is used. An address is malformed if it is not an
  * object, or if it has no tuid but has an unknown option. For a hosted server, `tuid: undefined` is also malformed.
  */
-export const resolveTuidUnchecked = ({ hosted, name }: Model.Definition, address: Address | undefined): unknown => {
+export const resolveTuidUnchecked = (
+  { hosted, name }: Model.Definition,
+  address: Address<unknown> | undefined
+): unknown => {
   if (address === undefined) return [name]
   if (Predicate.isObject(address) && address.tuid !== undefined) return address.tuid
   return validateFilterOptions(address, hosted ? SEND_OPTIONS : [...SEND_OPTIONS, "tuid"]) === undefined
@@ -47,25 +50,25 @@ const checkCallTimeout = (
 }
 
 /** Converts a call of the runtime to a public one, which takes options. */
-export const withCallOptions =
-  (definition: Model.Definition, operation: string, run: Model.CallMethod) =>
-  (tag: string, ...args: ReadonlyArray<unknown>) => {
-    const [payload, options = {}] =
-      definition.messages.get(tag)?.payload !== undefined || args.length !== 1 || !isCallOptions(args[0])
-        ? args
-        : [undefined, args[0]]
-    const timeout = checkCallTimeout(definition.name, options as CallOptions)
-    const checkTerms = (clock: Clock.Clock): Effect.Effect<Model.SendTerms | undefined, InvalidOption> =>
-      operation === "call"
-        ? Effect.fromResult(checkSendOptions(definition.name, options, clock.currentTimeMillisUnsafe()))
-        : rejectSendOptions(definition, options, `is not supported by ${operation}; use call instead`)
-    return Effect.withFiber((fiber) =>
-      dieIfInHandler(fiber, operation) ??
-        Effect.flatMapEager(timeout, (millis) =>
-          Effect.flatMapEager(checkTerms(fiber.getRef(Clock.Clock)), (terms) =>
-            run(tag, payload, millis, terms)))
-    )
-  }
+export const withCallOptions = (definition: Model.Definition, operation: string, run: Model.CallMethod) =>
+// The public types derive the reply and its error from the tag, and the schemas check both when the reply is decoded.
+(tag: string, ...args: ReadonlyArray<unknown>): Effect.Effect<any, any> => {
+  const [payload, options = {}] =
+    definition.messages.get(tag)?.payload !== undefined || args.length !== 1 || !isCallOptions(args[0])
+      ? args
+      : [undefined, args[0]]
+  const timeout = checkCallTimeout(definition.name, options as CallOptions)
+  const checkTerms = (clock: Clock.Clock): Effect.Effect<Model.SendTerms | undefined, InvalidOption> =>
+    operation === "call"
+      ? Effect.fromResult(checkSendOptions(definition.name, options, clock.currentTimeMillisUnsafe()))
+      : rejectSendOptions(definition, options, `is not supported by ${operation}; use call instead`)
+  return Effect.withFiber((fiber) =>
+    dieIfInHandler(fiber, operation) ??
+      Effect.flatMapEager(timeout, (millis) =>
+        Effect.flatMapEager(checkTerms(fiber.getRef(Clock.Clock)), (terms) =>
+          run(tag, payload, millis, terms)))
+  )
+}
 
 /** Fails if `options` has an option of a queued message, where it would have no effect. */
 export const rejectSendOptions = ({ name }: Model.Definition, options: unknown, problem: string) => {

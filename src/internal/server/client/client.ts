@@ -25,6 +25,8 @@ import type { Attempt } from "../../store/transaction/attempt.ts"
 import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
 import { runTransaction, transact } from "../../store/transaction/retryLoop.ts"
 import { observeWrites } from "../../store/transaction/storeWaits.ts"
+import type { CastError } from "../definition/api.ts"
+import type * as Erased from "../definition/erased.ts"
 import {
   CallTimeout,
   type InvalidPayload,
@@ -252,7 +254,7 @@ const isLocked = (keys: ServerKeys) => Effect.map(readHeader(keys), (header) => 
 
 /** Validates casts and enqueues them in one transaction. */
 export const sendCasts = (target: ClientTarget, operation: string, messages: ReadonlyArray<CastInput>) => {
-  const send = Effect.flatMap(currentSendMetadata, (metadata): Effect.Effect<void, unknown> => {
+  const send = Effect.flatMap(currentSendMetadata, (metadata): Effect.Effect<void, CastError> => {
     const items = encodeCasts(target, operation, messages, metadata)
     return Result.isFailure(items) ? Effect.fail(items.failure) : enqueueCasts(target, items.success)
   })
@@ -261,7 +263,10 @@ export const sendCasts = (target: ClientTarget, operation: string, messages: Rea
 }
 
 /** Creates a client that sends its calls with `call`. */
-export const make = (target: ClientTarget, call = makeQueuedCall(target)) => {
+export const make = (
+  target: ClientTarget,
+  call = makeQueuedCall(target)
+): Omit<Erased.WithRawCalls<Erased.Client>, "castLater" | "cancelTimer" | "timers" | "emit" | "events"> => {
   const { definition, keys, tenant } = target
   return {
     call,

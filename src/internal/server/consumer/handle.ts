@@ -29,6 +29,8 @@ import {
 } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { inSendSpan } from "../client/sendSpan.ts"
+import type { PriorityError } from "../definition/api.ts"
+import type * as Erased from "../definition/erased.ts"
 import { CallTimeout, type InvalidPayload, type PayloadTooLarge, ServerKilled } from "../definition/errors.ts"
 import type { CallMethod, MessageKind } from "../definition/model.ts"
 import { isEnded, type ServerInstance, stopKilled } from "../dispatch/instance.ts"
@@ -62,8 +64,8 @@ const toDirectMessage = (
   }))
 
 /** Runs `effect`, or fails immediately if the handle has stopped. */
-const failIfEnded = (server: ServerInstance, effect: Effect.Effect<unknown, unknown>) =>
-  Effect.suspend(() => isEnded(server) ? failWithStop(server) : effect)
+const failIfEnded = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>) =>
+  Effect.suspend((): Effect.Effect<A, E | PriorityError> => isEnded(server) ? failWithStop(server) : effect)
 
 /**
  * Races `effect` against the call's reply if the call may lock, because that reply can arrive before the lock is
@@ -157,12 +159,15 @@ const sendOneWay = Effect.fnUntraced(function*(server: ServerInstance, checked: 
 })
 
 /** Builds `priorityCast` or `info`, which handle a message out of band and return no reply. */
-const makeOneWayMethod =
-  (server: ServerInstance, kinds: ReadonlyArray<MessageKind>, operation: string) => (tag: string, payload: unknown) => {
-    const checked = Effect.fromResult(checkMessage(server, kinds, operation, tag, payload))
-    const send = Effect.flatMap(checked, (message) => sendOneWay(server, message))
-    return forbidInHandler(operation, failIfEnded(server, inSendSpan(send, server, operation, tag)))
-  }
+const makeOneWayMethod = (server: ServerInstance, kinds: ReadonlyArray<MessageKind>, operation: string) =>
+(
+  tag: string,
+  payload?: unknown
+) => {
+  const checked = Effect.fromResult(checkMessage(server, kinds, operation, tag, payload))
+  const send = Effect.flatMap(checked, (message) => sendOneWay(server, message))
+  return forbidInHandler(operation, failIfEnded(server, inSendSpan(send, server, operation, tag)))
+}
 
 /**
  * Builds the `call` method. Calls run inline if the handle has a consumer and `consumeK` is 1 or unset, and are queued
@@ -177,7 +182,7 @@ export const makeCall = (server: ServerInstance): CallMethod => {
 export const makeGuestCall = (server: ServerInstance): CallMethod => makeCallMethod(server, "call", guestRoute)
 
 /** Creates the handle of a server. */
-export const make = (server: ServerInstance) => ({
+export const make = (server: ServerInstance): Erased.WithRawCalls<Erased.Handle> => ({
   ...Clients.make(server, makeCall(server)),
   ...makeTimerClient(server),
   ...makeEventClient(server),

@@ -35,7 +35,7 @@ export interface EventEntry<out Event> {
  * @since 0.1.0
  * @category errors
  */
-export type EmitError = Errors.InvalidPayload | Errors.PayloadTooLarge | BackendError
+export type EmitError = Errors.InvalidPayload | Errors.PayloadTooLarge | Errors.InvalidOption | BackendError
 
 /**
  * The errors of reading an event log. A cursor that is garbled or belongs to another server is an `InvalidOption`.

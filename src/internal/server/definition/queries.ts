@@ -71,7 +71,7 @@ type Found<Tuid, State, States> = States extends true
 type ReadError<States> = States extends true ? StateError : never
 
 /** The methods of a service class that read its list of servers, its indexes and its states. */
-export interface QueryOperations<State, IndexName extends string, Tuid> {
+export interface QueryOperations<State, Tuid> {
   /**
    * Reads a server's state in the current transaction, or `undefined` if it has none. `statesTx` has the details.
    */
@@ -158,6 +158,9 @@ export interface QueryOperations<State, IndexName extends string, Tuid> {
   readonly listAll: <States extends boolean = false>(
     options?: ListOptions<Tuid, States>
   ) => Stream.Stream<Listed<Tuid, State, States>, ReadError<States> | InvalidOption | BackendError, Tenant>
+}
+
+export interface IndexOperations<State, IndexName extends string, Tuid> {
   /**
    * Returns one page of an index's entries, ordered by key and then by tuid. The page includes the earlier changes of
    * the current transaction, and the transaction conflicts with any change to that page. Like `list`, it leaves out a tuid

@@ -21,6 +21,7 @@ import { withAttempt } from "../../store/transaction/service.ts"
 import * as Clients from "../client/client.ts"
 import * as ServerHandle from "../consumer/handle.ts"
 import { registerDefinition } from "../consumer/start.ts"
+import type * as Erased from "../definition/erased.ts"
 import { ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, CallMethod, HostOptions, SideEffectHandlers } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
@@ -123,9 +124,11 @@ export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: un
   const client = Clients.make(target)
   const stopped = () =>
     tenant.recovery.finalError ?? new ServerStopped({ ...serverIdentity(target), reason: "the host's scope closed" })
-  const unlessClosed = (send: () => Effect.Effect<unknown, unknown>) =>
-    Effect.suspend(() => host.isClosed ? Effect.fail(stopped()) : send())
-  const withHandle = (send: (handle: ReturnType<typeof ServerHandle.make>) => Effect.Effect<unknown, unknown>) =>
+  const unlessClosed = <A, E>(send: () => Effect.Effect<A, E>) =>
+    Effect.suspend((): Effect.Effect<A, E | ReturnType<typeof stopped>> =>
+      host.isClosed ? Effect.fail(stopped()) : send()
+    )
+  const withHandle = <A, E>(send: (handle: ReturnType<typeof ServerHandle.make>) => Effect.Effect<A, E>) =>
     unlessClosed(() => host.activations.withPinned(keys.ref, (server) => send(ServerHandle.make(server))))
   return {
     ...client,
@@ -135,7 +138,7 @@ export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: un
     kill: remove(target),
     call: (...args: Parameters<CallMethod>) => unlessClosed(() => client.call(...args)),
     priorityCall: (...args: Parameters<CallMethod>) => withHandle((handle) => handle.priorityCall(...args)),
-    priorityCast: (tag: string, payload: unknown) => withHandle((handle) => handle.priorityCast(tag, payload)),
-    info: (tag: string, payload: unknown) => withHandle((handle) => handle.info(tag, payload))
-  }
+    priorityCast: (tag: "cast", payload?: unknown) => withHandle((handle) => handle.priorityCast(tag, payload)),
+    info: (tag: "info", payload?: unknown) => withHandle((handle) => handle.info(tag, payload))
+  } satisfies Erased.WithRawCalls<Erased.HostedClient>
 })

@@ -53,7 +53,7 @@ const rangeOf = (tuple: Tuple.Tuple): Tuple.KeyRange => {
 export const parseQuery = Effect.fnUntracedEager(function*(
   definition: Definition,
   name: unknown,
-  options: FindOptions = {}
+  options: FindOptions<boolean> = {}
 ): Effect.fn.Return<Query, InvalidOption> {
   const { indexes, name: server } = definition
   const index = indexes.find((declared) => declared.name === name)

@@ -23,7 +23,7 @@ import { withAttempt } from "../../store/transaction/service.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import type { Definition } from "../definition/model.ts"
 import { invalidOption, parseOptions } from "../definition/parse.ts"
-import type { ProjectedDeletion } from "../definition/projections.ts"
+import type { ProjectedDeletion, ProjectionOperations } from "../definition/projections.ts"
 import { startEventMaintenance } from "../events/maintenance.ts"
 import { formatProjection, ProjectionCursor, register, type Registration } from "./cursor.ts"
 import { deliverAtLeastOnce, deliverInTransaction, type Delivery, type Handler } from "./delivery.ts"
@@ -117,7 +117,7 @@ const makeLayer = <E, R>(
   }))
 
 /** Returns the methods `layerProjection`, `layerProjectionTx` and `layerProjectionSql` of a definition. */
-export const makeProjectionMethods = (definition: Definition) => ({
+export const makeProjectionMethods = (definition: Definition): ProjectionOperations<unknown, unknown> => ({
   layerProjection: (name: string, handler: unknown, options?: unknown) =>
     makeLayer(definition, [name, handler, options], (handle) => Effect.succeed(deliverAtLeastOnce(handle))),
   layerProjectionTx: (name: string, handler: unknown, options?: unknown) =>

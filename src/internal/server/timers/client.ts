@@ -14,6 +14,8 @@ import { checkMessage, encodeMessage, transactionSendMetadata } from "../client/
 import { checkSendOptions } from "../client/sendOptions.ts"
 import { inSendSpan } from "../client/sendSpan.ts"
 import type { ClientTarget } from "../client/target.ts"
+import type { TimerInfo } from "../definition/api.ts"
+import type * as Erased from "../definition/erased.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
@@ -84,7 +86,7 @@ const toTimerInfo = ({ timer }: TimerRow) => {
 const PAGE_ROWS = 500
 
 /** Lists all timers of a server in order of due time, reading one page per transaction. */
-const listTimers = ({ keys, tenant }: ClientTarget): Effect.Effect<ReadonlyArray<unknown>, BackendError> =>
+const listTimers = ({ keys, tenant }: ClientTarget): Effect.Effect<ReadonlyArray<TimerInfo>, BackendError> =>
   readAllPages((cursor) =>
     Effect.map(
       runTransaction(tenant, (tx) => Timers.of(keys).page(tx, { cursor, limit: PAGE_ROWS })),
@@ -93,7 +95,7 @@ const listTimers = ({ keys, tenant }: ClientTarget): Effect.Effect<ReadonlyArray
   )
 
 /** Returns the timer methods of a client. */
-export const makeTimerClient = (target: ClientTarget) => {
+export const makeTimerClient = (target: ClientTarget): Pick<Erased.Client, "castLater" | "cancelTimer" | "timers"> => {
   const { definition, keys, tenant } = target
   return {
     castLater: (tag: string, ...args: ReadonlyArray<unknown>) =>

@@ -201,9 +201,18 @@ export const durableActionOperations = {
 const { counts, list, remove, removeAll, requeue, requeueAll } = OutboxAdmin
 const BY_CLASS = { counts, list, remove, removeAll, requeue, requeueAll }
 
+type ByName = { readonly [Verb in keyof typeof durableActionOperations]: typeof durableActionOperations[Verb]["call"] }
+
+/** The public type of `list` derives the tags and payloads of the actions from the class. */
+type ByClass = Omit<typeof BY_CLASS, "list"> & {
+  readonly list: (
+    ...args: Parameters<typeof list>
+  ) => Effect.Effect<Page<any>, Effect.Error<ReturnType<typeof list>>, Transaction>
+}
+
 /** The functions of `Admin.durableActions`. Given a class instead of a name, they call the outbox directly. */
 export const durableActionAdmin = Record.map(
   durableActionOperations,
   ({ call }, verb) => (definition: unknown, second?: any) =>
     typeof definition === "string" ? call(definition, second) : BY_CLASS[verb](definition, second)
-)
+) as ByName & ByClass

@@ -6,6 +6,7 @@ import { idle } from "../../../support/idle.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { byStore } from "../../../support/tier.ts"
 import { untilTrue } from "../../../support/until.ts"
+import { startConsumer } from "../../startConsumer.ts"
 import {
   conflict,
   defectOf,
@@ -323,7 +324,7 @@ storeSuite((name, backend) => {
         // Both definitions have the same name, and each decodes the state in its own way.
         const newer = yield* Stream.toPull((yield* Newer.client()).changes)
         assert.deepStrictEqual(yield* newer, ["0"])
-        const upgrade = Newer.start(Newer.behaviour({ init: Effect.succeed("new"), handlers: {} }), {
+        const upgrade = startConsumer(Newer, Newer.behaviour({ init: Effect.succeed("new"), handlers: {} }), {
           tuid: ["Started"],
           reset: true
         })

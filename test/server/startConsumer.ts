@@ -1,0 +1,16 @@
+import type { Effect, Scope } from "effect"
+import type { DgenServer, Tenant } from "effect-dgen"
+import { DefinitionKey } from "../../src/internal/server/definition/model.ts"
+import type { HasServerTypes } from "../../src/internal/server/definition/protocol.ts"
+import { startServer } from "../../src/internal/server/service.ts"
+
+/**
+ * Like `start`, for a definition that may be hosted. It lets a test write a server's state, or choose the process that
+ * handles its messages, without depending on where the hosts place the server.
+ */
+export const startConsumer = <State, M, Tuid>(
+  definition: HasServerTypes<State, M, any, Tuid>,
+  behaviour: unknown,
+  options: DgenServer.Options & { readonly tuid: NoInfer<Tuid> }
+): Effect.Effect<DgenServer.Handle<M, State, never, Tuid>, DgenServer.StartError, Tenant.Tenant | Scope.Scope> =>
+  startServer((definition as any)[DefinitionKey], behaviour, options) as never
