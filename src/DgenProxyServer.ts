@@ -82,12 +82,8 @@ export interface Options<Views, Events = never> {
 
 /**
  * The functions of the views among a group's endpoints.
- *
- * @stability unstable
- * @since 0.1.0
- * @category types
  */
-export type HttpViews<Endpoints, State> = {
+type HttpViews<Endpoints, State> = {
   readonly [
     Endpoint in Endpoints as Endpoint extends { readonly identifier: infer View extends string; readonly method: "GET" }
       ? Extract<Endpoints, { readonly identifier: `${View}Changes` }> extends never ? never : View
@@ -101,12 +97,8 @@ export type HttpViews<Endpoints, State> = {
 
 /**
  * The function for the event log among a group's endpoints, or `never` if the group does not expose the log.
- *
- * @stability unstable
- * @since 0.1.0
- * @category types
  */
-export type HttpEvents<Endpoints, Event> = Endpoints extends { readonly identifier: "events" }
+type HttpEvents<Endpoints, Event> = Endpoints extends { readonly identifier: "events" }
   ? HttpApiEndpoint.Success<Endpoints> extends { readonly Type: Stream.Stream<{ readonly data: infer Data }, unknown> }
     ? EventMapper<Event, Data, HttpApiEndpoint.MiddlewareProvides<Endpoints>>
   : never

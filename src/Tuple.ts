@@ -23,7 +23,7 @@
 import * as Result from "effect/Result"
 import { type Element, TupleError } from "./internal/base/encoding/tuple/element.ts"
 import { unpackTuple } from "./internal/base/encoding/tuple/reader.ts"
-import { packStampedTuple, packTuple } from "./internal/base/encoding/tuple/writer.ts"
+import { packTuple } from "./internal/base/encoding/tuple/writer.ts"
 
 export { Double, type Element, Float, TupleError, Uuid, Versionstamp } from "./internal/base/encoding/tuple/element.ts"
 import * as Ranges from "./internal/base/encoding/tuple/ranges.ts"
@@ -46,21 +46,6 @@ export type Tuple = ReadonlyArray<Element>
 export interface KeyRange {
   readonly begin: Uint8Array
   readonly end: Uint8Array
-}
-
-/**
- * A packed tuple with an incomplete versionstamp, which the store fills in at commit.
- *
- * **Details**
- *
- * `bytes` contains a placeholder of ten `0xff` bytes at the offset `position`.
- *
- * @since 0.1.0
- * @category models
- */
-export interface Versionstamped {
-  readonly bytes: Uint8Array
-  readonly position: number
 }
 
 /**
@@ -100,34 +85,11 @@ export const packResult = (tuple: Tuple, prefix?: Uint8Array): Result.Result<Uin
   asResult(() => packTuple(tuple, prefix))
 
 /**
- * Packs a tuple that contains exactly one incomplete versionstamp, at any depth.
- *
- * **Details**
- *
- * Throws a `TupleError` if the tuple contains no incomplete versionstamp or more than one, and for any other element
- * that `pack` rejects.
- *
- * **Example** (Locating the versionstamp placeholder)
- *
- * ```ts import.meta.vitest
- * import { Tuple } from "effect-dgen"
- *
- * const { bytes, position } = Tuple.packVersionstamped(["log", Tuple.Versionstamp.incomplete()])
- * bytes.subarray(position, position + 10)
- * // => new Uint8Array(10).fill(0xff)
- * ```
- *
- * @since 0.1.0
- * @category encoding
- */
-export const packVersionstamped = (tuple: Tuple, prefix?: Uint8Array): Versionstamped => packStampedTuple(tuple, prefix)
-
-/**
  * Unpacks the tuple in `bytes`, from `offset` (default 0) to the end. The elements share no memory with `bytes`.
  *
  * **Details**
  *
- * The input may be untrusted. Bytes that neither `pack` nor `packVersionstamped` can produce are rejected with a
+ * The input may be untrusted. Bytes that are not the canonical encoding of a tuple are rejected with a
  * `TupleError` that reports the offset: truncated elements, unknown type codes, invalid UTF-8, integers that are not in
  * their shortest form, and more than 100 levels of nesting.
  *
@@ -195,21 +157,6 @@ const asResult = <A>(evaluate: () => A): Result.Result<A, TupleError> => {
  * @category ranges
  */
 export const range = (tuple: Tuple, prefix?: Uint8Array): KeyRange => Ranges.descendants(packTuple(tuple, prefix))
-
-/**
- * Returns the exclusive end of the range of all keys that start with `prefix`.
- *
- * **Details**
- *
- * Use it for raw bytes, and use `range` for tuples. Packed `["a\0"]` starts with the bytes of packed `["a"]`, so a
- * range that ends at `strinc(pack(["a"]))` includes the keys of both.
- *
- * Throws a `TupleError` if `prefix` is empty or consists only of `0xff` bytes, because no such key exists.
- *
- * @since 0.1.0
- * @category ranges
- */
-export const strinc = (prefix: Uint8Array): Uint8Array => Ranges.endOfRawPrefix(prefix)
 
 /**
  * Compares two tuples in the order of their packed bytes.

@@ -6,6 +6,7 @@ import { Effect } from "effect"
 import { type Backend, Tuple } from "effect-dgen"
 import { DatabaseSync } from "node:sqlite"
 import { Client } from "pg"
+import { endOfRawPrefix } from "../../../src/internal/base/encoding/tuple/ranges.ts"
 import { withDriver, write } from "../../support/driver.ts"
 import { retrying } from "../../support/timeline.ts"
 import { untilTrue } from "../../support/until.ts"
@@ -63,6 +64,6 @@ export const postgresFence = (url: string, schema: string): Fence => {
 export const markerFence = (backend: Backend.Backend["Service"], prefix: Uint8Array): Fence => ({
   set: (format) => Effect.asVoid(retrying(write(backend, { op: "set", key: prefix, value: Tuple.pack([format]) }))),
   contents: retrying(
-    withDriver(backend, (driver) => driver.getRange(prefix, Tuple.strinc(prefix), { limit: 1e6, reverse: false }))
+    withDriver(backend, (driver) => driver.getRange(prefix, endOfRawPrefix(prefix), { limit: 1e6, reverse: false }))
   )
 })

@@ -4,6 +4,7 @@ import { Effect, Exit, Result, Schema } from "effect"
 import { Tuple } from "effect-dgen"
 import type { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
 import { packValue, unpackValue } from "../../../src/internal/base/encoding/codec.ts"
+import { packStampedTuple } from "../../../src/internal/base/encoding/tuple/writer.ts"
 import * as Envelopes from "../../../src/internal/queue/envelope.ts"
 import * as Replies from "../../../src/internal/server/client/replyCodec.ts"
 import type { Definition, Message } from "../../../src/internal/server/definition/model.ts"
@@ -67,7 +68,7 @@ describe("decoder fuzzing", () => {
       const read = Tuple.unpackResult(bytes)
       if (Result.isFailure(read)) return false
       const written = hasIncomplete(read.success)
-        ? Tuple.packVersionstamped(read.success).bytes
+        ? packStampedTuple(read.success).bytes
         : Tuple.pack(read.success)
       assert.deepStrictEqual(Buffer.from(written), Buffer.from(bytes))
       return true

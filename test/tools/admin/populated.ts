@@ -1,6 +1,7 @@
 /** Fixture: a tenant that contains one object of each kind that an operator can name. No process runs in it. */
 import { Effect, Layer, Logger, Schema } from "effect"
-import { Admin, Backend, DgenServer, Jobs, Tenant, Tuple } from "effect-dgen"
+import { Admin, Backend, DgenServer, Jobs, Tenant, type Tuple } from "effect-dgen"
+import { endOfRawPrefix } from "../../../src/internal/base/encoding/tuple/ranges.ts"
 import { processesPrefix } from "../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { until } from "../../server/support.ts"
@@ -62,7 +63,7 @@ const rowsIn = ({ begin, end }: Tuple.KeyRange) =>
 export const tenantRows = Effect.flatMap(CurrentTenant, ({ prefix }) => {
   const processes = Buffer.from(processesPrefix(prefix)).toString("hex")
   return Effect.map(
-    rowsIn({ begin: prefix, end: Tuple.strinc(prefix) }),
+    rowsIn({ begin: prefix, end: endOfRawPrefix(prefix) }),
     (rows) => rows.filter(([key]) => !key!.startsWith(processes))
   )
 })

@@ -12,6 +12,7 @@ import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { packStampedTuple } from "../../base/encoding/tuple/writer.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { notifySubscribers } from "../../store/tenant/keyWatcher.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
@@ -56,14 +57,14 @@ export const changeWatchKey = (tx: Attempt, key: Uint8Array): void => {
 export const appendEvent = (tx: Attempt, log: EventLogKeys, encoded: EncodedEvent): void => {
   const stamp = [Tuple.Versionstamp.incomplete(tx.nextUserVersion() & 0xffff)]
   const write = (prefix: Uint8Array, value: Uint8Array) => {
-    const { bytes, position } = Tuple.packVersionstamped(stamp, prefix)
+    const { bytes, position } = packStampedTuple(stamp, prefix)
     tx.setVersionstampedKey(bytes, position, value)
   }
   const rows = encodeRows(tx, log, encoded)
   write(log.events, rows.event)
   write(log.shared.order, rows.order)
   if (encoded.contents.length > MAX_INLINE_BYTES) {
-    const { bytes, position } = Tuple.packVersionstamped(stamp, EventBodies.prefixOf(log))
+    const { bytes, position } = packStampedTuple(stamp, EventBodies.prefixOf(log))
     Chunks.split(bytes, encoded.contents, (key, chunk) => tx.setVersionstampedKey(key, position, chunk))
   }
   changeWatchKey(tx, log.head)

@@ -15,6 +15,7 @@ import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { packStampedTuple } from "../../base/encoding/tuple/writer.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { notifySubscribers } from "../../store/tenant/keyWatcher.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
@@ -56,7 +57,7 @@ const MAX_PREFIX_BYTES = 100_000
 const MAX_KILLED_LOGS = 16
 
 /** The floor follows all events of the transaction that writes it. */
-const FLOOR = Tuple.packVersionstamped([Tuple.Versionstamp.incomplete(0xffff)])
+const FLOOR = packStampedTuple([Tuple.Versionstamp.incomplete(0xffff)])
 
 const clearLog = (tx: Attempt, log: EventLogKeys): void => {
   tx.clearRange(log.prefix, Ranges.endOf(log.prefix))

@@ -15,6 +15,7 @@ import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { packStampedTuple } from "../../base/encoding/tuple/writer.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
@@ -223,7 +224,7 @@ export const appendDeletion = (tx: Attempt, log: EventLogKeys, receivers: Readon
   const stamp = Tuple.Versionstamp.incomplete(tx.nextUserVersion() & 0xffff)
   const { order } = encodeRows(tx, log, { version: 1, contents: new Uint8Array() })
   for (const name of receivers) {
-    const { bytes, position } = Tuple.packVersionstamped([name, stamp], Deletions.prefixOf(log.shared))
+    const { bytes, position } = packStampedTuple([name, stamp], Deletions.prefixOf(log.shared))
     tx.setVersionstampedKey(bytes, position, order)
   }
   changeWatchKey(tx, log.shared.appendWatch)

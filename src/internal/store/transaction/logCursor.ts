@@ -4,6 +4,7 @@ import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { packStampedTuple } from "../../base/encoding/tuple/writer.ts"
 import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
 import type { Attempt } from "./attempt.ts"
 
@@ -12,7 +13,7 @@ export const nextEntryKey = (
   tx: Attempt,
   prefix: Uint8Array
 ): { readonly bytes: Uint8Array; readonly position: number } =>
-  Tuple.packVersionstamped([Tuple.Versionstamp.incomplete(tx.nextUserVersion() & 0xffff)], prefix)
+  packStampedTuple([Tuple.Versionstamp.incomplete(tx.nextUserVersion() & 0xffff)], prefix)
 
 /**
  * Returns at most `limit` rows that follow `cursor`, with a snapshot read. The cursor is the last key that was read, or

@@ -6,6 +6,7 @@ import { InvalidArgument } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { packStampedTuple } from "../../base/encoding/tuple/writer.ts"
 import type { Attempt } from "./attempt.ts"
 import { UnencodableKey } from "./failures.ts"
 
@@ -77,9 +78,9 @@ export const packVersionstamped = (
   operation: string,
   tuple: Tuple.Tuple,
   prefix?: Uint8Array
-): Tuple.Versionstamped | undefined => {
+): ReturnType<typeof packStampedTuple> | undefined => {
   try {
-    return Tuple.packVersionstamped(tuple, prefix)
+    return packStampedTuple(tuple, prefix)
   } catch (cause) {
     return failInvalid(tx, operation, formatThrownMessage(cause), UnencodableKey)
   }

@@ -1,6 +1,8 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Equal, Schema } from "effect"
 import * as fdbTuple from "fdb-tuple"
+import { endOfRawPrefix } from "../../../../src/internal/base/encoding/tuple/ranges.ts"
+import { packStampedTuple } from "../../../../src/internal/base/encoding/tuple/writer.ts"
 import * as Tuple from "../../../../src/Tuple.ts"
 import { byte, plainTuple, tuple, tuplePair } from "./arbitrary.ts"
 import { compareTuples } from "./order.ts"
@@ -259,9 +261,9 @@ describe("the shared pack buffer", () => {
 })
 
 describe("incomplete versionstamps", () => {
-  it("packVersionstamped returns the versionstamp position at any depth and after any prefix", () => {
+  it("packStampedTuple returns the versionstamp position at any depth and after any prefix", () => {
     const prefix = fromHex("0102")
-    const template = Tuple.packVersionstamped(["q", [1, Tuple.Versionstamp.incomplete(0x0102)], "x"], prefix)
+    const template = packStampedTuple(["q", [1, Tuple.Versionstamp.incomplete(0x0102)], "x"], prefix)
     assert.strictEqual(
       hex(template.bytes),
       "0102" + "027100" + "05" + "1501" + "33" + "ff".repeat(10) + "0102" + "00" + "027800"
@@ -278,21 +280,21 @@ describe("incomplete versionstamps", () => {
   ) =>
     Effect.sync(() => {
       const makeKey = (stamp: Tuple.Versionstamp): Tuple.Tuple => [...before, [...after, stamp], ...after]
-      const { bytes, position } = Tuple.packVersionstamped(makeKey(Tuple.Versionstamp.incomplete(user)))
+      const { bytes, position } = packStampedTuple(makeKey(Tuple.Versionstamp.incomplete(user)))
       assert.strictEqual(hex(bytes.slice(position, position + 10)), "ff".repeat(10))
       bytes.set(stampBytes, position)
       assert.strictEqual(hex(bytes), hex(Tuple.pack(makeKey(new Tuple.Versionstamp(stampBytes, user)))))
     }), runs(300))
 
-  it("pack rejects incomplete versionstamps, and packVersionstamped requires exactly one", () => {
+  it("pack rejects incomplete versionstamps, and packStampedTuple requires exactly one", () => {
     const stamp = Tuple.Versionstamp.incomplete()
     const first = catchTupleError(() => Tuple.pack(["a", [stamp]]))
     assert.strictEqual(first.reason, "IncompleteVersionstamp")
     assert.deepStrictEqual(first.path, [1, 0])
-    assert.match(first.message, /packVersionstamped/)
-    const none = catchTupleError(() => Tuple.packVersionstamped(["a", new Tuple.Versionstamp(stampBytes)]))
+    assert.match(first.message, /setVersionstampedKey/)
+    const none = catchTupleError(() => packStampedTuple(["a", new Tuple.Versionstamp(stampBytes)]))
     assert.strictEqual(none.reason, "IncompleteVersionstamp")
-    const second = catchTupleError(() => Tuple.packVersionstamped([stamp, [1, stamp]]))
+    const second = catchTupleError(() => packStampedTuple([stamp, [1, stamp]]))
     assert.strictEqual(second.reason, "IncompleteVersionstamp")
     assert.deepStrictEqual(second.path, [1, 1])
   })
@@ -302,7 +304,7 @@ describe("incomplete versionstamps", () => {
     assert.isFalse(stamp.isComplete)
     assert.isTrue(new Tuple.Versionstamp(fromHex("ffffffffffffffffff00")).isComplete)
     assert.isTrue(new Tuple.Versionstamp(fromHex("00ffffffffffffffffff")).isComplete)
-    assert.deepStrictEqual(Tuple.unpack(Tuple.packVersionstamped([stamp]).bytes), [stamp])
+    assert.deepStrictEqual(Tuple.unpack(packStampedTuple([stamp]).bytes), [stamp])
   })
 })
 
@@ -333,21 +335,21 @@ describe("tuple ranges", () => {
       assert.strictEqual(holds(b), b.length > a.length && Tuple.compare(b.slice(0, a.length), a) === 0)
     }), runs(1000))
 
-  it("strinc returns the first key after all keys with a prefix", () => {
-    assert.strictEqual(hex(Tuple.strinc(fromHex("01"))), "02")
-    assert.strictEqual(hex(Tuple.strinc(fromHex("01ff"))), "02")
-    assert.strictEqual(hex(Tuple.strinc(fromHex("01feffff"))), "01ff")
-    assert.strictEqual(hex(Tuple.strinc(fromHex("00"))), "01")
+  it("endOfRawPrefix returns the first key after all keys with a prefix", () => {
+    assert.strictEqual(hex(endOfRawPrefix(fromHex("01"))), "02")
+    assert.strictEqual(hex(endOfRawPrefix(fromHex("01ff"))), "02")
+    assert.strictEqual(hex(endOfRawPrefix(fromHex("01feffff"))), "01ff")
+    assert.strictEqual(hex(endOfRawPrefix(fromHex("00"))), "01")
     const prefix = Buffer.from("01ff", "hex")
-    Tuple.strinc(prefix)
+    endOfRawPrefix(prefix)
     assert.strictEqual(hex(prefix), "01ff")
     for (const last of ["", "ff", "ffff"]) {
-      assert.strictEqual(catchTupleError(() => Tuple.strinc(fromHex(last))).reason, "NoSuccessor")
+      assert.strictEqual(catchTupleError(() => endOfRawPrefix(fromHex(last))).reason, "NoSuccessor")
     }
-    assert.strictEqual(catchTupleError(() => Tuple.strinc("a" as never)).reason, "InvalidArgument")
+    assert.strictEqual(catchTupleError(() => endOfRawPrefix("a" as never)).reason, "InvalidArgument")
   })
 
-  it.effect.prop("the keys between a prefix and its strinc are exactly the keys with that prefix", {
+  it.effect.prop("the keys between a prefix and its endOfRawPrefix are exactly the keys with that prefix", {
     prefix: Arbitrary.array(byte),
     key: Arbitrary.array(byte)
   }, (
@@ -355,7 +357,7 @@ describe("tuple ranges", () => {
   ) =>
     Effect.sync(() => {
       const start = Uint8Array.from([1, ...prefix])
-      const end = Tuple.strinc(start)
+      const end = endOfRawPrefix(start)
       const inside = concat(start, Uint8Array.from(key))
       assert.strictEqual(Tuple.compareBytes(inside, end), -1)
       const other = Uint8Array.from([1, ...key])

@@ -1,6 +1,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Result, Schema } from "effect"
 import * as fdbTuple from "fdb-tuple"
+import { packStampedTuple } from "../../../../src/internal/base/encoding/tuple/writer.ts"
 import * as Tuple from "../../../../src/Tuple.ts"
 import { byTier } from "../../../support/tier.ts"
 import { buildTuple, byte, recipe } from "./arbitrary.ts"
@@ -129,7 +130,7 @@ describe("untrusted bytes", () => {
       return "rejected"
     }
     const packed = Tuple.packResult(result.success)
-    const again = Result.isSuccess(packed) ? packed.success : Tuple.packVersionstamped(result.success).bytes
+    const again = Result.isSuccess(packed) ? packed.success : packStampedTuple(result.success).bytes
     assert.strictEqual(hex(again), hex(bytes))
     return "read"
   }

@@ -235,8 +235,8 @@ export class Uuid {
  * **Details**
  *
  * Until its transaction commits, a versionstamp is *incomplete* and its 10 bytes are all `0xff`. `Tuple.pack` rejects
- * incomplete versionstamps. `Tuple.packVersionstamped` requires exactly one, and returns the position at which the
- * store must fill it in.
+ * incomplete versionstamps. `Transaction.setVersionstampedKey` and `setVersionstampedValue` require exactly one, which
+ * the store fills in.
  *
  * @since 0.1.0
  * @category elements

@@ -100,7 +100,7 @@ export const packTuple = (tuple: unknown, prefix: Uint8Array | undefined): Uint8
 /** Packs a tuple, which must contain exactly one incomplete versionstamp. */
 export const packStampedTuple = (
   tuple: unknown,
-  prefix: Uint8Array | undefined
+  prefix?: Uint8Array
 ): { readonly bytes: Uint8Array; readonly position: number } => {
   const writer = acquireWriter({ stampAllowed: true })
   writeAll(writer, tuple, prefix)
@@ -295,7 +295,9 @@ const writeFixed = (writer: Writer, code: number, bytes: Uint8Array): void => {
 const writeVersionstamp = (writer: Writer, element: Versionstamp, depth: number): void => {
   if (!element.isComplete) {
     const reject = (problem: string) => fail(writer, depth, "IncompleteVersionstamp", problem)
-    if (!writer.stampAllowed) throw reject("is an incomplete versionstamp, which only packVersionstamped can pack")
+    if (!writer.stampAllowed) {
+      throw reject("is an incomplete versionstamp, which only setVersionstampedKey and setVersionstampedValue accept")
+    }
     if (writer.stampOffset !== -1) throw reject("is a second incomplete versionstamp. A tuple can contain only one")
     writer.stampOffset = writer.length + 1
   }
