@@ -79,9 +79,12 @@ const useWrittenTypes = (context, signature, node) => {
 /** Writes the pages, and returns their sidebars by path. A sidebar lists all modules, and the exports of one. */
 export const writeApiReference = async () => {
   const out = join(pagesFolder, "api")
+  // The first module that exports a declaration gets its page, so a shared one must not go to an unstable module.
+  const isUnstable = (module) => moduleComment(module).getTag("@stability") !== undefined
+  const stableFirst = [...MODULES.filter((module) => !isUnstable(module)), ...MODULES.filter(isUnstable)]
   const application = await Application.bootstrapWithPlugins({
     options: join(siteFolder, "typedoc.json"),
-    entryPoints: MODULES.map(({ file }) => join(root, file).replaceAll(sep, "/")),
+    entryPoints: stableFirst.map(({ file }) => join(root, file).replaceAll(sep, "/")),
     blockTags: [...OptionDefaults.blockTags, "@stability"],
     docsRoot: pagesFolder,
     out
