@@ -47,6 +47,7 @@ export const isWithinPartition = (partition: Partition, { begin, end }: KeyRange
   if (partitionOf(end) === partition) {
     return partition !== "" || !((begin[0] ?? 0) < MIN_INTEGER_TYPE_CODE && (end[0] ?? 0) > MAX_INTEGER_TYPE_CODE)
   }
+  // oxlint-disable-next-line no-restricted-properties -- A tenant's prefix is raw bytes, not a packed name.
   return partition !== "" && Tuple.equalsBytes(end, Ranges.endOfRawPrefix(Bytes.fromLatin1(partition)))
 }
 

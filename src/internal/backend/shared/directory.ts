@@ -158,6 +158,7 @@ const prepareRemove = Effect.fnUntraced(function*(
   const rows = yield* driver.getRange(descendants.begin, descendants.end, { limit: Infinity, reverse: false })
   const prefixes = [...(pathPrefix === undefined ? [] : [pathPrefix]), ...rows.map((row) => row.value)]
   const mutations: Array<Mutation> = prefixes.flatMap((prefix) => [
+    // oxlint-disable-next-line no-restricted-properties -- A tenant's prefix is raw bytes, not a packed name.
     { op: "clearRange", begin: prefix, end: Ranges.endOfRawPrefix(prefix) },
     { op: "clear", key: usedKey(prefix) }
   ])

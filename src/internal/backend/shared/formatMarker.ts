@@ -91,6 +91,7 @@ export const checkOrWriteFormatMarker = (
   runDriverTransaction(
     begin,
     Effect.fnUntraced(function*(driver) {
+      // oxlint-disable-next-line no-restricted-properties -- A tenant's prefix is raw bytes, not a packed name.
       const range = { begin: prefix, end: Ranges.endOfRawPrefix(prefix) }
       const [first] = yield* driver.getRange(range.begin, range.end, { limit: 1, reverse: false })
       if (first === undefined) {

@@ -55,6 +55,7 @@ export const contentRanges = (prefix: Uint8Array): ReadonlyArray<KeyRange> => {
   return [
     { begin: Bytes.keyAfter(prefix), end: checkpoint },
     { begin: Bytes.keyAfter(checkpoint), end: processes },
+    // oxlint-disable-next-line no-restricted-properties -- A tenant's prefix is raw bytes, not a packed name.
     { begin: Ranges.endOf(processes), end: Ranges.endOfRawPrefix(prefix) }
   ]
 }
