@@ -201,7 +201,11 @@ const rootLevel = (map: StringHashMap): Level | undefined => {
 /** Removes the nodes that both levels share. Most are at the same index, and are found without a set lookup. */
 const withoutShared = (a: Level, b: Level): readonly [Level, Level] => {
   const onlyA = new Set(a.filter((node, index) => node !== b[index]))
-  const onlyB = b.filter((node, index) => node !== a[index] && !onlyA.delete(node))
+  const onlyB = b.filter((node, index) => {
+    if (node === a[index]) return false
+    const isShared = onlyA.delete(node)
+    return !isShared
+  })
   return [[...onlyA], onlyB]
 }
 
