@@ -159,3 +159,6 @@ const otherModules = Struct.omit(Dgen, [
   "Protocol"
 ])
 export const ofModules = resultsOfEach({ ...otherModules, ...Driver, ...Testing })
+
+export const defineLog = <S extends Schema.Codec<any, any>>(events: S) =>
+  DgenServer.Service<unknown>()("Log", { state: Schema.Int, messages: {}, events })
