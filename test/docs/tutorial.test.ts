@@ -83,11 +83,11 @@ describe("the README and the indexes", () => {
     await run(process.execPath, [path.join("scripts", "benchmarkChart.mjs"), "--check"], { cwd: root })
   })
 
-  it.each(["llms.txt", "docs/README.md"])("%s links to every page, and only to files that exist", (index) => {
+  it.each(["docs/llms.txt", "docs/README.md"])("%s links to every page, and only to files that exist", (index) => {
     const linked = [...read(index).matchAll(/\]\((?!https:)([^)#]+)/g)].map((match) =>
       path.join(path.dirname(index), match[1]!)
     )
-    const pages = fs.globSync("docs/*/*.md", { cwd: root, exclude: ["docs/decisions"] })
+    const pages = fs.globSync("docs/*/*.md", { cwd: root, exclude: ["docs/decisions", "docs/site"] })
     assert.deepStrictEqual(pages.filter((page) => !linked.includes(page)), [])
     assert.deepStrictEqual(linked.filter((file) => !fs.existsSync(path.join(root, file))), [])
   })

@@ -312,7 +312,7 @@ workflowSuite("failures", (test) => {
       const { result, steps } = yield* untilStatus("failed")
       for (const exit of [result!, steps.items[0]!.exit!]) {
         assert.strictEqual(exit.defect, "Error: the card was refused")
-        assert.match(exit.stack!, /^Error: the card was refused\n +at explode .*finding\.test\.ts/)
+        assert.match(exit.stack!, /^Error: the card was refused\n +at explode .*finding\.store\.test\.ts/)
         assert.match(exit.stack!, /\nCaused by: RangeError: timeout\n +at explode [^]*\nCaused by: .*token.*<redacted>/)
       }
       assert.strictEqual(yield* countRowsWith("hunter2"), 0)

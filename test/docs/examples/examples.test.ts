@@ -20,9 +20,7 @@ const runExample = async (name: string, ...args: ReadonlyArray<string>): Promise
 }
 
 const documentedOutput = (info: string): ReadonlyArray<string> =>
-  markdownBlocks(path.join("docs", "guides", "examples.md")).find((block) => block.info === info)!.code.trimEnd().split(
-    "\n"
-  )
+  markdownBlocks("examples/README.md").find((block) => block.info === info)!.code.trimEnd().split("\n")
 
 /** Returns the expected output of a counter run that starts from `count`. */
 const counterOutput = (count: number, filename: string): ReadonlyArray<string> => [
@@ -38,8 +36,8 @@ const counterOutput = (count: number, filename: string): ReadonlyArray<string> =
 describe("examples/counter/main.ts", () => {
   it("the counter example resumes from its previous run, as documented", async () => {
     const filename = path.join(temporaryFolder(), "data", "counter.db")
-    assert.deepStrictEqual(await runExample("counter.ts", filename), counterOutput(0, filename))
-    assert.deepStrictEqual(await runExample("counter.ts", filename), counterOutput(42, filename))
+    assert.deepStrictEqual(await runExample("counter/main.ts", filename), counterOutput(0, filename))
+    assert.deepStrictEqual(await runExample("counter/main.ts", filename), counterOutput(42, filename))
     const defaultFilename = path.join(".data", "counter.db")
     assert.deepStrictEqual(documentedOutput("start"), counterOutput(0, defaultFilename))
     assert.deepStrictEqual(documentedOutput("again"), counterOutput(42, defaultFilename))
@@ -75,7 +73,7 @@ const expectedOutput: Readonly<Record<string, ReadonlyArray<string>>> = {
     "caller 2 has the permit",
     "caller 3 has the permit"
   ],
-  payment: [
+  "payment/main": [
     "before: open, 1750 cents",
     "paid: receipt 1 for 1750 cents",
     "after: paid, 1750 cents",

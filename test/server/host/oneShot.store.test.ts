@@ -1,6 +1,6 @@
 // @module-tag slow
 /** Tests real processes that live for one request, with `layerInline`, or for one cron entry, with `runUntilIdle`. */
-import { assert, it } from "@effect/vitest"
+import { assert, beforeEach, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { DgenWorkflow, Tenant } from "effect-dgen"
 import { execFile } from "node:child_process"
@@ -35,6 +35,8 @@ storeSuite((name, _, { location, root }) => {
       yield* Effect.sleep(Math.max(0, Number(next) - Date.now()))
     }
   })
+
+  beforeEach(({ skip }) => skip(location === "", "Another process cannot open this store."))
 
   it.live(`${name}: one process per request and a cron entry run all work, and a job whose process was killed`, () =>
     Effect.gen(function*() {

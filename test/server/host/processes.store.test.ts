@@ -1,6 +1,6 @@
 // @module-tag slow
 /** Tests hosts in separate processes that shut down, are killed, or are suspended for longer than any lease. */
-import { assert, beforeEach, describe, it } from "@effect/vitest"
+import { assert, beforeEach, describe, inject, it } from "@effect/vitest"
 import { Effect, Fiber, Logger, Schedule } from "effect"
 import { Tenant, Transaction, Tuple } from "effect-dgen"
 import { fork } from "node:child_process"
@@ -142,6 +142,11 @@ storeSuite((name, _, { location: store, root }) => {
       testKillAndSuspend
   }
   describe(`${name}: hosts in several processes`, () => {
+    beforeEach(({ skip }) => {
+      skip(store === "", "Another process cannot open this store.")
+      skip(inject("store") === "postgres", "On PostgreSQL, the chaos and failover tests kill and suspend hosts.")
+    })
+
     for (const [index, [title, test]] of Object.entries(tests).entries()) {
       const testRoot = `${root}/processes-${index}`
       it.live(title, () =>
