@@ -1,17 +1,15 @@
 /**
- * Two tiers: `npm test` runs the quick one, and `npm run test:all` (`--mode all`) runs everything.
- * `test/README.md` describes the tiers and the projects.
+ * A file's suffix selects its projects, and the mode selects the tier: `npm test`, `npm run test:gate` or
+ * `npm run test:all`. `test/README.md` describes both.
  */
 import * as path from "node:path"
 import { pathToFileURL } from "node:url"
 import type { ProvidedContext } from "vitest"
 import { defineConfig, type TestProjectInlineConfiguration } from "vitest/config"
-import type { Reporter, TestModule } from "vitest/node"
-import { whyNoBrowser } from "./scripts/chromium.mjs"
+import { parseCLI } from "vitest/node"
 import { whySkipped, withLibrary } from "./scripts/foundationDb.mjs"
-import { NOT_INSTALLED, programFolder } from "./test/backend/postgres/programs.ts"
 import { seed } from "./test/support/seed.ts"
-import { whyNoSpin } from "./test/system/models/spin.ts"
+import { skipReporter } from "./test/support/skipReporter.ts"
 
 const src = path.join(import.meta.dirname, "src")
 
@@ -32,35 +30,6 @@ for (const name of ["resolutionCache.ts", "seedProcess.ts"]) {
   process.env.NODE_OPTIONS += ` --import=${pathToFileURL(path.join(import.meta.dirname, "test/support", name))}`
 }
 process.env.SEED = String(seed)
-
-/** Only the quick tier runs without PostgreSQL. Elsewhere, a test that needs it fails. */
-const hasPostgres = programFolder !== undefined
-
-/** Prints at the end of the run which suites were skipped, and why. */
-const skipReporter = (isQuickTier: boolean): Reporter => ({
-  onTestRunEnd: (modules: ReadonlyArray<TestModule>) => {
-    if (isQuickTier) {
-      process.stdout.write("This was the quick tier. npm run test:all adds the slow tests and all stores.\n")
-      if (!hasPostgres) process.stdout.write(`PostgreSQL tests left out: ${NOT_INSTALLED}\n`)
-    }
-    const reasons = [["FoundationDB suites", whySkipped()], ["Browser tests", whyNoBrowser()], [
-      "Models",
-      whyNoSpin()
-    ]] as const
-    const notes = modules.flatMap((module) => [...module.children.allTests("skipped")]).flatMap((test) => {
-      const result = test.result()
-      return result.state === "skipped" && result.note !== undefined ? [result.note] : []
-    })
-    for (const note of new Set(notes)) {
-      process.stdout.write(`${notes.filter((other) => other === note).length} skipped: ${note}\n`)
-    }
-    for (const [what, why] of reasons) {
-      if (why === undefined) continue
-      const tests = modules.flatMap((module) => [...module.children.allTests("skipped")])
-      if (tests.some((test) => test.name.endsWith(why))) process.stdout.write(`${what} skipped: ${why}\n`)
-    }
-  }
-})
 
 type Store = ProvidedContext["store"]
 type Project = NonNullable<TestProjectInlineConfiguration["test"]>
@@ -102,16 +71,24 @@ const unit: Project = {
   setupFiles: "test/support/resetModules.ts"
 }
 
-const QUICK_TIER = [unit, onStore("memory")]
+const slow: Project = { ...unit, name: "slow", include: withSuffix("slow"), exclude: [] }
 
-const FULL_TIER = [
-  ...QUICK_TIER,
+const QUICK_PROJECTS = [unit, onStore("memory")]
+
+/** What the gate adds to the quick tier. */
+const GATE_PROJECTS = [
+  slow,
   hostedOnStore("memory"),
   onStore("sqlite"),
   onStore("postgres"),
   onStore("foundationdb-fake"),
   isolated("integration"),
-  isolated("browser"),
+  isolated("browser")
+]
+
+const ALL_PROJECTS = [
+  ...QUICK_PROJECTS,
+  ...GATE_PROJECTS,
   isolated("nightly"),
   hostedOnStore("sqlite"),
   hostedOnStore("postgres"),
@@ -119,9 +96,25 @@ const FULL_TIER = [
   ...whySkipped() === undefined ? [onStore("foundationdb"), hostedOnStore("foundationdb")] : []
 ]
 
+/** Runs any file that the command line names, and a store suite on the stores that need no database server. */
+const NAMED_FILE_PROJECTS = [
+  ...QUICK_PROJECTS,
+  slow,
+  hostedOnStore("memory"),
+  onStore("sqlite"),
+  ...["integration", "browser", "nightly"].map(isolated)
+]
+
+const selectTests = (mode: string): { projects: Array<Project>; tagsFilter?: Array<string> } => {
+  if (mode === "all") return { projects: ALL_PROJECTS }
+  if (mode === "gate") return { projects: GATE_PROJECTS, tagsFilter: ["!nightly"] }
+  const namedFiles = parseCLI(["vitest", ...process.argv.slice(2)], { allowUnknownOptions: true }).filter
+  if (namedFiles.length > 0) return { projects: NAMED_FILE_PROJECTS }
+  return { projects: QUICK_PROJECTS, tagsFilter: ["!slow && !nightly"] }
+}
+
 export default defineConfig(({ mode }) => {
-  const fullTier = mode === "all"
-  const projects = fullTier ? FULL_TIER : QUICK_TIER
+  const { projects, ...filter } = selectTests(mode)
   return {
     resolve: {
       alias: [
@@ -132,24 +125,24 @@ export default defineConfig(({ mode }) => {
     },
     test: {
       projects: projects.map((test) => ({ extends: true, test })),
-      provide: { fullTier },
+      provide: { fullTier: mode === "all" },
       globalSetup: "test/support/page.ts",
       setupFiles: ["test/support/seedTests.ts"],
       tags: [
         { name: "own-postgres", description: "The file does not share its PostgreSQL server." },
-        { name: "slow", description: "Runs in the full tier, or when its file is named.", timeout: 300_000 }
+        { name: "slow", description: "The quick tier leaves out this test of a store suite." },
+        { name: "nightly", description: "Only the full tier runs this test.", timeout: 300_000 }
       ],
-      ...projects === QUICK_TIER ? { tagsFilter: ["!slow"] } : {},
+      ...filter,
       fsModuleCache: true,
       // Node.js loads the library itself, so a worker evaluates and optimizes it once, and not once per file.
       server: { deps: { external: [IN_SRC] } },
-      // On two cores, a third worker uses the CPU while another waits for the disk or a child process. The full tier
-      // has tests that must stay within the time limit of a real transaction, so each of its workers gets a core.
-      maxWorkers: fullTier ? 2 : 3,
+      // Some tests must stay within the time limit of a real transaction, so each worker gets one of two cores.
+      maxWorkers: 2,
       testTimeout: 120_000,
       hookTimeout: 120_000,
       retry: 0,
-      reporters: ["default", ...report === undefined ? [] : ["json"], skipReporter(projects === QUICK_TIER)],
+      reporters: ["default", ...report === undefined ? [] : ["json"], skipReporter],
       outputFile: report === undefined ? {} : { json: report }
     }
   }

@@ -227,7 +227,7 @@ storeSuite((name, store, { location, root }) => {
 
     // These stores are fenced tenant by tenant, and heartbeats are outside the tenants.
     if (kind === "memory" || kind === "foundationdb-fake") {
-      test.slow(
+      test.nightly(
         "hosts whose only tenant is fenced end their heartbeats and leave the tenant unchanged",
         Effect.gen(function*() {
           const [fence, { path }] = [yield* makeFence, yield* Tenant.Tenant]

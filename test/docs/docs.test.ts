@@ -8,7 +8,6 @@ import { pathToFileURL } from "node:url"
 import { promisify } from "node:util"
 import { afterAll, assert, beforeAll, describe, it } from "vitest"
 import { temporaryFolder } from "../support/temporary.ts"
-import { SLOW } from "../support/tier.ts"
 import { anchorLinks, headingAnchors } from "./anchors.ts"
 import { MISTAKES, MISTAKES_SOURCE } from "./compilerMessages.ts"
 import { type Block, markdown, read, root, sources, tests, withAssertions } from "./documents.ts"
@@ -74,7 +73,7 @@ describe("assertions in docstring examples", () => {
 
 const MISTAKES_FILE = "mistakes.ts"
 
-describe("type checking of code blocks", SLOW, () => {
+describe("type checking of code blocks", () => {
   let output: string
 
   beforeAll(async () => {
@@ -153,9 +152,7 @@ describe("output of documented programs", () => {
   for (const name of programs) {
     const blocks = named("ts", name)
     if (blocks.some((block) => block.whyNotRun !== undefined)) continue
-    // Each program starts a process, so the quick tier runs only those that a new user tries first.
-    const tags = /README|tutorial/.test(blocks[0]!.location) ? [] : ["slow"]
-    it(`the program ${name} prints the documented output`, { tags }, async () => {
+    it(`the program ${name} prints the documented output`, async () => {
       const file = write(path.join(folder, "run", `${name}.ts`), programSource(name))
       const cwd = fs.mkdtempSync(path.join(workingFolders, "program-"))
       const { stderr, stdout } = await run(process.execPath, [file], { cwd, timeout: 100_000 })

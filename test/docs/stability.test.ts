@@ -1,7 +1,6 @@
 /** Checks what the package promises about Effect: its version range, and the marks on what builds on its unstable parts. */
 import { posix } from "node:path"
 import { assert, describe, it } from "vitest"
-import { SLOW } from "../support/tier.ts"
 import { markdown, read, sources } from "./documents.ts"
 import { exportsOf } from "./exports.ts"
 
@@ -77,12 +76,12 @@ const unstableModules = modules.filter(isUnstableModule)
 const stableModules = modules.filter((module) => !isUnstableModule(module))
 
 describe("stability", () => {
-  it("Effect's marks are found on its unstable modules, experimental modules and single exports", SLOW, () => {
+  it("Effect's marks are found on its unstable modules, experimental modules and single exports", () => {
     const expected = ["effect/workflow/Workflow", "effect/Supervisor", "effect/Metric.registerUnsafe"]
     assert.includeMembers(sources.flatMap(unstableUses), expected)
   })
 
-  it("a stable module uses unstable parts of Effect only for a member that is marked", SLOW, () => {
+  it("a stable module uses unstable parts of Effect only for a member that is marked", () => {
     const marked = UNSTABLE_MEMBERS.filter(({ files, name }) =>
       sources.some((file) => files.test(file) && markedNames(file).includes(name))
     )

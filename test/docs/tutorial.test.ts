@@ -5,7 +5,6 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { promisify } from "node:util"
 import { assert, describe, it, onTestFinished } from "vitest"
-import { SLOW } from "../support/tier.ts"
 import { read, root } from "./documents.ts"
 import { env, openProject, readingPath, rehearseDeployment } from "./readingPath.ts"
 
@@ -31,7 +30,7 @@ const startHost = (cwd: string) => {
 describe("the tutorial", () => {
   const document = "docs/guides/tutorial.md"
 
-  it("the tutorial's commands print the documented output", { ...SLOW, timeout: 180_000 }, async () => {
+  it("the tutorial's commands print the documented output", { timeout: 180_000 }, async () => {
     const { cwd, shell, step } = openProject(document)
     const follow = async (start: string) => assert.strictEqual(await shell(step(start).script), step(start).output)
 
@@ -45,7 +44,7 @@ describe("the tutorial", () => {
     await follow("node reserve.ts hamlet bob")
   })
 
-  it("the tutorial's test passes", { ...SLOW, timeout: 60_000 }, async () => {
+  it("the tutorial's test passes", { timeout: 60_000 }, async () => {
     const { shell, step } = openProject(document)
     const { output, script } = step("node --test")
     assert.include((await shell(`${script.trim()} --test-reporter=spec`)).replace(/ \([\d.]+ms\)/, ""), output)
@@ -55,7 +54,7 @@ describe("the tutorial", () => {
 describe("the path to production", () => {
   it(
     "the deployment guide's script prints the documented output on SQLite",
-    { ...SLOW, timeout: 180_000 },
+    { timeout: 180_000 },
     async () => {
       await rehearseDeployment(openProject("docs/operations/deploying.md"))
     }

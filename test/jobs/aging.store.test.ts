@@ -50,7 +50,7 @@ jobsSuite("aging", ({ live, timed }) => {
     )
   }
 
-  live(
+  live.slow(
     "with aging, a low-priority job runs despite an endless stream of higher-priority jobs",
     Effect.gen(function*() {
       const Busy = Jobs.make("busy", { data: Data, aging: "10 millis" })

@@ -46,7 +46,7 @@ jobsSuite("bulk operations", ({ live }) => {
     })
   )
 
-  live(
+  live.slow(
     "requeueAll requeues each job once, even if the jobs become dead again immediately",
     Effect.gen(function*() {
       const Once = Jobs.make("once", { data: Data, maxAttempts: 1 })
@@ -100,7 +100,7 @@ jobsSuite("bulk operations", ({ live }) => {
     })
   )
 
-  live.slow(
+  live.nightly(
     "requeueAll and removeAll use bounded transactions for jobs with many dependencies",
     Effect.gen(function*() {
       const Parents = Jobs.make("parents", { data: Data, maxAttempts: 1 })
@@ -152,7 +152,7 @@ jobsSuite("bulk operations", ({ live }) => {
     )
   }
 
-  live.slow(
+  live.nightly(
     "requeueAll reads the data of large parents in bounded transactions",
     Effect.gen(function*() {
       const Steps = Jobs.make("steps", { data: Schema.String, maxAttempts: 1 })

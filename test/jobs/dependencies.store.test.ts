@@ -292,7 +292,7 @@ const parentFailureTests = ({ live }: Harness) => {
 }
 
 const limitTests = ({ live }: Harness) => {
-  live.slow(
+  live.nightly(
     "a failure propagates through a long dependency chain, and each error has a bounded length",
     Effect.gen(function*() {
       const { Parts: Parents } = definitions("line")
@@ -389,7 +389,7 @@ const countWaiting = Effect.map(
 )
 
 const dependentTests = ({ live }: Harness) => {
-  live.slow(
+  live.nightly(
     "thousands of dependents of one job are resolved in bounded background transactions",
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("many")
@@ -425,7 +425,7 @@ const dependentTests = ({ live }: Harness) => {
     180_000
   )
 
-  live(
+  live.slow(
     "dependents that a process left unresolved are resolved by the next process that uses the parent's type",
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("ended process")

@@ -35,7 +35,7 @@ const schedules: { readonly [name: string]: Schedule.Schedule<unknown, unknown> 
 
 jobsSuite("failures", ({ live }) => {
   for (const [name, error] of Object.entries(errors)) {
-    live(
+    live.slow(
       `a job that fails with ${name} becomes dead with a printable error, through fail and in a worker`,
       Effect.gen(function*() {
         yield* transact(Work.add("manual", data(1)))
@@ -52,7 +52,7 @@ jobsSuite("failures", ({ live }) => {
     )
   }
 
-  live(
+  live.slow(
     "a handler that returns a non-Effect fails its job and blocks no other jobs",
     Effect.gen(function*() {
       const results: ReadonlyArray<() => unknown> = [

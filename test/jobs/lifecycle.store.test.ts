@@ -249,7 +249,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
     })
   )
 
-  live(
+  live.slow(
     "a worker that lost its lease gets Halt, and its transactions write nothing",
     Effect.gen(function*() {
       yield* transact(ShortLease.add("one", data(1)))
@@ -352,7 +352,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
     })
   )
 
-  live.slow(
+  live.nightly(
     "requeueAll and removeAll filter many jobs by state and predicate, in bounded batches",
     Effect.gen(function*() {
       const Once = Jobs.make("once", { data: Data, maxAttempts: 1 })

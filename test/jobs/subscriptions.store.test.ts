@@ -302,7 +302,7 @@ jobsSuite("subscriptions", ({ live }) => {
     })
   )
 
-  live(
+  live.slow(
     "1,200 subscribers are all notified, in bounded batches",
     Effect.gen(function*() {
       const ids = Array.from({ length: 1_200 }, (_, i) => i)

@@ -39,8 +39,8 @@ export const harness = (backend: BackendLayer) => {
     (tags: Array<string>) => (title: string, test: Effect.Effect<void, unknown, Services>, timeout?: number) =>
       it.live(title, () => withSuiteTime(run(test)), timeout === undefined ? { tags } : { tags, timeout })
   return {
-    /** Declares a test on the suite's clock. `live.slow` declares a test of the full tier. */
-    live: Object.assign(tagged([]), { slow: tagged(["slow"]) }),
+    /** Declares a test on the suite's clock. `live.slow` and `live.nightly` give it that tag. */
+    live: Object.assign(tagged([]), { slow: tagged(["slow"]), nightly: tagged(["nightly"]) }),
     /**
      * Declares a test with a manual clock. The clock is set to `startMillis` before any layer is built, so no timer
      * fires on the way there.

@@ -229,7 +229,7 @@ jobsSuite("validation", ({ live, timed }) => {
     })
   )
 
-  live(
+  live.slow(
     "large data stays intact through every change, and data over the limit fails with JobTooLarge",
     Effect.gen(function*() {
       const long = (letter: string, bytes: number) => letter.repeat(bytes)

@@ -82,7 +82,7 @@ jobsSuite("workers", ({ live, timed }) => {
     })
   )
 
-  live(
+  live.slow(
     "a worker runs at most concurrency handlers at once, and runs each job once",
     Effect.gen(function*() {
       const runs = new Map<unknown, number>()
@@ -107,7 +107,7 @@ jobsSuite("workers", ({ live, timed }) => {
     })
   )
 
-  live(
+  live.slow(
     "workers in two processes run each job once",
     Effect.gen(function*() {
       const COUNT = 200
@@ -362,7 +362,7 @@ jobsSuite("workers", ({ live, timed }) => {
     })
   )
 
-  live.slow(
+  live.nightly(
     "thousands of jobs with expired leases are rescued in bounded batches, and 1,000 live leases are unaffected",
     Effect.gen(function*() {
       const expired = byStore({ full: 20_000, reduced: 3_000 })

@@ -88,7 +88,7 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(yield* Tenant.transact(take(10)), [3])
       })
     )
-    live(
+    live.slow(
       "a queue stores items of any length intact",
       Effect.gen(function*() {
         const long = Uint8Array.from({ length: 3_000_000 }, (_, i) => i)

@@ -310,7 +310,7 @@ storeSuite((name, backend) => {
           yield* nothingWritten
         })
       )
-      live(
+      live.slow(
         "an oversized payload fails with PayloadTooLarge",
         Effect.gen(function*() {
           const server = yield* start({ consume: false })

@@ -4,7 +4,6 @@ import { Deferred, Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { memoryWithCommitHook } from "../support/driver.ts"
-import { SLOW } from "../support/tier.ts"
 
 const numbers = (length: number) => Array.from({ length }, (_, i) => i + 1)
 
@@ -129,7 +128,7 @@ describe("stack safety", () => {
       const links = yield* Effect.forEach(numbers(LINKS), (at) => started(at, () => Effect.asVoid(arrived.open)))
       yield* links[0]!.cast("Pass")
       yield* arrived.await
-    }).pipe(Effect.scoped, Effect.provide(InMemory)), SLOW)
+    }).pipe(Effect.scoped, Effect.provide(InMemory)))
 
   it.effect("a long chain of calls made from actions does not overflow the stack", () =>
     Effect.gen(function*() {
@@ -200,8 +199,7 @@ describe("timers of hosted servers", () => {
         yield* setTimers(5_000, 100)
         yield* TestClock.adjust(50)
         assert.strictEqual(yield* allFired, 5_000)
-      }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer))),
-    SLOW
+      }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer)))
   )
 
   it.effect("firing a due timer does not read the alarms of all timers that are not due", () => {

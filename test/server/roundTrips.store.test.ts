@@ -108,7 +108,7 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(yield* Queue.take(seen), { payload: { name: "ada" }, state: { name: "bob" } })
       })
     )
-    live(
+    live.slow(
       "inline, priority and info messages get a copy of the payload, and reject what a queue would reject",
       Effect.gen(function*() {
         const { received, server } = yield* start()

@@ -22,8 +22,10 @@ type Test<R> = (title: string, test: Effect.Effect<void, unknown, R>) => void
 
 /** Declares a test. */
 export interface Tests<R = TestServices> extends Test<R> {
-  /** Declares a test that runs in `npm run test:all` but not in `npm test`. */
+  /** Declares a test that the quick tier leaves out. */
   readonly slow: Test<R>
+  /** Declares a test that only the full tier runs. */
+  readonly nightly: Test<R>
   /**
    * Declares a test that is skipped for hosted servers, for the given reason. If `when` is false, it is never skipped.
    */
@@ -45,6 +47,7 @@ export const makeTests = (backend: Store, area: string, withClock = withSuiteTim
       ), { tags })
   return Object.assign(tagged([]), {
     slow: tagged(["slow"]),
+    nightly: tagged(["nightly"]),
     startedOnly: (reason: string, when = true) =>
       when && inject("hosted") ? (title: string) => it.skip(`${title} (skipped: ${reason})`, () => {}) : tagged([])
   })

@@ -54,7 +54,7 @@ storeSuite((name, backend) => {
 
   describe(`${name}: messages that cannot be stored`, () => {
     for (const [fault, cause] of Object.entries(CAUSES)) {
-      test(
+      test.slow(
         `a call that can never be stored (${fault}) is dead-lettered at once, on every path`,
         Effect.gen(function*() {
           const { server } = yield* startDesk()
@@ -122,7 +122,7 @@ storeSuite((name, backend) => {
       })
     )
     for (const [text, id] of [["state", "a"], ["slow", "read"]] as const) {
-      test.slow(
+      test.nightly(
         `a transaction that times out while the store reads (${text}) counts no delivery attempt`,
         Effect.gen(function*() {
           let isSlow = false
@@ -144,7 +144,7 @@ storeSuite((name, backend) => {
         })
       )
     }
-    test(
+    test.slow(
       "a message whose own writes exceed a transaction is dead-lettered although a migration is pending",
       Effect.gen(function*() {
         const messages = { Keys: DgenServer.call(), Actions: DgenServer.call() }

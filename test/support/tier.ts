@@ -9,9 +9,9 @@ declare module "vitest" {
 }
 
 /** Test options that restrict a test to the full tier. */
-export const SLOW = { tags: ["slow"] }
+export const NIGHTLY = { tags: ["nightly"] }
 
-/** Chooses the size of a test, such as its number of seeds or messages, by the tier. */
+/** Chooses the size of a test, such as its number of seeds or messages, by the tier. The gate uses `quick`. */
 export const byTier = <Quick, Full>(sizes: { readonly quick: Quick; readonly full: Full }): Quick | Full =>
   inject("fullTier") ? sizes.full : sizes.quick
 

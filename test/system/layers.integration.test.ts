@@ -5,7 +5,6 @@ import * as os from "node:os"
 import * as path from "node:path"
 import { pathToFileURL } from "node:url"
 import { assert, it, onTestFinished } from "vitest"
-import { SLOW } from "../support/tier.ts"
 
 const root = path.join(import.meta.dirname, "../..")
 
@@ -28,7 +27,7 @@ const FILES: ReadonlyArray<readonly [file: string, text: string, brokenRule?: st
   ["Unlisted.ts", "", "every-module-has-a-layer"]
 ]
 
-it("the import rules report each kind of violation, and no other import", SLOW, () => {
+it("the import rules report each kind of violation, and no other import", () => {
   const cwd = fs.mkdtempSync(path.join(os.tmpdir(), "layers-"))
   onTestFinished(() => fs.rmSync(cwd, { recursive: true }))
   fs.copyFileSync(path.join(root, "package.json"), path.join(cwd, "package.json"))

@@ -69,7 +69,7 @@ workflowSuite("admin", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "an execution shows its steps with attempts and times, its waits with deadlines, its parent and its child",
     Effect.gen(function*() {
       const execute = Effect.flatMap(
@@ -190,7 +190,7 @@ workflowSuite("admin", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "an execution that makes no progress says why, and resume or interrupt ends that",
     Effect.gen(function*() {
       const id = yield* start(Flow, 1)
@@ -308,7 +308,7 @@ workflowSuite("admin", (test) => {
     )
   }
 
-  test(
+  test.slow(
     "children that are removed at any moment start once, and their parents and callers all end",
     Effect.gen(function*() {
       const log: Array<string> = []
@@ -334,7 +334,7 @@ workflowSuite("admin", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "the problem of a redacted step that no longer decodes does not show its value",
     Effect.gen(function*() {
       const version = <A>(schema: Schema.Codec<A>, value: A) => {

@@ -52,7 +52,7 @@ workflowSuite("between commits", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "a forked fiber and a hash continue in the same order in every round of a long replay",
     Effect.gen(function*() {
       const orders = new Set<string>()
@@ -113,7 +113,7 @@ workflowSuite("between commits", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "concurrent polls of large results do not exceed the size of a transaction",
     Effect.gen(function*() {
       yield* startProcess(Child.toLayer(() => Effect.succeed("x".repeat(3_500_000))))

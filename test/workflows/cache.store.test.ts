@@ -57,7 +57,7 @@ workflowSuite("cached runs", (test) => {
     )
   }
 
-  test.slow(
+  test.nightly(
     "a process keeps no more than maxCachedRuns suspended runs in memory, and all executions finish",
     Effect.gen(function*() {
       const numbers = Array.range(1, 60)
@@ -241,7 +241,7 @@ workflowSuite("costs", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "a replay makes no transaction for recorded steps, timers, signals, polls and children",
     Effect.gen(function*() {
       yield* startProcess(Child.toLayer(() => Effect.succeed("done")))
@@ -254,7 +254,7 @@ workflowSuite("costs", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "a wake-up reads and writes as many rows with 300 waits as with 10",
     Effect.gen(function*() {
       const log: Array<string> = []

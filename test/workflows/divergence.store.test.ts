@@ -52,7 +52,7 @@ workflowSuite("a deploy that changes a branch", (test) => {
     "a wait": { added: awaitSignal("added"), stops: true }
   }
   for (const [name, { added, stops }] of Object.entries(ADDED)) {
-    test(
+    test.slow(
       `a late signal does not win a finished race whose winner has gained ${name}`,
       Effect.gen(function*() {
         const log: Array<string> = []
@@ -68,7 +68,7 @@ workflowSuite("a deploy that changes a branch", (test) => {
 
   const LOSERS: Record<string, Body> = { signal: awaitSignal("late"), activity: step([], "late", Effect.sleep(300)) }
   for (const [name, loser] of Object.entries(LOSERS)) {
-    test(
+    test.slow(
       `the ${name} that has lost a race just before a crash does not win it after a wait is added to the winner`,
       Effect.gen(function*() {
         const log: Array<string> = []
@@ -82,7 +82,7 @@ workflowSuite("a deploy that changes a branch", (test) => {
     )
   }
 
-  test(
+  test.slow(
     "an execution stops if the removal of a step lets the loser of a finished race win",
     Effect.gen(function*() {
       const log: Array<string> = []
@@ -99,7 +99,7 @@ workflowSuite("a deploy that changes a branch", (test) => {
     "a step is removed before the failure": [NOTHING, NOTHING]
   }
   for (const [name, [added, delay]] of Object.entries(OVERTAKEN)) {
-    test(
+    test.slow(
       `a failure does not skip the compensation of another branch after ${name}`,
       Effect.gen(function*() {
         const log: Array<string> = []
@@ -149,7 +149,7 @@ workflowSuite("an interrupt after a deploy", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "it compensates the work that follows a removed step, if a crash has hidden that this work is not new",
     Effect.gen(function*() {
       const log: Array<string> = []
@@ -173,7 +173,7 @@ workflowSuite("an interrupt after a deploy", (test) => {
 
   for (const unsafe of [false, true]) {
     for (const givesUp of [false, true]) {
-      test(
+      test.slow(
         `${unsafe ? "an unsafe" : "a safe"} one stops the execution at an added wait, until ${
           givesUp ? "an unsafe one gives it up" : "a rollback compensates it"
         }`,

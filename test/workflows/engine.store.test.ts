@@ -159,7 +159,7 @@ workflowSuite("the engine", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "executions whose deferreds complete at the moment at which they suspend all finish",
     Effect.gen(function*() {
       const arrivals = Array.from({ length: byTier({ quick: 40, full: 300 }) }, () => Latch.makeUnsafe())

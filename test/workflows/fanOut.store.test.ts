@@ -47,7 +47,7 @@ workflowSuite("fan-out", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "a replay reads the suspended children of a parent in a few transactions",
     Effect.gen(function*() {
       const children = Array.range(1, 60)

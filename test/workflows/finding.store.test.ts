@@ -259,7 +259,7 @@ const untilActivities = (expected: string, n = 1) =>
   )
 
 workflowSuite("activities in progress", (test) => {
-  test(
+  test.slow(
     "an execution shows its activities in progress with their attempts, until each ends or is cancelled",
     Effect.gen(function*() {
       const [latch, attempts] = [Latch.makeUnsafe(), [] as Array<number>]

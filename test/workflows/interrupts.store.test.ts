@@ -209,7 +209,7 @@ workflowSuite("interrupts", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "an interrupt runs every compensation of a long branch whose sibling waits",
     Effect.gen(function*() {
       let undone = 0

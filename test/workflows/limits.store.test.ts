@@ -73,7 +73,7 @@ const overtakeBacklog = Effect.fnUntraced(function*(flow: typeof Flow, options?:
 workflowSuite("limits", (test) => {
   for (const [delay, options] of [[200, {}], [2_000, {}], [2_000, UNCACHED]] as const) {
     const when = `after a backoff of ${delay} ms${"maxCachedRuns" in options ? " and a replay" : ""}`
-    test(
+    test.slow(
       `no more activities than the concurrency of a process run ${when}`,
       Effect.gen(function*() {
         const gauge = makeGauge(5)
@@ -83,7 +83,7 @@ workflowSuite("limits", (test) => {
       })
     )
 
-    test(
+    test.slow(
       `maxRunning holds across the processes that execute a workflow, also ${when}`,
       Effect.gen(function*() {
         const [gauge, flow] = [makeGauge(3), limited({ maxRunning: 3 })]
@@ -96,12 +96,18 @@ workflowSuite("limits", (test) => {
     )
   }
 
-  test("woken and interrupted executions go before the backlog of a process", overtakeBacklog(Flow, { concurrency: 1 }))
+  test.slow(
+    "woken and interrupted executions go before the backlog of a process",
+    overtakeBacklog(Flow, { concurrency: 1 })
+  )
   test(
     "woken and interrupted executions go before the backlog of maxRunning",
     overtakeBacklog(limited({ maxRunning: 1 }))
   )
-  test("woken and interrupted executions go before the backlog of their key", overtakeBacklog(limited(ONE_PER_KEY)))
+  test.slow(
+    "woken and interrupted executions go before the backlog of their key",
+    overtakeBacklog(limited(ONE_PER_KEY))
+  )
 
   test(
     "an execution that sleeps holds no slot, and its timer goes before a backlog that has aged",
@@ -129,7 +135,7 @@ workflowSuite("limits", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "each concurrency key has its own limit across processes",
     Effect.gen(function*() {
       const [all, ...gauges] = [makeGauge(4), makeGauge(2), makeGauge(2)]
@@ -142,7 +148,7 @@ workflowSuite("limits", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "the backlog of one key neither blocks another key nor adds to the rows that it reads",
     Effect.gen(function*() {
       const flow = limited({ concurrencyKey: ({ n }) => n > 0, maxRunningPerConcurrencyKey: 1 })
@@ -162,7 +168,7 @@ workflowSuite("limits", (test) => {
   )
 
   for (const [name, limits] of [["workflow", { maxRunning: 1 }], ["key", ONE_PER_KEY]] as const) {
-    test(
+    test.slow(
       `a parent and its children finish although their ${name} has one slot`,
       Effect.gen(function*() {
         const [gauge, flow] = [makeGauge(), limited(limits)]

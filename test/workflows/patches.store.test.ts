@@ -269,7 +269,7 @@ workflowSuite("patches and rollbacks", (test) => {
     "waits for a latch": (log) => [awaitGate, concurrently(Effect.as(Latch.makeUnsafe().await, ""), step(log, "fax"))]
   }
   for (const [name, change] of Object.entries(CHANGES)) {
-    test(
+    test.slow(
       `old code that ${name} stops an execution with a marker, and the new code continues it`,
       Effect.gen(function*() {
         const log: Array<string> = []
@@ -284,7 +284,7 @@ workflowSuite("patches and rollbacks", (test) => {
     )
   }
 
-  test(
+  test.slow(
     "an execution that old code has stopped while the new processes were busy continues without another deploy",
     Effect.gen(function*() {
       const [log, release] = [[] as Array<string>, Latch.makeUnsafe()]
@@ -354,7 +354,7 @@ workflowSuite("patches and rollbacks", (test) => {
   ] as const
   const NAMES = ["the old code", "patched", "deprecatePatch", "the new code"]
   for (const { stops, versions } of HISTORIES) {
-    test(
+    test.slow(
       `an execution that meets ${versions.map((index) => NAMES[index]).join(", then ")} ${stops ? "stops" : "ends"}`,
       Effect.gen(function*() {
         const log: Array<string> = []

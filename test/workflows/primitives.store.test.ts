@@ -137,7 +137,7 @@ workflowSuite("primitives in the function", (test) => {
     )
   }
 
-  test(
+  test.slow(
     "a replay that never gets its permit is reported as blocked, and an unsafe interrupt ends it",
     Effect.gen(function*() {
       const semaphore = yield* Semaphore.make(1)

@@ -105,7 +105,7 @@ workflowSuite("resume", (test) => {
     inOrder(undoable(log, "car"), added, undoable(log, "hotel"), awaitGate)
   const untilEnded = Effect.map(until(detailOf(), ({ status }) => status !== "running"), ({ status }) => status)
 
-  test(
+  test.slow(
     "an unsafe interrupt gives a stopped execution up although the next run is lost",
     Effect.gen(function*() {
       const changed = trip([], awaitSignal("added"))

@@ -393,7 +393,7 @@ workflowSuite("retry", (test) => {
     })
   )
 
-  test.slow(
+  test.nightly(
     "retryAll retries each failed execution of a time range once, although it fails again, and reports the refused",
     Effect.gen(function*() {
       const { charge, log } = makeProvider()
@@ -450,7 +450,7 @@ workflowSuite("retry", (test) => {
     })
   )
 
-  test.slow(
+  test.nightly(
     "a history too long for one transaction is discarded by the next run, even if that run is lost",
     Effect.gen(function*() {
       const provider = makeProvider()

@@ -175,7 +175,7 @@ workflowSuite("reused ids", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "a new execution keeps the child of a removed one neither from an interrupt nor from expiring",
     Effect.gen(function*() {
       yield* startProcess(Child.toLayer(() => awaitGate), { retention: "1 second" })

@@ -154,7 +154,7 @@ workflowSuite("runs", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "a step takes one transaction, and a replay reads all earlier steps in a few",
     Effect.gen(function*() {
       const steps = byTier({ quick: 200, full: 1_000 })

@@ -143,7 +143,7 @@ workflowSuite("starts", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "eager starts respect the concurrency and do not starve a queued execution",
     Effect.gen(function*() {
       let gauge = makeGauge()
@@ -197,7 +197,7 @@ workflowSuite("starts", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "suspended executions hold no memory beyond the cache, and a worker reads none of them",
     Effect.gen(function*() {
       const instances: Array<WeakRef<object>> = []
@@ -225,7 +225,7 @@ workflowSuite("starts", (test) => {
     })
   )
 
-  test.slow(
+  test.nightly(
     "a child wakes hundreds of parents in several commits, and expires with them",
     Effect.gen(function*() {
       const workers = Layer.merge(

@@ -65,7 +65,7 @@ const assertStopped = Effect.fnUntraced(function*(word: string) {
 
 workflowSuite("code that does not fit", (test) => {
   for (const [name, record] of Object.entries(RECORDED)) {
-    test(
+    test.slow(
       `an execution stops without compensation if ${name} no longer decodes, and a rollback continues it`,
       Effect.gen(function*() {
         const [log, logs] = [[] as Array<string>, captureLogs()]
@@ -81,7 +81,7 @@ workflowSuite("code that does not fit", (test) => {
     )
   }
 
-  test(
+  test.slow(
     "a fix continues all of the executions that a deploy has stopped",
     Effect.gen(function*() {
       const log: Array<string> = []
@@ -112,7 +112,7 @@ workflowSuite("code that does not fit", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "a stopped execution starts no step in its other branches, and keeps their signals and deadlines",
     Effect.gen(function*() {
       const log: Array<string> = []
@@ -130,7 +130,7 @@ workflowSuite("code that does not fit", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "an interrupt of a stopped execution waits for code that fits, which compensates all of its steps",
     Effect.gen(function*() {
       const log: Array<string> = []
@@ -144,7 +144,7 @@ workflowSuite("code that does not fit", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "an unsafe interrupt ends a stopped execution, and compensates the steps before the one that does not fit",
     Effect.gen(function*() {
       const log: Array<string> = []
@@ -180,7 +180,7 @@ workflowSuite("code that does not fit", (test) => {
     activity: (log) => step(log, "loser", Effect.never)
   }
   for (const [name, loser] of Object.entries(LOSERS)) {
-    test(
+    test.slow(
       `an execution stops if the new version can only wait for a cancelled ${name}`,
       Effect.gen(function*() {
         const log: Array<string> = []

@@ -23,14 +23,14 @@ const assertConsistent = Effect.map(
 /** Declares a suite. Each test has an engine that runs no workflows, and ends with the consistency check. */
 export const workflowSuite = (
   area: string,
-  define: (test: DeclareTest & { readonly slow: DeclareTest }) => void
+  define: (test: DeclareTest & { readonly slow: DeclareTest; readonly nightly: DeclareTest }) => void
 ): void =>
   storeSuite((name, backend) => {
     const { live } = harness(backend)
     const withEngine = (test: typeof live.slow): DeclareTest => (title, body) =>
       test(title, Effect.andThen(body, assertConsistent).pipe(Effect.provide(DgenWorkflow.layer()), withLocalDigest))
     describe(`workflows on ${name}: ${area}`, () =>
-      define(Object.assign(withEngine(live), { slow: withEngine(live.slow) })))
+      define(Object.assign(withEngine(live), { slow: withEngine(live.slow), nightly: withEngine(live.nightly) })))
   })
 
 type DeclareTest = (title: string, body: Test) => void

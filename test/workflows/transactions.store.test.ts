@@ -151,7 +151,7 @@ workflowSuite("transactions", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "a result that is too large or cannot be encoded ends only its own execution",
     Effect.gen(function*() {
       const invalid = 5 as unknown as string
@@ -204,7 +204,7 @@ workflowSuite("transactions", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "a race of two activityTx calls commits only the winner",
     Effect.gen(function*() {
       const count = (name: string) =>

@@ -131,7 +131,7 @@ workflowSuite("waits", (test) => {
       })
   )
 
-  test(
+  test.slow(
     "a promise in the function delays events and the suspension, and is a problem after ten seconds",
     Effect.gen(function*() {
       const log: Array<string> = []
@@ -257,7 +257,7 @@ workflowSuite("interrupted waits", (test) => {
   // Each loop takes seconds to reach its limit, and does not use the store until then. One loop covers the other stores.
   const spins = Object.entries(SPINS)
   for (const [name, spin] of inject("store") === "memory" ? spins : spins.slice(0, 1)) {
-    test.slow(
+    test.nightly(
       `an endless loop over ${name} stops its execution, lets others run, and can be interrupted`,
       Effect.gen(function*() {
         const log: Array<string> = []

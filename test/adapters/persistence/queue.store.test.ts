@@ -122,7 +122,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    live(
+    live.slow(
       "names, ids and elements can be any string, and an element that is too large is rejected",
       Effect.gen(function*() {
         const { next, queue } = yield* open({ name: "\ud83d".repeat(5_000) })
@@ -157,7 +157,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    live.slow(
+    live.nightly(
       "concurrent takers receive more large elements than one transaction holds",
       Effect.gen(function*() {
         const { queue } = yield* open()
@@ -194,7 +194,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    live(
+    live.slow(
       "takers in two processes receive each element once, and a third process cleans up all of them",
       Effect.gen(function*() {
         const queues = [(yield* open()).queue, (yield* inTenant(yield* otherTenantLayer)(open())).queue]

@@ -4,12 +4,11 @@ import * as path from "node:path"
 import { assert, it } from "vitest"
 import { markdownBlocks } from "../../docs/documents.ts"
 import { openProject, rehearseDeployment } from "../../docs/readingPath.ts"
-import { SLOW } from "../../support/tier.ts"
 import { server } from "./support.ts"
 
 it(
   "the deployment guide's script prints the documented output on PostgreSQL",
-  { ...SLOW, timeout: 180_000 },
+  { timeout: 180_000 },
   async () => {
     const setup = markdownBlocks("docs/operations/stores.md").find(({ language }) => language === "sql")!
     for (const statement of setup.code.trim().split("\n")) await server.run(statement)

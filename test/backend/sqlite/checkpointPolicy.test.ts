@@ -8,7 +8,6 @@ import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { bytes, put, write } from "../../support/driver.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
-import { SLOW } from "../../support/tier.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { withBackend } from "./support.ts"
 
@@ -124,7 +123,7 @@ describe("SqliteBackend WAL size", () => {
         (run) => run.peakBytes < MAX_WAL_BYTES || run.longestHoldMillis < SHORT_HOLD_MILLIS
       )
       assert.isBelow(peakBytes, MAX_WAL_BYTES)
-    }), SLOW)
+    }))
 })
 
 /** Runs the maintenance statements from docs/operations/sqlite.md on a separate connection. */

@@ -17,7 +17,6 @@ import { freezeTime } from "../../support/frozenTime.ts"
 import { seed } from "../../support/seed.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
-import { SLOW } from "../../support/tier.ts"
 
 type Service = Backend.Backend["Service"]
 
@@ -188,8 +187,7 @@ describe("SqliteBackend transactions during external commits", () => {
           }, { concurrency: "unbounded" })
           assertSerializable(history, yield* withDriver(processes[0]!, (driver) => range(driver, "a", "z")))
         }
-      }),
-    SLOW
+      })
   )
 })
 

@@ -8,7 +8,6 @@ import { vi } from "vitest"
 import { SqliteFile } from "../../../src/internal/backend/sqlite/database.ts"
 import { between, bytes, commit, get, outcome, point, put, range, withDriver, write } from "../../support/driver.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
-import { SLOW } from "../../support/tier.ts"
 import { increment, withRetry } from "./child.ts"
 
 const folder = temporaryFolder()
@@ -233,7 +232,6 @@ describe("SqliteBackend with other processes", () => {
             yield* Effect.all([children, own, readers], { concurrency: "unbounded" })
             assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, "sum")), "300")
           }))
-      }),
-    SLOW
+      })
   )
 })

@@ -4,7 +4,6 @@ import * as path from "node:path"
 import { promisify } from "node:util"
 import { assert, describe, it } from "vitest"
 import { temporaryFolder } from "../../support/temporary.ts"
-import { SLOW } from "../../support/tier.ts"
 import { markdownBlocks, root } from "../documents.ts"
 
 /** Runs an example with the current Node.js executable, and returns its output lines. */
@@ -45,7 +44,7 @@ describe("examples/counter/main.ts", () => {
 })
 
 describe("examples/mails/main.ts", () => {
-  it("the mails example sends every email in order when a worker is killed before the first one", SLOW, async () => {
+  it("the mails example sends every email in order when a worker is killed before the first one", async () => {
     assert.deepStrictEqual(await runExample(path.join("mails", "main.ts")), [
       "ada orders a pen: order 1",
       "ada orders ink: order 2",
@@ -59,7 +58,7 @@ describe("examples/mails/main.ts", () => {
 })
 
 describe("examples/workflow/main.ts", () => {
-  it("the workflow example repeats no step after its worker is killed, as documented", SLOW, async () => {
+  it("the workflow example repeats no step after its worker is killed, as documented", async () => {
     assert.deepStrictEqual(await runExample(path.join("workflow", "main.ts")), documentedOutput("saga"))
   })
 })
@@ -83,7 +82,7 @@ const expectedOutput: Readonly<Record<string, ReadonlyArray<string>>> = {
 
 for (const [name, lines] of Object.entries(expectedOutput)) {
   describe(`examples/${name}.ts`, () => {
-    it(`the ${name} example prints the expected output`, SLOW, async () => {
+    it(`the ${name} example prints the expected output`, async () => {
       assert.deepStrictEqual(await runExample(`${name}.ts`), lines)
     })
   })

@@ -8,7 +8,6 @@ import * as path from "node:path"
 import { behaviour, Order, OrderLocked, Payments } from "../../../examples/payment/server.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
-import { SLOW } from "../../support/tier.ts"
 import { until } from "../../support/until.ts"
 
 /** A payment service that charges once per key. Its first request completes `requested` and then hangs. */
@@ -213,6 +212,6 @@ describe("examples/payment/server.ts", () => {
         }).pipe(Effect.provide(store))
         assert.deepStrictEqual(fs.readdirSync(folder).filter((name) => name.startsWith("charged")), [`charged ${key}`])
         assert.strictEqual(fs.readFileSync(path.join(folder, "requests"), "utf8"), `${key}\n${key}\n`)
-      }).pipe(Effect.scoped), SLOW)
+      }).pipe(Effect.scoped))
   }
 })

@@ -203,7 +203,7 @@ storeSuite((name, backend) => {
     })
   )
 
-  suiteTest.slow(
+  suiteTest.nightly(
     `${name}: a worker finishes several jobs of the maximum size that have continuations`,
     Effect.gen(function*() {
       const largest = "x".repeat(3_990_000)

@@ -130,7 +130,7 @@ storeSuite((name, backend) => {
         })
       )
     }
-    live.slow(
+    live.nightly(
       "changing one item costs the same in a list of 10 and a list of 100,000",
       Effect.gen(function*() {
         const shelf = yield* startMeasured([], { consumeK: 1 })
@@ -144,7 +144,7 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(yield* shelf.cost(shelf.server.call("Count")), few)
       })
     )
-    live(
+    live.slow(
       "a state with two items of the same id is rejected before the commit, and the stored state is unchanged",
       Effect.gen(function*() {
         const shelf = yield* startMeasured(items("a"), { consumeK: 1, deadLetterThreshold: 1 })

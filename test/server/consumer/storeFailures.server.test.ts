@@ -120,7 +120,7 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(yield* scan(["FailureServer"]), [])
       })
     )
-    live(
+    live.slow(
       "a batch that conflicts repeatedly is halved until it commits, with no failed attempts",
       Effect.gen(function*() {
         const { items } = yield* serverKeys(["FailureServer"])

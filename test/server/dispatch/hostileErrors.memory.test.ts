@@ -126,7 +126,7 @@ storeSuite((name, backend) => {
         })
       )
     }
-    live(
+    live.slow(
       "a hostile value thrown by an action is logged, and later actions run",
       Effect.gen(function*() {
         const log = inspectingLogger()
@@ -139,7 +139,7 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(acted, hostileNames)
       })
     )
-    live(
+    live.slow(
       "a hostile value thrown by init fails only that start",
       Effect.gen(function*() {
         for (const kind of hostileNames) {
@@ -196,7 +196,7 @@ storeSuite((name, backend) => {
         assert.strictEqual((yield* internalErrors) - before, 1)
       })
     )
-    live(
+    live.slow(
       "a commit hook that throws a hostile value affects neither other hooks nor the transaction",
       Effect.gen(function*() {
         const log = inspectingLogger()
@@ -243,7 +243,7 @@ storeSuite((name, backend) => {
       }
     })
     for (const consumeK of [1, 5]) {
-      live(
+      live.slow(
         `a handler that returns a hostile value crashes, and later messages are handled (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const options = {

@@ -131,7 +131,7 @@ storeSuite((name, backend) => {
   const live = makeTests(backend, "observers")
   const testObserver = (label: string, observers: Layer.Layer<never>) => {
     for (const consumeK of [1, 5]) {
-      live(
+      live.slow(
         `a ${label} does not affect messages, actions, locks or dead letters (consumeK ${consumeK})`,
         exerciseServer(consumeK).pipe(Effect.provide(observers)) as Effect.Effect<void, unknown, TestServices>
       )

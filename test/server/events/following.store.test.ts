@@ -51,7 +51,7 @@ storeSuite((store, backend) =>
       })
     )
 
-    test(
+    test.slow(
       "a thousand followers of one log cost the store what one follower costs",
       Effect.gen(function*() {
         let reads = 0

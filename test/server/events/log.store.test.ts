@@ -152,7 +152,7 @@ storeSuite((store, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "events of several megabytes are read back unchanged, in pages of bounded size",
       Effect.gen(function*() {
         const events = ["a".repeat(4_000_000), "b".repeat(3_990), "c".repeat(4_000), "d".repeat(4_000_000)]

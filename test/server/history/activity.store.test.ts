@@ -182,7 +182,7 @@ storeSuite((store, backend) =>
       })
     )
 
-    test(
+    test.slow(
       "the stored activity is bounded, and a process with a wrong clock deletes nothing of the last day",
       Effect.gen(function*() {
         const atHour = <A, E, R>(hour: number, effect: Effect.Effect<A, E, R>) =>

@@ -73,7 +73,7 @@ storeSuite((name, backend) => {
   const test = makeTests(backend, "delegation")
 
   describe(`${name}: delegation of servers during a rolling deploy`, () => {
-    test(
+    test.slow(
       "one new host among three old hosts handles the calls, casts and timers of newer states, and no problem is reported",
       Effect.gen(function*() {
         const { logs, start } = makeFleet()
@@ -94,7 +94,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "the inline calls and out-of-band messages of an old process reach a newer state through its queue",
       Effect.gen(function*() {
         const { start } = makeFleet()
@@ -149,7 +149,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "after a rollback a newer state waits and is reported, and it runs as soon as a new host starts again",
       Effect.gen(function*() {
         const { start } = makeFleet()

@@ -115,7 +115,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "concurrent calls from another process each get their own reply, whatever its size",
       Effect.gen(function*() {
         yield* inTenant(yield* otherTenantLayer)(host())
@@ -127,7 +127,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "a busy server moves to a host that joins, and its former host stops running it",
       Effect.gen(function*() {
         const servers = range(24)
@@ -144,7 +144,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "a host that stops passes on the work that only it was notified of",
       Effect.gen(function*() {
         const isBlocked = yield* Deferred.make<void>()

@@ -1,4 +1,4 @@
-// @module-tag slow
+// @module-tag nightly
 /** Tests real processes that live for one request, with `layerInline`, or for one cron entry, with `runUntilIdle`. */
 import { assert, beforeEach, it } from "@effect/vitest"
 import { Effect } from "effect"

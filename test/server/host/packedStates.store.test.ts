@@ -146,7 +146,7 @@ storeSuite((name, backend) => {
 
   describe(`${name}: packed states`, () => {
     for (let run = 1; run <= byTier({ quick: 2, full: byStore({ full: 8, reduced: 3 }) }); run++) {
-      test(
+      test.slow(
         `random changes, rollbacks, merges, restarts and migrations lose no data (${run})`,
         Effect.gen(function*() {
           const random = makeRandom(run * 7919)

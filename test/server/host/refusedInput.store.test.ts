@@ -104,7 +104,7 @@ storeSuite((name, backend) => {
       "a message whose handler passes on a time, a key or a cursor that is refused is dead-lettered at once",
       Effect.map(notRejected(VALUE_USES, 1), (uses) => assert.deepStrictEqual(uses, []))
     )
-    test(
+    test.slow(
       "the largest message of a repeating timer is delivered although other timers are due",
       Effect.gen(function*() {
         const client = yield* Shop.client({ tuid: ["a"] })

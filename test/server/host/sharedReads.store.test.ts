@@ -130,7 +130,7 @@ storeSuite((name, backend) => {
 
   describe(`${name}: the reads of a batch`, () => {
     for (const { before, result, step, title } of FEATURES) {
-      test(
+      test.slow(
         `direct and queued batches of a message that ${title} take a constant number of round trips`,
         Effect.gen(function*() {
           const { context, link } = yield* remoteTenant
@@ -159,7 +159,7 @@ storeSuite((name, backend) => {
       )
     }
 
-    test(
+    test.slow(
       "the durable actions of many servers end, and start their successors, in a constant number of round trips",
       Effect.gen(function*() {
         const { context, link } = yield* remoteTenant
@@ -176,7 +176,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "the timers of many servers fire in a constant number of round trips",
       Effect.gen(function*() {
         const { context, link } = yield* remoteTenant
@@ -283,7 +283,7 @@ storeSuite((name, backend) => {
 
     for (const [title, ifAbsent] of Object.entries(MISBEHAVIOURS)) {
       for (const kind of ["direct", "queued"]) {
-        test(
+        test.slow(
           `a wrong guess that makes a ${kind} message ${title} leaves no trace`,
           Effect.gen(function*() {
             const logs = captureLogs()

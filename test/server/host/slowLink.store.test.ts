@@ -105,7 +105,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "a load that makes progress continues beyond the time limit for retries",
       Effect.gen(function*() {
         yield* Tenant.transact(behaviour.callTx("Fill", numbers.map(() => ITEM), address))
@@ -125,7 +125,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "many large replies, and one that no attempt can read at once, arrive over a slow link",
       Effect.gen(function*() {
         const client = yield* (yield* slowTenant)(Store.client(address))
@@ -149,7 +149,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "large events and queued messages are listed over a slow link",
       Effect.gen(function*() {
         yield* Tenant.transact(

@@ -180,12 +180,12 @@ storeSuite((name, backend) => {
         yield* assertConsistent
       })
 
-    test(
+    test.slow(
       "a state at the limit can be migrated to a larger one, which then accepts only messages that do not grow it",
       migrates({ count: 200, bytes: 3_000 }, "n".repeat(400))
     )
 
-    test.slow(
+    test.nightly(
       "a state at the limit with very many small items can be loaded, migrated and emptied",
       // A remote store ends a transaction after five real seconds, in which a busy machine cannot rewrite the smallest items.
       Backend.Backend.use(({ isRemote }) =>
@@ -195,7 +195,7 @@ storeSuite((name, backend) => {
 
     // The test above covers the other stores.
     if (name === "MemoryBackend") {
-      test.slow(
+      test.nightly(
         "a list of 100,000 small items with UUIDs can be written, checked and migrated",
         Effect.gen(function*() {
           for (let step = 0; step < 10; step++) {
@@ -209,7 +209,7 @@ storeSuite((name, backend) => {
     }
 
     for (const isChanged of [false, true]) {
-      test.slow(
+      test.nightly(
         isChanged
           ? "a load that runs out of time starts again if the state has changed"
           : "a load that runs out of time is continued by the next attempt, and the migration runs once",
@@ -248,7 +248,7 @@ storeSuite((name, backend) => {
       )
     }
 
-    test(
+    test.slow(
       "a server whose migration returns too large a state waits, and no attempt is counted",
       Effect.gen(function*() {
         yield* Tenant.transact(behaviour.callTx("Grow", { count: 100, bytes: 0 }, { tuid }))
@@ -259,7 +259,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "a migration that always outlasts its transaction is reported, and no attempt is counted",
       Effect.gen(function*() {
         yield* Tenant.transact(behaviour.callTx("Grow", { count: 20, bytes: 100_000 }, { tuid }))
@@ -305,7 +305,7 @@ storeSuite((name, backend) => {
   describe(`${name}: a state in parts`, () => {
     const part = (options?: Admin.StateOptions) => Tenant.transact(Admin.servers.state("List", tuid, options))
 
-    test(
+    test.slow(
       "the tools report the size of a large state and show all of it in pages",
       Effect.gen(function*() {
         yield* Tenant.transact(behaviour.callTx("Grow", { count: 60, bytes: 50_000 }, { tuid }))

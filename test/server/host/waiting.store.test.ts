@@ -134,7 +134,7 @@ storeSuite((name, backend) => {
       )
     }
     for (const options of [{}, { concurrency: 4, maxActions: 4 }]) {
-      const declare = "maxActions" in options ? test : test.slow
+      const declare = "maxActions" in options ? test : test.nightly
       declare(
         `actions that call servers with actions of their own all complete (${JSON.stringify(options)})`,
         Effect.gen(function*() {

@@ -22,7 +22,7 @@ storeSuite((name, backend) => {
   const test = makeTests(backend, "index backfill")
 
   describe(`${name}: backfills`, () => {
-    test(
+    test.slow(
       "find fails with IndexNotReady until a new index is registered, and a backfill resumes after a crash",
       Effect.gen(function*() {
         const expected = yield* populate(300)

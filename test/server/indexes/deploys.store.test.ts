@@ -189,7 +189,7 @@ storeSuite((name, backend) => {
     // The limit does not depend on the store.
     if (name !== "MemoryBackend") return
 
-    test.slow(
+    test.nightly(
       "with too many servers left to read, taken keys are still found and protected, and other claims wait",
       Effect.gen(function*() {
         yield* Effect.all([populate(Current, 5_100), Current.write("zoe", "Zoe@"), register(LowerCase)])

@@ -153,7 +153,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "kill and terminate delete a server's entries without the index functions",
       Effect.gen(function*() {
         for (const user of ["ada", "bob", "eve", "joe"]) yield* write(user, `${user}@`)

@@ -373,7 +373,7 @@ storeSuite((name, backend) => {
         assert.strictEqual((yield* Effect.flip(sender.call("Log")))._tag, "ServerKilled")
       })
     )
-    live.slow(
+    live.nightly(
       "killing a server with thousands of waiting calls stays within transaction limits",
       Effect.gen(function*() {
         const server = yield* startFailureServer({ consume: false })
@@ -387,7 +387,7 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(yield* scan(["FailureServer"]), [])
       })
     )
-    live(
+    live.slow(
       "kill notifies all remote callers in its first commit, so a crash of the killing process loses nothing",
       Effect.gen(function*() {
         let commits = -Infinity

@@ -136,7 +136,7 @@ storeSuite((store, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "a purge that fails midway leaves a consistent store and completes when it is run again",
       Effect.gen(function*() {
         yield* Layer.build(layerTickets({ pay }))
@@ -164,7 +164,7 @@ storeSuite((store, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "the number of reads of a purge does not depend on other customers",
       Effect.gen(function*() {
         yield* Layer.build(layerTickets({ pay }))

@@ -283,7 +283,7 @@ storeSuite((name, backend) => {
           assert.strictEqual((yield* actionCounts(definition)).finished, 1)
         })
       )
-      live(
+      live.slow(
         "an invalid or oversized durable action payload counts as a crash of the message that requested it",
         Effect.gen(function*() {
           const { layer, lines } = captureLogs()
@@ -430,7 +430,7 @@ storeSuite((name, backend) => {
           assert.strictEqual((yield* layer(7)).option, "options")
         })
       )
-      live(
+      live.slow(
         "under concurrent load, each durable action runs once, in the order of its server's outbox",
         Effect.gen(function*() {
           const recorder = makeRecorder()

@@ -53,7 +53,7 @@ storeSuite((store, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "a projection with a large batchSize reads the rows of each event about once",
       Effect.gen(function*() {
         class Texts extends DgenServer.Service<Texts>()("Feed", { ...feedOptions, events: Schema.String }) {}
@@ -83,7 +83,7 @@ storeSuite((store, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "a failing projection delivers the events before the failing one, shows its lag and error, and skips nothing",
       Effect.gen(function*() {
         const poison = new Set([37])
@@ -219,7 +219,7 @@ storeSuite((store, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "a transactional projection splits a batch that exceeds the size of a transaction, without a failure",
       Effect.gen(function*() {
         const large = new Uint8Array(90_000)

@@ -281,7 +281,7 @@ storeSuite((name, backend) => {
           assert.strictEqual(yield* client.queueLength, 1)
         })
       )
-      live(
+      live.slow(
         "requeueAll moves every dead letter to the queue and returns the count",
         Effect.gen(function*() {
           const items = Array.from({ length: 105 }, (_, i) => `${i}`)
@@ -334,7 +334,7 @@ storeSuite((name, backend) => {
           assert.strictEqual(yield* count, 0)
         })
       )
-      live(
+      live.slow(
         "a dead letter of 3 MB is stored intact, listed, and handled after a requeue",
         Effect.gen(function*() {
           const item = "é".repeat(1_500_000)

@@ -134,7 +134,7 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(yield* deadLetters, [])
       })
     )
-    live(
+    live.slow(
       "a batch that is too large for one transaction is halved without recording a failed attempt",
       Effect.gen(function*() {
         const runs: Array<Run> = []

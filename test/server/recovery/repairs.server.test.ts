@@ -162,7 +162,7 @@ storeSuite((name, backend) => {
         yield* until(server.result("k"), ({ _tag }) => _tag === "Done")
       })
     )
-    test(
+    test.slow(
       "a repeating timer continues after its message is removed, and a fired timer leaves no row",
       Effect.gen(function*() {
         const { control, server } = yield* startElsewhere()

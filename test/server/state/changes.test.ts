@@ -4,7 +4,7 @@ import { Arbitrary, Effect, Schema } from "effect"
 import { DgenServer, StateCodec, Tuple } from "effect-dgen"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { countWork } from "../../support/countWork.ts"
-import { byTier, SLOW } from "../../support/tier.ts"
+import { byTier, NIGHTLY } from "../../support/tier.ts"
 import { makeTestState, rows, testLayer, transactOnState } from "./support.ts"
 
 const Sub = Schema.Struct({ id: Schema.String, n: Schema.Int })
@@ -228,7 +228,7 @@ describe("StateCodec", () => {
       // Quadratic work would take thousands of steps per item.
       assert.isBelow(written / 15_000, 1_000)
       assert.lengthOf(yield* state.check, 1)
-    }).pipe(Effect.provide(testLayer)), SLOW)
+    }).pipe(Effect.provide(testLayer)), NIGHTLY)
 
   const kinds = {
     term: StateCodec.term(Schema.Array(Box)) as Schema.Codec<ReadonlyArray<typeof Box.Type>, any>,

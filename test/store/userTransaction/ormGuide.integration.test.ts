@@ -5,9 +5,8 @@ import { promisify } from "node:util"
 import { assert, it } from "vitest"
 import { server } from "../../backend/postgres/support.ts"
 import { markdownBlocks, root } from "../../docs/documents.ts"
-import { SLOW } from "../../support/tier.ts"
 
-it("the program of the ORM guide prints the documented output", SLOW, async () => {
+it("the program of the ORM guide prints the documented output", async () => {
   const [program, output] = markdownBlocks(path.join("docs", "how-to", "sql-transactions.md"))
   const { stdout } = await promisify(execFile)(
     process.execPath,

@@ -9,7 +9,6 @@ import { SummaryCodec } from "../../../src/internal/backend/postgres/writeSummar
 import { TABLES } from "../../../src/internal/tools/admin/check/catalog.ts"
 import { range, withDriver } from "../../support/driver.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
-import { SLOW } from "../../support/tier.ts"
 import * as Dump from "./dump.ts"
 import { finish } from "./finish.ts"
 import { fileOf, FORMATS, read, readDumps } from "./fixtures.ts"
@@ -107,5 +106,5 @@ describe.each(FORMATS)("format %i", (format) => {
       SqliteBackend.layer({ filename }),
       Effect.map(cleared, (rows) => assert.deepStrictEqual(rows, [["az", "staged"]]))
     )
-  }, SLOW)
+  })
 })

@@ -4,7 +4,6 @@ import * as path from "node:path"
 import { assert, describe, it, type TestContext } from "vitest"
 import { readText } from "../../../scripts/portable.mjs"
 import { temporaryFolder } from "../../support/temporary.ts"
-import { SLOW } from "../../support/tier.ts"
 import { compile, type Search, whyNoSpin } from "./spin.ts"
 
 const SRC = path.join(import.meta.dirname, "../../../src")
@@ -53,7 +52,7 @@ const skipReason = whyNoSpin()
 
 /** Declares a test of one search. The verbose reporter shows the size of the search. */
 const check = (title: string, search: () => Promise<Search>, verify: (result: Search) => void) =>
-  it(skipReason === undefined ? title : `${title}: ${skipReason}`, SLOW, async ({ annotate, skip }: TestContext) => {
+  it(skipReason === undefined ? title : `${title}: ${skipReason}`, async ({ annotate, skip }: TestContext) => {
     skip(skipReason !== undefined)
     const result = await search()
     await annotate(`${result.states} states in ${result.seconds} s`)

@@ -4,7 +4,7 @@ import { Effect, Logger, Schema } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
 import { run } from "../../../src/testing/Simulation.ts"
 import { seeds } from "../../support/seed.ts"
-import { byTier, SLOW } from "../../support/tier.ts"
+import { byTier, NIGHTLY } from "../../support/tier.ts"
 import { scenarios } from "./scenarios.ts"
 
 const SEEDS = byTier({ quick: 1, full: 5 })
@@ -25,7 +25,7 @@ const regressionSeeds = [
   ["poison-no-crashes", 3211]
 ] as const
 
-describe("regression seeds", SLOW, () => {
+describe("regression seeds", NIGHTLY, () => {
   for (const [name, seed] of regressionSeeds) {
     it.live(`scenario ${name} passes with regression seed ${seed}`, () =>
       Effect.gen(function*() {
@@ -57,7 +57,7 @@ it.live("a simulated slow read does not make the reading handler count as impure
 for (const scenario of scenarios) {
   // A variant, such as "journal-no-crashes", runs the program of another scenario with other faults or options.
   const isVariant = scenarios.some(({ name }) => scenario.name.startsWith(`${name}-`))
-  describe(`simulation scenario ${scenario.name}`, isVariant ? SLOW : {}, () => {
+  describe(`simulation scenario ${scenario.name}`, isVariant ? NIGHTLY : {}, () => {
     for (const seed of seeds(SEEDS)) {
       it.live(`nothing is lost and nothing happens twice under simulated faults (seed ${seed})`, () =>
         Effect.gen(function*() {
@@ -69,6 +69,6 @@ for (const scenario of scenarios) {
     it.live("a simulation produces the same history for the same seed", () =>
       Effect.gen(function*() {
         assert.deepStrictEqual(yield* scenario.run(7), yield* scenario.run(7))
-      }).pipe(quiet), SLOW)
+      }).pipe(quiet), NIGHTLY)
   })
 }

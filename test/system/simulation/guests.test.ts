@@ -6,7 +6,6 @@ import { afterEach, vi } from "vitest"
 import { ActivationTable } from "../../../src/internal/server/host/activationTable.ts"
 import { allFaults, type Faults, run, type World } from "../../../src/testing/Simulation.ts"
 import { makeNotebooks } from "../../server/host/notebooks.ts"
-import { SLOW } from "../../support/tier.ts"
 import { makeObservations, tenant } from "./guests.ts"
 import { guests } from "./scenarios.ts"
 
@@ -131,6 +130,5 @@ it.live(
         for (const result of observed.results) missing.delete(result)
       }
       assert.isEmpty(missing)
-    }).pipe(quiet),
-  SLOW
+    }).pipe(quiet)
 )

@@ -3,7 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Schema } from "effect"
 import { Backend, DgenServer, Tenant } from "effect-dgen"
 import { run } from "../../../src/testing/Simulation.ts"
-import { SLOW } from "../../support/tier.ts"
+import { NIGHTLY } from "../../support/tier.ts"
 
 const HOSTS = 20
 
@@ -71,7 +71,7 @@ it.live(
           Effect.provideService(Backend.Backend, backend)
         )
       })).pipe(Effect.provide(Logger.layer([]))),
-  SLOW
+  NIGHTLY
 )
 
 const SERVER_COUNT = 300
@@ -160,5 +160,5 @@ it.live(
         const states = yield* inEach(Effect.flatMap(clients, Effect.forEach((client) => client.state)))
         assert.deepStrictEqual([...new Set(states.flat())], [1])
       })).pipe(Effect.provide(Logger.layer([]))),
-  SLOW
+  NIGHTLY
 )

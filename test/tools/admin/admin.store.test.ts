@@ -212,7 +212,7 @@ storeSuite((store, backend) => {
           assert.isAbove(listed!.oldestAt!.epochMilliseconds, 0)
         })
       )
-      test(
+      test.slow(
         "Admin lists, requeues and removes dead letters",
         Effect.gen(function*() {
           bug.isFixed = false
@@ -256,7 +256,7 @@ storeSuite((store, backend) => {
           })
         })
       )
-      test.slow(
+      test.nightly(
         "Admin.deadLetters.requeueAll requeues each dead letter once, even if it is dead-lettered again",
         Effect.gen(function*() {
           bug.isFixed = false
@@ -365,7 +365,7 @@ storeSuite((store, backend) => {
   }
 
   describe(`${store}: server listings, invalid arguments and corrupt rows`, () => {
-    test(
+    test.slow(
       "Admin.servers.list returns each server once across pages and reports the number of servers scanned",
       Effect.gen(function*() {
         const tuids = Array.from({ length: 60 }, (_, i) => ["many", i])

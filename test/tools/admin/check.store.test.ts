@@ -140,7 +140,7 @@ storeSuite((store, backend) => {
 
   for (const [kind, { client, run }] of Object.entries(kinds)) {
     describe(`${store}: consistency check of a ${kind} server`, () => {
-      test(
+      test.slow(
         "the consistency check finds each kind of corruption in a server, and nothing in a healthy server",
         Effect.gen(function*() {
           const base = yield* library
@@ -257,7 +257,7 @@ storeSuite((store, backend) => {
       maxAttempts: 1,
       maxRunningPerConcurrencyKey: 1
     })
-    test(
+    test.slow(
       "the consistency check finds each kind of corruption in jobs, and nothing in healthy jobs",
       Effect.gen(function*() {
         const base = yield* library
@@ -355,7 +355,7 @@ storeSuite((store, backend) => {
   })
 
   describe(`${store}: consistency check of durable actions`, () => {
-    test(
+    test.slow(
       "the consistency check finds each kind of corruption in an outbox, and nothing in a healthy outbox",
       Effect.gen(function*() {
         const base = yield* library

@@ -208,7 +208,7 @@ storeSuite((store, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "the search for stuck servers reads no idle hosted server, and pages through all stuck ones",
       Effect.gen(function*() {
         yield* hostCarts({ deadLetterThreshold: 1 })
@@ -405,7 +405,7 @@ storeSuite((store, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "an execution whose runs fail is a problem, with its error, until a run succeeds",
       Effect.gen(function*() {
         const make = <S extends Schema.Top>(id: S) =>

@@ -21,7 +21,6 @@ import { Ledger, ledger, ledgerActions } from "../../server/ledger.ts"
 import { withDriver } from "../../support/driver.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
-import { SLOW } from "../../support/tier.ts"
 
 const folder = temporaryFolder()
 
@@ -318,7 +317,7 @@ describe("the effect-dgen executable", () => {
         )
         assert.strictEqual(text, "saved")
       }).pipe(Effect.scoped),
-    { ...SLOW, timeout: 120_000 }
+    { timeout: 120_000 }
   )
 
   for (
@@ -343,6 +342,6 @@ describe("the effect-dgen executable", () => {
         assert.deepStrictEqual([code, out], [2, ""])
         assert.match(err, expectedError)
         assert.include(err, "--to-tenant")
-      }), SLOW)
+      }))
   }
 })

@@ -6,7 +6,6 @@ import { type ChildProcess, spawn } from "node:child_process"
 import * as path from "node:path"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
-import { SLOW } from "../../support/tier.ts"
 import { cast, httpRequest, signIn } from "../dashboard/support.ts"
 
 const filename = path.join(temporaryFolder(), "app.db")
@@ -76,7 +75,6 @@ describe("effect-dgen dashboard", () => {
         assert.include(portInUse.err(), `cannot listen on port ${new URL(url).port}`)
         const invalidPort = yield* startDashboard(...storeArgs, "--port", "70000")
         assert.include(invalidPort.err(), "--port must be from 0 to 65535")
-      }).pipe(Effect.scoped, Effect.provide(Logger.layer([]))),
-    SLOW
+      }).pipe(Effect.scoped, Effect.provide(Logger.layer([])))
   )
 })

@@ -12,7 +12,6 @@ import { exitCodeFor } from "../../../src/internal/tools/cli/errors.ts"
 import { escapeLine, formatTable } from "../../../src/internal/tools/cli/output.ts"
 import { until } from "../../server/support.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
-import { SLOW } from "../../support/tier.ts"
 
 const folder = temporaryFolder()
 const filename = path.join(folder, "app.db")
@@ -306,7 +305,7 @@ describe("the CLI on a store in use", () => {
         .trim().split("\n").map((line) => JSON.parse(line))
       assert.deepInclude(finding, { kind: "orphan", scope: "server", subject: "Cart [\"lost\"]" })
       assert.strictEqual(summary.problems, 1)
-    }).pipe(Effect.scoped, quiet), SLOW)
+    }).pipe(Effect.scoped, quiet))
 
   it.live(
     "the CLI exits cleanly when its output pipe closes, and reads the store and tenant from the environment",
@@ -331,8 +330,7 @@ describe("the CLI on a store in use", () => {
         const limited = yield* spawnCli(["jobs", "list", "mail", "--limit", "3"], { env })
         assert.strictEqual(limited.out.trim().split("\n").length, 4)
         assert.match(limited.err, /3 shown, 3 scanned\. There may be more: --cursor [0-9a-f]+/)
-      }).pipe(Effect.scoped, quiet),
-    SLOW
+      }).pipe(Effect.scoped, quiet)
   )
 })
 
@@ -368,7 +366,7 @@ describe("CLI arguments", () => {
         assert.match(result.err, expectedError)
         assert.strictEqual(result.out, "")
         assert.notInclude(result.err, "hunter2")
-      }), { ...SLOW })
+      }))
   }
 
   it.live(
@@ -405,8 +403,7 @@ describe("CLI arguments", () => {
         const vacuumed = yield* run(["vacuum", "--store", store, "--json"])
         assert.deepInclude(parseJsonLines(vacuumed)[0], { store })
         assert.include((yield* run(["sql"])).out, "CREATE TABLE")
-      }),
-    SLOW
+      })
   )
 })
 

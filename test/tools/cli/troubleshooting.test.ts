@@ -8,7 +8,6 @@ import * as path from "node:path"
 import { readText } from "../../../scripts/portable.mjs"
 import { exitCodeFor } from "../../../src/internal/tools/cli/errors.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
-import { SLOW } from "../../support/tier.ts"
 import { until } from "../../support/until.ts"
 import { run } from "./run.ts"
 import { subcommandsOf } from "./subcommands.ts"
@@ -159,4 +158,4 @@ it.live("every command in the troubleshooting guide succeeds", () =>
       )
     }
     assert.deepStrictEqual(failures, [])
-  }), SLOW)
+  }))

@@ -7,7 +7,6 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { assert, beforeAll, describe, it } from "vitest"
 import { temporaryFolder } from "../../support/temporary.ts"
-import { SLOW } from "../../support/tier.ts"
 
 const root = path.join(import.meta.dirname, "../../..")
 const project = temporaryFolder()
@@ -51,7 +50,7 @@ const SUBPATHS = {
   Admin: `export const results = [resultsOf(Admin.servers), resultsOf(Admin.jobs), resultsOf(Admin.messages)] as const`
 }
 
-describe("declaration: true", SLOW, () => {
+describe("declaration: true", () => {
   beforeAll(installPackage)
 
   it("an application can export the library's values with inferred types", () =>

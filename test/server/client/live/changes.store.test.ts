@@ -379,7 +379,7 @@ storeSuite((name, backend) => {
   })
 
   describe(`${name}: the cost of changes`, () => {
-    test(
+    test.slow(
       "1,000 subscribers of one server cost the store what one costs, write nothing and leave no watch",
       Effect.gen(function*() {
         const { armed, measure, tenant } = yield* observedTenant()
@@ -396,7 +396,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    test(
+    test.slow(
       "subscriptions start in batches, and a change costs the same among 1,000 subscriptions as alone",
       Effect.gen(function*() {
         const { measure, tenant } = yield* observedTenant({ maxWatches: (yield* Backend.Backend).maxWatches && 10_000 })
@@ -440,7 +440,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    test.slow(
+    test.nightly(
       "over 10,000 subscriptions to different servers see their changes, within FoundationDB's limit of watches",
       Effect.gen(function*() {
         const { maxWatches } = yield* Backend.Backend

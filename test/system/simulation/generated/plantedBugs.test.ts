@@ -4,7 +4,6 @@ import * as path from "node:path"
 import { promisify } from "node:util"
 import { assert, describe, it } from "vitest"
 import { readText } from "../../../../scripts/portable.mjs"
-import { SLOW } from "../../../support/tier.ts"
 import { PLANTED_BUGS, sourceOf } from "./plantedBugs.ts"
 
 const CHILD = path.join(import.meta.dirname, "plantedBugChild.ts")
@@ -16,7 +15,7 @@ describe("planted bugs", () => {
   })
 
   for (const [at, { name }] of PLANTED_BUGS.entries()) {
-    it(`generated applications catch this bug: ${name}`, SLOW, async ({ annotate }) => {
+    it(`generated applications catch this bug: ${name}`, async ({ annotate }) => {
       const args = ["--conditions=effect-dgen-source", CHILD, String(at)]
       const { stdout } = await promisify(execFile)(process.execPath, args, { timeout: 280_000 })
       assert.match(stdout, /^seed \d+: /)

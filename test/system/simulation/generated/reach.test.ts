@@ -4,7 +4,6 @@ import { Effect, Logger } from "effect"
 import { afterEach, vi } from "vitest"
 import { SeededRandom } from "../../../../src/internal/backend/memory/simulation/random.ts"
 import * as Simulation from "../../../../src/testing/Simulation.ts"
-import { SLOW } from "../../../support/tier.ts"
 import { type Entry, type Handled, isDeathNotice, type Run } from "./journal.ts"
 import type { Feature } from "./plan.ts"
 import { FAULTS, program } from "./program.ts"
@@ -111,4 +110,4 @@ it.live("generated runs reach every feature, deployment, operator command and fa
       vi.clearAllMocks()
     }
     assert.fail(`no run has reached: ${[...missing].join("; ")}`)
-  }).pipe(Effect.provide(Logger.layer([]))), SLOW)
+  }).pipe(Effect.provide(Logger.layer([]))))
