@@ -1,5 +1,5 @@
 /**
- * Tests that a terminated server leaves no row in its tenant. `test/server/lifecycle/terminated.test.ts` covers retention
+ * Tests that a terminated server leaves no row in its tenant. `test/server/lifecycle/terminated.slow.test.ts` covers retention
  * periods.
  */
 import { assert, describe } from "@effect/vitest"

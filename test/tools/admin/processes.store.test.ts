@@ -1,4 +1,4 @@
-/** Tests the list of processes and the search by id. `test/system/simulation/processes.test.ts` kills processes. */
+/** Tests the list of processes and the search by id. `test/system/simulation/processes.slow.test.ts` kills processes. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema, Scope } from "effect"
 import { Admin, DgenServer, Jobs, Tenant, Tuple } from "effect-dgen"
