@@ -104,7 +104,7 @@ describe("snippets in the documentation", () => {
     assert.deepStrictEqual(counts, NOT_RUN)
   })
 
-  it("only the documents that tutorial.test.ts follows have blocks that are files", () => {
+  it("only the documents that the tutorial's test follows have blocks that are files", () => {
     assert.deepStrictEqual([...new Set(files.map(documentOf))], [
       "docs/guides/tutorial.md",
       "docs/operations/deploying.md",
