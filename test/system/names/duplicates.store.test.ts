@@ -13,6 +13,8 @@ const [behaviour, otherBehaviour] = [Feed.behaviour(code), Feed.behaviour(code)]
 const [Mail, OtherMail] = [Jobs.make("mail", { data: Schema.Int }), Jobs.make("mail", { data: Schema.Int })]
 const nothing = () => Effect.void
 const daily = (data: number, cron = "0 3 * * *") => Mail.layerCron("daily", { cron, data })
+const Report = Jobs.make("report", { data: Schema.Struct({ region: Schema.String }) })
+const report = (region: string) => Report.layerCron("daily", { cron: "0 3 * * *", data: { region } })
 
 type Component = Layer.Layer<never, { readonly message: string }, Tenant.Tenant>
 
@@ -23,6 +25,7 @@ const CLASHES: ReadonlyArray<readonly [kind: string, first: Component, second: C
   ["behaviours", Feed.layerHost(behaviour), Feed.layerInline(otherBehaviour), "the same behaviour"],
   ["job types", Mail.layerWorker(nothing), OtherMail.layerBatchWorker(nothing), "another Jobs.make"],
   ["schedules with other data", daily(1), daily(2), "another schedule"],
+  ["schedules whose data has the same hash", report("8t"), report("fj"), "another schedule"],
   ["schedules with other times", daily(1), daily(1, "0 4 * * *"), "another schedule"]
 ]
 
@@ -52,7 +55,7 @@ storeSuite((name, backend) => {
         ]
         const built = yield* Effect.exit(
           Effect.forEach(
-            [Feed.layerHost(behaviour), ...shared, ...shared],
+            [Feed.layerHost(behaviour), ...shared, ...shared, report("west"), report("west")],
             (layer) => run(Layer.fresh(layer as Component))
           )
         )

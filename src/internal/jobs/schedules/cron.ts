@@ -27,7 +27,6 @@ import * as Clock from "effect/Clock"
 import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
-import * as Hash from "effect/Hash"
 import * as Layer from "effect/Layer"
 import * as Result from "effect/Result"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
@@ -367,10 +366,11 @@ export const layerCron = (
     const runtime = yield* acquireTypeRuntime(model)
     const schedule = yield* Effect.fromResult(parseCronOptions(model, name, input))
     // Each occurrence gets one job, so only schedules that would add the same jobs can share a name.
-    const owner = [schedule.identity, schedule.priority, Hash.hash(input.data)]
+    const owner = [schedule.identity, schedule.priority]
     const problem = `${
       formatElement(name)
     } is used by another schedule in this tenant layer. Give each schedule its own name`
-    yield* claimName(runtime.tenant, ["schedule", model.type, name], invalidOption(model, "name", problem), owner)
+    const onTaken = invalidOption(model, "name", problem)
+    yield* claimName(runtime.tenant, ["schedule", model.type, name], onTaken, owner, input.data)
     yield* withTenantScope(runtime.tenant, startCron(runtime, model, schedule))
   }))
