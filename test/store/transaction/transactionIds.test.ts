@@ -1,7 +1,8 @@
-/** Tests the ids of a process that has run more than 2^32 transactions. */
-import { assert, describe } from "@effect/vitest"
-import { Effect, Layer, Schema } from "effect"
-import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+/** Tests the ids of a process that has run more than 2^32 transactions, and of a transaction with very many attempts. */
+import { assert, describe, it } from "@effect/vitest"
+import { Clock, Effect, Layer, Schema } from "effect"
+import { Backend, BackendError, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { makeClock } from "../../../src/internal/base/runtime/clock.ts"
 import { transactionCounter, transactionsSoFar } from "../../../src/internal/store/transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
@@ -52,5 +53,24 @@ describe("transaction ids", () => {
           assert.isFalse(isEarlier(earlier.with(0, earlier[0]! ^ 1)))
         }
       }).pipe(inMemory)
+  )
+
+  it.live(
+    "a transaction ends before an attempt id repeats, even if a clock step has extended its retry budget",
+    () =>
+      Effect.gen(function*() {
+        let nowMillis = 24 * 3_600_000
+        const clock = makeClock(() => nowMillis, () => 0n, () => Effect.void)
+        const ids: Array<string> = []
+        const body = Effect.map(CurrentAttempt, (tx) => {
+          nowMillis = 0
+          ids.push(tx.attemptId.join())
+          if (ids.length <= 2 ** 16) tx.fail(new BackendError.Conflict({ message: "injected" }))
+        })
+        const exit = yield* Effect.exit(Effect.provideService(Tenant.transact(body), Clock.Clock, clock))
+        assert.strictEqual(new Set(ids).size, ids.length)
+        assert.strictEqual(exit._tag, "Failure")
+      }).pipe(inMemory),
+    { tags: ["slow"] }
   )
 })

@@ -15,7 +15,7 @@
  * 4. On stores where a commit result can be unknown, every attempt after the first commit reads the commit marker before it
  *    runs the body (rule R1, `commitMarkers.ts`). If an earlier attempt was applied, its watches fire, because the
  *    driver has discarded them.
- * 5. The loop ends on success, on a non-retryable error, or when it has spent `RETRY_BUDGET_MILLIS`.
+ * 5. The loop ends on success, on a non-retryable error, or when it has spent `RETRY_BUDGET_MILLIS` or `MAX_ATTEMPTS`.
  *    `TransactionObserver.maxAttempts` also ends it, unless a commit has had an unknown result. If the loop gives up after
  *    such a commit, it fails with the unknown-commit error, even if a later attempt found the commit not applied. The
  *    commit can still arrive until the marker is written. One attempt spends at most `MAX_ATTEMPT_MILLIS` of the budget,
@@ -68,6 +68,9 @@ import { runTwiceAndCompare, StrictMode } from "./strictMode.ts"
 
 /** Total time for retries. It is longer than any store's own timeout, but short enough for an interactive caller. */
 const RETRY_BUDGET_MILLIS = 30_000
+
+/** An attempt id has two bytes for its number. With a repeated id, a commit marker would name the wrong attempt. */
+const MAX_ATTEMPTS = 0xffff
 
 /**
  * Maximum amount of `RETRY_BUDGET_MILLIS` that one attempt can spend. A longer attempt means that the process was
@@ -131,8 +134,7 @@ export const transactionCounter = memoize((_processId: Uint8Array) => ({ next: 0
 const makeAttemptId = (processId: Uint8Array, transactionNumber: number, attempts: number): Uint8Array => {
   const id = new Uint8Array(22)
   writeSequenceId(id, processId, transactionNumber)
-  id[20] = Math.min(attempts, 0xffff) >>> 8
-  id[21] = Math.min(attempts, 0xffff)
+  Bytes.writeUint16(id, 20, attempts)
   return id
 }
 
@@ -285,7 +287,7 @@ const retryOrFail = <A, E>(
   if (reservation !== undefined && error.reason._tag === "Conflict" && error !== NOT_IN_TURN) {
     state.spentMillis += reservation.recordConflict(attemptMillis(state), attemptRandom(state))
   }
-  const isExhausted = state.spentMillis > RETRY_BUDGET_MILLIS ||
+  const isExhausted = state.spentMillis > RETRY_BUDGET_MILLIS || state.attempts >= MAX_ATTEMPTS ||
     (state.unknownCommitError === undefined && attempts >= (observer.maxAttempts ?? Infinity))
   // The recovery decides, because it creates a directory again that the store has lost.
   const isRefusal = target.recovery !== undefined &&
