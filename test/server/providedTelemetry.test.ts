@@ -1,7 +1,8 @@
 /** Tests that every route of a message uses the metric registry, the tracer and the loggers that were provided. */
-import { assert, describe } from "@effect/vitest"
+import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Layer, Logger, Metric, Option, References, Schema, Tracer } from "effect"
 import { DgenClient, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { DgenPromise } from "effect-dgen/promise"
 import { itVirtual } from "../support/itVirtual.ts"
 
 const messages = { Ask: DgenServer.call({ transactional: true }), Tell: DgenServer.cast(), Tick: DgenServer.info() }
@@ -95,6 +96,21 @@ describe("provided telemetry", () => {
         assertOneRun()
       }))
   }
+
+  it("a promise client uses what its runtime's layer provides", async () => {
+    const { assertOneRun, context, named } = makeTelemetry()
+    const dgen = await DgenPromise.make(
+      Meter.layerHost(meter).pipe(
+        Layer.provideMerge(tenant()),
+        Layer.provide(MemoryBackend.layer),
+        Layer.provideMerge(Layer.succeedContext(context))
+      )
+    )
+    await dgen.client(Meter, address).call("Ask").finally(() => dgen.dispose())
+    const parent = Option.getOrThrow(named("DgenServer.handler")[0]!.parent)
+    assert.deepStrictEqual(named("DgenServer.call").map((span) => span.spanId), [parent.spanId])
+    assertOneRun()
+  })
 
   const callTx = Tenant.transact(meter.callTx("Ask", undefined, address))
 
