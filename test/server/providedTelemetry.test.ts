@@ -18,7 +18,7 @@ const meter = Meter.behaviour({
   init: Effect.succeed(0),
   handlers: {
     Ask: (_, state) => Effect.as(observe, DgenServer.reply(undefined, state)),
-    Tell: (_, state) => Effect.as(observe, DgenServer.noReply(state)),
+    Tell: (_, state) => Effect.as(observe, DgenServer.noReply(state + 1)),
     Tick: (_, state) => Effect.as(observe, DgenServer.noReply(state))
   }
 })
@@ -111,6 +111,26 @@ describe("provided telemetry", () => {
     assert.deepStrictEqual(named("DgenServer.call").map((span) => span.spanId), [parent.spanId])
     assertOneRun()
   })
+
+  itVirtual(
+    "a host's background work is sampled although the span in which the host started is not",
+    () =>
+      Effect.gen(function*() {
+        const { context, named } = makeTelemetry()
+        const indexes = { byValue: DgenServer.index((value: number) => [[value]]) }
+        const options = { hosted: true, state: Schema.Int, messages: { Tell: messages.Tell }, indexes } as const
+        class Indexed extends DgenServer.Service<Indexed>()("Meter", options) {}
+        const indexed = Indexed.behaviour({ init: Effect.succeed(0), handlers: { Tell: () => DgenServer.noReply(1) } })
+        const tell = Effect.andThen(Tenant.transact(Meter.castTx("Tell", undefined, address)), Tenant.runUntilIdle())
+        const unsampled = Layer.withSpan("startup", { sampled: false })
+        yield* Effect.gen(function*() {
+          yield* Effect.provide(tell, unsampled(Meter.layerHost(meter)))
+          yield* Effect.provide(Effect.sleep("1 minute"), unsampled(Indexed.layerHost(indexed)))
+        }).pipe(inMemory, Effect.provide(context))
+        const names = ["DgenServer.consume", "DgenServer.handler", "DgenServer.backfill"]
+        assert.deepStrictEqual(names.map((name) => named(name)[0]?.sampled), [true, true, true])
+      })
+  )
 
   const callTx = Tenant.transact(meter.callTx("Ask", undefined, address))
 

@@ -59,7 +59,8 @@ export const runTurn = <E = never>(
   const checked = Context.get(server.context, StrictMode) ? crashIfImpure(consumer, attempt) : attempt
   const batch = Effect.catch(server.permit.run(checked), (error) => shortenBatchOrFail(server, consumer, error))
   return Effect.flatMap(
-    traced(batch, "DgenServer.consume", () => ({ attributes: serverIdentity(server) })),
+    // A consumer outlives the span in which it started, so it must inherit neither its trace nor its sampling.
+    traced(batch, "DgenServer.consume", () => ({ root: true, attributes: serverIdentity(server) })),
     (result) => Effect.as(afterCommit(server, consumer, result, runSection), result)
   )
 }

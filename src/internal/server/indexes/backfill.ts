@@ -266,7 +266,10 @@ class Backfill {
       }
       return servers.filter((_, i) => visits[i] === "failed")
     })
-    return traced(run, "DgenServer.backfill", () => ({ attributes: { ...attributes, servers: tuids.length } }))
+    return traced(run, "DgenServer.backfill", () => ({
+      root: true,
+      attributes: { ...attributes, servers: tuids.length }
+    }))
   }
 
   #visitOne(keys: ServerKeys): Effect.Effect<Visit, BackendError> {
