@@ -44,9 +44,10 @@ describe("a definition in a browser", () => {
     assert.includeMembers(libraryModules, ["Protocol.ts", "DgenProxy.ts"])
     const unexpected = libraryModules.filter((id) =>
       id !== "internal/base/runtime/effectInternals.ts" &&
-      !/^(?:Protocol|DgenProxy)\.ts$|^internal\/(?:encoding|diagnostics|proxy\/definition|server\/definition)\//.test(
-        id
-      )
+      !/^(?:Protocol|DgenProxy)\.ts$|^internal\/(?:base\/(?:encoding|diagnostics)|(?:adapters\/proxy|server)\/definition)\//
+        .test(
+          id
+        )
     )
     assert.deepStrictEqual(unexpected, [])
   })

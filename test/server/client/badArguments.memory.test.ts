@@ -283,7 +283,7 @@ storeSuite((name, backend) => {
           ...items.map((all) => operations.pushAll(queue, all)),
           ...[undefined, null, "5", 0, 1.5, bare].map((limit) => operations.consume(queue, limit)),
           ...[null, 5, { cursor: 5 }, { cursor: "x" }, { limit: "5" }].map((o) => operations.peekDeadLetters(queue, o)),
-          ...["length", "watchPush", "delete", "deadLetterCount", "removeAll"].map((operation) =>
+          ...["length", "watchPush", "deleteQueue", "deadLetterCount", "removeAllDeadLetters"].map((operation) =>
             operations[operation](bare)
           )
         ]

@@ -6,6 +6,7 @@ import { makeClock } from "../../../src/internal/base/runtime/clock.ts"
 import { transactionCounter, transactionsSoFar } from "../../../src/internal/store/transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
+import { NIGHTLY } from "../../support/tier.ts"
 
 class Account extends DgenServer.Service<Account>()("Account", {
   hosted: true,
@@ -71,6 +72,6 @@ describe("transaction ids", () => {
         assert.strictEqual(new Set(ids).size, ids.length)
         assert.strictEqual(exit._tag, "Failure")
       }).pipe(inMemory),
-    { tags: ["slow"] }
+    NIGHTLY
   )
 })
