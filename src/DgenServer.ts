@@ -123,11 +123,21 @@ export type {
 export type {
   ActionContext,
   Call,
+  CallArgs,
+  CallOptions,
   Cast,
+  ErrorOf,
   HandlerContext,
   Info,
   LockedContext,
+  PayloadArgs,
+  PayloadOf,
+  PayloadType,
+  PriorityCallOptions,
+  SendOptions,
   StateType,
+  SuccessOf,
+  TimerArgs,
   TransactionalCall
 } from "./internal/server/definition/protocol.ts"
 export type { PurgeOptions } from "./internal/server/definition/purge.ts"

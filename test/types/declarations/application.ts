@@ -106,6 +106,9 @@ export const client = successOf(Account.client(address))
 export const hosted = successOf(Account.hosted(address))
 export const handle = successOf(Counter)
 export const remote = successOf(Remote.client(address))
+// A method that is taken from its object has its whole signature written out.
+export const methods = [{ ...client }, { ...hosted }, { ...handle }, { ...remote }, { ...account }] as const
+export const { action, castTx, castLaterTx } = Account
 export const withdraw = Effect.fn(function*(n: number) {
   return yield* client.call("Withdraw", { n })
 })

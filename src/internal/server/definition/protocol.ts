@@ -74,7 +74,12 @@ export type PayloadSchema<P> = P extends PureSchema ? P
   : P extends PureFields ? Schema.Struct<P>
   : undefined
 
-/** The type of a payload schema, or `void` if there is no payload. */
+/**
+ * The type of a payload schema, or `void` if there is no payload.
+ *
+ * @since 0.1.0
+ * @category utility types
+ */
 export type PayloadType<P> = P extends Schema.Constraint ? P["Type"] : void
 
 export const MessageTypeId = "~effect-dgen/DgenServer/Message"
@@ -178,10 +183,30 @@ export type TransactionalTag<M> = {
   readonly tags: { [T in keyof M]: M[T] extends { readonly transactional: true } ? T : never }[keyof M] & string
 }["tags"]
 
+/**
+ * The payload type of a message's definition.
+ *
+ * @since 0.1.0
+ * @category utility types
+ */
 export type PayloadOf<Message> = Message extends { readonly payload: infer P } ? PayloadType<P> : never
+
+/**
+ * The reply type of a call's definition.
+ *
+ * @since 0.1.0
+ * @category utility types
+ */
 export type SuccessOf<Message> = Message extends Call<any, infer S, any, any> ?
   S extends Schema.Constraint ? S["Type"] : never
   : never
+
+/**
+ * The declared error type of a call's definition.
+ *
+ * @since 0.1.0
+ * @category utility types
+ */
 export type ErrorOf<Message> = Message extends Call<any, any, infer E, any> ?
   E extends Schema.Constraint ? E["Type"] : never
   : never
@@ -216,7 +241,12 @@ export type ServerTypesOf<C> = C extends { readonly [ServerTypesId]?: infer T } 
   Extract<T, ServerTypes<any, any, any, any>>
   : never
 
-/** The options of a message that goes through the queue. */
+/**
+ * The options of a message that goes through the queue.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export interface SendOptions {
   /** A string of 1 to 256 bytes. Messages to one server with the same key take effect once. */
   readonly idempotencyKey?: string | undefined
@@ -227,17 +257,34 @@ export interface SendOptions {
   readonly timeToLive?: Duration.Input | undefined
 }
 
+/**
+ * The options of a priority call.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export interface PriorityCallOptions {
   /** How long to wait for the reply. The maximum is 24 hours. */
   readonly timeout?: Duration.Input | undefined
 }
 
+/**
+ * The options of a call that goes through the queue.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export interface CallOptions extends SendOptions {
   /** How long to wait for the reply. The maximum is 24 hours. */
   readonly timeout?: Duration.Input | undefined
 }
 
-/** The arguments of a call after its tag. If the call has no payload, the options can come first. */
+/**
+ * The arguments of a call after its tag. If the call has no payload, the options can come first.
+ *
+ * @since 0.1.0
+ * @category utility types
+ */
 export type CallArgs<P, Options = CallOptions> = HasNoPayload<P> extends true ?
   [optionsOrPayload?: Options | undefined, options?: Options]
   : [payload: P, options?: Options]
@@ -245,12 +292,22 @@ export type CallArgs<P, Options = CallOptions> = HasNoPayload<P> extends true ?
 /** Whether `P` is the type of an absent payload. `any` counts as a payload. */
 export type HasNoPayload<P> = unknown extends P ? false : [P] extends [void] ? true : false
 
-/** The payload argument, which is optional if the message has no payload, followed by `Rest`. */
+/**
+ * The payload argument, which is optional if the message has no payload, followed by `Rest`.
+ *
+ * @since 0.1.0
+ * @category utility types
+ */
 export type PayloadArgs<P, Rest extends ReadonlyArray<unknown> = []> = HasNoPayload<P> extends true
   ? [payload?: undefined, ...rest: Rest]
   : [payload: P, ...rest: Rest]
 
-/** The payload and the required options, such as a timer's. The payload can be omitted if the message has none. */
+/**
+ * The payload and the required options, such as a timer's. The payload can be omitted if the message has none.
+ *
+ * @since 0.1.0
+ * @category utility types
+ */
 export type TimerArgs<P, Timing> = HasNoPayload<P> extends true ? [when: Timing] | [payload: undefined, when: Timing]
   : [payload: P, when: Timing]
 
