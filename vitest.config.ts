@@ -73,48 +73,49 @@ const unit: Project = {
 
 const slow: Project = { ...unit, name: "slow", include: withSuffix("slow"), exclude: [] }
 
-const QUICK_PROJECTS = [unit, onStore("memory")]
+const without = (...tags: Array<string>) => (project: Project) => ({
+  ...project,
+  tagsFilter: [tags.map((tag) => `!${tag}`).join(" && ")]
+})
 
-/** What the gate adds to the quick tier. */
-const GATE_PROJECTS = [
-  slow,
-  hostedOnStore("memory"),
-  onStore("sqlite"),
-  onStore("postgres"),
-  onStore("foundationdb-fake"),
-  isolated("integration"),
-  isolated("browser")
+const QUICK_TIER = [unit, onStore("memory")].map(without("slow", "nightly"))
+
+/** What the gate adds to the quick tier. It runs the slow tests of the store suites on the default store, SQLite. */
+const GATE = [
+  ...[slow, hostedOnStore("memory"), onStore("sqlite"), isolated("integration"), isolated("browser")]
+    .map(without("nightly")),
+  ...[onStore("postgres"), onStore("foundationdb-fake")].map(without("slow", "nightly"))
 ]
 
-const ALL_PROJECTS = [
-  ...QUICK_PROJECTS,
-  ...GATE_PROJECTS,
-  isolated("nightly"),
-  hostedOnStore("sqlite"),
-  hostedOnStore("postgres"),
-  { ...onStore("sqlite-darwin"), include: ["test/backend/*.store.test.ts"] },
-  ...whySkipped() === undefined ? [onStore("foundationdb"), hostedOnStore("foundationdb")] : []
-]
-
-/** Runs any file that the command line names, and a store suite on the stores that need no database server. */
-const NAMED_FILE_PROJECTS = [
-  ...QUICK_PROJECTS,
+/** For `npm test -- <path>`: every test, and the store suites on the stores that need no database server. */
+const BY_PATH = [
+  unit,
   slow,
+  onStore("memory"),
   hostedOnStore("memory"),
   onStore("sqlite"),
   ...["integration", "browser", "nightly"].map(isolated)
 ]
 
-const selectTests = (mode: string): { projects: Array<Project>; tagsFilter?: Array<string> } => {
-  if (mode === "all") return { projects: ALL_PROJECTS }
-  if (mode === "gate") return { projects: GATE_PROJECTS, tagsFilter: ["!nightly"] }
-  const namedFiles = parseCLI(["vitest", ...process.argv.slice(2)], { allowUnknownOptions: true }).filter
-  if (namedFiles.length > 0) return { projects: NAMED_FILE_PROJECTS }
-  return { projects: QUICK_PROJECTS, tagsFilter: ["!slow && !nightly"] }
+const FULL_TIER = [
+  ...BY_PATH,
+  hostedOnStore("sqlite"),
+  { ...onStore("sqlite-darwin"), include: ["test/backend/*.store.test.ts"] },
+  onStore("postgres"),
+  hostedOnStore("postgres"),
+  onStore("foundationdb-fake"),
+  ...whySkipped() === undefined ? [onStore("foundationdb"), hostedOnStore("foundationdb")] : []
+]
+
+const projectsOf = (mode: string): Array<Project> => {
+  if (mode === "all") return FULL_TIER
+  if (mode === "gate") return GATE
+  const paths = parseCLI(["vitest", ...process.argv.slice(2)], { allowUnknownOptions: true }).filter
+  return paths.length > 0 ? BY_PATH : QUICK_TIER
 }
 
 export default defineConfig(({ mode }) => {
-  const { projects, ...filter } = selectTests(mode)
+  const projects = projectsOf(mode)
   return {
     resolve: {
       alias: [
@@ -133,7 +134,6 @@ export default defineConfig(({ mode }) => {
         { name: "slow", description: "The quick tier leaves out this test of a store suite." },
         { name: "nightly", description: "Only the full tier runs this test.", timeout: 300_000 }
       ],
-      ...filter,
       fsModuleCache: true,
       // Node.js loads the library itself, so a worker evaluates and optimizes it once, and not once per file.
       server: { deps: { external: [IN_SRC] } },

@@ -19,6 +19,7 @@ import { temporaryDatabase } from "../../backend/postgres/sharedServer.ts"
 import { seed } from "../../support/seed.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
+import { NIGHTLY } from "../../support/tier.ts"
 import { browse, browserTest, newPage, useBrowser } from "../../tools/dashboard/browser.ts"
 import { root } from "../documents.ts"
 
@@ -162,7 +163,7 @@ const testSellOut = (title: string, store: string, count: number) =>
   it.live(
     `the tickets example sells each seat once ${title} while processes are killed (seed ${seed})`,
     () => sellOut(store, count).pipe(Effect.scoped, Random.withSeed(seed), Effect.provide(FetchHttpClient.layer)),
-    400_000
+    { ...NIGHTLY, timeout: 400_000 }
   )
 
 describe("the tickets example", () => {
