@@ -134,7 +134,7 @@ const ONLY_EFFECT = `import { Effect, Layer, Schema } from "effect"
 const decode = Schema.decodeUnknownEffect(Schema.Struct({ by: Schema.Int }))
 export const handler = (input) => Effect.runPromise(Effect.provide(decode(input), Layer.empty))`
 
-/** The most kilobytes that `oneCall` may add to the bundle of `ONLY_EFFECT`, without `pg`. They are a tenth above the present sizes. */
+/** The most kilobytes that `oneCall` may add to the bundle of `ONLY_EFFECT`, without `pg`. */
 const MAX_KILOBYTES = {
   "DgenClient.make": { esbuild: 370, rolldown: 470 },
   "DgenServer.Service()": { esbuild: 770, rolldown: 900 }
