@@ -4,6 +4,7 @@ import { Effect, Layer, Redacted, Schema } from "effect"
 import { Admin, DgenServer, Jobs, SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { startConsumer } from "../../server/startConsumer.ts"
 import { otherTenantLayer } from "../../server/support.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { run } from "../cli/run.ts"
@@ -48,7 +49,7 @@ const toVersions = (first: Codec, later: ReadonlyArray<Codec>) =>
 const write = Effect.fnUntraced(function*(first: Codec = Plain, stored: unknown = value) {
   const Old = define(first)
   const behaviour = Old.behaviour({ init: () => Effect.succeed(stored), handlers: { Set: () => Effect.die("unused") } })
-  yield* Effect.scoped(Old.start(behaviour, { tuid, consume: false }) as Effect.Effect<void>)
+  yield* Effect.scoped(startConsumer(Old, behaviour, { tuid, consume: false }))
   yield* Tenant.transact(Old.emitTx(stored, { tuid }) as Effect.Effect<void>)
   return Old
 })
