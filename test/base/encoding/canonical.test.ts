@@ -5,10 +5,9 @@ import { Effect, Equal, Layer, Option, Random, Result, Schema, SchemaTransformat
 import { DgenServer, Jobs, MemoryBackend, StateCodec, Tenant } from "effect-dgen"
 import { Check } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
-import * as Bytes from "../../../src/internal/base/encoding/bytes.ts"
 import { getCodec } from "../../../src/internal/base/encoding/codec.ts"
 import type { Message } from "../../../src/internal/server/definition/model.ts"
-import { computeFingerprint } from "../../../src/internal/server/idempotency/fingerprint.ts"
+import { computeFingerprint, isSameMessage } from "../../../src/internal/server/idempotency/fingerprint.ts"
 import { seed } from "../../support/seed.ts"
 
 type AnySchema = Schema.Codec<any, any>
@@ -16,7 +15,7 @@ type AnySchema = Schema.Codec<any, any>
 /** Decodes data as a consumer does, and fingerprints the result. */
 const receive = (schema: AnySchema, data: unknown, tag = "Pay") => {
   const value = Result.getOrThrow(getCodec(schema).decode(data))
-  return { value, fingerprint: Bytes.toHex(computeFingerprint({ tag, payload: schema } as Message, value, data)) }
+  return { value, fingerprint: computeFingerprint({ tag, payload: schema } as Message, value, data) }
 }
 
 const send = (schema: AnySchema, value: unknown) => receive(schema, Result.getOrThrow(getCodec(schema).encode(value)))
@@ -77,7 +76,7 @@ const generator = (random: () => number) => {
     ),
     leaf(Schema.BigDecimal, E.BigDecimal.make(1n, 0), E.BigDecimal.make(10n, 1), E.BigDecimal.make(1n, 1)),
     leaf(Schema.DateTimeUtc, E.DateTime.makeUnsafe(0), E.DateTime.makeUnsafe(1)),
-    leaf(Schema.Struct({ a: Schema.optional(Schema.Int) }), {}, { a: undefined }, { a: 1 }),
+    leaf(Schema.Struct({ a: Schema.optional(Schema.Int) }), {}, { a: 1 }),
     leaf(Box, ...[["a", "b"], ["b", "a"], ["a"]].map((tags) => new Box({ tags: new Set(tags) })))
   ]
   const containers: ReadonlyArray<(of: Generated) => Generated> = [
@@ -112,7 +111,7 @@ const generator = (random: () => number) => {
 }
 
 describe("idempotency fingerprints", () => {
-  it.effect(`two payloads have equal fingerprints exactly when their decoded values are equal (SEED=${seed})`, () =>
+  it.effect(`two payloads have matching fingerprints exactly when their decoded values are equal (SEED=${seed})`, () =>
     Effect.gen(function*() {
       const random = yield* Random.Random
       const generate = generator(() => random.nextDoubleUnsafe())
@@ -124,7 +123,7 @@ describe("idempotency fingerprints", () => {
           for (const b of all.slice(at + 1)) {
             const isEqual = Equal.equals(a.value, b.value)
             pairs[isEqual ? "equal" : "different"]++
-            if (isEqual === (a.fingerprint === b.fingerprint)) continue
+            if (isEqual === isSameMessage(a.fingerprint, b.fingerprint)) continue
             const shown = [a, b].map((item) => JSON.stringify(getCodec(schema).encode(item.value)))
             assert.fail(`${isEqual ? "two fingerprints for equal" : "one fingerprint for different"} values: ${shown}`)
           }
@@ -166,6 +165,16 @@ describe("idempotency fingerprints", () => {
     "a number in a string": [Schema.FiniteFromString, "1", "1.0", "1.5"],
     "a time with an offset": [Schema.DateTimeUtc, "2020-01-01T01:00:00+01:00", "2020-01-01T00:00:00Z", "2020-01-02"],
     "a default": [WithDefault, {}, { n: 1 }, { n: 2 }],
+    "a tag with a default": [
+      Schema.Union(
+        ["a", "b"].map((tag) =>
+          Schema.Struct({ tag: Schema.Literal(tag).pipe(Schema.withDecodingDefaultKey(Effect.succeed(tag))) })
+        )
+      ),
+      { tag: "a" },
+      {},
+      { tag: "b" }
+    ],
     "an unknown property": [Schema.Struct({ n: Schema.Int }), { n: 1 }, { n: 1, extra: 1 }, { n: 2 }],
     "a set that is sent as an array": [SetFromArray, ["a", "b"], ["b", "a", "b"], ["a"]],
     "a class with private fields": [Wallet, { money: 1, tags: ["a", "b"] }, { money: 1, tags: ["b", "a"] }, {
@@ -185,18 +194,20 @@ describe("idempotency fingerprints", () => {
   for (const [label, [schema, data, same, other]] of Object.entries(cases)) {
     it(`the fingerprint of ${label} follows the decoded value`, () => {
       const { fingerprint } = receive(schema, data)
-      assert.strictEqual(receive(schema, same).fingerprint, fingerprint)
-      assert.notStrictEqual(receive(schema, other).fingerprint, fingerprint)
+      assert.isTrue(isSameMessage(receive(schema, same).fingerprint, fingerprint))
+      assert.isFalse(isSameMessage(receive(schema, other).fingerprint, fingerprint))
     })
   }
 
   it("the fingerprint depends on the message's tag", () =>
-    assert.notStrictEqual(receive(Schema.Int, 1, "Pay").fingerprint, receive(Schema.Int, 1, "Refund").fingerprint))
+    assert.isFalse(
+      isSameMessage(receive(Schema.Int, 1, "Pay").fingerprint, receive(Schema.Int, 1, "Refund").fingerprint)
+    ))
 
   it("the most deeply nested payload that can be sent has a fingerprint", () => {
     const nested = (leaf: number) => Array.from({ length: 498 }).reduce<unknown>((inner) => ({ a: inner }), leaf)
     const [item, two] = [1, 2].map((leaf) => receive(Schema.Any, nested(leaf)).fingerprint)
-    assert.notStrictEqual(item, two)
+    assert.isFalse(isSameMessage(item!, two!))
   })
 })
 

@@ -42,14 +42,21 @@ const NANOS_PER_MILLI = 1_000_000n
 /** Returns the encodings of an instance of an unrecognised class (invariant 3). */
 type InstanceEncoder = (instance: object) => ReadonlyArray<unknown>
 
-interface Container {
+/** The parts of an object that count. A container has the same canonical string as the object that it describes. */
+export class Container {
   readonly type: string
   readonly members: Iterable<unknown>
   readonly isOrdered: boolean
+
+  constructor(type: string, members: Iterable<unknown>, isOrdered: boolean) {
+    this.type = type
+    this.members = members
+    this.isOrdered = isOrdered
+  }
 }
 
-const ordered = (type: string, members: Iterable<unknown>): Container => ({ type, members, isOrdered: true })
-const unordered = (type: string, members: Iterable<unknown>): Container => ({ type, members, isOrdered: false })
+const ordered = (type: string, members: Iterable<unknown>): Container => new Container(type, members, true)
+const unordered = (type: string, members: Iterable<unknown>): Container => new Container(type, members, false)
 
 const ownProperties = (value: object, keys: ReadonlyArray<PropertyKey>) =>
   keys.filter((key) => Object.hasOwn(value, key)).map((key) => [key, Reflect.get(value, key)])
@@ -59,7 +66,9 @@ const durationToString = ({ value }: Duration.Duration): string =>
     ? String(BigInt(value.millis) * NANOS_PER_MILLI)
     : String(value._tag === "Nanos" ? value.nanos : value._tag)
 
-const toContainer = (value: object): Container | undefined => {
+/** Returns `undefined` for an instance of an unrecognised class. */
+export const toContainer = (value: object): Container | undefined => {
+  if (value instanceof Container) return value
   const prototype: { readonly constructor?: unknown } | null = Object.getPrototypeOf(value)
   // Effect's guards test for marker properties, which a JSON value can imitate, so plain objects are checked first.
   if (prototype === Object.prototype || prototype === null) {

@@ -12,14 +12,13 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
-import { equalsBytes } from "../../../Tuple.ts"
 import { getCodec } from "../../base/encoding/codec.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { Envelope } from "../../queue/envelope.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { waitUntil } from "../../store/transaction/watchLoop.ts"
 import type { SendTerms } from "../definition/model.ts"
-import { computeFingerprint } from "../idempotency/fingerprint.ts"
+import { computeFingerprint, isSameMessage } from "../idempotency/fingerprint.ts"
 import { queuedKey } from "../idempotency/queuedKeys.ts"
 import * as IdempotencyRecords from "../idempotency/records.ts"
 import * as Replies from "./replyCodec.ts"
@@ -58,7 +57,7 @@ const fingerprintOf = ({ definition }: Recipient, { payload, tag }: Outgoing): U
 }
 
 const matches = (server: Recipient, message: Outgoing, fingerprint: Uint8Array): boolean =>
-  fingerprint.length > 0 && equalsBytes(fingerprint, fingerprintOf(server, message))
+  fingerprint.length > 0 && isSameMessage(fingerprint, fingerprintOf(server, message))
 
 /** Looks for an earlier message with the same key, tag and payload. */
 export const findOriginal = (tx: Attempt, server: Recipient, message: Outgoing): Effect.Effect<Resent | undefined> => {

@@ -1,27 +1,37 @@
 /**
- * Message fingerprints, which distinguish a retry from a different message with the same idempotency key. A fingerprint
- * is a hash of the message's tag and its decoded payload. Because it uses the value that the handler would receive,
- * defaults are filled in, unknown properties are dropped, and different encodings of one value have the same
- * fingerprint.
+ * Message fingerprints, which distinguish a retry from a different message with the same idempotency key. A deploy can
+ * come between a message and its retry, so a fingerprint has two digests, of which one must match:
+ *
+ * - That of the decoded payload, without the fields that have their default. It is the same for all encodings of a value,
+ *   and for senders before and after such a field was added.
+ * - That of the payload as it was sent. It is the same however the receiver's schema has changed.
  */
 import * as Schema from "effect/Schema"
 import { hash, randomUUID } from "node:crypto"
+import { equalsBytes } from "../../../Tuple.ts"
+import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import { decodedToCanonicalString, toCanonicalString } from "../../base/encoding/canonical.ts"
 import type { Message } from "../definition/model.ts"
+import { omitDefaults } from "./omitDefaults.ts"
 
-/**
- * Returns the text to hash when a decoded payload has no canonical string. The text is derived from the encoded payload
- * instead. This is safe because equal encoded payloads decode to equal values, so different payloads still get
- * different fingerprints. If the encoded payload has no canonical string either, the text is random and matches
- * nothing.
- */
-const fallbackText = (encodedPayload: unknown): string =>
-  `undecoded ${decodedToCanonicalString(Schema.Never, encodedPayload) ?? randomUUID()}`
+const DIGEST_BYTES = 16
+
+/** A value without a canonical string gets a random digest, which matches nothing. */
+const digestOf = (tag: string, text: string | undefined): Uint8Array =>
+  hash("sha256", `${toCanonicalString(tag)} ${text ?? randomUUID()}`, "buffer").subarray(0, DIGEST_BYTES)
 
 /** Computes the fingerprint of a message. `encodedPayload` is its payload before decoding. */
 export const computeFingerprint = (message: Message, payload: unknown, encodedPayload: unknown): Uint8Array => {
-  const text = message.payload === undefined
+  const { payload: schema, tag } = message
+  const sent = decodedToCanonicalString(Schema.Never, encodedPayload ?? null)
+  const decoded = schema === undefined
     ? ""
-    : decodedToCanonicalString(message.payload, payload) ?? fallbackText(encodedPayload)
-  return new Uint8Array(hash("sha256", `${toCanonicalString(message.tag)} ${text}`, "buffer"))
+    : tryOr(() => decodedToCanonicalString(schema, omitDefaults(schema.ast, payload)), undefined)
+  return Bytes.concat(digestOf(tag, decoded ?? (sent && `undecoded ${sent}`)), digestOf(tag, sent))
 }
+
+/** Returns whether two fingerprints are those of a message and its retry. */
+export const isSameMessage = (a: Uint8Array, b: Uint8Array): boolean =>
+  equalsBytes(a.subarray(0, DIGEST_BYTES), b.subarray(0, DIGEST_BYTES)) ||
+  equalsBytes(a.subarray(DIGEST_BYTES), b.subarray(DIGEST_BYTES))

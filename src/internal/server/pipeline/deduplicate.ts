@@ -11,7 +11,6 @@
  *    expiry instead.
  */
 import * as Effect from "effect/Effect"
-import * as Tuple from "../../../Tuple.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { type Envelope, isExpired } from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
@@ -19,7 +18,7 @@ import type { Attempt } from "../../store/transaction/attempt.ts"
 import * as Replies from "../client/replyCodec.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import type { HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
-import { computeFingerprint } from "../idempotency/fingerprint.ts"
+import { computeFingerprint, isSameMessage } from "../idempotency/fingerprint.ts"
 import * as IdempotencyRecords from "../idempotency/records.ts"
 import { RecordCount } from "../idempotency/records.ts"
 
@@ -59,7 +58,7 @@ export const deduplicate = Effect.fnUntraced(function*(
   // message must be handled again, even if its caller already got a reply.
   if (record !== undefined && record._tag !== "Free" && record.messageId === id) return FRESH
   if (record !== undefined && IdempotencyRecords.isLive(record, tx.timeMillis)) {
-    if (!Tuple.equalsBytes(record.fingerprint, fingerprint)) {
+    if (!isSameMessage(record.fingerprint, fingerprint)) {
       if (message.kind !== "call") {
         const reason = `its idempotency key ${JSON.stringify(key)} was already used for a different message`
         yield* logWarning(`${server.name}: dropped "${message.tag}", because ${reason}`)
