@@ -41,6 +41,7 @@ import { transactionalActivity, withPatches } from "./internal/workflows/activit
 import { makeEngine } from "./internal/workflows/engine.ts"
 import * as Executions from "./internal/workflows/executions.ts"
 import * as FlowControl from "./internal/workflows/limits.ts"
+import { deriveKey } from "./internal/workflows/providerKeys.ts"
 import { removeWithChildren } from "./internal/workflows/removal.ts"
 import { commitSqlStep } from "./internal/workflows/sqlSteps.ts"
 import * as Values from "./internal/workflows/values.ts"
@@ -298,7 +299,7 @@ export const startTx = <
       Effect.tap(Values.encodePayload(tx, workflow, address, value, key), () =>
         Executions.declareWorkflowSecrets(tx, workflow)),
       (encoded) =>
-        Effect.as(Executions.start(tx, address, encoded, trace, queueing), address.id)
+        Effect.as(Executions.start(tx, address, { ...encoded, salt: tx.transactionId }, trace, queueing), address.id)
     )
   })
 
@@ -471,6 +472,45 @@ export const activitySql = <
     { ...options, execute: Effect.scoped(options.execute) as Effect.Effect<unknown> },
     commitSqlStep
   )
+
+/**
+ * Returns a key of 32 hexadecimal digits with which another system, such as a payment provider, can recognize a repeated
+ * request. Call it in an activity or in the workflow's function, with a name for each request.
+ *
+ * The key stays the same in every attempt and replay, in an operator's retry, and in a copy of the tenant. It differs in
+ * every other execution, even one with the same id in another tenant or after a removal. It also differs when work is
+ * repeated after a compensation, so a charge that was refunded is made again. On this engine, `Activity.idempotencyKey`
+ * returns the same key.
+ *
+ * **Example** (Billing the same invoice number in two tenants)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Layer, Schema } from "effect"
+ * import { DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
+ * import { Activity, Workflow } from "effect/workflow"
+ *
+ * const Bill = Workflow.make("Bill", { payload: { invoice: Schema.String }, idempotencyKey: ({ invoice }) => invoice })
+ *
+ * const charges = new Set<string>()
+ * const charge = Effect.map(DgenWorkflow.idempotencyKey("charge"), (key) => charges.add(key))
+ *
+ * const appOf = (tenant: string) =>
+ *   Bill.toLayer(() => Activity.make({ name: "charge", execute: Effect.asVoid(charge) })).pipe(
+ *     Layer.provideMerge(DgenWorkflow.layer()),
+ *     Layer.provide(Tenant.layer([tenant]))
+ *   )
+ *
+ * const program = Effect.forEach(["ada", "bob"], (tenant) => Effect.provide(Bill.execute({ invoice: "1001" }), appOf(tenant)))
+ *
+ * await Effect.runPromise(Effect.provide(Effect.map(program, () => charges.size), MemoryBackend.layer))
+ * // => 2
+ * ```
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category idempotency
+ */
+export const idempotencyKey = (name: string): Effect.Effect<string, never, WorkflowInstance> => deriveKey(name)
 
 /**
  * Chooses between the old and the new code of a workflow's function. It is `false` in an execution that may have passed this

@@ -20,6 +20,7 @@ import { isSilent } from "./functionContext.ts"
 import { type Entry, formatAddress, type Path, toEventKey } from "./layout.ts"
 import { backoffMillis } from "./lease.ts"
 import type { Patches } from "./patches.ts"
+import { CurrentKeyScope, type KeyScope } from "./providerKeys.ts"
 import { type Frame, type Run, withFrame } from "./run.ts"
 import * as Values from "./values.ts"
 import { makeInstance, noteCompensation, releaseInstance } from "./workflowFunction.ts"
@@ -72,6 +73,18 @@ export const warnOfReuse = ({ call, run }: Frame, path: Path, problem: string): 
   return isReused ? logWarning(`${formatAddress(run.address)}: ${problem}. Give each call its own name`) : Effect.void
 }
 
+/** Gives an attempt new keys for each earlier attempt of the activity that has run compensations of its own. */
+const keysOfAttempt = ({ history }: Run, outer: KeyScope, name: string, attempt: number): KeyScope => ({
+  executionId: outer.executionId,
+  salt: () => {
+    for (let earlier = attempt - 1; earlier > 0; earlier--) {
+      const exit = history.get(["step", name, earlier])?.value as { readonly isCompensated?: boolean } | undefined
+      if (exit?.isCompensated) return `${outer.salt()}/${earlier}`
+    }
+    return outer.salt()
+  }
+})
+
 export const executeActivity = Effect.fnUntraced(function*(
   activity: Activity.Any & Values.ExitSchemas & { readonly execute: Effect.Effect<unknown, unknown, any> },
   attempt: number
@@ -90,7 +103,11 @@ export const executeActivity = Effect.fnUntraced(function*(
   const [{ interrupted }, context] = [yield* WorkflowInstance, yield* Effect.context<never>()]
   const body = Effect.suspend(() => {
     const own = Object.assign(makeInstance(run), { interrupted })
-    const note = () => noteCompensation(run, own, toEventKey(["compensation", name]))
+    let isCompensated = false
+    const note = () => {
+      isCompensated = own.scope.state._tag !== "Empty"
+      return noteCompensation(run, own, toEventKey(["compensation", name]))
+    }
     // @effect-diagnostics-next-line anyUnknownInErrorContext:off
     const result = Workflow.intoResult(Effect.onError(activity.executeEncoded as Effect.Effect<unknown, unknown>, note))
     const store = (result: Workflow.Result<unknown, unknown>): Effect.Effect<unknown> => {
@@ -98,9 +115,16 @@ export const executeActivity = Effect.fnUntraced(function*(
         return Effect.andThen(releaseInstance(run, own), redactCause(subject, activity, result))
       }
       const stored = Values.withMask(activity, Values.toStoredExit(result.exit, Values.encodeDefect))
-      return Values.orDefectExit(Values.checkStorable(subject, stored))
+      return Effect.map(
+        Values.orDefectExit(Values.checkStorable(subject, stored)),
+        (exit) => isCompensated ? { ...exit, isCompensated } : exit
+      )
     }
-    const provided = Effect.provideService(result, WorkflowInstance, own)
+    const keys = keysOfAttempt(run, Context.get(context, CurrentKeyScope)!, name, attempt)
+    const provided = Effect.provideContext(
+      result,
+      Context.add(Context.make(WorkflowInstance, own), CurrentKeyScope, keys)
+    )
     return Effect.uninterruptibleMask((restore) => Effect.flatMap(restore(provided), store))
   })
   const reported = run.owner.reportActivity(run, isSilent(context) ? Effect.withSpan(body, name) : body)

@@ -75,6 +75,8 @@ interface Call {
    * result, which must not start it again if it was removed.
    */
   epoch?: number
+  /** If a restore removes the execution, the call starts it again with this salt, so that it repeats its keys. */
+  salt?: string
   /**
    * Whether to ignore Effect's interrupt of the child. Effect interrupts even a child that a compensation executes, and
    * a run interrupts the children in its history itself.
@@ -202,8 +204,8 @@ const awaitStarted = (engine: Engine, address: Address, started: Started, isDone
 
 /** Starts an execution unless it exists. */
 interface Start {
-  readonly run: (tx: Attempt, isChild: boolean) => Effect.Effect<Started>
-  readonly payload: Values.StoredPayload
+  readonly run: (tx: Attempt, salt: string, isChild: boolean) => Effect.Effect<Started>
+  readonly payload: object
 }
 
 const prepareStart = Effect.fnUntraced(function*(
@@ -215,10 +217,10 @@ const prepareStart = Effect.fnUntraced(function*(
   const encoded = yield* Values.encodePayload(tenant, workflow, address, payload)
   const queueing = queueingOf(workflow, payload)
   const trace = currentTraceContext(yield* Effect.context<never>())
-  const run: Start["run"] = Effect.fnUntraced(function*(tx, isChild) {
+  const run: Start["run"] = Effect.fnUntraced(function*(tx, salt, isChild) {
     // A process with a worker has written the manifest when that worker started.
     if (!runners.has(address.workflow)) yield* Executions.declareWorkflowSecrets(tx, workflow)
-    const [local, stored] = [runners.get(address.workflow), isChild ? { ...encoded, isChild } : encoded]
+    const [local, stored] = [runners.get(address.workflow), { ...encoded, salt, ...isChild && { isChild } }]
     const fresh = local && (yield* local.start(tx, address, stored, trace, queueing, isChild))
     if (fresh !== undefined) return { state: fresh.rows.state, fresh }
     const state = yield* Executions.start(tx, address, stored, trace, queueing)
@@ -229,14 +231,14 @@ const prepareStart = Effect.fnUntraced(function*(
 
 /** Invariant 2. A child that the history knows is not started again, because an operator may have removed it. */
 const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<void> => {
-  const { address: parent, calls, history } = frame.run
+  const { address: parent, calls, history, salt } = frame.run
   const path = ["child", child.workflow, child.id] as const
   // The calls of activities are unordered, so they must not use up the function's ordinals.
   const operation = frame.call === undefined
     ? toOperation(frame, Layout.START_CHILD, child)
     : ["value", Layout.toEventKey(path)] as const
   const link = (tx: Attempt) =>
-    history.get(path) !== undefined ? Effect.void : Effect.flatMap(start.run(tx, true), ({ state }) => {
+    history.get(path) !== undefined ? Effect.void : Effect.flatMap(start.run(tx, salt, true), ({ state }) => {
       const entry = Executions.linkChild(tx, parent, child, {})
       tx.onCommit.push(() => history.remember(path, entry))
       return isFinished(state!) ? Effect.asVoid(Executions.wakeParents(tx, child, [parent])) : Effect.void
@@ -254,10 +256,14 @@ const executeRoot = Effect.fnUntraced(function*(
   const { timeline } = engine.tenant.backend
   const { epoch } = timeline
   const call = (yield* CurrentCall) ?? {}
-  const begin = (tx: Attempt): Effect.Effect<Started> =>
-    call.epoch === tx.epoch
-      ? readStatus(tx, address)
-      : Effect.map(start.run(tx, false), (started) => isDone ? watchStarted(tx, address, started) : started)
+  const begin = (tx: Attempt): Effect.Effect<Started> => {
+    if (call.epoch === tx.epoch) return readStatus(tx, address)
+    call.salt ??= tx.transactionId
+    return Effect.map(
+      start.run(tx, call.salt, false),
+      (started) => isDone ? watchStarted(tx, address, started) : started
+    )
+  }
   const status = yield* query(engine, "start", address, begin)
   call.epoch = epoch
   if (isDone === undefined) return undefined

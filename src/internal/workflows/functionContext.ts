@@ -19,9 +19,10 @@ import { makeClock } from "../base/runtime/clock.ts"
 import { seededRandom } from "../base/runtime/seededRandom.ts"
 import { makeWebCrypto } from "../base/runtime/webCrypto.ts"
 import type { EventLoop } from "./eventLoop.ts"
+import { withSaltedKeys } from "./providerKeys.ts"
 
 /** Its digests take the same number of microtasks, so they complete in request order (rule W9). */
-const orderedCrypto = makeWebCrypto((task) => task())
+const orderedCrypto = withSaltedKeys(makeWebCrypto((task) => task()))
 
 /** A span that no tracer sees. The span of the current run takes its place as a parent. */
 class SilentSpan extends Tracer.NativeSpan {}
@@ -70,7 +71,7 @@ export class FunctionContext {
       }
     }))
     services.set(DurableClock.InMemoryThreshold.key, Duration.zero)
-    this.#real = real
+    this.#real = Context.add(real, WebCrypto, withSaltedKeys(Context.get(real, WebCrypto)))
     this.context = Context.makeUnsafe(services)
   }
 

@@ -177,6 +177,10 @@ export interface Entry extends Masked, Origin {
   readonly at: number
   /** The time at which a step began. */
   readonly startedAt?: number
+  /** Makes the random numbers and the keys of an execution differ from those of any other with its id. The payload has it. */
+  readonly salt?: string
+  /** Number of retries that have followed a compensation, each of which has changed those keys. The payload has it. */
+  readonly compensations?: number
   /** Orders the signals of one execution that have the same time. */
   readonly ordinal?: number
   /** How a clock has ended, and when. */

@@ -119,7 +119,9 @@ const toDelivery = ({ events }: Recorded, index: number): number => {
   return index
 }
 
-export const isCompensated = ({ events }: Recorded): boolean => events.some(({ key }) => kindOf(key) === "compensation")
+/** Returns whether a compensation has run, at or after `cut`. */
+export const isCompensated = ({ events }: Recorded, cut = 0): boolean =>
+  events.slice(cut).some(({ key }) => kindOf(key) === "compensation")
 
 /** Returns the number of events that precede the end of the function. */
 const countUntilEnd = ({ events }: Recorded): number =>
@@ -298,6 +300,14 @@ const toPages = (address: Layout.Address, history: Recorded, cut: number): Reado
   )
 }
 
+/** Changes the execution's idempotency keys, which a provider would answer with the receipts of requests that were undone. */
+const changeKeys = (tx: Attempt, address: Layout.Address, { entries }: Recorded): void => {
+  const payload = entries.get(Layout.toEventKey(["payload"]))!
+  const key = Layout.keyOf(tx, address, "history", ["payload"])
+  Chunks.clear(tx, key)
+  Layout.writeEntry(tx, key, { ...payload, compensations: (payload.compensations ?? 0) + 1 })
+}
+
 /** Discards what follows the cut, if there is one, and queues the execution (invariant 3). With `isStart`, it is not promoted. */
 export const retry = Effect.fnUntraced(function*(
   tx: Attempt,
@@ -310,6 +320,7 @@ export const retry = Effect.fnUntraced(function*(
   const pages = cut === undefined ? [] : toPages(address, history, cut)
   if (pages.length === 1) yield* pages[0]!(tx)
   const change = { cut: pages.length > 1 ? cut : undefined, cachedRun: undefined, canRunAgain: false, isResumed: true }
+  if (cut !== undefined && isCompensated(history, cut)) changeKeys(tx, address, history)
   yield* Executions.wake(tx, address, state, change, isStart)
 })
 

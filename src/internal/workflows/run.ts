@@ -24,6 +24,7 @@ import type { History } from "./history.ts"
 import * as Layout from "./layout.ts"
 import type { Lease } from "./lease.ts"
 import { Patches } from "./patches.ts"
+import { CurrentKeyScope } from "./providerKeys.ts"
 
 export const START = Layout.toEventKey(["payload"])
 export const INTERRUPT = Layout.toEventKey(["interrupt"])
@@ -104,14 +105,21 @@ export class Run {
     this.history = history
     this.#clock = Context.get(context, Clock.Clock)
     this.#dispatcher = Context.get(context, Scheduler.Scheduler).makeDispatcher()
-    const { startedAt } = history.get(["payload"]) ?? {}
+    const { compensations = 0, startedAt } = history.get(["payload"]) ?? {}
     const start: ReadonlyArray<Mark> = startedAt === undefined ? [] : [[`${START}0`, startedAt]]
     this.loop = new EventLoop([...start, ...history.marks.splice(0)], this.onChange, this.#dispatcher)
-    const real = Context.add(context, CurrentFrame, { run: this })
-    this.services = new FunctionContext(real, this.loop, JSON.stringify(address), (duration) => this.#sleep(duration))
+    const keys = { executionId: address.id, salt: () => `${this.salt}/${compensations}` }
+    const real = context.pipe(Context.add(CurrentFrame, { run: this }), Context.add(CurrentKeyScope, keys))
+    const seed = JSON.stringify([this.salt, address.workflow, address.id])
+    this.services = new FunctionContext(real, this.loop, seed, (duration) => this.#sleep(duration))
     this.patches = new Patches(this)
     history.onEntry = (key, entry) => this.#onEntry(key, entry)
     for (const [key, entry] of history.entries) this.#onEntry(key, entry)
+  }
+
+  /** The id of the transaction that started the execution. A child has its parent's salt, so a restore cannot change it. */
+  get salt(): string {
+    return this.history.get(["payload"])?.salt ?? ""
   }
 
   /** The real time. */

@@ -39,6 +39,7 @@ export type StoredExit =
 
 export interface StoredPayload extends Masked, Origin {
   readonly value: unknown
+  readonly salt: string
 }
 
 /** Returns the id that `workflow.executionId` computes from an idempotency key, without waiting for a promise (rule W7). */
@@ -204,7 +205,7 @@ export const encodePayload = Effect.fnUntraced(function*(
   address: Address,
   payload: unknown,
   key = `${workflow.idempotencyKey(payload)}`
-): Effect.fn.Return<StoredPayload, Error> {
+): Effect.fn.Return<Omit<StoredPayload, "salt">, Error> {
   const mask = storedMaskOf(workflow.payloadSchema)
   const subject = { address, name: "the payload" }
   const value = yield* encodeValue(subject, workflow.payloadSchema, payload)

@@ -55,6 +55,13 @@ describe("fibers and default services", () => {
     assert.deepStrictEqual(seen, [[false, true], [false, false]])
   })
 
+  it("a fiber shows which generator function has yielded its current effect", () => {
+    function* inner() {
+      return yield* Effect.withFiber((fiber) => Effect.succeed(Internals.innermostGenerator(fiber)))
+    }
+    assert.strictEqual(Effect.runSync(Effect.fnUntraced(inner)()), inner.prototype)
+  })
+
   it("a deferred has a result only when it is complete", () => {
     const deferred = Deferred.makeUnsafe<number>()
     assert.isUndefined(Internals.pollDeferred(deferred))

@@ -33,6 +33,13 @@ export const isBeingInterrupted = (fiber: Fiber.Fiber<unknown, unknown>): boolea
   return _interruptedCause !== undefined && interruptible === true
 }
 
+/** Identifies the generator function that has yielded a fiber's current effect, by the prototype of its generators. */
+export const innermostGenerator = (fiber: Fiber.Fiber<unknown, unknown>): unknown => {
+  const { _stack: stack } = fiber as { _stack?: ReadonlyArray<{ readonly iterator?: object }> }
+  const frame = stack?.findLast(({ iterator }) => iterator !== undefined)
+  return frame && Object.getPrototypeOf(frame.iterator)
+}
+
 /** Returns the result of a deferred, or `undefined` if it is not complete. */
 export const pollDeferred = <A, E>(deferred: Deferred.Deferred<A, E>): Effect.Effect<A, E> | undefined =>
   deferred.effect

@@ -20,6 +20,9 @@ const override = <A extends object>(target: A, members: Partial<A>): A =>
     }
   })
 
+export const withDigest = (crypto: Crypto, digest: Crypto["subtle"]["digest"]): Crypto =>
+  override(crypto, { subtle: override(crypto.subtle, { digest }) })
+
 /** Returns a Web Crypto whose digests complete in a task that `schedule` runs. */
 export const makeWebCrypto = (schedule: (task: () => void) => void): Crypto => {
   const digest: Crypto["subtle"]["digest"] = (algorithm, data) =>
@@ -32,7 +35,7 @@ export const makeWebCrypto = (schedule: (task: () => void) => void): Crypto => {
       const { buffer } = new Uint8Array(hash(name.replace("-", ""), bytes, "buffer"))
       schedule(() => resolve(buffer))
     })
-  return override(globalThis.crypto, { subtle: override(globalThis.crypto.subtle, { digest }) })
+  return withDigest(globalThis.crypto, digest)
 }
 
 /** Under a `TestClock`, replaces the default Web Crypto with one whose digests complete before the time can move. */
