@@ -86,33 +86,6 @@ workflowSuite("between commits", (test) => {
     })
   )
 
-  test(
-    "the removal of the latest step does not hold an interrupt back for as long as activities follow",
-    Effect.gen(function*() {
-      const log: Array<string> = []
-      const rest = inOrder(...Array.makeBy(30, (n) => step(log, `${n}`, Effect.sleep(1_000))))
-      const old = yield* startFlow(inOrder(step(log, "removed", Effect.sleep(500)), rest))
-      const id = yield* start()
-      yield* Effect.all([untilTrue(() => log.length > 0), old.stop, startFlow(rest), Flow.interrupt(id)])
-      yield* Effect.exit(Flow.execute({ n: 1 }))
-      assert.strictEqual((yield* detailOf()).status, "interrupted")
-    })
-  )
-
-  test(
-    "an added activity does not change the times that the function reads after it",
-    Effect.gen(function*() {
-      const times = new Set<number>()
-      const read = (name: string) =>
-        Effect.tap(step([], name), Effect.map(Clock.currentTimeMillis, (t) => times.add(t)))
-      const rest = inOrder(step([], "second"), awaitGate)
-      const added = inOrder(step([], "first"), read("added"), rest)
-      yield* replayAtGate(inOrder(read("first"), rest), Effect.sleep(300), added)
-      yield* finish()
-      assert.strictEqual(times.size, 1)
-    })
-  )
-
   test.slow(
     "concurrent polls of large results do not exceed the size of a transaction",
     Effect.gen(function*() {

@@ -1,6 +1,6 @@
-/** Tests deploys that change concurrent branches without a patch. Each keeps the recorded order or stops (rule W13). */
+/** Tests deploys that change concurrent branches without a patch. Each stops the execution (rule W13). */
 import { assert } from "@effect/vitest"
-import { Array, Effect } from "effect"
+import { Effect } from "effect"
 import { Admin, Tenant } from "effect-dgen"
 import { untilTrue } from "../support/until.ts"
 import {
@@ -17,8 +17,7 @@ import {
   startFlow,
   storedSleep,
   undoable,
-  untilStatus,
-  untilWaiting
+  untilStatus
 } from "./observe.ts"
 import { type Body, openGate, step, workflowSuite } from "./support.ts"
 
@@ -45,13 +44,12 @@ const crashIn = Effect.fnUntraced(function*(body: (crash: Effect.Effect<never>) 
 })
 
 workflowSuite("a deploy that changes a branch", (test) => {
-  const ADDED: Record<string, { readonly added: Body; readonly stops: boolean }> = {
-    "a short sleep": { added: storedSleep("added", 200), stops: false },
-    "an activity of 11 seconds": { added: step([], "added", Effect.sleep(11_000)), stops: false },
-    "a long sleep": { added: storedSleep("added", "1 day"), stops: true },
-    "a wait": { added: awaitSignal("added"), stops: true }
+  const ADDED: Record<string, Body> = {
+    "a short sleep": storedSleep("added", 200),
+    "an activity": step([], "added"),
+    "a wait": awaitSignal("added")
   }
-  for (const [name, { added, stops }] of Object.entries(ADDED)) {
+  for (const [name, added] of Object.entries(ADDED)) {
     test.slow(
       `a late signal does not win a finished race whose winner has gained ${name}`,
       Effect.gen(function*() {
@@ -60,7 +58,7 @@ workflowSuite("a deploy that changes a branch", (test) => {
           shipOrRefund(log, inOrder(first, step(log, "check")), inOrder(awaitSignal("late"), step(log, "apologize")))
         const deployed = yield* replayAtGate(version(NOTHING), Effect.void, version(added))
         yield* signal("late")
-        if (stops) yield* Effect.all([assertStopped("late"), deployed.stop, startFlow(version(NOTHING))])
+        yield* Effect.all([assertStopped("check"), deployed.stop, startFlow(version(NOTHING))])
         assert.deepStrictEqual([yield* finish(), log], ["ship", ["check", "ship"]])
       })
     )
@@ -120,57 +118,9 @@ workflowSuite("a deploy that changes a branch", (test) => {
       })
     )
   }
-
-  test(
-    "a race that is still open ends normally after an earlier step is removed and a wait is added elsewhere",
-    Effect.gen(function*() {
-      const log: Array<string> = []
-      const race = shipOrRefund(log, awaitSignal("paid"), awaitSignal("cancelled"))
-      const old = yield* startFlow(inOrder(step(log, "removed"), race))
-      yield* Effect.all([start(), untilWaiting("paid"), old.stop])
-      yield* Effect.all([startFlow(inOrder(race, storedSleep("added", 100))), signal("cancelled"), finish()])
-      assert.deepStrictEqual(log, ["removed", "refund"])
-    })
-  )
 })
 
 workflowSuite("an interrupt after a deploy", (test) => {
-  const shortWork = (log: Array<string>, work?: Effect.Effect<unknown>) =>
-    inOrder(...Array.makeBy(3, (n) => undoable(log, `${n}`, work)))
-
-  test(
-    "it starts no further activity after the latest step is removed",
-    Effect.gen(function*() {
-      const log: Array<string> = []
-      const old = yield* startFlow(inOrder(step(log, "removed", Effect.sleep(500)), shortWork(log)))
-      yield* Effect.all([start(), untilTrue(() => log.length > 0), old.stop, interrupt(false)])
-      yield* Effect.all([startFlow(shortWork(log)), untilStatus("interrupted")])
-      assert.deepStrictEqual(log, ["removed"])
-    })
-  )
-
-  test.slow(
-    "it compensates the work that follows a removed step, if a crash has hidden that this work is not new",
-    Effect.gen(function*() {
-      const log: Array<string> = []
-      yield* crashIn((crash) => inOrder(step([], "removed"), shortWork([], crash)))
-      yield* Effect.all([interrupt(false), startFlow(shortWork(log)), untilStatus("interrupted")])
-      assert.deepStrictEqual(log, ["0", "1", "2", "undo 2", "undo 1", "undo 0"])
-    })
-  )
-
-  test(
-    "an unsafe one lets an added activity end, and compensates the steps that follow it",
-    Effect.gen(function*() {
-      const log: Array<string> = []
-      const rest = inOrder(undoable(log, "hotel"), awaitGate)
-      yield* replayAtGate(rest, Effect.void, inOrder(step(log, "added", Effect.sleep(2_000)), rest))
-      yield* Effect.all([openGate(Flow, 1), untilTrue(() => log.includes("added")), interrupt(true)])
-      yield* untilStatus("interrupted")
-      assert.strictEqual(log.at(-1), "undo hotel")
-    })
-  )
-
   for (const unsafe of [false, true]) {
     for (const givesUp of [false, true]) {
       test.slow(

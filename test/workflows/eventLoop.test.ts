@@ -1,7 +1,8 @@
 /** Tests the event loop of workflows alone, without a store (rules W9 to W11). */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Fiber, Latch, Scheduler, Supervisor } from "effect"
-import { EventLoop, type Mark, type Source } from "../../src/internal/workflows/eventLoop.ts"
+import { EventLoop, type Source } from "../../src/internal/workflows/eventLoop.ts"
+import type { Mark } from "../../src/internal/workflows/marks.ts"
 
 /** Runs a function in a loop that begins with `marks`. The test is its driver. */
 const start = <A>(
@@ -27,6 +28,8 @@ const start = <A>(
     for (;;) {
       while (loop.run() === "yielded");
       if (loop.deliver()) continue
+      if (loop.marks.next !== undefined) return
+      loop.catchUp()
       const next = loop.nextEnded ?? loop.nextArrival(now)
       if (next === undefined) return
       loop.record([next], now)
@@ -93,7 +96,7 @@ describe("the event loop of a workflow", () => {
     const changed = start((wait) => both(wait("timer", "timer"), wait("call", "call")), first.loop.takeMarks())
     changed.loop.setDeadline("timer", 0)
     changed.settle(100)
-    assert.deepStrictEqual([changed.delivered, changed.unstarted(), changed.loop.deadEnd?.key], [[], [], "timer"])
+    assert.deepStrictEqual([changed.delivered, changed.unstarted(), changed.loop.counts.cancelled], [[], [], 2])
   })
 
   it("treats a call after a cancelled one of the same name as new", () => {
@@ -108,21 +111,12 @@ describe("the event loop of a workflow", () => {
     assert.deepStrictEqual(start(body, [...marks, ...first.loop.takeMarks()]).exit(), Exit.succeed("pay"))
   })
 
-  it("skips a recorded event that nothing awaits, and keeps it for a later wait", () => {
-    const marks: ReadonlyArray<Mark> = [["removed0", 1], ["moved0", 2], ["kept0", 3]]
-    const run = start((wait) => Effect.andThen(wait("kept", "call"), wait("moved", "call")), marks)
-    assert.deepStrictEqual([run.delivered, run.loop.timeMillis, run.unstarted()], [["kept", "moved"], 3, []])
-  })
-
-  it("orders an added call before the gap at which it ran", () => {
-    const marks: ReadonlyArray<Mark> = [["ship0", 1]]
-    const added: Parameters<typeof start>[0] = (wait) =>
-      Effect.race(Effect.andThen(wait("added", "call"), wait("ship", "call")), wait("cancel"))
-    const first = start(added, marks)
-    assert.isTrue(first.loop.hasGap)
-    first.end("added", 5)
-    const replay = start(added, [...marks, ["cancel0", 2], ...first.loop.takeMarks()])
-    assert.deepStrictEqual(replay.exit(), Exit.succeed("ship"))
+  it("delivers no event that follows a recorded one which nothing awaits", () => {
+    const run = start((wait) => both(wait("first", "call"), wait("last", "call")), [["first0", 1], ["removed0", 2], [
+      "last0",
+      3
+    ]])
+    assert.deepStrictEqual([run.delivered, run.loop.marks.next?.id], [["first"], "removed0"])
   })
 
   it("shares one event among its waiters, and cancels it only with the last", () => {

@@ -142,7 +142,7 @@ workflowSuite("interrupts", (test) => {
   }
 
   test(
-    "an interrupt reaches children that a later version no longer executes, or whose parent's payload it cannot decode",
+    "an unsafe interrupt reaches children that a later version no longer executes, or whose parent's payload it cannot decode",
     Effect.gen(function*() {
       const children = Child.toLayer(() => DurableDeferred.await(Gate))
       const old = yield* startProcess(Layer.merge(Flow.toLayer(({ n }) => Child.execute({ n })), children))
@@ -151,7 +151,7 @@ workflowSuite("interrupts", (test) => {
       yield* old.stop
       const Later = Workflow.make("Flow", { payload: { n: Schema.Literal(1) }, idempotencyKey: () => "" })
       yield* startProcess(Layer.merge(Later.toLayer(() => Effect.asVoid(DurableDeferred.await(Gate))), children))
-      yield* Effect.andThen(interrupt(ids[0]!), interrupt(ids[1]!, true))
+      yield* Effect.all([interrupt(ids[0]!), untilStatus(ids[0]!, "stopped"), ...ids.map((id) => interrupt(id, true))])
       for (const n of [1, 2]) assert.isTrue(Exit.hasInterrupts(yield* Effect.exit(Child.execute({ n }))))
     })
   )

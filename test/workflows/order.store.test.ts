@@ -23,7 +23,6 @@ import {
   startFlow,
   storedSleep,
   undoable,
-  untilStatus,
   untilWaiting,
   withAndWithoutCache,
   within
@@ -367,54 +366,6 @@ workflowSuite("order of events", (test) => {
       const exit = yield* Effect.exit(run(Layer.build(define("Flow").toLayer(() => Effect.succeed("second")))))
       assert.include(Exit.isFailure(exit) ? Cause.pretty(exit.cause) : "it was built", "Flow")
       assert.deepStrictEqual([yield* run(Flow.execute({ n: 1 })), yield* Flow.execute({ n: 2 })], ["first", "first"])
-    })
-  )
-})
-
-workflowSuite("order after a deploy", (test) => {
-  test(
-    "a removed step does not block the events that were recorded after it",
-    Effect.gen(function*() {
-      const log: Array<string> = []
-      const rest = shipOrRefund(log, DEADLINES["Effect.timeout"]!(awaitSignal("approval"), 300))
-      yield* replayAtGate(inOrder(step(log, "removed"), storedSleep("removed", 100), rest), Effect.void, rest)
-      yield* signal("approval")
-      assert.deepStrictEqual([yield* finish(), log], ["refund", ["removed", "refund"]])
-    })
-  )
-
-  test(
-    "an activity that is added to the winner of a race does not let a later signal win",
-    Effect.gen(function*() {
-      const log: Array<string> = []
-      const version = (added: Body) =>
-        shipOrRefund(log, Effect.race(inOrder(added, step(log, "check")), awaitSignal("late")))
-      yield* replayAtGate(version(Effect.succeed("")), Effect.void, version(step(log, "added", Effect.sleep(300))))
-      yield* signal("late")
-      assert.deepStrictEqual([yield* finish(), log], ["ship", ["check", "ship", "added"]])
-    })
-  )
-
-  test(
-    "a deploy that swaps two activities runs neither again, and compensates both",
-    Effect.gen(function*() {
-      const log: Array<string> = []
-      const version = (...names: Array<string>) =>
-        inOrder(...names.map((name) => undoable(log, name)), awaitGate, Effect.fail("refused"))
-      yield* replayAtGate(version("hotel", "car"), Effect.void, version("car", "hotel"))
-      yield* Effect.flip(finish())
-      assert.deepStrictEqual(log, ["hotel", "car", "undo hotel", "undo car"])
-    })
-  )
-
-  test(
-    "an interrupt compensates the recorded steps that follow an added activity",
-    Effect.gen(function*() {
-      const log: Array<string> = []
-      const rest = inOrder(undoable(log, "hotel"), awaitGate)
-      yield* replayAtGate(rest, Effect.void, inOrder(step(log, "added", Effect.sleep(300)), rest))
-      yield* Effect.andThen(Effect.flatMap(start(), (id) => Flow.interrupt(id)), untilStatus("interrupted"))
-      assert.deepStrictEqual(log, ["hotel", "added", "undo hotel"])
     })
   )
 })

@@ -123,16 +123,6 @@ workflowSuite("patches", (test) => {
       })
   )
 
-  test(
-    "a patch that follows an added activity is false in an execution that is past it",
-    Effect.gen(function*() {
-      const log: Array<string> = []
-      const [old, next] = versionsOf(log)
-      yield* replayAtGate(inOrder(old, awaitGate), Effect.void, inOrder(step(log, "added"), next, awaitGate))
-      assert.deepStrictEqual([yield* finish(), log], ["open", ["fax", "added"]])
-    })
-  )
-
   const PRECEDING: Record<string, Body> = {
     "the start": Effect.succeed(""),
     "an activity": step([], "first"),

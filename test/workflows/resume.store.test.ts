@@ -117,11 +117,13 @@ workflowSuite("resume", (test) => {
   )
 
   test(
-    "an unsafe interrupt of a resumed run does not give its execution up",
+    "an unsafe interrupt of a resumed execution does not give it up",
     Effect.gen(function*() {
       const log: Array<string> = []
-      yield* replayAtGate(trip(log), Effect.void, trip(log, step(log, "added", Effect.sleep(2_000))))
-      yield* Effect.all([resume, untilTrue(() => log.includes("added")), interruptUnsafely, untilStatus("interrupted")])
+      const old = yield* replayAtGate(trip(log))
+      yield* Effect.all([old.stop, resume, interruptUnsafely])
+      const deployed = yield* startFlow(trip(log, step(log, "added")))
+      yield* Effect.all([untilStatus("stopped"), deployed.stop, startFlow(trip(log)), untilStatus("interrupted")])
       assert.includeMembers(log, ["undo hotel", "undo car"])
     })
   )

@@ -267,7 +267,7 @@ workflowSuite("lost runs", (test) => {
     Effect.gen(function*() {
       const version = (n: number) => Effect.andThen(signal(`${n}`), awaitSignal(`${n}`))
       yield* start()
-      for (const n of [1, 2]) yield* loseRun([], version(n))
+      for (const n of [1, 2]) yield* loseRun([], inOrder(...Array.makeBy(n, version)))
       yield* Effect.andThen(startFlow(step([], "hang"), LIMITED), untilStatus("stopped"))
     })
   )
@@ -275,9 +275,10 @@ workflowSuite("lost runs", (test) => {
   test(
     "a completed activity resets the count of lost runs",
     Effect.gen(function*() {
+      const progress = (count: number) => inOrder(...Array.makeBy(count, (n) => step([], `progress ${n}`)))
       yield* start()
-      for (const n of [1, 2, 3, 4]) yield* loseRun([], step([], `progress ${n}`))
-      yield* startFlow(step([], "hang"), LIMITED)
+      for (const n of [1, 2, 3, 4]) yield* loseRun([], progress(n))
+      yield* startFlow(inOrder(progress(4), step([], "hang")), LIMITED)
       assert.strictEqual(yield* Flow.execute({ n: 1 }), "hang")
     })
   )

@@ -167,13 +167,13 @@ workflowSuite("time and chance", (test) => {
   )
 
   test(
-    "an unnamed timer keeps its deadline when a deploy adds an activity and a timer of another duration before it",
+    "an unnamed timer keeps its deadline when a deploy adds an activity and a timer of another duration beside it",
     Effect.gen(function*() {
       const rest = inOrder(sleep(4_000), Effect.succeed("done"))
       const old = yield* startFlow(rest)
       yield* Effect.all([start(), untilResult(Flow, 1, "Suspended"), old.stop, Effect.sleep(3_000)])
       const startedAt = yield* Clock.currentTimeMillis
-      yield* startFlow(inOrder(step([], "added"), sleep(100), rest))
+      yield* startFlow(inOrder(Effect.as(Effect.forkChild(inOrder(step([], "added"), sleep(100))), ""), rest))
       assert.strictEqual(yield* within(2_000, Flow.execute({ n: 1 })), "done")
       if (!hasRemoteWatches()) assert.isAtLeast((yield* Clock.currentTimeMillis) - startedAt, 900)
     })

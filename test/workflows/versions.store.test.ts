@@ -38,27 +38,19 @@ const sleep = (name: string, duration: Duration.Input) =>
 
 workflowSuite("changed code", (test) => {
   test(
-    "after a deployment, added and renamed activities run, recorded ones do not, and a removed one is not compensated",
+    "after a deployment, later steps and changed bodies apply only where no step is recorded",
     Effect.gen(function*() {
       const log: Array<string> = []
-      const removed = Flow.withCompensation(step(log, "removed"), () => Effect.sync(() => log.push("compensated")))
-      const [a, b] = [step(log, "a"), step(log, "b")]
       yield* deploy(
-        Effect.andThen(Effect.all([a, b, removed, step(log, "old name"), awaitGate]), step(log, "last")),
+        Effect.andThen(Effect.all([step(log, "a"), awaitGate, step(log, "old name")]), step(log, "last")),
         Effect.andThen(
-          Effect.all([
-            step(log, "added"),
-            b,
-            step(log, "a", Effect.fail("changed a")),
-            step(log, "new name"),
-            awaitGate
-          ]),
+          Effect.all([step(log, "a", Effect.fail("changed a")), awaitGate, step(log, "new name")]),
           step(log, "last", Effect.fail("changed last"))
         )
       )
       yield* openGate(Flow, 1)
       assert.strictEqual(yield* Effect.flip(Flow.execute({ n: 1 })), "changed last")
-      assert.deepStrictEqual(log, ["a", "b", "removed", "old name", "added", "new name", "last"])
+      assert.deepStrictEqual(log, ["a", "new name", "last"])
     })
   )
 
@@ -79,27 +71,6 @@ workflowSuite("changed code", (test) => {
     Effect.gen(function*() {
       yield* deploy(sleep("nap", "3 seconds"), sleep("nap", "400 days"))
       assert.strictEqual(yield* Flow.execute({ n: 1 }), "nap")
-    })
-  )
-
-  test(
-    "a renamed sleep starts again in the next run",
-    Effect.gen(function*() {
-      const id = yield* deploy(sleep("old", "400 days"), sleep("new", "2 seconds"))
-      const resumedAt = yield* Clock.currentTimeMillis
-      yield* Flow.resume(id)
-      assert.strictEqual(yield* Flow.execute({ n: 1 }), "new")
-      assert.isAtLeast((yield* Clock.currentTimeMillis) - resumedAt, 2_000)
-    })
-  )
-
-  test(
-    "a renamed deferred is not completed by an earlier token",
-    Effect.gen(function*() {
-      const Renamed = DurableDeferred.make("renamed", { success: Schema.String })
-      const id = yield* deploy(awaitGate, DurableDeferred.await(Renamed))
-      yield* openGate(Flow, 1)
-      yield* until(Tenant.transact(Admin.workflows.get("Flow", id)), ({ waits }) => waits[0]?.name === "renamed")
     })
   )
 

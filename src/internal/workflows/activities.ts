@@ -210,14 +210,14 @@ const OFFER_SCHEMAS = { successSchema: Schema.String, errorSchema: PersistedQueu
 export const recordOffers = (context: Context.Context<never>, isResumed: boolean): Context.Context<never> => {
   const factory = Context.getOrUndefined(context, PersistedQueueFactory)
   const record = (frame: Frame, queue: string, id: string, offer: Effect.Effect<string, PersistedQueueError>) => {
-    const { address, calls, history, loop, services } = frame.run
+    const { address, calls, history, loop, owner, services } = frame.run
     const subject = { address, name: `the offer to "${queue}"` }
     const path = ["value", `offer/${queue}/${id}#${loop.nextOrdinal(`offer/${queue}/${id}`)}`] as const
     const exit = Effect.flatMap(Effect.exit(offer), (exit) => Values.encodeExit(subject, OFFER_SCHEMAS, exit))
     const recorded = history.get(path)
     // A resume adds the element of a `DurableQueue` again, in case an operator has removed it.
     const isRepeated = queue.startsWith(DURABLE_QUEUE_PREFIX) && recorded && (isResumed || recorded.isRetried) &&
-      history.get(["deferred", `${queue}/${id}`]) === undefined
+      !owner.isReadOnly && history.get(["deferred", `${queue}/${id}`]) === undefined
     // The function sees only the recorded exit, so it would not retry a failure. A retry would not cure a defect.
     const name = `${formatAddress(address)}: ${subject.name}`
     const attempt = Effect.catchDefect(offer, (defect) => logWarning(`${name} cannot be repeated`, Cause.die(defect)))

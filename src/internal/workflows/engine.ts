@@ -235,7 +235,7 @@ const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<v
   const path = ["child", child.workflow, child.id] as const
   // The calls of activities are unordered, so they must not use up the function's ordinals.
   const operation = frame.call === undefined
-    ? toOperation(frame, Layout.START_CHILD, child)
+    ? toOperation(frame, "startChild", child)
     : ["value", Layout.toEventKey(path)] as const
   const link = (tx: Attempt) =>
     history.get(path) !== undefined ? Effect.void : Effect.flatMap(start.run(tx, salt, true), ({ state }) => {
@@ -243,7 +243,13 @@ const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<v
       tx.onCommit.push(() => history.remember(path, entry))
       return isFinished(state!) ? Effect.asVoid(Executions.wakeParents(tx, child, [parent])) : Effect.void
     })
-  return calls.stage(frame.call, operation, packValue(start.payload).length + OPERATION_BYTES, link)
+  const bytes = packValue(start.payload).length + OPERATION_BYTES
+  return Effect.map(calls.stage(frame.call, operation, bytes, link), () => {
+    if (history.get(path) !== undefined) return
+    // The parent runs again after a defect, and has forgotten this child, which may have ended in the meantime.
+    history.stage(bytes, link)
+    history.hasUnread = true
+  })
 }
 
 /** Starts an execution that is not a child, and waits for it unless `isDone` is `undefined`. */

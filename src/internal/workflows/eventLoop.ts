@@ -6,26 +6,23 @@
  *
  * 1. The function's fibers run in one queue of tasks. An event is delivered only when that queue is empty, so the same
  *    events in the same order have the same effect.
- * 2. Only recorded events are delivered: the earliest one that a fiber awaits. A first run and a replay thus take one path.
+ * 2. Only recorded events are delivered, in the order of their marks (`marks.ts`). A first run and a replay thus take one path.
  * 3. A wait that loses its last waiter is marked as cancelled, and is never started or delivered afterwards. A later wait
  *    for its key belongs to the next generation, which has its own marks.
- * 4. Unchanged code awaits the recorded events in their order. A recorded event that is next, and is not awaited, is a
- *    gap. Its step was removed, or it follows a _new_ wait: one of which the history has no mark. A new call that is recorded
- *    at a gap is ordered before the gap. It does not advance the time, because the code that follows has already read
- *    that time in an earlier run.
+ * 4. No event is delivered while the next one of an earlier run is not awaited.
  * 5. The waits of activities are unordered. They are only noted, and change nothing that the function can see.
  * 6. After `drop`, every wait ends with interruption, and no mark is added. A loop that catches the interruption would
  *    spin, so waits block for good once there have been far more of them than the finalizers of the run can need.
- * 7. A wait that is open beside another, or when a run ends, is marked as awaited. A wait that an earlier run had open is
- *    therefore new only if that run was lost after its latest event.
- * 8. A branch that is cancelled before it has received one of its recorded events has diverged from the history. Either
- *    it awaits that event, or it may have been about to: it has a new wait, and another branch has overtaken the gap.
+ * 7. A wait is marked as awaited if it is open at a suspension, or at an event or a commit of another wait. So is a timer
+ *    whose deadline is stored. A single call is not, because that would cost a commit.
  */
+import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
 import type * as Scheduler from "effect/Scheduler"
 import { countBefore } from "../base/runtime/binarySearch.ts"
 import { opCountOf } from "../base/runtime/effectInternals.ts"
 import { EVENT, FiberStates } from "./fiberStates.ts"
+import { CUT, type Ending, keyOfId, type Mark, Marks, type RecordedEvent } from "./marks.ts"
 
 /** Number of operations after which the function yields to the process. */
 const SLICE_OPS = 20_000
@@ -38,19 +35,6 @@ const REPEAT_OPS = 100
 
 /** Number of waits that a dropped run may begin, for each event that it has received or awaited (invariant 6). */
 const DROPPED_WAITS_PER_EVENT = 20
-
-/**
- * A fact about an event, in the order of recording: its delivery time, or that it was awaited or cancelled, or that its
- * earlier marks no longer count. An event has a position unless it was the next to be delivered when it was recorded. A _note_ only gives something its
- * place in the order, for a retry (`retry.ts`). It can name the key of the activity in which it has happened, or the
- * position of the event that has caused it.
- */
-export type Mark =
-  | readonly [id: string, fact: number | "awaited" | "cancelled" | "discarded", position?: number]
-  | readonly [key: string, fact: "noted", place?: string | number]
-
-/** Follows the events of a run that has waited after them. No fiber awaits it. */
-export const SEAL: Mark = ["", "discarded"]
 
 /** Orders unrecorded events. `ordinal` orders those of one millisecond. */
 export interface Arrival {
@@ -83,23 +67,15 @@ export interface Wait extends Source {
   readonly id: string
   readonly waiters: Set<(effect: Effect.Effect<void>) => void>
   isRecorded: boolean
-  /** The id of an overtaken event that may follow this wait (invariant 8). */
-  precedes?: string
+  /** Whether an earlier run has cancelled it. */
+  readonly wasCancelled: boolean
+  /** The index of the latest event at its opening. */
+  readonly openedAfter: number
 }
 
 export interface Candidate extends Arrival {
   readonly wait: Wait
 }
-
-interface Recorded {
-  readonly position: number
-  readonly index: number
-  readonly at: number
-  /** Whether other events may have been delivered between its recording and its delivery. */
-  readonly isQueued?: boolean
-}
-
-const compareRecorded = (a: Recorded, b: Recorded): number => a.position - b.position || a.index - b.index
 
 /** A queue in the order of `compare`, and then of insertion. Items that are no longer open leave it at its head. */
 class SortedQueue<A> {
@@ -128,6 +104,8 @@ class SortedQueue<A> {
 
 const isUndecided = ({ wait }: Candidate): boolean => wait.waiters.size > 0 && !wait.isRecorded
 
+const countOf = ({ kind, wasCancelled }: Wait) => wasCancelled ? "cancelled" : kind
+
 const toSlot = (key: string, isOrdered: boolean): string => isOrdered ? key : `~${key}`
 
 export class EventLoop {
@@ -136,51 +114,35 @@ export class EventLoop {
   isDropped = false
   /** Whether an event has been recorded since `takeMarks`. Cancellations follow from events, so they can wait. */
   hasNewEvents = false
-  /** Whether the previous run had run up to its waits. */
-  readonly wasSealed: boolean
+  /** Whether the function has got as far as the earlier runs. */
+  isCaughtUp = false
+  readonly marks: Marks
   readonly fibers: FiberStates
   readonly scheduler: Scheduler.Scheduler
   /** The open waits, and the calls among them that have not started. */
   readonly waits = new Map<string, Wait>()
   readonly unstarted = new Set<Wait>()
-  /** The open waits that are new (invariant 4). */
-  readonly newWaits = new Set<Wait>()
-  /** The keys of a recorded event that a cancelled branch has not received, and of that branch's new wait (invariant 8). */
-  divergence: { readonly key: string; readonly after?: string } | undefined
   /** Number of open waits of each kind. One that an earlier run has cancelled counts only as that. */
   readonly counts = { signal: 0, timer: 0, call: 0, manual: 0, cancelled: 0 }
   readonly #onChange: () => void
   readonly #tasks: Array<() => void> = []
   #ops = 0
   #droppedWaitsLeft = 0
-  #newMarks: Array<Mark> = []
-  #markCount = 0
-  readonly #loadedCount: number
-  /** The index of the first loaded mark of each wait. */
-  readonly #firstIndexes = new Map<string, number>()
-  /** The index up to which an earlier run has delivered each event, unless a mark has cancelled it. */
-  readonly #deliveredUntil: number
-  #isSealed: boolean
-  /** Whether the latest event was that of a wait which an overtaken event may follow. */
-  #isInOvertakenBranch = false
-  /** The latest event that was delivered, and the highest position among those. */
-  #current: Recorded = { position: -1, index: -1, at: 0 }
-  #furthest = this.#current
-  /** The recorded events that are neither delivered nor cancelled, by id. */
-  readonly #pending = new Map<string, Recorded>()
-  readonly #ahead = new SortedQueue<Recorded & { readonly id: string }>(
-    compareRecorded,
-    (event) => this.#pending.has(event.id) && compareRecorded(event, this.#furthest) > 0
-  )
-  readonly #cancelled = new Set<string>()
-  readonly #noted = new Set<string>()
-  readonly #delivered = new Set<string>()
+  /** The latest event that was delivered. */
+  #current: RecordedEvent = { id: "", index: -1, at: 0, isQueued: false }
+  /** The index of the event after which the function has ended. */
+  #endedAfter = Infinity
+  /** The open waits that have no mark. */
+  readonly #unmarked = new Set<Wait>()
+  /** The delivered events by key, and those among them that have cancelled a wait. */
+  readonly #delivered = new Map<string, RecordedEvent>()
+  readonly #deciding = new Set<RecordedEvent>()
   readonly #generations = new Map<string, number>()
   readonly #ordinals = new Map<string, number>()
   readonly #arrivals = new Map<string, Arrival>()
   readonly #deadlines = new Map<string, number>()
-  readonly #deliverable = new SortedQueue<Recorded & { readonly wait: Wait }>(
-    compareRecorded,
+  readonly #deliverable = new SortedQueue<{ readonly index: number; readonly wait: Wait }>(
+    (a, b) => a.index - b.index,
     ({ wait }) => wait.waiters.size > 0
   )
   readonly #signals = new SortedQueue<Candidate>(compareArrivals, isUndecided)
@@ -191,14 +153,7 @@ export class EventLoop {
   constructor(marks: ReadonlyArray<Mark>, onChange: () => void, afterDrop: Scheduler.SchedulerDispatcher) {
     this.#onChange = onChange
     this.fibers = new FiberStates(onChange)
-    for (const mark of marks) this.#apply(mark)
-    for (const [id, event] of this.#pending) this.#ahead.add({ ...event, id })
-    this.#loadedCount = marks.length
-    for (const [index, [id]] of marks.entries()) if (!this.#firstIndexes.has(id)) this.#firstIndexes.set(id, index)
-    this.#deliveredUntil = marks.findLastIndex(([, fact, position]) =>
-      typeof fact === "number" && position === undefined
-    )
-    this.wasSealed = this.#isSealed = marks.at(-1)?.[0] === SEAL[0]
+    this.marks = new Marks(marks)
     const dispatcher: Scheduler.SchedulerDispatcher = {
       scheduleTask: (task) => {
         if (!this.isDropped) {
@@ -223,17 +178,17 @@ export class EventLoop {
 
   /** Whether an earlier run has already run the code that follows the latest event. */
   get isReplaying(): boolean {
-    return this.#current.index < this.#loadedCount - 1
+    return this.#current.index < this.marks.loadedCount - 1
   }
 
-  /** Whether this run has recorded the latest event, and no event of an earlier run follows it. */
+  /** Whether this run has recorded the latest event. */
   get isPastHistory(): boolean {
-    return this.#current.index >= this.#loadedCount && this.#ahead.first === undefined
+    return this.#current.index >= this.marks.loadedCount
   }
 
-  /** The highest position of an event that has been delivered. */
+  /** The index of the latest event among the marks. */
   get position(): number {
-    return this.#furthest.position
+    return this.#current.index
   }
 
   /** Counts the uses of a name, from 1. */
@@ -250,8 +205,8 @@ export class EventLoop {
 
   /** Adds a note, unless this run or an earlier one has. */
   note(key: string, place?: string | number): void {
-    if (this.#noted.has(key) || this.isDropped) return
-    this.#add(place === undefined ? [key, "noted"] : [key, "noted", place])
+    if (this.marks.noted.has(key) || this.isDropped) return
+    this.marks.add(place === undefined ? [key, "noted"] : [key, "noted", place])
   }
 
   /** Blocks the current fiber until an event is delivered. Fibers that await the same key share the first one's source. */
@@ -270,6 +225,13 @@ export class EventLoop {
         if (wasWaiting && wait.waiters.size === 0) this.#cancel(wait)
       })
     }, { blockedOn: EVENT })
+  }
+
+  /** Marks that the function has ended, unless an earlier run has. */
+  end(ending: Ending): void {
+    this.#endedAfter = this.#current.index
+    if (this.marks.end === undefined) this.marks.add(["", ending, this.#current.id])
+    this.marks.end = undefined
   }
 
   // --- the world's side ---
@@ -304,29 +266,9 @@ export class EventLoop {
     return "idle"
   }
 
-  /** The first recorded event that follows those that were delivered. */
-  get nextAhead(): object | undefined {
-    return this.#ahead.first
-  }
-
-  /** Whether the next recorded event is not awaited: its step was removed, or a new wait precedes it. */
-  get hasGap(): boolean {
-    const [ahead, next] = [this.#ahead.first, this.#deliverable.first]
-    return ahead !== undefined && (next === undefined || compareRecorded(next, ahead) > 0)
-  }
-
   /** Number of open waits that an event can end, apart from the manual ones. */
   get openCount(): number {
     return this.counts.call + this.counts.signal + this.counts.timer
-  }
-
-  /** Returns a cancelled wait, if the function awaits nothing else, or if its signal has arrived and would be ignored. */
-  get deadEnd(): Wait | undefined {
-    if (this.counts.cancelled === 0) return undefined
-    const isAlone = this.openCount === 0
-    return [...this.waits.values()].find(({ id, key }) =>
-      this.#cancelled.has(id) && (isAlone || this.#arrivals.has(key))
-    )
   }
 
   get nextDeadline(): number {
@@ -346,30 +288,25 @@ export class EventLoop {
   /** Returns the mark that `record` would add after `earlier` others, for an event that is stored before it is recorded. */
   markOf(wait: Wait, nowMillis: number, earlier = 0): Mark {
     if (wait.within !== undefined) return [wait.key, "noted", wait.within]
-    const { async, running, semaphore, shared } = this.fibers.counts
-    const [hasGap, at] = [this.hasGap, Math.max(nowMillis, this.timeMillis)]
-    // A call that is not new can hold the permit for which the step at the gap waits.
-    if (wait.kind === "call" && hasGap && (this.newWaits.has(wait) || semaphore + shared > 0)) {
-      return [wait.id, this.timeMillis, this.#ahead.first!.position - 0.5]
-    }
-    const isNext = earlier + async + running === 0 && !hasGap && this.#deliverable.first === undefined
-    return isNext ? [wait.id, at] : [wait.id, at, this.#markCount + earlier]
+    const at = Math.max(nowMillis, this.timeMillis)
+    const isNext = earlier === 0 && !this.fibers.isBusy && this.#deliverable.first === undefined
+    return isNext ? [wait.id, at] : [wait.id, at, true]
   }
 
   /** Gives events the next positions in the order. `stored` is the mark of a single event, if it is already durable. */
   record(candidates: ReadonlyArray<Candidate>, nowMillis: number, stored?: Mark): void {
-    if (stored === undefined && this.openCount > 1) this.markAwaited()
+    if (stored === undefined && this.openCount > 1) this.#markAwaited()
     const marks = candidates.map(({ wait }, index) => stored ?? this.markOf(wait, nowMillis, index))
     for (const [index, candidate] of candidates.entries()) {
       const { wait } = candidate
       if (wait.isRecorded) continue
       wait.isRecorded = true
       wait.onRecord?.(candidate)
-      if (stored !== undefined) this.#apply(stored)
-      else if (wait.isOrdered) this.#add(marks[index]!)
+      if (stored !== undefined) this.marks.apply(stored)
+      else if (wait.isOrdered) this.marks.add(marks[index]!)
       else if (wait.within !== undefined) this.note(wait.key, wait.within)
       this.hasNewEvents ||= wait.isOrdered && stored === undefined
-      this.#deliverable.add({ ...this.#pending.get(wait.id) ?? { position: -1, index: -1, at: 0 }, wait })
+      this.#deliverable.add({ index: this.marks.pending.get(wait.id)?.index ?? -1, wait })
     }
   }
 
@@ -378,51 +315,72 @@ export class EventLoop {
     return this.#ended.takeAll()
   }
 
-  /** Delivers the earliest recorded event that a fiber awaits (invariant 2). Returns `false` if there is none. */
+  /** Delivers the next recorded event. Returns `false` if there is none, or if no fiber awaits it. */
   deliver(): boolean {
-    const event = this.#deliverable.first
-    if (event === undefined) return false
-    const { wait } = event
+    const [wait, { next, pending }] = [this.#deliverable.first?.wait, this.marks]
+    if (wait === undefined || (next !== undefined && next.id !== wait.id)) return false
     if (wait.isOrdered) {
-      if (this.#overtakes(wait)) { for (const other of this.newWaits) other.precedes ??= this.#ahead.first!.id }
-      this.#isInOvertakenBranch = wait.precedes !== undefined
-      this.#pending.delete(wait.id)
-      this.#delivered.add(wait.key)
-      this.#current = { position: event.position, index: event.index, at: event.at }
-      if (compareRecorded(event, this.#furthest) > 0) this.#furthest = this.#current
-      this.timeMillis = Math.max(this.timeMillis, event.at)
+      this.#current = pending.get(wait.id)!
+      pending.delete(wait.id)
+      this.#delivered.set(wait.key, this.#current)
+      this.timeMillis = Math.max(this.timeMillis, this.#current.at)
       this.#ops = 0
     }
     for (const resume of this.#close(wait)) resume(Effect.void)
     return true
   }
 
-  /** Invariant 7. A wait that may precede a recorded event stays new, also for later runs. */
-  markAwaited(): void {
-    for (const wait of this.#ahead.first === undefined ? this.newWaits : []) {
-      if (wait.precedes !== undefined) continue
-      this.newWaits.delete(wait)
-      if (!wait.isRecorded) this.#add([wait.id, "awaited"])
-    }
+  /** Ends an unordered wait without an event. Returns `false` if it is not open. */
+  release(key: string): boolean {
+    const wait = this.waits.get(toSlot(key, false))
+    for (const resume of wait === undefined ? [] : this.#close(wait)) resume(Effect.void)
+    return wait !== undefined
+  }
+
+  /** Ends the replay. Later replays need not open the waits that this one was allowed to leave out. */
+  catchUp(): void {
+    this.isCaughtUp = true
+    for (const id of this.marks.missing) this.marks.add([id, "discarded"])
   }
 
   /** Marks that the function has run up to its waits, so that a replay knows that none of that code is new. */
   seal(): void {
-    this.markAwaited()
-    if (!this.#isSealed) this.#add(SEAL)
+    this.#markAwaited()
+    if (!this.marks.isSealed) this.marks.add(["", "sealed", this.fibers.counts.shared])
   }
 
-  /** Lets the next run begin the cancelled waits again, and the delivered calls that `isRepeated` selects. */
-  discard(isRepeated: (key: string) => boolean = () => false): void {
-    const ids = [...this.#delivered].filter(isRepeated).map((key) => `${key}${this.#generations.get(key) ?? 0}`)
-    for (const id of [...this.#cancelled, ...ids]) this.#add([id, "discarded"])
+  /** Lets the next run begin the cancelled waits again. */
+  discardCancellations(): void {
+    for (const id of this.marks.cancelled) this.marks.add([id, "discarded"])
+  }
+
+  /**
+   * Discards the events of the finalizers, and all events from the first for which `hasDied` holds. It
+   * keeps the events up to the latest one that has decided a race, because the race could otherwise end differently.
+   */
+  rewind(hasDied: (key: string) => boolean): void {
+    const events = [...this.#delivered.values()]
+    const decided = events.findLastIndex((event) =>
+      this.#deciding.has(event) && event.index < this.#endedAfter && !hasDied(keyOfId(event.id))
+    )
+    const isKept = ({ id, index }: RecordedEvent) => index <= this.#endedAfter && !hasDied(keyOfId(id))
+    const ids = [...Arr.dropWhile(events.slice(decided + 1), isKept).map(({ id }) => id), ...this.marks.pending.keys()]
+    this.discardCancellations()
+    for (const id of ids) {
+      this.#delivered.delete(keyOfId(id))
+      this.marks.add([id, "discarded"])
+    }
+    this.marks.add(CUT)
   }
 
   /** Returns the marks that were added since the last call. */
   takeMarks(): ReadonlyArray<Mark> {
-    if (this.openCount > 1) this.markAwaited()
+    if (this.openCount > 1 || this.counts.timer > 0) this.#markAwaited()
     this.hasNewEvents = false
-    return this.#newMarks.splice(0)
+    const { added } = this.marks
+    // The end of the function matters only if something follows it, so it needs no row beside the result.
+    const isOnlyEnd = this.openCount === 0 && added.every(([, fact]) => fact === "succeeded" || fact === "failed")
+    return isOnlyEnd ? [] : added.splice(0)
   }
 
   /** Invariant 6. `interrupt` interrupts the function, and the waits that it leaves are then ended. */
@@ -441,56 +399,39 @@ export class EventLoop {
 
   // --- internal ---
 
-  #apply([id, fact, position]: Mark): void {
-    const index = this.#markCount++
-    this.#isSealed = id === SEAL[0]
-    if (fact === "noted") {
-      this.#noted.add(id)
-      return
-    }
-    const isQueued = position !== undefined
-    if (typeof fact === "number") {
-      this.#pending.set(id, { position: position ?? index, index, at: fact, isQueued })
-      return
-    }
-    this.#pending.delete(id)
-    if (fact === "cancelled") this.#cancelled.add(id)
-    else this.#cancelled.delete(id)
-  }
-
-  #add(mark: Mark): void {
-    this.#apply(mark)
-    this.#newMarks.push(mark)
-  }
-
-  /** Whether a wait was open beside the event at a gap. One that began after its delivery follows a removed step instead. */
-  #overtakes(wait: Wait): boolean {
-    if (!this.hasGap || this.newWaits.has(wait)) return false
-    const { index, isQueued } = this.#ahead.first!
-    return wait.kind === "manual" || isQueued === true || (this.#firstIndexes.get(wait.id) ?? Infinity) < index
-  }
-
-  #countOf({ id, kind }: Wait): keyof EventLoop["counts"] {
-    return this.#cancelled.has(id) ? "cancelled" : kind
+  /** Invariant 7. */
+  #markAwaited(): void {
+    for (const { id, isRecorded } of this.#unmarked) if (!isRecorded) this.marks.add([id, "awaited"])
+    this.#unmarked.clear()
   }
 
   #waitsFor(key: string): ReadonlyArray<Wait> {
     return [true, false].flatMap((isOrdered) => this.waits.get(toSlot(key, isOrdered)) ?? [])
-      .filter(({ id }) => !this.#cancelled.has(id))
+      .filter(({ wasCancelled }) => !wasCancelled)
   }
 
   #open(key: string, source: Source): Wait {
     const slot = toSlot(key, source.isOrdered)
     const generation = this.#generations.get(slot) ?? 0
     const id = `${slot}${generation}`
-    const recorded = this.#pending.get(id)
-    const wait: Wait = { ...source, key, generation, id, waiters: new Set(), isRecorded: recorded !== undefined }
+    const recorded = this.marks.pending.get(id)
+    const wait: Wait = {
+      ...source,
+      key,
+      generation,
+      id,
+      waiters: new Set(),
+      isRecorded: recorded !== undefined,
+      wasCancelled: this.marks.cancelled.has(id),
+      openedAfter: this.#current.index
+    }
     this.waits.set(slot, wait)
-    this.counts[this.#countOf(wait)]++
-    if (this.#cancelled.has(id)) return wait
-    if (wait.isOrdered && wait.kind !== "manual" && !this.#firstIndexes.has(id)) this.newWaits.add(wait)
+    this.counts[countOf(wait)]++
+    this.marks.missing.delete(id)
+    if (wait.wasCancelled) return wait
+    if (wait.isOrdered && wait.kind !== "manual" && !this.marks.awaited.has(id)) this.#unmarked.add(wait)
     const [arrival, deadline] = [this.#arrivals.get(key), source.deadline ?? this.#deadlines.get(key)]
-    if (recorded !== undefined) this.#deliverable.add({ ...recorded, wait })
+    if (recorded !== undefined) this.#deliverable.add({ index: recorded.index, wait })
     else if (wait.kind === "call") this.unstarted.add(wait)
     else if (arrival !== undefined) this.#signals.add({ at: arrival.at, ordinal: arrival.ordinal, wait })
     if (recorded === undefined && deadline !== undefined) this.#timers.add({ at: deadline, wait })
@@ -503,23 +444,22 @@ export class EventLoop {
     wait.waiters.clear()
     this.waits.delete(toSlot(wait.key, wait.isOrdered))
     this.unstarted.delete(wait)
-    this.newWaits.delete(wait)
-    this.counts[this.#countOf(wait)]--
+    this.#unmarked.delete(wait)
+    this.counts[countOf(wait)]--
     return waiters
   }
 
-  /** Cancels a wait that has lost its last waiter, and detects whether its branch has diverged from the history. */
+  /** Cancels a wait that has lost its last waiter. */
   #cancel(wait: Wait): void {
     this.#close(wait)
-    const { id, key, precedes } = wait
-    if ((this.#pending.get(id)?.index ?? Infinity) <= this.#deliveredUntil) this.divergence ??= { key }
-    if (precedes !== undefined && this.#pending.has(precedes) && !this.#isInOvertakenBranch) {
-      this.divergence ??= { key: precedes.replace(/\d+$/, ""), after: key }
+    const isCancellable = wait.isOrdered && wait.kind !== "manual" && !this.isDropped
+    if (isCancellable) {
+      this.#generations.set(wait.key, wait.generation + 1)
+      this.#deciding.add(this.#current)
     }
-    const isCancellable = wait.isOrdered && wait.kind !== "manual"
-    if (isCancellable) this.#generations.set(wait.key, wait.generation + 1)
-    if (this.#cancelled.has(wait.id)) return
-    if (isCancellable && !this.isDropped) this.#add([wait.id, "cancelled"])
+    if (wait.wasCancelled) return
+    if (isCancellable && this.isCaughtUp) this.marks.add([wait.id, "cancelled"])
+    else if (isCancellable) this.marks.cancelInReplay(wait.id, wait.openedAfter, this.#current)
     wait.onCancel?.()
   }
 }

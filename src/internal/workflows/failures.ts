@@ -34,7 +34,7 @@ export class Callers {
   isAwaited(tx: Attempt, address: Address, parents: ReadonlyArray<Address>): Effect.Effect<boolean> {
     const key = childKey(address)
     // A parent that is being replayed may be about to repeat the timeout with which it gave the child up.
-    const hasCaller = [...this.#callers.get(key) ?? []].some(({ frame }) => frame?.run.loop.nextAhead === undefined)
+    const hasCaller = [...this.#callers.get(key) ?? []].some(({ frame }) => frame?.run.loop.marks.next === undefined)
     return hasCaller ? Effect.succeed(true) : Effect.map(
       allReads(parents.map(({ id, workflow }) => Waits.in(tx.prefix, [workflow]).get(tx, [id], true))),
       (entries) => entries.some((entry) => JSON.stringify(entry?.value ?? []).includes(key))

@@ -30,6 +30,16 @@ export class FiberStates implements Supervisor {
     return this.counts.event > 0 && this.counts.event + this.counts.fiber === this.#states.size
   }
 
+  /** Whether a fiber does work that ends without an event, such as a promise. */
+  get isBusy(): boolean {
+    return this.counts.async + this.counts.running > 0
+  }
+
+  /** Number of fibers that wait for a semaphore or another primitive. */
+  get blockedCount(): number {
+    return this.counts.semaphore + this.counts.shared
+  }
+
   onStart(fiber: unknown): void {
     this.#set(fiber, "running")
   }

@@ -20,11 +20,12 @@ import { allReads } from "../base/runtime/eager.ts"
 import type { TenantRuntime } from "../store/tenant/service.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import * as Chunks from "../store/transaction/chunks.ts"
+import { readResumably } from "../store/transaction/resumableRead.ts"
 import type { Transaction } from "../store/transaction/service.ts"
-import type { Mark } from "./eventLoop.ts"
 import { markRunning, writeState } from "./executions.ts"
 import * as Layout from "./layout.ts"
 import type { Lease, Transactor } from "./lease.ts"
+import type { Mark } from "./marks.ts"
 import { defectExit } from "./values.ts"
 
 /** Number of history rows and of inbox rows per transaction. A retry reads fewer, in case the rows are large. */
@@ -215,15 +216,7 @@ export class History {
         if (first === undefined) lease.revision = revision
         first ??= lease.state
         if (first === undefined || Layout.isFinished(first)) return undefined
-        for (const value of values) {
-          const path = Tuple.unpack(Chunks.keyOf(value), prefix.length) as unknown as Layout.Path
-          const entry = yield* Layout.requireEntry(this.#address, value)
-          if (path[0] !== "turn") this.remember(path, entry)
-          else {
-            this.marks.push(...entry.value as ReadonlyArray<Mark>)
-            this.#turns = path[1] + 1
-          }
-        }
+        yield* this.#addStored(values, prefix)
         if (isEnd) {
           this.#receive(inbox)
           return first
@@ -233,7 +226,41 @@ export class History {
     })
   }
 
+  /** Reads the whole history without a lease. Returns `undefined` unless the next run would have to follow it. */
+  peek(tx: Attempt): Effect.Effect<History | undefined> {
+    return Effect.gen({ self: this }, function*() {
+      const [prefix, turns] = [
+        Layout.keyOf(tx, this.#address, "history"),
+        Layout.keyOf(tx, this.#address, "history", ["turn"])
+      ]
+      const [state, [lastTurn], inbox] = yield* allReads([
+        Layout.readState(tx, this.#address),
+        tx.getRange(turns, Ranges.endOf(turns), { limit: 1, reverse: true, snapshot: true }),
+        this.#readInbox(tx, true)
+      ])
+      if (!Layout.isUnfinished(state) || state.cut !== undefined || Layout.isGivenUp(state)) return undefined
+      const values = yield* readResumably(tx, { begin: prefix, end: Ranges.endOf(prefix) }, {
+        // A run adds turns without changing the state row.
+        identity: [state.startedAt, state.revision, lastTurn && Bytes.toLatin1(lastTurn.key)],
+        decode: (rows) => Effect.succeed(Chunks.assemble(rows, true))
+      })
+      yield* this.#addStored(values, prefix)
+      this.#receive(inbox)
+      return this
+    })
+  }
+
   // --- internal ---
+
+  #addStored(values: ReadonlyArray<Chunks.ChunkedValue>, prefix: Uint8Array): Effect.Effect<void> {
+    return Effect.forEach(values, (value) =>
+      Effect.map(Layout.requireEntry(this.#address, value), (entry) => {
+        const path = Tuple.unpack(Chunks.keyOf(value), prefix.length) as unknown as Layout.Path
+        if (path[0] !== "turn") return this.remember(path, entry)
+        this.marks.push(...entry.value as ReadonlyArray<Mark>)
+        this.#turns = path[1] + 1
+      }), { discard: true })
+  }
 
   #countPage(): number {
     let bytes = 0

@@ -32,9 +32,6 @@ export const workflowsPrefix = (tenantPrefix: Uint8Array): Uint8Array => Workflo
 /** Returns the path of the first offer of a `DurableQueue` element, given the name of its result. */
 export const offerOf = (result: string): Path => ["value", `offer/${result}#1`]
 
-/** The start of the name of the operation that starts a child. */
-export const START_CHILD = "startChild"
-
 type Kind = "state" | "signal" | "inbox" | "parent" | "result" | "waits" | "history"
 
 /** Maximum length of a name in a key, in UTF-16 code units. */
@@ -147,6 +144,9 @@ export const isFinished = ({ status }: State): boolean =>
   status === "succeeded" || status === "failed" || status === "interrupted"
 
 export const isUnfinished = (state: State | undefined): state is State => state !== undefined && !isFinished(state)
+
+/** Whether an unsafe interrupt has found the execution stopped. */
+export const isGivenUp = ({ interrupt, isResumed }: State): boolean => isResumed && interrupt === "unsafe"
 
 /** Returns `undefined` if the row is damaged. */
 export const decodeState = (bytes: Uint8Array): State | undefined => States.value.decode(bytes)

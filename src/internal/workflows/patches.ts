@@ -59,23 +59,26 @@ export class Patches {
     const { history, loop } = this.#run
     const key = toEventKey(["patch", name])
     this.#unasked.delete(key)
-    if (!history.entries.has(key) && loop.nextAhead !== undefined) this.#passed ??= key
+    if (!history.entries.has(key) && loop.marks.next !== undefined) this.#passed ??= key
     else this.#store(key, "retired")
   }
 
-  /** Retires the markers of compensations, which an execution that runs again after a defect may never reach. */
-  retireInFinalizers(): void {
-    for (const [key, { value }] of this.#run.history.entries) if (value === "finalizer") this.#store(key, "retired")
+  /** Retires the markers, which an execution that runs again after a defect reaches only after new steps, or never. */
+  retireAll(): void {
+    for (const key of this.#run.history.entries.keys()) if (key.startsWith(`["patch"`)) this.#store(key, "retired")
+  }
+
+  /** Names a retired patch that may be the cause of a divergence. */
+  describePassed(): string | undefined {
+    return this.#passed &&
+      `${formatEvent(this.#passed)} is deprecated, but the execution may have taken its old code. Call patched again`
   }
 
   /** Describes why the run may not go beyond its history. With `asker`, only the markers of that part count. */
   findMismatch(asker?: Asker): string | undefined {
-    const { isFinalizing, isUnsafe, loop } = this.#run
+    const { isFinalizing, isUnsafe } = this.#run
     // An unsafe interrupt compensates what this code knows.
     if (isUnsafe && isFinalizing) return undefined
-    if (this.#passed !== undefined && loop.hasGap && loop.newWaits.size > 0) {
-      return `${formatEvent(this.#passed)} is deprecated, but the execution has taken its old code. Call patched again`
-    }
     for (const [key, expected] of this.#unasked) {
       if (asker !== undefined && asker !== expected) continue
       return `the execution has taken ${formatEvent(key)}, but the replay has not reached it. Deploy code that calls ` +

@@ -19,10 +19,10 @@ import { eraseJob } from "../jobs/storage/removal.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import * as Chunks from "../store/transaction/chunks.ts"
 import { readResumably } from "../store/transaction/resumableRead.ts"
-import { type Mark, SEAL } from "./eventLoop.ts"
 import * as Executions from "./executions.ts"
 import * as Layout from "./layout.ts"
 import type { Lease } from "./lease.ts"
+import { CUT, keyOfId, type Mark } from "./marks.ts"
 import { toQueueJob } from "./removal.ts"
 import type { StoredExit } from "./values.ts"
 
@@ -59,12 +59,12 @@ const decodeHistory = Effect.fnUntraced(
       // The start of an eager run has the first position, but no stored mark.
       const offset = entries.get(Layout.toEventKey(["payload"]))?.startedAt === undefined ? 0 : 1
       for (const mark of path[0] === "turn" ? entry.value as ReadonlyArray<Mark> : []) {
-        stored.push({ mark, key: mark[0].replace(/\d+$/, ""), index: stored.length + offset, turn: path[1] as number })
+        stored.push({ mark, key: keyOfId(mark[0]), index: stored.length + offset, turn: path[1] as number })
       }
     }
     const discardedAt = new Map(stored.flatMap(({ index, mark }) => mark[1] === "discarded" ? [[mark[0], index]] : []))
     // A step that has died or was cancelled is discarded for `resume`. It keeps its place until it has run again.
-    const placed = stored.filter(({ mark }) => mark[1] !== "awaited" && mark[1] !== "discarded")
+    const placed = stored.filter(({ key, mark }) => key !== "" && mark[1] !== "awaited" && mark[1] !== "discarded")
     const latest = new Map(placed.map(({ index, key }) => [key, index]))
     const isLive = ({ index, key, mark: [id] }: Event) =>
       index > (discardedAt.get(id) ?? -1) || index === latest.get(key)
@@ -105,7 +105,7 @@ export const hasError = (entry: Layout.Entry | undefined): boolean =>
   causeOf(entry)?.some(({ _tag }) => _tag === "Fail") === true
 
 export const listNames = ({ entries, stored }: Recorded): ReadonlyArray<string> => {
-  const keys = [...entries.keys(), ...stored.map(({ key }) => key).filter((key) => key !== SEAL[0])]
+  const keys = [...entries.keys(), ...stored.map(({ key }) => key).filter((key) => key !== "")]
   return [...new Set(keys.flatMap((key) => nameOf(key) ?? []))]
 }
 
@@ -267,18 +267,18 @@ const offerAgain = (tx: Attempt, address: Layout.Address, name: string, offer: L
   return job === undefined ? Effect.void : eraseJob(genericJobScope(tx, job.type), job.id)
 }
 
-/** Keeps the marks before the cut, and seals them, so that a timer that starts again is measured from the real time. */
+/** Keeps the marks before the cut. A last mark discards the open waits, and a timer that starts again is then measured from the real time. */
 const truncateMarks = (tx: Attempt, address: Layout.Address, { events, stored }: Recorded, cut: number): void => {
   const dropped = new Set(events.slice(cut))
   const { index, turn } = stored.find((event) => dropped.has(event)) ??
     { index: Infinity, turn: stored.at(-1)?.turn ?? 0 }
-  // A position refers to an index before the cut, so only later seals can be removed.
+  // A position refers to an index before the cut, so only later marks about the whole run can be removed.
   const value = stored.filter((event) =>
-    event.turn >= turn && !dropped.has(event) && (event.index < index || event.key !== SEAL[0])
+    event.turn >= turn && !dropped.has(event) && (event.index < index || event.key !== "")
   )
   const key = Layout.keyOf(tx, address, "history", ["turn", turn])
   tx.clearRange(key, Ranges.endOf(Layout.keyOf(tx, address, "history", ["turn"])))
-  Layout.writeEntry(tx, key, { at: tx.timeMillis, value: [...value.map(({ mark }) => mark), SEAL] })
+  Layout.writeEntry(tx, key, { at: tx.timeMillis, value: [...value.map(({ mark }) => mark), CUT] })
 }
 
 /** Returns the writes of a cut, in pages of one transaction each. There is at least one page. */

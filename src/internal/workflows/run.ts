@@ -12,17 +12,18 @@ import * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
 import * as Scheduler from "effect/Scheduler"
 import type * as Workflow from "effect/workflow/Workflow"
-import { completesWithin } from "../base/runtime/clock.ts"
+import { completesWithin, sleepUntil } from "../base/runtime/clock.ts"
 import { SLEEP_PREFIX } from "../base/runtime/effectInternals.ts"
 import { optionalReference } from "../base/runtime/optionalReference.ts"
 import { MAX_TIME_MILLIS } from "../jobs/definition/model.ts"
 import type { TenantRuntime } from "../store/tenant/service.ts"
 import { type Call, Calls, placeOf } from "./calls.ts"
-import { EventLoop, type Mark } from "./eventLoop.ts"
+import { EventLoop } from "./eventLoop.ts"
 import { FunctionContext } from "./functionContext.ts"
 import type { History } from "./history.ts"
 import * as Layout from "./layout.ts"
 import type { Lease } from "./lease.ts"
+import type { Mark } from "./marks.ts"
 import { Patches } from "./patches.ts"
 import { CurrentKeyScope } from "./providerKeys.ts"
 
@@ -43,6 +44,8 @@ export interface Idle {
 export interface RunOwner {
   readonly tenant: TenantRuntime
   readonly workflow: Workflow.Any
+  /** Whether the runs only replay, without a lease (`replayCheck.ts`). */
+  readonly isReadOnly: boolean
   readonly isStopping: () => boolean
   /** Shows an activity to tools while its body runs (`activityReports.ts`). */
   readonly reportActivity: <A>(run: Run, body: Effect.Effect<A>) => Effect.Effect<A>
@@ -75,20 +78,24 @@ export class Run {
   readonly services: FunctionContext
   /** The latest lease, which the driver sets. */
   lease!: Lease
+  /** The exit of the function, before its finalizers. */
+  functionExit: Exit.Exit<unknown, unknown> | undefined
   /** The exit of the function and its finalizers. */
   exit: Exit.Exit<unknown, unknown> | undefined
   /** Set if the function has suspended itself, or has failed under `SuspendOnFailure`. */
   suspended: Workflow.Suspended | undefined
   /** The latest outcome, until the driver continues. */
   idle: Idle | undefined
-  /** Why the code does not fit the history (rule W13). */
+  /** Why this code cannot use a stored value or run a step (rule W13). */
   mismatch: string | undefined
   /** Whether the run began in the transaction that started the execution. */
   isEager = false
   /** Whether an unsafe interrupt has found the execution stopped, or its code unfit. It then waits for no new code. */
   isGivenUp = false
-  /** Whether a call has started although an interrupt was requested, which must then apply even if the function ends. */
-  isInterruptOwed = false
+  /** Whether a run that is given up has discarded all that its function does not reach. */
+  hasLeftHistory = false
+  /** Whether an interrupt has ended a function that did not reach all of its recorded steps. */
+  mayLackCompensations = false
   /** The fiber of the function and its finalizers, and what must precede its interruption in a drop. */
   root: { readonly fiber: Fiber.Fiber<unknown, unknown>; readonly beforeDrop: () => void } | undefined
   /** Called once if a fiber continues while the run is suspended. */
@@ -142,6 +149,13 @@ export class Run {
     }, 0)
   }
 
+  /** Sleeps until a fiber continues, and at most until `at`. */
+  sleepUntil(at: number): Effect.Effect<void> {
+    this.isChanged = false
+    this.changed.closeUnsafe()
+    return at === Infinity ? this.changed.await : Effect.raceFirst(this.changed.await, sleepUntil(at))
+  }
+
   /** Returns the context in which a call of one of the run's fibers runs. */
   contextOf(call: Call, caller: Context.Context<never>): Context.Context<never> {
     return Context.add(this.services.leave(caller, call.fibers), CurrentFrame, { run: this, call })
@@ -151,8 +165,8 @@ export class Run {
   scheduleClock({ call }: Frame, name: string, millis: number): void {
     if (this.history.get(["clock", name]) !== undefined) return
     // Before a recorded event, the function's time is in the past.
-    const { isReplaying, nextAhead, timeMillis } = this.loop
-    const at = call === undefined && !isReplaying && nextAhead === undefined ? timeMillis : this.now
+    const { isReplaying, timeMillis } = this.loop
+    const at = call === undefined && !isReplaying ? timeMillis : this.now
     this.history.put(["clock", name], { at, value: Math.min(MAX_TIME_MILLIS, Math.ceil(at + millis)) })
   }
 
@@ -177,19 +191,7 @@ export class Run {
 
   /** Whether an unsafe interrupt has been requested. */
   get isUnsafe(): boolean {
-    return this.lease.state?.interrupt === "unsafe"
-  }
-
-  /**
-   * Describes how the function has left the recorded order. An unsafe interrupt may cancel anything, but it skips the steps
-   * behind a new wait only if it gives the execution up.
-   */
-  get divergence(): string | undefined {
-    const { after, key } = this.loop.divergence ?? {}
-    if (key === undefined || (this.isUnsafe && (after === undefined || this.isGivenUp))) return undefined
-    const where = after === undefined ? "before that" : `at ${Layout.formatEvent(after)}, which is new`
-    return `${Layout.formatEvent(key)} has ended in an earlier run, but its branch is now cancelled ${where}. ` +
-      "Guard the change with DgenWorkflow.patched"
+    return !this.owner.isReadOnly && this.lease.state?.interrupt === "unsafe"
   }
 
   /** Stops the run, because its code does not fit its history. */

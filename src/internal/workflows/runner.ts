@@ -50,7 +50,7 @@ import { advance } from "./driver.ts"
 import * as Executions from "./executions.ts"
 import { type Callers, logFailure } from "./failures.ts"
 import { History } from "./history.ts"
-import { type Address, formatAddress, fromEventKey, isFinished, readState, START_CHILD, type State } from "./layout.ts"
+import { type Address, formatAddress, fromEventKey, isFinished, isGivenUp, readState, type State } from "./layout.ts"
 import { Lease, persist } from "./lease.ts"
 import { concurrencyKeyOf, limitsOf } from "./limits.ts"
 import { recordMetric } from "./metrics.ts"
@@ -67,6 +67,9 @@ const MAX_STORED_WAITS = 100
 /** Time after the start of a newer process for which a deployment may be in progress, and the length of a stop until then. */
 const DEPLOYMENT_MILLIS = 3_600_000
 const DEPLOYMENT_STOP_MILLIS = 20_000
+
+const GIVEN_UP = "the execution was interrupted although the code does not fit its history, so compensations may be " +
+  "missing. Review its steps with `workflows get`"
 
 export interface Settings {
   readonly concurrency: number
@@ -96,15 +99,15 @@ const encodeResult = ({ address, owner }: Run, exit: Values.AnyExit) =>
  * starts of children, because a finished parent neither keeps an unfinished child nor learns of its end.
  */
 const discardDefects = ({ history, loop, patches }: Run): void => {
-  patches.retireInFinalizers()
-  const repeated = new Set<string>()
+  patches.retireAll()
+  const hasDied = (key: string) =>
+    fromEventKey(key)[0] === "step" && Exit.hasDies(Values.fromStoredExit(history.entries.get(key)!.value))
+  loop.rewind(hasDied)
   for (const [key, { value }] of history.entries) {
     const path = fromEventKey(key)
-    if (path[0] === "step" ? !Exit.hasDies(Values.fromStoredExit(value)) : value !== undefined) continue
-    repeated.add(key)
+    if (value !== undefined && (!hasDied(key) || loop.isKnown(key))) continue
     history.stage(0, (tx) => Effect.sync(() => Chunks.clear(tx, history.keyOf(path))))
   }
-  loop.discard((key) => repeated.has(key) || key.startsWith(`["value","${START_CHILD}/`))
 }
 
 const commitResult = Effect.fnUntraced(
@@ -129,6 +132,7 @@ const commitResult = Effect.fnUntraced(
       })
     })
     if (fresh !== undefined) fresh.finished = { state, result }
+    if (run.mayLackCompensations) yield* logWarning(`${formatAddress(address)}: ${GIVEN_UP}`)
     if (state.status !== "failed" || isAwaited) return
     // A success fails if it cannot be stored.
     const { cause } =
@@ -152,7 +156,7 @@ const commitSuspension = Effect.fnUntraced(function*<E>({ cache, tenant }: Runne
     cachedRun: isCached ? Bytes.toHex(lease.token) : undefined
   }
   // The end of the function has cancelled its branches, which a repaired function awaits.
-  if (run.suspended !== undefined) loop.discard()
+  if (run.suspended !== undefined) loop.discardCancellations()
   loop.seal()
   run.stageMarks()
   const { interrupt } = lease.state!
@@ -280,7 +284,7 @@ const acquireRun = Effect.fnUntraced(function*<E>(runner: Runner<E>, lease: Leas
   if (history.entries.size > 1 || history.marks.length > 0) yield* recordMetric(undefined, address.workflow, "replays")
   const run = new Run(runner, address, history, yield* Effect.context<never>())
   run.isEager = fresh !== undefined
-  run.isGivenUp = state.isResumed && state.interrupt === "unsafe"
+  run.isGivenUp = isGivenUp(state)
   startFunction(run, runner.execute, recordOffers(run.services.context, state.isResumed))
   return run
 })
@@ -365,6 +369,7 @@ export const startRunner = Effect.fnUntraced(function*<E>(
     execute,
     active,
     reportActivity: yield* startReports(tenant, active),
+    isReadOnly: false,
     isStopping: () => isStopping,
     hasSpareSlot: () => freshRuns.worker?.canStartEagerly === true
   }

@@ -19,6 +19,7 @@ import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { suspendUserEffect } from "../base/telemetry/defects.ts"
 import { logWarning } from "../base/telemetry/logging.ts"
 import { COMPENSATION, formatAddress } from "./layout.ts"
+import { END, endingOf, mayEnd } from "./replay.ts"
 import { INTERRUPT, type Run, START } from "./run.ts"
 import * as Values from "./values.ts"
 
@@ -90,24 +91,28 @@ const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance,
   const interrupt = yield* loop.wait(INTERRUPT, { kind: "manual", isOrdered: true }).pipe(
     Effect.map(() => {
       isInterrupted = true
+      run.functionExit &&= Exit.interrupt()
       body.interruptUnsafe()
     }),
     Effect.forkChild({ startImmediately: true })
   )
   const exit = yield* Fiber.await(body)
-  const findMismatch = () => run.divergence ?? run.patches.findMismatch("function")
+  run.functionExit = isInterrupted ? Exit.interrupt() : exit
   // The driver delivers the interrupt or stops the run.
-  if (run.isInterruptOwed || loop.waits.get(INTERRUPT)?.isRecorded || findMismatch()) yield* Fiber.await(interrupt)
-  const mismatch = findMismatch()
-  if (mismatch !== undefined) return yield* run.reportMismatch(mismatch)
-  if (Exit.isSuccess(exit) && !isInterrupted) return exit.value
+  if (loop.waits.get(INTERRUPT)?.isRecorded) yield* Fiber.await(interrupt)
   let cause = Exit.isFailure(exit) ? exit.cause : Cause.interrupt()
-  if (!isInterrupted && (instance.suspended || Context.get(workflow.annotations, Workflow.SuspendOnFailure))) {
+  const suspends = instance.suspended || Context.get(workflow.annotations, Workflow.SuspendOnFailure)
+  // An execution that has begun to compensate goes on with it, even if `SuspendOnFailure` was added since.
+  if (Exit.isFailure(exit) && !isInterrupted && suspends && loop.marks.end === undefined) {
     const failure = { cause: Cause.die(Cause.squash(cause)), failed: true }
     run.suspended = new Workflow.Suspended(Cause.hasInterruptsOnly(cause) ? {} : failure)
     yield* Fiber.await(interrupt)
     cause = Cause.interrupt()
   }
+  if (!mayEnd(run)) yield* loop.wait(END, { kind: "manual", isOrdered: false })
+  loop.end(endingOf(run)!)
+  if (Exit.isSuccess(exit) && !isInterrupted) return exit.value
+  if (run.mayLackCompensations) cause = Cause.interrupt()
   // As on Effect's engines, the function's own finalizers have not seen the interrupt on the instance.
   run.suspended = undefined
   Object.assign(instance, { interrupted: isInterrupted, suspended: false })

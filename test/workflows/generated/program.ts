@@ -116,8 +116,6 @@ export interface Deploy {
   readonly change: "adds" | "removes" | "moves"
   readonly before: Program
   readonly after: Program
-  /** Whether a step that may be recorded leaves or enters a concurrent branch, which can contradict the recorded order. */
-  readonly changesBranch: boolean
 }
 
 const isSequential = (node: Node, index: number) => node.kind === "sequence" || node.kind === "catch" || index > 1
@@ -148,8 +146,6 @@ export const generateDeploy = (seed: number): Deploy => {
   return {
     change,
     before: change === "adds" ? program : at(from),
-    after: change === "removes" ? program : at(to),
-    changesBranch: (change !== "adds" && isInBranch(program.root, from)) ||
-      (change === "moves" && isInBranch(program.root, to))
+    after: change === "removes" ? program : at(to)
   }
 }

@@ -1,0 +1,132 @@
+/**
+ * The marks of an execution, and what those of earlier runs still require of a replay (rule W13).
+ *
+ * Owner: the event loop of one run.
+ *
+ * 1. A replay receives the recorded events in their order, and skips none.
+ * 2. It opens each wait that is marked as awaited, and cancels the same waits as the earlier runs.
+ * 3. A cancellation follows from an event, so its mark can wait for the next commit, and a crash can lose it. Only the
+ *    latest events may therefore cancel a wait without a mark.
+ * 4. If the function has ended, it ends after the same event and in the same way.
+ */
+
+/** How the function has ended, before its finalizers. An interrupted one has failed. */
+export type Ending = "succeeded" | "failed"
+
+/** The id of a wait is the key of its event, followed by its generation. A mark about the whole run has an empty id. */
+export type Mark =
+  /** An event. It is queued if others may have been delivered between its recording and its delivery. */
+  | readonly [id: string, time: number, isQueued?: true]
+  /** After `discarded`, the earlier marks of the wait no longer count. */
+  | readonly [id: string, fact: "awaited" | "cancelled" | "discarded"]
+  /** Gives something its place for a retry: within the activity with this key, or after the event with this index. */
+  | readonly [key: string, fact: "noted", place?: string | number]
+  /** The function has run up to its waits. `blocked` of its fibers were waiting for a primitive such as a latch. */
+  | readonly [id: "", fact: "sealed", blocked: number]
+  | readonly [id: "", fact: Ending, afterId: string]
+  | typeof CUT
+
+/** An operator has discarded the end of the history, so the waits that were open need not open again. */
+export const CUT = ["", "cut"] as const
+
+export const keyOfId = (id: string): string => id.replace(/\d+$/, "")
+
+export interface RecordedEvent {
+  readonly id: string
+  readonly index: number
+  readonly at: number
+  readonly isQueued: boolean
+}
+
+export class Marks {
+  /** Number of marks of earlier runs, and of all marks. */
+  readonly loadedCount: number
+  count = 0
+  isSealed = false
+  /** The recorded events that are neither delivered nor cancelled, by id. */
+  readonly pending = new Map<string, RecordedEvent>()
+  /** The ids of the waits that are marked as awaited or as cancelled, and the keys of the notes. */
+  readonly awaited = new Set<string>()
+  readonly cancelled = new Set<string>()
+  readonly noted = new Set<string>()
+  /** The ids of the waits that the replay has yet to open, or has cancelled although an earlier run did not. */
+  readonly missing = new Set<string>()
+  /** The end of the function in an earlier run, until the replay has reached it. */
+  end: { readonly ending: Ending; readonly afterId: string; readonly index: number } | undefined
+  /** Number of fibers that were waiting for a primitive when the execution was suspended. */
+  readonly blockedAtSeal: number
+  /** The marks of this run that are not staged yet. */
+  readonly added: Array<Mark> = []
+  /** The events of earlier runs, latest first. */
+  readonly #ahead: Array<RecordedEvent>
+  readonly #firstIndexes = new Map<string, number>()
+  /** The events before this index were delivered or cancelled, and all that they have cancelled is marked. */
+  #settledUntil = -1
+
+  constructor(loaded: ReadonlyArray<Mark>) {
+    let isAfterEvent = false
+    for (const [index, mark] of loaded.entries()) {
+      const [id, fact] = mark
+      this.apply(mark)
+      if (!this.#firstIndexes.has(id)) this.#firstIndexes.set(id, index)
+      if (fact === "sealed" || (typeof fact === "number" && mark[2] !== true)) this.#settledUntil = index
+      if (fact === "sealed" || typeof fact === "number") isAfterEvent = fact !== "sealed"
+      if (fact === "awaited") this.missing.add(id)
+      // Something outside the execution, such as a shared latch, has won a race, and may win it at once in a replay.
+      if (fact === "cancelled" && !isAfterEvent) this.missing.delete(id)
+      if (mark[1] === "succeeded" || mark[1] === "failed") this.end = { ending: mark[1], afterId: mark[2], index }
+    }
+    const last = loaded.at(-1)
+    this.blockedAtSeal = last?.[1] === "sealed" ? last[2] : 0
+    this.loadedCount = loaded.length
+    this.#ahead = [...this.pending.values()].sort((a, b) => b.index - a.index)
+  }
+
+  /** The event of an earlier run that must be delivered next. */
+  get next(): RecordedEvent | undefined {
+    while (this.#ahead.length > 0 && this.pending.get(this.#ahead.at(-1)!.id) !== this.#ahead.at(-1)) this.#ahead.pop()
+    return this.#ahead.at(-1)
+  }
+
+  /** Whether no earlier run has had this wait open at the point that the replay has reached. */
+  isUnexpected(id: string): boolean {
+    return (this.#firstIndexes.get(id) ?? Infinity) > (this.next?.index ?? this.loadedCount)
+  }
+
+  /**
+   * Marks the cancellation of a wait in a replay. If it contradicts the history (invariant 3), the history keeps requiring
+   * the wait, so the replay cannot catch up. `openedAfter` is the index of the event that had led to the wait.
+   */
+  cancelInReplay(id: string, openedAfter: number, cause: RecordedEvent): void {
+    const isMarkedLater = openedAfter < cause.index && !cause.isQueued && this.#firstIndexes.get(id)! > cause.index
+    if ((this.pending.get(id)?.index ?? Infinity) <= this.#settledUntil) return
+    if (this.awaited.has(id) && (cause.index < this.#settledUntil || isMarkedLater)) this.missing.add(id)
+    else this.add([id, "cancelled"])
+  }
+
+  add(mark: Mark): void {
+    this.apply(mark)
+    this.added.push(mark)
+  }
+
+  /** Takes account of a mark that is already stored. */
+  apply([id, fact, detail]: Mark): void {
+    const index = this.count++
+    this.isSealed = fact === "sealed"
+    if (typeof fact === "number") this.pending.set(id, { id, index, at: fact, isQueued: detail === true })
+    else if (fact === "noted") this.noted.add(id)
+    else if (fact === "awaited") this.awaited.add(id)
+    else if (fact === "cancelled") {
+      this.pending.delete(id)
+      this.cancelled.add(id)
+    } else if (fact === "discarded") {
+      for (const ids of [this.pending, this.awaited, this.cancelled, this.missing]) ids.delete(id)
+    } else if (fact === "cut") {
+      this.awaited.clear()
+      this.missing.clear()
+      // The end stays if the cut is among the steps of the finalizers.
+      const endIndex = this.end?.index ?? Infinity
+      if (![...this.pending.values()].some((event) => event.index > endIndex)) this.end = undefined
+    }
+  }
+}

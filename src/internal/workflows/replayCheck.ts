@@ -1,0 +1,90 @@
+/**
+ * Replays an unfinished execution to find out whether its next run would stop.
+ *
+ * Owner: the caller of `checkReplay`, which drops the run before it returns.
+ *
+ * 1. The run has no lease, starts no call and commits nothing. It begins no compensations that an earlier run has not begun.
+ * 2. It follows the history by the same functions as the driver (`replay.ts`). It then receives the signals that have
+ *    arrived, because their values must decode too.
+ */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Logger from "effect/Logger"
+import type * as Workflow from "effect/workflow/Workflow"
+import type { BackendError } from "../../BackendError.ts"
+import type { TenantRuntime } from "../store/tenant/service.ts"
+import { transact } from "../store/transaction/retryLoop.ts"
+import { withAttempt } from "../store/transaction/service.ts"
+import { recordOffers } from "./activities.ts"
+import { History } from "./history.ts"
+import { formatAddress } from "./layout.ts"
+import * as Replay from "./replay.ts"
+import { Run } from "./run.ts"
+import { type Execute, startFunction } from "./workflowFunction.ts"
+
+/** What `startRunner` would get: the workflow, its function, and the context of the fiber that registers it. */
+export interface RegisteredWorkflow<E = unknown> {
+  readonly workflow: Workflow.Any
+  readonly execute: Execute<E>
+  readonly context: Context.Context<never>
+}
+
+export interface ReplayProblem {
+  /** After a `timeout` the outcome is unknown: the function has waited too long for something that is not an event. */
+  readonly kind: "divergence" | "undecodable" | "timeout"
+  /** It does not name the execution, so that executions with one cause can be grouped. */
+  readonly message: string
+}
+
+const follow = Effect.fnUntraced(function*(run: Run): Effect.fn.Return<ReplayProblem | undefined> {
+  const { history, loop } = run
+  for (let deliveredAt = run.now, turns = 1;; turns++) {
+    run.isChanged = true
+    const progress = loop.run()
+    if (run.mismatch !== undefined) {
+      return { kind: "undecodable", message: run.mismatch.replace(`${formatAddress(run.address)}: `, "") }
+    }
+    if (progress === "spinning") return { kind: "divergence", message: Replay.SPINNING }
+    const limit = deliveredAt + Replay.HOLD_TIMEOUT_MILLIS
+    if (progress === "yielded" || turns % Replay.TURNS_PER_SLICE === 0) yield* Effect.yieldNow
+    else if (!loop.fibers.isBusy && Replay.deliver(run)) deliveredAt = run.now
+    else if (loop.fibers.isBusy || (Replay.isBehind(run) && Replay.mayCatchUp(run, { isPatient: false }))) {
+      if (run.now >= limit) return { kind: "timeout", message: Replay.BLOCKED }
+      yield* run.sleepUntil(limit)
+    } else if (Replay.isBehind(run)) return { kind: "divergence", message: Replay.describeDivergence(run) }
+    else {
+      loop.catchUp()
+      const next = loop.nextArrival(history.readAt)
+      if (next === undefined || run.isFinalizing) return undefined
+      loop.record([next], run.now)
+    }
+  }
+})
+
+/**
+ * Returns why the next run of an execution would stop. Returns `undefined` if it would not, or if the execution has
+ * finished or does not exist. A damaged row is a defect.
+ */
+export const checkReplay = Effect.fnUntraced(function*<E>(
+  tenant: TenantRuntime,
+  { context, execute, workflow }: RegisteredWorkflow<E>,
+  id: string
+): Effect.fn.Return<ReplayProblem | undefined, BackendError> {
+  const address = { workflow: workflow._tag, id }
+  const history = yield* transact(tenant, withAttempt((tx) => new History(tenant, address).peek(tx)))
+  if (history === undefined) return undefined
+  const owner = {
+    tenant,
+    workflow,
+    isReadOnly: true,
+    isStopping: () => false,
+    hasSpareSlot: () => false,
+    reportActivity: () => Effect.never
+  }
+  const start = Effect.sync(() => {
+    const run = new Run(owner, address, history, Context.add(context, Logger.CurrentLoggers, new Set()))
+    startFunction(run, execute, recordOffers(run.services.context, false))
+    return run
+  })
+  return yield* Effect.acquireUseRelease(start, follow, (run) => run.close)
+})
