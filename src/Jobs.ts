@@ -120,7 +120,8 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
   readonly leaseTimeout?: Duration.Input | undefined
   /**
    * The delays between failed attempts. The `Schedule` receives the handler's error, and the job is dead when the
-   * `Schedule` ends. The default starts at one second, doubles up to five minutes and never ends.
+   * `Schedule` ends. The default starts at one second, doubles up to five minutes and never ends. Jitter
+   * shortens each of its delays by up to half.
    */
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
   /**

@@ -185,7 +185,7 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
     if (pauses === 0) yield* logWarning(waits, pause.error)
     // The activity has had no effect yet. It only waits, so it delays no interrupt and needs no slot.
     const key = toEventKey(["pause", run.loop.nextOrdinal("~pause")])
-    yield* run.loop.wait(key, { kind: "timer", isOrdered: false, deadline: run.now + backoffMillis(pauses) })
+    yield* run.loop.wait(key, { kind: "timer", isOrdered: false, deadline: run.now + (yield* backoffMillis(pauses)) })
   }
 })
 

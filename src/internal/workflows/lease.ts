@@ -13,6 +13,7 @@ import * as Effect from "effect/Effect"
 import { type BackendError, isBackendError } from "../../BackendError.ts"
 import type * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../base/encoding/bytes.ts"
+import { jitteredMillis } from "../base/runtime/backgroundLoop.ts"
 import { allReads } from "../base/runtime/eager.ts"
 import { logWarning } from "../base/telemetry/logging.ts"
 import { getJobKeys } from "../jobs/definition/model.ts"
@@ -28,7 +29,8 @@ import { jobScopeOf, jobTypeOf } from "./executions.ts"
 import { type Address, formatAddress, keyOf, requireState, type State } from "./layout.ts"
 
 /** Returns the delay before the retry that follows `failures` earlier retries, in milliseconds. */
-export const backoffMillis = (failures: number): number => Math.min(1_000, 100 * 2 ** failures)
+export const backoffMillis = (failures: number): Effect.Effect<number> =>
+  jitteredMillis(Math.min(1_000, 100 * 2 ** failures))
 
 /**
  * Runs a transaction until the store accepts it (invariant 2). The body must be idempotent, because an attempt with an
@@ -48,7 +50,9 @@ export const persist = <A, E = never>(
     const text = isPermanent ? "the run is abandoned" : "a transaction failed and will be retried"
     return Effect.andThen(
       logWarning(`${formatAddress(address)}: ${text}`, error),
-      isPermanent ? abandon! : Effect.delay(attempt(failures + 1), backoffMillis(failures))
+      isPermanent
+        ? abandon!
+        : Effect.flatMap(backoffMillis(failures), (millis) => Effect.delay(attempt(failures + 1), millis))
     )
   }
   const attempt = (failures: number): Effect.Effect<A, E> =>

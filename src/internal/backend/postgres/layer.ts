@@ -9,6 +9,7 @@
  */
 import * as Effect from "effect/Effect"
 import { Backend } from "../../../Backend.ts"
+import { applyJitter } from "../../base/runtime/backgroundLoop.ts"
 import { CLOSE_TIMEOUT_MILLIS } from "../shared/closing.ts"
 import * as Directory from "../shared/directory.ts"
 import { type DriverLog, makeDriverLog } from "../shared/driverLog.ts"
@@ -67,7 +68,7 @@ const prepare = async (connect: Connect, settings: PostgresSettings<unknown>, si
     } catch (cause) {
       const error = toBackendError(cause, "connect")
       if (!error.isRetryable || performance.now() > deadline) throw error
-      await new Promise((resolve) => setTimeout(resolve, CONNECT_RETRY_DELAY_MILLIS))
+      await new Promise((resolve) => setTimeout(resolve, applyJitter(CONNECT_RETRY_DELAY_MILLIS, Math.random())))
     }
   }
 }

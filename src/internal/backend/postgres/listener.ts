@@ -18,6 +18,7 @@
  *    layers that listen then notify of every commit (`notifier.ts`). A lost or forged announcement affects only speed.
  */
 import { createHash, randomUUID } from "node:crypto"
+import { applyJitter } from "../../base/runtime/backgroundLoop.ts"
 import type { DriverLog } from "../shared/driverLog.ts"
 import type { Connection, Statement } from "./connection.ts"
 import { ConnectionLost } from "./errors.ts"
@@ -237,7 +238,7 @@ export class NotificationListener {
     if (!this.#hasWarned) this.#options.log.warn(NOT_LISTENING, cause)
     this.#hasWarned = true
     this.#options.watches().startPolling()
-    this.#reconnectTimer = setTimeout(() => this.#open(), this.#reconnectDelayMillis)
+    this.#reconnectTimer = setTimeout(() => this.#open(), applyJitter(this.#reconnectDelayMillis, Math.random()))
     this.#reconnectDelayMillis = Math.min(MAX_RECONNECT_DELAY_MILLIS, 2 * this.#reconnectDelayMillis)
   }
 

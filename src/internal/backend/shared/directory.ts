@@ -24,6 +24,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { sleepWithJitter } from "../../base/runtime/backgroundLoop.ts"
 
 const ROOT = Uint8Array.of(0xfe)
 export const REMOVALS_KEY = Tuple.pack(["removals"], ROOT)
@@ -83,7 +84,7 @@ export const retryIdempotent = <A>(
 ): Effect.Effect<A, BackendError> =>
   attempt.pipe(
     Effect.tapError(({ reason }) =>
-      reason._tag === "Unavailable" ? Effect.sleep(UNAVAILABLE_RETRY_DELAY_MILLIS) : Effect.void
+      reason._tag === "Unavailable" ? sleepWithJitter(UNAVAILABLE_RETRY_DELAY_MILLIS) : Effect.void
     ),
     Effect.retry({
       schedule: Schedule.during(RETRY_BUDGET_MILLIS),

@@ -8,16 +8,34 @@
  * 2. Every retry is delayed, so a step that always fails does not occupy a core. A success resets the backoff.
  */
 import * as Cause from "effect/Cause"
-import type * as Duration from "effect/Duration"
+import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import type * as Latch from "effect/Latch"
+import * as Random from "effect/Random"
 import * as Schedule from "effect/Schedule"
 import { type InternalErrorSource, reportInternalError } from "../telemetry/defects.ts"
 import { logWarning } from "../telemetry/logging.ts"
 
-/** Exponential backoff from `base`, capped at `max`. The schedule never ends. */
-export const cappedBackoff = (base: Duration.Input, max: Duration.Input): Schedule.Schedule<unknown, unknown> =>
+/**
+ * Shortens the delay of a retry by up to half, so that work that has failed together does not retry together. `random` is
+ * between 0 and 1. The delay never grows, so a cap holds, and a test that advances its clock by `millis` sees the retry.
+ */
+export const applyJitter = (millis: number, random: number): number => Math.ceil(millis * (1 - random / 2))
+
+/** `applyJitter` with the fiber's `Random`, which a simulation seeds. */
+export const jitteredMillis = (millis: number): Effect.Effect<number> =>
+  Effect.map(Random.next, (random) => applyJitter(millis, random))
+
+export const sleepWithJitter = (millis: number): Effect.Effect<void> =>
+  Effect.flatMap(jitteredMillis(millis), Effect.sleep)
+
+/** Intervals that double from `base` up to `max`, without end. */
+export const doublingIntervals = (base: Duration.Input, max: Duration.Input): Schedule.Schedule<unknown, unknown> =>
   Schedule.min([Schedule.exponential(base), Schedule.spaced(max)])
+
+/** The delays of retries: `doublingIntervals` with jitter. Without `max`, they do not grow. */
+export const cappedBackoff = (base: Duration.Input, max = base): Schedule.Schedule<unknown, unknown> =>
+  Schedule.modifyDelay(doublingIntervals(base, max), ({ duration }) => jitteredMillis(Duration.toMillis(duration)))
 
 const MAX_RETRY_MILLIS = 1_000
 
@@ -35,7 +53,7 @@ export interface RetryOptions {
 const makePause = (schedule: Schedule.Schedule<unknown, unknown>): Effect.Effect<Effect.Effect<unknown>> =>
   Effect.map(
     Schedule.toStepWithSleep(schedule),
-    (step) => Effect.catchCause(Effect.suspend(() => step(undefined)), () => Effect.sleep(MAX_RETRY_MILLIS))
+    (step) => Effect.catchCause(Effect.suspend(() => step(undefined)), () => sleepWithJitter(MAX_RETRY_MILLIS))
   )
 
 /** The errors whose source logs them and then interrupts every loop that they can reach (invariant 1). */

@@ -2,9 +2,8 @@
 
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
-import * as Schedule from "effect/Schedule"
 import type { BackendError } from "../../../BackendError.ts"
-import { type RetryOptions, retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
+import { cappedBackoff, type RetryOptions, retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { isCausedByTransaction } from "../../store/transaction/failures.ts"
@@ -51,8 +50,8 @@ export const isPermanentFailure = (cause: Cause.Cause<BackendError>): boolean =>
   return error === undefined || isCausedByTransaction(error) || error.reason._tag === "Closed"
 }
 
-/** The delay after a failed batch. It is constant, because finding one bad job takes several failures in a row. */
-const BATCH_RETRY = Schedule.spaced("250 millis")
+/** The delay after a failed batch. It does not grow, because finding one bad job takes several failures in a row. */
+const BATCH_RETRY = cappedBackoff("250 millis")
 
 /** The position of a background scan. Its next batch ignores the first `skip` entries. */
 export interface BatchCursor {

@@ -22,7 +22,12 @@ import * as Schedule from "effect/Schedule"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { splitIntoBatches } from "../../base/encoding/batches.ts"
-import { backgroundLoop, type RetryOptions, retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
+import {
+  backgroundLoop,
+  jitteredMillis,
+  type RetryOptions,
+  retryUntilSuccess
+} from "../../base/runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
 import type { TraceContext } from "../../base/telemetry/traceContext.ts"
 import { transact, transactReportingFailures } from "../../store/transaction/retryLoop.ts"
@@ -212,7 +217,7 @@ export class LeaseManager {
 
   /** The retry policy of a worker's loops. The delay is short enough for several retries within a lease. */
   retryOptions(operation: string): RetryOptions {
-    const delay = Effect.sync(() => Math.min(MAX_RETRY_DELAY_MILLIS, this.#timeoutMillis / 6))
+    const delay = Effect.suspend(() => jitteredMillis(Math.min(MAX_RETRY_DELAY_MILLIS, this.#timeoutMillis / 6)))
     return { ...loopOptions(this.#model.type, operation), retry: Schedule.addDelay(Schedule.forever, () => delay) }
   }
 

@@ -15,7 +15,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { toLatin1 } from "../../base/encoding/bytes.ts"
 import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
-import { cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
+import { doublingIntervals } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import * as Table from "../../store/table/table.ts"
@@ -86,7 +86,7 @@ const findCycle = Effect.fnUntraced(function*(tx: Attempt, start: Address) {
 /** Searches at growing intervals for a cycle through the calling server, and logs the first that it finds. */
 export const monitorCall = ({ definition, keys, tenant }: ClientTarget, timeoutMillis: number): Effect.Effect<void> => {
   const firstMillis = Math.min(FIRST_CHECK_MILLIS, Math.max(1, Math.ceil(timeoutMillis / 4)))
-  const schedule = cappedBackoff(firstMillis, "1 minute")
+  const schedule = doublingIntervals(firstMillis, "1 minute")
   const start = { name: definition.name, tuid: keys.tuid }
   // The call itself reports a failure of the store.
   const search = Effect.orElseSucceed(runTransaction(tenant, (tx) => findCycle(tx, start)), () => undefined)

@@ -15,6 +15,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../BackendError.ts"
 import { formatCause } from "../../base/diagnostics/formatError.ts"
+import { sleepWithJitter } from "../../base/runtime/backgroundLoop.ts"
 import { reportInternalError } from "../../base/telemetry/defects.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { isClosed } from "../../store/tenant/lifetime.ts"
@@ -99,5 +100,5 @@ const stopAfterLastRestart = (server: ServerInstance): Effect.Effect<void> =>
 const pauseAfterWatchFailure = (server: ServerInstance, error: BackendError): Effect.Effect<unknown> =>
   Effect.andThen(
     logWarning(`${server.name}: a watch on the store failed; polling the queue again`, error),
-    Effect.raceFirst(Effect.sleep(WATCH_RETRY_MILLIS), Deferred.await(server.ended))
+    Effect.raceFirst(sleepWithJitter(WATCH_RETRY_MILLIS), Deferred.await(server.ended))
   )

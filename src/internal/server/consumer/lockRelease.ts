@@ -7,11 +7,11 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Option from "effect/Option"
-import * as Schedule from "effect/Schedule"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { formatCause } from "../../base/diagnostics/formatError.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { describeCause, describeProblem, type ErrorText } from "../../queue/itemHeader.ts"
@@ -124,7 +124,7 @@ export const finishLockedRun = (
       {
         while: (error) =>
           error._tag === "BackendError" && isTransientFailure(error) && !Deferred.isDoneUnsafe(server.graceExpired),
-        schedule: Schedule.spaced(STORE_RETRY_MILLIS)
+        schedule: cappedBackoff(STORE_RETRY_MILLIS)
       }
     )
   const releaseAfterCrash = (cause: Cause.Cause<unknown>) => {

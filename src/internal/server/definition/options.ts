@@ -46,7 +46,7 @@ export interface Options {
   readonly cache?: boolean | undefined
   /**
    * The backoff for restarting the consumer after a crash. A commit resets it, and so does dead-lettering or removing
-   * the message that crashed. Default: exponential, from 50 ms up to 30 seconds.
+   * the message that crashed. Default: exponential with jitter, from 50 ms up to 30 seconds.
    */
   readonly restart?: Schedule.Schedule<unknown, unknown> | undefined
   /**
@@ -71,7 +71,7 @@ export interface HostOptions extends Omit<Options, "consume" | "reset"> {
   /**
    * The backoff for running a server again after a crash. A commit resets it, and so does dead-lettering or removing
    * the message that crashed. If the schedule ends, the host waits one minute and starts the schedule again. Default:
-   * exponential, from 50 ms up to 30 seconds.
+   * exponential with jitter, from 50 ms up to 30 seconds.
    */
   readonly restart?: Schedule.Schedule<unknown, unknown> | undefined
   /**

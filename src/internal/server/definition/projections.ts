@@ -69,7 +69,7 @@ export interface ProjectionOptions<R = never, Tuid = Tuple.Tuple> {
   /**
    * The delays between consecutive failures of one event in this process. The schedule's input is the error, and
    * progress restarts it. When it ends, this process logs an error and stops running the projection, until an operator
-   * retries, skips or resets, or another process gets past the event. Default: exponential from 100 ms, capped at 30
+   * retries, skips or resets, or another process gets past the event. Default: exponential with jitter from 100 ms, capped at 30
    * seconds, without an end.
    */
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined

@@ -8,7 +8,7 @@ import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Tracer from "effect/Tracer"
-import { cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
+import { doublingIntervals } from "../../base/runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { parentOption, traced } from "../../base/telemetry/tracing.ts"
@@ -25,7 +25,7 @@ const SLOW_WARNING_MILLIS = 30_000
 
 const MAX_WARNING_INTERVAL_MILLIS = 60 * 60_000
 
-const WARNING_SCHEDULE = cappedBackoff(SLOW_WARNING_MILLIS, MAX_WARNING_INTERVAL_MILLIS)
+const WARNING_SCHEDULE = doublingIntervals(SLOW_WARNING_MILLIS, MAX_WARNING_INTERVAL_MILLIS)
 
 /** Logs warnings at increasing intervals until interrupted. */
 const warnWhileRunning = (server: ServerInstance, description: string): Effect.Effect<never> =>

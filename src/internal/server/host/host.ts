@@ -29,11 +29,12 @@ import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
+import * as Random from "effect/Random"
 import * as Result from "effect/Result"
 import * as Scope from "effect/Scope"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
+import { applyJitter, backgroundLoop, jitteredMillis } from "../../base/runtime/backgroundLoop.ts"
 import { capSleep, monotonicMillis, WALL_CLOCK_POLL_MILLIS } from "../../base/runtime/clock.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/runtime/sharedTimers.ts"
 import { trackStackDepth } from "../../base/runtime/stackDepth.ts"
@@ -307,21 +308,32 @@ export class Host implements LocalHost {
     activation.isAwaitingLock = false
     resident.consumer.lockPermit?.release()
     this.#releaseSlot(activation)
-    return Effect.catchCause(Effect.suspend(() => this.#recover(activation, resident, cause)), (internal) => {
-      const message = `${resident.server.name}: a turn failed with an internal error and will be retried`
-      return Effect.as(reportInternalError("hosts", message, internal), RETRY_MILLIS)
-    })
+    return Effect.catchCause(
+      Effect.flatMap(Random.next, (random) => this.#recover(activation, resident, cause, random)),
+      (internal) => {
+        const message = `${resident.server.name}: a turn failed with an internal error and will be retried`
+        return Effect.andThen(reportInternalError("hosts", message, internal), jitteredMillis(RETRY_MILLIS))
+      }
+    )
   }
 
   /** Declines a server that needs another version of the application (invariant 7), or restarts it after a crash. */
-  #recover(activation: Activation, resident: ResidentServer, cause: Cause.Cause<TurnError>): Effect.Effect<number> {
+  #recover(
+    activation: Activation,
+    resident: ResidentServer,
+    cause: Cause.Cause<TurnError>,
+    random: number
+  ): Effect.Effect<number> {
     const { server, supervisor } = resident
     const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error
     const isDelegate = activation.delegation !== undefined && !this.isPreferred(activation.hash)
     if (error?._tag === "Unreadable") {
       const isNewerState = error.error.reason === "NewerVersion"
       const isLast = this.#delegator.decline(activation, resident, isNewerState)
-      const millis = Math.min(WALL_CLOCK_POLL_MILLIS, RETRY_MILLIS * 2 ** activation.declined!.repeats)
+      const millis = applyJitter(
+        Math.min(WALL_CLOCK_POLL_MILLIS, RETRY_MILLIS * 2 ** activation.declined!.repeats),
+        random
+      )
       recordRetry(server, this.#clock.currentTimeMillisUnsafe(), millis)
       // Only a newer state is normal in a deploy. A failed migration must show while old hosts still run its server.
       if (!isLast && (isNewerState || isDelegate)) return Effect.succeed(millis)
@@ -330,7 +342,7 @@ export class Host implements LocalHost {
     }
     if (needsOtherVersion(resident, cause)) {
       this.#delegator.decline(activation, resident)
-      if (isDelegate) return Effect.succeed(RETRY_MILLIS)
+      if (isDelegate) return jitteredMillis(RETRY_MILLIS)
     } else activation.declined = undefined
     const report = logError(`${server.name}: the restart schedule is exhausted; it starts again in one minute`)
     return Effect.as(supervisor.recover(cause, { report, delayMillis: RESTART_COOLDOWN_MILLIS }), 0)

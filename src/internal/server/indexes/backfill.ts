@@ -20,7 +20,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
+import { backgroundLoop, jitteredMillis } from "../../base/runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { recordMetric } from "../../base/telemetry/defects.ts"
@@ -240,7 +240,8 @@ class Backfill {
         pages++
       } while (after !== undefined)
       this.#failures = isComplete ? 0 : this.#failures + 1
-      if (!isComplete) loop.backOff(Math.min(MAX_RETRY_MILLIS, MIN_RETRY_MILLIS * 2 ** (this.#failures - 1)))
+      const delayMillis = Math.min(MAX_RETRY_MILLIS, MIN_RETRY_MILLIS * 2 ** (this.#failures - 1))
+      if (!isComplete) loop.backOff(yield* jitteredMillis(delayMillis))
       return pages
     })
   }

@@ -42,6 +42,7 @@ import { confirmReads } from "../../backend/shared/confirmReads.ts"
 import { isRemovedError } from "../../backend/shared/errors.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { readSequenceNumber, writeSequenceId } from "../../base/encoding/sequenceId.ts"
+import { applyJitter } from "../../base/runtime/backgroundLoop.ts"
 import { sleepAfterContention } from "../../base/runtime/clock.ts"
 import { evaluateEager, isResolved } from "../../base/runtime/eager.ts"
 import { isStackDeep } from "../../base/runtime/stackDepth.ts"
@@ -350,7 +351,7 @@ const commitInTurn = <A, E>(tx: Attempt, value: A, state: RetryState<A, E>): Eff
 const backoffMillis = ({ reason }: BackendError, attempts: number, random: number): number => {
   const exponent = reason._tag === "Unavailable" ? attempts : attempts - IMMEDIATE_RETRIES
   const millis = exponent <= 0 ? 0 : Math.min(MAX_BACKOFF_MILLIS, BASE_BACKOFF_MILLIS * 2 ** Math.min(exponent, 16))
-  return reason._tag === "Conflict" ? Math.ceil(millis * (0.5 + random)) : millis
+  return reason._tag === "Conflict" ? Math.ceil(millis * (0.5 + random)) : applyJitter(millis, random)
 }
 
 const runAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<AttemptOutcome<A, E>> =>
