@@ -219,7 +219,8 @@ export * as FoundationDbBackend from "./FoundationDbBackend.ts"
  * A job runs at least once. If the lease owner crashes or sends no heartbeat for `leaseTimeout`, the job returns to
  * pending and another worker claims it. Each attempt has its own fencing token: after the lease is lost, `update`,
  * `finish` and `resubmitJob` fail with `Halt`, and their transaction writes nothing. Due jobs are claimed by priority,
- * highest first, and then by due time. A job can be scheduled for a later time and can depend on other jobs.
+ * highest first, and then by due time. New and retried jobs of one priority share the workers, so that neither kind
+ * starves the other. A job can be scheduled for a later time and can depend on other jobs.
  *
  * Side effects outside the store can happen more than once, so handlers must make them idempotent. Write to the store
  * in the same transaction as `update` or `finish`, so that only the lease owner's writes commit.

@@ -69,8 +69,8 @@ const rows: { readonly [name: string]: Uint8Array } = {
 }
 
 const pendingEntries: ReadonlyArray<(keys: JobKeys) => Uint8Array> = [
-  (keys) => Tuple.pack([-100, 1], Scheduled.prefixOf(keys)),
-  (keys) => Tuple.pack(["first", 1, "a"], Scheduled.prefixOf(keys)),
+  (keys) => Tuple.pack([3, -100, 1], Scheduled.prefixOf(keys)),
+  (keys) => Tuple.pack([3, "first", 1, "a"], Scheduled.prefixOf(keys)),
   (keys) => new Uint8Array(Buffer.concat([Scheduled.prefixOf(keys), Uint8Array.of(0x14, 0xff, 0xff)]))
 ]
 
@@ -158,7 +158,7 @@ jobsSuite("corrupt data", ({ live }) => {
   live(
     "corrupt pending jobs block neither workers nor accept, and their rows are retained",
     Effect.gen(function*() {
-      yield* writeCorruptJobs((keys, id) => Scheduled.of(keys).pack([-5, 1, id]))
+      yield* writeCorruptJobs((keys, id) => Scheduled.of(keys).pack([3, -5, 1, id]))
       for (const entry of pendingEntries) yield* put(entry, EMPTY)
       yield* transact(Work.add("good", data(1)))
       const job = (yield* acceptNow(Work))!

@@ -130,7 +130,7 @@ jobsSuite("prefetching and poison-job isolation", ({ live, timed }) => {
       `jobs whose leases expired repeatedly run in isolation and finish (maxAttempts: ${maxAttempts})`,
       Effect.gen(function*() {
         const Poison = Jobs.make(`poison ${maxAttempts}`, { data: Data, leaseTimeout: SHORT_LEASE, maxAttempts })
-        const expirations = maxAttempts === 2 ? 1 : 2
+        const expirations = Math.min(4, maxAttempts - 1)
         const ids = [0, 1, 2, 3, 4]
         yield* transact(Effect.forEach(ids, (i) => Poison.add(i, data(i))))
         for (let expiration = 0; expiration < expirations; expiration++) {

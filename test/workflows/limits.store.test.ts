@@ -67,7 +67,7 @@ const overtakeBacklog = Effect.fnUntraced(function*(flow: typeof Flow, options?:
   yield* Effect.all([enqueue(flow, [1]), untilTrue(() => log.length > 0)])
   yield* enqueue(flow, range(2, 30), { priority: 100 })
   yield* Effect.all([openGate(flow, 0), interrupt(29), release.open, executeAll(flow, range(0, 29))])
-  assert.deepStrictEqual(log, ["1", "29 interrupted", "0", ...range(2, 29).map(String)])
+  assert.deepStrictEqual(log, ["1", "29 interrupted", "2", "0", ...range(3, 29).map(String)])
 })
 
 workflowSuite("limits", (test) => {
@@ -97,15 +97,15 @@ workflowSuite("limits", (test) => {
   }
 
   test.slow(
-    "woken and interrupted executions go before the backlog of a process",
+    "woken and interrupted executions take turns with the backlog of a process",
     overtakeBacklog(Flow, { concurrency: 1 })
   )
   test(
-    "woken and interrupted executions go before the backlog of maxRunning",
+    "woken and interrupted executions take turns with the backlog of maxRunning",
     overtakeBacklog(limited({ maxRunning: 1 }))
   )
   test.slow(
-    "woken and interrupted executions go before the backlog of their key",
+    "woken and interrupted executions take turns with the backlog of their key",
     overtakeBacklog(limited(ONE_PER_KEY))
   )
 

@@ -17,8 +17,10 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
+import * as Predicate from "effect/Predicate"
 import * as Semaphore from "effect/Semaphore"
 import * as Workflow from "effect/workflow/Workflow"
+import { BACKOFF_PREFIX } from "../base/runtime/effectInternals.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import type { Transaction } from "../store/transaction/service.ts"
 import type { EventLoop, Wait } from "./eventLoop.ts"
@@ -61,6 +63,8 @@ export class Calls {
   readonly cancelled = new Set<Fiber.Fiber<unknown, unknown>>()
   /** The time at which the latest of them was cancelled. */
   cancelledAt = 0
+  /** Whether the latest activity of this run has failed or was cancelled, as by a timeout. What follows counts as a retry. */
+  hasLastActivityFailed = false
   /** Number of open calls that are transactions. */
   transactionCount = 0
   /** The transactions that ask for the turn. Each effect grants it, and completes when the transaction has ended (invariant 3). */
@@ -189,9 +193,11 @@ export class Calls {
     const startedAt = run.now
     const call: Call = { wait, fibers, startedAt, hasEnded: false }
     let value: unknown
+    const isActivity = path[0] === "step" && !path[1].startsWith(BACKOFF_PREFIX)
     this.open.add(call)
     wait.onRecord = ({ at }) => {
       this.open.delete(call)
+      if (isActivity) this.hasLastActivityFailed = Predicate.isTagged(value, "Failure")
       // An `activityTx` has recorded its step, and the first value of a name stays.
       if (value === undefined || (wait.generation === 0 && run.history.get(path) !== undefined)) return
       run.history.put(path, { at, startedAt, value })
@@ -201,6 +207,7 @@ export class Calls {
     wait.onCancel = () => {
       this.open.delete(call)
       if (call.hasEnded) return
+      if (isActivity) this.hasLastActivityFailed = true
       this.cancelled.add(fiber)
       this.cancelledAt = run.now
       fiber.interruptUnsafe()

@@ -10,7 +10,7 @@
  * 4. A step, a deferred and a clock are written once. The first value stays.
  * 5. A transaction handles at most `PAGE_ROWS` parents. If an execution finishes with more, its job stays due,
  *    and the next run wakes them.
- * 6. The job is promoted once the execution has been claimed or interrupted (rule W15). `retryAll` queues it as a start again.
+ * 6. The job leaves the lane `new` once the execution has been claimed or interrupted (rule W15). `retryAll` queues it as a start again.
  * 7. `isResumed` stays set until a run ends its job, so a lost run does not lose it. If a client has written the state row
  *    since that run loaded its history, the request may be newer than the run, and another run follows.
  */
@@ -28,7 +28,8 @@ import { unpackOrEmpty } from "../base/encoding/unpackOrEmpty.ts"
 import { allReads } from "../base/runtime/eager.ts"
 import { DURABLE_QUEUE_PREFIX } from "../base/runtime/effectInternals.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../base/telemetry/traceContext.ts"
-import { genericJobScope, isPromoted, type JobScope, MAX_TIME_MILLIS, promote } from "../jobs/definition/model.ts"
+import type { Lane } from "../jobs/definition/lanes.ts"
+import { genericJobScope, type JobScope, MAX_TIME_MILLIS } from "../jobs/definition/model.ts"
 import { deferredWrites } from "../jobs/storage/deferredWrites.ts"
 import * as Indexes from "../jobs/storage/indexes.ts"
 import { declareSecrets } from "../jobs/storage/manifest.ts"
@@ -82,16 +83,17 @@ export const declareWorkflowSecrets = (tx: Attempt, workflow: Workflow.Any): Eff
 /** What the job of an execution becomes: due now, due at a time, finished, or removed (invariant 1). */
 type JobTarget = "due" | number | "finished" | "none"
 
-/** Returns the row of a job that is due now. With `isStart`, it is not promoted. */
+/** Returns the row of a job that is due now. */
 export const newJobRow = (
   tx: Attempt,
   trace: TraceContext | undefined,
   { concurrencyKey, priority = 0 }: Pick<State, "concurrencyKey" | "priority">,
-  isStart = false
+  lane: Lane = "new"
 ): StoredJobRow =>
   newRow({
     data: NO_DATA,
-    priority: isStart ? priority : promote(priority),
+    lane,
+    priority,
     concurrencyKey: concurrencyKey && Tuple.unpack(concurrencyKey)[0],
     scheduledAt: tx.timeMillis,
     addedAt: tx.timeMillis,
@@ -105,18 +107,18 @@ const setJob = Effect.fnUntraced(function*(
   address: Address,
   target: JobTarget,
   state: State | undefined,
-  isStart = false
+  lane: Lane = "woken"
 ) {
   const jobScope = jobScopeOf(tx, address)
   const before = yield* Indexes.load(jobScope, address.id)
   const row: StoredJobRow = {
-    ...newJobRow(tx, before?.trace ?? decodeTraceContext(state?.trace), state ?? {}, isStart),
+    ...newJobRow(tx, before?.trace ?? decodeTraceContext(state?.trace), state ?? {}, lane),
     scheduledAt: typeof target === "number" ? target : tx.timeMillis,
     addedAt: before?.addedAt ?? tx.timeMillis,
     order: target === "due" ? yield* Indexes.currentOrder(jobScope) : undefined,
     revision: before === undefined ? 0 : before.revision + 1
   }
-  const finished = { state: "finished", endedAt: tx.timeMillis, concurrencyKey: undefined } as const
+  const finished = { state: "finished", lane: "new", endedAt: tx.timeMillis, concurrencyKey: undefined } as const
   const after = target === "none" ? undefined : target === "finished" ? { ...row, ...finished } : row
   // A queued job is replaced by a due one, so its key needs no unparking. That could also overwrite another job that this
   // transaction replaces concurrently, such as that of a sibling.
@@ -161,7 +163,7 @@ export const markRunning = (tx: Attempt, address: Address, state: State, change?
 }
 
 export const wake = (tx: Attempt, address: Address, state: State, change?: Partial<State>, isStart = false) =>
-  Effect.map(setJob(tx, address, "due", state, isStart), () => {
+  Effect.map(setJob(tx, address, "due", state, isStart ? "new" : "woken"), () => {
     markRunning(tx, address, state, change)
   })
 
@@ -200,13 +202,19 @@ export const start = Effect.fnUntraced(function*(
   if (existing !== undefined) return existing
   const state = yield* create(tx, address, payload, trace, queueing)
   const { delayMillis } = queueing
-  yield* setJob(tx, address, delayMillis > 0 ? Math.ceil(tx.timeMillis + delayMillis) : "due", state, true)
+  yield* setJob(tx, address, delayMillis > 0 ? Math.ceil(tx.timeMillis + delayMillis) : "due", state, "new")
   return state
 })
 
 /** Gives a leased execution a concurrency key, and returns it to the queue. */
 export const requeueWithKey = (tx: Attempt, address: Address, state: State, change: Partial<State>, isStart: boolean) =>
-  setJob(tx, address, "due", writeState(tx, address, state, change), isStart && state.interrupt === "none")
+  setJob(
+    tx,
+    address,
+    "due",
+    writeState(tx, address, state, change),
+    isStart && state.interrupt === "none" ? "new" : "woken"
+  )
 
 /** Records a child of `parent`. The entry must fit one chunk, because it can replace one that does. */
 export const linkChild = (tx: Attempt, parent: Address, child: Address, link: Omit<Entry, "at">): Entry => {
@@ -272,7 +280,8 @@ export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Addre
   if (state.status !== "running") return yield* wake(tx, address, state, change)
   writeState(tx, address, state, change)
   const job = jobRow && decodeRow(jobRow)
-  if (mode === "unsafe" || (job?.state === "pending" && !isPromoted(job))) yield* setJob(tx, address, "due", state)
+  const isBehindBacklog = job?.state === "pending" && job.lane !== "woken"
+  if (mode === "unsafe" || isBehindBacklog) yield* setJob(tx, address, "due", state)
   // A run that only runs activities watches no signal, so its lease is revoked. The replay delivers the interrupt.
   if (mode === "unsafe") deferredWrites(tx).notify(keys.revokedWatchKey)
 })
@@ -313,7 +322,9 @@ export const resume = Effect.fnUntraced(function*(tx: Attempt, address: Address)
   // An operator may have removed the job.
   if (job?.state !== "pending") yield* setJob(tx, address, "due", state)
   // The job waits for a retry or a delay. One that waits for the rate limit of its key keeps its time.
-  else if (job.order === undefined && !job.hasSlot) yield* setJob(tx, address, "due", state, !isPromoted(job))
+  else if (job.order === undefined && !job.hasSlot) {
+    yield* setJob(tx, address, "due", state, job.lane === "new" ? "new" : "woken")
+  }
   return true
 })
 
@@ -330,6 +341,8 @@ export interface Suspension extends Pick<State, "cachedRun" | "problem" | "revis
   /** What the execution waits for, or the activities of its lost runs, for tools. */
   readonly waits: ReadonlyArray<Tuple.Tuple>
   readonly wakeAt: number
+  /** Whether the run at `wakeAt` follows a failed activity. */
+  readonly isRetry?: boolean
   readonly cause?: StoredExit | undefined
 }
 
@@ -343,7 +356,8 @@ export const writeWaits = (tx: Attempt, address: Address, value: ReadonlyArray<T
 export const suspend = Effect.fnUntraced(function*(tx: Attempt, address: Address, state: State, run: Suspension) {
   if (state.isResumed && state.revision !== run.revision) return yield* setJob(tx, address, "due", state)
   const { cachedRun, cause, problem, status, wakeAt } = run
-  yield* setJob(tx, address, wakeAt <= tx.timeMillis ? "due" : wakeAt < MAX_TIME_MILLIS ? wakeAt : "none", state)
+  const target = wakeAt <= tx.timeMillis ? "due" : wakeAt < MAX_TIME_MILLIS ? wakeAt : "none"
+  yield* setJob(tx, address, target, state, run.isRetry ? "retried" : "woken")
   writeState(tx, address, state, { status, cachedRun, problem, isResumed: false })
   writeWaits(tx, address, run.waits)
   if (cause !== undefined) writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: cause })

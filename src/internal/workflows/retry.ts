@@ -308,7 +308,7 @@ const changeKeys = (tx: Attempt, address: Layout.Address, { entries }: Recorded)
   Layout.writeEntry(tx, key, { ...payload, compensations: (payload.compensations ?? 0) + 1 })
 }
 
-/** Discards what follows the cut, if there is one, and queues the execution (invariant 3). With `isStart`, it is not promoted. */
+/** Discards what follows the cut, if there is one, and queues the execution (invariant 3). With `isStart`, it waits like a new one. */
 export const retry = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Layout.Address,

@@ -151,6 +151,7 @@ const commitSuspension = Effect.fnUntraced(function*<E>({ cache, tenant }: Runne
     status: suspended?.failed ? "stopped" : "suspended",
     waits: Array.from(Iterable.take(signals, MAX_STORED_WAITS), ({ key }) => fromEventKey(key)),
     wakeAt: suspended?.failed ? Infinity : wakeAt,
+    isRetry: run.calls.hasLastActivityFailed,
     cause: suspended?.cause && (yield* encodeResult(run, Exit.failCause(suspended.cause))),
     revision: lease.revision,
     cachedRun: isCached ? Bytes.toHex(lease.token) : undefined
@@ -352,7 +353,8 @@ export const startRunner = Effect.fnUntraced(function*<E>(
     }),
     ...expiryOptions(workflow._tag, retentionMillis),
     ...limitsOf(workflow).flow,
-    promotesOnClaim: true,
+    isResumable: true,
+    maxExpiredLeases: maxLostRuns,
     mask: Values.maskOfWorkflow(workflow)
   }
   let isStopping = false

@@ -210,7 +210,7 @@ export class QueueConsumer {
       }
     }
     yield* Effect.all(settlements, { concurrency: "unbounded", discard: true })
-    if (result.hasMore || result.suspect !== undefined) return Effect.void
+    if (result.hasMore) return Effect.void
     this.#lastScan = { nextDueAt: result.nextDueAt, observed: result.observed, watch: result.watch }
     return awaitClaimable(result)
   }

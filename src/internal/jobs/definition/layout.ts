@@ -8,6 +8,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
+import { type Lane, LANES } from "./lanes.ts"
 
 /** Size of a versionstamp in bytes: 10 for the commit and 2 for the order within the commit. */
 export const STAMP_BYTES = 12
@@ -18,11 +19,12 @@ export const STATES = ["pending", "running", "finished", "dead"] as const
 export type State = (typeof STATES)[number]
 
 /**
- * A position in the pending queue, which is sorted in claim order. Keys store the negated priority, so that higher
+ * A position in the pending queue, whose lanes are sorted in claim order. Keys store the negated priority, so that higher
  * priorities sort first. The negation is written `0 - priority`, because `-priority` would turn `0` into `-0`, which is
  * a different tuple element.
  */
 export interface Position {
+  readonly lane: Lane
   readonly priority: number
   readonly scheduledAt: number
   readonly id: Tuple.Element
@@ -30,7 +32,9 @@ export interface Position {
 
 /** Returns the position in a key of the pending queue. */
 export const toPosition = (key: Tuple.Tuple): Position => ({
-  priority: 0 - (key[0] as number),
+  // The entry of an unknown lane is an orphan.
+  lane: LANES[key[0] as number] ?? "new",
+  priority: 0 - (key[1] as number),
   scheduledAt: key[key.length - 2] as number,
   id: key[key.length - 1]!
 })
@@ -52,8 +56,14 @@ const index = <const C extends Key.Columns>(name: string, key: C, about: string)
 
 // `list` pages through the five indexes of pending jobs in key order, so their names must sort in this order.
 
-const SCHEDULED = [Key.integer("-priority"), Key.number("due time"), ID] as const
-const IMMEDIATE = [Key.integer("-priority"), Key.number("read version"), Key.number("due time"), ID] as const
+const SCHEDULED = [Key.integer("lane"), Key.integer("-priority"), Key.number("due time"), ID] as const
+const IMMEDIATE = [
+  Key.integer("lane"),
+  Key.integer("-priority"),
+  Key.number("read version"),
+  Key.number("due time"),
+  ID
+] as const
 
 export const Immediate = index(
   "now",

@@ -23,6 +23,7 @@ import { logError } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { InvalidData, InvalidOption, JobTooLarge, UndecodableData } from "./errors.ts"
+import type { Lane } from "./lanes.ts"
 import { JobKeys, JobType } from "./layout.ts"
 
 /**
@@ -45,14 +46,6 @@ export const MIN_LEASE_TIMEOUT_MILLIS = 100
 
 /** Maximum absolute value of a priority. A claim may have to scan every priority that is in use. */
 const MAX_PRIORITY = 100
-
-/** What a promotion adds to a priority. The lowest promoted priority is above the highest ordinary one. */
-const PROMOTION = 1_000
-
-/** A promoted job continues work that has started. It goes before all other jobs, and rate limits do not apply to it. */
-export const isPromoted = ({ priority }: { readonly priority: number }): boolean => priority > MAX_PRIORITY
-
-export const promote = (priority: number): number => isPromoted({ priority }) ? priority : priority + PROMOTION
 
 /** Maximum number of retry `Schedule` steps to replay. Later job attempts reuse the delay of the last replayed step. */
 const MAX_REPLAY_STEPS = 1_000
@@ -105,8 +98,10 @@ export interface JobTypeModel {
   readonly agingMillis: number
   readonly rateLimit: Rate | undefined
   readonly rateLimitPerConcurrencyKey: Rate | undefined
-  /** Whether a claim promotes its job, which is then promoted when it returns to the queue. Set for workflows. */
-  readonly promotesOnClaim?: boolean | undefined
+  /** Whether a job that has been claimed before continues its work, instead of starting again. Set for workflows. */
+  readonly isResumable?: boolean | undefined
+  /** The number of lease expiries in a row after which the handler gives a job up. Set for workflows. */
+  readonly maxExpiredLeases?: number | undefined
   /**
    * A hook that runs in the transaction in which a job is finished, marked dead, or removed before it ended. `data` is
    * the job's encoded data.
@@ -163,9 +158,12 @@ interface Prioritized {
  * priority level. All jobs age at the same rate, so their relative order does not change over time.
  */
 export const compareClaimOrder = ({ agingMillis }: JobTypeModel) => (a: Prioritized, b: Prioritized): number =>
-  agingMillis === Infinity || a.priority === b.priority || isPromoted(a) !== isPromoted(b)
+  agingMillis === Infinity || a.priority === b.priority
     ? b.priority - a.priority || a.scheduledAt - b.scheduledAt
     : (a.scheduledAt - a.priority * agingMillis) - (b.scheduledAt - b.priority * agingMillis) || b.priority - a.priority
+
+/** Returns whether the claims of a lane are starts, to which rate limits apply. */
+export const isRateLimited = ({ isResumable }: JobTypeModel, lane: Lane): boolean => lane === "new" || !isResumable
 
 export const LEASE_TIMEOUT = Options.finiteDuration(MIN_LEASE_TIMEOUT_MILLIS)
 

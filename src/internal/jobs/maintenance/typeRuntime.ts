@@ -22,6 +22,7 @@ import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts
 import { acquireShared } from "../../store/tenant/sharedResources.ts"
 import { SharedWatch } from "../../store/transaction/sharedWatch.ts"
 import { damagedRowError } from "../definition/errors.ts"
+import type { Lane } from "../definition/lanes.ts"
 import { type JobKeys, SchedulesWatch } from "../definition/layout.ts"
 import { elementToMapKey, getJobKeys, type JobTypeModel } from "../definition/model.ts"
 
@@ -54,6 +55,8 @@ export class JobTypeRuntime {
   claimSpread = 0
   /** Number of jobs that this tenant layer has claimed. */
   claimCount = 0
+  /** The lane of the latest of those jobs. */
+  lastLane: Lane = "new"
   readonly #warnedIds = new Set<string>()
   /** The running workers, in start order. Several can share a model. */
   readonly #workers: Array<{ readonly model: JobTypeModel }> = []

@@ -25,6 +25,7 @@ import type * as Table from "../../store/table/table.ts"
 import { recordChange } from "../../store/tenant/keyWatcher.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { damagedRowError, Halt, JobNotFound } from "../definition/errors.ts"
+import { type Lane, LANES, LaneShares } from "../definition/lanes.ts"
 import {
   DeadActions,
   Ended,
@@ -33,6 +34,7 @@ import {
   Leases,
   ParkedImmediate,
   ParkedScheduled,
+  type Position,
   Requesters,
   RunningCounts,
   Scheduled,
@@ -149,7 +151,7 @@ const EMPTY = new Uint8Array(0)
 
 const sameIndexEntry = (a: StoredJobRow, b: StoredJobRow): boolean =>
   a.state === b.state && (a.state === "running" ||
-    (a.state === "pending" && a.priority === b.priority && a.scheduledAt === b.scheduledAt &&
+    (a.state === "pending" && a.lane === b.lane && a.priority === b.priority && a.scheduledAt === b.scheduledAt &&
       a.order === b.order && a.isParked === b.isParked && isWaiting(a) === isWaiting(b)))
 
 /** Returns whether a job is waiting for parents. */
@@ -159,17 +161,18 @@ export const isWaiting = ({ parents, state }: StoredJobRow): boolean =>
 /** Returns the key of a job's index entry, or `undefined` if the job is running. */
 export const indexKey = (keys: JobKeys, id: Tuple.Element, row: StoredJobRow): Uint8Array | undefined => {
   const { order, priority, scheduledAt } = row
+  const lane = LANES.indexOf(row.lane)
   switch (row.state) {
     case "pending":
       if (isWaiting(row)) return Waiting.of(keys).pack([id])
       if (order === undefined) {
         return row.isParked
-          ? ParkedScheduled.of(keys).pack([row.concurrencyKey!, 0 - priority, scheduledAt, id])
-          : Scheduled.of(keys).pack([0 - priority, scheduledAt, id])
+          ? ParkedScheduled.of(keys).pack([row.concurrencyKey!, lane, 0 - priority, scheduledAt, id])
+          : Scheduled.of(keys).pack([lane, 0 - priority, scheduledAt, id])
       }
       return row.isParked
-        ? ParkedImmediate.of(keys).pack([row.concurrencyKey!, 0 - priority, order, scheduledAt, id])
-        : Immediate.of(keys).pack([0 - priority, order, scheduledAt, id])
+        ? ParkedImmediate.of(keys).pack([row.concurrencyKey!, lane, 0 - priority, order, scheduledAt, id])
+        : Immediate.of(keys).pack([lane, 0 - priority, order, scheduledAt, id])
     case "running":
       return undefined
     default:
@@ -272,8 +275,8 @@ export const writeJobAndUnpark = (
   const { concurrencyKey } = before
   if (concurrencyKey === undefined) return Effect.void
   return before.state === "running"
-    ? Effect.andThen(clearZeroRunningCount(jobScope, concurrencyKey), unpark(jobScope, concurrencyKey))
-    : unpark(jobScope, concurrencyKey)
+    ? Effect.andThen(clearZeroRunningCount(jobScope, concurrencyKey), unpark(jobScope, concurrencyKey, before.lane))
+    : unpark(jobScope, concurrencyKey, before.lane)
 }
 
 /**
@@ -291,36 +294,57 @@ export const clearZeroRunningCount = ({ keys, tx }: JobScope, concurrencyKey: Tu
   )
 }
 
-/**
- * Moves the first parked job of a concurrency key back to the pending queue, skipping unreadable rows.
- *
- * Parked jobs are stored in two ranges: immediate jobs by read version, and scheduled jobs by due time. Timestamps from
- * the two ranges are compared only to choose between their first entries.
- */
-export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, concurrencyKey: Tuple.Element) {
-  const { keys, model, tx } = jobScope
-  const compare = compareClaimOrder(model)
-  const ranges = [ParkedImmediate.of(keys), ParkedScheduled.of(keys)].map((rows: JobIndex) => ({
-    rows,
-    ...rows.bounds({ within: [concurrencyKey] })
-  }))
-  for (;;) {
-    const heads = yield* Effect.forEach(ranges, (range) =>
-      Effect.map(
-        range.rows.range(tx, { begin: range.begin, end: range.end, limit: 1 }),
-        (found) => found.map(({ key, rawKey }) => ({ range, entry: rawKey, position: key && toPosition(key.slice(1)) }))
-      ), { concurrency: "unbounded" })
-    const [next] = heads.flat().sort((a, b) => a.position && b.position ? compare(a.position, b.position) : 0)
-    if (next === undefined) return
-    const { position, entry, range } = next
-    const row = position === undefined ? "unreadable" : yield* tryLoad(jobScope, position.id)
-    if (row !== "unreadable") {
-      if (isCurrentIndexKey(keys, position!.id, row, entry)) {
-        return writeJob(jobScope, position!.id, row, { ...row!, isParked: false })
-      }
-      yield* clearOrphan(jobScope, entry, "pending")
+/** An entry of the pending queue or of the parked jobs. */
+export interface PendingEntry extends Position {
+  readonly key: Uint8Array
+}
+
+/** Reads the first entry of each lane in an index of parked jobs, apart from the `skipped` keys. */
+const readParkedHeads = Effect.fnUntraced(function*(
+  tx: Attempt,
+  index: JobIndex,
+  concurrencyKey: Tuple.Element,
+  skipped: ReadonlySet<string>
+) {
+  const heads: Array<PendingEntry> = []
+  const bounds = index.bounds({ within: [concurrencyKey] })
+  let { begin } = bounds
+  while (heads.at(-1)?.lane !== LANES.at(-1)) {
+    const rows = yield* index.range(tx, { begin, end: bounds.end, limit: 1 + skipped.size })
+    const row = rows.find(({ rawKey }) => !skipped.has(Bytes.toLatin1(rawKey)))
+    if (row === undefined) break
+    if (row.key === undefined) begin = Bytes.keyAfter(row.rawKey)
+    else {
+      heads.push({ ...toPosition(row.key.slice(1)), key: row.rawKey })
+      begin = index.bounds({ within: row.key.slice(0, 2) }).end
     }
-    range.begin = Bytes.keyAfter(entry)
+  }
+  return heads
+})
+
+/**
+ * Moves one parked job of a concurrency key back to the pending queue, skipping unreadable rows. The lanes take turns, starting
+ * after `lastLane`.
+ *
+ * Parked jobs are stored in two indexes: immediate jobs by read version, and scheduled jobs by due time. Timestamps from
+ * the two are compared only to choose between their first entries.
+ */
+export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, concurrencyKey: Tuple.Element, lastLane: Lane) {
+  const { keys, model, tx } = jobScope
+  const unreadable = new Set<string>()
+  for (;;) {
+    const heads = yield* Effect.forEach(
+      [ParkedImmediate.of(keys), ParkedScheduled.of(keys)],
+      (index: JobIndex) => readParkedHeads(tx, index, concurrencyKey, unreadable),
+      { concurrency: "unbounded" }
+    )
+    const next = new LaneShares(lastLane).choose(heads.flat().sort(compareClaimOrder(model)))
+    if (next === undefined) return
+    const { id, key } = next
+    const row = yield* tryLoad(jobScope, id)
+    if (row === "unreadable") unreadable.add(Bytes.toLatin1(key))
+    else if (isCurrentIndexKey(keys, id, row, key)) return writeJob(jobScope, id, row, { ...row!, isParked: false })
+    else yield* clearOrphan(jobScope, key, "pending")
   }
 })
 

@@ -90,5 +90,5 @@ export const removeDamaged = Effect.fnUntraced(function*(jobScope: JobScope, id:
   }
   // Whatever state this job was in, parked jobs with the same concurrency key may depend on it to be unparked
   // (`indexes.ts`, invariant 3).
-  if (concurrencyKey !== undefined) yield* unpark(jobScope, concurrencyKey)
+  if (concurrencyKey !== undefined) yield* unpark(jobScope, concurrencyKey, "new")
 })

@@ -16,6 +16,7 @@ import * as Value from "../../store/table/value.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { type ContinuationTarget, decodeTarget, encodeTarget } from "../definition/continuation.ts"
+import { type Lane, LANES } from "../definition/lanes.ts"
 import { type DependentsId, ID, JOB_ROWS, type JobKeys, JobType, type State, STATES } from "../definition/layout.ts"
 import { ID_LIMIT_BYTES } from "../definition/model.ts"
 
@@ -65,6 +66,8 @@ export interface StoredJobRow {
   readonly state: State
   /** The fencing token of the current lease. Only a running job has one. */
   readonly token: Uint8Array | undefined
+  /** The lane in which the job waits, or from which it was claimed. */
+  readonly lane: Lane
   readonly priority: number
   readonly scheduledAt: number
   /** Whether the job is outside the pending queue because its concurrency key is at its limit. */
@@ -127,6 +130,10 @@ const OPTIONAL_FIELDS: {
     readonly isValid: (value: unknown) => boolean
   }
 } = {
+  lane: {
+    encode: ({ lane }) => lane === "new" ? undefined : lane,
+    isValid: (value) => LANES.includes(value as Lane)
+  },
   order: {
     encode: ({ order }) => order,
     isValid: (value) => isIntegerAtLeast(value, 0)
@@ -273,6 +280,7 @@ export const decodeRow = (bytes: Uint8Array): StoredJobRow | undefined => {
   return {
     state: STATES[fields[1] as number]!,
     token: fields[2] ?? undefined,
+    lane: optional.lane ?? "new",
     priority: fields[3],
     scheduledAt: fields[4],
     isParked: fields[5],

@@ -12,8 +12,9 @@ import { isSameDecoded } from "../../base/encoding/canonical.ts"
 import { tryPackValue, unpackValue } from "../../base/encoding/codec.ts"
 import { getSchemaShape, hasUnknownFields, preserveUnknownFields } from "../../base/encoding/unknownFields.ts"
 import type { ContinuationTarget } from "../definition/continuation.ts"
+import type { Lane } from "../definition/lanes.ts"
 import type { State } from "../definition/layout.ts"
-import { DATA_LIMIT_BYTES, decodeData, type JobScope, promote, retryDelay } from "../definition/model.ts"
+import { DATA_LIMIT_BYTES, decodeData, type JobScope, retryDelay } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { clearParentLinks, propagateOutcome, relinkParents } from "./dependents.ts"
 import { reportFailure } from "./failureEvents.ts"
@@ -34,11 +35,12 @@ const withoutLease = (row: StoredJobRow, state: State): StoredJobRow => ({
 export const newRow = (
   options:
     & Pick<StoredJobRow, "priority" | "scheduledAt" | "concurrencyKey" | "addedAt" | "order" | "trace">
-    & Partial<Pick<StoredJobRow, "requester" | "onEnd">>
+    & Partial<Pick<StoredJobRow, "lane" | "requester" | "onEnd">>
     & { readonly data: Uint8Array }
 ): StoredJobRow => ({
   state: "pending",
   token: undefined,
+  lane: options.lane ?? "new",
   priority: options.priority,
   scheduledAt: options.scheduledAt,
   isParked: false,
@@ -69,7 +71,6 @@ export const start = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, 
     revision: row.revision + 1,
     state: "running",
     token,
-    priority: jobScope.model.promotesOnClaim ? promote(row.priority) : row.priority,
     attempts,
     undecodableSince: undefined,
     hasSlot: false
@@ -115,6 +116,7 @@ const resubmittedRow = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow
     row.resubmit?.scheduledAt === undefined ? currentOrder(jobScope) : Effect.undefined,
     (next = data, order): StoredJobRow => ({
       ...withoutLease(row, "pending"),
+      lane: "new",
       scheduledAt: row.resubmit?.scheduledAt ?? row.scheduledAt,
       order,
       resubmit: undefined,
@@ -167,6 +169,10 @@ const finishWith = (
   return Effect.flatMapEager(propagate, () => Effect.flatMapEager(clearLinks, write))
 }
 
+/** Returns the lane of a job that was released or has lost its lease. */
+const laneAfterInterruption = ({ model }: JobScope, { lane }: StoredJobRow): Lane =>
+  model.isResumable && lane === "new" ? "woken" : lane
+
 /** Describes a failed job attempt. */
 export interface AttemptFailure {
   readonly error: string
@@ -189,7 +195,8 @@ export const failAttempt = Effect.fnUntraced(function*(
   if (retryAt !== undefined) {
     // After a lease expiry the job keeps its position in the queue.
     const order = isLeaseExpired ? row.order : retryAt <= now ? yield* currentOrder(jobScope) : undefined
-    after = { ...withoutLease(failed, "pending"), scheduledAt: retryAt, order }
+    const lane = isLeaseExpired ? laneAfterInterruption(jobScope, row) : "retried"
+    after = { ...withoutLease(failed, "pending"), lane, scheduledAt: retryAt, order }
   } else if (row.resubmit !== undefined) {
     // A resubmitted job runs again even if its last attempt failed.
     after = yield* resubmittedRow(jobScope, id, row)
@@ -247,6 +254,7 @@ export const postponeUndecodable = (
 export const release = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<void> =>
   writeJobAndUnpark(jobScope, id, row, {
     ...withoutLease(row, "pending"),
+    lane: laneAfterInterruption(jobScope, row),
     attempts: Math.max(0, row.attempts - 1),
     hasSlot: row.concurrencyKey !== undefined && jobScope.model.rateLimitPerConcurrencyKey !== undefined
   })
@@ -347,6 +355,7 @@ export const resubmit = Effect.fnUntraced(function*(
   const keepsTime = keepsWaiting && (scheduledAt ?? row.scheduledAt) === row.scheduledAt
   const after: StoredJobRow = {
     ...withoutLease(row, "pending"),
+    lane: isPending ? row.lane : "new",
     order: keepsTime ? row.order : scheduledAt === undefined ? yield* currentOrder(jobScope) : undefined,
     isParked: keepsTime && row.isParked,
     scheduledAt: scheduledAt ?? (keepsWaiting ? row.scheduledAt : jobScope.tx.timeMillis),

@@ -5,7 +5,8 @@
  *
  * 1. Candidates are found with snapshot reads, but the row of each claimed job is read with a read conflict. Two
  *    transactions that claim the same job conflict and one of them retries, so a job never has two lease owners.
- * 2. Due jobs are claimed by priority, highest first, and then by due time. Fibers of one process skip the candidates
+ * 2. The due jobs of a lane are claimed by priority, highest first, and then by due time. The lanes share the slots
+ *    (`definition/lanes.ts`). Fibers of one process skip the candidates
  *    that other fibers have reserved. After a conflict with another process, a claim starts at a random one of the first
  *    `claimSpread` batches of the highest priority, so that the processes choose different jobs.
  * 3. A job whose concurrency key is at its limit is parked, so that later scans do not see it again
@@ -16,10 +17,9 @@
  *    the same transaction as the queue, or until the wall clock reaches the next due time, even if the clock is
  *    adjusted. At `maxRunning`, it waits for the "changed" watch key instead. The end of every run changes that key, even in
  *    a process that does not know the limit.
- * 6. A job that is suspected of crashing its process is either claimed alone, or skipped and reported to the caller
- *    (`poisonIsolation.ts`).
+ * 6. A job that is held back after a lease expiry (`poisonIsolation.ts`) moves to the lane of suspects. Any other job that
+ *    is held back ends the scan of its lane.
  * 7. A due job that needs another version of the application is left to other workers for a while (`declinedJobs.ts`).
- * 8. Promoted jobs precede all others. A scan that reaches a job which the rate limit holds back can therefore stop.
  */
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
@@ -43,11 +43,12 @@ import { CurrentAttempt } from "../../store/transaction/service.ts"
 import type { ObservedValue, SharedWatch } from "../../store/transaction/sharedWatch.ts"
 import { awaitInterruptedWrite, withinWait } from "../../store/transaction/storeWaits.ts"
 import type { InvalidOption } from "../definition/errors.ts"
+import { LANES, LaneShares, type LaneSlots } from "../definition/lanes.ts"
 import { RunningCounts, Transitions } from "../definition/layout.ts"
 import {
   decodeData,
   elementToMapKey,
-  isPromoted,
+  isRateLimited,
   type JobScope,
   type JobTypeModel,
   parseOptions,
@@ -58,7 +59,15 @@ import { startMaintenance } from "../maintenance/rescuer.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { sumTransitions } from "../operations/list.ts"
 import { parseTimeOption, release } from "../operations/operations.ts"
-import { clearOrphan, isCurrentIndexKey, prefetchData, tryLoad, unpark, writeJob } from "../storage/indexes.ts"
+import {
+  clearOrphan,
+  isCurrentIndexKey,
+  type PendingEntry,
+  prefetchData,
+  tryLoad,
+  unpark,
+  writeJob
+} from "../storage/indexes.ts"
 import { type Job, makeJob } from "../storage/job.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import * as Rates from "../storage/rateLimits.ts"
@@ -66,8 +75,8 @@ import { readData, type StoredJobRow } from "../storage/row.ts"
 import * as Settings from "../storage/settings.ts"
 import { postponeUndecodable, start } from "../storage/stateMachine.ts"
 import { DeclinedJobs } from "./declinedJobs.ts"
-import { PendingCursor, type PendingEntry } from "./pendingCursor.ts"
-import { isSuspect, type PoisonSuspect } from "./poisonIsolation.ts"
+import { PendingCursor } from "./pendingCursor.ts"
+import { type PoisonIsolator, stageOf } from "./poisonIsolation.ts"
 
 /** Minimum number of queue entries that a scan reads at a time. */
 const MIN_PAGE_ROWS = 16
@@ -78,11 +87,11 @@ const MAX_SPREAD_ROWS = 640
 /** Maximum number of entries that one transaction parks, postpones or clears. The next scan continues the work. */
 const MAX_DEQUEUED_UNCLAIMED = 200
 
-/**
- * Maximum number of jobs that one scan skips. If the scan skipped a suspect (invariant 6), the worker then requests
- * isolation for that job.
- */
+/** Maximum number of jobs that one scan skips. */
 const MAX_SKIPPED = 200
+
+/** Number of suspects that a scan finds held back before it leaves their lane. A later one may be of another stage. */
+const MAX_HELD_SUSPECTS = 16
 
 /**
  * Maximum job data that one transaction claims, in bytes, so that reading the data fits in the five-second transaction
@@ -103,10 +112,10 @@ export interface ClaimRequest {
   readonly limit: number
   /** The latest due time to claim, in milliseconds since the epoch. It defaults to the current time. */
   readonly maxScheduledTime: number | undefined
-  /** Whether other jobs are running in this process. If so, suspects are skipped (invariant 6). */
-  readonly isBusy?: boolean
-  /** If set, only this suspect is claimed, provided that it is still pending. */
-  readonly suspect?: PoisonSuspect | undefined
+  /** The slots that the caller's jobs occupy. Without them, the lanes take turns. */
+  readonly slots?: LaneSlots
+  /** Without an isolator, suspects are claimed like other jobs. */
+  readonly isolator?: PoisonIsolator
 }
 
 export interface ClaimResult {
@@ -125,10 +134,6 @@ export interface ClaimResult {
   /** The type's current lease timeout. */
   readonly leaseTimeoutMillis: number
   readonly isPaused: boolean
-  /** A job that was skipped because it must run in isolation (invariant 6). */
-  readonly suspect: PoisonSuspect | undefined
-  /** Whether the claimed job must run in isolation. */
-  readonly isIsolated: boolean
 }
 
 const UNLIMITED: Rates.RateAllowance = { jobs: Infinity, nextAt: NEVER }
@@ -137,11 +142,9 @@ const UNLIMITED: Rates.RateAllowance = { jobs: Infinity, nextAt: NEVER }
 class ClaimScan {
   readonly jobs: Array<Job<any>> = []
   readonly rows: Array<StoredJobRow> = []
-  suspect: PoisonSuspect | undefined
-  /** Number of jobs that were left in the queue: suspects, and jobs whose rate limit slot is in the future. */
+  /** Number of jobs that were left in the queue because their rate limit slot is in the future. */
   skipped = 0
-  /** Whether a suspect was claimed, in which case no other job may be claimed. */
-  isIsolated = false
+  heldSuspects = 0
   /** Number of entries that were parked, postponed, cleared or left to other workers. */
   dequeuedUnclaimed = 0
   /** Number of updates to the rate logs of concurrency keys. */
@@ -152,26 +155,46 @@ class ClaimScan {
   readonly jobScope: JobScope
   readonly runtime: JobTypeRuntime
   readonly declined: DeclinedJobs
-  readonly isBusy: boolean
+  readonly cursor: PendingCursor
+  readonly shares: LaneShares
+  readonly isolator: PoisonIsolator | undefined
   /**
    * The keys of the queue entries that this transaction has reserved, so that other fibers in this process skip them
    * (invariant 2).
    */
   readonly reservedKeys: Array<string>
 
-  constructor(jobScope: JobScope, runtime: JobTypeRuntime, isBusy: boolean, reservedKeys: Array<string>) {
+  constructor(
+    jobScope: JobScope,
+    runtime: JobTypeRuntime,
+    request: ClaimRequest,
+    cursor: PendingCursor,
+    reservedKeys: Array<string>
+  ) {
     this.jobScope = jobScope
     this.runtime = runtime
     this.declined = new DeclinedJobs(runtime, jobScope.model, jobScope.tx.timeMillis)
-    this.isBusy = isBusy
+    this.cursor = cursor
+    this.shares = new LaneShares(runtime.lastLane, request.slots)
+    this.isolator = request.isolator
     this.reservedKeys = reservedKeys
   }
 
   /** Returns whether the scan has reached one of its limits. */
   isFull(limit: number): boolean {
-    return this.isIsolated || this.jobs.length >= limit || this.dequeuedUnclaimed >= MAX_DEQUEUED_UNCLAIMED ||
+    return this.jobs.length >= limit || this.dequeuedUnclaimed >= MAX_DEQUEUED_UNCLAIMED ||
       this.skipped >= MAX_SKIPPED || this.dataBytes >= MAX_CLAIM_DATA_BYTES ||
       this.jobScope.tx.size >= MAX_CLAIM_WRITE_BYTES
+  }
+
+  /** Leaves a job that poison-job isolation holds back (invariant 6). */
+  holdBack(id: Tuple.Element, row: StoredJobRow): void {
+    if (row.lane === "suspect") {
+      if (++this.heldSuspects >= MAX_HELD_SUSPECTS) this.cursor.close(row.lane)
+    } else if (row.expiredLeases > 0) {
+      writeJob(this.jobScope, id, row, { ...row, lane: "suspect" })
+      this.dequeuedUnclaimed++
+    } else this.cursor.close(row.lane)
   }
 
   /** Returns whether a concurrency key is below its limit, counting the jobs that this transaction has claimed. */
@@ -219,20 +242,15 @@ const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: U
     scan.dequeuedUnclaimed++
     return
   }
-  if (yield* isSuspect(jobScope.model, row, jobScope.tx.timeMillis)) {
-    if (scan.isBusy || scan.jobs.length > 0) {
-      scan.suspect ??= { pendingKey, id }
-      scan.skipped++
-      return
-    }
-    scan.isIsolated = true
+  if (scan.isolator !== undefined) {
+    const stage = yield* stageOf(jobScope.model, row, jobScope.tx.timeMillis)
+    if (!scan.isolator.admit(id, stage, scan.jobs.length)) return scan.holdBack(id, row)
   }
   const rate = jobScope.model.rateLimitPerConcurrencyKey
-  if (rate !== undefined && row.concurrencyKey !== undefined && !isPromoted(row)) {
+  if (rate !== undefined && row.concurrencyKey !== undefined && isRateLimited(jobScope.model, row.lane)) {
     const slot = yield* Rates.startOrReserveSlot(jobScope, rate, row.concurrencyKey, row)
     scan.rateLogWrites++
     if (slot !== undefined) {
-      scan.isIsolated = false
       // A claim with a future `maxScheduledTime` must not move the job's existing slot.
       if (row.hasSlot && row.scheduledAt > jobScope.tx.timeMillis) {
         scan.skipped++
@@ -246,7 +264,6 @@ const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: U
   scan.dataBytes += data.length
   const decoded = decodeData(jobScope.model, id, data)
   if (Result.isFailure(decoded)) {
-    scan.isIsolated = false
     scan.dequeuedUnclaimed++
     if (scan.declined.leaveUndecodable(pendingKey, row)) return
     const { message } = decoded.failure
@@ -261,7 +278,8 @@ const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: U
   const started: StoredJobRow = start(jobScope, id, row, token)
   scan.jobs.push(makeJob(jobScope.model.type, id, token, started, decoded.success))
   scan.rows.push(started)
-  if (!isPromoted(row)) scan.starts++
+  scan.shares.take(row.lane)
+  if (isRateLimited(jobScope.model, row.lane)) scan.starts++
 })
 
 /** Returns the number of queue entries to read in order to find `count` candidates. */
@@ -273,42 +291,23 @@ const spreadRows = ({ claimSpread }: JobTypeRuntime, limit: number): number =>
   Math.max(limit, Math.min(MAX_SPREAD_ROWS, claimSpread * limit))
 
 /** Scans the queue in claim order, starting with the cursor's first page. Returns `true` if the next scan may find more. */
-const scanQueue = Effect.fnUntraced(function*(
-  scan: ClaimScan,
-  limit: number,
-  maxStarts: number,
-  cursor: PendingCursor
-) {
-  const { jobScope, runtime } = scan
+const scanQueue = Effect.fnUntraced(function*(scan: ClaimScan, limit: number, maxStarts: number) {
+  const { cursor, jobScope, runtime, shares } = scan
   const isUnreserved = ({ key }: PendingEntry) =>
     !scan.declined.skips(key) && !runtime.reservations.has(Bytes.toLatin1(key))
-  const bypassed: Array<PendingEntry> = []
-  if (runtime.claimSpread > 1) {
-    const candidates = cursor.upcoming(spreadRows(runtime, limit), isUnreserved)
-    const equals = candidates.filter(({ position }) => position.priority === candidates[0]!.position.priority)
-    const offset = limit * Math.floor((yield* Random.next) * Math.floor(equals.length / limit))
-    while (bypassed.length < offset && !cursor.needsFill) {
-      const entry = cursor.shift()!
-      if (isUnreserved(entry)) bypassed.push(entry)
-    }
-  }
+  if (runtime.claimSpread > 1) cursor.spread(spreadRows(runtime, limit), limit, yield* Random.next, isUnreserved)
   for (let isFirst = true;; isFirst = false) {
+    const isAtRateLimit = scan.starts >= maxStarts
+    if (isAtRateLimit) LANES.filter((lane) => isRateLimited(jobScope.model, lane)).forEach((lane) => cursor.close(lane))
     if (isFirst || cursor.needsFill) {
       const remaining = limit - scan.jobs.length
       yield* cursor.fill(pageRows(runtime, remaining + scan.declined.size))
-      const ids = () => cursor.upcoming(remaining, isUnreserved).map(({ position }) => position.id)
-      yield* prefetchData(jobScope, ids)
+      yield* prefetchData(jobScope, () => cursor.upcoming(shares, remaining, isUnreserved).map(({ id }) => id))
     }
-    // When their priority is exhausted, go back to the bypassed candidates.
-    const next = cursor.shift()
-    if (next !== undefined) {
-      if (next.position.priority < (bypassed[0]?.position.priority ?? -Infinity)) bypassed.push(next)
-      else bypassed.unshift(next)
-    }
-    const entry = bypassed.shift()
-    if (entry === undefined) return false
-    if (scan.starts >= maxStarts && !isPromoted(entry.position)) return scan.starts > 0
-    if (isUnreserved(entry)) yield* reserveAndClaim(scan, entry.key, entry.position.id)
+    const entry = cursor.shift(shares)
+    // The next scan learns when the rate limit allows another start.
+    if (entry === undefined) return isAtRateLimit && scan.starts > 0
+    if (isUnreserved(entry)) yield* reserveAndClaim(scan, entry.key, entry.id)
     if (scan.isFull(limit)) return true
   }
 })
@@ -351,31 +350,23 @@ export const claimJobs = Effect.fnUntraced(function*(
     hasMore: false,
     remoteClaims: Counters.decode(claims) - runtime.claimCount,
     leaseTimeoutMillis,
-    isPaused,
-    suspect: undefined,
-    isIsolated: false
+    isPaused
   }
   if (isPaused || request.limit === 0) return empty
   if (running >= maxRunning) return { ...empty, watch: runtime.changedWatch, observed: changed! }
-  const promoted = rateLimit && cursor.upcoming(request.limit, ({ position }) => isPromoted(position))
-  const limit = Math.min(request.limit, maxRunning - running, allowance.jobs + (promoted?.length ?? 0))
+  const scan = new ClaimScan(jobScope, runtime, request, cursor, reservedKeys)
+  const exempt = rateLimit && cursor.upcoming(scan.shares, request.limit, ({ lane }) => !isRateLimited(model, lane))
+  const limit = Math.min(request.limit, maxRunning - running, allowance.jobs + (exempt?.length ?? 0))
   if (limit === 0) {
-    return { ...empty, nextDueAt: Math.min(allowance.nextAt, model.promotesOnClaim ? cursor.nextDueAt : NEVER) }
+    return { ...empty, nextDueAt: Math.min(allowance.nextAt, model.isResumable ? cursor.nextDueAt : NEVER) }
   }
-  const scan = new ClaimScan(jobScope, runtime, request.isBusy === true, reservedKeys)
-  if (request.suspect !== undefined) {
-    const { id, pendingKey } = request.suspect
-    if (!runtime.reservations.has(Bytes.toLatin1(pendingKey))) yield* reserveAndClaim(scan, pendingKey, id)
-    yield* recordClaims(scan)
-    return { ...empty, jobs: scan.jobs, rows: scan.rows, hasMore: true, isIsolated: scan.isIsolated }
-  }
-  const isFull = yield* scanQueue(scan, tx.pageSize(limit), allowance.jobs, cursor)
+  const isFull = yield* scanQueue(scan, tx.pageSize(limit), allowance.jobs)
   const hasMore = isFull && scan.skipped < MAX_SKIPPED
   // A fixed `maxScheduledTime` does not advance with the clock, so later jobs never become due.
   const nextDueAt = hasFixedDueTime ? NEVER : Math.min(cursor.nextDueAt, scan.declined.nextMillis, allowance.nextAt)
-  const { isIsolated, jobs, rows, suspect } = scan
+  const { jobs, rows } = scan
   yield* recordClaims(scan)
-  return { ...empty, jobs, rows, nextDueAt, hasMore, suspect, isIsolated }
+  return { ...empty, jobs, rows, nextDueAt, hasMore }
 })
 
 /**
@@ -385,12 +376,15 @@ export const claimJobs = Effect.fnUntraced(function*(
 const recordClaims = Effect.fnUntraced(function*(scan: ClaimScan) {
   const { jobs, jobScope, rateLogWrites, rows, starts } = scan
   const keys = new Map(
-    rows.flatMap(({ concurrencyKey: key }) => key === undefined ? [] : [[elementToMapKey(key), key]])
+    rows.flatMap(({ concurrencyKey: key, lane }) => key === undefined ? [] : [[elementToMapKey(key), { key, lane }]])
   )
-  yield* allReads([...keys.values()].map((key) => Effect.when(unpark(jobScope, key), scan.hasCapacity(key))))
+  yield* allReads(
+    [...keys.values()].map(({ key, lane }) => Effect.when(unpark(jobScope, key, lane), scan.hasCapacity(key)))
+  )
   const { rateLimit, rateLimitPerConcurrencyKey } = jobScope.model
   jobScope.tx.onCommit.push(() => {
     scan.runtime.claimCount += jobs.length
+    if (jobs.length > 0) scan.runtime.lastLane = scan.shares.lastLane
   })
   yield* countOnCommit(jobScope.tx, jobScope.model.type, "claimed", jobs.length)
   if (rateLimit !== undefined && starts > 0) yield* Rates.recordStarts(jobScope, rateLimit, starts)

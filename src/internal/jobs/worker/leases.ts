@@ -32,6 +32,7 @@ import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
 import type { TraceContext } from "../../base/telemetry/traceContext.ts"
 import { transact, transactReportingFailures } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
+import type { Lane } from "../definition/lanes.ts"
 import { type JobScope, type JobTypeModel, loopOptions } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/batchLimits.ts"
@@ -60,6 +61,7 @@ export type LeaseLoss = "lost" | "unrenewed"
 export interface LeasedJob {
   readonly job: Job<any>
   readonly token: Uint8Array
+  readonly lane: Lane
   /** The span in which the job was added. */
   readonly trace: TraceContext | undefined
   /** The monotonic time at which the worker received the job. */
@@ -98,6 +100,7 @@ export const makeLeasedJob = (
 ): LeasedJob => ({
   job,
   token: getFencingToken(job)!,
+  lane: row.lane,
   trace: row.trace,
   claimedAtMillis,
   startedAtMillis: 0,
@@ -174,6 +177,10 @@ export class LeaseManager {
 
   get size(): number {
     return this.#jobs.size
+  }
+
+  get timeoutMillis(): number {
+    return this.#timeoutMillis
   }
 
   /** A copy of the list of leased jobs, including those whose handler has ended. */

@@ -1,5 +1,6 @@
 /**
- * A cursor over the due jobs of the pending queue, in claim order. It merges two indexes by priority and due time:
+ * A cursor over the due jobs of the pending queue. It takes them from the lanes according to their shares
+ * (`definition/lanes.ts`). Within a lane, it merges two indexes by priority and due time:
  * immediate jobs, which are stored by read version, and scheduled jobs, which are stored by due time.
  *
  * Immediate jobs are always due, so clocks affect only how the two indexes interleave. If an immediate job has a later
@@ -11,23 +12,20 @@
  *
  * Owner: one scan, which discards the cursor when its transaction ends.
  */
+import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import { type Lane, LANES, LaneShares } from "../definition/lanes.ts"
 import { Immediate, type JobKeys, type Position, Scheduled, toPosition } from "../definition/layout.ts"
 import { compareClaimOrder, type JobScope } from "../definition/model.ts"
-import type { JobIndex } from "../storage/indexes.ts"
+import type { JobIndex, PendingEntry } from "../storage/indexes.ts"
 
-/** An entry of the pending queue. */
-export interface PendingEntry {
-  readonly key: Uint8Array
-  readonly position: Position
-}
-
-/** A key range of the queue whose entries are already in claim order. */
+/** A key range of one lane whose entries are already in claim order. */
 interface SortedRange {
   readonly index: JobIndex
+  readonly lane: Lane
   begin: Uint8Array
   readonly end: Uint8Array
   /** Whether the range holds scheduled jobs rather than immediate jobs. */
@@ -38,8 +36,9 @@ interface SortedRange {
   isDone: boolean
 }
 
-const makeRange = (index: JobIndex, { begin, end }: Tuple.KeyRange): SortedRange => ({
+const makeRange = (index: JobIndex, lane: Lane, { begin, end }: Tuple.KeyRange): SortedRange => ({
   index,
+  lane,
   begin,
   end,
   isScheduled: index.table === Scheduled,
@@ -51,9 +50,10 @@ const makeRange = (index: JobIndex, { begin, end }: Tuple.KeyRange): SortedRange
 const queueIndexes = (keys: JobKeys): ReadonlyArray<JobIndex> => [Immediate.of(keys), Scheduled.of(keys)]
 
 /** Returns the first key of the next lower priority. */
-const nextPriorityStart = (index: JobIndex, { priority }: Position): Uint8Array => index.pack([1 - priority])
+const nextPriorityStart = (index: JobIndex, key: Tuple.Tuple): Uint8Array =>
+  index.bounds({ within: key.slice(0, 2) }).end
 
-/** Returns the first entry and the range of each priority in use in either index, at the cost of one read each. */
+/** Returns the first entry and the range of each priority in use in each lane and index, at the cost of one read each. */
 const readPriorities = Effect.fnUntraced(function*({ keys, tx }: JobScope) {
   const priorities: Array<Tuple.KeyRange & { readonly index: JobIndex; readonly first: Position }> = []
   for (const index of queueIndexes(keys)) {
@@ -61,7 +61,7 @@ const readPriorities = Effect.fnUntraced(function*({ keys, tx }: JobScope) {
       const [row] = yield* index.range(tx, { begin, limit: 1, snapshot: true })
       if (row === undefined) break
       const first: Position | undefined = row.key && toPosition(row.key)
-      begin = first === undefined ? Bytes.keyAfter(row.rawKey) : nextPriorityStart(index, first)
+      begin = first === undefined ? Bytes.keyAfter(row.rawKey) : nextPriorityStart(index, row.key)
       if (first !== undefined) priorities.push({ index, first, begin: row.rawKey, end: begin })
     }
   }
@@ -79,14 +79,18 @@ export const earliestDueTime = (jobScope: JobScope): Effect.Effect<number> =>
 const clampDueTimes = (entries: ReadonlyArray<PendingEntry>): Array<PendingEntry> => {
   const corrected = [...entries]
   for (let i = corrected.length - 2; i >= 0; i--) {
-    const { key, position } = corrected[i]!
-    const { priority, scheduledAt } = corrected[i + 1]!.position
-    if (priority === position.priority && scheduledAt < position.scheduledAt) {
-      corrected[i] = { key, position: { ...position, scheduledAt } }
-    }
+    const entry = corrected[i]!
+    const { priority, scheduledAt } = corrected[i + 1]!
+    if (priority === entry.priority && scheduledAt < entry.scheduledAt) corrected[i] = { ...entry, scheduledAt }
   }
   return corrected
 }
+
+const isReady = ({ entries, isDone, offset }: SortedRange): boolean => isDone || offset < entries.length
+
+type Page = ReadonlyArray<{ readonly key: Uint8Array }>
+
+type EntryFilter = (entry: PendingEntry) => boolean
 
 export class PendingCursor {
   /** The time at which the next job becomes due, or `Infinity` if none is known. */
@@ -95,95 +99,168 @@ export class PendingCursor {
   readonly #dueAt: number
   readonly #hasFixedDueTime: boolean
   readonly #compare: (a: Position, b: Position) => number
-  /** With aging, this is `undefined` until the first `fill` has found the priorities in use. */
+  /** The ranges that may have entries. It is `undefined` before the first `fill`. */
   #ranges: ReadonlyArray<SortedRange> | undefined
+  /** The entries that `spread` has taken out of the ranges. They precede the other entries of their lane. */
+  readonly #reordered = new Map<Lane, Array<PendingEntry>>()
 
   /**
    * Creates a cursor over the jobs that are due by `dueAt`. Normally `dueAt` is the current time and filters only
    * scheduled jobs. If `hasFixedDueTime` is set, the caller chose `dueAt`, and it filters immediate jobs too.
    */
   constructor(jobScope: JobScope, dueAt: number, hasFixedDueTime: boolean) {
-    const { keys, model } = jobScope
     this.#jobScope = jobScope
     this.#dueAt = dueAt
     this.#hasFixedDueTime = hasFixedDueTime
-    this.#compare = compareClaimOrder(model)
-    if (model.agingMillis !== Infinity) return
-    this.#ranges = queueIndexes(keys).map((index) => makeRange(index, index.bounds()))
+    this.#compare = compareClaimOrder(jobScope.model)
   }
 
   /** Whether `fill` must be called before the next `shift`. */
   get needsFill(): boolean {
-    return this.#ranges === undefined ||
-      this.#ranges.some(({ offset, entries, isDone }) => !isDone && offset === entries.length)
+    return this.#ranges === undefined || !this.#ranges.every(isReady)
   }
 
   /** Refills each empty buffer, reading `limit` entries at a time. */
   fill(limit: number): Effect.Effect<void> {
     return Effect.flatMap(
-      this.#ranges === undefined
-        ? Effect.map(readPriorities(this.#jobScope), (all) => all.map((range) => makeRange(range.index, range)))
-        : Effect.succeed(this.#ranges),
-      (ranges) => Effect.asVoid(allReads((this.#ranges = ranges).map((range) => this.#read(range, limit))))
+      this.#ranges === undefined ? this.#findRanges(limit) : Effect.succeed(this.#ranges),
+      (ranges) => {
+        this.#ranges = ranges
+        return Effect.asVoid(allReads(ranges.map((range) => this.#read(range, limit))))
+      }
     )
   }
 
   /** Returns the next entry and advances the cursor. Returns `undefined` at the end. */
-  shift(): PendingEntry | undefined {
-    let first: SortedRange | undefined
-    for (const range of this.#ranges ?? []) {
-      const entry = range.entries[range.offset]
-      if (entry === undefined) continue
-      if (first === undefined || this.#compare(entry.position, first.entries[first.offset]!.position) < 0) first = range
-    }
-    return first?.entries[first.offset++]
+  shift(shares: LaneShares): PendingEntry | undefined {
+    const next = this.#choose(shares, LANES.map((lane) => this.#reordered.get(lane)?.[0] ?? this.#head(lane)))
+    if (next !== undefined && this.#reordered.get(next.lane)?.shift() === undefined) this.#consume(next)
+    return next
   }
 
-  /** Returns the next `limit` buffered entries that match `predicate`, without advancing the cursor. */
-  upcoming(limit: number, predicate: (entry: PendingEntry) => boolean): ReadonlyArray<PendingEntry> {
-    const remaining = (this.#ranges ?? []).map(({ offset, entries }) =>
-      entries.slice(offset).filter(predicate).slice(0, limit)
-    )
-    return remaining.flat().sort((a, b) => this.#compare(a.position, b.position)).slice(0, limit)
+  /** Skips the remaining entries of a lane. */
+  close(lane: Lane): void {
+    this.#ranges = this.#ranges!.filter((range) => range.lane !== lane)
+    this.#reordered.delete(lane)
+  }
+
+  /** Returns the next `limit` buffered entries that match `filter`, if each is claimed. It does not advance the cursor. */
+  upcoming({ lastLane, slots }: LaneShares, limit: number, filter: EntryFilter): ReadonlyArray<PendingEntry> {
+    const lanes = LANES.map((lane) => {
+      const ranges = this.#ranges!.filter((range) => range.lane === lane)
+      const buffered = ranges.flatMap(({ entries, offset }) => entries.slice(offset)).sort(this.#compare)
+      return [...this.#reordered.get(lane) ?? [], ...buffered].filter(filter)
+    })
+    const shares = new LaneShares(lastLane, slots)
+    const upcoming: Array<PendingEntry> = []
+    while (upcoming.length < limit) {
+      const next = this.#choose(shares, lanes.map(([head]) => head))
+      if (next === undefined) break
+      shares.take(next.lane)
+      upcoming.push(lanes[LANES.indexOf(next.lane)]!.shift()!)
+    }
+    return upcoming
+  }
+
+  /**
+   * Makes each lane start at a random batch among its first `count` entries of one priority, and wrap around. Entries that
+   * do not match `filter` are dropped. `random` is between 0 and 1.
+   */
+  spread(count: number, batchSize: number, random: number, filter: EntryFilter): void {
+    for (const lane of LANES) {
+      const equals: Array<PendingEntry> = []
+      while (equals.length < count && !this.needsFill) {
+        const head = this.#head(lane)
+        if (head === undefined || head.priority !== (equals[0] ?? head).priority) break
+        this.#consume(head)
+        if (filter(head)) equals.push(head)
+      }
+      const offset = batchSize * Math.floor(random * Math.floor(equals.length / batchSize))
+      this.#reordered.set(lane, [...equals.slice(offset), ...equals.slice(0, offset)])
+    }
   }
 
   // --- internal ---
 
+  #choose(shares: LaneShares, heads: ReadonlyArray<PendingEntry | undefined>): PendingEntry | undefined {
+    return shares.choose(heads.filter((head) => head !== undefined).sort(this.#compare))
+  }
+
+  /** Returns the first entry in the ranges of a lane. */
+  #head(lane: Lane): PendingEntry | undefined {
+    let first: PendingEntry | undefined
+    for (const range of this.#ranges!) {
+      const entry = range.entries[range.offset]
+      if (range.lane !== lane || entry === undefined) continue
+      if (first === undefined || this.#compare(entry, first) < 0) first = entry
+    }
+    return first
+  }
+
+  #consume(head: PendingEntry): void {
+    this.#ranges!.find(({ entries, offset }) => entries[offset] === head)!.offset++
+  }
+
+  #findRanges(limit: number): Effect.Effect<ReadonlyArray<SortedRange>> {
+    const { keys, model } = this.#jobScope
+    return model.agingMillis === Infinity
+      ? Effect.map(allReads(queueIndexes(keys).map((index) => this.#readLanes(index, limit))), (all) => all.flat())
+      : Effect.map(
+        readPriorities(this.#jobScope),
+        (all) => all.map((range) => makeRange(range.index, range.first.lane, range))
+      )
+  }
+
+  /** Divides the first page of an index among its lanes. Only the lanes beyond a full page then need reads of their own. */
+  #readLanes(index: JobIndex, limit: number): Effect.Effect<ReadonlyArray<SortedRange>> {
+    const { begin, end } = index.bounds()
+    return Effect.mapEager(this.#jobScope.tx.getRange(begin, end, { limit, snapshot: true }), (page) => {
+      if (page.length === 0) return []
+      let rest: Page = page
+      return LANES.map((lane, number) => {
+        const range = makeRange(index, lane, index.bounds({ within: [number] }))
+        const [own, later] = Arr.span(rest, ({ key }) => Tuple.compareBytes(key, range.end) < 0)
+        rest = later
+        const isLastPage = page.length < limit || later.length > 0
+        if (isLastPage || own.length > 0) this.#buffer(range, own, isLastPage)
+        return range
+      })
+    })
+  }
+
   /** Reads pages of a range until it has a buffered entry or is exhausted. */
   #read(range: SortedRange, limit: number): Effect.Effect<void> {
-    const isReady = () => range.isDone || range.offset < range.entries.length
-    if (isReady()) return Effect.void
+    if (isReady(range)) return Effect.void
     return Effect.flatMapEager(
       this.#jobScope.tx.getRange(range.begin, range.end, { limit, snapshot: true }),
       (page) => {
-        range.entries = []
-        range.offset = 0
-        range.begin = this.#bufferDueEntries(range, page) ??
-          (page.length < limit ? range.end : Bytes.keyAfter(page.at(-1)!.key))
-        range.isDone = Tuple.compareBytes(range.begin, range.end) >= 0
-        if (!range.isScheduled) range.entries = clampDueTimes(range.entries)
-        return isReady() ? Effect.void : Effect.suspend(() => this.#read(range, limit))
+        this.#buffer(range, page, page.length < limit)
+        return isReady(range) ? Effect.void : Effect.suspend(() => this.#read(range, limit))
       }
     )
   }
 
-  /**
-   * Buffers the due entries of a page. At the first scheduled job that is not due, stops and returns the start key of
-   * the next priority.
-   */
-  #bufferDueEntries(range: SortedRange, page: ReadonlyArray<{ readonly key: Uint8Array }>): Uint8Array | undefined {
-    const { index, isScheduled } = range
+  /** Buffers the due entries of a page. A scheduled job that is not due ends its priority. */
+  #buffer(range: SortedRange, page: Page, isLastPage: boolean): void {
+    const { index, isScheduled, lane } = range
+    const entries: Array<PendingEntry> = []
+    let skipUntil: Uint8Array | undefined
     for (const { key } of page) {
+      if (skipUntil !== undefined && Tuple.compareBytes(key, skipUntil) < 0) continue
+      skipUntil = undefined
       const elements = index.unpack(key)
       if (elements === undefined) continue
-      const position = toPosition(elements)
-      if (position.scheduledAt <= this.#dueAt || (!isScheduled && !this.#hasFixedDueTime)) {
-        range.entries.push({ key, position })
+      const { id, priority, scheduledAt } = toPosition(elements)
+      if (scheduledAt <= this.#dueAt || (!isScheduled && !this.#hasFixedDueTime)) {
+        entries.push({ key, lane, priority, scheduledAt, id })
       } else if (isScheduled) {
-        this.nextDueAt = Math.min(this.nextDueAt, position.scheduledAt)
-        return nextPriorityStart(index, position)
+        this.nextDueAt = Math.min(this.nextDueAt, scheduledAt)
+        skipUntil = nextPriorityStart(index, elements)
       }
     }
-    return undefined
+    range.entries = isScheduled ? entries : clampDueTimes(entries)
+    range.offset = 0
+    range.begin = isLastPage ? range.end : skipUntil ?? Bytes.keyAfter(page.at(-1)!.key)
+    range.isDone = Tuple.compareBytes(range.begin, range.end) >= 0
   }
 }

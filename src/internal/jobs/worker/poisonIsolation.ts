@@ -1,167 +1,235 @@
 /**
  * Poison-job isolation. When a job crashes its process, the leases of all jobs in that process expire, so the culprit
- * cannot be identified. A suspected job therefore runs alone in its process, where another crash can be attributed to
- * it.
+ * cannot be identified. Suspects therefore run in groups that shrink with each further crash, until one runs alone.
  *
- * Owner: one isolator per tenant layer, shared by the workers of all job types.
+ * Owner: one isolator per worker. The isolators of a tenant layer see each other's jobs, including those being claimed.
  *
- * 1. A job is a suspect if its last two leases expired, or if its last lease expired and its next attempt is the final
- *    one. A single expiry is more often caused by a deployment than by a poison job, so it does not justify serializing
- *    jobs.
- * 2. One worker at a time requests isolation for a suspect. The workers of the tenant layer then drain: none claims a
- *    job until all have completed their current jobs. The suspect is then claimed, and normal claiming resumes when it
- *    ends.
- * 3. Every wait is bounded, because handlers can be slow or can wait for a job that the isolation blocks. The drain
- *    times out after one lease timeout. Workers then run normally for a cooldown, and the next drain may take twice as
- *    long. A suspect runs alone for at most `ISOLATION_LEASE_TIMEOUTS` lease timeouts. After that, other jobs may run
- *    beside it, but other suspects may not. A crash can then expire the leases of those jobs, but each of them becomes
- *    a suspect before its final attempt (invariant 1). The crash can therefore use up a final attempt only if the job
- *    is limited to one attempt.
+ * 1. A single expiry is more often caused by a deployment than by a poison job, so it restricts nothing. After two in a
+ *    row, suspects get half of their worker's slots, after three the square root of that, and after four each runs alone.
+ *    A job with few attempts left skips stages, so that a final attempt after an expiry always runs alone.
+ * 2. Groups hold back only other suspects of their worker. A suspect that runs alone holds back all jobs of its worker, among
+ *    which more poison is likely, and the exposed jobs of other workers: those whose last lease has expired or that have
+ *    reached `maxAttempts`. Its crash therefore makes no other job dead.
+ * 3. Before a suspect runs alone, those jobs drain. One worker at a time may ask for that.
+ * 4. Handlers can be slow, or wait for a job that is held back. A drain therefore ends after one lease timeout. A cooldown
+ *    follows, and the next drain may take twice as long. After `ISOLATION_LEASE_TIMEOUTS`, a running suspect no longer counts
+ *    towards its group, and one that runs alone holds back only other suspects.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
+import type * as Scope from "effect/Scope"
 import type * as Tuple from "../../../Tuple.ts"
+import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { addScoped } from "../../base/runtime/addScoped.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { type JobTypeModel, retryDelay } from "../definition/model.ts"
-import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
+import type { Job } from "../storage/job.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 
-/** Number of consecutive lease expiries that make a job a suspect, regardless of its remaining attempts. */
-const SUSPECT_EXPIRED_LEASES = 2
+/** Number of lease expiries in a row after which a job runs alone, regardless of its remaining attempts. */
+const ALONE_EXPIRED_LEASES = 4
 
 /** Length of the cooldown after a drain times out, as a multiple of the drain timeout. */
 const COOLDOWN_FACTOR = 4
 
-/** Maximum time for which a suspect runs alone, as a multiple of its type's lease timeout (invariant 3). */
+/** Time for which a running suspect holds other jobs back, as a multiple of its type's lease timeout. */
 const ISOLATION_LEASE_TIMEOUTS = 4
 
-/** A pending job that must run in isolation. */
-export interface PoisonSuspect {
-  readonly pendingKey: Uint8Array
-  readonly id: Tuple.Element
+/** The pause after a suspect has run alone, as a share of that run. The jobs that it has held back start in this pause. */
+const PAUSE_SHARE = 0.1
+
+/** How a job may run (invariants 1 and 2). The last three are suspects. */
+export type Stage = "free" | "exposed" | "largeGroup" | "smallGroup" | "alone"
+
+/** Returns the stage of a pending job. */
+export const stageOf = (model: JobTypeModel, row: StoredJobRow, nowMillis: number): Effect.Effect<Stage> => {
+  const { attempts, expiredLeases } = row
+  if (expiredLeases === 0) return Effect.succeed(attempts + 1 < model.maxAttempts ? "free" : "exposed")
+  const isFinal = (attempt: number) =>
+    Effect.map(retryDelay(model, attempt, nowMillis, new Error("the lease expired")), (delay) => delay === undefined)
+  return Effect.gen(function*() {
+    if (yield* isFinal(attempts + 1)) return "alone"
+    if (expiredLeases === 1) return "exposed"
+    const groupStages = Math.min(ALONE_EXPIRED_LEASES, (model.maxExpiredLeases ?? Infinity) - 1) - expiredLeases
+    if (groupStages <= 0) return "alone"
+    return groupStages === 1 || (yield* isFinal(attempts + 2)) ? "smallGroup" : "largeGroup"
+  })
 }
 
-/** Returns whether a pending job must run in isolation (invariant 1). */
-export const isSuspect = (model: JobTypeModel, row: StoredJobRow, nowMillis: number): Effect.Effect<boolean> =>
-  row.expiredLeases === 0 || row.expiredLeases >= SUSPECT_EXPIRED_LEASES
-    ? Effect.succeed(row.expiredLeases > 0)
-    : Effect.map(
-      retryDelay(model, row.attempts + 1, nowMillis, new Error("the lease expired")),
-      (delay) => delay === undefined
-    )
-
-/** The interface through which the isolator coordinates a worker. */
-export interface IsolationMember {
-  /** Number of jobs that the worker has leased. */
-  readonly leaseCount: number
-  /** Makes the worker check again whether it may claim jobs. */
+/** The view that an isolator has of its worker. */
+interface IsolatedWorker {
+  readonly slots: () => number
+  readonly usedSlots: () => number
+  readonly leaseTimeoutMillis: () => number
+  readonly nowMillis: () => number
+  /** Makes the worker scan again. */
   readonly wake: () => void
 }
 
-/** The jobs that a worker may claim now. */
-export type ClaimPermit =
-  | { readonly _tag: "Any" }
-  | { readonly _tag: "SuspectOnly"; readonly suspect: PoisonSuspect }
-  | { readonly _tag: "Blocked"; readonly untilMillis: number }
-
-const ANY: ClaimPermit = { _tag: "Any" }
-
-interface Isolation {
-  readonly worker: IsolationMember
-  /** The suspect to claim once the workers have drained. The field is absent after the suspect has been claimed. */
-  readonly suspect?: PoisonSuspect
+/** A job that is not free, from its admission until its lease ends. */
+interface Admission {
+  readonly stage: Stage
+  readonly sinceMillis: number
+  /** The time at which it stops holding other jobs back (invariant 4). */
   readonly untilMillis: number
 }
 
+const isolatorsOf = memoize((_tenant: TenantRuntime) => new Set<PoisonIsolator>())
+
 export class PoisonIsolator {
-  readonly #workers = new Set<IsolationMember>()
-  #isolation: Isolation | undefined
+  /** Set if the latest scan has held a job back. The worker is woken when a job ends, and must scan again at this time. */
+  rescanAtMillis: number | undefined
+  readonly #all: Set<PoisonIsolator>
+  readonly #type: Tuple.Element
+  readonly #worker: IsolatedWorker
+  /** The admissions of the scan in progress, by job id. */
+  readonly #claiming = new Map<Tuple.Element, Admission>()
+  readonly #running = new Map<Job<any>, Admission>()
+  #alone: Admission | undefined
+  #isDrainNeeded = false
+  #drainUntilMillis = -Infinity
   #drainTimeoutMillis = 0
   #cooldownUntilMillis = -Infinity
-  /** Whether a worker has found a suspect during the cooldown. */
-  #isSuspectWaiting = false
+  #pauseUntilMillis = -Infinity
+  /** The time until which each group stage is not logged again. */
+  readonly #quietUntilMillis = new Map<Stage, number>()
 
-  add(worker: IsolationMember): void {
-    this.#workers.add(worker)
+  constructor(tenant: TenantRuntime, type: Tuple.Element, worker: IsolatedWorker) {
+    this.#all = isolatorsOf(tenant)
+    this.#type = type
+    this.#worker = worker
   }
 
-  delete(worker: IsolationMember): void {
-    this.#workers.delete(worker)
-    if (this.#isolation?.worker === worker) this.#endIsolation()
-    else this.#isolation?.worker.wake()
+  /** Makes the isolator visible to the others until the scope closes. */
+  get register(): Effect.Effect<void, never, Scope.Scope> {
+    return Effect.andThen(Effect.addFinalizer(() => Effect.sync(() => this.#wakeWaiting())), addScoped(this.#all, this))
   }
 
-  /**
-   * Starts draining the workers for a suspect, unless an isolation or a cooldown is in progress. In a cooldown, returns
-   * the time at which it ends. The worker then waits until that time, or until no worker has a job.
-   */
-  requestIsolation(
-    worker: IsolationMember,
-    suspect: PoisonSuspect,
-    nowMillis: number,
-    leaseTimeoutMillis: number
-  ): number | undefined {
-    if (this.#isolation !== undefined) return undefined
-    this.#isSuspectWaiting = nowMillis < this.#cooldownUntilMillis
-    if (this.#isSuspectWaiting) return this.#cooldownUntilMillis
-    this.#drainTimeoutMillis = Math.max(leaseTimeoutMillis, this.#drainTimeoutMillis)
-    this.#isolation = { worker, suspect, untilMillis: nowMillis + this.#drainTimeoutMillis }
-    return undefined
+  /** Whether the worker may start no job, because a suspect runs alone or waits to. */
+  get isIsolating(): boolean {
+    return this.#isolatingUntilMillis > this.#worker.nowMillis()
   }
 
-  /** Returns the permit for a worker whose next transaction completes `completing` of its jobs. */
-  permit(worker: IsolationMember, completing: number, nowMillis: number): ClaimPermit {
-    const isolation = this.#isolation
-    if (isolation === undefined) return ANY
-    if (isolation.suspect === undefined) {
-      const isRunning = isolation.worker.leaseCount > (isolation.worker === worker ? completing : 0)
-      if (isRunning && nowMillis < isolation.untilMillis) return { _tag: "Blocked", untilMillis: isolation.untilMillis }
-      this.#endIsolation()
-      return ANY
+  /** Starts a scan, and forgets the admissions of one that has not committed. */
+  beginScan(): void {
+    this.rescanAtMillis = undefined
+    this.#isDrainNeeded = false
+    this.#dropUnclaimed()
+  }
+
+  /** Returns whether the scan, which has claimed `claimed` jobs, may claim this one. */
+  admit(id: Tuple.Element, stage: Stage, claimed: number): boolean {
+    const now = this.#worker.nowMillis()
+    const heldUntil = stage === "alone" ? this.#requestIsolation(claimed, now) : this.#heldUntil(stage, now)
+    if (heldUntil > now) {
+      this.rescanAtMillis = Math.min(this.rescanAtMillis ?? Infinity, heldUntil)
+      return false
     }
-    if (nowMillis >= isolation.untilMillis) {
-      this.#cooldownUntilMillis = nowMillis + COOLDOWN_FACTOR * this.#drainTimeoutMillis
-      this.#drainTimeoutMillis *= 2
-      this.#endIsolation()
-      return ANY
+    if (stage === "free") return true
+    const untilMillis = now + ISOLATION_LEASE_TIMEOUTS * this.#worker.leaseTimeoutMillis()
+    const admission = { stage, sinceMillis: now, untilMillis }
+    this.#claiming.set(id, admission)
+    if (stage === "alone") this.#alone = admission
+    return true
+  }
+
+  /** Ends a scan with the jobs that it has committed. Returns the warnings to log before their handlers start. */
+  endScan(jobs: ReadonlyArray<Job<any>>): Effect.Effect<void> {
+    const warnings: Array<Effect.Effect<void>> = []
+    for (const job of jobs) {
+      const admission = this.#claiming.get(job.id)
+      if (admission === undefined) continue
+      this.#claiming.delete(job.id)
+      this.#running.set(job, admission)
+      if (admission.stage !== "exposed") warnings.push(this.#warn(job, admission))
     }
-    return isolation.worker === worker && !this.isBusy(completing)
-      ? { _tag: "SuspectOnly", suspect: isolation.suspect }
-      : { _tag: "Blocked", untilMillis: isolation.untilMillis }
+    this.#dropUnclaimed()
+    // The suspect has been claimed, here or by another process.
+    if (!this.#isDrainNeeded && this.#drainUntilMillis > this.#worker.nowMillis()) {
+      this.#drainUntilMillis = this.#cooldownUntilMillis = -Infinity
+      this.#drainTimeoutMillis = 0
+      this.#wakeWaiting()
+    }
+    return warnings.length === 0 ? Effect.void : Effect.all(warnings, { discard: true })
   }
 
-  /** Returns whether any worker has a leased job, apart from `completing` jobs that are about to be completed. */
-  isBusy(completing: number): boolean {
-    let leaseCount = -completing
-    for (const worker of this.#workers) leaseCount += worker.leaseCount
-    return leaseCount > 0
+  onJobRemoved(job: Job<any>): void {
+    const admission = this.#running.get(job)
+    if (admission === undefined) return
+    this.#running.delete(job)
+    if (admission === this.#alone) {
+      const now = this.#worker.nowMillis()
+      this.#alone = undefined
+      this.#pauseUntilMillis = now + PAUSE_SHARE * (Math.min(now, admission.untilMillis) - admission.sinceMillis)
+    }
+    this.#wakeWaiting()
   }
 
-  /** Starts the period in which the claimed suspect runs alone. */
-  onSuspectClaimed(worker: IsolationMember, nowMillis: number, leaseTimeoutMillis: number): void {
-    this.#drainTimeoutMillis = 0
-    this.#isolation = { worker, untilMillis: nowMillis + ISOLATION_LEASE_TIMEOUTS * leaseTimeoutMillis }
+  // --- internal ---
+
+  get #isolatingUntilMillis(): number {
+    return this.#alone?.untilMillis ?? this.#drainUntilMillis
   }
 
-  /** Ends the isolation because the suspect can no longer be claimed. */
-  onSuspectGone(): void {
-    this.#endIsolation()
+  #groupSize(stage: Stage): number {
+    const half = this.#worker.slots() / 2
+    return Math.max(1, Math.ceil(stage === "largeGroup" ? half : Math.sqrt(half)))
   }
 
-  /** Advances the isolation after a worker has removed one of its jobs. */
-  onJobRemoved(worker: IsolationMember): void {
-    const isolation = this.#isolation
-    if (isolation === undefined) {
-      if (this.#isSuspectWaiting && !this.isBusy(0)) this.#endIsolation()
-    } else if (isolation.suspect !== undefined) isolation.worker.wake()
-    else if (isolation.worker === worker && worker.leaseCount === 0) this.#endIsolation()
+  /** Returns the time until which a job that need not run alone is held back, unless other jobs end before. */
+  #heldUntil(stage: Stage, now: number): number {
+    if (stage === "free") return this.#isolatingUntilMillis
+    const all = [...this.#all]
+    const isolatingUntil = Math.max(...all.map((isolator) => isolator.#isolatingUntilMillis))
+    if (stage === "exposed" || isolatingUntil > now) return isolatingUntil
+    if (all.some((isolator) => isolator.#alone !== undefined)) return Infinity
+    const group = [...this.#running.values(), ...this.#claiming.values()]
+      .filter((other) => other.stage === stage && other.untilMillis > now)
+    return group.length < this.#groupSize(stage) ? now : group[0]!.untilMillis
   }
 
-  #endIsolation(): void {
-    this.#isolation = undefined
-    this.#isSuspectWaiting = false
-    for (const worker of this.#workers) worker.wake()
+  /** Like `#heldUntil` for a job that must run alone. Starts a drain if one is needed and allowed. */
+  #requestIsolation(claimed: number, now: number): number {
+    const all = [...this.#all]
+    if (all.some((isolator) => isolator.#alone !== undefined)) return Infinity
+    const draining = all.find((isolator) => isolator !== this && isolator.#drainUntilMillis > now)
+    if (draining !== undefined) return draining.#drainUntilMillis
+    if (now < this.#pauseUntilMillis) return this.#pauseUntilMillis
+    const hasExposedJobs = all.some((isolator) => isolator.#running.size + isolator.#claiming.size > 0)
+    this.#isDrainNeeded = hasExposedJobs || claimed + this.#worker.usedSlots() > 0
+    if (!this.#isDrainNeeded) return now
+    if (now >= this.#cooldownUntilMillis) {
+      this.#drainTimeoutMillis = Math.max(this.#worker.leaseTimeoutMillis(), 2 * this.#drainTimeoutMillis)
+      this.#drainUntilMillis = now + this.#drainTimeoutMillis
+      this.#cooldownUntilMillis = this.#drainUntilMillis + COOLDOWN_FACTOR * this.#drainTimeoutMillis
+    }
+    return this.#cooldownUntilMillis
+  }
+
+  #dropUnclaimed(): void {
+    if (this.#claiming.size === 0) return
+    for (const admission of this.#claiming.values()) if (admission === this.#alone) this.#alone = undefined
+    this.#claiming.clear()
+    this.#wakeWaiting()
+  }
+
+  #wakeWaiting(): void {
+    for (const isolator of this.#all) if (isolator.rescanAtMillis !== undefined) isolator.#worker.wake()
+  }
+
+  #warn({ id }: Job<any>, { sinceMillis, stage, untilMillis }: Admission): Effect.Effect<void> {
+    const prefix = `jobs of type ${formatElement(this.#type)}: poison-job isolation`
+    if (stage === "alone") {
+      return logWarning(
+        `${prefix} runs the job ${formatElement(id)} alone. If this process crashes now, suspect that job`
+      )
+    }
+    if (sinceMillis < (this.#quietUntilMillis.get(stage) ?? -Infinity)) return Effect.void
+    this.#quietUntilMillis.set(stage, untilMillis)
+    return logWarning(
+      `${prefix} runs at most ${this.#groupSize(stage)} suspects at a time, such as ${formatElement(id)}. ` +
+        "Their leases have expired repeatedly, so one of them may crash its process"
+    )
   }
 }
-
-/** Returns the tenant layer's isolator, creating it on first use. */
-export const getPoisonIsolator = memoize((_tenant: JobTypeRuntime["tenant"]) => new PoisonIsolator())

@@ -19,8 +19,7 @@
  *    heartbeat or a completion finds a different fencing token.
  * 5. When the scope closes, the worker stops claiming. Handlers get the grace period, with their leases still renewed,
  *    and are then interrupted. Jobs that are not completed by then are released without counting the attempt (rule J6).
- * 6. A suspect is a job that may have crashed earlier processes. While any worker of the tenant layer runs a suspect or
- *    waits to run one, no other job is claimed (`poisonIsolation.ts`).
+ * 6. Every claim asks the isolator, which limits the jobs that may have crashed earlier processes (`poisonIsolation.ts`).
  * 7. An iteration whose claims conflict is retried without them, and the next claim is delayed (`claimBackoff.ts`). So is
  *    the next claim of an idle worker that finds no job, if another process has claimed one since the previous scan.
  * 8. A failure of the store does not count as an attempt (rule R3). A job is released if its lease expires while the
@@ -37,7 +36,6 @@ import * as Latch from "effect/Latch"
 import * as Random from "effect/Random"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
-import { addScoped } from "../../base/runtime/addScoped.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import { completesWithin, monotonicTimeMillis, preciseMonotonicMillis } from "../../base/runtime/clock.ts"
@@ -49,6 +47,7 @@ import { type DueCheck, type IdleCheck, NOW } from "../../store/tenant/idleCheck
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { isStoreFailure } from "../../store/transaction/failures.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../store/transaction/storeWaits.ts"
+import { NO_SLOTS } from "../definition/lanes.ts"
 import { compareClaimOrder, elementToMapKey, hasSharedLimit, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { isPermanentFailure, MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/batchLimits.ts"
@@ -69,7 +68,7 @@ import {
 import { awaitsDeclinedUntil } from "./declinedJobs.ts"
 import { checkWorker, dueOfWorker } from "./idleCheck.ts"
 import { type LeasedJob, type LeaseLoss, LeaseManager, makeLeasedJob } from "./leases.ts"
-import { getPoisonIsolator, type IsolationMember, type PoisonIsolator } from "./poisonIsolation.ts"
+import { PoisonIsolator } from "./poisonIsolation.ts"
 import { PrefetchController } from "./prefetch.ts"
 import { sampleQueue } from "./queueGauges.ts"
 
@@ -112,7 +111,7 @@ const getInterruptController = (leased: LeasedJob): AbortController => {
   return leased.interruptController
 }
 
-export class Worker<E> implements IsolationMember {
+export class Worker<E> {
   readonly #runtime: JobTypeRuntime
   readonly #model: JobTypeModel
   readonly #run: RunHandler<E>
@@ -131,6 +130,8 @@ export class Worker<E> implements IsolationMember {
   #prefetched: Array<LeasedJob> = []
   #completions: Array<Completion> = []
   #activeHandlers = 0
+  /** Counts the jobs that are running or prefetched. */
+  readonly #laneSlots = { ...NO_SLOTS }
   #isStartingHandlers = false
   readonly #prefetch: PrefetchController
   readonly #backoff: ClaimBackoff
@@ -171,7 +172,13 @@ export class Worker<E> implements IsolationMember {
     this.#metrics = getJobMetrics(model.type)
     this.#clock = Context.get(services, Clock.Clock)
     this.#backoff = new ClaimBackoff(runtime.tenant)
-    this.#isolator = getPoisonIsolator(runtime.tenant)
+    this.#isolator = new PoisonIsolator(runtime.tenant, model.type, {
+      slots: capacity.jobs,
+      usedSlots: () => this.#usedSlots,
+      leaseTimeoutMillis: () => this.#leases.timeoutMillis,
+      nowMillis: () => this.#now,
+      wake: () => this.wake()
+    })
     // Limit prefetching. A prefetched job counts towards limits that are shared with other processes, so a type with
     // such limits does not prefetch. A prefetched job also loses an attempt if this process crashes, so a type with
     // `maxAttempts` prefetches at most one job per handler.
@@ -205,14 +212,10 @@ export class Worker<E> implements IsolationMember {
     return this.#stopping.await
   }
 
-  get leaseCount(): number {
-    return this.#usedSlots
-  }
-
   /** Whether a new job may skip the queue (invariant 9). */
   get canStartEagerly(): boolean {
     return this.#isQueueDrained && !this.#stopping.isOpen() && this.#usedSlots < this.#capacity.jobs() &&
-      this.#isolator.permit(this, 0, this.#now)._tag === "Any"
+      !this.#isolator.isIsolating
   }
 
   /** Reserves a slot until an attempt ends. Returns a function that runs the job that the attempt has leased. */
@@ -259,13 +262,12 @@ export class Worker<E> implements IsolationMember {
   }
 
   #onSlotFreed(): void {
-    this.#isolator.onJobRemoved(this)
     if (!this.#isQueueDrained) this.#wakeup.openUnsafe()
   }
 
-  /** Registers the worker with the poison isolator until the scope closes (invariant 6). */
+  /** Takes part in poison-job isolation until the scope closes (invariant 6). */
   get register(): Effect.Effect<void, never, Scope.Scope> {
-    return addScoped(this.#isolator, this)
+    return this.#isolator.register
   }
 
   /** Shuts the worker down gracefully (invariant 5). */
@@ -309,10 +311,10 @@ export class Worker<E> implements IsolationMember {
       for (const leased of this.#prefetch.removeOverdue(this.#prefetched, this.#now)) this.#abandon(leased)
       const completions = this.#takeCompletions()
       if (completions.length === 0) this.#completionBatchSize.reset()
-      const { isDelayed, request, untilMillis } = this.#nextClaimRequest(completions.length)
+      const { isDelayed, request } = this.#nextClaimRequest(completions.length)
       if (request === undefined && !isDelayed) this.#isQueueDrained = false
       if (completions.length === 0 && request === undefined) {
-        return Effect.succeed(this.#awaitWork(isDelayed ? this.#backoff.wait : Effect.never, untilMillis))
+        return Effect.succeed(this.#awaitWork(isDelayed ? this.#backoff.wait : Effect.never))
       }
       this.#lastScan = undefined
       let txStartMillis = 0
@@ -327,6 +329,7 @@ export class Worker<E> implements IsolationMember {
           txStartMillis = yield* monotonicTimeMillis
           yield* completeJobs({ model: this.#model, tx, keys: this.#runtime.keys }, completions)
           if (request === undefined || hasConflicted) return undefined
+          this.#isolator.beginScan()
           const result = yield* claimJobs(this.#runtime, this.#model, tx, request, reservedKeys)
           hasClaimed = result.jobs.length > 0
           return result
@@ -335,7 +338,7 @@ export class Worker<E> implements IsolationMember {
         onFailure: (cause) => {
           this.#isQueueDrained = false
           this.#completions.unshift(...completions)
-          return this.#onIterationFailed(completions, cause)
+          return Effect.andThen(this.#isolator.endScan([]), this.#onIterationFailed(completions, cause))
         },
         onSuccess: (result) => {
           const wasStarved = result !== undefined && completions.length > 0 && this.#activeHandlers === 0 &&
@@ -345,9 +348,8 @@ export class Worker<E> implements IsolationMember {
             hasBacklog: this.#prefetched.length > 0
           })
           this.#isQueueDrained = this.#capacity.startsEagerly === true && result !== undefined && request!.limit > 0 &&
-            !result.hasMore && !result.isPaused && result.suspect === undefined
+            !result.hasMore && !result.isPaused && this.#isolator.rescanAtMillis === undefined
           if (result !== undefined) this.#recordScan(result, txStartMillis)
-          if (request?.suspect !== undefined && result?.isIsolated === false) this.#isolator.onSuspectGone()
           return this.#onIterationCommitted(completions, result, txStartMillis)
         }
       })
@@ -362,16 +364,11 @@ export class Worker<E> implements IsolationMember {
     this.#remoteClaims = remoteClaims
   }
 
-  /**
-   * Returns the claim request for an iteration that completes `completing` jobs. If an isolation blocks claiming,
-   * `untilMillis` is the time at which to check again. `isDelayed` means that only the backoff blocks it.
-   */
-  #nextClaimRequest(completing: number): { request?: ClaimRequest; untilMillis?: number; isDelayed?: boolean } {
+  /** Returns the claim request for an iteration that completes `completing` jobs. `isDelayed` means that only the backoff blocks it. */
+  #nextClaimRequest(completing: number): { request?: ClaimRequest; isDelayed?: boolean } {
     // After a failed iteration, complete jobs without claiming. Another failure can then be attributed to the
     // completions.
     if (this.#stopping.isOpen() || (this.#lastIterationFailed && completing > 0)) return {}
-    const permit = this.#isolator.permit(this, completing, this.#now)
-    if (permit._tag === "Blocked") return { untilMillis: permit.untilMillis }
     const leaseCount = this.#usedSlots - completing
     const free = Math.max(
       0,
@@ -380,9 +377,7 @@ export class Worker<E> implements IsolationMember {
     // A worker with prefetched jobs sends a request even without free capacity, to learn whether the type was paused.
     if (free === 0 && (completing === 0 || this.#prefetched.length === 0)) return {}
     if (this.#backoff.remainingMillis(this.#now) > 0) return { isDelayed: true }
-    const suspect = permit._tag === "SuspectOnly" ? permit.suspect : undefined
-    const isBusy = this.#isolator.isBusy(completing)
-    return { request: { limit: free, maxScheduledTime: undefined, isBusy, suspect } }
+    return { request: { limit: free, maxScheduledTime: undefined, slots: this.#laneSlots, isolator: this.#isolator } }
   }
 
   /** Waits for local work, for `event`, for `untilMillis`, or until a prefetched job is overdue (invariant 1). */
@@ -433,11 +428,11 @@ export class Worker<E> implements IsolationMember {
     this.#completionBatchSize.grow()
     for (const { leased } of completions) this.#removeJob(leased)
     this.#needsSample.openUnsafe()
+    const warnings = this.#isolator.endScan(result?.jobs ?? [])
     if (result === undefined) return Effect.succeed(Effect.void)
     this.#leases.setTimeout(result.leaseTimeoutMillis, this.#now)
-    return Effect.sync(() => {
+    return Effect.map(warnings, () => {
       for (const [index, job] of result.jobs.entries()) this.#addJob(job, result.rows[index]!, txStartMillis)
-      if (result.isIsolated) this.#isolator.onSuspectClaimed(this, this.#now, result.leaseTimeoutMillis)
       if (this.#stopping.isOpen() || result.isPaused) this.#releasePrefetched()
       const compare = compareClaimOrder(this.#model)
       const sortKey = ({ priority, scheduledAt }: Job<any>) => ({
@@ -446,13 +441,9 @@ export class Worker<E> implements IsolationMember {
       })
       this.#prefetched.sort((a, b) => compare(sortKey(a.job), sortKey(b.job)))
       this.#startHandlers()
-      if (result.hasMore || (result.jobs.length > 0 && result.suspect !== undefined)) return Effect.void
-      if (result.suspect !== undefined) {
-        const retryMillis = this.#isolator.requestIsolation(this, result.suspect, this.#now, result.leaseTimeoutMillis)
-        if (retryMillis !== undefined) return this.#awaitWork(awaitClaimable(result), retryMillis)
-        this.#runtime.pendingWatch.wakeAll()
-        return Effect.void
-      }
+      if (result.hasMore) return Effect.void
+      const { rescanAtMillis } = this.#isolator
+      if (rescanAtMillis !== undefined) return this.#awaitWork(awaitClaimable(result), rescanAtMillis)
       this.#lastScan = { nextDueAt: result.nextDueAt, observed: result.observed, watch: result.watch }
       return this.#awaitWork(awaitClaimable(result))
     })
@@ -471,6 +462,7 @@ export class Worker<E> implements IsolationMember {
     if (previous !== undefined && !wasCompletedLocally(previous.token)) this.#interrupt(previous, "lost")
     this.#latestById.set(mapKey, leased)
     this.#leases.add(leased)
+    this.#laneSlots[leased.lane]++
     this.#prefetched.push(leased)
   }
 
@@ -525,6 +517,7 @@ export class Worker<E> implements IsolationMember {
   #queueCompletion(leased: LeasedJob, outcome: HandlerOutcome | undefined): void {
     if (leased.isDone) return
     leased.isDone = true
+    this.#laneSlots[leased.lane]--
     if (outcome === undefined || leased.interruptReason === "lost") this.#removeJob(leased)
     else {
       this.#completions.push({ leased, outcome })
@@ -538,6 +531,7 @@ export class Worker<E> implements IsolationMember {
     if (this.#latestById.get(mapKey) === leased) this.#latestById.delete(mapKey)
     if (this.#latestById.size === 0) this.#latestById = new Map()
     this.#leases.delete(leased)
+    this.#isolator.onJobRemoved(leased.job)
     this.#onSlotFreed()
   }
 

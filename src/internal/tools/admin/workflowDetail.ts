@@ -16,7 +16,7 @@ import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { SLEEP_PREFIX } from "../../base/runtime/effectInternals.ts"
 import { Leases } from "../../jobs/definition/layout.ts"
-import { getJobKeys, isPromoted, toDateTime } from "../../jobs/definition/model.ts"
+import { getJobKeys, toDateTime } from "../../jobs/definition/model.ts"
 import { readJobManifest } from "../../jobs/storage/manifest.ts"
 import { TypeLog } from "../../jobs/storage/rateLimits.ts"
 import { decodeRow, type StoredJobRow } from "../../jobs/storage/row.ts"
@@ -369,10 +369,10 @@ const describeQueued = (job: StoredJobRow | undefined, nowMillis: number): Execu
   if (job.order !== undefined || job.scheduledAt <= nowMillis) {
     return {
       kind: "slot",
-      message: `Waiting for a slot${isPromoted(job) ? "" : ", or for the workflow's rate limit"}.`
+      message: `Waiting for a slot${job.lane !== "new" ? "" : ", or for the workflow's rate limit"}.`
     }
   }
-  if (isPromoted(job)) return undefined
+  if (job.lane !== "new") return undefined
   return job.hasSlot
     ? { kind: "rateLimit", message: `Waiting until ${until} for the rate limit of ${key}.` }
     : { kind: "delay", message: `Delayed until ${until}.` }

@@ -1,0 +1,62 @@
+/**
+ * The lanes of the pending queue, and how they share the slots of a job type (rule J7). Each lane is in claim order.
+ *
+ * - `woken`: workflow executions that continue, or have been interrupted.
+ * - `suspect`: jobs that poison-job isolation has held back. They wait here so that scans need not read past them.
+ * - `retried`: jobs whose last attempt has failed.
+ * - `new`: all others.
+ */
+
+/** Keys store a lane as an index into this array. The usual backlog is last, so that a read of it has seen all other lanes. */
+export const LANES = ["woken", "suspect", "retried", "new"] as const
+
+export type Lane = (typeof LANES)[number]
+
+/** The number of slots that the jobs of each lane occupy. */
+export type LaneSlots = Record<Lane, number>
+
+export const NO_SLOTS: Readonly<LaneSlots> = { woken: 0, suspect: 0, retried: 0, new: 0 }
+
+/** Lanes that all have a backlog get slots in these proportions. A retry is the most likely to waste its slot. */
+const WEIGHTS: Readonly<LaneSlots> = { woken: 3, suspect: 3, retried: 1, new: 3 }
+
+/** Decides which lane gets the next slot. */
+export class LaneShares {
+  /** The lane that got the latest slot. */
+  lastLane: Lane
+  readonly slots: LaneSlots
+
+  constructor(lastLane: Lane, slots = NO_SLOTS) {
+    this.lastLane = lastLane
+    this.slots = { ...slots }
+  }
+
+  /**
+   * Chooses among the first jobs of the lanes, which must be sorted in claim order. The lane that is furthest below its share wins,
+   * because slow jobs would fill all slots if the lanes only took turns. A lower priority does not compete, unless the job is
+   * woken: a signal must not wait behind any backlog of starts.
+   */
+  choose<Head extends { readonly lane: Lane; readonly priority: number }>(
+    heads: ReadonlyArray<Head>
+  ): Head | undefined {
+    if (heads.length <= 1) return heads[0]
+    const competing = heads.filter(({ lane, priority }) => lane === "woken" || priority >= heads[0]!.priority)
+    competing.sort((a, b) =>
+      this.#usage(a.lane) - this.#usage(b.lane) || this.#turnsUntil(a.lane) - this.#turnsUntil(b.lane)
+    )
+    return competing[0]
+  }
+
+  take(lane: Lane): void {
+    this.slots[lane]++
+    this.lastLane = lane
+  }
+
+  #usage(lane: Lane): number {
+    return this.slots[lane] / WEIGHTS[lane]
+  }
+
+  #turnsUntil(lane: Lane): number {
+    return (LANES.indexOf(lane) - LANES.indexOf(this.lastLane) - 1 + LANES.length) % LANES.length
+  }
+}
