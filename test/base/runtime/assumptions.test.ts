@@ -8,10 +8,10 @@ import { TestClock } from "effect/testing"
 import { sleepUntil } from "../../../src/internal/base/runtime/clock.ts"
 import { CountingScheduler } from "../../../src/internal/base/runtime/countingScheduler.ts"
 import { awaitEager, evaluateEager, isResolved, suspendEager } from "../../../src/internal/base/runtime/eager.ts"
+import { isManualClock } from "../../../src/internal/base/runtime/scheduler.ts"
 import { setSharedTimeout } from "../../../src/internal/base/runtime/sharedTimers.ts"
 import { isStackDeep, trackStackDepth } from "../../../src/internal/base/runtime/stackDepth.ts"
 import { getTestTime } from "../../../src/internal/base/runtime/testTime.ts"
-import { isManualClock } from "../../../src/internal/base/runtime/timeSlice.ts"
 import { withFinalizer } from "../../../src/internal/base/runtime/withFinalizer.ts"
 import { interruptAtEveryStep } from "../../support/interrupting.ts"
 import { offsetClock } from "../../support/setClock.ts"
@@ -155,7 +155,7 @@ describe("testTime.ts", () => {
     }))
 })
 
-describe("timeSlice.ts", () => {
+describe("scheduler.ts", () => {
   it.effect("a TestClock is a manual clock and the default clock is not, whether or not they are wrapped", () =>
     Effect.gen(function*() {
       const clocks = Effect.all([Clock.Clock, offsetClock(), offsetClock(1_000_000n)])

@@ -34,7 +34,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import { isManualClock, yieldIfTimeSliceOver } from "../../base/runtime/timeSlice.ts"
+import { isManualClock, yieldIfTimeSliceOver } from "../../base/runtime/scheduler.ts"
 import type { Attempt, ContendedObject, Keyspace } from "./attempt.ts"
 import { type Candidate, type Member, runSharedCommit } from "./sharedCommit.ts"
 

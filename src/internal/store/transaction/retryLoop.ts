@@ -21,7 +21,7 @@
  *    commit can still arrive until the marker is written. One attempt spends at most `MAX_ATTEMPT_MILLIS` of the budget,
  *    so a long pause of the process does not by itself end the loop.
  * 6. Before an attempt starts, the fiber yields if the time slice is over, so that timers and sockets are served
- *    (`../../base/runtime/timeSlice.ts`), or if the stack is deep (`../../base/runtime/stackDepth.ts`).
+ *    (`../../base/runtime/scheduler.ts`), or if the stack is deep (`../../base/runtime/stackDepth.ts`).
  * 7. After a change of the store or a removal of the tenant, an attempt starts only when its tenant layer has recovered (`recovery.ts`).
  * 8. A transaction that writes and uses contended objects commits only in its turn (`reservation.ts`). Waiting for that
  *    turn does not spend the retry budget, unless the transaction itself backs off. An attempt is deferred if it is not
@@ -45,9 +45,9 @@ import { readSequenceNumber, writeSequenceId } from "../../base/encoding/sequenc
 import { applyJitter } from "../../base/runtime/backgroundLoop.ts"
 import { sleepAfterContention } from "../../base/runtime/clock.ts"
 import { evaluateEager, isResolved } from "../../base/runtime/eager.ts"
+import { isManualClock, isTimeSliceOver, isTimeSliceUsedUp, nextTimeSlice } from "../../base/runtime/scheduler.ts"
 import { isStackDeep } from "../../base/runtime/stackDepth.ts"
 import { getTestTime } from "../../base/runtime/testTime.ts"
-import { isManualClock, isTimeSliceOver, isTimeSliceUsedUp, nextTimeSlice } from "../../base/runtime/timeSlice.ts"
 import { Attempt, type AttemptHistory, type Keyspace } from "./attempt.ts"
 import {
   type AttemptOutcome,

@@ -9,7 +9,7 @@
  * 2. A killed process runs nothing more: its tasks and timers are dropped. The tasks and timers of a paused process are
  *    deferred until it resumes.
  * 3. Each process's clock differs from the simulation's clock by a constant skew.
- * 4. Each process has its own time slices (`../../../base/runtime/timeSlice.ts`). The seed decides how much computing time passes
+ * 4. Each process has its own time slices (`../../../base/runtime/scheduler.ts`). The seed decides how much computing time passes
  *    between two checks of a slice. Computing does not advance the virtual clock.
  */
 import type * as Clock from "effect/Clock"
@@ -20,7 +20,7 @@ import type * as Scheduler from "effect/Scheduler"
 import { countBefore } from "../../../base/runtime/binarySearch.ts"
 import { makeClock } from "../../../base/runtime/clock.ts"
 import { opCountOf } from "../../../base/runtime/effectInternals.ts"
-import { setTimeSlicer, TimeSlicer } from "../../../base/runtime/timeSlice.ts"
+import { setTimeSlicer, TimeSlicer } from "../../../base/runtime/scheduler.ts"
 import type { SeededRandom } from "./random.ts"
 
 /** The start time of every simulation. The value is arbitrary. */
