@@ -74,6 +74,7 @@ export {
   InvalidTuid,
   Locked,
   LockFenced,
+  Overloaded,
   PayloadTooLarge,
   QueueFull,
   ServerKilled,

@@ -40,7 +40,7 @@ import { formatThrownMessage } from "./internal/base/diagnostics/formatError.ts"
 import { isInstanceOf, tryOr } from "./internal/base/diagnostics/formatValue.ts"
 import { getStrictCodec } from "./internal/base/encoding/codec.ts"
 import { CodecError, Unstorable } from "./internal/base/encoding/codecError.ts"
-import { isTimeSliceUsedUp } from "./internal/base/runtime/scheduler.ts"
+import { waitToContinue } from "./internal/base/runtime/scheduler.ts"
 import * as HeapSize from "./internal/server/state/heapSize.ts"
 import { merge } from "./internal/server/state/merge.ts"
 import { type Pack, type StateRows, unpack } from "./internal/server/state/packs.ts"
@@ -343,10 +343,8 @@ const tryCodec = <A>(operation: "encode" | "decode", evaluate: () => A): Effect.
 /** Number of rows that are parsed between two checks of the time slice. */
 const ROWS_PER_STEP = 2_000
 
-/** A call takes several iterations of the event loop. If decoding only yielded, each of them would wait for a time slice. */
-const PAUSE_MILLIS = 4
-
-const pause = Effect.clockWith((clock) => isTimeSliceUsedUp(clock) ? Effect.sleep(PAUSE_MILLIS) : Effect.void)
+/** Decoding a large state is background work, so that the calls of the process do not wait for it. */
+const pause = Effect.clockWith((clock) => waitToContinue(clock, "background") ?? Effect.void)
 
 const decodeStep = <A>(evaluate: () => A) => Effect.flatMap(pause, () => tryCodec("decode", evaluate))
 

@@ -37,14 +37,14 @@ import { CurrentLogTrimmer, LogTrimmer } from "./internal/store/tenant/logTrimme
 import { checkPath } from "./internal/store/tenant/path.ts"
 import { CurrentPendingReplies, PendingReplies } from "./internal/store/tenant/pendingReplies.ts"
 import { CurrentProcessHeartbeat, ProcessHeartbeat } from "./internal/store/tenant/processHeartbeat.ts"
-import { CommitMarkers } from "./internal/store/tenant/processTables.ts"
+import { CommitMarkers, Probe } from "./internal/store/tenant/processTables.ts"
 import * as ShortRun from "./internal/store/tenant/runUntilIdle.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "./internal/store/tenant/service.ts"
 import { CurrentTenantStarter, makeTenantStarter } from "./internal/store/tenant/tasks.ts"
 import { CommitMarkerPool } from "./internal/store/transaction/commitMarkers.ts"
 import { dieIfInHandler } from "./internal/store/transaction/handlerGuard.ts"
 import { Recovery } from "./internal/store/transaction/recovery.ts"
-import { transactIn } from "./internal/store/transaction/retryLoop.ts"
+import { runTransaction, transactIn } from "./internal/store/transaction/retryLoop.ts"
 import { awaitStoreDuringShutdown } from "./internal/store/transaction/storeWaits.ts"
 import type { Transaction } from "./Transaction.ts"
 
@@ -210,6 +210,35 @@ export const transact = <A, E>(
       ? dieIfInHandler(fiber, "Tenant.transact") ?? transactIn(fiber, tenant, effect, { runsUserCode: true })
       : failInvalidArgument(`Tenant.transact: a transaction must be an Effect, not ${formatValue(effect)}`)
   })
+
+/**
+ * Checks that the store answers a read, for a readiness probe. Unlike a transaction, it waits behind no other work, so an
+ * overloaded process stays ready. It fails with `BackendError` if the store has been unavailable for 30 seconds, so give it
+ * the timeout of your probe.
+ *
+ * **Example** (A readiness check)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Layer } from "effect"
+ * import { MemoryBackend, Tenant } from "effect-dgen"
+ *
+ * const isReady = Effect.isSuccess(Effect.timeout(Tenant.ping, "1 second"))
+ *
+ * const Store = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
+ * await Effect.runPromise(Effect.provide(isReady, Store))
+ * // => true
+ * ```
+ *
+ * @since 0.1.0
+ * @category running
+ */
+export const ping: Effect.Effect<void, BackendError, Tenant> = Effect.withFiber(({ context }) => {
+  const tenant = Context.getUnsafe(context, CurrentTenant)
+  const key = Probe.in(tenant.prefix, [tenant.instance]).prefix
+  // A read needs no commit marker, whose creation would wait for the commits of others.
+  const target = { ...tenant, commitMarkers: undefined }
+  return runTransaction(target, (tx) => Effect.asVoid(tx.get(key)), { workClass: "liveness" })
+})
 
 /**
  * Runs whatever is due for the hosts, started servers, workers, schedules, workflows and projections of the current tenant

@@ -55,10 +55,10 @@ export class InboxKeys extends Table.Instance<typeof ServerSpace> {
     return this.cachedRef ??= new ServerRef(getIndexKeys(this.#tenantPrefix, name), name, this.tuid)
   }
 
-  /** Notifies the server's consumers or hosts that it has pending work. */
-  notify(tx: Attempt): void {
+  /** Notifies the server's consumers or hosts that it has pending work, for which a caller may wait until a given time. */
+  notify(tx: Attempt, awaitedUntilMillis?: number): void {
     signalKey(tx.keyspace, tx, this.push)
-    if (this.#definition.hosted) markReady(tx, this.ref)
+    if (this.#definition.hosted) markReady(tx, this.ref, awaitedUntilMillis)
   }
 }
 

@@ -41,7 +41,7 @@ const MAX_RETAINED_ENTRIES = 500
 
 const MISSED_NOTIFICATIONS = new Uint8Array(0)
 
-/** A value is `[attempt id, earliest new alarm or null, packed tuids, delegations?]`, or empty (invariant 2). */
+/** A value is `[attempt id, earliest new alarm or null, packed tuids, their callers' deadlines, delegations?]`, or empty (invariant 2). */
 export const NotificationLog = Table.make(DefinitionSpace, "log", {
   key: [Key.versionstamp],
   value: Value.bytes,
@@ -86,6 +86,8 @@ interface Notification {
   readonly server: NotifiedServer
   /** The server's new alarm, or `undefined` if the server was marked ready. */
   readonly alarmMillis: number | undefined
+  /** The wall-clock time until which a caller waits for the server, or 0. */
+  readonly awaitedUntilMillis: number
 }
 
 /** A request to run a server, for the first host of `route` (`host/delegator.ts`). */
@@ -101,6 +103,8 @@ export interface LogEntry {
   /** The earliest alarm that the transaction set, or `Infinity`. */
   readonly alarmMillis: number
   readonly packedTuids: ReadonlyArray<Uint8Array>
+  /** For each of these servers, the wall-clock time until which a caller waits for it, or 0. */
+  readonly deadlines: ReadonlyArray<number>
   readonly delegations: ReadonlyArray<DelegationRequest>
 }
 
@@ -126,13 +130,19 @@ const appendNotifications = (tx: Attempt, keys: IndexKeys, notifications: Readon
   const countsByShard = new Map<number, number>()
   let earliestAlarm = Infinity
   let tuids: Array<Uint8Array> = []
+  let deadlines: Array<number> = []
   let bytes = 0
-  for (const [index, { alarmMillis, server }] of notifications.entries()) {
+  for (const [index, { alarmMillis, awaitedUntilMillis, server }] of notifications.entries()) {
     countsByShard.set(server.shard, (countsByShard.get(server.shard) ?? 0) + 1)
     if (alarmMillis !== undefined) earliestAlarm = Math.min(earliestAlarm, alarmMillis)
-    else bytes += tuids[tuids.push(server.packed) - 1]!.length
+    else {
+      tuids.push(server.packed)
+      deadlines.push(awaitedUntilMillis)
+      bytes += server.packed.length
+    }
     if (bytes < MAX_ENTRY_BYTES && index < notifications.length - 1) continue
-    append(tx, keys, packValue([tx.attemptId, earliestAlarm === Infinity ? null : earliestAlarm, tuids]))
+    append(tx, keys, packValue([tx.attemptId, earliestAlarm === Infinity ? null : earliestAlarm, tuids, deadlines]))
+    deadlines = []
     tuids = []
     bytes = 0
   }
@@ -153,8 +163,8 @@ const send = (tx: Attempt, keys: IndexKeys, notifications: ReadonlyArray<Notific
   if (host === undefined || local.length === 0) return
   tx.add(keys.watchKey("local"), Counters.encode(local.length))
   const deliver = () => {
-    for (const { alarmMillis, server } of local) {
-      if (alarmMillis === undefined) host.wake(server.packed, tx.attemptId)
+    for (const { alarmMillis, awaitedUntilMillis, server } of local) {
+      if (alarmMillis === undefined) host.wake(server.packed, tx.attemptId, awaitedUntilMillis)
       else host.wakeAt(alarmMillis)
     }
   }
@@ -162,13 +172,29 @@ const send = (tx: Attempt, keys: IndexKeys, notifications: ReadonlyArray<Notific
   tx.onUnknownResult.push(deliver)
 }
 
+/** Keeps one notification for each ready server, with the latest deadline. Many calls to one server can share a commit. */
+const merge = (notifications: ReadonlyArray<Notification>): ReadonlyArray<Notification> => {
+  if (notifications.length === 1) return notifications
+  const merged = new Map<unknown, Notification>()
+  for (const notification of notifications) {
+    const id = notification.alarmMillis === undefined ? Bytes.toLatin1(notification.server.packed) : notification
+    if (notification.awaitedUntilMillis >= (merged.get(id)?.awaitedUntilMillis ?? 0)) merged.set(id, notification)
+  }
+  return [...merged.values()]
+}
+
 const pendingNotifications = commitBuffer<Notification>((tx, notifications) => {
-  for (const [keys, group] of Map.groupBy(notifications, ({ server }) => server.indexes)) send(tx, keys, group)
+  for (const [keys, group] of Map.groupBy(notifications, ({ server }) => server.indexes)) send(tx, keys, merge(group))
 })
 
-/** Notifies a server's host that the server is ready or, if `alarmMillis` is given, that it has a new alarm. */
-export const notifyHosts = (tx: Attempt, server: NotifiedServer, alarmMillis?: number): void => {
-  pendingNotifications(tx).push({ server, alarmMillis })
+/** Notifies a server's host that the server is ready. */
+export const notifyReady = (tx: Attempt, server: NotifiedServer, awaitedUntilMillis: number): void => {
+  pendingNotifications(tx).push({ server, alarmMillis: undefined, awaitedUntilMillis })
+}
+
+/** Notifies a server's host that the server has a new alarm. */
+export const notifyAlarm = (tx: Attempt, server: NotifiedServer, alarmMillis: number): void => {
+  pendingNotifications(tx).push({ server, alarmMillis, awaitedUntilMillis: 0 })
 }
 
 /** Makes all hosts scan the indexes (invariant 2). */
@@ -181,7 +207,7 @@ export const requestScan = (tx: Attempt, keys: IndexKeys): void => {
 export const requestDelegations = (tx: Attempt, keys: IndexKeys, requests: ReadonlyArray<DelegationRequest>): void => {
   if (requests.length === 0) return
   const delegations = requests.map(({ packedTuid, route }) => [packedTuid, ...route.map(Bytes.fromLatin1)])
-  append(tx, keys, packValue([tx.attemptId, null, [], delegations]))
+  append(tx, keys, packValue([tx.attemptId, null, [], [], delegations]))
   incrementWatchKey(tx, keys.watchKey("all"), 1)
 }
 
@@ -201,13 +227,14 @@ const isByteArrays = (value: unknown): value is ReadonlyArray<Uint8Array> =>
 export const decodeLogEntry = (value: Uint8Array): LogEntry | undefined => {
   const data = Result.getOrUndefined(unpackValue(value))
   if (!Array.isArray(data)) return undefined
-  const [readyMarker, alarmMillis, packedTuids, requests = []] = data as ReadonlyArray<unknown>
+  const [readyMarker, alarmMillis, packedTuids, deadlines = [], requests = []] = data as ReadonlyArray<unknown>
   const isValid = readyMarker instanceof Uint8Array && (alarmMillis === null || typeof alarmMillis === "number") &&
-    isByteArrays(packedTuids) && Array.isArray(requests) && requests.every(isByteArrays)
+    isByteArrays(packedTuids) && Array.isArray(deadlines) && deadlines.every(Number.isFinite) &&
+    Array.isArray(requests) && requests.every(isByteArrays)
   if (!isValid) return undefined
   const delegations = requests.map(([packedTuid, ...ids]) => ({
     packedTuid: packedTuid!,
     route: ids.map((id) => Bytes.toLatin1(id))
   }))
-  return { readyMarker, alarmMillis: alarmMillis ?? Infinity, packedTuids, delegations }
+  return { readyMarker, alarmMillis: alarmMillis ?? Infinity, packedTuids, deadlines, delegations }
 }

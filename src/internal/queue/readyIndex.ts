@@ -13,7 +13,7 @@ import * as Key from "../store/table/key.ts"
 import * as Table from "../store/table/table.ts"
 import * as Value from "../store/table/value.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
-import { IndexKeys, notifyHosts } from "./notificationLog.ts"
+import { IndexKeys, notifyReady } from "./notificationLog.ts"
 import { cachePerDefinition, DefinitionSpace } from "./spaces.ts"
 
 /**
@@ -84,11 +84,11 @@ export class ServerRef {
   }
 }
 
-/** Marks a hosted server as ready and notifies its host (invariant 1). */
-export const markReady = (tx: Attempt, ref: ServerRef): void => {
-  if (tx.hasSet(ref.readyKey)) return
-  tx.set(ref.readyKey, tx.attemptId)
-  notifyHosts(tx, ref)
+/** Marks a hosted server as ready and notifies its host. `awaitedUntilMillis` is the end of a call's timeout, or 0. */
+export const markReady = (tx: Attempt, ref: ServerRef, awaitedUntilMillis = 0): void => {
+  const isMarked = tx.hasSet(ref.readyKey)
+  if (!isMarked) tx.set(ref.readyKey, tx.attemptId)
+  if (!isMarked || awaitedUntilMillis > 0) notifyReady(tx, ref, awaitedUntilMillis)
 }
 
 /**

@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"
 import { afterEach, vi } from "vitest"
 import { SimulatedSpeculation } from "../../../src/internal/backend/memory/simulation/speculativeReads.ts"
-import { TimeSlicer } from "../../../src/internal/base/runtime/scheduler.ts"
+import { WorkScheduler } from "../../../src/internal/base/runtime/scheduler.ts"
 import { Attempt } from "../../../src/internal/store/transaction/attempt.ts"
 import { Member } from "../../../src/internal/store/transaction/sharedCommit.ts"
 import * as Bursts from "./bursts.ts"
@@ -37,9 +37,9 @@ const countPaths = () => {
       return keys()
     })
   })
-  const { isOver } = TimeSlicer.prototype
-  vi.spyOn(TimeSlicer.prototype, "isOver").mockImplementation(function(this: TimeSlicer) {
-    const result = isOver.call(this)
+  const { mustWaitToStart } = WorkScheduler.prototype
+  vi.spyOn(WorkScheduler.prototype, "mustWaitToStart").mockImplementation(function(this: WorkScheduler, workClass) {
+    const result = mustWaitToStart.call(this, workClass)
     if (result) counts.endedTimeSlices++
     return result
   })

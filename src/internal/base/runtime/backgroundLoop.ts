@@ -15,6 +15,7 @@ import * as Random from "effect/Random"
 import * as Schedule from "effect/Schedule"
 import { type InternalErrorSource, reportInternalError } from "../telemetry/defects.ts"
 import { logWarning } from "../telemetry/logging.ts"
+import { CurrentWorkClass, type SharedClass } from "./workClass.ts"
 
 /**
  * Shortens the delay of a retry by up to half, so that work that has failed together does not retry together. `random` is
@@ -84,12 +85,16 @@ export const retryUntilSuccess = <A, E, R>(
 
 /**
  * Repeats `step`, which must itself wait for work, until the fiber is interrupted. The loop is interruptible even if it
- * is forked during acquisition.
+ * is forked during acquisition. Its work is in the class `background`, unless the options name another.
  */
 export const backgroundLoop = <E, R>(
-  options: RetryOptions,
+  options: RetryOptions & { readonly workClass?: SharedClass | undefined },
   step: Effect.Effect<unknown, E, R>
-): Effect.Effect<never, never, R> => Effect.interruptible(Effect.forever(retryUntilSuccess(options, step)))
+): Effect.Effect<never, never, R> =>
+  Effect.forever(retryUntilSuccess(options, step)).pipe(
+    Effect.provideService(CurrentWorkClass, options.workClass ?? "background"),
+    Effect.interruptible
+  )
 
 /**
  * Returns a step that waits until `request` is open, closes it and runs `work`. Requests that arrive during the work

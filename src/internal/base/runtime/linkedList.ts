@@ -32,6 +32,13 @@ export class LinkedList<A> {
     return node
   }
 
+  /** Removes and returns the first value. */
+  shift(): A | undefined {
+    const first = this.#first
+    this.remove(first)
+    return first?.value
+  }
+
   /** Removes a node and returns whether it was in the list. */
   remove(node: ListNode<A> | undefined): boolean {
     if (node === undefined || (node.previous === undefined && node !== this.#first)) return false

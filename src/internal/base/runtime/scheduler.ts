@@ -1,19 +1,25 @@
 /**
- * Cooperative time slicing of the event loop. Transactions on an in-process store need not wait for I/O, so busy fibers
- * could starve timers and sockets indefinitely.
+ * The scheduler shares the event loop among the work classes (`workClass.ts`), in cooperative time slices. Transactions on
+ * an in-process store need not wait for I/O, so busy fibers could otherwise starve timers and sockets indefinitely.
  *
- * Owner: one slicer per event loop, that is, one per real or simulated process. A time slice starts with the first
+ * Owner: one scheduler per event loop, that is, one per real or simulated process. A time slice starts with the first
  * check in an event loop iteration.
  *
- * 1. After `TIME_SLICE_MILLIS`, a fiber that is about to start a transaction, or the next message of a batch, waits for
- *    the next iteration. Timers and sockets are therefore delayed by at most one time slice plus one handler.
- * 2. Waiters resume in FIFO order: as many as fit in one time slice, and at least one. New arrivals queue behind them.
- * 3. Time slicing is disabled under a manual clock, such as `TestClock`, because a test must not depend on the
- *    machine's speed. A clock is recognised as manual by its behaviour, so wrapping a clock changes nothing.
+ * 1. After `TIME_SLICE_MILLIS`, a fiber that is about to start a transaction or a handler waits for a later iteration.
+ *    Timers, sockets and liveness work are therefore delayed by at most one time slice plus one handler.
+ * 2. In each iteration, as many waiters resume as fit in one time slice. The classes get computing time in proportion to
+ *    their shares. Within a class, waiters resume in order, and new arrivals queue behind them.
+ * 3. A transaction on a remote store takes several iterations, and a long task in each would multiply its latency. After a
+ *    long task of background work or of a retry, these classes therefore rest for the same time, or until nobody waits
+ *    for a transaction.
+ * 4. A manual clock, such as `TestClock`, has no scheduler, because a test must not depend on the machine's speed. A
+ *    clock is recognised as manual by its behaviour, so wrapping a clock changes nothing.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import { systemClock } from "./effectInternals.ts"
+import { FairQueue } from "./fairQueue.ts"
+import { CurrentWorkClass, isForeground, type SharedClass, type WorkClass } from "./workClass.ts"
 
 /**
  * Length of a time slice. The event loop should never stall for 50 ms, and a slice can overrun by one handler, its
@@ -27,43 +33,81 @@ const PROBE_MILLIS = 1.5
 /** Limits the observation if `performance.now` stands still too, as it does under fake timers. */
 const MAX_PROBE_READS = 100_000
 
+/** A longer task is more likely a pause of the process, after which there is no reason to rest. */
+const MAX_REST_MILLIS = 500
+
 interface EventLoop {
-  /** Returns a time in milliseconds that advances while the process computes. */
+  readonly clock: Clock.Clock
+  /** Returns the clock's monotonic time in milliseconds. */
   readonly nowMillis: () => number
+  /** Returns a time in milliseconds that advances while the process computes. */
+  readonly computeMillis: () => number
   /** Runs a task in the next iteration. */
   readonly schedule: (task: () => void) => void
+  /** Runs a task soon, but lets the event loop wait for I/O first. */
+  readonly scheduleAfterPause: (task: () => void) => void
 }
 
-export class TimeSlicer {
+interface Waiter {
+  readonly workClass: SharedClass
+  readonly sinceMillis: number
+  readonly resume: (effect: Effect.Effect<void>) => void
+}
+
+export class WorkScheduler {
+  readonly clock: Clock.Clock
+  /** Returns monotonic time in milliseconds. */
+  readonly now: () => number
   readonly #eventLoop: EventLoop
-  #startMillis: number | undefined
-  readonly #waiters = new Set<() => void>()
+  readonly #waiters = new FairQueue<Waiter>()
+  #sliceStartMillis: number | undefined
+  #restEndMillis: number | undefined
+  #foregroundTransactions = 0
   #isScheduled = false
+  #isPausing = false
 
   constructor(eventLoop: EventLoop) {
     this.#eventLoop = eventLoop
+    this.clock = eventLoop.clock
+    this.now = eventLoop.nowMillis
   }
 
-  readonly next: Effect.Effect<void> = Effect.callback((resume) => {
-    const waiter = () => resume(Effect.void)
-    this.#waiters.add(waiter)
-    this.#schedule()
-    return Effect.sync(() => this.#waiters.delete(waiter))
-  })
-
-  /** Returns whether the time slice is used up or other fibers are waiting (invariants 1 and 2). */
-  isOver(): boolean {
-    return this.isUsedUp() || this.#waiters.size > 0
+  /** Returns the time for which the oldest waiter of a class has waited, or 0. */
+  delayMillis(workClass: SharedClass): number {
+    const first = this.#waiters.firstOf(workClass)
+    return first === undefined ? 0 : this.now() - first.sinceMillis
   }
 
-  isUsedUp(): boolean {
-    const now = this.#eventLoop.nowMillis()
-    if (this.#startMillis === undefined) {
-      this.#startMillis = now
+  /** Completes when it is the caller's turn, after the earlier waiters of its class. */
+  next(workClass: SharedClass): Effect.Effect<void> {
+    return Effect.callback((resume) => {
+      const node = this.#waiters.append({ workClass, sinceMillis: this.now(), resume })
+      this.#schedule()
+      return Effect.sync(() => this.#waiters.remove(node))
+    })
+  }
+
+  /** Returns whether new work must wait for `next`. */
+  mustWaitToStart(workClass: SharedClass): boolean {
+    return this.mustWaitToContinue(workClass) || this.#waiters.size > 0
+  }
+
+  /** Like `mustWaitToStart`, for work that has started and may use the rest of the slice ahead of the waiters. */
+  mustWaitToContinue(workClass: SharedClass): boolean {
+    const now = this.#eventLoop.computeMillis()
+    if (this.#sliceStartMillis === undefined) {
+      this.#sliceStartMillis = now
       this.#schedule()
     }
-    return now - this.#startMillis > TIME_SLICE_MILLIS
+    return now - this.#sliceStartMillis > TIME_SLICE_MILLIS || !this.#mayRun(workClass)
   }
+
+  /** Records that a transaction begins or ends, which decides whether a rest is of use. */
+  countTransactions(workClass: WorkClass, change: 1 | -1): void {
+    if (isForeground(workClass)) this.#foregroundTransactions += change
+  }
+
+  readonly #mayRun = (workClass: SharedClass): boolean => this.#restEndMillis === undefined || isForeground(workClass)
 
   #schedule(): void {
     if (this.#isScheduled) return
@@ -72,27 +116,47 @@ export class TimeSlicer {
   }
 
   #onLoopIteration(): void {
+    const startMillis = this.#eventLoop.computeMillis()
     this.#isScheduled = false
-    if (this.#waiters.size === 0) {
-      this.#startMillis = undefined
-      return
+    this.#sliceStartMillis = undefined
+    if (this.#foregroundTransactions === 0 || startMillis >= (this.#restEndMillis ?? 0)) this.#restEndMillis = undefined
+    for (let now = startMillis; now - startMillis <= TIME_SLICE_MILLIS;) {
+      const waiter = this.#waiters.take(this.#mayRun)
+      if (waiter === undefined) return this.#pauseIfResting()
+      this.#sliceStartMillis = startMillis
+      this.#schedule()
+      waiter.resume(Effect.void)
+      const taskMillis = this.#eventLoop.computeMillis() - now
+      now += taskMillis
+      const chargedMillis = Math.min(taskMillis, MAX_REST_MILLIS)
+      this.#waiters.charge(waiter.workClass, chargedMillis)
+      if (taskMillis > TIME_SLICE_MILLIS && !isForeground(waiter.workClass)) this.#restEndMillis = now + chargedMillis
     }
-    this.#startMillis = this.#eventLoop.nowMillis()
-    this.#schedule()
-    for (const waiter of this.#waiters) {
-      this.#waiters.delete(waiter)
-      waiter()
-      if (this.#eventLoop.nowMillis() - this.#startMillis > TIME_SLICE_MILLIS) return
-    }
+  }
+
+  #pauseIfResting(): void {
+    if (this.#waiters.size === 0 || this.#isPausing) return
+    this.#isPausing = true
+    this.#eventLoop.scheduleAfterPause(() => {
+      this.#isPausing = false
+      this.#schedule()
+    })
   }
 }
 
-const processSlicer = new TimeSlicer({ nowMillis: () => performance.now(), schedule: (task) => setImmediate(task) })
+const processScheduler = new WorkScheduler({
+  clock: systemClock,
+  nowMillis: () => performance.now(),
+  computeMillis: () => performance.now(),
+  schedule: (task) => setImmediate(task),
+  // @effect-diagnostics-next-line globalTimers:off
+  scheduleAfterPause: (task) => setTimeout(task, 1)
+})
 
-/** The slicer of each clock that has been used, or `undefined` for a manual clock. */
-const slicers = new WeakMap<Clock.Clock, TimeSlicer | undefined>([[systemClock, processSlicer]])
+/** The scheduler of each clock that has been used, or `undefined` for a manual clock. */
+const schedulers = new WeakMap<Clock.Clock, WorkScheduler | undefined>([[systemClock, processScheduler]])
 
-/** Returns whether a clock advances while no other code runs (invariant 3). */
+/** Returns whether a clock advances while no other code runs. */
 const advancesByItself = (clock: Clock.Clock): boolean => {
   const [monotonic, wall] = [clock.monotonicTimeNanosUnsafe(), clock.currentTimeMillisUnsafe()]
   const endMillis = performance.now() + PROBE_MILLIS
@@ -103,30 +167,35 @@ const advancesByItself = (clock: Clock.Clock): boolean => {
   return false
 }
 
-const getSlicer = (clock: Clock.Clock): TimeSlicer | undefined => {
-  const slicer = slicers.get(clock)
-  if (slicer !== undefined || slicers.has(clock)) return slicer
-  slicers.set(clock, advancesByItself(clock) ? processSlicer : undefined)
-  return slicers.get(clock)
+/** Returns the scheduler of the process to which a clock belongs, or `undefined` for a manual clock. */
+export const getScheduler = (clock: Clock.Clock): WorkScheduler | undefined => {
+  const scheduler = schedulers.get(clock)
+  if (scheduler !== undefined || schedulers.has(clock)) return scheduler
+  schedulers.set(clock, advancesByItself(clock) ? processScheduler : undefined)
+  return schedulers.get(clock)
 }
 
-/** Declares that `clock` belongs to a simulated process with its own event loop. */
-export const setTimeSlicer = (clock: Clock.Clock, slicer: TimeSlicer): void => {
-  slicers.set(clock, slicer)
+/** Gives a simulated process its own scheduler. */
+export const addEventLoop = (eventLoop: EventLoop): void => {
+  schedulers.set(eventLoop.clock, new WorkScheduler(eventLoop))
 }
 
 /** Returns whether only a test advances the clock, so that even a short sleep may never end. */
-export const isManualClock = (clock: Clock.Clock): boolean => getSlicer(clock) === undefined
+export const isManualClock = (clock: Clock.Clock): boolean => getScheduler(clock) === undefined
 
-/** Returns whether the caller should wait for `nextTimeSlice` before it does more work. */
-export const isTimeSliceOver = (clock: Clock.Clock): boolean => getSlicer(clock)?.isOver() === true
+/** Returns the wait that must precede new work, or `undefined` if the work can start at once. */
+export const waitToStart = (clock: Clock.Clock, workClass: WorkClass): Effect.Effect<void> | undefined => {
+  const scheduler = getScheduler(clock)
+  return workClass !== "liveness" && scheduler?.mustWaitToStart(workClass) ? scheduler.next(workClass) : undefined
+}
 
-/** Like `isTimeSliceOver`, for work that has already started and may use the rest of the slice ahead of the waiters. */
-export const isTimeSliceUsedUp = (clock: Clock.Clock): boolean => getSlicer(clock)?.isUsedUp() === true
+/** Like `waitToStart`, for work that has started and may use the rest of the slice ahead of the waiters. */
+export const waitToContinue = (clock: Clock.Clock, workClass: WorkClass): Effect.Effect<void> | undefined => {
+  const scheduler = getScheduler(clock)
+  return workClass !== "liveness" && scheduler?.mustWaitToContinue(workClass) ? scheduler.next(workClass) : undefined
+}
 
-/** Completes in a later event loop iteration, after all earlier waiters have resumed. */
-export const nextTimeSlice: Effect.Effect<void> = Clock.clockWith((clock) => getSlicer(clock)?.next ?? Effect.void)
-
-export const yieldIfTimeSliceOver: Effect.Effect<void> = Clock.clockWith((clock) =>
-  isTimeSliceOver(clock) ? nextTimeSlice : Effect.void
+/** Waits until the current fiber's class may start more work. */
+export const yieldToScheduler: Effect.Effect<void> = Effect.withFiber((fiber) =>
+  waitToStart(fiber.getRef(Clock.Clock), fiber.getRef(CurrentWorkClass)) ?? Effect.void
 )

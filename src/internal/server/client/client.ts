@@ -19,12 +19,13 @@ import type { Caller } from "../../queue/envelope.ts"
 import { committedId } from "../../queue/ids.ts"
 import type { ItemHeader } from "../../queue/itemHeader.ts"
 import * as Queue from "../../queue/queue.ts"
-import { CurrentLocalHosts, localGuests } from "../../store/tenant/localHosts.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
 import { runTransaction, transact } from "../../store/transaction/retryLoop.ts"
 import { observeWrites } from "../../store/transaction/storeWaits.ts"
+import { withAdmission } from "../admission/admission.ts"
+import type { Ticket } from "../admission/ticket.ts"
 import type { CastError } from "../definition/api.ts"
 import type * as Erased from "../definition/erased.ts"
 import {
@@ -55,6 +56,7 @@ import {
   makeCallPrecheck
 } from "./enqueue.ts"
 import { withdrawAfterDeadline } from "./expiredMessages.ts"
+import { type OutgoingCall, sendLocally } from "./localCallers.ts"
 import { Occupancy } from "./occupancy.ts"
 import { CurrentExecution, detectDeadlock } from "./reentrancy.ts"
 import * as Replies from "./replyCodec.ts"
@@ -74,37 +76,54 @@ export const makeServerKeys = (
     Result.map(encodeTuid(definition, tuid), (stored) => new ServerKeys(tenant.prefix, stored, definition))
   )
 
-/** Returns a signal that cancels a call with `CallTimeout` after `timeoutMillis`. */
+/** Sends a call, and returns its decoded reply. */
+export type SendCall = (call: OutgoingCall) => Effect.Effect<unknown, unknown>
+
+/** Creates `call` or `priorityCall`, which validate a message and pass it to `send`. Only `call` waits for admission. */
+export const makeCallMethod =
+  (target: ClientTarget, operation: "call" | "priorityCall", send: SendCall): CallMethod =>
+  (tag, payload, timeoutMillis, terms) => {
+    const checked = checkMessage(target, ["call"], operation, tag, payload, terms)
+    if (Result.isFailure(checked)) return inSendSpan(Effect.fail(checked.failure), target, "call", tag)
+    const sendWith = (ticket: Ticket | undefined, remainingMillis: number) =>
+      send({ checked: checked.success, timeoutMillis, remainingMillis, ticket })
+    const call = operation === "call"
+      ? withAdmission(target, checked.success.message, timeoutMillis, sendWith)
+      : sendWith(undefined, timeoutMillis)
+    return inSendSpan(call, target, "call", tag)
+  }
+
+/** Returns a signal that cancels a call with `CallTimeout` at the end of its timeout. */
 export const timeoutSignal =
-  (server: AddressedServer, tag: string, timeoutMillis: number): CancelSignal<CallTimeout> => (cancel, context) =>
+  (server: AddressedServer, { checked, remainingMillis, timeoutMillis }: OutgoingCall): CancelSignal<CallTimeout> =>
+  (cancel, context) =>
     setSharedTimeout(
       Context.get(context, Clock.Clock),
       context,
-      timeoutMillis,
+      remainingMillis,
       EXACT_RESOLUTION,
-      () => cancel(Effect.succeed(new CallTimeout({ ...serverIdentity(server), tag, timeoutMillis })))
+      () =>
+        cancel(Effect.succeed(new CallTimeout({ ...serverIdentity(server), tag: checked.message.tag, timeoutMillis })))
     )
 
 /** A call that is registered with its tenant layer (invariant 1). */
-export interface RegisteredCall {
+export interface RegisteredCall extends Pick<OutgoingCall, "remainingMillis" | "ticket"> {
   readonly caller: Caller
-  readonly timeoutMillis: number
   readonly reply: Effect.Effect<Uint8Array, "stopped">
 }
 
 /** Registers a call for the duration of `use`. */
 const withCall = <A, E>(
   target: ClientTarget,
-  tag: string,
-  timeoutMillis: number,
+  { checked, remainingMillis, ticket }: OutgoingCall,
   use: (call: RegisteredCall) => Effect.Effect<A, E>
 ): Effect.Effect<A, E> =>
   withFinalizer((addFinalizer, fiber) => {
     const { keys, tenant } = target
     const clock = fiber.getRef(Clock.Clock)
     const execution = fiber.getRef(CurrentExecution)
-    const origin = execution && encodeOrigin(execution, target, tag)
-    const monitor = origin && Effect.runForkWith(fiber.context)(monitorCall(execution!.server, timeoutMillis))
+    const origin = execution && encodeOrigin(execution, target, checked.message.tag)
+    const monitor = origin && Effect.runForkWith(fiber.context)(monitorCall(execution!.server, remainingMillis))
     const { reply, unregister, id } = tenant.pendingReplies.register()
     // A test clock can return fractions, but envelopes store whole milliseconds.
     const caller = { instance: tenant.instance, id, millis: Math.floor(clock.currentTimeMillisUnsafe()), origin }
@@ -118,20 +137,19 @@ const withCall = <A, E>(
         ? undefined
         : clearWaitingMarker(tenant, keys, caller, !hasWritten())
     })
-    return use({ caller, reply, timeoutMillis })
+    return use({ caller, reply, remainingMillis, ticket })
   })
 
 /** Registers a validated call, sends it with `send` and decodes the reply. */
 export const runCall = <Target extends ClientTarget>(
   target: Target,
   send: (target: Target, checked: CheckedMessage, call: RegisteredCall) => Effect.Effect<Uint8Array, unknown>,
-  checked: ReturnType<typeof checkMessage>,
-  timeoutMillis: number
+  outgoing: OutgoingCall
 ): Effect.Effect<unknown, unknown> =>
-  Result.isFailure(checked) ? Effect.fail(checked.failure) : Effect.flatMap(
-    withCall(target, checked.success.message.tag, timeoutMillis, (call) => send(target, checked.success, call)),
-    (bytes) => Replies.decode(target, checked.success.message, bytes)
-  )
+  Effect.flatMap(withCall(target, outgoing, (call) => send(target, outgoing.checked, call)), (bytes) => {
+    outgoing.ticket?.onHandled()
+    return Replies.decode(target, outgoing.checked.message, bytes)
+  })
 
 /** Returns whether a call was rejected before anything was written, so that it has no waiting marker to clear. */
 const wasNeverEnqueued = ({ cause }: Exit.Failure<unknown, unknown>): boolean =>
@@ -169,7 +187,10 @@ export const queuedCall = (
   const original = checked.key === undefined
     ? undefined
     : Occupancy.find(target.tenant, target)?.awaitOriginal(checked.key)
-  return original === undefined ? reply : Effect.catchTag(reply, "QueueFull", () => Effect.andThen(original, reply))
+  return original === undefined ? reply : Effect.catchTag(reply, "QueueFull", () => {
+    call.ticket?.release()
+    return Effect.andThen(original, reply)
+  })
 }
 
 /**
@@ -189,13 +210,13 @@ export const enqueueCall = (
     const item = encodeMessage(target, checked, call.caller, getSendMetadata(fiber))
     if (Result.isFailure(item)) return Effect.fail(item.failure)
     const { expiresMillis = Infinity } = checked
-    const endMillis = call.caller.millis + call.timeoutMillis
+    const endMillis = call.caller.millis + call.remainingMillis
     let itemId: string | undefined
     const write = (tx: Attempt) => {
       const { id, instance, millis } = call.caller
       markWaiting(tx, keys, call.caller)
       const itemKey = Queue.push(tx, keys, item.success, header)
-      keys.notify(tx)
+      keys.notify(tx, Math.ceil(endMillis))
       if (expiresMillis < endMillis) {
         tx.onCommit.push(() => {
           itemId = committedId(tx, itemKey)
@@ -209,13 +230,16 @@ export const enqueueCall = (
     const precheck = makeCallPrecheck(target, checked, wasAttempted)
     const bytes = item.success.length + (call.caller.origin?.length ?? 0)
     const reply = Effect.matchEffect(tenant.enqueueBatcher.enqueue(bytes, write, precheck), {
-      onSuccess: () =>
-        itemId === undefined ? awaitReply(target, call) : Effect.raceFirst(
+      onSuccess: () => {
+        call.ticket?.onEnqueued()
+        return itemId === undefined ? awaitReply(target, call) : Effect.raceFirst(
           awaitReply(target, call),
           Effect.andThen(withdrawAfterDeadline(target, itemId, expiresMillis, endMillis), Effect.never)
-        ),
+        )
+      },
       onFailure: (error): Effect.Effect<Uint8Array, QueuedCallError> => {
         if (error._tag !== "Resent") return Effect.fail(error)
+        call.ticket?.release()
         if (error.reply !== undefined) return Effect.succeed(error.reply)
         // The call has no reply yet, so `awaitReply` only notices that the tenant layer closes.
         const dequeued = Effect.raceFirst(awaitDequeue(target, checked.key!), awaitReply(target, call))
@@ -265,7 +289,7 @@ export const sendCasts = (target: ClientTarget, operation: string, messages: Rea
 /** Creates a client that sends its calls with `call`. */
 export const make = (
   target: ClientTarget,
-  call = makeQueuedCall(target)
+  call = makeClientCall(target)
 ): Omit<Erased.WithRawCalls<Erased.Client>, "castLater" | "cancelTimer" | "timers" | "emit" | "events"> => {
   const { definition, keys, tenant } = target
   return {
@@ -289,22 +313,10 @@ export const make = (
  * Creates the `call` of a client that does not run the server. Calls go through the queue, unless this process has a host or a guest of
  * the definition, which may run them inline.
  */
-export const makeQueuedCall = (target: ClientTarget): CallMethod => {
-  const { definition, keys, tenant } = target
-  const hosts = definition.hosted ? Context.get(tenant.services, CurrentLocalHosts) : undefined
-  return (tag, payload, timeoutMillis, terms) =>
-    Effect.suspend(() =>
-      hosts?.get(definition.name)?.call(keys.ref, tag, payload, timeoutMillis, terms) ??
-        (hosts &&
-          localGuests(tenant.services).get(definition.name)?.[0]?.(keys.ref, tag, payload, timeoutMillis, terms)) ??
-        inSendSpan(
-          withCancellation(
-            runCall(target, queuedCall, checkMessage(target, ["call"], "call", tag, payload, terms), timeoutMillis),
-            timeoutSignal(target, tag, timeoutMillis)
-          ),
-          target,
-          "call",
-          tag
-        )
-    )
-}
+export const makeClientCall = (target: ClientTarget): CallMethod =>
+  makeCallMethod(
+    target,
+    "call",
+    (call) =>
+      sendLocally(target, call) ?? withCancellation(runCall(target, queuedCall, call), timeoutSignal(target, call))
+  )

@@ -68,6 +68,7 @@ const runBatch = Effect.fnUntracedEager(function*(
   context: Context.Context<never>,
   consumer: ConsumerState
 ): Effect.fn.Return<BatchResult, HandlerCrash | UnreadableState, Transaction> {
+  server.waitingTurn = undefined
   const isTimerCheckDue = !consumer.hasFiredTimers && tx.attemptNumber === 1 &&
     shouldCheckTimers(consumer, tx.timeMillis)
   const [headerBytes, head, length] = yield* readHeaderAndQueue(server, tx, consumer, isTimerCheckDue)

@@ -16,6 +16,7 @@ import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../BackendError.ts"
 import { formatCause } from "../../base/diagnostics/formatError.ts"
 import { sleepWithJitter } from "../../base/runtime/backgroundLoop.ts"
+import type { SharedClass } from "../../base/runtime/workClass.ts"
 import { reportInternalError } from "../../base/telemetry/defects.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { isClosed } from "../../store/tenant/lifetime.ts"
@@ -49,11 +50,13 @@ export const consume = (server: ServerInstance): Effect.Effect<void> =>
 
 /** Runs turns until the handle stops, and restarts after crashes (invariant 1). */
 const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: WatchLoop) {
-  const supervisor = new Supervisor(server, new ConsumerState(server, 0, loop))
+  const consumer = new ConsumerState(server, 0, loop)
+  const supervisor = new Supervisor(server, consumer)
   yield* supervisor.prepareSchedule
   server.wakeIdle = () => loop.wake()
   loop.listen(server.keys.push)
   const prepareWait = (batch: BatchResult): void => {
+    consumer.workClass = nextClass(consumer, batch)
     if (batch._tag === "Killed") stopKilled(server)
     if (isEnded(server)) loop.wake()
     if (batch._tag !== "Idle" || isEnded(server)) return
@@ -83,9 +86,16 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: W
       stop(server, "the store was closed")
       return yield* logWarning(`${server.name}: stopping because the store was closed`)
     }
+    consumer.workClass = "retry"
     yield* supervisor.recover(exit.cause, { report: stopAfterLastRestart(server), delayMillis: Infinity })
   }
 })
+
+/** A watch does not say what was enqueued, so a started server expects a call if its latest messages included one. */
+const nextClass = ({ workClass }: ConsumerState, batch: BatchResult): SharedClass => {
+  if (batch._tag !== "Processed") return workClass === "retry" ? "background" : workClass
+  return batch.applied.some(({ delivery }) => delivery.input.caller !== undefined) ? "call" : "background"
+}
 
 const stopAfterLastRestart = (server: ServerInstance): Effect.Effect<void> =>
   logError(

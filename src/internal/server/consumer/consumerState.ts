@@ -5,6 +5,7 @@
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import { capSleep, type ChangeTimer } from "../../base/runtime/clock.ts"
+import type { SharedClass } from "../../base/runtime/workClass.ts"
 import type * as Queue from "../../queue/queue.ts"
 import type { WatchLoop } from "../../store/transaction/watchLoop.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
@@ -50,6 +51,8 @@ export type BatchResult =
 export class ConsumerState extends BatchProgress {
   /** Maximum number of messages in the next batch. */
   batchLimit: number
+  /** The class of the next batch. */
+  workClass: SharedClass = "background"
   /** Whether a batch that reaches the end of a hosted server's queue may clear the ready marker. */
   mayClearMarker = true
   /** The permit to acquire before handling a message that may lock. Only hosts limit the number of locks. */

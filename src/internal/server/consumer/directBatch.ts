@@ -47,6 +47,7 @@ import { isCausedByTransaction } from "../../store/transaction/failures.ts"
 import { runTransaction } from "../../store/transaction/retryLoop.ts"
 import { NOT_IN_TURN } from "../../store/transaction/sharedCommit.ts"
 import { ImpureTransaction } from "../../store/transaction/strictMode.ts"
+import type { Ticket } from "../admission/ticket.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import { QueueFull, ServerKilled } from "../definition/errors.ts"
 import {
@@ -162,7 +163,8 @@ export const countAsQueued = <A, E>(server: ServerInstance, kind: DirectKind, ca
 export const sendDirect = (
   server: ServerInstance,
   { data, input }: DirectMessage,
-  kind: DirectKind
+  kind: DirectKind,
+  ticket?: Ticket
 ): Effect.Effect<MessageProgress, DirectFailure | QueueFull> =>
   withFinalizer((setFinalizer, { context }): Effect.Effect<MessageProgress, DirectFailure | QueueFull> => {
     const list = waitLists[kind](server)
@@ -178,6 +180,7 @@ export const sendDirect = (
       toEnvelope: isInline ? (tx) => encodeAsQueued(sender, tx.timeMillis) : undefined,
       wasAttempted: false,
       permit: undefined,
+      ticket,
       holders: 1,
       leave: occupancy?.enter(isInline, input.key),
       result: Deferred.makeUnsafe()
@@ -186,6 +189,7 @@ export const sendDirect = (
       list.senders.delete(sender)
       removeHolder(sender)
     })
+    ticket?.enterTransaction()
     return submit(list, sender)
   })
 
@@ -193,6 +197,7 @@ const removeHolder = (sender: Sender): void => {
   if (--sender.holders > 0) return
   sender.leave?.()
   sender.permit?.release()
+  sender.ticket?.leaveTransaction()
 }
 
 const submit = (list: WaitList, sender: Sender): Effect.Effect<MessageProgress, DirectFailure> => {
@@ -242,6 +247,7 @@ const startBatch = (list: WaitList): void => {
     startBatch(list)
   })
   forkInServer(list.server, list.senders.values().next().value!, run)
+  list.server.waitingTurn?.raise()
 }
 
 /** Removes senders from their list before any of them resumes, and then reports to each (invariant 2). */
@@ -271,13 +277,15 @@ const runBatch = (list: WaitList): Effect.Effect<void> => {
   if (senders.length === 0) return Effect.void
   for (const sender of senders) sender.holders++
   const progress = new BatchProgress()
+  // Priority and info messages do not wait behind the calls of an overloaded process.
+  const workClass = isInline ? "call" : "interactive"
   const onRetry = (error: BackendError) => recordAttempt(list, senders, error)
   const run = runTransaction(
     server.tenant,
     (tx, context) => batchBody(list, tx, context, senders.slice(0, tx.pageSize(senders.length)), progress),
     isGuest || (isInline && list.senders.size === 1 && !server.definition.hasTransactionalCalls)
-      ? { runsUserCode: true, maxAttempts: 1 }
-      : { runsUserCode: true, onRetry, contention: server.contention }
+      ? { runsUserCode: true, workClass, maxAttempts: 1 }
+      : { runsUserCode: true, workClass, onRetry, contention: server.contention }
   )
   return Effect.map(Effect.exit(run), (exit) => {
     if (Exit.isSuccess(exit)) onCommitted(list, senders, exit.value)
@@ -363,6 +371,8 @@ const onCommitted = (
   list.batchLimit = Math.min(MAX_BATCH_MESSAGES, 2 * list.batchLimit)
   settle(list, senders.slice(0, applied.length), (sender, index) => {
     reportApplied(server, sender, applied[index]!, index === applied.length - 1 ? acquired : undefined)
+    // A call that still waits for its locked handler or for a deferred reply is no load.
+    sender.ticket?.onHandled()
   })
 }
 

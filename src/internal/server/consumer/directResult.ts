@@ -24,6 +24,7 @@ import { logError } from "../../base/telemetry/logging.ts"
 import { currentTraceContext } from "../../base/telemetry/traceContext.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { describeCause, type ItemHeader } from "../../queue/itemHeader.ts"
+import type { Ticket } from "../admission/ticket.ts"
 import { clearWaitingMarker, exists } from "../client/client.ts"
 import { executionContext } from "../client/reentrancy.ts"
 import * as Replies from "../client/replyCodec.ts"
@@ -83,6 +84,8 @@ export interface Sender extends Delivery {
   result: Deferred.Deferred<MessageProgress | AtLimit, DirectFailure>
   /** The host's permit for the message's locked handler or actions. */
   permit: LimitPermit | undefined
+  /** The admission of an inline call. */
+  readonly ticket: Ticket | undefined
   /** Counts the waiting sender and a transaction that includes the message. The last to end releases `permit`. */
   holders: number
   /** Stops counting the message towards `maxQueueLength`. Further calls have no effect. */

@@ -27,12 +27,13 @@ import {
   enqueueCasts,
   roundTripPayload
 } from "../client/enqueue.ts"
+import type { OutgoingCall } from "../client/localCallers.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { inSendSpan } from "../client/sendSpan.ts"
 import type { PriorityError } from "../definition/api.ts"
 import type * as Erased from "../definition/erased.ts"
 import { CallTimeout, type InvalidPayload, type PayloadTooLarge, ServerKilled } from "../definition/errors.ts"
-import type { CallMethod, MessageKind } from "../definition/model.ts"
+import type { MessageKind } from "../definition/model.ts"
 import { isEnded, type ServerInstance, stopKilled } from "../dispatch/instance.ts"
 import { makeEventClient } from "../events/client.ts"
 import { kill } from "../lifecycle/kill.ts"
@@ -107,7 +108,8 @@ const directRoute = (kind: DirectKind): CallRoute => (server, checked, call) => 
   }
   const sent = Effect.flatMapEager(
     toDirectMessage(server, checked, call.caller),
-    (message) => raceWithEarlyReply(server, checked, call, Effect.flatMap(sendDirect(server, message, kind), toReply))
+    (message) =>
+      raceWithEarlyReply(server, checked, call, Effect.flatMap(sendDirect(server, message, kind, call.ticket), toReply))
   )
   return server.occupancy?.whileInProgress(checked.key, sent) ?? sent
 }
@@ -135,20 +137,16 @@ const detectKillOnTimeout = (server: ServerInstance, effect: Effect.Effect<unkno
     )
   })
 
-const makeCallMethod =
-  (server: ServerInstance, operation: string, route: CallRoute): CallMethod => (tag, payload, timeoutMillis, terms) => {
-    const checked = checkMessage(server, ["call"], operation, tag, payload, terms)
-    const run = Clients.runCall(server, route, checked, timeoutMillis)
-    const timeout = Clients.timeoutSignal(server, tag, timeoutMillis)
-    // Only the queued route is cancelled as soon as the handle stops. The inline and priority routes let a running
-    // handler finish, and subscribe to the handle's stop afterwards.
-    const cancellable = withCancellation<unknown, unknown, unknown>(
-      run,
-      route === Clients.queuedCall ? eitherSignal(timeout, onServerEnd(server)) : timeout
-    )
-    const call = inSendSpan(cancellable, server, "call", tag)
-    return route === guestRoute ? call : failIfEnded(server, detectKillOnTimeout(server, call))
-  }
+const sendVia = (server: ServerInstance, route: CallRoute, call: OutgoingCall) => {
+  const timeout = Clients.timeoutSignal(server, call)
+  // Only the queued route is cancelled as soon as the handle stops. The inline and priority routes let a running
+  // handler finish, and subscribe to the handle's stop afterwards.
+  const reply = withCancellation<unknown, unknown, unknown>(
+    Clients.runCall(server, route, call),
+    route === Clients.queuedCall ? eitherSignal(timeout, onServerEnd(server)) : timeout
+  )
+  return route === guestRoute ? reply : failIfEnded(server, detectKillOnTimeout(server, reply))
+}
 
 /** Sends an out-of-band message that has no reply. It is enqueued only if another host must handle it. */
 const sendOneWay = Effect.fnUntraced(function*(server: ServerInstance, checked: CheckedMessage) {
@@ -169,25 +167,26 @@ const makeOneWayMethod = (server: ServerInstance, kinds: ReadonlyArray<MessageKi
   return forbidInHandler(operation, failIfEnded(server, inSendSpan(send, server, operation, tag)))
 }
 
-/**
- * Builds the `call` method. Calls run inline if the handle has a consumer and `consumeK` is 1 or unset, and are queued
- * otherwise.
- */
-export const makeCall = (server: ServerInstance): CallMethod => {
+/** Sends a call. It runs inline if the handle has a consumer and `consumeK` is 1 or unset, and is queued otherwise. */
+export const sendCall = (server: ServerInstance, call: OutgoingCall): Effect.Effect<unknown, unknown> => {
   const { consume, consumeK } = server.options
-  return makeCallMethod(server, "call", consume && consumeK === 1 ? inlineRoute : Clients.queuedCall)
+  if (consume && consumeK === 1) return sendVia(server, inlineRoute, call)
+  return sendVia(server, Clients.queuedCall, call)
 }
 
-/** Builds the `call` method of a guest (invariant 3). */
-export const makeGuestCall = (server: ServerInstance): CallMethod => makeCallMethod(server, "call", guestRoute)
+/** Sends the call of a guest (invariant 3). */
+export const sendGuestCall = (server: ServerInstance, call: OutgoingCall): Effect.Effect<unknown, unknown> => {
+  if (call.ticket !== undefined) call.ticket.isGuest = true
+  return sendVia(server, guestRoute, call)
+}
 
 /** Creates the handle of a server. */
 export const make = (server: ServerInstance): Erased.WithRawCalls<Erased.Handle> => ({
-  ...Clients.make(server, makeCall(server)),
+  ...Clients.make(server, Clients.makeCallMethod(server, "call", (call) => sendCall(server, call))),
   ...makeTimerClient(server),
   ...makeEventClient(server),
   tuid: server.tuid,
-  priorityCall: makeCallMethod(server, "priorityCall", priorityRoute),
+  priorityCall: Clients.makeCallMethod(server, "priorityCall", (call) => sendVia(server, priorityRoute, call)),
   priorityCast: makeOneWayMethod(server, ["cast"], "priorityCast"),
   info: makeOneWayMethod(server, ["info"], "info"),
   stop: (reason?: unknown) =>

@@ -69,6 +69,8 @@ const transactBatch = (server: ServerInstance, consumer: ConsumerState) => {
   resetAttempt(consumer)
   return transact(server.tenant, batchBody(server, consumer), {
     runsUserCode: true,
+    workClass: consumer.workClass,
+    onWait: (slot) => server.waitingTurn = slot,
     // A hosted server has one consumer. It takes turns with the transactions that call it, and its retry avoids the
     // conflicts with enqueues.
     contention: server.isHosted ? undefined : server.contention,

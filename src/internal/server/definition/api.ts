@@ -92,6 +92,7 @@ export type PriorityError =
 export type CallError =
   | PriorityError
   | Errors.CallTimeout
+  | Errors.Overloaded
   | Errors.DeadLettered
   | Errors.IdempotencyKeyReused
   | Errors.TooManyIdempotencyKeys

@@ -28,6 +28,24 @@ export class CallTimeout extends Schema.TaggedError<CallTimeout>("effect-dgen/Dg
 }
 
 /**
+ * A call was not sent, because this process already had as many calls in progress as can be answered in time, and the call
+ * has waited for half of its `timeout` (`waitedMillis`). It has had no effect and will have none, so it is safe to retry
+ * without an idempotency key. Retry with backoff and jitter.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class Overloaded extends Schema.TaggedError<Overloaded>("effect-dgen/DgenServer/Overloaded")(
+  "Overloaded",
+  { ...messageFields, waitedMillis: Schema.Number }
+) {
+  override get message(): string {
+    return `${this.server} ${this.tuid}: call "${this.tag}" was not sent after waiting for ${this.waitedMillis} ms, because too many ` +
+      "earlier calls are unanswered. It had no effect. Retry later with backoff, or pass a longer timeout"
+  }
+}
+
+/**
  * A handler crashed and the message will not be retried. This applies to out-of-band messages, to locked handlers when
  * no `deadLetterThreshold` is set, to replies that do not match their schema, and to deferred replies that are too large.
  *

@@ -31,6 +31,7 @@ import { logError } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { Contention } from "../../store/transaction/contention.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
+import type { StoreSlot } from "../../store/transaction/storeLoad.ts"
 import { Occupancy } from "../client/occupancy.ts"
 import type { ClientTarget } from "../client/target.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
@@ -69,6 +70,8 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
    */
   readonly inFlight: WaitGroup
   readonly permit: Permit
+  /** The slot for which a turn waits while it holds `permit`. A caller who waits behind that turn raises it. */
+  waitingTurn: StoreSlot | undefined
   readonly contention: Contention
   /** True if the queue had messages or the server was locked when this process last looked. Calls are then enqueued. */
   hasBacklog: boolean
@@ -156,6 +159,7 @@ export const make = (
   codec: StateCodec.make(parts.definition.state),
   inFlight: new WaitGroup(),
   permit: new Permit(),
+  waitingTurn: undefined,
   contention: new Contention(),
   hasBacklog: false,
   occupancy: parts.isCallee === true ? undefined : Occupancy.acquire(parts),

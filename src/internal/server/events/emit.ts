@@ -6,12 +6,12 @@ import type * as Tuple from "../../../Tuple.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import { traced } from "../../base/telemetry/tracing.ts"
 import { dieIfAborted } from "../../queue/queue.ts"
-import { localGuests } from "../../store/tenant/localHosts.ts"
 import { CurrentTenantStarter } from "../../store/tenant/tasks.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { MAX_MESSAGE_BYTES } from "../client/enqueue.ts"
+import { hasGuest } from "../client/localCallers.ts"
 import { checkPayloadSize, invalidPayload } from "../client/payloadErrors.ts"
 import type { ClientTarget } from "../client/target.ts"
 import type { InvalidOption } from "../definition/errors.ts"
@@ -51,7 +51,7 @@ const append = (
 ): void => {
   appendEvent(tx, getEventLogKeys(tx.prefix, definition.name, tuid), encoded)
   tx.onCommit.push(() => recordMetricSync(getEventMetrics(definition.name).emitted, 1, context))
-  const isLeftToHosts = localGuests(tx.keyspace.services).get(definition.name)?.[0] !== undefined
+  const isLeftToHosts = hasGuest(tx.keyspace, definition.name)
   if (definition.events!.retentionMillis === Infinity || isLeftToHosts) return
   Context.get(tx.keyspace.services, CurrentTenantStarter)?.(
     definition.events!,

@@ -57,6 +57,8 @@ export class Activation {
   status: ActivationStatus = "idle"
   /** The most recently seen value of the server's ready marker. */
   readyMarker = ""
+  /** The wall-clock time until which a caller waits for a queued call, or 0. */
+  awaitedUntilMillis = 0
   /** True if a new ready marker arrived during the current turn (invariant 3). */
   wasNotified = false
   /** True from a turn that finds the server locked until the first batch after that lock (invariant 6). */

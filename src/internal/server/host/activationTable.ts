@@ -16,8 +16,9 @@ import * as Latch from "effect/Latch"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
-import type { LocalHost } from "../../store/tenant/localHosts.ts"
-import { makeGuestCall } from "../consumer/handle.ts"
+import type { ServerRef } from "../../queue/readyIndex.ts"
+import type { LocalCaller } from "../client/localCallers.ts"
+import { sendGuestCall } from "../consumer/handle.ts"
 import { shutDown } from "../consumer/shutdown.ts"
 import { CacheEntry } from "../dispatch/cacheBudget.ts"
 import { resetGauges } from "../dispatch/gauges.ts"
@@ -33,7 +34,7 @@ import {
 import { ServerKeys } from "../storage/layout.ts"
 import { Activation, type HostConfig, isInUse, makeResident, type ResidentServer } from "./activation.ts"
 
-export type ServerId = Parameters<LocalHost["call"]>[0]
+export type ServerId = Pick<ServerRef, "packed" | "tuid">
 
 export class ActivationTable {
   readonly #config: HostConfig
@@ -177,9 +178,9 @@ export class ActivationTable {
   }
 
   /** Sends a call as a guest, if the definition and the options allow inline calls (rule G1). */
-  readonly callAsGuest: LocalHost["call"] = (ref, ...call) =>
+  readonly callAsGuest: LocalCaller = (ref, call) =>
     this.#config.behaviour.definition.allowsGuests && this.#config.options.consumeK === 1
-      ? this.withPinned(ref, (server) => makeGuestCall(server)(...call))
+      ? this.withPinned(ref, (server) => sendGuestCall(server, call))
       : undefined
 
   /** Stops all instances at once. The returned effect waits for their in-flight work. */

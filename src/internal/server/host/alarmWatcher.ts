@@ -36,11 +36,9 @@ const FIRST_READ_ALARMS = 16
 const MAX_ALARMS_PER_READ = 1_000
 
 /**
- * Number of alarms fired per transaction. Several transactions run concurrently, so that some can read while others
- * wait for the disk.
+ * Number of alarms fired per transaction. The scheduler decides how many of these transactions run at a time.
  */
 const ALARMS_PER_TRANSACTION = 25
-const ALARM_CONCURRENCY = 16
 
 export class AlarmWatcher {
   readonly #tenant: TenantRuntime
@@ -110,7 +108,7 @@ export class AlarmWatcher {
         if (fireMillis > now || !isOwn) this.wakeAt(fireMillis)
       }
       const batches = Array.chunksOf(dueKeys, ALARMS_PER_TRANSACTION)
-      const fired = Effect.forEach(batches, fire, { concurrency: ALARM_CONCURRENCY, discard: true })
+      const fired = Effect.forEach(batches, fire, { concurrency: "unbounded", discard: true })
       // An alarm of this host can follow a full page.
       const unreadMillis = last === undefined ? Infinity : dueMillisOf(last)
       // After a large page with work, the next read starts from the beginning, so that a backlog hides no earlier alarm.

@@ -8,7 +8,8 @@
  *    status: queued, running, suspended (waiting for another process or for a lock permit) or idle. It is running
  *    during a turn, which includes the actions, the locked section and the restart delay after a crash.
  * 2. A turn needs a slot to start, and frees it when it ends, fails or waits for application code (rule H11). An
- *    activation with more work goes to the back of the run queue (rule H5, `runQueue.ts`).
+ *    activation with more work goes to the back of the run queue (`runQueue.ts`). Its work class is `retry` after a crash,
+ *    otherwise `call` while a caller waits for any of its messages, and otherwise `background`.
  * 3. A suspended activation remembers its ready marker, and resumes when the marker changes or its delay elapses (rule
  *    H2). If a new ready marker arrives while the activation is running, the host records that in `wasNotified` and
  *    acts on it when the turn ends.
@@ -36,14 +37,18 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { applyJitter, backgroundLoop, jitteredMillis } from "../../base/runtime/backgroundLoop.ts"
 import { capSleep, monotonicMillis, WALL_CLOCK_POLL_MILLIS } from "../../base/runtime/clock.ts"
+import { getScheduler } from "../../base/runtime/scheduler.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/runtime/sharedTimers.ts"
 import { trackStackDepth } from "../../base/runtime/stackDepth.ts"
+import type { SharedClass } from "../../base/runtime/workClass.ts"
 import { reportInternalError } from "../../base/telemetry/defects.ts"
 import { logError } from "../../base/telemetry/logging.ts"
 import { guardContext } from "../../base/telemetry/userContext.ts"
 import { getIndexKeys } from "../../queue/readyIndex.ts"
 import type { LocalHost } from "../../store/tenant/localHosts.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
+import { getStoreLoad } from "../../store/transaction/storeLoad.ts"
+import type { LocalCaller } from "../client/localCallers.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import type { BatchResult } from "../consumer/consumerState.ts"
 import * as ServerHandle from "../consumer/handle.ts"
@@ -59,11 +64,11 @@ import { AlarmWatcher } from "./alarmWatcher.ts"
 import { Delegator, needsOtherVersion } from "./delegator.ts"
 import { makeLimitReporter } from "./limitReporter.ts"
 import { Membership } from "./membership.ts"
-import { ReadyWatcher } from "./readyWatcher.ts"
+import { type ReadyServer, ReadyWatcher } from "./readyWatcher.ts"
 import { RunQueue } from "./runQueue.ts"
 
 /**
- * Maximum size of the run queue. It is large enough to keep the host busy while the next page of ready markers is read.
+ * Maximum size of one class in the run queue. It keeps the host busy while the next page of ready markers is read.
  */
 const MAX_RUN_QUEUE_SIZE = 4_096
 
@@ -100,7 +105,9 @@ export class Host implements LocalHost {
     this.definition = behaviour.definition
     this.tenant = tenant
     this.#clock = Context.get(context, Clock.Clock)
-    this.#runQueue = new RunQueue(options.concurrency, () => this.#now())
+    const scheduler = getScheduler(this.#clock)
+    const load = scheduler && getStoreLoad(scheduler, tenant.backend)
+    this.#runQueue = new RunQueue(options.concurrency, (workClass) => load?.pools[workClass].hasWaiters !== true)
     this.#hostServices = {
       ended: Deferred.makeUnsafe(),
       hasOtherVersions: Effect.suspend(() => this.#delegator.hasOtherVersions),
@@ -126,20 +133,20 @@ export class Host implements LocalHost {
 
   // --- Notifications ---
 
-  readonly call: LocalHost["call"] = (ref, ...call) => {
+  readonly call: LocalCaller = (ref, call) => {
     if (this.isPreferred(ref.hash)) {
-      return this.activations.withPinned(ref, (server) => ServerHandle.makeCall(server)(...call))
+      return this.activations.withPinned(ref, (server) => ServerHandle.sendCall(server, call))
     }
-    return this.#isClosed ? undefined : this.activations.callAsGuest(ref, ...call)
+    return this.#isClosed ? undefined : this.activations.callAsGuest(ref, call)
   }
 
   isPreferred(tuidHash: number): boolean {
     return !this.#isClosed && this.#watcher.isPreferred(tuidHash)
   }
 
-  wake(packed: Uint8Array, readyMarker: Uint8Array): void {
-    if (this.#isClosed) this.#watcher.handOver()
-    else this.#watcher.notify(packed, Bytes.toLatin1(readyMarker), false)
+  wake(packedTuid: Uint8Array, marker: Uint8Array, awaitedUntilMillis: number): void {
+    if (this.#isClosed) return this.#watcher.handOver()
+    this.#watcher.notify({ packedTuid, readyMarker: Bytes.toLatin1(marker), source: "local", awaitedUntilMillis })
   }
 
   wakeAt(alarmMillis: number): void {
@@ -148,30 +155,33 @@ export class Host implements LocalHost {
   }
 
   /** Schedules a ready server. Returns false if it needs a new activation, and cannot or may not get one. */
-  #offer(packed: Uint8Array, readyMarker: string, isRemote: boolean, mayActivate: boolean): boolean {
-    const activation = this.#activate(packed, mayActivate)
+  #offer({ awaitedUntilMillis, packedTuid, readyMarker, source }: ReadyServer): boolean {
+    const workClass = this.#classUntil(awaitedUntilMillis)
+    const isLeftToScan = workClass === "background" && source !== "scan" && this.#watcher.isBacklogged
+    const activation = this.activations.get(packedTuid) ??
+      (isLeftToScan ? "full" : this.#activate(packedTuid, workClass))
     if (typeof activation === "string") return activation === "invalid"
-    if (isRemote) recordRemoteWork(activation, this.#now())
+    if (source === "remote") recordRemoteWork(activation, this.#now())
     const isNew = activation.readyMarker !== readyMarker
     activation.readyMarker = readyMarker
+    activation.awaitedUntilMillis = Math.max(activation.awaitedUntilMillis, awaitedUntilMillis)
     if (isNew) this.#notify(activation)
+    if (workClass === "call") this.#raise(activation)
     return true
   }
 
   /** Schedules a delegated server. If the run queue is full, the preferred host asks again later (invariant 7). */
   #accept(packed: Uint8Array, route: ReadonlyArray<string>): void {
-    const activation = this.#activate(packed, true)
+    const activation = this.activations.get(packed) ?? this.#activate(packed, "background")
     if (typeof activation === "string") return
     this.#delegator.accept(activation, route)
     recordRemoteWork(activation, this.#now())
     this.#notify(activation)
   }
 
-  /** Returns a server's activation, or a new one that is not in the table yet. */
-  #activate(packed: Uint8Array, mayActivate: boolean): Activation | "full" | "invalid" {
-    const activation = this.activations.get(packed)
-    if (activation !== undefined) return activation
-    if (!mayActivate || this.#runQueue.size >= MAX_RUN_QUEUE_SIZE) return "full"
+  /** Returns a new activation, which is not in the table yet. */
+  #activate(packed: Uint8Array, workClass: SharedClass): Activation | "full" | "invalid" {
+    if (this.#runQueue.sizeOf(workClass) >= MAX_RUN_QUEUE_SIZE) return "full"
     const tuid = Result.getOrUndefined(Tuple.unpackResult(packed))
     return tuid === undefined || validateTuid(tuid, true) !== undefined
       ? "invalid"
@@ -185,6 +195,20 @@ export class Host implements LocalHost {
     } else if (activation.status !== "queued") this.#enqueue(activation)
   }
 
+  /** Moves a turn that waits as background work to the class of calls. */
+  #raise(activation: Activation): void {
+    if (activation.status === "queued") this.#enqueue(activation)
+    else activation.server?.waitingTurn?.raise()
+  }
+
+  #classOf({ awaitedUntilMillis, resident }: Activation): SharedClass {
+    return resident?.supervisor.isRestarting === true ? "retry" : this.#classUntil(awaitedUntilMillis)
+  }
+
+  #classUntil(awaitedUntilMillis: number): SharedClass {
+    return awaitedUntilMillis > this.#clock.currentTimeMillisUnsafe() ? "call" : "background"
+  }
+
   #now(): number {
     return monotonicMillis(this.#clock)
   }
@@ -196,7 +220,7 @@ export class Host implements LocalHost {
     activation.cancelTimer = undefined
     this.activations.markQueued(activation)
     this.#hostServices.lockLimit.waiters.delete(activation)
-    this.#runQueue.push(activation, activation.resident?.supervisor.isRestarting === true)
+    this.#runQueue.push(activation, this.#classOf(activation))
     this.#startTurns()
   }
 
@@ -232,12 +256,17 @@ export class Host implements LocalHost {
   /** Starts turns from the run queue while slots are free (invariants 2, 5). */
   #startTurns(): void {
     while (!this.#isClosed && !this.#hostServices.actionLimit.isReached) {
-      const activation = this.#runQueue.take()
-      if (activation === undefined) break
-      if (this.#mayRun(activation)) this.#startTurn(activation)
-      else this.#handOver(activation)
+      const next = this.#runQueue.take()
+      if (next === undefined) break
+      const { item: activation, workClass } = next
+      if (!this.#mayRun(activation)) this.#handOver(activation)
+      else if (workClass === "call" && this.#classOf(activation) === "background") {
+        // The callers have left, so the server must not delay those who still wait.
+        this.#runQueue.release(activation)
+        this.#runQueue.push(activation, "background")
+      } else this.#startTurn(activation, workClass)
     }
-    if (this.#runQueue.size < MAX_RUN_QUEUE_SIZE / 2) this.#watcher.onCapacity()
+    if (this.#runQueue.sizeOf("background") < MAX_RUN_QUEUE_SIZE / 2) this.#watcher.onCapacity()
   }
 
   /** Returns whether a server gets turns on this host (invariants 6, 7). */
@@ -245,11 +274,12 @@ export class Host implements LocalHost {
     return this.isPreferred(activation.hash) || activation.isAwaitingLock || activation.delegation !== undefined
   }
 
-  #startTurn(activation: Activation): void {
+  #startTurn(activation: Activation, workClass: SharedClass): void {
     activation.status = "running"
     activation.wasNotified = false
     const resident = this.activations.getResident(activation)
     resident.consumer.mayClearMarker = this.#now() >= activation.keepMarkerUntilMillis
+    resident.consumer.workClass = workClass
     resident.server.inFlight.enter()
     trackStackDepth(resident.forkTurn ??= this.#makeForkTurn(activation, resident))
   }
@@ -295,10 +325,10 @@ export class Host implements LocalHost {
         return this.#hostServices.lockLimit.addWaiter(activation, () => this.#enqueue(activation))
       case "Processed":
       case "Empty":
-        if (batch.isMarkerCleared && !activation.wasNotified) return this.activations.markIdle(activation)
-        if (batch._tag === "Empty" || batch.isDrained) {
-          return this.#suspend(activation, Math.max(0, activation.keepMarkerUntilMillis - this.#now()))
-        }
+        if (activation.wasNotified || (batch._tag === "Processed" && !batch.isDrained)) break
+        activation.awaitedUntilMillis = 0
+        if (batch.isMarkerCleared) return this.activations.markIdle(activation)
+        return this.#suspend(activation, Math.max(0, activation.keepMarkerUntilMillis - this.#now()))
     }
     this.#enqueue(activation)
   }
@@ -397,7 +427,7 @@ export class Host implements LocalHost {
     const activation = this.activations.get(packed)
     if (activation === undefined || activation.status === "idle" || activation.isAwaitingLock) {
       if (activation !== undefined) activation.readyMarker = ""
-      this.wake(packed, readyMarker)
+      this.wake(packed, readyMarker, 0)
     }
   }
 

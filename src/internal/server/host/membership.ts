@@ -139,7 +139,10 @@ export class Membership implements HeartbeatUser {
       yield* this.refresh
       const run = withWatchLoop(this.#tenant, (loop) => {
         this.#loop = loop
-        return backgroundLoop({ component: "hosts", name: "the host membership" }, loop.iterate(this.#update(loop)))
+        return backgroundLoop(
+          { component: "hosts", name: "the host membership", workClass: "interactive" },
+          loop.iterate(this.#update(loop))
+        )
       })
       if (this.#fiber !== undefined) return this.#loop?.wake()
       this.#fiber = Fiber.runIn(Effect.runForkWith(context)(Effect.andThen(Effect.yieldNow, run)), this.#tenant.scope)

@@ -9,8 +9,8 @@
  * 2. A scan starts after each event that can hide a notification: the first read of the log, a change of placement, an
  *    empty log entry, a store failure, a change of the store, and a notification that did not fit in the run queue. A poll
  *    (`store/transaction/pollGate.ts`) finds the work of a host that crashed before its peers could notice it.
- * 3. A scan waits while the run queue is full. Until it has finished, notifications activate no further servers, so
- *    that they cannot starve the servers that the scan has not reached (rule H5).
+ * 3. A scan waits while the run queue is full. Until it has finished, notifications activate only servers for which a
+ *    caller waits, so that they cannot starve the servers that the scan has not reached.
  * 4. If this host will not run a server that only it was notified of, it asks all hosts to scan. That includes a
  *    server that it has left to a scan of its own, and a commit that ends after the loops.
  * 5. No scan finds a delegation (`delegator.ts`). The host therefore takes its position in the log before its peers can
@@ -25,6 +25,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { backgroundLoop, whenRequested } from "../../base/runtime/backgroundLoop.ts"
 import { sleepBeforePoll } from "../../base/runtime/polling.ts"
+import type { SharedClass } from "../../base/runtime/workClass.ts"
 import { decodeLogEntry, requestScan, trimLog } from "../../queue/notificationLog.ts"
 import { hash, type IndexKeys, ReadyMarkers } from "../../queue/readyIndex.ts"
 import * as Table from "../../store/table/table.ts"
@@ -46,15 +47,22 @@ const SCAN_INTERVAL_MILLIS = 60_000
 /** Minimum age of a log entry when it is deleted. A host that has fallen further behind must scan. */
 const LOG_RETENTION_MILLIS = 5_000
 
+/** A server that has work. */
+export interface ReadyServer {
+  readonly packedTuid: Uint8Array
+  readonly readyMarker: string
+  /** How the host has learned of the work: from a commit of its own process or of another, or from the ready index. */
+  readonly source: "local" | "remote" | "scan"
+  /** The wall-clock time until which a caller waits, or 0 if no caller is known. */
+  readonly awaitedUntilMillis: number
+}
+
 /** The parts of a host that the watcher uses. */
 export interface ReadyWatcherHost {
   readonly tenant: TenantRuntime
   readonly indexes: IndexKeys
-  /**
-   * Schedules a ready server. `isRemote` is true for a notification from another process. Returns false if the server
-   * needs a new activation, and cannot or may not get one.
-   */
-  readonly offer: (packedTuid: Uint8Array, readyMarker: string, isRemote: boolean, mayActivate: boolean) => boolean
+  /** Schedules a ready server. Returns false if the server needs a new activation, and cannot or may not get one. */
+  readonly offer: (server: ReadyServer) => boolean
   /** Schedules a server that another host has delegated. `route` lists the hosts to try after this one. */
   readonly accept: (packedTuid: Uint8Array, route: ReadonlyArray<string>) => void
   /** Reports an alarm that is due at the given time. Time 0 makes the host read the alarm index. */
@@ -70,7 +78,6 @@ export class ReadyWatcher {
   /** The end of this host's previous trim. */
   #trimmed: { readonly last: Uint8Array; readonly epoch: number } | undefined
   #logLoop: WatchLoop | undefined
-  /** Whether the current scan has found the run queue full (invariant 3). */
   #isBacklogged = false
   /** Whether a local notification was left to a scan since the last change of placement (invariant 4). */
   #hasRefusedLocal = false
@@ -83,6 +90,11 @@ export class ReadyWatcher {
 
   constructor(host: ReadyWatcherHost) {
     this.#host = host
+  }
+
+  /** Whether the current scan has found the run queue full. */
+  get isBacklogged(): boolean {
+    return this.#isBacklogged
   }
 
   isPreferred(tuidHash: number): boolean {
@@ -106,10 +118,10 @@ export class ReadyWatcher {
   }
 
   /** Offers a server to the host, or leaves it to a scan (invariants 2 to 4). */
-  notify(packedTuid: Uint8Array, readyMarker: string, isRemote: boolean): void {
-    if (this.#host.offer(packedTuid, readyMarker, isRemote, !this.#isBacklogged)) return
-    if (!this.isPreferred(hash(packedTuid))) return this.handOver()
-    this.#hasRefusedLocal ||= !isRemote
+  notify(server: ReadyServer): void {
+    if (this.#host.offer(server)) return
+    if (!this.isPreferred(hash(server.packedTuid))) return this.handOver()
+    this.#hasRefusedLocal ||= server.source === "local"
     this.#needsScan.openUnsafe()
   }
 
@@ -133,8 +145,8 @@ export class ReadyWatcher {
   get start(): Effect.Effect<void, never, Scope.Scope> {
     const { indexes, tenant } = this.#host
     const gate = new PollGate(tenant)
-    const loop = <E>(name: string, step: Effect.Effect<unknown, E>) =>
-      backgroundLoop({ component: "hosts", name: `${indexes.name}: ${name}` }, step)
+    const loop = <E>(name: string, step: Effect.Effect<unknown, E>, workClass?: SharedClass) =>
+      backgroundLoop({ component: "hosts", name: `${indexes.name}: ${name}`, workClass }, step)
     const write = (run: (tx: Attempt) => void) => runTransaction(tenant, (tx) => Effect.sync(() => run(tx)))
     const handOver = write((tx) => requestScan(tx, indexes))
     const trim = Effect.suspend(() => {
@@ -156,7 +168,7 @@ export class ReadyWatcher {
       }
     )
     const loops = [
-      withWatchLoop(tenant, (logLoop) => loop("reading the notification log", this.#followLog(logLoop))),
+      withWatchLoop(tenant, (logLoop) => loop("reading the notification log", this.#followLog(logLoop), "interactive")),
       loop("scanning for ready servers", whenRequested(this.#needsScan, this.#scan())),
       loop("scheduling a scan", scheduleScan),
       loop("trimming the notification log", whenRequested(this.#needsTrim, trim)),
@@ -222,8 +234,9 @@ export class ReadyWatcher {
       }
       this.#host.wakeAt(entry.alarmMillis)
       const readyMarker = Bytes.toLatin1(entry.readyMarker)
-      for (const packed of entry.packedTuids) {
-        if (this.isPreferred(hash(packed))) this.notify(packed, readyMarker, true)
+      for (const [index, packedTuid] of entry.packedTuids.entries()) {
+        if (!this.isPreferred(hash(packedTuid))) continue
+        this.notify({ packedTuid, readyMarker, source: "remote", awaitedUntilMillis: entry.deadlines[index] ?? 0 })
       }
       for (const { packedTuid, route } of entry.delegations) {
         if (route[0] === this.#selfId) this.#host.accept(packedTuid, route.slice(1))
@@ -242,9 +255,9 @@ export class ReadyWatcher {
       for (let begin = skipTo(shards, markers.prefix); begin !== undefined;) {
         const rows = yield* readPage(begin)
         for (const { key, value } of rows.filter(Table.isIntact)) {
-          const packed = Tuple.pack(key[1])
-          if (!this.isPreferred(hash(packed))) continue
-          while (!offer(packed, Bytes.toLatin1(value), false, true)) {
+          const packedTuid = Tuple.pack(key[1])
+          if (!this.isPreferred(hash(packedTuid))) continue
+          while (!offer({ packedTuid, readyMarker: Bytes.toLatin1(value), source: "scan", awaitedUntilMillis: 0 })) {
             this.#isBacklogged = true
             this.#hasCapacity.closeUnsafe()
             yield* this.#hasCapacity.await

@@ -1,65 +1,77 @@
 /**
- * A host's FIFO run queue, and the slots that limit its concurrent batches.
+ * A host's run queue, and the slots that limit its concurrent batches.
  *
  * Owner: the host.
  *
- * 1. Servers that resume after a crash wait in a second queue, which gets one in every `CRASHED_TURN_INTERVAL` turns
- *    while healthy servers are waiting. Crashing servers therefore cannot starve healthy ones.
- * 2. At most `concurrency` servers hold a slot. Servers that start together share round trips to the store.
- * 3. The number of usable slots adapts like a TCP congestion window. It starts at `MIN_WINDOW` and grows by one for
- *    each fast batch while servers are waiting. A slow batch resets it. Concurrent batches share one CPU, so too many
- *    slow batches would all exceed the transaction time limit.
+ * 1. The work classes get turns in proportion to their shares, and the servers of one class get theirs in order.
+ * 2. At most `concurrency` servers hold a slot.
+ * 3. A server for which no caller waits stays here while its class has no room on the store. It needs little memory
+ *    here, and a call can still raise its class.
  */
-import * as MutableList from "effect/MutableList"
+import { FairQueue } from "../../base/runtime/fairQueue.ts"
+import type { ListNode } from "../../base/runtime/linkedList.ts"
+import { byClass, type SharedClass } from "../../base/runtime/workClass.ts"
 
-const CRASHED_TURN_INTERVAL = 4
+/** Number of slots that a class gets without room, so that the other users of the store cannot starve the host. */
+const MIN_SLOTS = 16
 
-const MIN_WINDOW = 64
+/** Maximum number of slots of a class other than `call`, which leaves the rest free for calls. */
+const MAX_SLOTS = 128
 
-const SLOW_BATCH_MILLIS = 500
+interface Entry<A> {
+  readonly item: A
+  readonly workClass: SharedClass
+}
 
 export class RunQueue<A> {
-  readonly #healthy = MutableList.make<A>()
-  readonly #crashed = MutableList.make<A>()
-  /** The time at which each server took its slot. */
-  readonly #slots = new Map<A, number>()
+  readonly #queue = new FairQueue<Entry<A>>()
+  readonly #nodes = new Map<A, ListNode<Entry<A>>>()
+  readonly #slots = new Map<A, SharedClass>()
+  readonly #slotCounts = byClass(() => 0)
   readonly #concurrency: number
-  readonly #now: () => number
-  #window = MIN_WINDOW
-  #turn = 0
+  readonly #hasRoom: (workClass: SharedClass) => boolean
 
-  /** `now` returns monotonic time in milliseconds. */
-  constructor(concurrency: number, now: () => number) {
+  constructor(concurrency: number, hasRoom: (workClass: SharedClass) => boolean) {
     this.#concurrency = concurrency
-    this.#now = now
+    this.#hasRoom = hasRoom
   }
 
-  /** Number of waiting servers, excluding crashed ones. */
-  get size(): number {
-    return this.#healthy.length
+  /** Returns the number of waiting servers of a class. */
+  sizeOf(workClass: SharedClass): number {
+    return this.#queue.sizeOf(workClass)
   }
 
-  push(item: A, hasCrashed: boolean): void {
-    MutableList.append(hasCrashed ? this.#crashed : this.#healthy, item)
+  /** Appends a server. One that already waits keeps its position, unless its class has changed. */
+  push(item: A, workClass: SharedClass): void {
+    const node = this.#nodes.get(item)
+    if (node?.value.workClass === workClass) return
+    if (node !== undefined) this.#queue.remove(node)
+    this.#nodes.set(item, this.#queue.append({ item, workClass }))
   }
 
-  /** Dequeues the next server and gives it a slot. Returns `undefined` if no server waits or no slot is free. */
-  take(): A | undefined {
-    if (this.#healthy.length + this.#crashed.length === 0) return undefined
-    if (this.#slots.size >= Math.min(this.#window, this.#concurrency)) return undefined
-    this.#turn++
-    const prefersCrashed = this.#turn % CRASHED_TURN_INTERVAL === 0 && this.#crashed.length > 0
-    const item = MutableList.take(prefersCrashed || this.#healthy.length === 0 ? this.#crashed : this.#healthy) as A
-    this.#slots.set(item, this.#now())
-    return item
+  /** Dequeues the next server and gives it a slot. Returns `undefined` if no server can start. */
+  take(): Entry<A> | undefined {
+    if (this.#queue.size === 0 || this.#slots.size >= this.#concurrency) return undefined
+    const entry = this.#queue.take(this.#mayStart)
+    if (entry === undefined) return undefined
+    this.#queue.charge(entry.workClass, 1)
+    this.#nodes.delete(entry.item)
+    this.#slots.set(entry.item, entry.workClass)
+    this.#slotCounts[entry.workClass]++
+    return entry
   }
 
   /** Frees the server's slot, if it holds one. */
   release(item: A): void {
-    const startMillis = this.#slots.get(item)
-    if (startMillis === undefined) return
+    const workClass = this.#slots.get(item)
+    if (workClass === undefined) return
     this.#slots.delete(item)
-    if (this.#now() - startMillis > SLOW_BATCH_MILLIS) this.#window = MIN_WINDOW
-    else if (this.size > 0 && this.#window < this.#concurrency) this.#window++
+    this.#slotCounts[workClass]--
+  }
+
+  readonly #mayStart = (workClass: SharedClass): boolean => {
+    const count = this.#slotCounts[workClass]
+    if (workClass === "call" || count < MIN_SLOTS) return true
+    return count < MAX_SLOTS && this.#hasRoom(workClass)
   }
 }

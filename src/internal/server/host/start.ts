@@ -12,13 +12,14 @@ import * as Scope from "effect/Scope"
 import { guardContext } from "../../base/telemetry/userContext.ts"
 import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
 import { forkTenantScope, withTenantScope } from "../../store/tenant/lifetime.ts"
-import { CurrentLocalHosts, localGuests } from "../../store/tenant/localHosts.ts"
+import { CurrentLocalHosts } from "../../store/tenant/localHosts.ts"
 import { claimName } from "../../store/tenant/names.ts"
 import { type Role, withRoles } from "../../store/tenant/registry.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import * as Clients from "../client/client.ts"
+import { addLocalCaller } from "../client/localCallers.ts"
 import * as ServerHandle from "../consumer/handle.ts"
 import { registerDefinition } from "../consumer/start.ts"
 import type * as Erased from "../definition/erased.ts"
@@ -78,7 +79,12 @@ export const startHost = Effect.fnUntraced(
     yield* Scope.provide(limitCache(options.maxCacheBytes), parent)
     const host = new Host({ tenant, behaviour, effects, options, context })
     hosts.set(name, host)
-    yield* Scope.addFinalizer(parent, Effect.sync(() => hosts.delete(name)))
+    const removeCaller = addLocalCaller(tenant, name, "host", host.call)
+    const unregister = () => {
+      hosts.delete(name)
+      removeCaller()
+    }
+    yield* Scope.addFinalizer(parent, Effect.sync(unregister))
     yield* Scope.provide(tenant.recovery.addStep(Effect.andThen(storeManifest, host.forgetWork)), parent)
     yield* Scope.provide(addIdleCheck(tenant, checkHost(host), dueOfHost(host)), parent)
     yield* startReconciler(tenant)
@@ -107,13 +113,12 @@ export const startGuest = Effect.fnUntraced(function*(behaviour: Behaviour, opti
   const context = guardContext(yield* Effect.context<never>())
   const activations = new ActivationTable({ tenant, behaviour, effects: NO_SIDE_EFFECTS, options, context })
   yield* withTenantScope(tenant, limitCache(options.maxCacheBytes))
-  const guests = localGuests(tenant.services)
-  const close = Effect.suspend(() => {
-    guests.set(name, guests.get(name)!.filter((call) => call !== activations.callAsGuest))
+  const open = Effect.sync(() => addLocalCaller(tenant, name, "guest", activations.callAsGuest))
+  const close = (removeCaller: () => void) => {
+    removeCaller()
     return activations.close("the guest's scope closed")
-  })
-  const open = Effect.sync(() => guests.set(name, [...guests.get(name) ?? [], activations.callAsGuest]))
-  yield* withTenantScope(tenant, Effect.acquireRelease(open, () => close))
+  }
+  yield* withTenantScope(tenant, Effect.acquireRelease(open, close))
 })
 
 /** Creates a client that can send inline calls and out-of-band messages while the host is running (invariant 2). */

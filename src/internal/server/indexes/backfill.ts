@@ -43,7 +43,7 @@ import { ServerKeys } from "../storage/layout.ts"
 import { decodeHeader, readState, writeHeader } from "../storage/state.ts"
 import { validateTuid } from "../storage/tuid.ts"
 import { readPending } from "./reader.ts"
-import { CONCURRENCY, readTuids, scanServers, type ServerRows } from "./scan.ts"
+import { readTuids, scanServers, type ServerRows } from "./scan.ts"
 import * as Storage from "./storage.ts"
 import { IndexWriter } from "./writer.ts"
 
@@ -254,7 +254,7 @@ class Backfill {
     const start = hash(this.#tenant.instance) % tuids.length
     const servers = [...tuids.slice(start), ...tuids.slice(0, start)].map((tuid) => this.#keysOf(tuid))
     const run = Effect.gen({ self: this }, function*() {
-      const visits = yield* Effect.forEach(servers, (keys) => this.#visitOne(keys), { concurrency: CONCURRENCY })
+      const visits = yield* Effect.forEach(servers, (keys) => this.#visitOne(keys), { concurrency: "unbounded" })
       yield* recordMetric(Metrics.series(backfilled, attributes), visits.filter((visit) => visit === "indexed").length)
       const found = visits.filter((visit) => typeof visit === "object")
       for (const { kind } of found) yield* recordMetric(Metrics.series(problems, { ...attributes, kind }), 1)

@@ -17,7 +17,7 @@ import { runTransaction } from "../../store/transaction/retryLoop.ts"
 import * as Header from "../storage/header.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { writeHeader } from "../storage/state.ts"
-import { CONCURRENCY, scanServers } from "./scan.ts"
+import { scanServers } from "./scan.ts"
 import * as Storage from "./storage.ts"
 
 const isDropping = (catalog: Storage.Catalog, id: string): boolean =>
@@ -55,7 +55,7 @@ export const dropIndex = Effect.fnUntraced(function*(tenant: TenantRuntime, name
   yield* runTransaction(tenant, (tx) => begin(tx, name, id))
   yield* scanServers(tenant, name, id, {
     isWanted: (catalog) => isDropping(catalog, id),
-    visit: (tuids) => Effect.as(Effect.forEach(tuids, drop, { concurrency: CONCURRENCY }), []),
+    visit: (tuids) => Effect.as(Effect.forEach(tuids, drop, { concurrency: "unbounded" }), []),
     onEnd: (tx, catalog) => finish(tx, name, id, catalog)
   })
 })

@@ -21,9 +21,6 @@ import * as Storage from "./storage.ts"
 /** Number of servers per read, and between two writes of the position. */
 const PAGE_SIZE = 256
 
-/** Number of concurrent transactions of a visit. They share commits, and leave most of the store to messages. */
-export const CONCURRENCY = 32
-
 /** Rows that are keyed by a tuid. */
 export type ServerRows = Table.Rows<readonly [Tuple.Tuple], unknown>
 

@@ -22,7 +22,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import { yieldIfTimeSliceOver } from "../../base/runtime/scheduler.ts"
+import { yieldToScheduler } from "../../base/runtime/scheduler.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { ServerList } from "../../queue/readyIndex.ts"
 import { recordChange } from "../../store/tenant/keyWatcher.ts"
@@ -159,6 +159,6 @@ const readWaitingCallers = Effect.fnUntraced(function*(tx: Attempt, keys: Server
     for (const { key } of rows) if (key !== undefined) callers.add({ instance: key[1], id: key[2] })
     if (rows.length < PAGE_SIZE) return callers
     begin = Bytes.keyAfter(rows.at(-1)!.rawKey)
-    yield* yieldIfTimeSliceOver
+    yield* yieldToScheduler
   }
 })

@@ -25,7 +25,7 @@ import { type BackendError, TransactionTooOld } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { preciseMonotonicMillis } from "../../base/runtime/clock.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
-import { isTimeSliceUsedUp, nextTimeSlice } from "../../base/runtime/scheduler.ts"
+import { waitToContinue } from "../../base/runtime/scheduler.ts"
 import { isExpired } from "../../queue/envelope.ts"
 import { acceptTimerMessage } from "../../queue/timerIds.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
@@ -227,9 +227,10 @@ const applyAll = Effect.fnUntracedEager(
         if (Math.max(normalized?.size ?? 0, loaded.header.stateSize ?? 0) > STATE_LIMIT_BYTES) break
       }
       // This includes the first message, because the reads of hundreds of servers can complete in one response.
-      if (source.kind !== "transaction" && isTimeSliceUsedUp(clock)) {
+      const wait = source.kind === "transaction" ? undefined : waitToContinue(clock, tx.workClass)
+      if (wait !== undefined) {
         const pausedMillis = preciseMonotonicMillis(clock)
-        yield* nextTimeSlice
+        yield* wait
         endMillis += preciseMonotonicMillis(clock) - pausedMillis
       }
       progress.startedCount++

@@ -119,7 +119,7 @@ export class Lease {
     )
     const isLost = retryUntilSuccess(
       { component: "projections", name: `${cursor.label}: checking the lease` },
-      transact(cursor.tenant, answer, { isUrgent: true })
+      transact(cursor.tenant, answer, { workClass: "liveness" })
     )
     return Effect.asVoid(Effect.repeat(Effect.andThen(this.#changes.signal, isLost), { until: (lost) => lost }))
   }

@@ -6,7 +6,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { notifyHosts } from "../../queue/notificationLog.ts"
+import { notifyAlarm } from "../../queue/notificationLog.ts"
 import { markReady, type ServerRef } from "../../queue/readyIndex.ts"
 import { DefinitionSpace, ServerSpace } from "../../queue/spaces.ts"
 import * as Key from "../../store/table/key.ts"
@@ -53,7 +53,7 @@ export const moveAlarm = (tx: Attempt, keys: AlarmKeys, from: number | undefined
   if (from !== undefined) tx.clear(alarmKey(ref, from))
   if (to === undefined) return tx.clear(keys.alarm)
   tx.set(alarmKey(ref, to), tx.attemptId)
-  if (keys.isHosted) notifyHosts(tx, ref, to)
+  if (keys.isHosted) notifyAlarm(tx, ref, to)
   tx.set(keys.alarm, Bytes.encodeFloat64(to))
 }
 

@@ -298,7 +298,7 @@ export class BackendHeartbeat {
     const onError = ({ reason }: BackendError) => {
       if (reason._tag !== "Conflict") peers.forEach(([, p]) => restartCount(p))
     }
-    const run = transact(this.#target, body, { isUrgent: true, isPoll: true, onRetry: onError })
+    const run = transact(this.#target, body, { workClass: "liveness", isPoll: true, onRetry: onError })
     return Effect.map(Effect.tapError(run, (error) => Effect.sync(() => onError(error))), ({ millis, read }) => {
       if (isSweep) this.#sweptMillis = millis
       peers.forEach(([id, peer], index) => {

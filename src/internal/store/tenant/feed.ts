@@ -13,10 +13,9 @@
  * 4. A load that fails is repeated, unless the failure is permanent. Only the subscribers of its feed receive such a
  *    failure. When the tenant layer closes, all subscribers receive the reason `Closed`.
  * 5. A large value delays no small one by more than one step of its decoding. It is loaded in a transaction
- *    of its own, and the next large load waits, so that large loads take only a part of the process's time.
+ *    of its own, as background work, so that large loads take only a part of a busy process's time.
  */
 import * as Channel from "effect/Channel"
-import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { memoize } from "effect/Function"
@@ -27,7 +26,8 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import type { Coalescer } from "../../base/runtime/coalescer.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import { yieldIfTimeSliceOver } from "../../base/runtime/scheduler.ts"
+import { yieldToScheduler } from "../../base/runtime/scheduler.ts"
+import { CurrentWorkClass } from "../../base/runtime/workClass.ts"
 import { traced } from "../../base/telemetry/tracing.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { isPermanentFailure } from "../transaction/failures.ts"
@@ -43,10 +43,6 @@ const MAX_ATTEMPTS = 4
 
 /** Minimum size of a large value, in bytes (invariant 5). */
 const LARGE_BYTES = 50_000
-
-/** The pause after a large load, as a multiple of its duration, and its maximum (invariant 5). */
-const PAUSE_FACTOR = 4
-const MAX_PAUSE_MILLIS = 5_000
 
 /** Number of subscribers that receive a value between two checks of the time slice. */
 const DELIVERY_BATCH_SIZE = 64
@@ -180,10 +176,7 @@ class FeedLoader {
       feed.isLarge = false
       if (feed.isDue) this.#request(feed)
     })
-    return Effect.flatMap(Effect.timed(Effect.ensuring(this.#loadBatch([feed]), recheck)), ([duration]) => {
-      const millis = Math.min(PAUSE_FACTOR * Duration.toMillis(duration), MAX_PAUSE_MILLIS)
-      return millis > 0 ? Effect.sleep(millis) : Effect.void
-    })
+    return Effect.provideService(Effect.ensuring(this.#loadBatch([feed]), recheck), CurrentWorkClass, "background")
   }
 
   /** Loads and publishes the values. A batch is halved if one of its values may be the cause of a failure. */
@@ -223,7 +216,7 @@ const publish = (feed: Feed, update: Update<unknown, unknown>): Effect.Effect<vo
   const deliver = (from: number): Effect.Effect<void> => {
     const to = from + DELIVERY_BATCH_SIZE
     for (const subscriber of recipients.slice(from, to)) if (feed.subscribers.has(subscriber)) subscriber(update)
-    return to >= recipients.length ? Effect.void : Effect.andThen(yieldIfTimeSliceOver, () => deliver(to))
+    return to >= recipients.length ? Effect.void : Effect.andThen(yieldToScheduler, () => deliver(to))
   }
   return deliver(0)
 }

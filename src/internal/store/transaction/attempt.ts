@@ -36,6 +36,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { addBytes } from "../../base/encoding/counters.ts"
 import type { CountingScheduler } from "../../base/runtime/countingScheduler.ts"
 import { allReads, isResolved } from "../../base/runtime/eager.ts"
+import type { WorkClass } from "../../base/runtime/workClass.ts"
 import { AttemptCommitRequest } from "./commitRequest.ts"
 import { rejection } from "./failures.ts"
 import { Overlay } from "./overlay.ts"
@@ -119,6 +120,7 @@ export class Attempt {
   pendingReads = 0
   /** Called whenever an in-flight read completes. */
   readListeners: Set<() => void> | undefined
+  workClass: WorkClass = "interactive"
   /** The scheduler of the body's fibers. */
   scheduler: CountingScheduler | undefined
   contendedObjects: Map<string, ContendedObject> | undefined

@@ -34,7 +34,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import { isManualClock, yieldIfTimeSliceOver } from "../../base/runtime/scheduler.ts"
+import { isManualClock, yieldToScheduler } from "../../base/runtime/scheduler.ts"
 import type { Attempt, ContendedObject, Keyspace } from "./attempt.ts"
 import { type Candidate, type Member, runSharedCommit } from "./sharedCommit.ts"
 
@@ -202,7 +202,7 @@ export class Reservation implements Candidate {
           if (pauseMillis !== 0) yield* Effect.sleep(pauseMillis ?? this.#pauseMillis)
         }
         // The first attempts that wait for a time slice can then join.
-        yield* yieldIfTimeSliceOver
+        yield* yieldToScheduler
         const candidates = this.#findCandidates()
         if (candidates.length === 1) {
           this.#tryTurn()

@@ -20,8 +20,8 @@
  *    such a commit, it fails with the unknown-commit error, even if a later attempt found the commit not applied. The
  *    commit can still arrive until the marker is written. One attempt spends at most `MAX_ATTEMPT_MILLIS` of the budget,
  *    so a long pause of the process does not by itself end the loop.
- * 6. Before an attempt starts, the fiber yields if the time slice is over, so that timers and sockets are served
- *    (`../../base/runtime/scheduler.ts`), or if the stack is deep (`../../base/runtime/stackDepth.ts`).
+ * 6. A transaction first waits for a slot on the store (`storeLoad.ts`), and each attempt for its turn on the CPU
+ *    (`../../base/runtime/scheduler.ts`). The fiber also yields if the stack is deep (`../../base/runtime/stackDepth.ts`).
  * 7. After a change of the store or a removal of the tenant, an attempt starts only when its tenant layer has recovered (`recovery.ts`).
  * 8. A transaction that writes and uses contended objects commits only in its turn (`reservation.ts`). Waiting for that
  *    turn does not spend the retry budget, unless the transaction itself backs off. An attempt is deferred if it is not
@@ -45,9 +45,11 @@ import { readSequenceNumber, writeSequenceId } from "../../base/encoding/sequenc
 import { applyJitter } from "../../base/runtime/backgroundLoop.ts"
 import { sleepAfterContention } from "../../base/runtime/clock.ts"
 import { evaluateEager, isResolved } from "../../base/runtime/eager.ts"
-import { isManualClock, isTimeSliceOver, isTimeSliceUsedUp, nextTimeSlice } from "../../base/runtime/scheduler.ts"
+import { getScheduler, isManualClock, waitToContinue, waitToStart } from "../../base/runtime/scheduler.ts"
 import { isStackDeep } from "../../base/runtime/stackDepth.ts"
 import { getTestTime } from "../../base/runtime/testTime.ts"
+import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
+import { CurrentWorkClass, type WorkClass } from "../../base/runtime/workClass.ts"
 import { Attempt, type AttemptHistory, type Keyspace } from "./attempt.ts"
 import {
   type AttemptOutcome,
@@ -64,6 +66,7 @@ import { dieIfInHandler } from "./handlerGuard.ts"
 import { Reservation, type RunSeparately } from "./reservation.ts"
 import { provideAttempt, type Transaction, withAttempt } from "./service.ts"
 import { type Member, NOT_IN_TURN } from "./sharedCommit.ts"
+import { getStoreLoad, StoreSlot } from "./storeLoad.ts"
 import { completeWrite, type Restore } from "./storeWaits.ts"
 import { runTwiceAndCompare, StrictMode } from "./strictMode.ts"
 
@@ -120,8 +123,10 @@ export interface TransactionObserver<A> {
   readonly maxAttempts?: number
   /** Chooses the delays after conflicts, in place of the default backoff. */
   readonly contention?: Contention | undefined
-  /** Whether attempts bypass the waits for a time slice and for a connection, as a heartbeat must. */
-  readonly isUrgent?: boolean
+  /** Default: the class of the calling fiber. */
+  readonly workClass?: WorkClass
+  /** Called if the transaction must wait for its slot on the store. */
+  readonly onWait?: (slot: StoreSlot) => void
   /** Whether the body can run the application's code, which strict mode then checks (`strictMode.ts`). */
   readonly runsUserCode?: boolean
   /** Whether a poll runs the transaction. Its writes then do not keep polls running (`../../base/runtime/polling.ts`). */
@@ -171,7 +176,47 @@ export const transactIn = <A, E>(
   body: Effect.Effect<A, E, Transaction>,
   observer: TransactionObserver<A> = {}
 ): Effect.Effect<A, E | BackendError> => {
+  const scheduler = getScheduler(fiber.getRef(Clock.Clock))
+  const workClass = observer.workClass ?? fiber.getRef(CurrentWorkClass)
+  // The holders of slots can wait for a recovery, so the transactions that run during one take no slot.
+  const needsSlot = workClass !== "liveness" && target.recovery !== undefined
+  if (scheduler === undefined) return runRetryLoop(fiber, target, body, observer, undefined)
+  return withFinalizer((setFinalizer) => {
+    if (!needsSlot) {
+      scheduler.countTransactions(workClass, 1)
+      setFinalizer(() => {
+        scheduler.countTransactions(workClass, -1)
+      })
+      return runRetryLoop(fiber, target, body, observer, undefined)
+    }
+    const slot = new StoreSlot(getStoreLoad(scheduler, target.backend), workClass)
+    let hasStarted = false
+    setFinalizer((exit) => {
+      // A transaction can also fail before its first attempt, when it cannot create its commit marker.
+      if (Exit.isFailure(exit) && hasStarted) slot.load.recordError(Cause.squash(exit.cause))
+      slot.release()
+    })
+    const run = () => {
+      hasStarted = true
+      return runRetryLoop(fiber, target, body, observer, slot)
+    }
+    if (!slot.isWaiting) return run()
+    observer.onWait?.(slot)
+    return Effect.flatMap(slot.await(fiber.context, RETRY_BUDGET_MILLIS), run)
+  })
+}
+
+/** Runs the attempts of a transaction that holds its slot, or needs none. */
+const runRetryLoop = <A, E>(
+  fiber: Fiber.Fiber<unknown, unknown>,
+  target: TransactionTarget,
+  body: Effect.Effect<A, E, Transaction>,
+  observer: TransactionObserver<A>,
+  slot: StoreSlot | undefined
+): Effect.Effect<A, E | BackendError> => {
   const clock = fiber.getRef(Clock.Clock)
+  // The batches of servers name their class, and their handlers can wait only for the store.
+  if (observer.runsUserCode === true && observer.workClass === undefined) slot?.watchBody(fiber.context)
   const begin = (marker: CommitMarker | undefined) => {
     const state: RetryState<A, E> = {
       target,
@@ -179,6 +224,8 @@ export const transactIn = <A, E>(
       observer,
       marker,
       clock,
+      slot,
+      workClass: slot?.workClass ?? observer.workClass ?? fiber.getRef(CurrentWorkClass),
       isStrict: observer.runsUserCode === true && fiber.getRef(StrictMode),
       transactionNumber: transactionCounter(target.backend.processId).next++,
       results: [],
@@ -221,6 +268,8 @@ interface RetryState<A, E> extends AttemptHistory {
   readonly observer: TransactionObserver<A>
   readonly marker: CommitMarker | undefined
   readonly clock: Clock.Clock
+  readonly slot: StoreSlot | undefined
+  readonly workClass: WorkClass
   readonly isStrict: boolean
   readonly transactionNumber: number
   /** The body results of attempts whose commits may have been applied, indexed by attempt number. */
@@ -247,18 +296,15 @@ interface RetryState<A, E> extends AttemptHistory {
 
 const nextAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<A, E | BackendError> => {
   const attempt = runAttempt(state)
+  state.slot?.beginAttempt()
   const run = getTestTime(state.clock)?.holdFor(attempt, state.target.backend.name !== "memory") ?? attempt
   // A shared commit goes before the waiters, because its risk of a conflict grows with its duration.
-  const isOver = state.member === undefined ? isTimeSliceOver : isTimeSliceUsedUp
-  const pause = state.observer.isUrgent !== true && isOver(state.clock)
-    ? nextTimeSlice
-    : isStackDeep()
-    ? Effect.yieldNow
-    : undefined
-  return Effect.flatMap(
-    pause === undefined ? run : Effect.andThen(pause, run),
-    (outcome) => outcome._tag === "Done" ? outcome.exit : retryOrFail(state, outcome)
-  )
+  const wait = state.member === undefined ? waitToStart : waitToContinue
+  const pause = wait(state.clock, state.workClass) ?? (isStackDeep() ? Effect.yieldNow : undefined)
+  return Effect.flatMap(pause === undefined ? run : Effect.andThen(pause, run), (outcome) => {
+    state.slot?.endAttempt(outcome._tag === "Failed" ? outcome.error : undefined)
+    return outcome._tag === "Done" ? outcome.exit : retryOrFail(state, outcome)
+  })
 }
 
 /** Starts the next attempt after a failure, or fails the transaction (invariant 5). */
@@ -326,10 +372,15 @@ const attemptMillis = <A, E>({ clock, startedMillis }: RetryState<A, E>): number
 
 /** Waits for the transaction's next turn, and starts the next attempt (invariant 8). */
 const retryInTurn = <A, E>(state: RetryState<A, E>, reservation: Reservation): Effect.Effect<A, E | BackendError> => {
-  // Repeating the request for a pause is harmless, so it needs no commit marker.
+  // Repeating the request for a pause is harmless, so it needs no commit marker. It runs in the transaction's slot.
   const target = { ...state.target, commitMarkers: undefined }
   const runSeparately: RunSeparately = (body) =>
-    Effect.orElseSucceed(runTransaction(target, body, { maxAttempts: 1 }), () => undefined)
+    Effect.withFiber((fiber) =>
+      Effect.orElseSucceed(
+        runRetryLoop(fiber, target, withAttempt(body), { maxAttempts: 1 }, undefined),
+        () => undefined
+      )
+    )
   return Effect.flatMap(reservation.awaitTurn(runSeparately), (member) => {
     state.member = member
     return nextAttempt(state)
@@ -399,7 +450,9 @@ const runWithDriver = <A, E>(
       if (tx.hasWrites) testTime.recordWrite()
     })
   }
-  if (observer.isUrgent === true) driver.markUrgent?.()
+  tx.workClass = state.workClass
+  if (state.workClass === "liveness") driver.markUrgent?.()
+  if (state.slot !== undefined) state.slot.runningBody = tx
   tx.maySpeculate = state.maySpeculate && !isStrict
   const run = Effect.matchCauseEffect(
     restore(isStrict ? runTwiceAndCompare(tx, body) : provideAttempt(body, tx)),
@@ -431,10 +484,12 @@ const finishCommit = <A, E>(
   commit: Effect.Effect<AttemptOutcome<A, E>>,
   state: RetryState<A, E>,
   restore: Restore
-): Effect.Effect<AttemptOutcome<A, E>> =>
-  isResolved(commit)
+): Effect.Effect<AttemptOutcome<A, E>> => {
+  if (state.slot !== undefined) state.slot.runningBody = undefined
+  return isResolved(commit)
     ? commit
     : completeWrite(state.target.backend, commit, restore, (fiber) => state.interruptedCommit = fiber)
+}
 
 /**
  * Ends the attempt of an interrupted fiber when its commit has ended. No fiber will await its watches.

@@ -129,6 +129,7 @@ export const callErrors = [
   withStatus(423, Errors.Locked, "The message requested a lock, but the server is already locked."),
   withStatus(500, Errors.HandlerCrashed, "The handler crashed. The cause is logged with this id."),
   withStatus(500, Errors.DeadLettered, "The message was dead-lettered. The cause is logged with this id."),
+  withStatus(503, Errors.Overloaded, "The process is overloaded. The call was not sent, and had no effect."),
   withStatus(503, MessageExpired, "The message expired before it was handled, and had no effect."),
   withStatus(503, Errors.LockFenced, "The lock was broken while the message was handled."),
   withStatus(503, Errors.ServerStopped, "The server has stopped in this process."),

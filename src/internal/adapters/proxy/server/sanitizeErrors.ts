@@ -98,6 +98,7 @@ const ERRORS_WITH_TUID: ReadonlyArray<ErrorClass> = [
   Errors.IdempotencyKeyReused,
   Errors.Locked,
   Errors.LockFenced,
+  Errors.Overloaded,
   Errors.PayloadTooLarge,
   Errors.QueueFull,
   Errors.ServerKilled,

@@ -20,7 +20,7 @@ import type * as Scheduler from "effect/Scheduler"
 import { countBefore } from "../../../base/runtime/binarySearch.ts"
 import { makeClock } from "../../../base/runtime/clock.ts"
 import { opCountOf } from "../../../base/runtime/effectInternals.ts"
-import { setTimeSlicer, TimeSlicer } from "../../../base/runtime/scheduler.ts"
+import { addEventLoop } from "../../../base/runtime/scheduler.ts"
 import type { SeededRandom } from "./random.ts"
 
 /** The start time of every simulation. The value is arbitrary. */
@@ -55,8 +55,13 @@ export class ProcessRuntime {
       (duration) => time.sleep(Duration.toMillis(duration), this)
     )
     let computeMillis = 0
-    const nowMillis = () => computeMillis += random.next() * MAX_COMPUTE_MILLIS
-    setTimeSlicer(this.clock, new TimeSlicer({ nowMillis, schedule: this.schedule }))
+    addEventLoop({
+      clock: this.clock,
+      nowMillis: () => time.nowMillis - EPOCH_MILLIS,
+      computeMillis: () => computeMillis += random.next() * MAX_COMPUTE_MILLIS,
+      schedule: this.schedule,
+      scheduleAfterPause: this.schedule
+    })
   }
 
   /** Dispatches a task in the next round. */

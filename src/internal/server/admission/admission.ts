@@ -1,0 +1,195 @@
+/**
+ * Admission control: a process sends no more calls than can be answered in time. The others wait and have touched nothing.
+ *
+ * Owner: a tenant layer has an `Admission` for each definition that it calls. The calling fiber owns its wait.
+ *
+ * 1. A call counts against three limits, which adapt to the time that calls take (`base/runtime/adaptiveLimit.ts`):
+ *    - that of the process, during its inline attempt or its enqueue;
+ *    - that of its definition, until a host has reached it (`hostLoad.ts`);
+ *    - that of its server, until it is handled (`serverLine.ts`).
+ * 2. A call that has waited for half of its timeout fails with `Overloaded`. A call that was admitted never does.
+ * 3. A call that waits for something other than a busy host keeps no call to another server out (`queuedCalls.ts`).
+ * 4. Calls from actions and locked handlers have limits of their own, so they do not wait behind the calls that wait for them.
+ */
+import * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
+import type * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
+import { memoize } from "effect/Function"
+import { PermitPool } from "../../base/runtime/permitPool.ts"
+import { getScheduler } from "../../base/runtime/scheduler.ts"
+import { setSharedTimeout } from "../../base/runtime/sharedTimers.ts"
+import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
+import { CurrentWorkClass, type SharedClass } from "../../base/runtime/workClass.ts"
+import { reportInternalError } from "../../base/telemetry/defects.ts"
+import { captureContext } from "../../base/telemetry/userContext.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import { getStoreLoad } from "../../store/transaction/storeLoad.ts"
+import { CurrentExecution } from "../client/reentrancy.ts"
+import type { ClientTarget } from "../client/target.ts"
+import { Overloaded } from "../definition/errors.ts"
+import type { Definition, Message } from "../definition/model.ts"
+import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
+import { CALL_POLICY, HostLoad } from "./hostLoad.ts"
+import { releaseAbandoned, reviewWhileContended } from "./queuedCalls.ts"
+import { type LineGroup, ServerLine, type WaitingCall } from "./serverLine.ts"
+import type { ProcessLoad, Ticket } from "./ticket.ts"
+
+/** The part of its timeout for which a call may wait. */
+const MAX_WAIT_FRACTION = 0.5
+
+/** A wait may end early by this part of its length, so that the waiting calls share timers. */
+const TIMER_RESOLUTION_FRACTION = 0.004
+
+/** Calls with a longer timeout wait as background work, so that a large burst of them does not keep ordinary calls out. */
+const PATIENT_MILLIS = 30_000
+
+class Admission implements LineGroup {
+  readonly process: ProcessLoad
+  readonly lines = new Map<string, ServerLine>()
+  readonly queuedLines = new Set<ServerLine>()
+  waitingCount = 0
+  readonly #tenant: TenantRuntime
+  readonly #host: HostLoad
+  /** Messages that lock also wait for the host's `maxLocked`, which does not concern the others. */
+  readonly #lockingHost: HostLoad
+  #isReviewing = false
+  #lastRejection: Overloaded | undefined
+
+  constructor(process: ProcessLoad, tenant: TenantRuntime) {
+    this.process = process
+    this.#tenant = tenant
+    this.#host = new HostLoad(process.now)
+    this.#lockingHost = new HostLoad(process.now)
+  }
+
+  hostOf(message: Message): HostLoad {
+    return message.locks ? this.#lockingHost : this.#host
+  }
+
+  lineOf(keys: ServerKeys): ServerLine {
+    const existing = this.lines.get(keys.prefixString)
+    if (existing !== undefined) return existing
+    const line = new ServerLine(this, keys)
+    this.lines.set(keys.prefixString, line)
+    return line
+  }
+
+  /** Starts reviewing the queued calls, unless a review is running. */
+  review(context: Context.Context<never>): void {
+    if (this.#isReviewing || this.process.store === undefined) return
+    this.#isReviewing = true
+    const review = Effect.catchDefect(
+      reviewWhileContended(this, this.#tenant),
+      (defect) => reportInternalError("replies", "reviewing the queued calls failed", Cause.die(defect))
+    )
+    const fiber = Effect.runForkWith(captureContext(context))(review)
+    Fiber.runIn(fiber, this.#tenant.scope).addObserver(() => {
+      this.#isReviewing = false
+      releaseAbandoned(this)
+    })
+  }
+
+  /** Returns the error for a call. An overloaded process creates very many, so they have no stack trace. */
+  rejection(target: ClientTarget, tag: string, waitedMillis: number): Overloaded {
+    const { server, tuid } = serverIdentity(target)
+    const last = this.#lastRejection
+    if (last?.tuid === tuid && last.tag === tag && last.waitedMillis === waitedMillis) return last
+    const { stackTraceLimit } = Error
+    Reflect.set(Error, "stackTraceLimit", 0)
+    this.#lastRejection = new Overloaded({ server, tuid, tag, waitedMillis }, { disableChecks: true })
+    Reflect.set(Error, "stackTraceLimit", stackTraceLimit)
+    return this.#lastRejection
+  }
+}
+
+/** Returns a function that finds an `Admission` by the clock of its process, its store, its tenant layer and its definition. */
+const makeRegistry = () =>
+  memoize((clock: Clock.Clock) =>
+    memoize((backend: TenantRuntime["backend"]) => {
+      const scheduler = getScheduler(clock)
+      const now = scheduler?.now ?? (() => clock.currentTimeMillisUnsafe())
+      const store = scheduler && getStoreLoad(scheduler, backend)
+      const process: ProcessLoad = { pool: new PermitPool(CALL_POLICY, now), now, store }
+      return memoize((tenant: TenantRuntime) => memoize((_definition: Definition) => new Admission(process, tenant)))
+    })
+  )
+
+const registries = { outer: makeRegistry(), nested: makeRegistry() }
+
+const getAdmission = (fiber: Fiber.Fiber<unknown, unknown>, { definition, tenant }: ClientTarget): Admission => {
+  const clock = fiber.getRef(Clock.Clock)
+  const registry = fiber.getRef(CurrentExecution) === undefined ? registries.outer : registries.nested
+  return registry(getScheduler(clock)?.clock ?? clock)(tenant.backend)(tenant)(definition)
+}
+
+/** A call that asks for admission. */
+class Applicant implements WaitingCall {
+  readonly host: HostLoad
+  readonly workClass: SharedClass
+  readonly timeoutMillis: number
+  ticket: Ticket | undefined
+  wake: (() => void) | undefined
+
+  constructor(host: HostLoad, workClass: SharedClass, timeoutMillis: number) {
+    this.host = host
+    this.workClass = workClass === "interactive" && timeoutMillis > PATIENT_MILLIS ? "background" : workClass
+    this.timeoutMillis = timeoutMillis
+  }
+
+  admit(ticket: Ticket): void {
+    this.ticket = ticket
+    this.wake?.()
+  }
+}
+
+/** Runs `send` once the call is admitted, with its ticket and the rest of its timeout. */
+export const withAdmission = <A, E>(
+  target: ClientTarget,
+  message: Message,
+  timeoutMillis: number,
+  send: (ticket: Ticket, remainingMillis: number) => Effect.Effect<A, E>
+): Effect.Effect<A, E | Overloaded> =>
+  withFinalizer((setFinalizer, fiber): Effect.Effect<A, E | Overloaded> => {
+    const admission = getAdmission(fiber, target)
+    const line = admission.lineOf(target.keys)
+    const call = new Applicant(admission.hostOf(message), fiber.getRef(CurrentWorkClass), timeoutMillis)
+    const node = line.join(call)
+    setFinalizer(() => {
+      line.leave(node)
+      call.ticket?.abandon()
+    })
+    if (call.ticket !== undefined) return send(call.ticket, timeoutMillis)
+
+    const maxWaitMillis = Math.ceil(timeoutMillis * MAX_WAIT_FRACTION)
+    const startMillis = admission.process.now()
+    return Effect.flatMap(awaitTicket(admission, call, maxWaitMillis, fiber), (): Effect.Effect<A, E | Overloaded> => {
+      const waitedMillis = Math.floor(admission.process.now() - startMillis)
+      // The timers of a busy process are late, so the ticket can come after the end of the wait.
+      return call.ticket === undefined || waitedMillis > maxWaitMillis
+        ? Effect.fail(admission.rejection(target, message.tag, maxWaitMillis))
+        : send(call.ticket, timeoutMillis - waitedMillis)
+    })
+  })
+
+/** Waits until the call has its ticket, but for at most `millis`. */
+const awaitTicket = (admission: Admission, call: Applicant, millis: number, fiber: Fiber.Fiber<unknown, unknown>) =>
+  Effect.callback<void>((resume) => {
+    if (call.ticket !== undefined) return resume(Effect.void)
+    const stopWaiting = () => {
+      if (call.wake === undefined) return
+      call.wake = undefined
+      admission.waitingCount--
+      cancelTimer()
+    }
+    call.wake = () => {
+      stopWaiting()
+      resume(Effect.void)
+    }
+    const resolutionMillis = Math.floor(millis * TIMER_RESOLUTION_FRACTION)
+    const cancelTimer = setSharedTimeout(fiber.getRef(Clock.Clock), fiber.context, millis, resolutionMillis, call.wake)
+    admission.waitingCount++
+    admission.review(fiber.context)
+    return Effect.sync(stopWaiting)
+  })

@@ -1,0 +1,164 @@
+/**
+ * The calls of a tenant layer to one server: those that wait for admission, and those that were sent.
+ *
+ * Owner: the definition's `Admission`, which drops a line that has no calls.
+ *
+ * 1. Calls are admitted in order. Only the line waits for the shared limits, so busy and quiet servers take turns.
+ * 2. The line keeps its place if its first call gives up. A busy server would otherwise never reach the front.
+ * 3. When it is the line's turn, all calls that the server's own limit allows are sent, because they can share a batch.
+ */
+import { AdaptiveLimit, type LimitPolicy } from "../../base/runtime/adaptiveLimit.ts"
+import { LinkedList, type ListNode } from "../../base/runtime/linkedList.ts"
+import type { PoolPermit } from "../../base/runtime/permitPool.ts"
+import type { SharedClass } from "../../base/runtime/workClass.ts"
+import type { ServerKeys } from "../storage/layout.ts"
+import { CALL_POLICY, type HostLoad } from "./hostLoad.ts"
+import { type Permits, type ProcessLoad, Ticket, type TicketIssuer } from "./ticket.ts"
+
+/** The maximum lets one full batch wait while another runs. */
+const SERVER_POLICY: LimitPolicy = { ...CALL_POLICY, min: 2, max: 2_048 }
+
+/** The timeout for which the limit of a server is meant, which is the default. */
+const TIMEOUT_MILLIS_PER_LIMIT = 5_000
+
+/**
+ * Returns the part of a shared limit that a server's n-th concurrent call takes, which is about 1/√n, and 21 for all its
+ * calls together. They share transactions, and one busy server must not use up the limit.
+ */
+const weightAt = (position: number): number => position >= 64 ? 0 : 1 / (1 << ((31 - Math.clz32(position)) >> 1))
+
+export interface WaitingCall {
+  readonly host: HostLoad
+  readonly workClass: SharedClass
+  readonly timeoutMillis: number
+  admit(ticket: Ticket): void
+}
+
+/** What the lines of one definition share. */
+export interface LineGroup {
+  readonly process: ProcessLoad
+  readonly lines: Map<string, ServerLine>
+  /** The lines that have queued calls. */
+  readonly queuedLines: Set<ServerLine>
+  readonly waitingCount: number
+}
+
+export class ServerLine implements TicketIssuer {
+  readonly keys: ServerKeys
+  readonly queued = new LinkedList<Ticket>()
+  readonly #group: LineGroup
+  readonly #limit = new AdaptiveLimit(SERVER_POLICY)
+  readonly #waiting = new LinkedList<WaitingCall>()
+  /** The permits that the line has requested for its first call. */
+  #request: { readonly host: HostLoad; readonly hostPermit: PoolPermit; processPermit?: PoolPermit } | undefined
+  #isAdvancing = false
+
+  constructor(group: LineGroup, keys: ServerKeys) {
+    this.#group = group
+    this.keys = keys
+  }
+
+  get process(): ProcessLoad {
+    return this.#group.process
+  }
+
+  get shard(): number {
+    return this.keys.ref.shard
+  }
+
+  get isContended(): boolean {
+    return this.#group.waitingCount > 0
+  }
+
+  get hasWaiters(): boolean {
+    return this.#waiting.first !== undefined
+  }
+
+  /** Adds a call, which may be admitted before this method returns. */
+  join(call: WaitingCall): ListNode<WaitingCall> {
+    const node = this.#waiting.append(call)
+    this.#advance()
+    return node
+  }
+
+  /** Removes a call, unless it has been admitted. */
+  leave(node: ListNode<WaitingCall>): void {
+    if (this.#waiting.remove(node)) this.#advance()
+  }
+
+  addQueued(ticket: Ticket): ListNode<Ticket> {
+    this.#group.queuedLines.add(this)
+    return this.queued.append(ticket)
+  }
+
+  remove(ticket: Ticket, slowness: number | undefined): void {
+    const wasQueued = this.queued.remove(ticket.queued?.node)
+    if (wasQueued && this.queued.first === undefined) this.#group.queuedLines.delete(this)
+    if (slowness !== undefined) this.#limit.adapt(slowness, ticket.position, this.hasWaiters ? "waiting" : "met")
+    this.#limit.used--
+    this.#advance()
+  }
+
+  /** Admits the calls whose turn it is. An admitted call can end, and its caller can call again, during the loop. */
+  readonly #advance = (): void => {
+    if (this.#isAdvancing) return
+    this.#isAdvancing = true
+    try {
+      this.#admitAll()
+    } finally {
+      this.#isAdvancing = false
+    }
+    if (this.#limit.used === 0 && !this.hasWaiters) this.#group.lines.delete(this.keys.prefixString)
+  }
+
+  #admitAll(): void {
+    let hostInTurn: HostLoad | undefined
+    for (;;) {
+      const call = this.#nextCall()
+      if (this.#request !== undefined && this.#request.host !== call?.host) {
+        this.#withdrawRequest()
+        continue
+      }
+      if (call === undefined) return
+      const permits = call.host === hostInTurn ? this.#takePermits(call) : this.#requestPermits(call)
+      if (permits === undefined) return
+      hostInTurn = call.host
+      this.#waiting.shift()
+      const ticket = new Ticket(this, permits, this.#limit.used + 1, call.timeoutMillis)
+      this.#limit.add(1, ticket.sentMillis)
+      call.admit(ticket)
+    }
+  }
+
+  /** Returns the first waiting call, if the server's limit allows it. A longer timeout allows more calls ahead. */
+  #nextCall(): WaitingCall | undefined {
+    const call = this.#waiting.first
+    if (call === undefined) return undefined
+    const scale = Math.max(1, call.timeoutMillis / TIMEOUT_MILLIS_PER_LIMIT)
+    return this.#limit.used < Math.min(SERVER_POLICY.max, this.#limit.value * scale) ? call : undefined
+  }
+
+  /** Returns both permits once they are held. That of the process comes last, so that none is held during a wait. */
+  #requestPermits({ host, workClass }: WaitingCall): Permits | undefined {
+    const weight = weightAt(this.#limit.used + 1)
+    const request = this.#request ??= { host, hostPermit: host.pool.request(workClass, weight, this.#advance) }
+    if (request.hostPermit.status !== "held") return undefined
+    const processPermit = request.processPermit ??= this.process.pool.request(workClass, weight, this.#advance)
+    if (processPermit.status !== "held") return undefined
+    this.#request = undefined
+    return { host, hostPermit: request.hostPermit, processPermit }
+  }
+
+  #takePermits({ host, workClass }: WaitingCall): Permits {
+    const weight = weightAt(this.#limit.used + 1)
+    const hostPermit = host.pool.overdraw(workClass, weight)
+    return { host, hostPermit, processPermit: this.process.pool.overdraw(workClass, weight) }
+  }
+
+  #withdrawRequest(): void {
+    const { host, hostPermit, processPermit } = this.#request!
+    this.#request = undefined
+    if (processPermit !== undefined) this.process.pool.release(processPermit)
+    host.pool.release(hostPermit)
+  }
+}

@@ -1,0 +1,165 @@
+/**
+ * Bounds the transactions that a process has open on a store. This is the scheduler's share of the store, as its time
+ * slices are of the CPU (`base/runtime/scheduler.ts`).
+ *
+ * Owner: each backend layer has one `StoreLoad`, which its tenants share. A transaction owns its slot.
+ *
+ * 1. Each work class has its own limit, so no class waits behind another. The limits of background work and retries are
+ *    lower, and stop growing at a shorter delay. These classes therefore yield a busy store, and use an idle one.
+ * 2. A transaction keeps its slot across its attempts. It can wait for the turns of other transactions, and those have
+ *    their slots already.
+ * 3. A transaction loses its slot if others wait while its body waits for something other than the store.
+ * 4. The time of a transaction during which the store has failed changes no limit.
+ */
+import type * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
+import type { Backend } from "../../../Backend.ts"
+import { type BackendError, isBackendError } from "../../../BackendError.ts"
+import { type LimitPolicy, SLOW_MILLIS } from "../../base/runtime/adaptiveLimit.ts"
+import { LinkedList, type ListNode } from "../../base/runtime/linkedList.ts"
+import { PermitPool, type PoolPermit } from "../../base/runtime/permitPool.ts"
+import type { WorkScheduler } from "../../base/runtime/scheduler.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/runtime/sharedTimers.ts"
+import { byClass, type SharedClass } from "../../base/runtime/workClass.ts"
+import type { Attempt } from "./attempt.ts"
+import { toWaiterError } from "./failures.ts"
+
+/** Transactions that start together share round trips, so a call waits for about one limit of each other class. */
+const POLICIES: Record<SharedClass, LimitPolicy> = {
+  interactive: { min: 16, initial: 128, max: 1_024, fastFraction: 0.2 },
+  call: { min: 8, initial: 128, max: 1_024, fastFraction: 0.2 },
+  background: { min: 4, initial: 32, max: 128, fastFraction: 0.1 },
+  retry: { min: 2, initial: 8, max: 64, fastFraction: 0.1 }
+}
+
+/** Interval at which the running bodies are examined while transactions wait for a slot. */
+const BODY_CHECK_MILLIS = 20
+
+export class StoreLoad {
+  readonly scheduler: WorkScheduler
+  readonly pools: Record<SharedClass, PermitPool>
+  /** The slots whose bodies may wait for anything. */
+  readonly applicationSlots = new LinkedList<StoreSlot>()
+  /** The monotonic time of the latest failure of the store. */
+  failureMillis = -Infinity
+  /** The failures since the latest transaction that succeeded. */
+  outage: { readonly sinceMillis: number; readonly error: BackendError } | undefined
+  #isCheckScheduled = false
+
+  constructor(scheduler: WorkScheduler) {
+    this.scheduler = scheduler
+    this.pools = byClass((workClass) => new PermitPool(POLICIES[workClass], scheduler.now))
+  }
+
+  /** Records an error of a transaction, if it shows that the store cannot be reached. */
+  recordError(error: unknown): void {
+    if (!isBackendError(error) || !(error.reason._tag === "Unavailable" || error.isMaybeCommitted)) return
+    this.failureMillis = this.scheduler.now()
+    this.outage = { sinceMillis: this.outage?.sinceMillis ?? this.failureMillis, error: toWaiterError(error) }
+  }
+
+  /** Takes their slots from the bodies that wait for the application, for as long as other transactions need a slot. */
+  checkBodies(context: Context.Context<never>): void {
+    if (this.#isCheckScheduled || this.applicationSlots.first === undefined) return
+    if (!Object.values(this.pools).some((pool) => pool.hasWaiters)) return
+    this.#isCheckScheduled = true
+    setSharedTimeout(this.scheduler.clock, context, BODY_CHECK_MILLIS, EXACT_RESOLUTION, () => {
+      this.#isCheckScheduled = false
+      for (const slot of this.applicationSlots.values) {
+        const tx = slot.runningBody
+        if (tx?.pendingReads === 0 && tx.scheduler?.pending === 0) slot.release()
+      }
+      this.checkBodies(context)
+    })
+  }
+}
+
+const loadsOf = memoize((scheduler: WorkScheduler) => memoize((_processId: Uint8Array) => new StoreLoad(scheduler)))
+
+/** Returns the load that the scheduler's process puts on a store. */
+export const getStoreLoad = (scheduler: WorkScheduler, { processId }: Backend["Service"]): StoreLoad =>
+  loadsOf(scheduler)(processId)
+
+/** The right of one transaction to use the store. It is requested when it is created. */
+export class StoreSlot {
+  readonly load: StoreLoad
+  /** The attempt whose body is running. */
+  runningBody: Attempt | undefined
+  #permit: PoolPermit
+  #attemptStartMillis = 0
+  #node: ListNode<StoreSlot> | undefined
+  #resume: (() => void) | undefined
+
+  constructor(load: StoreLoad, workClass: SharedClass) {
+    this.load = load
+    this.#permit = this.#request(workClass)
+  }
+
+  get workClass(): SharedClass {
+    return this.#permit.workClass
+  }
+
+  get isWaiting(): boolean {
+    return this.#permit.status === "waiting"
+  }
+
+  /** Waits for the slot. Fails with the store's error if the store has only failed for `maxOutageMillis` of that wait. */
+  await(context: Context.Context<never>, maxOutageMillis: number): Effect.Effect<void, BackendError> {
+    const { load } = this
+    const startMillis = this.#permit.sinceMillis
+    load.checkBodies(context)
+    return Effect.callback((resume) => {
+      if (!this.isWaiting) return resume(Effect.void)
+      this.#resume = () => {
+        const { outage } = load
+        const outageMillis = outage === undefined ? 0 : load.failureMillis - Math.max(startMillis, outage.sinceMillis)
+        resume(outageMillis >= maxOutageMillis ? Effect.fail(outage!.error) : Effect.void)
+      }
+    })
+  }
+
+  /** Declares that the transaction's body is the application's, which may wait for anything. */
+  watchBody(context: Context.Context<never>): void {
+    this.#node = this.load.applicationSlots.append(this)
+    this.load.checkBodies(context)
+  }
+
+  /** Moves a background transaction that still waits to the class of calls, because a caller now waits behind it. */
+  raise(): void {
+    if (!this.isWaiting || this.workClass !== "background") return
+    this.release()
+    this.#permit = this.#request("call")
+    if (!this.isWaiting) this.#resume?.()
+  }
+
+  beginAttempt(): void {
+    this.#attemptStartMillis = this.load.scheduler.now()
+  }
+
+  /** Adapts the limit of the slot's class to the time of the attempt, which includes its waits for the CPU. */
+  endAttempt(error: BackendError | undefined): void {
+    const millis = this.load.scheduler.now() - this.#attemptStartMillis
+    this.runningBody = undefined
+    if (error === undefined) this.load.outage = undefined
+    else this.load.recordError(error)
+    const { failureMillis, pools } = this.load
+    // A slow body of the application may have waited for anything, unless it was examined.
+    const isExplained = this.#node === undefined || millis < SLOW_MILLIS || pools[this.workClass].hasWaiters
+    if (isExplained && failureMillis < this.#permit.sinceMillis) {
+      pools[this.workClass].adapt(this.#permit, millis / SLOW_MILLIS)
+    }
+  }
+
+  release(): void {
+    if (this.#permit.status === "released") return
+    this.load.applicationSlots.remove(this.#node)
+    this.load.scheduler.countTransactions(this.workClass, -1)
+    this.load.pools[this.workClass].release(this.#permit)
+  }
+
+  #request(workClass: SharedClass): PoolPermit {
+    this.load.scheduler.countTransactions(workClass, 1)
+    return this.load.pools[workClass].request(workClass, 1, () => this.#resume?.())
+  }
+}
