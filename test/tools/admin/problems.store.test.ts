@@ -176,6 +176,22 @@ storeSuite((store, backend) => {
         })
       )
 
+      if (hosted) {
+        test(
+          "a failed migration of a server without messages is a problem until a host with the fix starts",
+          Effect.gen(function*() {
+            yield* Effect.flatten(failMigration)
+            const { items } = yield* transact(Admin.messages.list("Counter", ["c"]))
+            yield* transact(Admin.messages.remove("Counter", ["c"], items[0]!.id))
+            const stopBroken = yield* spawn(makeVersion(true, "throwing").run)
+            yield* Effect.andThen(Effect.sleep("1 second"), stopBroken)
+            assert.deepStrictEqual((yield* counter).stuck, ["unloadableState"])
+            yield* spawn(makeVersion(true, "working").run)
+            yield* untilStuck()
+          })
+        )
+      }
+
       test(
         `killing a ${kind} server deletes the record of its failed migration`,
         Effect.gen(function*() {

@@ -63,6 +63,7 @@ import { ActivationTable } from "./activationTable.ts"
 import { AlarmWatcher } from "./alarmWatcher.ts"
 import { Delegator, needsOtherVersion } from "./delegator.ts"
 import { makeLimitReporter } from "./limitReporter.ts"
+import { startLoadFailureCheck } from "./loadFailureCheck.ts"
 import { Membership } from "./membership.ts"
 import { type ReadyServer, ReadyWatcher } from "./readyWatcher.ts"
 import { RunQueue } from "./runQueue.ts"
@@ -441,10 +442,14 @@ export class Host implements LocalHost {
   get open(): Effect.Effect<void, never, Scope.Scope> {
     return Effect.gen({ self: this }, function*() {
       yield* this.#watcher.seekToEnd
+      const loadFailureCheck = yield* startLoadFailureCheck(this.tenant, this.definition)
       yield* this.#membership.join(this.definition.name, {
         timeoutMillis: this.config.options.heartbeatTimeoutMillis,
         checksum: this.#delegator.checksum,
-        onChange: () => this.#onMembershipChange()
+        onChange: () => {
+          this.#onMembershipChange()
+          loadFailureCheck.openUnsafe()
+        }
       })
       this.#onMembershipChange()
       yield* this.#watcher.start

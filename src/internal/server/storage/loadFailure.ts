@@ -4,7 +4,8 @@
  *
  * 1. A record changes none of the server's own rows (rule R16). It applies only while the state has its version.
  * 2. The first load of each activation, and each start, reads the record together with the state and deletes it. Later
- *    loads do not read it. `terminate` and `kill` also delete it.
+ *    loads do not read it. `terminate` and `kill` also delete it, and so does a host that can load the state
+ *    (`host/loadFailureCheck.ts`).
  * 3. The writes of a record are rate-limited by its stored time, however many processes fail.
  */
 import * as Effect from "effect/Effect"
