@@ -23,7 +23,7 @@ import type { Scope } from "effect/Scope"
 import type { SqlClient } from "effect/sql/SqlClient"
 import type { SqlError } from "effect/sql/SqlError"
 import type * as Activity from "effect/workflow/Activity"
-import * as DurableDeferred from "effect/workflow/DurableDeferred"
+import type * as DurableDeferred from "effect/workflow/DurableDeferred"
 import type * as Workflow from "effect/workflow/Workflow"
 import { WorkflowEngine, type WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import type { BackendError } from "./BackendError.ts"
@@ -44,6 +44,7 @@ import * as FlowControl from "./internal/workflows/limits.ts"
 import { deriveKey } from "./internal/workflows/providerKeys.ts"
 import { removeWithChildren } from "./internal/workflows/removal.ts"
 import { commitSqlStep } from "./internal/workflows/sqlSteps.ts"
+import { parseToken } from "./internal/workflows/tokens.ts"
 import * as Values from "./internal/workflows/values.ts"
 import type { RateLimit } from "./Jobs.ts"
 import type { Tenant } from "./Tenant.ts"
@@ -305,7 +306,8 @@ export const startTx = <
 
 /**
  * Completes a deferred in the current transaction, and wakes its execution. The first exit stays. The execution need not
- * exist yet. An invalid token, or an exit that does not match the deferred's schemas, is a defect. An exit that is larger
+ * exist yet. A token that is malformed or names another deferred is an `InvalidOption` defect.
+ * An exit that does not match the deferred's schemas is a defect too. An exit that is larger
  * than 4 MB completes the deferred with a defect that says so. See `startTx` for an example.
  *
  * @stability unstable
@@ -317,8 +319,8 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
   options: { readonly token: DurableDeferred.Token; readonly exit: Exit.Exit<Success["Type"], Error["Type"]> }
 ): Effect.Effect<void, never, Transaction | Success["EncodingServices"] | Error["EncodingServices"]> =>
   withAttempt(Effect.fnUntraced(function*(tx) {
-    const { deferredName, executionId: id, workflowName: workflow } = DurableDeferred.TokenParsed.fromString(
-      options.token
+    const { deferredName, executionId: id, workflowName: workflow } = yield* Effect.orDie(
+      parseToken(deferred, options.token)
     )
     const address = { workflow, id }
     const subject = { address, name: `the exit of the deferred "${deferredName}"` }

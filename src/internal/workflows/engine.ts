@@ -50,6 +50,7 @@ import { CurrentFrame, type Frame, withFrame } from "./run.ts"
 import { RunCache } from "./runCache.ts"
 import { type Settings, startRunner } from "./runner.ts"
 import type { FreshRun, FreshRuns, Status } from "./starts.ts"
+import { checkDeferredName } from "./tokens.ts"
 import * as Values from "./values.ts"
 import type { Instance } from "./workflowFunction.ts"
 
@@ -442,7 +443,10 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
     },
     deferredDone: (deferred, options) => {
       const done = (exit: typeof options.exit) =>
-        Effect.provideService(base.deferredDone(deferred, { ...options, exit }), CurrentDeferred, deferred)
+        Effect.andThen(
+          Effect.orDie(checkDeferredName(deferred, options.deferredName)),
+          Effect.provideService(base.deferredDone(deferred, { ...options, exit }), CurrentDeferred, deferred)
+        )
       if (!options.deferredName.startsWith(DURABLE_QUEUE_PREFIX)) return done(options.exit)
       // A worker whose result cannot be encoded would repeat its work, and the execution would wait forever.
       const address = { workflow: options.workflowName, id: options.executionId }

@@ -211,6 +211,15 @@ describe("jobs and workflows", () => {
     const review = (await start()).dgen.workflow(Review)
     const executionId = await review.start({ id: "a" })
     expect(await review.executionId({ id: "a" })).toBe(executionId)
+    const own = { workflowName: Review._tag, executionId, deferredName: Approval.name }
+    const edited = [{ workflowName: "Payout" }, { deferredName: "payout" }].map((edit) =>
+      new DurableDeferred.TokenParsed({ ...own, ...edit }).asToken
+    )
+    await Promise.all([...edited, "malformed"].map(async (token) => {
+      const error = await review.succeed(Approval, { token, value: "forged" }).catch((error: unknown) => error)
+      expect(error).toMatchObject({ _tag: "InvalidOption", option: "token" })
+      expect(DgenPromise.httpStatus(error)).toBe(400)
+    }))
     await review.succeed(Approval, { executionId, value: "yes" })
     expect(await review.execute({ id: "a" })).toBe("yes")
     expect(await review.poll(executionId)).toMatchObject({ _tag: "Complete", exit: { value: "yes" } })

@@ -16,6 +16,7 @@ import * as Tenant from "../../../Tenant.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import type * as Erased from "../../server/definition/erased.ts"
 import { type HasServerTypes, ProtocolTypeId } from "../../server/definition/protocol.ts"
+import { parseToken } from "../../workflows/tokens.ts"
 import type { makeRunner } from "./runner.ts"
 import { declaredStatus, withStatus } from "./statuses.ts"
 import type { JobsClient, ServerClient, WorkflowClient } from "./types.ts"
@@ -118,7 +119,8 @@ export const makeWorkflowClient = (
     check(Predicate.isString(token ?? executionId), `workflow().${how}`, "a token or an executionId", options)
     const address = token ?? DurableDeferred.tokenFromExecutionId(deferred, { workflow, executionId })
     const exit = how === "succeed" ? Exit.succeed(options.value) : Exit.fail(options.error)
-    return run(DurableDeferred.done(deferred, { token: address, exit }), options)
+    const checked = withStatus(parseToken(deferred, address, workflow._tag), () => 400)
+    return run(Effect.andThen(checked, () => DurableDeferred.done(deferred, { token: address, exit })), options)
   }
   return {
     execute: withPayload((payload) =>

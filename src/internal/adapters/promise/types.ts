@@ -108,7 +108,10 @@ export interface WorkflowClient<Payload, Success, Error> {
   readonly poll: (executionId: string, options?: Abortable) => Promise<Workflow.Result<Success, Error> | undefined>
   readonly interrupt: (executionId: string, options?: Abortable) => Promise<void>
   readonly resume: (executionId: string, options?: Abortable) => Promise<void>
-  /** Completes a `DurableDeferred` with a value, for example in a webhook. Only the first completion counts. */
+  /**
+   * Completes a `DurableDeferred` with a value, for example in a webhook. Only the first completion counts. Rejects with
+   * `InvalidOption` (status 400) if the token is malformed, or names another deferred or another workflow.
+   */
   readonly succeed: <S extends Schema.Constraint, E extends Schema.Constraint>(
     deferred: DurableDeferred.DurableDeferred<S, E>,
     options: DeferredAddress & { readonly value: S["Type"] } & Abortable
