@@ -115,6 +115,25 @@ workflowSuite("retry", (test) => {
   )
 
   test(
+    "a committed transaction of a parallel branch is repeated only by a forced retry",
+    Effect.gen(function*() {
+      const provider = makeProvider()
+      const charge = Activity.retry(provider.charge, { schedule: Schedule.spaced(500), times: 1 })
+      const book = Effect.as(DgenWorkflow.activityTx({ name: "book", execute: Effect.asVoid(increment("book")) }), "")
+      yield* failOnce(provider, concurrently(charge, inOrder(storedSleep("pause", 100), book)))
+      for (const options of [{}, { from: "charge" }, { from: "book" }, { dryRun: true }]) {
+        assert.include(yield* Admin.workflows.retryAll("Flow", options), { retried: 0, refused: 1 })
+      }
+      for (const options of [{}, { from: "charge" }]) {
+        assert.include(yield* Effect.flip(retry(options)) as Effect.Effect<object>, { reason: "committed" })
+      }
+      assert.strictEqual(yield* Tenant.transact(readCounter("book")), 1)
+      yield* Effect.andThen(Admin.workflows.retryAll("Flow", { force: true }), result())
+      assert.strictEqual(yield* Tenant.transact(readCounter("book")), 2)
+    })
+  )
+
+  test(
     "an unknown step and an execution that has not failed are refused, and nothing changes",
     Effect.gen(function*() {
       const { charge } = makeProvider()
@@ -156,20 +175,21 @@ workflowSuite("retry", (test) => {
     })
   ) {
     test(
-      `after a compensation with ${kind}, a retry must be forced`,
+      `after a compensation with ${kind}, a retry must be forced and name its step`,
       Effect.gen(function*() {
         const provider = makeProvider()
         yield* failOnce(provider, make(provider))
         assert.include(yield* Effect.flip(retry()) as Effect.Effect<object>, { reason: "compensated" })
         assert.include(yield* retry({ dryRun: true }), { from: "charge", isCompensated: true })
         provider.isUp = false
-        yield* Effect.all([retry({ force: true }), result()])
+        assert.include(yield* Effect.flip(retry({ force: true })) as Effect.Effect<object>, { reason: "compensated" })
+        yield* Effect.all([retry({ force: true, from: "charge" }), result()])
         assert.include(yield* Effect.flip(retry({ from: "charge" })) as Effect.Effect<object>, {
           reason: "compensated"
         })
         provider.isUp = true
         provider.log.length = 0
-        yield* retry({ force: true })
+        yield* retry({ force: true, from: "charge" })
         assert.notStrictEqual(yield* result(), DOWN)
         assert.deepStrictEqual(provider.log.filter((line) => line !== "order"), ["charge"])
       })
@@ -407,7 +427,7 @@ workflowSuite("retry", (test) => {
       const [, startedBefore] = yield* Effect.all([all, tick, result(121)])
       const range = { startedAfter, startedBefore }
       log.length = 0
-      const dryRun = yield* Admin.workflows.retryAll("Flow", { ...range, from: "book", dryRun: true })
+      const dryRun = yield* Admin.workflows.retryAll("Flow", { ...range, from: "book", dryRun: true, force: true })
       assert.deepStrictEqual([dryRun.retried, dryRun.refused, log], [118, 1, []])
       assert.deepInclude(dryRun.repeated[0], { name: "book", isTransaction: true })
       const { refusals, refused, retried } = yield* Admin.workflows.retryAll("Flow", range)

@@ -123,6 +123,11 @@ const toDelivery = ({ events }: Recorded, index: number): number => {
 export const isCompensated = ({ events }: Recorded, cut = 0): boolean =>
   events.slice(cut).some(({ key }) => kindOf(key) === "compensation")
 
+/** Returns whether a cut discards a compensation, and keeps a step that it may have undone. */
+export const keepsUndoneSteps = (history: Recorded, cut: number | undefined): boolean =>
+  cut !== undefined && isCompensated(history, cut) &&
+  history.events.slice(0, cut).some(({ key }) => nameOf(key) !== undefined)
+
 /** Returns the number of events that precede the end of the function. */
 const countUntilEnd = ({ events }: Recorded): number =>
   (events.findIndex(({ key }) => key === Layout.COMPENSATION) + 1 || events.length + 1) - 1

@@ -21,7 +21,10 @@ import * as List from "./workflowList.ts"
 const REFUSALS = {
   status: "only a failed or stopped execution can be retried",
   compensated: "its compensations or workflow finalizers have run, so the steps that it keeps may have been undone. " +
-    "Remove it and start it again, or pass --force or { force: true }",
+    "Remove it and start it again, or pass --force and name the first step to do again with --from, or { force, from }",
+  committed:
+    "an activityTx or activitySql that follows the failed step has committed, and would write a second time. " +
+    "A dry run of this execution lists it. To repeat it, pass --force or { force: true }",
   ambiguous: "the function went on after its latest failed step, and ended with another error. " +
     "Name the step to start from with --from or { from }"
 }
@@ -42,7 +45,10 @@ const retryRefused = (address: Layout.Address, status: string, reason: keyof typ
 export interface RetryOptions {
   /** The name of the first step to discard, with all its attempts. Defaults to the step that has failed. */
   readonly from?: string | undefined
-  /** Retries even after a compensation, which is not undone. */
+  /**
+   * Retries even if that repeats a committed `activityTx` or `activitySql`, or follows a compensation. After a compensation,
+   * `from` must name the first step that was undone, and all steps from there on get new idempotency keys.
+   */
   readonly force?: boolean | undefined
   /** Changes nothing, and returns what a retry would do. It needs no `force`. */
   readonly dryRun?: boolean | undefined
@@ -60,7 +66,7 @@ export interface RetryPlan {
   readonly from: string | undefined
   /** The discarded work, in its earlier order. Each name appears once. */
   readonly repeated: ReadonlyArray<Retry.RepeatedStep>
-  /** Whether a compensation has run, so that the retry needs `force`. */
+  /** Whether a compensation has run, so that the retry needs `force`, and `from` if it would keep a step. */
   readonly isCompensated: boolean
   /** Whether a parent has received the failure. It keeps that result unless it is retried too. */
   readonly isSeenByParent: boolean
@@ -68,7 +74,7 @@ export interface RetryPlan {
 
 export const RETRY_OPTIONS = {
   from: Input.optional(Input.text("Name of the first step to run again (default: the step that has failed)")),
-  force: Input.flag("Retry even if compensations have run"),
+  force: Input.flag("Retry even if compensations have run, or a committed transaction is repeated"),
   dryRun: Input.flag("Only show what would be repeated")
 }
 
@@ -76,8 +82,25 @@ type RetryInput = Layout.Address & Input.Decoded<typeof RETRY_OPTIONS>
 
 export const retryExecution = (input: RetryInput) => retryAs(input, false)
 
-/** With `isStart`, the execution is queued like a new one: under the rate limits, and behind those that are woken. */
-const retryAs = Effect.fnUntraced(function*({ dryRun, force, id, workflow, ...options }: RetryInput, isStart: boolean) {
+/** Returns why a plan needs a decision that the operator has not made. */
+const findRefusal = (
+  plan: RetryPlan,
+  { force, from }: RetryOptions,
+  facts: { keepsUndone: boolean; isBulk: boolean }
+) => {
+  // The history does not show which steps a compensation has undone.
+  const needsFrom = from === undefined && facts.keepsUndone
+  if (plan.isCompensated && (!force || needsFrom)) return "compensated"
+  // Whoever names a successful step of one execution asks for finished work to be done again.
+  const isRequested = !facts.isBulk && plan.repeated.some(({ hasSucceeded, name }) => hasSucceeded && name === from)
+  return !force && !isRequested && plan.repeated.some(({ isTransaction }) => isTransaction) ? "committed" : undefined
+}
+
+/**
+ * With `isBulk`, the execution is queued like a new one: under the rate limits, and behind those that are woken. A dry run
+ * is then refused like the retry itself.
+ */
+const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }: RetryInput, isBulk: boolean) {
   const [tx, address] = [yield* CurrentAttempt, { workflow, id }]
   const state = yield* Effect.flatMap(List.requireExecution(tx, address, false), List.requireIntact)
   const refuse = (reason: keyof typeof REFUSALS) => retryRefused(address, state.status, reason)
@@ -96,11 +119,13 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, force, id, workflow, ...op
     return yield* failNotAmong("step", from, new Set([...Retry.listNames(history), ...lost]))
   }
   const isCompensated = Retry.isCompensated(history)
-  if (isCompensated && !force && !dryRun) return yield* refuse("compensated")
   const isSeenByParent = (yield* readParentLinks(tx, address)).parents.some(({ hasCopy }) => hasCopy)
-  if (!dryRun) yield* Retry.retry(tx, address, state, history, cut, isStart)
-  const repeated = Retry.listRepeated(history, cut, lost)
-  return { from, repeated, isCompensated, isSeenByParent } as RetryPlan
+  const plan: RetryPlan = { from, repeated: Retry.listRepeated(history, cut, lost), isCompensated, isSeenByParent }
+  if (dryRun && !isBulk) return plan
+  const refusal = findRefusal(plan, options, { keepsUndone: Retry.keepsUndoneSteps(history, cut), isBulk })
+  if (refusal !== undefined) return yield* refuse(refusal)
+  if (!dryRun) yield* Retry.retry(tx, address, state, history, cut, isBulk)
+  return plan
 })
 
 /**
@@ -158,12 +183,7 @@ export const retryAll = Effect.fnUntraced(function*(
         result.refused++
         if (result.refused <= MAX_RESULT_ROWS) result.refusals.push({ id, message: formatThrownMessage(error) })
       })
-    const retry = Effect.filterOrFail(
-      retryAs({ ...input, id }, true),
-      (plan) => !plan.isCompensated || input.force,
-      () => retryRefused({ workflow: input.workflow, id }, "failed", "compensated")
-    )
-    return transact(tenant, retry).pipe(
+    return transact(tenant, retryAs({ ...input, id }, true)).pipe(
       Effect.map((plan) => {
         result.retried++
         for (const step of plan.repeated) {
@@ -199,7 +219,9 @@ const formatRepeated = (repeated: ReadonlyArray<Retry.RepeatedStep>): string => 
 export const formatPlan = ({ isCompensated, isSeenByParent, repeated }: RetryPlan): string =>
   [
     formatRepeated(repeated),
-    isCompensated ? "Compensations have run and are not undone, so the retry must be forced. " : "",
+    isCompensated
+      ? "Compensations have run and are not undone, so the retry must be forced, from the first step that they have undone. "
+      : "",
     isSeenByParent ? "A parent has received the failure, and gets the new result only if it is retried too." : ""
   ].join("").trimEnd()
 

@@ -91,7 +91,8 @@ export interface WorkflowAdmin {
    * transactions that have committed. Timers that had not ended before the step start again. Earlier steps, received
    * signals and the results of children are kept. With `dryRun: true`, it only returns what would be repeated.
    *
-   * Fails with `NameNotFound` for an unknown step, and with `OperationRefused` for any other status or after a compensation.
+   * Fails with `NameNotFound` for an unknown step, and with `OperationRefused` for any other status. Without `force`, it is
+   * also refused after a compensation, and if it would repeat a committed transaction, unless `from` is a step that has succeeded.
    */
   readonly retry: (
     workflow: string,
@@ -101,7 +102,8 @@ export interface WorkflowAdmin {
 
   /**
    * Retries the failed executions of a workflow, or those that started in a range of time, each in its own transaction.
-   * It goes on after an execution that `retry` refuses. One that fails again meanwhile is not retried twice.
+   * It goes on after an execution that `retry` refuses, and repeats no committed transaction without `force`.
+   * An execution that fails again meanwhile is not retried twice.
    */
   readonly retryAll: (
     workflow: string,

@@ -52,7 +52,7 @@ const RetryForm = ({ body, set }: { readonly body: object; readonly set: (fields
       </label>
       <label class="check">
         <input type="checkbox" onChange={({ currentTarget: { checked } }) => change(() => setForce(checked))} />
-        <span>Force, even if compensations have run</span>
+        <span>Force, even if compensations have run or a transaction is repeated</span>
       </label>
       <p class={dryRun?.isRefused ? "dry-run problem" : "dry-run"} role="status" aria-label="Dry run" tabIndex={0}>
         {dryRun?.text.replaceAll(/(?<=\.) (?=[A-Z])/g, "\n") ?? "Finding what would be repeated …"}
