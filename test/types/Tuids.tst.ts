@@ -148,13 +148,16 @@ describe("reading states", () => {
   })
 
   test("the items of list and find have states only with states: true", () => {
+    type Listed =
+      | { readonly tuid: Id; readonly state: number; readonly error?: undefined }
+      | { readonly tuid: Id; readonly state: undefined; readonly error: StateCodec.StateError }
     expect(Order.list()).type.toBe<Effect.Effect<DgenServer.Page<Id>, never, Transaction.Transaction>>()
     expect(Order.list({ states: true })).type.toBe<
-      Read<DgenServer.Page<{ readonly tuid: Id; readonly state: number }>>
+      Effect.Effect<DgenServer.Page<Listed>, never, Transaction.Transaction>
     >()
     const [plain, found] = [Order.find("total"), Order.find("total", { states: true })]
     expect<Item<typeof plain>>().type.toBe<DgenServer.IndexEntry<Id>>()
-    expect<Item<typeof found>>().type.toBe<{ readonly tuid: Id; readonly key: Tuple.Tuple; readonly state: number }>()
+    expect<Item<typeof found>>().type.toBe<Listed & { readonly key: Tuple.Tuple }>()
     const all = Order.findAll("total", { states: true })
     expect<Stream.Success<typeof all>>().type.toBe<Item<typeof found>>()
   })

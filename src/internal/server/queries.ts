@@ -50,6 +50,10 @@ const countFitting = (tx: Attempt, definition: Definition, items: ReadonlyArray<
     }
   )
 
+/** An unreadable state keeps its item, so that a count or a sum cannot miss it unnoticed. */
+const toListedState = (read: Result.Result<unknown, unknown>) =>
+  Result.isSuccess(read) ? { state: read.success } : { state: undefined, error: read.failure }
+
 /** Reads a page, decodes its tuids, and adds the states if the query asks for them. */
 const readPage = Effect.fnUntraced(
   function*<Query extends { readonly limit: number; readonly states: boolean }, A extends Item, E>(
@@ -80,7 +84,7 @@ const readPage = Effect.fnUntraced(
     const states = query.states
       ? yield* readStates(definition, decoded.map(({ stored }) => stored), operation)
       : undefined
-    const items = decoded.map(({ item }, index) => states ? { ...item, state: states[index] } : item)
+    const items = decoded.map(({ item }, index) => states ? { ...item, ...toListedState(states[index]!) } : item)
     return { items, cursor: page.cursor }
   }
 )
@@ -122,7 +126,8 @@ export const makeQueryMethods = (
       return yield* Effect.die(new InvalidTuid({ server: definition.name, problem }))
     }
     const stored = Result.all(Array.from(tuids, (tuid) => encodeTuid(definition, tuid)))
-    return yield* readStates(definition, yield* Effect.orDie(Effect.fromResult(stored)), operation)
+    const states = yield* readStates(definition, yield* Effect.orDie(Effect.fromResult(stored)), operation)
+    return yield* Effect.fromResult(Result.all(states))
   })
   return {
     list: (options) => onePage(listReader(options), options),

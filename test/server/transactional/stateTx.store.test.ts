@@ -127,10 +127,24 @@ storeSuite((name, backend) => {
       }
     })
 
+    gen("a list gives an unreadable state's error to its item, and has the states of the others", function*() {
+      const { account } = makeBank()
+      for (const name of ["a", "c"]) yield* transact(account.callTx("Add", 1, at(name)))
+      yield* transact(newer.callTx("Set", "new", at("b")))
+      const page = yield* transact(Account.list({ states: true }))
+      for (const items of [page.items, yield* Stream.runCollect(Account.listAll({ states: true, limit: 1 }))]) {
+        assert.deepStrictEqual(items.map(({ error, state }) => error ? error.reason : state.balance), [
+          101,
+          "NewerVersion",
+          101
+        ])
+      }
+    })
+
     gen("an unreadable state is a StateError, which pauses a handler without a dead letter", function*() {
       const { host, scripts } = makeBank()
       yield* transact(newer.callTx("Set", "new", at("b")))
-      for (const read of [Account.stateTx(["b"]), Effect.asVoid(Account.list({ states: true }))]) {
+      for (const read of [Account.stateTx(["b"]), Effect.asVoid(Account.statesTx([["a"], ["b"]]))]) {
         const error = yield* Effect.flip(transact(Effect.asVoid(read)))
         assert.instanceOf(error, StateCodec.StateError)
         assert.deepInclude(error, { reason: "NewerVersion", tuid: "[\"b\"]" })
@@ -149,7 +163,7 @@ storeSuite((name, backend) => {
       yield* Layer.build(Note.layerHost(note))
       const lengths = [10, 400_000, 400_001, 400_002, 1_100_000, 1_100_001]
       for (const n of lengths) yield* transact(note.callTx("Set", "x".repeat(n), at(n)))
-      const pagesOf = <A extends { readonly tuid: unknown; readonly state: string }>(
+      const pagesOf = <A extends { readonly tuid: unknown; readonly state: string | undefined }>(
         read: (cursor: string | undefined) => Effect.Effect<DgenServer.Page<A>, unknown, Transaction.Transaction>
       ) =>
         Effect.gen(function*() {
@@ -157,8 +171,8 @@ storeSuite((name, backend) => {
           let cursor: string | undefined
           do {
             const page = yield* transact(read(cursor))
-            for (const { state, tuid } of page.items) assert.deepStrictEqual(tuid, [state.length])
-            pages.push(page.items.map(({ state }) => state.length))
+            for (const { state, tuid } of page.items) assert.deepStrictEqual(tuid, [state?.length])
+            pages.push(page.items.map(({ state }) => state!.length))
             cursor = page.cursor
           } while (cursor !== undefined)
           return pages

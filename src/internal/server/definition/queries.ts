@@ -18,7 +18,8 @@ interface PageOptions<States extends boolean> {
   readonly cursor?: string | undefined
   /**
    * If `true`, each item also has its server's `state`, read as by `statesTx`. A page then ends before its states exceed
-   * 1 MB, unless it has only one item, so only a missing `cursor` shows that it is the last. Default: `false`.
+   * 1 MB, unless it has only one item, so only a missing `cursor` shows that it is the last. An item whose state cannot
+   * be read, for example because a newer version has written it, has a `StateError` in `error` instead. Default: `false`.
    */
   readonly states?: States | undefined
 }
@@ -62,13 +63,13 @@ export interface FindOptions<States extends boolean = false> extends PageOptions
   readonly reverse?: boolean | undefined
 }
 
-type Listed<Tuid, State, States> = States extends true ? { readonly tuid: Tuid; readonly state: State } : Tuid
+type Listed<Tuid, State, States> = States extends true ?
+    | { readonly tuid: Tuid; readonly state: State; readonly error?: undefined }
+    | { readonly tuid: Tuid; readonly state: undefined; readonly error: StateError }
+  : Tuid
 
-type Found<Tuid, State, States> = States extends true
-  ? { readonly tuid: Tuid; readonly key: Tuple.Tuple; readonly state: State }
+type Found<Tuid, State, States> = States extends true ? Listed<Tuid, State, true> & { readonly key: Tuple.Tuple }
   : IndexEntry<Tuid>
-
-type ReadError<States> = States extends true ? StateError : never
 
 /** The methods of a service class that read its list of servers, its indexes and its states. */
 export interface QueryOperations<State, Tuid> {
@@ -153,11 +154,11 @@ export interface QueryOperations<State, Tuid> {
    */
   readonly list: <States extends boolean = false>(
     options?: ListOptions<Tuid, States>
-  ) => Effect.Effect<Page<Listed<Tuid, State, States>>, ReadError<States>, Transaction>
+  ) => Effect.Effect<Page<Listed<Tuid, State, States>>, never, Transaction>
   /** Streams all items that `list` selects. Each page is read in its own transaction. */
   readonly listAll: <States extends boolean = false>(
     options?: ListOptions<Tuid, States>
-  ) => Stream.Stream<Listed<Tuid, State, States>, ReadError<States> | InvalidOption | BackendError, Tenant>
+  ) => Stream.Stream<Listed<Tuid, State, States>, InvalidOption | BackendError, Tenant>
 }
 
 export interface IndexOperations<State, IndexName extends string, Tuid> {
@@ -173,7 +174,7 @@ export interface IndexOperations<State, IndexName extends string, Tuid> {
   readonly find: <States extends boolean = false>(
     index: IndexName,
     options?: FindOptions<States>
-  ) => Effect.Effect<Page<Found<Tuid, State, States>>, ReadError<States> | IndexNotReady | InvalidOption, Transaction>
+  ) => Effect.Effect<Page<Found<Tuid, State, States>>, IndexNotReady | InvalidOption, Transaction>
   /**
    * Streams all entries that `find` selects. Each page is read in its own transaction, so a server whose key changes in
    * the meantime can be missed or appear twice.
@@ -183,7 +184,7 @@ export interface IndexOperations<State, IndexName extends string, Tuid> {
     options?: FindOptions<States>
   ) => Stream.Stream<
     Found<Tuid, State, States>,
-    ReadError<States> | IndexNotReady | InvalidOption | BackendError,
+    IndexNotReady | InvalidOption | BackendError,
     Tenant
   >
 }

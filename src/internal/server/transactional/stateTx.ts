@@ -9,6 +9,7 @@
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import type * as Result from "effect/Result"
 import type { StateError } from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
@@ -22,12 +23,12 @@ import { ServerKeys } from "../storage/layout.ts"
 import { readCurrentState, withServerIdentity } from "../storage/state.ts"
 import { findCycle } from "./callTx.ts"
 
-/** Returns the state of each server, or `undefined` for a server that has none. The tuids are in their stored form. */
+/** Returns the state of each server or its error. A server without a state has `undefined`. The tuids are in their stored form. */
 export const readStates = (
   definition: Definition,
   tuids: ReadonlyArray<Tuple.Tuple>,
   operation: string
-): Effect.Effect<Array<unknown>, StateError, Transaction> =>
+): Effect.Effect<Array<Result.Result<unknown, StateError>>, never, Transaction> =>
   withAttempt((tx, context) => {
     const servers = tuids.map((tuid) => ({ definition, keys: new ServerKeys(tx.prefix, tuid, definition) }))
     const caller = Context.get(context, CurrentRunner)
@@ -35,13 +36,16 @@ export const readStates = (
     if (cycle !== undefined) return Effect.die(cycle)
     const section = Effect.forEach(
       servers,
-      (server) => withServerIdentity(server, readCurrentState(definition, server.keys)),
+      (server) =>
+        withServerIdentity(server, readCurrentState(definition, server.keys)).pipe(
+          Effect.tapError((error) => Effect.sync(() => calleeStateErrors.add(error))),
+          Effect.result
+        ),
       { concurrency: "unbounded" }
     )
     return tx.prefetch(() => servers.flatMap(({ keys }) => [keys.header, firstStateRows(keys)])).pipe(
       Effect.andThen(
         exclusiveSection(tx, caller?.scheduler ?? tx.scheduler!, context as Context.Context<Transaction>, section)
-      ),
-      Effect.tapError((error) => Effect.sync(() => calleeStateErrors.add(error)))
+      )
     )
   })
