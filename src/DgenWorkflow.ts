@@ -325,7 +325,7 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
     const address = { workflow, id }
     const subject = { address, name: `the exit of the deferred "${deferredName}"` }
     const exit = yield* Effect.orDie(Values.encodeExitValues(subject, deferred, options.exit))
-    const stored = yield* Values.orDefectExit(Values.checkStorable(subject, exit))
+    const stored = yield* Values.orDefectExit(Values.fitExit(subject, deferred, exit))
     yield* Executions.writeOnce(tx, address, ["deferred", deferredName], stored)
   }))
 

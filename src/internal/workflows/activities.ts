@@ -116,7 +116,7 @@ export const executeActivity = Effect.fnUntraced(function*(
       }
       const stored = Values.withMask(activity, Values.toStoredExit(result.exit, Values.encodeDefect))
       return Effect.map(
-        Values.orDefectExit(Values.checkStorable(subject, stored)),
+        Values.orDefectExit(Values.fitExit(subject, activity, stored)),
         (exit) => isCompensated ? { ...exit, isCompensated } : exit
       )
     }

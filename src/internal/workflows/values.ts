@@ -3,11 +3,12 @@ import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { identity, memoize } from "effect/Function"
+import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import type * as Workflow from "effect/workflow/Workflow"
 import { hash } from "node:crypto"
-import { formatThrownMessage } from "../base/diagnostics/formatError.ts"
+import { formatThrownMessage, sanitizeThrown } from "../base/diagnostics/formatError.ts"
 import { tryOr } from "../base/diagnostics/formatValue.ts"
 import { prefixOf } from "../base/diagnostics/sanitize.ts"
 import {
@@ -111,12 +112,24 @@ const defectEncoder = ({ includeStack }: { readonly includeStack: boolean }) => 
   return (defect: unknown): unknown => tryOr(() => encodeOrThrow(defect), undefined) ?? formatThrownMessage(defect)
 }
 
-/** Keeps the stacks of a defect and of its causes (rule W16). */
-export const encodeDefect = defectEncoder({ includeStack: true })
+const encodeWithStack = defectEncoder({ includeStack: true })
 
 const encodeWithoutStack = defectEncoder({ includeStack: false })
 
 export const decodeDefect: (json: unknown) => unknown = Schema.decodeUnknownSync(Schema.Defect())
+
+/** Size above which an encoded defect is shortened, in bytes. One exit can have several. */
+const MAX_DEFECT_BYTES = 100_000
+
+/** Keeps only the start of each message and stack of a large encoded defect. */
+const shortenDefect = (json: unknown): unknown => {
+  const packed = tryPackValue(json)
+  if (Result.isSuccess(packed) && packed.success.length <= MAX_DEFECT_BYTES) return json
+  return encodeWithStack(sanitizeThrown(tryOr(() => decodeDefect(json), json)))
+}
+
+/** Keeps the stacks of a defect and of its causes (rule W16). */
+export const encodeDefect = (defect: unknown): unknown => shortenDefect(encodeWithStack(defect))
 
 /** Converts an exit whose value and errors are already encoded. */
 export const toStoredExit = (exit: AnyExit, mapDefect: (defect: unknown) => unknown = identity): StoredExit =>
@@ -184,8 +197,29 @@ export const encodeExitValues = Effect.fnUntraced(function*(subject: Subject, sc
   return withMask(schemas, toStoredExit(encoded, encodeDefect))
 })
 
+const shortenReason = (reason: StoredReason): StoredReason => {
+  if (reason._tag === "Die") return { ...reason, defect: shortenDefect(reason.defect) }
+  if (reason._tag === "Interrupt" || !Predicate.hasProperty(reason.error, "cause")) return reason
+  return { ...reason, error: { ...reason.error, cause: shortenDefect(reason.error.cause) } }
+}
+
+/**
+ * Like `checkStorable`, but a failure that is too large keeps its message. It stays the same error with a shorter `cause` if
+ * its schema accepts that. Otherwise the error that rejects it quotes it.
+ */
+export const fitExit = (subject: Subject, schemas: ExitSchemas, exit: StoredExit): Effect.Effect<StoredExit, Error> =>
+  Effect.catch(checkStorable(subject, exit), (rejection) => {
+    // An encoded error shows its redacted parts.
+    if (exit._tag === "Success" || hasSecret(schemas.errorSchema as Schema.Top)) return Effect.fail(rejection)
+    const message = formatThrownMessage(Cause.squash((fromStoredExit(exit) as Exit.Failure<never, unknown>).cause))
+    return checkStorable(subject, { ...exit, cause: exit.cause.map(shortenReason) }).pipe(
+      Effect.tap((shortened) => decodeExit(subject, schemas, shortened)),
+      Effect.mapError(() => new Error(`${rejection.message}. The error was: ${message}`))
+    )
+  })
+
 export const encodeExit = (subject: Subject, schemas: ExitSchemas, exit: AnyExit): Effect.Effect<StoredExit, Error> =>
-  Effect.flatMap(encodeExitValues(subject, schemas, exit), (stored) => checkStorable(subject, stored))
+  Effect.flatMap(encodeExitValues(subject, schemas, exit), (stored) => fitExit(subject, schemas, stored))
 
 export const decodeExit = (subject: Subject, schemas: ExitSchemas, json: unknown): Effect.Effect<AnyExit, Error> =>
   convertExit(decodeValue, subject, schemas, fromStoredExit(json, decodeDefect))
@@ -225,4 +259,4 @@ export const orDefectExit = (exit: Effect.Effect<StoredExit, Error>): Effect.Eff
 
 /** Converts the encoded exit of a deferred. */
 export const toDeferredExit = (address: Address, name: string, schemas: ExitSchemas, exit: AnyExit) =>
-  checkStorable({ address, name: `the exit of the deferred "${name}"` }, withMask(schemas, toStoredExit(exit)))
+  fitExit({ address, name: `the exit of the deferred "${name}"` }, schemas, withMask(schemas, toStoredExit(exit)))

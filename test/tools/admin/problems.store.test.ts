@@ -181,7 +181,7 @@ storeSuite((store, backend) => {
           "a failed migration of a server without messages is a problem until a host with the fix starts",
           Effect.gen(function*() {
             yield* Effect.flatten(failMigration)
-            const { items } = yield* transact(Admin.messages.list("Counter", ["c"]))
+            const { items } = yield* transact(Admin.servers.queue("Counter", ["c"]))
             yield* transact(Admin.messages.remove("Counter", ["c"], items[0]!.id))
             const stopBroken = yield* spawn(makeVersion(true, "throwing").run)
             yield* Effect.andThen(Effect.sleep("1 second"), stopBroken)

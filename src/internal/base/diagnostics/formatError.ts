@@ -58,7 +58,7 @@ export const sanitizeCause = (cause: Cause.Cause<unknown>): Cause.Cause<unknown>
   )
 
 /** Converts a thrown value to a plain `Error`, or to a primitive that any encoder accepts. */
-const sanitizeThrown = (thrown: unknown, depth: number): unknown => {
+export const sanitizeThrown = (thrown: unknown, depth = 0): unknown => {
   switch (typeof thrown) {
     case "string":
       return sanitizeText(thrown)

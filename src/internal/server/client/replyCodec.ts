@@ -6,6 +6,7 @@
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import { equalsBytes } from "../../../Tuple.ts"
+import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { isInstanceOf, tryOr } from "../../base/diagnostics/formatValue.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { getCodec, packValue, tryPackValue, unpackValue } from "../../base/encoding/codec.ts"
@@ -104,6 +105,9 @@ export const encodeChecked = (message: Message, reply: ReplyExit): EncodedReply 
   return encodingFailure("the reply contains neither a value nor an error")
 }
 
+/** Length up to which the message of an error that is too large is kept. */
+const MAX_QUOTED_CHARS = 1_000
+
 const encodingFailure = (problem: string): EncodedReply => ({ bytes: crashed(problem), problem })
 
 const encodeWith = (kind: number, label: string, message: Message, value: unknown): EncodedReply => {
@@ -114,7 +118,8 @@ const encodeWith = (kind: number, label: string, message: Message, value: unknow
   if (Result.isFailure(packed)) return encodingFailure(`${subject()} cannot be serialized: ${packed.failure.problem}`)
   const bytes = packed.success
   if (bytes.length <= MAX_REPLY_BYTES) return { bytes, problem: undefined }
-  const problem = `${subject()} has ${bytes.length} bytes, and the limit is ${MAX_REPLY_BYTES}`
+  const quoted = kind === FAILURE ? ` (${sanitizeText(formatThrownMessage(value), MAX_QUOTED_CHARS)})` : ""
+  const problem = `${subject()} has ${bytes.length} bytes, and the limit is ${MAX_REPLY_BYTES}${quoted}`
   return { ...encodingFailure(problem), isTooLarge: true }
 }
 
