@@ -234,10 +234,10 @@ workflowSuite("patches", (test) => {
   )
 
   test(
-    "an execution that is resumed after a defect need not reach the patches of its compensations",
+    "an execution that is resumed after a defect need not reach the patches of its finalizers",
     Effect.gen(function*() {
       const [Fragile, isFixed] = [Flow.annotate(Workflow.CaptureDefects, false), Latch.makeUnsafe()]
-      const reserve = Fragile.withCompensation(step([], "reserve"), () => Effect.asVoid(DgenWorkflow.patched("undo")))
+      const reserve = Effect.acquireRelease(step([], "reserve"), () => Effect.asVoid(DgenWorkflow.patched("undo")))
       const pay = step([], "pay", Effect.suspend(() => isFixed.isOpen() ? Effect.void : Effect.die("bug")))
       yield* startProcess(Fragile.toLayer(() => inOrder(reserve, pay)))
       const id = yield* start()

@@ -3,11 +3,11 @@ import { assert } from "@effect/vitest"
 import { Effect, Random } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { WebCrypto } from "effect/crypto/WebCrypto"
-import { Activity } from "effect/workflow"
+import { Activity, Workflow } from "effect/workflow"
 import { hash } from "node:crypto"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { awaitGate, finish, Flow, inOrder, replayAtGate, startFlow } from "./observe.ts"
-import { step, workflowSuite } from "./support.ts"
+import { startProcess, step, workflowSuite } from "./support.ts"
 
 const execute = Flow.execute({ n: 1 })
 
@@ -65,6 +65,16 @@ workflowSuite("keys for other systems", (test) => {
       yield* startFlow(Activity.retry(step([], "order", order as Effect.Effect<string>), { times: 1 }))
       yield* execute
       assert.deepStrictEqual(ledger(), ["charge", "refund", "charge"])
+    })
+  )
+
+  test(
+    "resume does not ship an order that was refunded after an uncaptured defect",
+    Effect.gen(function*() {
+      const { order } = makeShop(DgenWorkflow.idempotencyKey)
+      yield* startProcess(Flow.annotate(Workflow.CaptureDefects, false).toLayer(() => Effect.orDie(order)))
+      yield* Effect.exit(execute)
+      assert.isFalse(yield* Tenant.transact(Admin.workflows.resume("Flow", yield* Flow.executionId({ n: 1 }))))
     })
   )
 

@@ -94,6 +94,9 @@ interface Runner<E> extends RunOwner {
 const encodeResult = ({ address, owner }: Run, exit: Values.AnyExit) =>
   Values.orDefectExit(Values.encodeExit({ address, name: "the result" }, owner.workflow, exit))
 
+const hasCompensated = ({ loop }: Run): boolean =>
+  [...loop.marks.noted].some((key) => fromEventKey(key)[0] === "compensation")
+
 /**
  * Lets `resume` repeat the activities that have died, and those that their defects have cancelled. It also repeats the
  * starts of children, because a finished parent neither keeps an unfinished child nor learns of its end.
@@ -114,8 +117,9 @@ const commitResult = Effect.fnUntraced(
   function*<E>({ callers }: Runner<E>, run: Run, exit: Values.AnyExit, fresh?: FreshRun) {
     const { address, history, lease, owner: { workflow } } = run
     const result = yield* encodeResult(run, exit)
+    // After a compensation, the recorded steps may have been undone, so only a forced retry may run the execution again.
     const canRunAgain = !Context.get(workflow.annotations, Workflow.CaptureDefects) &&
-      Exit.hasDies(Values.fromStoredExit(result))
+      Exit.hasDies(Values.fromStoredExit(result)) && !hasCompensated(run)
     if (canRunAgain) discardDefects(run)
     run.stageMarks()
     const [state, isAwaited] = yield* history.commit(lease, {

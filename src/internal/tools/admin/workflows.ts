@@ -81,7 +81,8 @@ export interface WorkflowAdmin {
   /**
    * Runs a stopped, suspended or retrying execution now. Its recorded steps do not run again, and it is suspended again
    * if it still has to wait. It also runs an execution again that has failed with a defect while
-   * `Workflow.CaptureDefects` was `false`. Returns `false` for any other execution that had already finished.
+   * `Workflow.CaptureDefects` was `false`, unless it has compensated.
+   * Returns `false` for any other execution that had already finished.
    */
   readonly resume: (workflow: string, id: string) => Effect.Effect<boolean, LookupError, Transaction>
 
