@@ -21,6 +21,24 @@ const undoable = (log: Array<string>, name: string) =>
   Workflow.withCompensation(step(log, name), () => Effect.ignore(step(log, `undo ${name}`)))
 
 workflowSuite("interrupts", (test) => {
+  test(
+    "an interrupt during the last activity lets it end, and compensates it",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const proceed = Latch.makeUnsafe()
+      const last = Workflow.withCompensation(
+        step(log, "pay", proceed.await),
+        () => Effect.ignore(step(log, "undo pay"))
+      )
+      yield* startProcess(Flow.toLayer(() => Effect.andThen(undoable(log, "reserve"), last)))
+      const id = yield* start
+      yield* untilTrue(() => log.includes("pay"))
+      assert.isTrue(yield* interrupt(id))
+      yield* Effect.andThen(proceed.open, untilStatus(id, "interrupted"))
+      assert.deepStrictEqual(log, ["reserve", "pay", "undo pay", "undo reserve"])
+    })
+  )
+
   for (const status of ["failed", "succeeded"] as const) {
     test(
       `an execution that has ${status} before it could be interrupted runs the activities and waits of its finalizers`,
@@ -44,12 +62,13 @@ workflowSuite("interrupts", (test) => {
         )
         const id = yield* start
         yield* untilTrue(() => log.length > 0)
-        yield* interrupt(id)
+        if (status === "failed") yield* interrupt(id)
         yield* proceed.open
         yield* untilStatus(id, "suspended")
+        if (status === "succeeded") yield* Effect.andThen(interrupt(id), untilStatus(id, "suspended"))
         yield* openGate(Flow, 1)
         yield* untilStatus(id, status)
-        assert.deepStrictEqual([log, runs], [["work", "first", "second"], 2])
+        assert.deepStrictEqual([log, runs], [["work", "first", "second"], status === "failed" ? 2 : 3])
       })
     )
   }

@@ -78,6 +78,10 @@ export const noteCompensation = ({ loop }: Run, instance: Instance, key: string)
     })
   )
 
+/** Whether an interrupt was accepted before the end of the function, for example during its last activity. */
+const hasPendingInterrupt = (run: Run): boolean =>
+  !run.owner.isReadOnly && run.loop.marks.end === undefined && run.lease.state?.interrupt !== "none"
+
 const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance, execute: Execute<E>) {
   const { address, history, loop, owner: { workflow } } = run
   yield* loop.wait(START, { kind: "signal", isOrdered: true })
@@ -99,7 +103,9 @@ const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance,
   const exit = yield* Fiber.await(body)
   run.functionExit = isInterrupted ? Exit.interrupt() : exit
   // The driver delivers the interrupt or stops the run.
-  if (loop.waits.get(INTERRUPT)?.isRecorded) yield* Fiber.await(interrupt)
+  if (loop.waits.get(INTERRUPT)?.isRecorded || (Exit.isSuccess(exit) && hasPendingInterrupt(run))) {
+    yield* Fiber.await(interrupt)
+  }
   let cause = Exit.isFailure(exit) ? exit.cause : Cause.interrupt()
   const suspends = instance.suspended || Context.get(workflow.annotations, Workflow.SuspendOnFailure)
   // An execution that has begun to compensate goes on with it, even if `SuspendOnFailure` was added since.
@@ -111,7 +117,11 @@ const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance,
   }
   if (!mayEnd(run)) yield* loop.wait(END, { kind: "manual", isOrdered: false })
   loop.end(endingOf(run)!)
-  if (Exit.isSuccess(exit) && !isInterrupted) return exit.value
+  if (Exit.isSuccess(exit) && !isInterrupted) {
+    // The success must be durable before a finalizer acts on it, or a replay could apply a later interrupt.
+    loop.hasNewEvents = true
+    return exit.value
+  }
   if (run.mayLackCompensations) cause = Cause.interrupt()
   // As on Effect's engines, the function's own finalizers have not seen the interrupt on the instance.
   run.suspended = undefined
