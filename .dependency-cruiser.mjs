@@ -16,7 +16,7 @@ const LAYERS = {
   server: ["DgenServer", "DgenClient", "Protocol", "StateCodec"],
   workflows: ["DgenWorkflow"],
   adapters: ["DgenProxy", "DgenProxyServer", "DgenPersistence", "promise"],
-  tools: ["Admin", "Dashboard", "testing", "driver", "index"]
+  tools: ["Admin", "Dashboard", "Deployment", "testing", "driver", "index"]
 }
 
 const layers = Object.keys(LAYERS)

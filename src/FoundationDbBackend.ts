@@ -29,6 +29,7 @@ import type { FoundationDbSettings } from "./internal/backend/foundationdb/sessi
 import { backendError } from "./internal/backend/shared/errors.ts"
 import { findUnknownOption } from "./internal/backend/shared/options.ts"
 import { mayContainCredentials } from "./internal/base/diagnostics/credentials.ts"
+import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
 
 /**
  * Default time to wait for the cluster's first response, in milliseconds. It exceeds the recovery time of a healthy
@@ -145,7 +146,13 @@ const parseOptions = Effect.fnUntraced(
  * @category layers
  */
 export const layer = (options: Options = {}): Layer.Layer<Backend, BackendError> =>
-  Layer.effect(Backend, Effect.flatMap(parseOptions(options), (settings) => make(settings, importFoundationDb)))
+  Layer.effect(
+    Backend,
+    forbidInDryRun("FoundationDbBackend.layer").pipe(
+      Effect.andThen(parseOptions(options)),
+      Effect.flatMap((settings) => make(settings, importFoundationDb))
+    )
+  )
 
 /**
  * Creates the backend from options that are read with Effect's `Config`. `config` is one `Config` of all options, or an

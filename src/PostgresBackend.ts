@@ -35,6 +35,7 @@ import {
 import * as Vacuum from "./internal/backend/postgres/vacuum.ts"
 import { backendError } from "./internal/backend/shared/errors.ts"
 import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
+import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
 import { CurrentTenant } from "./internal/store/tenant/service.ts"
 import { forbidInHandler } from "./internal/store/transaction/handlerGuard.ts"
 import type { UserClient } from "./internal/store/userTransaction/clientAdapter.ts"
@@ -176,7 +177,13 @@ export const vacuum = <R = never>(
 export const layer = <R = never>(
   options: Options<R> = {}
 ): Layer.Layer<Backend, BackendError, Exclude<R, Scope.Scope>> =>
-  Layer.effect(Backend, Effect.flatMap(parseOptions(options), (settings) => make(settings, importPg)))
+  Layer.effect(
+    Backend,
+    forbidInDryRun("PostgresBackend.layer").pipe(
+      Effect.andThen(parseOptions(options)),
+      Effect.flatMap((settings) => make(settings, importPg))
+    )
+  )
 
 /**
  * Creates the backend from options that are read with Effect's `Config`. `config` is one `Config` of all options, or an

@@ -37,6 +37,7 @@ import { isBusy, toBackendError } from "./internal/backend/sqlite/errors.ts"
 import { fileId, type OpenDatabase, openDatabases, realPath } from "./internal/backend/sqlite/openDatabases.ts"
 import { sleepRealTime, SqliteStore } from "./internal/backend/sqlite/store.ts"
 import { mayContainCredentials } from "./internal/base/diagnostics/credentials.ts"
+import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
 
 /** Maximum number of retries to open a file that another process is creating or recovering. */
 const MAX_OPEN_RETRIES = 500
@@ -157,6 +158,7 @@ export const layer = (options: Options): Layer.Layer<Backend, BackendError> =>
   Layer.effect(
     Backend,
     Effect.gen(function*() {
+      yield* forbidInDryRun("SqliteBackend.layer")
       const filename: unknown = (options as { readonly filename: unknown } | null | undefined)?.filename
       if (typeof filename !== "string" || filename === "" || filename === ":memory:" || filename.includes("\0")) {
         return yield* backendError(

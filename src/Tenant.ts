@@ -25,6 +25,7 @@ import { backendError } from "./internal/backend/shared/errors.ts"
 import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
 import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 import * as Options from "./internal/base/encoding/options.ts"
+import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
 import { captureContext } from "./internal/base/telemetry/userContext.ts"
 import { makeIdSource } from "./internal/store/table/limits.ts"
 import { ActivityRecorder, CurrentActivityRecorder } from "./internal/store/tenant/activityRecorder.ts"
@@ -69,6 +70,7 @@ const isUnfinishedCopy = ({ begin, name }: Backend["Service"], prefix: Uint8Arra
   ))
 
 const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
+  yield* forbidInDryRun("Tenant.layer")
   yield* checkPath("Tenant.layer", path)
   const backend = yield* Backend
   const { epoch } = backend.timeline

@@ -82,6 +82,15 @@ export * as BackendError from "./BackendError.ts"
 export * as Dashboard from "./Dashboard.ts"
 
 /**
+ * Checks new code against the stored work of a tenant, before the code is deployed. The check writes nothing, so it can run
+ * beside the live application and with a read-only role. `effect-dgen deploy check ./app.ts` runs it from a shell.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ */
+export * as Deployment from "./Deployment.ts"
+
+/**
  * Clients for programs that only send messages, such as a serverless function.
  *
  * A class that extends `DgenServer.Service` has methods that run servers, so a bundle that contains the class also contains

@@ -40,7 +40,7 @@ type PageReader<A, E> = (cursor: string | undefined) => Effect.Effect<Page<A>, E
 type PageStart = Pick<FindOptions, "cursor">
 
 /** Returns how many of the first items have states that fit in a page. Only their headers are read, without conflicts. */
-const countFitting = (tx: Attempt, definition: Definition, items: ReadonlyArray<Item>) =>
+export const countFitting = (tx: Attempt, definition: Definition, items: ReadonlyArray<Item>) =>
   Effect.map(
     allReads(items.map(({ tuid }) => tx.get(new ServerKeys(tx.prefix, tuid, definition).header, true))),
     (headers) => {

@@ -24,6 +24,7 @@ import * as Workflow from "effect/workflow/Workflow"
 import * as WorkflowEngine from "effect/workflow/WorkflowEngine"
 import { formatElement } from "../base/diagnostics/formatElement.ts"
 import { packValue } from "../base/encoding/codec.ts"
+import { CurrentDryRun, Registry } from "../base/runtime/dryRun.ts"
 import { allReads } from "../base/runtime/eager.ts"
 import { DURABLE_QUEUE_PREFIX, RACE_PREFIX } from "../base/runtime/effectInternals.ts"
 import { optionalReference } from "../base/runtime/optionalReference.ts"
@@ -46,13 +47,14 @@ import { type Address, isFinished, keyOf, readEntry, readState, type State } fro
 import { persist } from "./lease.ts"
 import { queueingOf } from "./limits.ts"
 import { acceptsResult, takenElements } from "./queueElements.ts"
+import type { RegisteredWorkflow } from "./replayCheck.ts"
 import { CurrentFrame, type Frame, withFrame } from "./run.ts"
 import { RunCache } from "./runCache.ts"
 import { type Settings, startRunner } from "./runner.ts"
 import type { FreshRun, FreshRuns, Status } from "./starts.ts"
 import { checkDeferredName } from "./tokens.ts"
 import * as Values from "./values.ts"
-import type { Instance } from "./workflowFunction.ts"
+import type { Execute, Instance } from "./workflowFunction.ts"
 
 type Outcome = Workflow.Result<unknown, unknown>
 
@@ -380,10 +382,15 @@ const addRunner = ({ runners }: Engine, name: string, starts: FreshRuns): Effect
       })
   )
 
+/** The workflows of a dry run, by name. */
+export const RegisteredWorkflows = new Registry<RegisteredWorkflow>("workflow")
+
 export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, settings: Settings) {
   const engine: Engine = { tenant, closed: Latch.makeUnsafe(false), runners: new Map() }
   yield* Effect.addFinalizer(() => engine.closed.open)
-  yield* startCleaner(tenant, settings.retentionMillis, (workflow) => engine.runners.has(workflow))
+  if ((yield* CurrentDryRun) === undefined) {
+    yield* startCleaner(tenant, settings.retentionMillis, (workflow) => engine.runners.has(workflow))
+  }
   const callers = new Callers()
   const cache = new RunCache(settings.maxCachedRuns)
   const transactOn =
@@ -393,16 +400,14 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
   const interrupt = (mode: "safe" | "unsafe") =>
     transactOn("interrupt", (tx, address) => Executions.interrupt(tx, address, mode))
   const encoded: Omit<WorkflowEngine.Encoded, "activityExecute" | "deferredResult"> = {
-    register: (workflow, run): Effect.Effect<void, never, Scope.Scope> =>
-      startRunner(
-        tenant,
-        settings,
-        cache,
-        callers,
-        workflow,
+    register: Effect.fnUntraced(function*(workflow, run): Effect.fn.Return<void, never, Scope.Scope> {
+      const execute: Execute<unknown> = (payload, id) =>
         // @effect-diagnostics-next-line anyUnknownInErrorContext:off
-        (payload, id) => Effect.provideService(run(payload, id), WorkflowEngine.WorkflowEngine, service)
-      ).pipe(Effect.flatMap((starts) => addRunner(engine, workflow._tag, starts))),
+        Effect.provideService(run(payload, id), WorkflowEngine.WorkflowEngine, service)
+      const context = yield* Effect.context<never>()
+      if (yield* RegisteredWorkflows.addIfDryRun(tenant, workflow._tag, { workflow, execute, context })) return
+      yield* addRunner(engine, workflow._tag, yield* startRunner(tenant, settings, cache, callers, workflow, execute))
+    }),
     // The result depends on `discard`, which the compiler cannot follow.
     execute: (workflow, options) =>
       Effect.catchDefect(

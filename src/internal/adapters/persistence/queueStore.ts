@@ -17,10 +17,12 @@ import { TokenParsed } from "effect/workflow/DurableDeferred"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { CurrentDryRun } from "../../base/runtime/dryRun.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { DURABLE_QUEUE_PREFIX } from "../../base/runtime/effectInternals.ts"
 import { captureContext } from "../../base/telemetry/userContext.ts"
 import * as Model from "../../jobs/definition/model.ts"
+import { RegisteredWorkers } from "../../jobs/definition/registries.ts"
 import { addInScope } from "../../jobs/operations/operations.ts"
 import { load, prefetchRows, readEnded, tryLoad } from "../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
@@ -161,6 +163,8 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
         const message = `PersistedQueue ${formatName(name)}: maxAttempts must be at least 1, not ${maxAttempts}`
         return yield* new PersistedQueueError({ message })
       }
+      const model = modelOf(template, name)
+      if (yield* RegisteredWorkers.addIfDryRun(tenant, model.type, model)) return yield* Effect.never
       const consumer = yield* RcMap.get(consumers, { name, maxAttempts })
       const { addedAt, leased: { job } } = yield* consumer.take(retryDelay)
       const { element, id } = job.data as typeof Data.Type
@@ -170,6 +174,7 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
       return { id, attempts: job.attempt, element }
     }, (take) => forbidInHandler("PersistedQueue.take", take)),
     cleanup: Effect.fnUntraced(function*({ failedTimeToLive = Duration.infinity, timeToLive }) {
+      if ((yield* CurrentDryRun) !== undefined) return
       const now = yield* Clock.currentTimeMillis
       for (const name of yield* listTypeNames(tenant, QUEUE_TYPE_PREFIX)) {
         const type = [QUEUE_TYPE_PREFIX, name]

@@ -47,6 +47,7 @@ import type { ObservedValue } from "../../store/transaction/sharedWatch.ts"
 import { type InvalidOption } from "../definition/errors.ts"
 import { SchedulesWatch } from "../definition/layout.ts"
 import { invalidOption, type JobScope, type JobTypeModel } from "../definition/model.ts"
+import { RegisteredSchedules } from "../definition/registries.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { addInScope } from "../operations/operations.ts"
 import { deferredWrites } from "../storage/deferredWrites.ts"
@@ -372,5 +373,6 @@ export const layerCron = (
     } is used by another schedule in this tenant layer. Give each schedule its own name`
     const onTaken = invalidOption(model, "name", problem)
     yield* claimName(runtime.tenant, ["schedule", model.type, name], onTaken, owner, input.data)
+    if (yield* RegisteredSchedules.addIfDryRun(runtime.tenant, model.type, name)) return
     yield* withTenantScope(runtime.tenant, startCron(runtime, model, schedule))
   }))

@@ -55,6 +55,7 @@ import {
   requireOptions,
   WAIT_RULES
 } from "../definition/model.ts"
+import { RegisteredWorkers } from "../definition/registries.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { sumTransitions } from "../operations/list.ts"
@@ -512,6 +513,9 @@ export const accept = (
     const options = yield* requireOptions(model, input)
     const maxScheduledTime = yield* parseTimeOption(model, "maxScheduledTime", options.maxScheduledTime)
     const { timeoutMillis } = yield* parseOptions(model, WAIT_RULES, options)
+    if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) {
+      return yield* Effect.delay(Effect.succeedNone, timeoutMillis)
+    }
     runtime.setDefaultModel(model)
     yield* startMaintenance(runtime)
     return yield* acceptOne(runtime, model, maxScheduledTime, timeoutMillis)

@@ -22,6 +22,7 @@ import { transact } from "../../store/transaction/retryLoop.ts"
 import type { Transaction } from "../../store/transaction/service.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import { invalidOption, type JobTypeModel, parseOptions, requireHandler } from "../definition/model.ts"
+import { RegisteredWorkers } from "../definition/registries.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import type { Job } from "../storage/job.ts"
@@ -183,6 +184,7 @@ export const layerWorker = <A, E, R>(
   Layer.effectDiscard(Effect.gen(function*() {
     const config = yield* configureWorker(model, handler, input)
     const runtime = yield* acquireTypeRuntime(config.model)
+    if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) return
     const capacity: WorkerCapacity = { jobs: () => config.concurrency, isBatched: false }
     yield* startWorker(runtime, model, config, capacity, (stopping) => (job: Job<A>, signals) => {
       const context = makeHandlerContext(runtime, config.model, job, signals, stopping)
@@ -208,6 +210,7 @@ export const layerBatchWorker = <A, E, R>(
       return yield* invalidOption(model, "maxJobs", problem)
     }
     const runtime = yield* acquireTypeRuntime(config.model)
+    if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) return
     let stopping: Effect.Effect<void> = Effect.never
     const run = (jobs: ReadonlyArray<Job<A>>) => {
       // The batch inherits the log annotations of its first job, so override `job`.

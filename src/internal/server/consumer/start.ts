@@ -29,6 +29,7 @@ import { type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import type { Behaviour, Definition, Options, SideEffectHandlers } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
+import { RegisteredBehaviours, RegisteredOutboxes } from "../definition/registries.ts"
 import { CacheEntry } from "../dispatch/cacheBudget.ts"
 import { dropCache, isEnded, make, type ServerInstance } from "../dispatch/instance.ts"
 import { PureRunner } from "../dispatch/purity.ts"
@@ -158,6 +159,15 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   const { definition } = behaviour
   const defaultKeys = yield* Clients.makeServerKeys(definition, tenant, options.tuid)
   yield* registerDefinition(definition, tenant)
+  const context = yield* Effect.context<never>()
+  const resets = options.reset ? defaultKeys.prefixString : undefined
+  const registration = { behaviour, consumes: options.consume, resets }
+  if (yield* RegisteredBehaviours.addIfDryRun(tenant, definition.name, registration)) {
+    if (options.consume) yield* RegisteredOutboxes.addIfDryRun(tenant, definition.name, definition)
+    const stopped = make({ definition, behaviour, effects, options, tenant, keys: defaultKeys, context })
+    yield* shutDown(stopped, "a deployment check runs no server")
+    return ServerHandle.make(stopped)
+  }
   let failure: { readonly error: Error; readonly record: Effect.Effect<void> } | undefined
   const body = initialise(behaviour, options, tenant, defaultKeys, (keys, error, version) => {
     failure = { error, record: recordLoadFailure({ tenant, keys }, { error, version }) }
@@ -172,7 +182,6 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
     )
   )
   const scope = yield* Scope.fork(yield* Scope.Scope)
-  const context = yield* Effect.context<never>()
   const server = make({ definition, behaviour, effects, options, tenant, keys, context })
   server.cacheEntry = new CacheEntry(server, dropCache)
   const shutdown = shutDown(server, "the server's scope closed")

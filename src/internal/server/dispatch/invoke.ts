@@ -134,7 +134,7 @@ export interface DecodeFailure {
 
 /** Finds the message of an envelope in the definition and decodes its payload. */
 export const decodeIncoming = (
-  server: ServerInstance,
+  server: Pick<ServerInstance, "definition" | "behaviour">,
   envelope: Envelope,
   attempt: number,
   id: string

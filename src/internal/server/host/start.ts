@@ -26,6 +26,7 @@ import type * as Erased from "../definition/erased.ts"
 import { ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, CallMethod, HostOptions, SideEffectHandlers } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
+import { RegisteredBehaviours, RegisteredOutboxes } from "../definition/registries.ts"
 import { limitCache } from "../dispatch/cacheBudget.ts"
 import { NO_SIDE_EFFECTS } from "../dispatch/instance.ts"
 import { makeEventClient } from "../events/client.ts"
@@ -67,9 +68,14 @@ export const startHost = Effect.fnUntraced(
     const problem = "was already built for this tenant layer. Build only one host per definition and process"
     yield* claimName(tenant, ["host", name], invalidOption(name, "layerHost", problem))
     yield* registerBehaviour(behaviour, tenant)
+    const context = yield* Effect.context<never>()
+    if (yield* RegisteredBehaviours.addIfDryRun(tenant, name, { behaviour, consumes: true })) {
+      yield* RegisteredOutboxes.addIfDryRun(tenant, name, definition)
+      const closed = new Host({ tenant, behaviour, effects, options, context })
+      return yield* Effect.as(closed.close, closed)
+    }
     const storeManifest = withAttempt((tx) => publishManifest(tx, definition))
     const register = Effect.andThen(storeManifest, withAttempt((tx) => registerHostIndexes(tx, definition)))
-    const context = yield* Effect.context<never>()
     const parent = yield* forkTenantScope(tenant)
     const indexRoles = definition.indexes.map((index): Role => ["index", name, index.name, index.version])
     yield* Scope.provide(
@@ -110,6 +116,7 @@ export const startGuest = Effect.fnUntraced(function*(behaviour: Behaviour, opti
   const tenant = yield* CurrentTenant
   yield* registerDefinition(behaviour.definition, tenant)
   yield* registerBehaviour(behaviour, tenant)
+  if (yield* RegisteredBehaviours.addIfDryRun(tenant, name, { behaviour, consumes: false })) return
   const context = guardContext(yield* Effect.context<never>())
   const activations = new ActivationTable({ tenant, behaviour, effects: NO_SIDE_EFFECTS, options, context })
   yield* withTenantScope(tenant, limitCache(options.maxCacheBytes))

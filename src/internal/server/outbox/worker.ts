@@ -21,6 +21,7 @@ import { forkTenantScope } from "../../store/tenant/lifetime.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import { acquireShared } from "../../store/tenant/sharedResources.ts"
 import type { Definition, DurableHandler, SideEffectHandlers } from "../definition/model.ts"
+import { RegisteredOutboxes } from "../definition/registries.ts"
 import type { AddressedServer } from "../storage/layout.ts"
 import { runJanitor } from "./janitor.ts"
 import { type DurableActionData, getActionJobModels } from "./jobs.ts"
@@ -52,6 +53,7 @@ const makeJobHandler = (tenant: TenantRuntime, definition: Definition, tag: stri
 export const startOutboxWorker = Effect.fnUntraced(
   function*(definition: Definition, handlers: Handlers, options: WorkerOptions) {
     const tenant = yield* CurrentTenant
+    if (yield* RegisteredOutboxes.addIfDryRun(tenant, definition.name, definition)) return
     // The workers shut down in parallel, so that all tags share one grace period.
     const scope = yield* Scope.fork(yield* Scope.Scope, "parallel")
     const workers = [...getActionJobModels(definition)].map(([tag, model]) => {

@@ -24,6 +24,7 @@ import { CurrentExecution } from "../client/reentrancy.ts"
 import type { Definition } from "../definition/model.ts"
 import { invalidOption, parseOptions } from "../definition/parse.ts"
 import type { ProjectedDeletion, ProjectionOperations } from "../definition/projections.ts"
+import { RegisteredProjections } from "../definition/registries.ts"
 import { startEventMaintenance } from "../events/maintenance.ts"
 import { formatProjection, ProjectionCursor, register, type Registration } from "./cursor.ts"
 import { deliverAtLeastOnce, deliverInTransaction, type Delivery, type Handler } from "./delivery.ts"
@@ -91,6 +92,7 @@ const makeLayer = <E, R>(
       `${formatValue(name)} is used by another projection in this tenant layer, and each would get only a ` +
       "part of the events. Give each projection its own name"
     yield* claimName(tenant, ["projection", server, name], invalidOption(server, "name", problem))
+    if (yield* RegisteredProjections.addIfDryRun(tenant, server, { definition, name })) return
     const { onDelete = lacksOnDelete } = options
     const delivery = yield* makeDelivery(
       ({ isDeletion, items }) =>

@@ -1,0 +1,81 @@
+/**
+ * Builds an application's layer in a dry run, on a second layer of the current tenant that cannot write.
+ *
+ * Owner: the scope of the check. The dry run has its own memo map, so it shares no component with a running application.
+ */
+import * as Cause from "effect/Cause"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Layer from "effect/Layer"
+import * as Scope from "effect/Scope"
+import { Backend, type DriverTransaction } from "../../../Backend.ts"
+import { InvalidArgument } from "../../../BackendError.ts"
+import * as Tenant from "../../../Tenant.ts"
+import { removedError } from "../../backend/shared/errors.ts"
+import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
+import { CurrentDryRun } from "../../base/runtime/dryRun.ts"
+import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
+import { rejection } from "../../store/transaction/failures.ts"
+import { replaceQueueFactory } from "./queues.ts"
+import { InvalidLayer } from "./report.ts"
+
+/** Number of turns that forked fibers get to register, such as the worker of a `DurableQueue`. */
+const FORK_TURNS = 10
+
+/** The reason is not `ReadOnly`, because the workflow engine would wait for the store to become writable. */
+const rejectWrite = Effect.failSync(() =>
+  rejection(
+    new InvalidArgument({
+      message: "a deployment check cannot write. Keep code that writes or sends messages at start-up out of its layer"
+    })
+  )
+)
+
+const readOnlyTransaction = (driver: DriverTransaction): DriverTransaction => ({
+  readVersion: Effect.suspend(() => driver.readVersion),
+  get: (key) => driver.get(key),
+  getRange: (begin, end, options) => driver.getRange(begin, end, options),
+  commit: (request, onPreCommit) => request.mutations.length > 0 ? rejectWrite : driver.commit(request, onPreCommit),
+  close: () => driver.close()
+})
+
+const readOnlyBackend = ({ backend, prefix }: TenantRuntime): Backend["Service"] => ({
+  ...backend,
+  commitCanBeUnknown: false,
+  advanceVersion: undefined,
+  begin: Effect.map(backend.begin, readOnlyTransaction),
+  directory: {
+    // Opening a directory that does not exist would create it.
+    open: (path) =>
+      Effect.flatMap(
+        backend.directory.exists?.(path) ?? Effect.succeed(true),
+        (exists) => exists ? backend.directory.open(path, prefix) : Effect.fail(removedError())
+      ),
+    remove: () => rejectWrite
+  }
+})
+
+const buildFailure = (failure: Cause.Cause<unknown>) => {
+  const cause = Cause.squash(failure)
+  return new InvalidLayer({ message: `the layer cannot be built for the check: ${formatThrownMessage(cause)}`, cause })
+}
+
+/** Returns what the layer has registered, with the read-only tenant. Its services stay open until the scope closes. */
+export const buildDryRun = Effect.fnUntraced(function*<A, E, R>(layer: Layer.Layer<A, E, R>) {
+  const current = yield* CurrentTenant
+  const [memoMap, scope] = [Layer.makeMemoMapUnsafe(), yield* Scope.Scope]
+  const store = Layer.provideMerge(Tenant.layer(current.path), Layer.succeed(Backend, readOnlyBackend(current)))
+  const services = yield* Layer.buildWithMemoMap(store, memoMap, scope)
+  const dryRun = { tenant: Context.get(services, CurrentTenant), registered: new Map<string, Set<unknown>>() }
+  yield* replaceQueueFactory(memoMap, scope).pipe(
+    Effect.andThen(() => Layer.buildWithMemoMap(layer, memoMap, scope)),
+    Effect.provideContext(Context.add(services, CurrentDryRun, dryRun)),
+    Effect.catchCause(buildFailure)
+  )
+  yield* Effect.replicateEffect(Effect.yieldNow, FORK_TURNS, { discard: true })
+  if (dryRun.registered.size > 0) return dryRun
+  return yield* new InvalidLayer({
+    message:
+      "the layer registers nothing. Pass the layer of the application's hosts, workers, workflows and projections"
+  })
+})

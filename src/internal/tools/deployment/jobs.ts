@@ -1,0 +1,157 @@
+/**
+ * Checks unfinished jobs, durable actions and elements of persisted queues, and the continuations that they will send. The
+ * scan reads the rows of jobs, because a job that moves between the indexes of its states could be missed there.
+ */
+import * as Arr from "effect/Array"
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import type * as Tuple from "../../../Tuple.ts"
+import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { unpackValue } from "../../base/encoding/codec.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import type { ContinuationTarget } from "../../jobs/definition/continuation.ts"
+import { JobType } from "../../jobs/definition/layout.ts"
+import { decodeData, getJobKeys } from "../../jobs/definition/model.ts"
+import { RegisteredSchedules, RegisteredWorkers } from "../../jobs/definition/registries.ts"
+import { Schedules } from "../../jobs/schedules/row.ts"
+import { JobRows, readData, sizeOf } from "../../jobs/storage/row.ts"
+import { validateContinuationTag, validateEncodedPayload } from "../../server/definition/continuations.ts"
+import { RegisteredBehaviours, RegisteredOutboxes } from "../../server/definition/registries.ts"
+import { getActionJobModel } from "../../server/outbox/jobs.ts"
+import { Outboxes, WaitingActions } from "../../server/outbox/layout.ts"
+import { actionJobType, parseActionJobType } from "../../server/outbox/storage.ts"
+import * as Table from "../../store/table/table.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { JOB_TYPE_PREFIX } from "../../workflows/executions.ts"
+import { type Check, type Checking, forEachName, missingCode } from "./check.ts"
+import { RegisteredQueues } from "./queues.ts"
+import type { Problem } from "./report.ts"
+
+/** Maximum size of the data of a page, unless it has only one job. */
+const MAX_PAGE_BYTES = 1_000_000
+
+interface StoredJob {
+  readonly type: Tuple.Element
+  readonly id: Tuple.Element
+  readonly data: Uint8Array
+  /** The data of the next run, if the job was resubmitted. */
+  readonly next?: Uint8Array | undefined
+  readonly onEnd?: ContinuationTarget | undefined
+  readonly isDead?: boolean
+}
+
+const nameOf = (element: Tuple.Element): string => typeof element === "string" ? element : formatElement(element)
+
+const checkData = Effect.fnUntraced(
+  function*({ dryRun }: Check, { data, id, isDead, next, type }: StoredJob): Effect.fn.Return<Array<Problem>> {
+    const action = parseActionJobType(type)
+    const [name, example] = [action?.name ?? nameOf(type), nameOf(id)]
+    const [model] = action === undefined
+      ? RegisteredWorkers.get(dryRun, type)
+      : RegisteredOutboxes.get(dryRun, name).map((definition) => getActionJobModel(definition, action.tag))
+    const subject = action === undefined ? "this job type" : `the durable action "${action.tag}"`
+    if (model === undefined) {
+      const problem = missingCode(name, `worker for ${subject}`, example)
+      return [isDead ? { ...problem, kind: "deadJob" } : problem]
+    }
+    const activeKind = action === undefined ? "job" : "durableAction"
+    const kind = isDead ? "deadJob" : activeKind
+    const [checkElement] = RegisteredQueues.get(dryRun, type)
+    for (const bytes of next === undefined ? [data] : [data, next]) {
+      const decoded = decodeData(model, id, bytes)
+      if (Result.isFailure(decoded)) {
+        const { field, problem } = decoded.failure
+        const cause = `the data of ${subject} cannot be decoded${field === "" ? "" : ` at "${field}"`}: ${problem}`
+        return [{ kind, name, cause, example }]
+      }
+      const cause = checkElement && (yield* checkElement(decoded.success.element))
+      if (cause !== undefined) return [{ kind, name, cause, example }]
+    }
+    return []
+  }
+)
+
+/** Checks that the recipient accepts the job's end. The value that a durable action will return is not known yet. */
+const checkContinuation = ({ dryRun }: Check, { data, id, isDead, onEnd, type }: StoredJob): Array<Problem> => {
+  if (onEnd === undefined || isDead) return []
+  const { name, tag } = onEnd
+  const example = nameOf(id)
+  const messages = RegisteredBehaviours.get(dryRun, name)[0]?.behaviour.definition.messages
+  if (messages === undefined) return [missingCode(name, `recipient for the continuation "${tag}"`, example)]
+  const outcome = parseActionJobType(type) === undefined
+    ? { _tag: "Finished", data: Result.getOrUndefined(unpackValue(data)) }
+    : { _tag: "Dead", error: "" }
+  const problem = messages.has(tag)
+    ? validateContinuationTag(messages, tag) ?? validateEncodedPayload(messages, tag, { id: example, outcome })
+    : "the definition has no such message"
+  if (problem === undefined) return []
+  return [{
+    kind: "continuation",
+    name,
+    cause: `the end of ${formatElement(type)} sends "${tag}": ${problem}`,
+    example
+  }]
+}
+
+const readJobs = Effect.fnUntraced(function*(tx: Attempt, type: Tuple.Element, limit: number, cursor?: string) {
+  const keys = getJobKeys(tx.prefix, type)
+  const page = yield* JobRows.of(keys).page(tx, { cursor, limit })
+  const unfinished = page.items.filter(Table.isIntact).filter(({ value }) => value.state !== "finished")
+  let bytes = 0
+  const rows = Arr.takeWhile(unfinished, ({ value }, index) => {
+    bytes += sizeOf(value.body)
+    return index === 0 || bytes <= MAX_PAGE_BYTES
+  })
+  const jobs = yield* allReads(
+    rows.map(({ key: [id], value: row }) =>
+      Effect.map(
+        readData(tx, keys, id, row),
+        (data) => ({ ...data, type, id, onEnd: row.onEnd, isDead: row.state === "dead" })
+      )
+    )
+  )
+  return { jobs, next: rows.length < unfinished.length ? JobRows.of(keys).cursorAfter(rows.at(-1)!) : page.cursor }
+})
+
+const readWaitingActions = (tx: Attempt, name: string, limit: number, cursor?: string) =>
+  Effect.map(WaitingActions.in(tx.prefix, [name]).page(tx, { cursor, limit }), (page) => ({
+    jobs: page.items.filter(Table.isIntact).map(({ value }) => ({ ...value, type: actionJobType(name, value.tag) })),
+    next: page.cursor
+  }))
+
+interface JobPage {
+  readonly jobs: ReadonlyArray<StoredJob>
+  readonly next: string | undefined
+}
+
+const scanJobs = <Name>(
+  check: Check,
+  name: Name,
+  readPage: (tx: Attempt, name: Name, limit: number, cursor?: string) => Effect.Effect<JobPage>
+): Checking =>
+  check.scan<string>(
+    "jobs",
+    Effect.fnUntraced(function*(read, cursor) {
+      const { jobs, next } = yield* read((tx, limit) => readPage(tx, name, limit, cursor))
+      const problems: Array<Problem> = []
+      for (const job of jobs) problems.push(...yield* checkData(check, job), ...checkContinuation(check, job))
+      return { counts: { jobs: jobs.length }, problems, next }
+    })
+  )
+
+const checkType = Effect.fnUntraced(function*(check: Check, type: Tuple.Element) {
+  if (Array.isArray(type) && type[0] === JOB_TYPE_PREFIX) return
+  yield* scanJobs(check, type, readJobs)
+  const schedules = new Set(RegisteredSchedules.get(check.dryRun, type))
+  yield* check.scanRows(
+    (tx) => Schedules.in(tx.prefix, [type]),
+    ([name]) => schedules.has(name) ? [] : [missingCode(nameOf(type), `schedule "${name}"`, name)]
+  )
+})
+
+/** A waiting action becomes a job, so reading the outboxes first misses no action that moves meanwhile. */
+export const checkJobs = (check: Check): Checking =>
+  Effect.andThen(
+    forEachName(Outboxes, (name) => scanJobs(check, name, readWaitingActions)),
+    forEachName(JobType, (type) => checkType(check, type))
+  )

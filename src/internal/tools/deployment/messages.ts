@@ -1,0 +1,87 @@
+/**
+ * Checks the messages in a range of servers' keys: those in queues, under locks, in timers and in dead letters. A server
+ * can have messages without having a state, so no list names all of them.
+ */
+import * as Effect from "effect/Effect"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import * as Envelopes from "../../queue/envelope.ts"
+import { decodeHeader } from "../../queue/itemHeader.ts"
+import { DeadLetterRows, QueueItems } from "../../queue/layout.ts"
+import { ServerSpace } from "../../queue/spaces.ts"
+import { LockedMessages, serversPrefix } from "../../server/storage/layout.ts"
+import { Timers } from "../../server/timers/storage.ts"
+import * as Key from "../../store/table/key.ts"
+import type * as Table from "../../store/table/table.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import * as Chunks from "../../store/transaction/chunks.ts"
+import type { CheckedPage } from "./check.ts"
+import type { Problem } from "./report.ts"
+
+export interface StoredMessage {
+  readonly kind: "message" | "timer" | "deadLetter"
+  readonly tuid: Tuple.Tuple
+  readonly envelope: Envelopes.Envelope
+}
+
+export type InspectMessage = (message: StoredMessage) => ReadonlyArray<Problem>
+
+const source = <V>(
+  kind: StoredMessage["kind"],
+  table: Table.Table<typeof ServerSpace, any, V>,
+  toEnvelope: (value: V) => Envelopes.Envelope | undefined
+) => {
+  const decode = (bytes: Uint8Array) => {
+    const value = table.value.decode(bytes)
+    return value === undefined ? undefined : toEnvelope(value)
+  }
+  return [table.name[0], { kind, decode }] as const
+}
+
+/** The tables that hold messages, by name. */
+const SOURCES = new Map([
+  source("message", QueueItems, (item) => Envelopes.tryDecode(item.subarray(decodeHeader(item).length))),
+  source("message", LockedMessages, (envelope) => envelope),
+  source("timer", Timers, ({ message }) => Envelopes.tryDecode(message)),
+  source("deadLetter", DeadLetterRows, ({ message }) => Envelopes.tryDecode(message))
+])
+
+const COLUMNS = [...ServerSpace.columns, Key.string("table")]
+
+/** Checks the messages among the first `limit` rows of a range. Damaged ones are left to the consistency check. */
+export const checkMessages = (
+  tx: Attempt,
+  { begin, end }: Tuple.KeyRange,
+  limit: number,
+  inspect: InspectMessage
+): Effect.Effect<CheckedPage<Uint8Array>> =>
+  Effect.mapEager(tx.getRange(begin, end, { limit, snapshot: true }), (rows) => {
+    const isEnd = rows.length < limit
+    const offset = rows.length === 0 ? 0 : serversPrefix(tx.prefix).length
+    const problems: Array<Problem> = []
+    let messages = 0
+    let next = begin
+    for (const value of Chunks.assemble(rows, isEnd)) {
+      const key = value.keys.at(-1)!
+      const found = Key.unpack(COLUMNS, key, offset)
+      const [, tuid, table] = found?.elements ?? []
+      const from = SOURCES.get(table as string)
+      const skipsTable = found !== undefined && from === undefined
+      next = skipsTable ? Ranges.endOf(key.subarray(0, found.offset)) : Bytes.keyAfter(key)
+      const envelope = from?.decode(Chunks.bytesIfIntact(value))
+      if (from === undefined || envelope === undefined) continue
+      if (from.kind === "message" && Envelopes.isExpired(envelope, tx.timeMillis)) continue
+      messages++
+      problems.push(...inspect({ kind: from.kind, tuid: tuid as Tuple.Tuple, envelope }))
+    }
+    return { counts: { messages }, problems, next: isEnd || Tuple.compareBytes(next, end) >= 0 ? undefined : next }
+  })
+
+/** Like `checkMessages`, but reads more rows if the first message has more chunks than `limit`. */
+export const checkAtLeastOne: typeof checkMessages = (tx, range, limit, inspect) =>
+  Effect.filterOrElse(
+    checkMessages(tx, range, limit, inspect),
+    ({ next }) => next !== range.begin,
+    () => checkAtLeastOne(tx, range, 2 * limit, inspect)
+  )

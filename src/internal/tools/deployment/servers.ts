@@ -1,0 +1,221 @@
+/**
+ * Checks the states, index entries and messages of servers. The list of a definition's servers divides their keys into
+ * ranges, which a page reads concurrently. They leave out histories and idempotency records, which can be much larger.
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { ServerList } from "../../queue/readyIndex.ts"
+import { DefinitionSpace, ServerSpace } from "../../queue/spaces.ts"
+import type { Behaviour, Definition } from "../../server/definition/model.ts"
+import { RegisteredBehaviours } from "../../server/definition/registries.ts"
+import { firstStateRows } from "../../server/dispatch/instance.ts"
+import { decodeIncoming } from "../../server/dispatch/invoke.ts"
+import { computeAllKeys } from "../../server/indexes/keys.ts"
+import * as Indexes from "../../server/indexes/storage.ts"
+import { countFitting } from "../../server/queries.ts"
+import { formatTuid, LockedMessages, ServerKeys } from "../../server/storage/layout.ts"
+import { readHeader, readState } from "../../server/storage/state.ts"
+import { decodeTuid } from "../../server/storage/tuid.ts"
+import { Timers } from "../../server/timers/storage.ts"
+import * as Key from "../../store/table/key.ts"
+import * as Table from "../../store/table/table.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { type Check, type Checking, forEachName, missingCode } from "./check.ts"
+import { checkAtLeastOne, checkMessages, type InspectMessage } from "./messages.ts"
+import type { Problem } from "./report.ts"
+
+/** Number of rows that a page reads from each of its ranges. A longer range continues in transactions of its own. */
+const ROWS_PER_RANGE = 16
+
+/** A page reads ahead in steps of this many rows, while each step passes enough servers and the bytes are within the limit. */
+const READ_AHEAD = { rows: 256, minServers: 12, maxBytes: 1_000_000 }
+
+const ServersByName = Table.space(Table.Library, ServerSpace.name, [Key.string("name")], "The servers of a definition")
+
+/** Returns why a stored tuid does not decode, if it does not. The cause omits the tuid, so that such servers form a group. */
+export const tuidMismatch = (definition: Definition, tuid: Tuple.Tuple): string | undefined =>
+  Result.match(decodeTuid(definition, tuid), {
+    onSuccess: () => undefined,
+    onFailure: (problem) => problem.replace(`${formatTuid(tuid)} `, "")
+  })
+
+const checkState = Effect.fnUntraced(
+  function*(tx: Attempt, definition: Definition, keys: ServerKeys, catalog: Indexes.Catalog) {
+    const problem = (kind: Problem["kind"], cause: string) => ({
+      kind,
+      name: definition.name,
+      cause,
+      example: keys.tuidText
+    })
+    const mismatch = tuidMismatch(definition, keys.tuid)
+    if (mismatch !== undefined) return [problem("state", mismatch)]
+    const header = yield* readHeader(keys)
+    if (header === undefined) return []
+    const { state } = yield* readState(definition, keys, header)
+    const problems: Array<Problem> = []
+    if (definition.indexes.length === 0) return problems
+    const indexed = header.indexes ?? []
+    for (const [index, computed] of computeAllKeys(definition.indexes, indexed, keys.ref, state)) {
+      if (Result.isFailure(computed)) {
+        problems.push(problem("index", computed.failure))
+        continue
+      }
+      // The entries of a server that the index does not cover are computed again anyway.
+      if (!indexed.includes(index.id) || !Indexes.isActive(catalog, index.id)) continue
+      const stored = yield* new Indexes.ServerEntries(tx, keys, index.id).read({ snapshot: true })
+      if (stored.size === computed.success.size && [...computed.success].every((key) => stored.has(key))) continue
+      const cause =
+        `the function of the index "${index.name}" returns other keys than version ${index.version} has stored`
+      problems.push(problem("index", cause))
+    }
+    return problems
+  },
+  (effect, _tx, { name }, keys) =>
+    Effect.catch(
+      effect,
+      ({ message }) => Effect.succeed<Array<Problem>>([{ kind: "state", name, cause: message, example: keys.tuidText }])
+    )
+)
+
+const checkStates = Effect.fnUntraced(
+  function*(tx: Attempt, definition: Definition, servers: ReadonlyArray<ServerKeys>) {
+    const [catalog] = yield* allReads([
+      Indexes.readCatalog(tx, definition.name, true),
+      tx.prefetch(() => servers.map(firstStateRows))
+    ])
+    const problems = yield* Effect.forEach(servers, (keys) => checkState(tx, definition, keys, catalog), {
+      concurrency: "unbounded"
+    })
+    return problems.flat()
+  }
+)
+
+const decodeMessage = (behaviour: Behaviour): InspectMessage => ({ envelope, kind, tuid }) => {
+  const { definition } = behaviour
+  const decoded = decodeIncoming({ behaviour, definition }, envelope, 1, "")
+  const cause = Result.isFailure(decoded) ? decoded.failure.problem : tuidMismatch(definition, tuid)
+  return cause === undefined ? [] : [{ kind, name: definition.name, cause, example: formatTuid(tuid) }]
+}
+
+/** Puts the rows of small servers in the attempt's cache. One read for many of them costs less than several for each. */
+const readAhead = Effect.fnUntraced(function*(tx: Attempt, servers: ReadonlyArray<ServerKeys>) {
+  if (servers.length < READ_AHEAD.minServers) return
+  const end = Ranges.endOf(servers.at(-1)!.prefix)
+  const limit = tx.pageSize(READ_AHEAD.rows)
+  let begin = servers[0]!.prefix
+  for (let step = 1, bytes = 0; bytes < READ_AHEAD.maxBytes; step++) {
+    const rows = yield* tx.getRange(begin, end, { limit, snapshot: true })
+    if (rows.length < limit) return
+    begin = Bytes.keyAfter(rows.at(-1)!.key)
+    for (const { key, value } of rows) bytes += key.length + value.length
+    if (Tuple.compareBytes(begin, servers[step * READ_AHEAD.minServers]?.prefix ?? end) < 0) return
+  }
+})
+
+/** How the servers of a definition are checked. */
+interface Inspector {
+  /** Returns how many of the first servers fit in one page. */
+  readonly fit: (tx: Attempt, servers: ReadonlyArray<ServerKeys>) => Effect.Effect<number>
+  readonly states: (tx: Attempt, servers: ReadonlyArray<ServerKeys>) => ReturnType<typeof checkStates>
+  /** Returns the ranges of a listed server that are not searched for messages, in key order. */
+  readonly skipped: (keys: ServerKeys) => ReadonlyArray<Tuple.KeyRange>
+  readonly message: InspectMessage
+}
+
+const makeInspector = ({ dryRun }: Check, name: string): Inspector => {
+  const registered = RegisteredBehaviours.get(dryRun, name)
+  const isConsumed = registered.some(({ consumes }) => consumes)
+  const unserved = ({ tuid }: { readonly tuid: Tuple.Tuple }) =>
+    isConsumed ? [] : [missingCode(name, "host or started server of this definition", formatTuid(tuid))]
+  const behaviour = registered[0]?.behaviour
+  if (behaviour === undefined) {
+    return {
+      fit: (_, servers) => Effect.succeed(servers.length),
+      states: (_, servers) => Effect.succeed(servers.flatMap(unserved)),
+      skipped: (keys) => [Ranges.subtree(keys.prefix)],
+      message: unserved
+    }
+  }
+  const reset = new Set(registered.map(({ resets }) => resets))
+  return {
+    fit: (tx, servers) => countFitting(tx, behaviour.definition, servers),
+    states: (tx, servers) =>
+      Effect.map(
+        checkStates(tx, behaviour.definition, servers.filter((keys) => !reset.has(keys.prefixString))),
+        (problems) => [...problems, ...servers.flatMap(unserved)]
+      ),
+    skipped: (keys) => [
+      { begin: keys.header, end: keys.items },
+      { begin: Ranges.endOf(LockedMessages.prefixOf(keys)), end: Timers.prefixOf(keys) }
+    ],
+    message: isConsumed ? decodeMessage(behaviour) : unserved
+  }
+}
+
+/** The cursor in the list of servers, and the key from which messages have not been read. */
+interface Position {
+  readonly cursor: string
+  readonly begin: Uint8Array
+}
+
+const checkDefinition = (check: Check, name: string): Checking => {
+  const inspector = makeInspector(check, name)
+  const checkRest = (begin: Uint8Array, end: Uint8Array) =>
+    check.scan<Uint8Array>(
+      "messages",
+      (read, next) => read((tx, limit) => checkAtLeastOne(tx, { begin: next ?? begin, end }, limit, inspector.message))
+    )
+  const checkPage = Effect.fnUntraced(function*(tx: Attempt, limit: number, position: Position | undefined) {
+    const list = ServerList.in(tx.prefix, [name])
+    const page = yield* list.page(tx, { cursor: position?.cursor, limit })
+    const rows = page.items.filter(Table.isIntact)
+    const listed = rows.map(({ key }) => new ServerKeys(tx.prefix, key[0], { name, hosted: false }))
+    yield* readAhead(tx, listed)
+    const servers = listed.slice(0, yield* inspector.fit(tx, listed))
+    const cursor = servers.length < listed.length ? list.cursorAfter(rows[servers.length - 1]!) : page.cursor
+
+    const all = Ranges.descendants(ServersByName.prefix(tx.prefix, [name]))
+    const ranges: Array<Tuple.KeyRange> = []
+    let begin = position?.begin ?? all.begin
+    for (const skipped of servers.flatMap(inspector.skipped)) {
+      ranges.push({ begin, end: skipped.begin })
+      begin = skipped.end
+    }
+    if (cursor === undefined) ranges.push({ begin, end: all.end })
+
+    const problems = yield* inspector.states(tx, servers)
+    const parts = yield* allReads(ranges.map((range) => checkMessages(tx, range, ROWS_PER_RANGE, inspector.message)))
+    return {
+      counts: { states: servers.length, messages: parts.reduce((sum, { counts }) => sum + counts.messages!, 0) },
+      problems: [...problems, ...parts.flatMap((part) => part.problems)],
+      next: cursor === undefined ? undefined : { cursor, begin },
+      rest: parts.flatMap(({ next }, index) => next === undefined ? [] : [checkRest(next, ranges[index]!.end)])
+    }
+  })
+  return check.scan<Position>("states", (read, position) => read((tx, limit) => checkPage(tx, limit, position)))
+}
+
+/** Finds the indexes with which a host would refuse to start. */
+const checkCatalog = (check: Check, name: string): Checking => {
+  const indexes = RegisteredBehaviours.get(check.dryRun, name)[0]?.behaviour.definition.indexes ?? []
+  if (indexes.length === 0) return Effect.void
+  return check.scanRows(
+    (tx) => Indexes.Catalogs.in(tx.prefix, [name]),
+    (_, catalog) =>
+      indexes.flatMap((index): Array<Problem> => {
+        const isRegistered = catalog.some(({ id }) => id === index.id)
+        const cause = isRegistered ? undefined : Indexes.registrationProblem(catalog, index)
+        return cause === undefined ? [] : [{ kind: "index", name, cause, example: index.name }]
+      })
+  )
+}
+
+export const checkServers = (check: Check): Checking =>
+  Effect.andThen(
+    forEachName(DefinitionSpace, (name) => checkCatalog(check, name)),
+    forEachName(ServersByName, (name) => checkDefinition(check, name))
+  )

@@ -1,0 +1,49 @@
+/**
+ * Replays unfinished executions. The scan reads their state rows, because an execution whose status changes could be missed
+ * in the index by status.
+ */
+import * as Effect from "effect/Effect"
+import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
+import * as Table from "../../store/table/table.ts"
+import { CurrentTenant } from "../../store/tenant/service.ts"
+import { RegisteredWorkflows } from "../../workflows/engine.ts"
+import { formatAddress, isFinished, States } from "../../workflows/layout.ts"
+import { checkReplay } from "../../workflows/replayCheck.ts"
+import { type Check, type Checking, forEachName, missingCode } from "./check.ts"
+import type { Problem } from "./report.ts"
+
+/** Number of histories in memory at once. */
+const CONCURRENCY = 32
+
+/** After this many timeouts, a workflow's other executions are not replayed. Waiting for thousands would take hours. */
+const MAX_TIMEOUTS = CONCURRENCY
+
+const checkWorkflow = (check: Check, name: string): Checking => {
+  const [registered] = RegisteredWorkflows.get(check.dryRun, name)
+  const timeouts: Array<string> = []
+  const checkExecution = Effect.fnUntraced(function*(id: string) {
+    if (registered === undefined) return [missingCode(name, "function for this workflow", id)]
+    const toProblems = (cause: string): Array<Problem> => [{ kind: "execution", name, cause, example: id }]
+    if (timeouts.length >= MAX_TIMEOUTS) {
+      return toProblems(`unchecked, because too many replays timed out: ${timeouts[0]}`)
+    }
+    const problem = yield* Effect.catchDefect(checkReplay(yield* CurrentTenant, registered, id), (defect) => {
+      const message = formatThrownMessage(defect).replace(`${formatAddress({ workflow: name, id })}: `, "")
+      return Effect.succeed({ kind: "undecodable", message })
+    })
+    if (problem?.kind === "timeout") timeouts.push(problem.message)
+    return problem === undefined ? [] : toProblems(problem.message)
+  })
+  return check.scan<string>(
+    "executions",
+    Effect.fnUntraced(function*(read, cursor) {
+      const page = yield* read((tx, limit) => States.in(tx.prefix, [name]).page(tx, { cursor, limit }))
+      const ids = page.items.filter(Table.isIntact).flatMap(({ key, value }) => isFinished(value) ? [] : key)
+      const problems = yield* Effect.forEach(ids, checkExecution, { concurrency: CONCURRENCY })
+      return { counts: { executions: ids.length }, problems: problems.flat(), next: page.cursor }
+    })
+  )
+}
+
+export const checkWorkflows = (check: Check): Checking =>
+  forEachName(States.space, (name) => checkWorkflow(check, name))
