@@ -12,6 +12,7 @@ import { activityCommand } from "./activity.ts"
 import { toUsageError, withoutCredentials } from "./argumentErrors.ts"
 import { copyCommands } from "./copyCommands.ts"
 import { dashboardCommand } from "./dashboard.ts"
+import { deployCheckCommand } from "./deploy.ts"
 import { diagnosisViews } from "./diagnosis.ts"
 import { environment } from "./environment.ts"
 import type { NotFound, UsageError } from "./errors.ts"
@@ -32,7 +33,8 @@ const VIEWS: ReadonlyArray<View> = [...diagnosisViews, ...serverViews, stateView
 
 const COMMANDS_BY_NOUN = Map.groupBy([
   ...toCommands(OPERATIONS, VIEWS),
-  ...[...tenantCommands, activityCommand].map((command) => ["tenants", command] as const)
+  ...[...tenantCommands, activityCommand].map((command) => ["tenants", command] as const),
+  ["deploy", deployCheckCommand] as const
 ], ([noun]) => noun)
 
 const NOUNS = Array.from(COMMANDS_BY_NOUN, ([noun, entries]) => {
@@ -58,6 +60,7 @@ EFFECT_DGEN_STORE and EFFECT_DGEN_TENANT are the defaults for --store and --tena
 effect-dgen --completions SHELL prints a shell completion script.
 
 Exit codes: 0 success, 1 failure, 2 invalid arguments, 3 not found, 4 deletion not confirmed, 5 check found problems.
+deploy check also has 6 for a store that cannot be read, and 7 for a module without a usable layer.
 `
 
 const root = Command.make("effect-dgen").pipe(

@@ -1,6 +1,6 @@
 /**
  * The CLI's errors and exit codes: 0 success, 1 failure, 2 invalid arguments, 3 not found, 4 deletion not confirmed, 5
- * check found problems.
+ * check found problems. `deploy check` also has 6 for an unreadable store and 7 for an unusable layer.
  */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
@@ -21,10 +21,17 @@ export class NotConfirmed extends Schema.TaggedError<NotConfirmed>("effect-dgen/
   message: Schema.String
 }) {}
 
-/** The `check` command found problems. */
+/** A `check` command found problems. */
 export class CheckFailed extends Schema.TaggedError<CheckFailed>("effect-dgen/cli/CheckFailed")("CheckFailed", {
   message: Schema.String
 }) {}
+
+/** `deploy check` has no result, because it could not read the store. */
+export class StoreUnreadable
+  extends Schema.TaggedError<StoreUnreadable>("effect-dgen/cli/StoreUnreadable")("StoreUnreadable", {
+    message: Schema.String
+  })
+{}
 
 /** Disk space could not be reclaimed. */
 export class VacuumFailed extends Schema.TaggedError<VacuumFailed>("effect-dgen/cli/VacuumFailed")("VacuumFailed", {
@@ -44,5 +51,7 @@ export const exitCodeFor = (error: unknown): number => {
   if (["UsageError", "InvalidOption"].includes(tag)) return 2
   if (tag.endsWith("NotFound")) return 3
   if (tag === "NotConfirmed") return 4
-  return tag === "CheckFailed" ? 5 : 1
+  if (tag === "CheckFailed") return 5
+  if (tag === "StoreUnreadable") return 6
+  return tag === "InvalidLayer" ? 7 : 1
 }

@@ -8,6 +8,9 @@ import { runTo, USAGE, UsageError } from "./command.ts"
 import { exitCodeFor } from "./errors.ts"
 import { escapeLine } from "./output.ts"
 
+/** Time in which the process can end by itself after its command. */
+const EXIT_GRACE_MILLIS = 1_000
+
 const abort = new AbortController()
 for (const signal of ["SIGINT", "SIGTERM"] as const) process.once(signal, () => abort.abort())
 
@@ -40,4 +43,8 @@ Effect.runPromiseExit(runTo(process.argv.slice(2), output), { signal: abort.sign
   )
   if (error instanceof UsageError) process.stderr.write(`\n${USAGE}`)
   process.exitCode = interrupted ? 1 : exitCodeFor(error)
+}).then(() => {
+  // A module that `deploy check` has imported can hold a timer or a connection, which would keep the process alive.
+  const exitAfterOutput = () => process.stdout.write("", () => process.stderr.write("", () => process.exit()))
+  setTimeout(exitAfterOutput, EXIT_GRACE_MILLIS).unref()
 })
