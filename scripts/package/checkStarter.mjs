@@ -5,7 +5,7 @@
 import assert from "node:assert/strict"
 import { spawn } from "node:child_process"
 import { once } from "node:events"
-import { readdirSync } from "node:fs"
+import { readdirSync, readFileSync, writeFileSync } from "node:fs"
 import { basename, join } from "node:path"
 import { createInterface } from "node:readline"
 import { fileURLToPath } from "node:url"
@@ -26,6 +26,16 @@ const ARGUMENTS = {
 const children = []
 process.on("exit", () => children.forEach((child) => child.kill("SIGKILL")))
 
+/** Returns a function that waits for the next line of a stream that contains a text. */
+const awaitLines = (input) => {
+  const lines = createInterface({ input })[Symbol.asyncIterator]()
+  return async (text) => {
+    const seen = []
+    for (let line; !(line = await lines.next()).done; seen.push(line.value)) if (line.value.includes(text)) return
+    assert.fail(`the starter ended without logging "${text}":\n${seen.join("\n")}`)
+  }
+}
+
 /** Starts the application, and waits until it listens. */
 const start = async (project, runtime, store) => {
   const port = await freePort()
@@ -37,12 +47,7 @@ const start = async (project, runtime, store) => {
     killSignal: "SIGKILL"
   })
   children.push(child)
-  const lines = createInterface({ input: child.stdout })[Symbol.asyncIterator]()
-  const logged = async (text) => {
-    const seen = []
-    for (let line; !(line = await lines.next()).done; seen.push(line.value)) if (line.value.includes(text)) return
-    assert.fail(`the starter ended without logging "${text}":\n${seen.join("\n")}`)
-  }
+  const logged = awaitLines(child.stdout)
   await logged("Listening on")
   const request = async (path, amount, headers) => {
     const post = {
@@ -77,6 +82,26 @@ const exercise = async (project, runtime, store) => {
   assert.notEqual(await second.stop("SIGTERM"), "SIGKILL", "the starter did not stop on SIGTERM")
 }
 
+/** Saves a change that breaks the stored accounts while `npm run dev` runs, and then resets the store. */
+const develop = async (project) => {
+  const env = { ...process.env, DATABASE_URL: undefined, PORT: await freePort() }
+  const [node, ...args] = JSON.parse(readFileSync(join(project, "package.json"), "utf8")).scripts.dev.split(" ")
+  const child = spawn(node, args, { cwd: project, env, timeout: TIMEOUT_MILLIS })
+  const logged = awaitLines(child.stdout)
+  const file = join(project, "src", "account.ts")
+  const edited = readFileSync(file, "utf8").replace("state: Schema.Struct({", "$& owner: Schema.String,")
+  try {
+    await logged("Listening on")
+    writeFileSync(file, edited)
+    await awaitLines(child.stderr)(`Account: the state at "owner"`)
+    assert.equal(runCommand("npm", ["run", "reset"], { cwd: project, env }).status, 0)
+    writeFileSync(file, edited)
+    await logged("Listening on")
+  } finally {
+    child.kill()
+  }
+}
+
 /** Checks the starter on each runtime, with SQLite and with PostgreSQL. Returns whether all passed. */
 export const checkStarter = async (tarball, runtimes) => {
   const init = ["exec", "--yes", `--package=${tarball}`, "--", "effect-dgen", "init", "my-app"]
@@ -104,6 +129,7 @@ export const checkStarter = async (tarball, runtimes) => {
     }
   }
   postgres.stop()
+  if (passed) await develop(project)
   return passed
 }
 

@@ -2,9 +2,8 @@ import { NodeHttpServer, NodeRuntime } from "@effect/platform-node"
 import { Config, Layer } from "effect"
 import { HttpRouter } from "effect/http"
 import { createServer } from "node:http"
-import { AccountHost } from "./account.ts"
 import { ApiRoutes } from "./api.ts"
-import { ReceiptWorker } from "./receipts.ts"
+import App from "./app.ts"
 import { Store } from "./store.ts"
 
 const Server = NodeHttpServer.layerConfig(createServer, {
@@ -15,7 +14,7 @@ const Server = NodeHttpServer.layerConfig(createServer, {
 // Layers stop in reverse order, so the HTTP server stops before the host, the worker and the store.
 HttpRouter.serve(ApiRoutes).pipe(
   Layer.provide(Server),
-  Layer.provide([AccountHost, ReceiptWorker]),
+  Layer.provide(App),
   Layer.provide(Store),
   Layer.launch,
   NodeRuntime.runMain

@@ -2,10 +2,12 @@ import { Config, Effect, Layer, Option } from "effect"
 import { PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
 
 /** PostgreSQL if `DATABASE_URL` is set, and otherwise a SQLite file. Several processes can share either. */
-const Backend = Layer.unwrap(Effect.gen(function*() {
+export const Backend = Layer.unwrap(Effect.gen(function*() {
   const url = yield* Config.option(Config.Redacted("DATABASE_URL"))
   if (Option.isSome(url)) return PostgresBackend.layer({ url: url.value })
   return SqliteBackend.layer({ filename: yield* Config.withDefault(Config.String("SQLITE_FILE"), "app.db") })
 }))
 
-export const Store = Tenant.layer(["app"]).pipe(Layer.provide(Backend))
+export const TENANT = ["app"]
+
+export const Store = Tenant.layer(TENANT).pipe(Layer.provide(Backend))

@@ -21,6 +21,8 @@ const makePackageJson = (folder: string): object => {
     engines,
     scripts: {
       start: "node src/main.ts",
+      dev: "node --watch --watch-preserve-output dev/start.ts",
+      reset: "node dev/reset.ts",
       test: "node --test",
       check: "tsc",
       dashboard: "effect-dgen dashboard --store sqlite:app.db --tenant app"
@@ -73,6 +75,6 @@ export const initCommand = Command.make(
         message: `${name} is not empty. Nothing was written. Choose a new or empty folder`
       })
     }
-    yield* write(`Created a project in ${name}. In that folder, run:\n\n  npm install\n  npm test\n  npm start\n`)
+    yield* write(`Created a project in ${name}. In that folder, run:\n\n  npm install\n  npm test\n  npm run dev\n`)
   })
 ).pipe(Command.withDescription("Create a project with a hosted server, a job, an HTTP API, a test and a Dockerfile"))
