@@ -24,6 +24,10 @@ const COMMANDS = {
   },
   foundationdb: { node: source("unpublished/foundationdb.ts"), about: "Calls beside bare FoundationDB transactions" },
   commitLock: { node: source("commitLock/main.ts"), about: "Commit latency of several processes on PostgreSQL" },
+  deployCheck: {
+    node: source("unpublished/deployCheck.ts", "--expose-gc"),
+    about: "A deployment check of many servers"
+  },
   events: { node: source("unpublished/events.ts"), about: "Long event logs" },
   indexes: { node: source("unpublished/indexes.ts"), about: "Queries among many servers" },
   live: { node: source("unpublished/live.ts", "--expose-gc"), about: "Subscriptions across two processes" },
