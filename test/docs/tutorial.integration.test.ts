@@ -56,7 +56,12 @@ describe("the path to production", () => {
     "the deployment guide's script prints the documented output on SQLite",
     { timeout: 180_000 },
     async () => {
-      await rehearseDeployment(openProject("docs/operations/deploying.md"))
+      const project = openProject("docs/operations/deploying.md")
+      await rehearseDeployment(project)
+      const check = project.step("npx effect-dgen deploy check").script
+        .replace("npx effect-dgen", `node "${path.join(root, "src/internal/tools/cli/main.ts")}"`)
+        .replace("$DATABASE_URL", "sqlite:tickets.db")
+      assert.match(await project.shell(check), /checked 1 states.*\nno findings/)
     }
   )
 
