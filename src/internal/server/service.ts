@@ -117,17 +117,26 @@ const addressFromTimerOptions = (options: unknown): Address | undefined =>
   Predicate.hasProperty(options, "tuid") ? { tuid: (options as Address).tuid } : undefined
 
 /** Creates a client, including its timer methods. The client of a hosted server also has `kill`. */
-const makeClient = Effect.fnUntraced(function*(definition: Model.Definition, tuid: unknown) {
-  const tenant = yield* CurrentTenant
-  const target = { definition, tenant, keys: yield* Clients.makeServerKeys(definition, tenant, tuid) }
-  const client: Erased.Client = {
-    ...toPublicClient(definition, Clients.make(target)),
-    ...makeTimerClient(target),
-    ...makeEventClient(target)
-  }
-  if (!definition.hosted) return client
-  return { ...client, kill: Effect.suspend(() => remove(target)) } satisfies Erased.KillableClient
-})
+const makeClient = (definition: Model.Definition, tuid: unknown) =>
+  Effect.flatMap(
+    CurrentTenant,
+    (tenant) =>
+      Effect.mapEager(
+        Clients.makeServerKeys(definition, tenant, tuid),
+        (keys): Erased.Client | Erased.KillableClient => {
+          const target = { definition, tenant, keys }
+          // Applications make a client for each request, even under overload, and spreading would cost several times as much.
+          const client = Object.assign(Clients.make(target), makeTimerClient(target), makeEventClient(target))
+          const call = withCallOptions(definition, "call", client.call)
+          return Object.assign(
+            client,
+            definition.hosted
+              ? { call, kill: Effect.suspend(() => remove(target)) }
+              : { call }
+          )
+        }
+      )
+  )
 
 /** Runs one server with a consumer of its own until the scope closes, and returns its handle. */
 export const startServer = Effect.fnUntraced(

@@ -30,7 +30,7 @@ import { CurrentExecution } from "../client/reentrancy.ts"
 import type { ClientTarget } from "../client/target.ts"
 import { Overloaded } from "../definition/errors.ts"
 import type { Definition, Message } from "../definition/model.ts"
-import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
+import { type AddressedServer, serverIdentity, type ServerKeys } from "../storage/layout.ts"
 import { CALL_POLICY, HostLoad } from "./hostLoad.ts"
 import { releaseAbandoned, reviewWhileContended } from "./queuedCalls.ts"
 import { type LineGroup, ServerLine, type WaitingCall } from "./serverLine.ts"
@@ -92,7 +92,7 @@ class Admission implements LineGroup {
   }
 
   /** Returns the error for a call. An overloaded process creates very many, so they have no stack trace. */
-  rejection(target: ClientTarget, tag: string, waitedMillis: number): Overloaded {
+  rejection(target: AddressedServer, tag: string, waitedMillis: number): Overloaded {
     const { server, tuid } = serverIdentity(target)
     const last = this.#lastRejection
     if (last?.tuid === tuid && last.tag === tag && last.waitedMillis === waitedMillis) return last
@@ -168,7 +168,9 @@ export const withAdmission = <A, E>(
       const waitedMillis = Math.floor(admission.process.now() - startMillis)
       // The timers of a busy process are late, so the ticket can come after the end of the wait.
       return call.ticket === undefined || waitedMillis > maxWaitMillis
-        ? Effect.fail(admission.rejection(target, message.tag, maxWaitMillis))
+        ? Effect.fail(
+          admission.rejection({ definition: target.definition, keys: line.keys }, message.tag, maxWaitMillis)
+        )
         : send(call.ticket, timeoutMillis - waitedMillis)
     })
   })
