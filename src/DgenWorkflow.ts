@@ -74,7 +74,8 @@ export interface LayerOptions {
   readonly concurrency?: number | undefined
   /**
    * Maximum number of suspended runs, of all workflows, that this process keeps in memory. If it is the next to run such an
-   * execution, it continues the run without a replay. With 0, every wake-up replays. Defaults to 1,000.
+   * execution, it continues the run without a replay. With 0, every wake-up replays. Defaults to 1,000. Fewer are kept if
+   * their histories exceed the process's budget for caches, which follows the heap's limit.
    */
   readonly maxCachedRuns?: number | undefined
   /**

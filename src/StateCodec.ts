@@ -323,12 +323,12 @@ const readRows = (tx: Attempt, prefix: Uint8Array): Effect.Effect<ReadonlyArray<
 const shapeOf = (stored: Stored<unknown> | undefined) => stored?.[TypeId] as StoredShape | undefined
 
 /**
- * Returns the estimated heap bytes in addition to the stored size. Packs hold a second copy of the rows.
+ * Returns the estimated bytes of memory. Packs hold a second copy of the rows.
  *
  * @internal
  */
-export const heapOverhead = (stored: Stored<unknown>): number =>
-  HeapSize.heapOverhead(shapeOf(stored)!) + (stored.packs.length > 0 ? 2 * stored.size : 0)
+export const heapBytes = (stored: Stored<unknown>): number =>
+  HeapSize.heapBytes(shapeOf(stored)!) + (stored.packs.length > 0 ? 2 * stored.size : 0)
 
 const toStored = <A>(shape: StoredShape, packs: ReadonlyArray<Pack>): Stored<A> => ({
   value: shape.value as A,

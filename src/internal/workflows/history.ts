@@ -17,6 +17,7 @@ import * as Bytes from "../base/encoding/bytes.ts"
 import { packValue } from "../base/encoding/codec.ts"
 import * as Ranges from "../base/encoding/tuple/ranges.ts"
 import { allReads } from "../base/runtime/eager.ts"
+import { valueBytes } from "../base/runtime/valueSize.ts"
 import type { TenantRuntime } from "../store/tenant/service.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import * as Chunks from "../store/transaction/chunks.ts"
@@ -73,6 +74,8 @@ const UNREAD_INBOX = Effect.succeed<Inbox>({ rows: [], hasMore: false, readAt: -
 
 export class History {
   readonly entries = new Map<string, Layout.Entry>()
+  /** The estimated memory of `entries`. */
+  heapBytes = 0
   /** The marks of earlier runs. */
   readonly marks: Array<Mark> = []
   /** The time by which every signal has been read, unless `hasUnread`. */
@@ -112,6 +115,7 @@ export class History {
   /** Adds an entry that is stored or staged. */
   remember(path: Layout.Path, entry: Layout.Entry): void {
     const key = Layout.toEventKey(path)
+    this.heapBytes += valueBytes(entry) - valueBytes(this.entries.get(key))
     this.entries.set(key, entry)
     this.onEntry(key, entry)
   }

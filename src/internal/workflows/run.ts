@@ -216,6 +216,12 @@ export class Run {
     this.onChange()
   }
 
+  /** Drops the run in a task of its own, because a drop runs the application's finalizers. */
+  dropLater(): void {
+    this.onWake = undefined
+    this.#dispatcher.scheduleTask(() => this.drop(), 0)
+  }
+
   /** Drops the run, and gives its finalizers some time. */
   get close(): Effect.Effect<void> {
     return Effect.suspend(() => {

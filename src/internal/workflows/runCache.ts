@@ -5,8 +5,11 @@
  *
  * 1. A run that leaves the cache is either returned to the caller or dropped. The earliest suspended one leaves first.
  * 2. A run may be outdated. Its `token` is in the state row only until another run begins (`history.ts`).
+ * 3. A run counts in the process's budget by the size of its history. What else its function holds cannot be measured, so the
+ *    number of runs has a limit too.
  */
 import * as Effect from "effect/Effect"
+import { CacheEntry } from "../base/runtime/cacheBudget.ts"
 import type { Address } from "./layout.ts"
 import type { Run, RunOwner } from "./run.ts"
 
@@ -17,11 +20,19 @@ interface CachedRun {
   readonly epoch: number
 }
 
+/** The assumed memory of a run's fibers and services, and of what the event loop keeps for each entry of its history. */
+const RUN_BYTES = 30_000
+const EVENT_BYTES = 300
+
+/** The function can hold a decoded copy of each entry. */
+const estimateBytes = ({ history }: Run): number =>
+  RUN_BYTES + EVENT_BYTES * history.entries.size + 2 * history.heapBytes
+
 const toKey = ({ id, workflow }: Address): string => JSON.stringify([workflow, id])
 
 export class RunCache {
   readonly capacity: number
-  readonly #runs = new Map<string, CachedRun>()
+  readonly #runs = new Map<string, CachedRun & { readonly entry: CacheEntry<Address> }>()
 
   constructor(capacity: number) {
     this.capacity = capacity
@@ -29,7 +40,9 @@ export class RunCache {
 
   add(cached: CachedRun): void {
     this.take(cached.run.address)?.run.drop()
-    this.#runs.set(toKey(cached.run.address), cached)
+    const entry = new CacheEntry(cached.run.address, (address) => this.take(address)?.run.dropLater())
+    this.#runs.set(toKey(cached.run.address), { ...cached, entry })
+    entry.use(estimateBytes(cached.run))
     const [earliest] = this.#runs.size > this.capacity ? this.#runs.values() : []
     if (earliest !== undefined) this.take(earliest.run.address)!.run.drop()
   }
@@ -41,6 +54,7 @@ export class RunCache {
   take(address: Address): CachedRun | undefined {
     const cached = this.#runs.get(toKey(address))
     this.#runs.delete(toKey(address))
+    cached?.entry.remove()
     return cached
   }
 

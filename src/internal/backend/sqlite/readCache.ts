@@ -6,9 +6,11 @@
  *
  * 1. All entries reflect one state of the store: the state at the last check for external commits, plus later local
  *    commits.
- * 2. Memory use is bounded by the number and size of entries, regardless of the size of the store.
+ * 2. Memory use is bounded by the number and size of entries, regardless of the size of the store. It counts in the
+ *    process's budget, because a process can open many files.
  */
 import { type CompactValue, fromCompact, toCompact } from "../../base/encoding/bytes.ts"
+import { CacheEntry } from "../../base/runtime/cacheBudget.ts"
 import type { ChangeSet } from "../embedded/changeSet.ts"
 import { containsKey, type OptionalValue, type ResolvedWrites } from "../embedded/pendingCommit.ts"
 import { SortedMap } from "../embedded/sortedMap.ts"
@@ -26,6 +28,12 @@ const MAX_VALUE_BYTES = 1_024
 
 const MAX_KEY_BYTES = 512
 
+/** What an entry counts in the budget: about half of the largest one. */
+const ENTRY_BYTES = 800
+
+/** Number of insertions between two updates of the budget. */
+const BUDGET_INTERVAL = 32
+
 const isCacheable = (key: string, value: OptionalValue): boolean =>
   key.length <= MAX_KEY_BYTES && (value?.length ?? 0) <= MAX_VALUE_BYTES
 
@@ -35,6 +43,8 @@ export class ReadCache {
   #old = new Map<string, CompactValue | null>()
   /** Disjoint ranges that are known to be empty, as a map from begin key to end key. */
   readonly #emptyRanges = new SortedMap<string>()
+  readonly #cacheEntry = new CacheEntry<ReadCache>(this, (cache) => cache.clear())
+  #insertions = 0
 
   has(key: string): boolean {
     return this.#young.has(key) || this.#old.has(key)
@@ -87,8 +97,9 @@ export class ReadCache {
     }
   }
 
-  /** Empties the cache. Called when the state of the store is unknown. */
+  /** Empties the cache. That is safe at any time. */
   clear(): void {
+    this.#cacheEntry.remove()
     this.#young.clear()
     this.#old.clear()
     this.#emptyRanges.clear()
@@ -114,6 +125,7 @@ export class ReadCache {
       this.#young = new Map()
     }
     this.#young.set(key, cached)
+    this.#countInsertion()
   }
 
   #putEmpty(begin: string, end: string): void {
@@ -122,5 +134,12 @@ export class ReadCache {
     if (preceding !== undefined && preceding[1] > begin) this.#emptyRanges.delete(preceding[0])
     for (const [other] of this.#emptyRanges.range(begin, end)) this.#emptyRanges.delete(other)
     this.#emptyRanges.set(begin, end)
+    this.#countInsertion()
+  }
+
+  #countInsertion(): void {
+    this.#insertions = (this.#insertions + 1) % BUDGET_INTERVAL
+    if (this.#insertions > 0) return
+    this.#cacheEntry.use(ENTRY_BYTES * (this.#young.size + this.#old.size + this.#emptyRanges.size))
   }
 }

@@ -178,6 +178,7 @@ export class SqliteStore {
     this.#changeDetector.stop()
     this.#checkpoints.stop()
     this.#rangeDeleter.stop()
+    this.#cache.clear()
     this.#file.close()
   }
 

@@ -91,6 +91,11 @@ export class ConsumerState extends BatchProgress {
     this.queueMeasuredMillis = nowMillis
     this.watchLoop = watchLoop
   }
+
+  /** The runner refers to its transaction and so to the state, which must not outlive an eviction while the server waits. */
+  releaseAttempt(): void {
+    this.runner = undefined
+  }
 }
 
 /** Returns the time until the next timer, limited by `capSleep`, or `Infinity` if there is no timer. */

@@ -30,9 +30,9 @@ import type { InvalidOption } from "../definition/errors.ts"
 import type { Behaviour, Definition, Options, SideEffectHandlers } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
 import { RegisteredBehaviours, RegisteredOutboxes } from "../definition/registries.ts"
-import { CacheEntry } from "../dispatch/cacheBudget.ts"
 import { dropCache, isEnded, make, type ServerInstance } from "../dispatch/instance.ts"
 import { PureRunner } from "../dispatch/purity.ts"
+import { StateEntry } from "../dispatch/stateEntry.ts"
 import { startEventMaintenance } from "../events/maintenance.ts"
 import { IndexWriter } from "../indexes/writer.ts"
 import { startExpiry } from "../lifecycle/expiry.ts"
@@ -183,7 +183,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   )
   const scope = yield* Scope.fork(yield* Scope.Scope)
   const server = make({ definition, behaviour, effects, options, tenant, keys, context })
-  server.cacheEntry = new CacheEntry(server, dropCache)
+  server.cacheEntry = new StateEntry(server, dropCache)
   const shutdown = shutDown(server, "the server's scope closed")
   const worker = options.consume
     ? acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis)

@@ -158,6 +158,7 @@ export class Supervisor {
       const delay = item === undefined ? scheduled : this.#endAtExpiry(scheduled, item, yield* Clock.currentTimeMillis)
       const failure = cause as Cause.Cause<Exclude<TurnError, LockedHandlerCrash>>
       yield* handleTurnFailure(this.#server, this.#consumer, failure, delay.millis)
+      this.#consumer.releaseAttempt()
       yield* this.#untilStopped(
         item === undefined ? delay.run : this.#delayUntil(delay, endOfItemDelay(item)),
         undefined

@@ -117,6 +117,7 @@ const afterCommit = <E>(
   runSection: RunLockedSection<E>
 ): Effect.Effect<void, BackendError | UnreadableState | E> => {
   consumer.hasStoreFailed = false
+  consumer.releaseAttempt()
   if (batch._tag !== "Processed" || batch.acquired === undefined) consumer.lockPermit?.release()
   switch (batch._tag) {
     case "Processed":

@@ -98,9 +98,10 @@ export interface HostOptions extends Omit<Options, "consume" | "reset"> {
   /** Maximum number of idle servers whose state is cached in memory. Default: 10,000. */
   readonly maxResident?: number | undefined
   /**
-   * The budget of the whole process for cached states, in estimated bytes of heap. All definitions and tenants share it,
-   * including guests, started servers and `callTx`. The least recently used states are dropped first. If the open layers of a
-   * process have different values, the smallest applies. Default: 256,000,000.
+   * The budget for all caches of the process, in estimated bytes of memory: the states of hosts, guests, started servers and
+   * `callTx`, suspended workflow runs, pages of followed event logs, and values read from SQLite. All definitions, tenants and
+   * backends share it, and the least recently used data is dropped first. If the open layers of a process have different values,
+   * the smallest applies. Default: up to a quarter of the heap's limit (`--max-old-space-size`), and at most 256,000,000.
    */
   readonly maxCacheBytes?: number | undefined
 }

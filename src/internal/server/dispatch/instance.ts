@@ -45,12 +45,12 @@ import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../stora
 import { addToList, decodeError, decodeHeader, OutdatedState, readState, writeHeader } from "../storage/state.ts"
 import { checkGrowth, writeMigrated } from "../storage/stateSize.ts"
 import { decodeTuid } from "../storage/tuid.ts"
-import { type CacheEntry, ENTRY_BYTES } from "./cacheBudget.ts"
 import { resetGauges } from "./gauges.ts"
 import { LARGE_STATE_BYTES, reportLargeState } from "./largeStates.ts"
 import type { Limit } from "./limit.ts"
 import { Permit } from "./permit.ts"
 import type { PureRunner } from "./purity.ts"
+import { ENTRY_BYTES, type StateEntry } from "./stateEntry.ts"
 
 type Stored = StateCodec.Stored<unknown>
 
@@ -89,7 +89,7 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   isClosing: boolean
   cache: SavedState | undefined
   /** Accounts for `cache`. A callee has none, because its state moves to `transactional/stateCache.ts`. */
-  cacheEntry: CacheEntry<any> | undefined
+  cacheEntry: StateEntry<any> | undefined
   /** True if another process had changed the state when it was last loaded. */
   isCacheContended: boolean
   /** Whether the next load must look for a recorded load failure. `start` has done so for a started server. */
@@ -421,7 +421,7 @@ const runInit = (
 
 /** Counts the cached state, and the activation of a hosted server, in the process's budget. That can evict them. */
 export const recordCacheUse = (server: ServerInstance): void => {
-  if (!isEnded(server)) server.cacheEntry?.use(server.cache?.stored, server.isHosted ? ENTRY_BYTES : 0)
+  if (!isEnded(server)) server.cacheEntry?.useState(server.cache, server.isHosted ? ENTRY_BYTES : 0)
 }
 
 const setCache = (server: ServerInstance, saved: SavedState): void => {

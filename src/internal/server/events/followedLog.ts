@@ -9,8 +9,8 @@
  * 3. A follower uses only reads that started after it joined, after the last known kill of one of the definition's
  *    servers, and in the current epoch (rule R28). It therefore sees every earlier commit, and no erased event.
  * 4. A page that reaches the end of the log stands for "no more events" only until the log's head changes.
- * 5. The cache is emptied when all followers wait, so an idle log holds no events in memory. The caches of all logs also
- *    have a common limit, because followers that have stopped reading never wait.
+ * 5. The cache is emptied when all followers wait, so an idle log holds no events in memory. It also counts in the
+ *    process's budget, because followers that have stopped reading never wait.
  * 6. The followers of a proxy have an instance of their own. Its pages are small and have the server's access period, and
  *    only some of its reads run at a time, because clients decide how many followers there are.
  */
@@ -25,6 +25,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
+import { CacheEntry } from "../../base/runtime/cacheBudget.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { acquireShared } from "../../store/tenant/sharedResources.ts"
 import { isPermanentFailure } from "../../store/transaction/failures.ts"
@@ -49,15 +50,10 @@ const MAX_PROXIED_READS = 32
 const MAX_CACHE_BYTES = 4_000_000
 const OVERHEAD_BYTES = 1_000
 
-/** Maximum size of the caches of all logs of a tenant layer, in bytes. */
-const MAX_TOTAL_CACHE_BYTES = 16_000_000
+/** The assumed ratio of memory to stored size. A cached event keeps its decoded form once a follower has read it. */
+const DECODED_FACTOR = 8
 
-const sharedBy = memoize((_tenant: TenantRuntime) => ({
-  proxiedReads: Semaphore.makeUnsafe(MAX_PROXIED_READS),
-  /** The logs that have cached reads, with the least recently read first. */
-  cachingLogs: new Set<FollowedLog>(),
-  cachedBytes: 0
-}))
+const proxiedReads = memoize((_tenant: TenantRuntime) => Semaphore.makeUnsafe(MAX_PROXIED_READS))
 
 export type PageError = CursorExpired | BackendError
 
@@ -97,7 +93,7 @@ export const readPage = (
   if (proxied === undefined) return retryRead(tenant, log, transact(tenant, read(PAGE)))
   const period = withAttempt((tx) => readAccessPeriod(tx, proxied, log))
   const both = Effect.zipWith(read(PROXIED_PAGE), period, (page, period) => ({ ...page, period }), { concurrent: true })
-  return retryRead(tenant, log, sharedBy(tenant).proxiedReads.withPermit(transact(tenant, both)))
+  return retryRead(tenant, log, proxiedReads(tenant).withPermit(transact(tenant, both)))
 }
 
 interface Read {
@@ -134,6 +130,7 @@ class FollowedLog {
   /** The reads that have ended, oldest first, with their size and the keys of their cached pages. */
   readonly #cached = new Map<Read, { readonly bytes: number; readonly keys: ReadonlyArray<string> }>()
   #cachedBytes = 0
+  readonly #cacheEntry = new CacheEntry<FollowedLog>(this, (log) => log.#evict(0))
   #reads = 0
   #firstReadAfterKill = 0
   #changes = 0
@@ -249,14 +246,7 @@ class FollowedLog {
     })
     this.#cached.set(read, { bytes, keys })
     this.#cachedBytes += bytes
-    const shared = sharedBy(this.#tenant)
-    shared.cachedBytes += bytes
-    shared.cachingLogs.delete(this)
-    for (const log of shared.cachingLogs) {
-      if (shared.cachedBytes <= MAX_TOTAL_CACHE_BYTES) break
-      log.#evict(0)
-    }
-    shared.cachingLogs.add(this)
+    this.#cacheEntry.use(DECODED_FACTOR * this.#cachedBytes)
   }
 
   #evict(maxBytes: number): void {
@@ -265,9 +255,8 @@ class FollowedLog {
       for (const key of keys) if (this.#cachedPages.get(key)?.read === read) this.#cachedPages.delete(key)
       this.#cached.delete(read)
       this.#cachedBytes -= bytes
-      sharedBy(this.#tenant).cachedBytes -= bytes
     }
-    sharedBy(this.#tenant).cachingLogs.delete(this)
+    this.#cacheEntry.remove()
   }
 }
 

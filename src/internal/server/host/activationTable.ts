@@ -20,7 +20,6 @@ import type { ServerRef } from "../../queue/readyIndex.ts"
 import type { LocalCaller } from "../client/localCallers.ts"
 import { sendGuestCall } from "../consumer/handle.ts"
 import { shutDown } from "../consumer/shutdown.ts"
-import { CacheEntry } from "../dispatch/cacheBudget.ts"
 import { resetGauges } from "../dispatch/gauges.ts"
 import {
   dropCache,
@@ -31,6 +30,7 @@ import {
   type ServerInstance,
   stop
 } from "../dispatch/instance.ts"
+import { StateEntry } from "../dispatch/stateEntry.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { Activation, type HostConfig, isInUse, makeResident, type ResidentServer } from "./activation.ts"
 
@@ -117,7 +117,7 @@ export class ActivationTable {
     const { behaviour: { definition }, tenant } = this.#config
     const keys = new ServerKeys(tenant.prefix, activation.tuid, definition)
     const server = make({ ...this.#config, definition, keys, host: this.#hostServices, isHosted: true })
-    server.cacheEntry = new CacheEntry(activation, this.#evict)
+    server.cacheEntry = new StateEntry(activation, this.#evict)
     activation.resident = undefined
     activation.server = server
     return server

@@ -6,7 +6,7 @@
  * 1. A state is used only if the header has its version (rule R17).
  * 2. All states that one attempt writes have the same version. An attempt therefore keeps only the latest state of each
  *    server, a rollback restores the previous one, and only the final one enters the shared cache.
- * 3. The states of the shared cache count in the process's budget (`dispatch/cacheBudget.ts`).
+ * 3. The states of the shared cache count in the process's budget (`base/runtime/cacheBudget.ts`).
  */
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
@@ -14,8 +14,8 @@ import { InvalidArgument } from "../../../BackendError.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt, Keyspace } from "../../store/transaction/attempt.ts"
 import type { Definition } from "../definition/model.ts"
-import { CacheEntry, ENTRY_BYTES } from "../dispatch/cacheBudget.ts"
 import type { SavedState } from "../dispatch/instance.ts"
+import { ENTRY_BYTES, StateEntry } from "../dispatch/stateEntry.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
 export interface CachedState {
@@ -30,7 +30,7 @@ export interface CachedState {
 const sharedCaches = new WeakMap<Keyspace["services"], SharedCache>()
 
 class SharedCache {
-  readonly #states = new Map<string, { readonly state: CachedState; readonly entry: CacheEntry<string> }>()
+  readonly #states = new Map<string, { readonly state: CachedState; readonly entry: StateEntry<string> }>()
   #isClosed = false
 
   static of({ scope, services }: TenantRuntime): SharedCache {
@@ -48,10 +48,10 @@ class SharedCache {
   set(state: CachedState): void {
     if (this.#isClosed) return
     const id = state.keys.prefixString
-    const entry = this.#states.get(id)?.entry ?? new CacheEntry(id, this.delete)
+    const entry = this.#states.get(id)?.entry ?? new StateEntry(id, this.delete)
     this.#states.set(id, { state, entry })
     state.keys.trim()
-    entry.use(state.saved.stored, ENTRY_BYTES)
+    entry.useState(state.saved, ENTRY_BYTES)
   }
 
   readonly delete = (id: string): void => {

@@ -1,0 +1,39 @@
+/** Counts a cached state in the budget of the process. */
+import * as StateCodec from "../../../StateCodec.ts"
+import { CacheEntry } from "../../base/runtime/cacheBudget.ts"
+import { valueBytes } from "../../base/runtime/valueSize.ts"
+import { OutdatedState } from "../storage/state.ts"
+
+/** What an activation, or an entry of the `callTx` cache, takes besides its state. */
+export const ENTRY_BYTES = 5_000
+
+/** The share by which a state's stored size must change before all its parts are measured again. */
+const REMEASURE_SHARE = 1 / 8
+
+/** The assumed ratio of heap to stored size for the encoded result of a migration. */
+const DRAFT_FACTOR = 10
+
+interface CachedState {
+  readonly state: unknown
+  readonly stored: StateCodec.Stored<unknown> | OutdatedState | undefined
+}
+
+export class StateEntry<A> extends CacheEntry<A> {
+  #measuredSize = 0
+  #measuredBytes = 0
+
+  useState(cached: CachedState | undefined, otherBytes: number): void {
+    this.use(otherBytes + (cached === undefined ? 0 : this.#estimate(cached)))
+  }
+
+  #estimate({ state, stored }: CachedState): number {
+    if (stored === undefined) return 0
+    if (Math.abs(stored.size - this.#measuredSize) > REMEASURE_SHARE * this.#measuredSize) {
+      this.#measuredSize = stored.size
+      this.#measuredBytes = stored instanceof OutdatedState
+        ? valueBytes(state, stored.size) + DRAFT_FACTOR * stored.size
+        : StateCodec.heapBytes(stored)
+    }
+    return this.#measuredBytes
+  }
+}
