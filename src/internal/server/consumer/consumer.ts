@@ -64,13 +64,8 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: W
     server.isConsumerIdle = true
   }
   const turnAndWait = Effect.catch(
-    loop.iterate(Effect.tap(
-      Effect.uninterruptible(Effect.exit(supervisor.turn)),
-      (exit) =>
-        Effect.sync(() => {
-          if (Exit.isSuccess(exit)) prepareWait(exit.value)
-        })
-    )),
+    // The result of a batch holds states, so the consumer must not keep it while it waits.
+    loop.iterate(Effect.map(Effect.uninterruptible(Effect.exit(supervisor.turn)), Exit.map(prepareWait))),
     (error) => Effect.as(pauseAfterWatchFailure(server, error), Exit.void)
   )
   while (!isEnded(server)) {
