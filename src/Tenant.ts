@@ -26,6 +26,7 @@ import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
 import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 import * as Options from "./internal/base/encoding/options.ts"
 import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
+import { summarizeRepeats } from "./internal/base/telemetry/repeats.ts"
 import { captureContext } from "./internal/base/telemetry/userContext.ts"
 import { makeIdSource } from "./internal/store/table/limits.ts"
 import { ActivityRecorder, CurrentActivityRecorder } from "./internal/store/tenant/activityRecorder.ts"
@@ -80,6 +81,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
       `Tenant.layer: ${JSON.stringify(path)} is an unfinished copy. Run effect-dgen copy again to finish it`
     )
   }
+  yield* summarizeRepeats
   const instance = makeInstanceId(backend)
   const keyspace = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
   const context = yield* Effect.context<never>()

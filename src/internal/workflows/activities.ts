@@ -70,7 +70,9 @@ const redactCause = (subject: Values.Subject, { errorSchema }: Values.ExitSchema
 export const warnOfReuse = ({ call, run }: Frame, path: Path, problem: string): Effect.Effect<void> => {
   const key = toEventKey(path)
   const isReused = call === undefined && run.loop.isKnown(key) && run.loop.nextOrdinal(key) === 1
-  return isReused ? logWarning(`${formatAddress(run.address)}: ${problem}. Give each call its own name`) : Effect.void
+  return isReused
+    ? run.services.warn(`${formatAddress(run.address)}: ${problem}. Give each call its own name`)
+    : Effect.void
 }
 
 /** Gives an attempt new keys for each earlier attempt of the activity that has run compensations of its own. */

@@ -18,6 +18,7 @@ import * as DurableClock from "effect/workflow/DurableClock"
 import { makeClock } from "../base/runtime/clock.ts"
 import { seededRandom } from "../base/runtime/seededRandom.ts"
 import { makeWebCrypto } from "../base/runtime/webCrypto.ts"
+import { logWarning } from "../base/telemetry/logging.ts"
 import type { EventLoop } from "./eventLoop.ts"
 import { withSaltedKeys } from "./providerKeys.ts"
 
@@ -32,6 +33,7 @@ export class FunctionContext {
   /** The span of the current run. A run that is kept in memory continues under another. */
   span: Option.Option<Tracer.AnySpan> = Option.none()
   readonly #real: Context.Context<never>
+  readonly #loop: EventLoop
   readonly #replaced: Array<Context.Reference<any>> = []
 
   constructor(real: Context.Context<never>, loop: EventLoop, seed: string, sleep: Clock.Clock["sleep"]) {
@@ -72,6 +74,7 @@ export class FunctionContext {
     }))
     services.set(DurableClock.InMemoryThreshold.key, Duration.zero)
     this.#real = Context.add(real, WebCrypto, withSaltedKeys(Context.get(real, WebCrypto)))
+    this.#loop = loop
     this.context = Context.makeUnsafe(services)
   }
 
@@ -86,6 +89,15 @@ export class FunctionContext {
     services.set(Supervisor.Supervisor.key, outer && fibers ? Supervisor.combine(outer, fibers) : outer ?? fibers)
     if (isSilent(context)) services.set(Tracer.ParentSpan.key, Option.getOrUndefined(this.span))
     return Context.makeUnsafe(services)
+  }
+
+  /** Logs from the function, except during a replay. It uses the real loggers, so that all executions share one count of repeats. */
+  warn(...entry: Parameters<typeof logWarning>): Effect.Effect<void> {
+    return Effect.withFiber(({ context }) =>
+      this.#loop.isReplaying ? Effect.void : Effect.sync(() => {
+        Effect.runForkWith(this.leave(context))(logWarning(...entry))
+      })
+    )
   }
 
   /** Runs an effect with the real services. For the function, it is asynchronous work, and a replay repeats it. */

@@ -17,7 +17,6 @@ import * as Scope from "effect/Scope"
 import * as Workflow from "effect/workflow/Workflow"
 import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { suspendUserEffect } from "../base/telemetry/defects.ts"
-import { logWarning } from "../base/telemetry/logging.ts"
 import { COMPENSATION, formatAddress } from "./layout.ts"
 import { END, endingOf, mayEnd } from "./replay.ts"
 import { INTERRUPT, type Run, START } from "./run.ts"
@@ -54,7 +53,7 @@ export const makeInstance = ({ address, loop, owner }: Run): Instance => {
 }
 
 /** Closes the scope of an instance as abandoned. If it is already closing, its remaining compensations are skipped. */
-export const releaseInstance = ({ address }: Run, instance: Instance): Effect.Effect<void> =>
+export const releaseInstance = ({ address, services }: Run, instance: Instance): Effect.Effect<void> =>
   Effect.suspend(() => {
     // `intoResult` is the only public way to mark a scope as abandoned, which the copies of an instance rely on.
     instance.abandoned = true
@@ -63,7 +62,7 @@ export const releaseInstance = ({ address }: Run, instance: Instance): Effect.Ef
     return Effect.catchCause(Effect.asVoid(close), (cause) =>
       Cause.hasInterruptsOnly(cause)
         ? Effect.void
-        : logWarning(`${formatAddress(address)}: a finalizer failed during a suspension`, cause))
+        : services.warn(`${formatAddress(address)}: a finalizer failed during a suspension`, cause))
   })
 
 /** Notes that the compensations of a failed function or activity begin. The note is durable before their first activity. */

@@ -5,12 +5,9 @@
 import * as Effect from "effect/Effect"
 import { logWarning } from "../../base/telemetry/logging.ts"
 
-/** Minimum time in milliseconds between two warnings with the same text. */
-const WARNING_INTERVAL_MILLIS = 60_000
-
 export interface DriverLog {
   /**
-   * Logs a warning, unless one with the same text was logged in the last minute. Anything that varies, such as an
+   * Logs a warning, or counts it if it repeats an earlier one. Anything that varies, such as an
    * error, belongs in `detail`.
    */
   readonly warn: (text: string, detail?: unknown) => void
@@ -18,17 +15,9 @@ export interface DriverLog {
 
 /** Creates a log whose entries start with `source`. */
 export const makeDriverLog = (source: string): Effect.Effect<DriverLog> =>
-  Effect.map(Effect.context<never>(), (context) => {
-    const warnedAtMillis = new Map<string, number>()
-    return {
-      warn: (text, detail) => {
-        const nowMillis = performance.now()
-        for (const [other, millis] of warnedAtMillis) {
-          if (nowMillis - millis >= WARNING_INTERVAL_MILLIS) warnedAtMillis.delete(other)
-        }
-        if (warnedAtMillis.has(text)) return
-        warnedAtMillis.set(text, nowMillis)
-        Effect.runForkWith(context)(logWarning(`${source}: ${text}`, detail))
-      }
+  Effect.map(Effect.context<never>(), (context) => ({
+    warn: (text, detail) => {
+      const line = `${source}: ${text}`
+      Effect.runForkWith(context)(logWarning(line, detail, { kind: line, firstEntries: 1 }))
     }
-  })
+  }))

@@ -5,36 +5,95 @@
  * 1. All of the library's log entries are written here. Errors are sanitized before a logger receives them.
  * 2. If a logger throws on an entry with structured content, the entry is retried once with that content formatted as
  *    strings.
+ * 3. A warning or an error that repeats earlier ones is counted (`repeats.ts`), and written only at the level `Debug`.
  */
 import * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import { memoizeIdempotent } from "effect/Function"
+import { memoize, memoizeIdempotent } from "effect/Function"
 import * as Logger from "effect/Logger"
 import * as Predicate from "effect/Predicate"
+import * as References from "effect/References"
 import { sanitizeCause } from "../diagnostics/formatError.ts"
 import { formatValue, tryOr } from "../diagnostics/formatValue.ts"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
+import { maskIds, splitDetail } from "./fingerprint.ts"
+import { countIfRepeated } from "./repeats.ts"
+import { telemetrySettings } from "./settings.ts"
 
 type Loggers = ReadonlySet<Logger.Logger<unknown, unknown>>
 
 type LogEntry = Logger.Options<unknown>
 
-/** These functions log a message with an optional detail: a string, an error or a `Cause`. */
-export const logError = (text: string, detail?: unknown): Effect.Effect<void> => writeLog(Effect.logError, text, detail)
-export const logWarning = (text: string, detail?: unknown): Effect.Effect<void> =>
-  writeLog(Effect.logWarning, text, detail)
-export const logDebug = (text: string, detail?: unknown): Effect.Effect<void> => writeLog(Effect.logDebug, text, detail)
+/** Enough to show the first retries of one failure, or a few of the servers that it affects. */
+const FIRST_ENTRIES = 5
 
-const writeLog = (
-  log: (...message: ReadonlyArray<unknown>) => Effect.Effect<void>,
-  text: string,
-  detail: unknown
-): Effect.Effect<void> =>
-  Effect.suspend(() => {
-    const message: Array<unknown> = [sanitizeText(text)]
-    if (typeof detail === "string") message.push(sanitizeText(detail))
-    else if (detail !== undefined) message.push(sanitizeCause(Cause.isCause(detail) ? detail : Cause.fail(detail)))
-    return Effect.ignoreCause(withGuardedLoggers(log(...message)))
+interface RepeatOptions {
+  /** What the texts of repeated entries have in common. Default: the text without ids and numbers (`fingerprint.ts`). */
+  readonly kind?: string
+  readonly firstEntries?: number
+  readonly id?: string
+}
+
+/** These functions log a message with an optional detail: a string, an error or a `Cause`. */
+export const logError = (text: string, detail?: unknown): Effect.Effect<void> =>
+  Effect.asVoid(logUnlessRepeated("Error", text, detail))
+export const logWarning = (text: string, detail?: unknown, options?: RepeatOptions): Effect.Effect<void> =>
+  Effect.asVoid(logUnlessRepeated("Warn", text, detail, options))
+export const logDebug = (text: string, detail?: unknown): Effect.Effect<void> =>
+  Effect.suspend(() => writeLog("Debug", sanitizeText(text), sanitizeDetail(detail)))
+
+type Level = "Error" | "Warn" | "Debug"
+
+type Detail = string | Cause.Cause<unknown> | undefined
+
+const sanitizeDetail = (detail: unknown): Detail => {
+  if (detail === undefined) return undefined
+  if (typeof detail === "string") return sanitizeText(detail)
+  return sanitizeCause(Cause.isCause(detail) ? detail : Cause.fail(detail))
+}
+
+const writeLog = (level: Level, text: string, detail?: Detail): Effect.Effect<void> => {
+  const log = Effect.logWithLevel(level)
+  return Effect.ignoreCause(withGuardedLoggers(detail === undefined ? log(text) : log(text, detail)))
+}
+
+let loggerCount = 0
+const identify = memoize((_logger: object) => ({ id: loggerCount++ }))
+
+/** An entry repeats only those that the same loggers have received. */
+const describeDestination = (context: Context.Context<never>): string => {
+  const loggers = guardedLoggers(Context.get(context, Logger.CurrentLoggers))
+  return `${Array.from(loggers, (logger) => identify(logger).id)} ${Context.get(context, References.MinimumLogLevel)}`
+}
+
+/** The function outlives the failure, so it must refer to neither its fiber nor its transaction. */
+const makeSummarizer =
+  (settings: Map<string, unknown>, level: Level, text: string, message: string) => (count: number) => {
+    const summary = `${count} more ${count === 1 ? "entry" : "entries"} like this: ${text}`
+    Effect.runForkWith(Context.makeUnsafe<never>(settings))(writeLog(level, summary, message || undefined))
+  }
+
+/** Logs or counts an entry. Returns its `id`, or that of the written entry that it repeats. */
+export const logUnlessRepeated = (
+  level: Level,
+  rawText: string,
+  rawDetail: unknown,
+  { firstEntries = FIRST_ENTRIES, id = "", kind }: RepeatOptions = {}
+): Effect.Effect<string> =>
+  Effect.withFiber(({ context }) => {
+    const text = sanitizeText(rawText)
+    const detail = sanitizeDetail(rawDetail)
+    const { message, origin } = splitDetail(detail ?? "")
+    const repeatedId = countIfRepeated(Context.get(context, Clock.Clock), {
+      group: `${describeDestination(context)} ${level} ${kind ?? maskIds(text)} ${origin}`,
+      message,
+      firstEntries,
+      id,
+      summarize: makeSummarizer(telemetrySettings(context), level, text, message)
+    })
+    return Effect.as(writeLog(repeatedId === undefined ? level : "Debug", text, detail), repeatedId ?? id)
   })
 
 const withGuardedLoggers = (effect: Effect.Effect<void>): Effect.Effect<void> =>
@@ -42,9 +101,13 @@ const withGuardedLoggers = (effect: Effect.Effect<void>): Effect.Effect<void> =>
     Effect.provideService(effect, Logger.CurrentLoggers, guardedLoggers(fiber.getRef(Logger.CurrentLoggers)))
   )
 
+const guardLogger = memoizeIdempotent((logger: Logger.Logger<unknown, unknown>): Logger.Logger<unknown, unknown> =>
+  Logger.make((entry) => logSafely(logger, entry))
+)
+
 /** Returns wrappers of the loggers that never throw. */
 export const guardedLoggers = memoizeIdempotent((loggers: Loggers): Loggers =>
-  new Set(Array.from(loggers, (logger) => Logger.make<unknown, void>((entry) => logSafely(logger, entry))))
+  new Set(Array.from(loggers, guardLogger))
 )
 
 /** Passes an entry to a logger, and retries with strings if the logger throws (invariant 2). */

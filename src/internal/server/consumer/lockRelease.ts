@@ -177,7 +177,7 @@ const logCrash = (
   const pause = lock.attempts === undefined ? undefined : findPause(cause)
   return pause === undefined
     ? logError(`${subject} crashed; ${describeCrashConsequence(lock, thresholdFor(server, cause))}`, cause)
-    : logWarning(`${subject} is blocked by ${pause.blockedBy}; requeuing the message: ${pause.error.message}`)
+    : logWarning(`${subject} is blocked by ${pause.blockedBy}; requeuing the message:`, pause.error.message)
 }
 
 /** Delay between retries while the store is unavailable or full. */

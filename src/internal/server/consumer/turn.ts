@@ -150,7 +150,8 @@ const logUndecodableOnce = (
   undecodableWait.isLogged = true
   const subject = undecodable.tag === undefined ? "a message" : `"${undecodable.tag}"`
   return logWarning(
-    `${server.name}: cannot decode ${subject}. The queue waits for a compatible version of the application: ${undecodable.problem}`
+    `${server.name}: cannot decode ${subject}. The queue waits for a compatible version of the application:`,
+    undecodable.problem
   )
 }
 
@@ -247,7 +248,8 @@ export const handleTurnFailure = (
       error instanceof HandlerCrash ? error.cause : cause
     )
     : logWarning(
-      `${server.name}: ${subject} is blocked by ${pause.blockedBy} and will be retried: ${pause.error.message}`
+      `${server.name}: ${subject} is blocked by ${pause.blockedBy} and will be retried:`,
+      pause.error.message
     )
   if (error === undefined) return log
   return Effect.andThen(

@@ -8,7 +8,7 @@ import * as Effect from "effect/Effect"
 import { BackendError } from "../../../../BackendError.ts"
 import { formatValue, isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
-import { logError } from "../../../base/telemetry/logging.ts"
+import { logUnlessRepeated } from "../../../base/telemetry/logging.ts"
 import * as Errors from "../../../server/definition/errors.ts"
 import { CursorExpired } from "../../../server/definition/eventErrors.ts"
 import { UniqueViolation } from "../../../server/definition/indexes.ts"
@@ -35,7 +35,7 @@ export interface FailedRequest {
 /** Length of an error id in bytes: too long to guess, but short enough to quote in a support request. */
 const ID_BYTES = 9
 
-/** Logs the cause with a new id, and returns the error that `makeError` builds from that id. */
+/** Logs the cause with a new id, and returns the error that `makeError` builds from it. A repeat gets the id of a written entry. */
 const logWithId = (
   request: FailedRequest,
   cause: Cause.Cause<unknown>,
@@ -46,7 +46,9 @@ const logWithId = (
     const id = Bytes.toHex(globalThis.crypto.getRandomValues(new Uint8Array(ID_BYTES)))
     const subject = `${server} ${formatValue(address)}`
     const text = `${subject}: the proxied request for "${tag}" failed. The client received the error id ${id}`
-    return Effect.as(Effect.annotateLogs(logError(text, cause), { server, tag, id }), makeError({ server, tag, id }))
+    const log = logUnlessRepeated("Error", text, cause, { kind: `proxy ${server} ${tag}`, id })
+    return Effect.map(Effect.annotateLogs(log, { server, tag, id }), (loggedId) =>
+      makeError({ server, tag, id: loggedId }))
   })
 
 /** Returns the error that may be sent to the client for a cause. An interruption is propagated unchanged. */

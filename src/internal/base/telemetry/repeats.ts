@@ -1,0 +1,142 @@
+/**
+ * Turns a repeated warning or error into a few log entries and a count. Entries form a _group_ if their texts are equal apart
+ * from ids and numbers, and their errors have the same types and were created at the same places.
+ *
+ * Owner: the tenant layers that share a clock. When the last one closes, the pending counts are written.
+ *
+ * 1. The first entries of a group are written. After them, an entry is written if its error has a new message, up to a limit,
+ *    because a message can contain ids.
+ * 2. Every other entry is counted in exactly one summary, which a timer writes. That timer does not keep a process alive.
+ * 3. Memory is bounded. A group that must make room for another writes its summary first.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import type * as Scope from "effect/Scope"
+import { monotonicMillis } from "../runtime/clock.ts"
+import { systemClock } from "../runtime/effectInternals.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../runtime/sharedTimers.ts"
+import { maskNumbers } from "./fingerprint.ts"
+
+const MAX_GROUPS = 500
+
+/** Number of a group's messages that are written although they differ only in numbers, and of all its messages. */
+const MAX_SIMILAR_MESSAGES = 5
+const MAX_MESSAGES = 12
+
+const FIRST_SUMMARY_MILLIS = 10_000
+const SUMMARY_INTERVAL_MILLIS = 60_000
+
+/** A group without an entry for this long starts afresh. It exceeds the longest default delay between a server's retries. */
+const QUIET_MILLIS = 300_000
+
+export interface Occurrence {
+  readonly group: string
+  /** The message of the entry's error, or an empty string. */
+  readonly message: string
+  /** Number of the group's first entries that are written whatever their message. */
+  readonly firstEntries: number
+  /** The id by which the entry can be found if it is written. */
+  readonly id: string
+  /** Writes a summary, with this entry as its example. */
+  readonly summarize: (count: number) => void
+}
+
+const startTimer = (clock: Clock.Clock, millis: number, callback: () => void): () => void => {
+  if (clock !== systemClock) return setSharedTimeout(clock, Context.empty(), millis, EXACT_RESOLUTION, callback)
+  // @effect-diagnostics-next-line globalTimers:off
+  const timer = setTimeout(callback, millis).unref()
+  return () => clearTimeout(timer)
+}
+
+class Group {
+  lastSeenMillis = 0
+  readonly #written: Array<{ readonly message: string; readonly masked: string; readonly id: string }> = []
+  #pending: { count: number; example: Occurrence; readonly cancel: () => void } | undefined
+  #summaryMillis = FIRST_SUMMARY_MILLIS
+
+  add(occurrence: Occurrence, clock: Clock.Clock): string | undefined {
+    const { firstEntries, id, message } = occurrence
+    const masked = maskNumbers(message)
+    const equal = this.#written.find((entry) => entry.message === message)
+    const similar = this.#written.find((entry) => entry.masked === masked)
+    const messageCount = new Set(this.#written.map((entry) => entry.message)).size
+    const hasRoom = messageCount < (similar === undefined ? MAX_MESSAGES : MAX_SIMILAR_MESSAGES)
+    const isNews = equal === undefined && hasRoom
+    if (isNews || this.#written.length < firstEntries) {
+      this.#written.push({ message, masked, id })
+      return undefined
+    }
+    this.#pending ??= {
+      count: 0,
+      example: occurrence,
+      cancel: startTimer(clock, this.#summaryMillis, () => this.flush())
+    }
+    this.#pending.count++
+    if (similar === undefined) this.#pending.example = occurrence
+    return (equal ?? similar ?? this.#written[0]!).id
+  }
+
+  flush(): void {
+    if (this.#pending === undefined) return
+    const { cancel, count, example } = this.#pending
+    this.#pending = undefined
+    this.#summaryMillis = SUMMARY_INTERVAL_MILLIS
+    cancel()
+    example.summarize(count)
+  }
+}
+
+class Groups {
+  layerCount = 0
+  readonly #clock: Clock.Clock
+  /** From least to most recently seen. */
+  readonly #byKey = new Map<string, Group>()
+
+  constructor(clock: Clock.Clock) {
+    this.#clock = clock
+  }
+
+  add(occurrence: Occurrence): string | undefined {
+    const nowMillis = monotonicMillis(this.#clock)
+    for (const [key, oldest] of this.#byKey) {
+      if (this.#byKey.size <= MAX_GROUPS && nowMillis - oldest.lastSeenMillis < QUIET_MILLIS) break
+      this.#byKey.delete(key)
+      oldest.flush()
+    }
+    const group = this.#byKey.get(occurrence.group) ?? new Group()
+    this.#byKey.delete(occurrence.group)
+    this.#byKey.set(occurrence.group, group)
+    group.lastSeenMillis = nowMillis
+    return group.add(occurrence, this.#clock)
+  }
+
+  clear(): void {
+    for (const group of this.#byKey.values()) group.flush()
+    this.#byKey.clear()
+  }
+}
+
+const groupsByClock = new WeakMap<Clock.Clock, Groups>()
+
+const groupsOf = (clock: Clock.Clock): Groups => {
+  if (!groupsByClock.has(clock)) groupsByClock.set(clock, new Groups(clock))
+  return groupsByClock.get(clock)!
+}
+
+/**
+ * Returns `undefined` if the entry must be written. Otherwise counts it, and returns the id of the entry that it repeats.
+ * Only the clock of a tenant layer is used, because no timer may run on that of a handler or a workflow.
+ */
+export const countIfRepeated = (clock: Clock.Clock, occurrence: Occurrence): string | undefined =>
+  groupsOf(groupsByClock.has(clock) ? clock : systemClock).add(occurrence)
+
+/** Times the summaries with the current clock, and writes the pending ones when the last such scope closes. */
+export const summarizeRepeats: Effect.Effect<unknown, never, Scope.Scope> = Clock.clockWith((clock) => {
+  const groups = groupsOf(clock)
+  const leave = () => {
+    groups.layerCount--
+    if (groups.layerCount === 0) groups.clear()
+  }
+  return Effect.acquireRelease(Effect.sync(() => groups.layerCount++), () => Effect.sync(leave))
+})
