@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
-import { allSeries, byLabel, counter, gauge, histogram, recordMetricSync } from "../../base/telemetry/metrics.ts"
+import { allSeries, byLabel, counter, histogram, recordMetricSync } from "../../base/telemetry/metrics.ts"
 import { recordActivity } from "../../store/tenant/activityRecorder.ts"
 import type { Field } from "../../store/tenant/activityRows.ts"
 import type { Attempt, Keyspace } from "../../store/transaction/attempt.ts"
@@ -25,20 +25,12 @@ const METRICS = {
     "effect_dgen_jobs_run_millis",
     "Duration of one run of a job handler, in milliseconds",
     DURATION_BUCKETS
-  ),
-  pending: gauge(
-    "effect_dgen_jobs_pending",
-    "Pending jobs, including those scheduled for later, as last sampled by a worker"
-  ),
-  oldestAgeMillis: gauge(
-    "effect_dgen_jobs_oldest_age_millis",
-    "Time since the oldest pending job became due, in milliseconds, as last sampled by a worker"
   )
 }
 
 /** Returns the metrics of one job type. */
 export const getJobMetrics = byLabel(
-  (type) => allSeries(METRICS, { type }),
+  (type) => ({ ...allSeries(METRICS, { type }), labels: { type } }),
   "other types",
   elementToMapKey,
   formatElement

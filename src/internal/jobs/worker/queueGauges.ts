@@ -8,11 +8,12 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type * as Latch from "effect/Latch"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import { whenRequested } from "../../base/runtime/backgroundLoop.ts"
-import { recordMetricSync } from "../../base/telemetry/metrics.ts"
+import { ageSince, CombinedGauge } from "../../base/telemetry/combinedGauge.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
-import type { JobTypeModel } from "../definition/model.ts"
+import { elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { counts } from "../operations/list.ts"
 import { getJobMetrics, recordJobActivity } from "../storage/metrics.ts"
@@ -25,30 +26,55 @@ const MIN_SAMPLE_INTERVAL_MILLIS = 1_000
 /** Number of further intervals for which a standby pauses. The worker that claims the jobs samples the same queue. */
 const STANDBY_INTERVALS = 14
 
-/** Returns a step that waits until `request` is opened, takes one sample and pauses. */
+const pendingGauge = new CombinedGauge(
+  "effect_dgen_jobs_pending",
+  "Pending jobs, including those scheduled for later, as last sampled by a worker",
+  "sum"
+)
+
+const ageGauge = new CombinedGauge(
+  "effect_dgen_jobs_oldest_age_millis",
+  "Time since the oldest pending job that a worker has sampled became due, in milliseconds",
+  "max"
+)
+
+/** Takes one sample and pauses, each time that `request` is opened. */
 export const sampleQueue = (
   runtime: JobTypeRuntime,
   model: JobTypeModel,
   request: Latch.Latch,
   backoff: ClaimBackoff
-): Effect.Effect<void> => {
-  const metrics = getJobMetrics(model.type)
-  const read = withAttempt((tx) => Effect.zip(counts(model), earliestDueTime({ model, tx, keys: runtime.keys })))
-  const sample = Effect.gen(function*() {
-    const [{ pending }, oldest] = yield* transact(runtime.tenant, read)
-    const context = yield* Effect.context<never>()
-    recordMetricSync(metrics.pending, pending, context)
-    const ageMillis = Math.max(0, (yield* Clock.currentTimeMillis) - oldest)
-    recordMetricSync(metrics.oldestAgeMillis, ageMillis, context)
-    // Jobs that are not due yet are no activity.
-    if (ageMillis === 0) return
-    recordJobActivity(runtime.tenant, model.type, "maxPendingJobs", pending)
-    recordJobActivity(runtime.tenant, model.type, "maxJobWaitMillis", ageMillis)
+): Effect.Effect<void> =>
+  Effect.withFiber(({ context }) => {
+    const { labels } = getJobMetrics(model.type)
+    const source = { context }
+    const subject = [
+      runtime.tenant.backend,
+      Bytes.toLatin1(runtime.tenant.prefix) + elementToMapKey(model.type)
+    ] as const
+    const reset = Effect.sync(() => [pendingGauge, ageGauge].forEach((gauge) => gauge.set(source, labels, 0)))
+    let lastDueMillis = Infinity
+    const read = withAttempt((tx) => Effect.zip(counts(model), earliestDueTime({ model, tx, keys: runtime.keys })))
+    const sample = Effect.gen(function*() {
+      const [{ pending }, oldest] = yield* transact(runtime.tenant, read)
+      lastDueMillis = oldest
+      pendingGauge.set(source, labels, pending, subject)
+      const ageMillis = Math.max(0, (yield* Clock.currentTimeMillis) - oldest)
+      ageGauge.set(source, labels, ageMillis, subject)
+      // Jobs that are not due yet are no activity.
+      if (ageMillis === 0) return
+      recordJobActivity(runtime.tenant, model.type, "maxPendingJobs", pending)
+      recordJobActivity(runtime.tenant, model.type, "maxJobWaitMillis", ageMillis)
+    })
+    const pause = Effect.repeat(Effect.sleep(MIN_SAMPLE_INTERVAL_MILLIS), {
+      while: () => backoff.isStandby,
+      times: STANDBY_INTERVALS
+    })
+    // Without a request the queue has not moved, as under a pause or a rate limit, so its oldest job keeps ageing.
+    const letAge = Effect.sync(() => {
+      if (!request.isOpen()) ageGauge.set(source, labels, ageSince(context, lastDueMillis), subject)
+    })
+    // The worker's own loops already log store failures.
+    const step = whenRequested(request, Effect.all([Effect.ignore(sample), pause, letAge]))
+    return Effect.ensuring(Effect.forever(step), reset)
   })
-  const pause = Effect.repeat(Effect.sleep(MIN_SAMPLE_INTERVAL_MILLIS), {
-    while: () => backoff.isStandby,
-    times: STANDBY_INTERVALS
-  })
-  // The worker's own loops already log store failures.
-  return whenRequested(request, Effect.andThen(Effect.ignore(sample), pause))
-}

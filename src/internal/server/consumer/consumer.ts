@@ -31,25 +31,29 @@ import {
 } from "../dispatch/instance.ts"
 import { record } from "../metrics.ts"
 import { type BatchResult, ConsumerState } from "./consumerState.ts"
+import type { QueueSampler } from "./queueSampler.ts"
 import { Supervisor, type TurnError } from "./supervisor.ts"
 
 /** Delay before the consumer reads the queue again after a watch has failed. */
 const WATCH_RETRY_MILLIS = 500
 
 /** Runs a server's consumer. An internal error is reported and stops the handle (invariant 3). */
-export const consume = (server: ServerInstance): Effect.Effect<void> =>
-  Effect.catchCause(withWatchLoop(server.tenant, (loop) => consumerLoop(server, loop)), (cause) =>
-    Effect.andThen(
-      Effect.sync(() => stop(server, `the consumer failed with an internal error: ${formatCause(cause)}`)),
-      reportInternalError(
-        "consumer",
-        `${server.name}: the consumer failed with an internal error, and the handle has stopped`,
-        cause
+export const consume = (server: ServerInstance, sampler: QueueSampler): Effect.Effect<void> =>
+  Effect.catchCause(
+    withWatchLoop(server.tenant, (loop) => consumerLoop(server, loop, sampler)),
+    (cause) =>
+      Effect.andThen(
+        Effect.sync(() => stop(server, `the consumer failed with an internal error: ${formatCause(cause)}`)),
+        reportInternalError(
+          "consumer",
+          `${server.name}: the consumer failed with an internal error, and the handle has stopped`,
+          cause
+        )
       )
-    ))
+  )
 
 /** Runs turns until the handle stops, and restarts after crashes (invariant 1). */
-const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: WatchLoop) {
+const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: WatchLoop, sampler: QueueSampler) {
   const consumer = new ConsumerState(server, 0, loop)
   const supervisor = new Supervisor(server, consumer)
   yield* supervisor.prepareSchedule
@@ -62,6 +66,7 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: W
     if (batch._tag !== "Idle" || isEnded(server)) return
     loop.wakeAfter(batch.dueMillis)
     server.isConsumerIdle = true
+    if (!server.hasBacklog) sampler.remove(server)
   }
   const turnAndWait = Effect.catch(
     // The result of a batch holds states, so the consumer must not keep it while it waits.
@@ -69,6 +74,7 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: W
     (error) => Effect.as(pauseAfterWatchFailure(server, error), Exit.void)
   )
   while (!isEnded(server)) {
+    sampler.add(server)
     const exit: Exit.Exit<unknown, TurnError> = yield* turnAndWait
     server.isConsumerIdle = false
     if (Exit.isSuccess(exit)) continue

@@ -47,6 +47,7 @@ import { checkGrowth, rejectedState } from "../storage/stateSize.ts"
 import { consume } from "./consumer.ts"
 import * as ServerHandle from "./handle.ts"
 import { checkStartedServer, dueOfStartedServer } from "./pendingWork.ts"
+import { acquireQueueSampler, type QueueSampler } from "./queueSampler.ts"
 import { shutDown } from "./shutdown.ts"
 
 /**
@@ -145,12 +146,15 @@ const restoreServer = (server: ServerInstance, options: Options) =>
   })
 
 /** Forks the consumer as in-flight work, so that shutdown waits for it. */
-const runConsumer = (server: ServerInstance): Effect.Effect<unknown> =>
+const runConsumer = (server: ServerInstance, sampler: QueueSampler): Effect.Effect<unknown> =>
   Effect.suspend(() => {
     server.inFlight.enter()
     const reentrancy: ServerExecution = { server, blocksQueue: true, isFinished: false }
-    const leave = Effect.sync(() => server.inFlight.leave())
-    return Effect.forkDetach(Effect.ensuring(withExecution(reentrancy, consume(server)), leave))
+    const leave = Effect.sync(() => {
+      sampler.remove(server)
+      server.inFlight.leave()
+    })
+    return Effect.forkDetach(Effect.ensuring(withExecution(reentrancy, consume(server, sampler)), leave))
   })
 
 /** Starts a server in the current scope and returns its handle. */
@@ -184,6 +188,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   const scope = yield* Scope.fork(yield* Scope.Scope)
   const server = make({ definition, behaviour, effects, options, tenant, keys, context })
   server.cacheEntry = new StateEntry(server, dropCache)
+  const sampler = yield* Scope.provide(acquireQueueSampler(tenant), scope)
   const shutdown = shutDown(server, "the server's scope closed")
   const worker = options.consume
     ? acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis)
@@ -202,6 +207,6 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   }
   yield* startExpiry(tenant, definition)
   yield* Scope.provide(startEventMaintenance(tenant, definition), scope)
-  if (options.consume) yield* runConsumer(server)
+  if (options.consume) yield* runConsumer(server, sampler)
   return ServerHandle.make(server)
 })

@@ -1,98 +1,86 @@
-/**
- * Queue gauges, aggregated over all servers of a definition that this process runs. Without aggregation, each server
- * would overwrite the previous server's value. Aggregates are computed when metrics are collected, so recording a
- * sample only updates a map entry.
- *
- * Owner: one aggregate per metric registry and definition name, for the lifetime of the registry. A handle's sample is
- * removed when the handle stops.
- */
-import * as Context from "effect/Context"
-import { memoize } from "effect/Function"
-import * as Metric from "effect/Metric"
-import { tryOr } from "../../base/diagnostics/formatValue.ts"
+/** The gauges of a definition's queues. Consumers report what their batches read, and samplers report what waits meanwhile. */
+import type * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import { allReads } from "../../base/runtime/eager.ts"
+import { CombinedGauge } from "../../base/telemetry/combinedGauge.ts"
+import * as Envelopes from "../../queue/envelope.ts"
+import * as Queue from "../../queue/queue.ts"
 import { recordActivity } from "../../store/tenant/activityRecorder.ts"
-import type { Keyspace } from "../../store/transaction/attempt.ts"
+import type { Attempt, Keyspace } from "../../store/transaction/attempt.ts"
+import * as Chunks from "../../store/transaction/chunks.ts"
+import type { ServerKeys } from "../storage/layout.ts"
 
 export interface QueueSample {
   readonly queueLength: number
   readonly oldestMillis: number
 }
 
-/**
- * The server that a sample belongs to. Handles of the same server in the same store share a queue, which is counted
- * once.
- */
-interface GaugeSource {
+/** A server, or a host, which has no keys. */
+export interface GaugeSource {
   readonly context: Context.Context<never>
   readonly definition: { readonly name: string }
-  readonly keys: { readonly prefixString: string }
+  readonly keys?: { readonly prefixString: string }
   readonly tenant: Keyspace
 }
 
-const queueLength = Metric.gauge("effect_dgen_queue_length", {
-  description:
-    "Total number of queued messages of this definition's servers in this process, as of each server's last poll"
-})
+const lengthGauge = new CombinedGauge(
+  "effect_dgen_queue_length",
+  "Queued messages of this definition's servers that are started in this process or placed on it",
+  "sum"
+)
 
-const oldestMillis = Metric.gauge("effect_dgen_oldest_message_age_millis", {
-  description:
-    "Longest queue wait, in milliseconds, of the messages most recently dequeued by this definition's servers; 0 when idle"
-})
+const ageGauge = new CombinedGauge(
+  "effect_dgen_oldest_message_age_millis",
+  "Longest known wait of a queued message of this definition's servers, in milliseconds; 0 when idle",
+  "max"
+)
 
-class GaugeAggregate {
-  readonly #samples = new Map<GaugeSource, QueueSample>()
-
-  set(server: GaugeSource, sample: Partial<QueueSample>): void {
-    const previous = this.#samples.get(server)
-    const next = {
-      queueLength: sample.queueLength ?? previous?.queueLength ?? 0,
-      oldestMillis: sample.oldestMillis ?? previous?.oldestMillis ?? 0
-    }
-    // Idle servers are numerous and contribute nothing, so they are not stored.
-    if (next.queueLength === 0 && next.oldestMillis === 0) this.#samples.delete(server)
-    else this.#samples.set(server, next)
+export const setGauges = (source: GaugeSource, { oldestMillis, queueLength }: Partial<QueueSample>): void => {
+  const { definition, keys, tenant } = source
+  const labels = { server: definition.name }
+  if (queueLength !== undefined) {
+    lengthGauge.set(source, labels, queueLength, keys && [tenant.backend, keys.prefixString])
   }
-
-  get queueLength(): number {
-    const lengths = new Map<object, Map<string, number>>()
-    for (const [{ keys, tenant }, { queueLength }] of this.#samples) {
-      const byServer = lengths.get(tenant.backend) ?? new Map<string, number>()
-      lengths.set(tenant.backend, byServer.set(keys.prefixString, queueLength))
-    }
-    let sum = 0
-    for (const byServer of lengths.values()) for (const length of byServer.values()) sum += length
-    return sum
-  }
-
-  get oldestMillis(): number {
-    let oldest = 0
-    for (const sample of this.#samples.values()) oldest = Math.max(oldest, sample.oldestMillis)
-    return oldest
-  }
+  if (oldestMillis !== undefined) ageGauge.set(source, labels, oldestMillis)
 }
 
-const aggregates = memoize((_registry: object) => new Map<string, GaugeAggregate>())
-
-/** Returns the aggregate that a server contributes to, and registers its gauges on first use. */
-const getAggregate = ({ context, definition: { name } }: GaugeSource): GaugeAggregate => {
-  const byName = aggregates(Context.get(context, Metric.MetricRegistry))
-  if (byName.has(name)) return byName.get(name)!
-  const aggregate = new GaugeAggregate()
-  byName.set(name, aggregate)
-  for (const [field, gauge] of [["queueLength", queueLength], ["oldestMillis", oldestMillis]] as const) {
-    const hooks = { get: () => ({ value: aggregate[field] }), update: () => {}, modify: () => {} }
-    Metric.registerUnsafe(Metric.withAttributes(gauge, { server: name }), context, hooks)
-  }
-  return aggregate
-}
-
-/** Records a server's queue sample. Exceptions from the metric registry are ignored. */
-export const recordGauges = (server: GaugeSource, sample: Partial<QueueSample>): void => {
-  tryOr(() => getAggregate(server).set(server, sample), undefined)
+/** Records what a batch has read. The length of a hosted server's queue is already part of its host's sample. */
+export const recordGauges = (
+  server: GaugeSource & { readonly isHosted: boolean },
+  sample: Partial<QueueSample>
+): void => {
+  setGauges(server, server.isHosted ? { ...sample, queueLength: 0 } : sample)
   const { definition: { name }, tenant } = server
   recordActivity(tenant, "server", name, "maxQueueLength", sample.queueLength ?? 0)
   recordActivity(tenant, "server", name, "maxQueueWaitMillis", sample.oldestMillis ?? 0)
 }
 
-/** Removes a server's sample when the server becomes idle or its handle stops. */
-export const resetGauges = (server: GaugeSource): void => recordGauges(server, { queueLength: 0, oldestMillis: 0 })
+/** Removes a source's sample when it becomes idle or stops. */
+export const resetGauges = (source: GaugeSource): void => {
+  const labels = { server: source.definition.name }
+  lengthGauge.set(source, labels, 0)
+  ageGauge.set(source, labels, 0)
+}
+
+/** Number of queues whose length one sample reads, and of those whose first message it also reads. */
+export const SAMPLED_QUEUES = 256
+const SAMPLED_HEADS = 32
+
+/** A length is computed from two counters and the header. */
+export const READS_PER_QUEUE = 3
+
+/** It reads one row, so a message of several chunks has no age until a consumer reads it. */
+const readHeadAge = (tx: Attempt, { allItems }: ServerKeys): Effect.Effect<number> =>
+  Effect.map(tx.getRange(allItems.begin, allItems.end, { limit: 1, snapshot: true }), (rows) => {
+    const [head] = Chunks.assemble(rows, false)
+    const sentMillis = head && Envelopes.tryDecode(Queue.stripHeader(head.bytes))?.millis
+    return sentMillis ? Math.max(0, tx.timeMillis - sentMillis) : 0
+  })
+
+/** Measures queues with snapshot reads. Only the first ones that have messages get an age. */
+export const measureQueues = Effect.fnUntraced(function*(tx: Attempt, queues: ReadonlyArray<ServerKeys>) {
+  const lengths = yield* allReads(queues.map((keys) => Queue.length(tx, keys)))
+  const aged = new Set(queues.filter((_, index) => lengths[index]! > 0).slice(0, SAMPLED_HEADS))
+  const ages = yield* allReads(queues.map((keys) => aged.has(keys) ? readHeadAge(tx, keys) : Effect.succeed(0)))
+  return lengths.map((length, index): QueueSample => ({ queueLength: Math.max(0, length), oldestMillis: ages[index]! }))
+})

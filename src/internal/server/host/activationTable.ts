@@ -37,6 +37,8 @@ import { Activation, type HostConfig, isInUse, makeResident, type ResidentServer
 export type ServerId = Pick<ServerRef, "packed" | "tuid">
 
 export class ActivationTable {
+  /** Opens when a server gets work or has finished it. The sampler of the backlog closes it. */
+  readonly workChanged = Latch.makeUnsafe(false)
   readonly #config: HostConfig
   readonly #hostServices: HostServices | undefined
   readonly #clock: Clock.Clock
@@ -55,6 +57,12 @@ export class ActivationTable {
 
   get all(): Iterable<Activation> {
     return this.#byId.values()
+  }
+
+  /** Whether a server is queued, running or suspended. */
+  get hasWork(): boolean {
+    for (const { status } of this.all) if (status !== "idle") return true
+    return false
   }
 
   /** All instances that may have work in flight. */
@@ -93,6 +101,7 @@ export class ActivationTable {
   /** Adds an activation that has work, or takes it out of the idle cache. */
   markQueued(activation: Activation): void {
     activation.status = "queued"
+    this.workChanged.openUnsafe()
     this.#byId.set(activation.id, activation)
     this.#idle.delete(activation.id)
   }
@@ -130,6 +139,7 @@ export class ActivationTable {
   /** Marks an activation idle and keeps its state cached (invariant 1). */
   markIdle(activation: Activation): void {
     const { server } = activation
+    if (activation.status !== "idle") this.workChanged.openUnsafe()
     activation.status = "idle"
     activation.resident = undefined
     if (server === undefined || (isEnded(server) && !isInUse(activation))) return this.#passivate(activation)

@@ -38,6 +38,7 @@ import { serverIdentity } from "../storage/layout.ts"
 import { publishManifest } from "../storage/manifest.ts"
 import { makeTimerClient } from "../timers/client.ts"
 import { ActivationTable } from "./activationTable.ts"
+import { startBacklogSampler } from "./backlogSampler.ts"
 import { Host } from "./host.ts"
 import { checkHost, dueOfHost } from "./idleCheck.ts"
 import { startReconciler } from "./reconciler.ts"
@@ -93,6 +94,7 @@ export const startHost = Effect.fnUntraced(
     yield* Scope.addFinalizer(parent, Effect.sync(unregister))
     yield* Scope.provide(tenant.recovery.addStep(Effect.andThen(storeManifest, host.forgetWork)), parent)
     yield* Scope.provide(addIdleCheck(tenant, checkHost(host), dueOfHost(host)), parent)
+    yield* Scope.provide(startBacklogSampler(host), parent)
     yield* startReconciler(tenant)
     yield* Scope.provide(startEventMaintenance(tenant, definition), parent)
     yield* Scope.provide(startBackfills(tenant, definition), parent)

@@ -55,9 +55,9 @@ type Step =
   | { readonly _tag: "Acquired" }
   | { readonly _tag: "Stopped"; readonly reason: string }
   | { readonly _tag: "Idle"; readonly intervalMillis: number }
-  | { readonly _tag: "Waiting"; readonly millis: number; readonly lagMillis: number; readonly silence?: Silence }
+  | { readonly _tag: "Waiting"; readonly millis: number; readonly oldestMillis: number; readonly silence?: Silence }
 
-const CHECK_AGAIN: Step = { _tag: "Waiting", millis: 0, lagMillis: 0 }
+const CHECK_AGAIN: Step = { _tag: "Waiting", millis: 0, oldestMillis: Infinity }
 
 const REMOVED: Step = { _tag: "Stopped", reason: "was removed. It starts again when a process builds its layer" }
 
@@ -75,13 +75,18 @@ export class Lease {
   readonly #cursor: ProjectionCursor
   readonly #changes: Changes
   readonly #registration: Registration
-  readonly #onLag: (millis: number) => void
+  readonly #onOldest: (millis: number) => void
 
-  constructor(cursor: ProjectionCursor, changes: Changes, registration: Registration, onLag: (millis: number) => void) {
+  constructor(
+    cursor: ProjectionCursor,
+    changes: Changes,
+    registration: Registration,
+    onOldest: (millis: number) => void
+  ) {
     this.#cursor = cursor
     this.#changes = changes
     this.#registration = registration
-    this.#onLag = onLag
+    this.#onOldest = onOldest
   }
 
   /** Waits until this runner has the lease. */
@@ -94,7 +99,7 @@ export class Lease {
         const nowMillis = yield* monotonicTimeMillis
         const step: Step = yield* runTransaction(tenant, (tx) => this.#check(tx, nowMillis, backoff, silence))
         if (step._tag === "Acquired") return
-        this.#onLag(step._tag === "Waiting" ? step.lagMillis : 0)
+        this.#onOldest(step._tag === "Waiting" ? step.oldestMillis : Infinity)
         if (step._tag === "Stopped" && step !== previous) yield* logWarning(`${label} ${step.reason}`)
         previous = step
         // The delay after an append gives the owner time to consume it, and limits the reads of a standby.
@@ -191,9 +196,8 @@ export class Lease {
         return CHECK_AGAIN
       }
 
-      const { count, oldestMillis } = yield* readBacklog(tx, keys, position, 1)
-      const lagMillis = Math.max(0, tx.timeMillis - (oldestMillis ?? Infinity))
-      if (isFree) return { _tag: "Waiting", millis: delayMillis, lagMillis }
+      const { count, oldestMillis = Infinity } = yield* readBacklog(tx, keys, position, 1)
+      if (isFree) return { _tag: "Waiting", millis: delayMillis, oldestMillis }
       const intervalMillis = lease.timeoutMillis / CHECKS_PER_TIMEOUT
       if (count === 0) return { _tag: "Idle", intervalMillis }
 
@@ -202,7 +206,7 @@ export class Lease {
       if (decodeSignal(signal) !== "probe") {
         if (silence.countedMillis >= intervalMillis / 2) keys.notify(tx, "probe")
       } else if (silence.countedMillis >= lease.timeoutMillis && delayMillis <= 0) return this.#take(tx, row)
-      return { _tag: "Waiting", millis: intervalMillis, lagMillis, silence }
+      return { _tag: "Waiting", millis: intervalMillis, oldestMillis, silence }
     })
   }
 

@@ -28,8 +28,9 @@ import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
+import { ageSince, CombinedGauge } from "../../base/telemetry/combinedGauge.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
-import { allSeries, counter, gauge, recordMetricSync } from "../../base/telemetry/metrics.ts"
+import { allSeries, counter, recordMetricSync } from "../../base/telemetry/metrics.ts"
 import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
 import { isConflict, isStoreFailure } from "../../store/transaction/failures.ts"
 import { runTransaction } from "../../store/transaction/retryLoop.ts"
@@ -64,9 +65,14 @@ const METRICS = {
     "effect_dgen_projection_events",
     "Events and deletions in the batches that a projection has committed"
   ),
-  failures: counter("effect_dgen_projection_failures", "Batches of a projection that have failed"),
-  lag: gauge("effect_dgen_projection_lag_millis", "Age of the oldest event that a projection has not consumed")
+  failures: counter("effect_dgen_projection_failures", "Batches of a projection that have failed")
 }
+
+const lagGauge = new CombinedGauge(
+  "effect_dgen_projection_lag_millis",
+  "Age of the oldest event that a projection has not consumed",
+  "max"
+)
 
 /** Returns the messages of an error and of its causes. A database client reports the actual problem only in a cause. */
 const formatError = (cause: Cause.Cause<unknown>): string => {
@@ -95,6 +101,8 @@ export class Runner {
   readonly #lease: Lease
   readonly #size: BatchSize
   readonly #record: (metric: keyof typeof METRICS, value: number) => void
+  /** Reports the time of the oldest unconsumed event, or `Infinity` if there is none. */
+  readonly #setOldest: (millis: number) => void
   /** Open while no batch is in progress. */
   readonly #betweenBatches = Latch.makeUnsafe(true)
   #isClosing = false
@@ -116,7 +124,9 @@ export class Runner {
     const attributes = { server: cursor.keys.events.name, projection: cursor.keys.name }
     const metrics = allSeries(METRICS, attributes)
     this.#record = (metric, value) => recordMetricSync<number>(metrics[metric], value, context)
-    this.#lease = new Lease(cursor, changes, options, (millis) => this.#record("lag", millis))
+    const source = { context }
+    this.#setOldest = (millis) => lagGauge.set(source, attributes, millis === Infinity ? 0 : ageSince(context, millis))
+    this.#lease = new Lease(cursor, changes, options, this.#setOldest)
   }
 
   /** Runs the projection until the scope closes. */
@@ -148,7 +158,7 @@ export class Runner {
         const outcome = yield* Effect.ensuring(this.#deliverBatch(), this.#betweenBatches.open)
         if (outcome === "lost" || (outcome !== "idle" && outcome._tag === "Failed")) return
         if (outcome === "idle" || (outcome._tag === "Committed" && !outcome.batch.hasMore)) {
-          this.#record("lag", 0)
+          this.#setOldest(Infinity)
           yield* this.#changes.log
         }
       }
@@ -159,11 +169,10 @@ export class Runner {
     return Effect.gen({ self: this }, function*() {
       const { lease } = this.#cursor
       const { leaseTimeoutMillis } = this.#options
-      const clock = yield* Clock.Clock
       const startMillis = yield* monotonicTimeMillis
       const onRead = ({ entries, failure, start }: Batch) => {
         if (!isBackingOff(this.#backoff, start, failure)) this.#retry = this.#backoff = undefined
-        this.#record("lag", Math.max(0, clock.currentTimeMillisUnsafe() - (entries[0]?.timeMillis || Infinity)))
+        this.#setOldest(entries[0]?.timeMillis || Infinity)
       }
       const outcome = yield* Effect.onExit(
         this.#deliver(this.#cursor, this.#size, onRead),
@@ -234,7 +243,7 @@ export class Runner {
       yield* awaitDuringShutdown(tenant.backend, Fiber.await(fiber), INTERRUPTION_WAIT_MILLIS)
       const release = runTransaction(tenant, (tx) => this.#cursor.release(tx))
       yield* awaitStoreDuringShutdown(tenant.backend, Effect.ignore(release))
-      this.#record("lag", 0)
+      this.#setOldest(Infinity)
     })
   }
 }

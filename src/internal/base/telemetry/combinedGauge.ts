@@ -1,0 +1,81 @@
+/**
+ * A gauge whose series have several sources, such as the servers of a definition or the workers of several tenants. With a
+ * plain gauge, an idle source would overwrite the value of a busy one. The values are combined when metrics are collected.
+ *
+ * Owner: a series lives as long as its registry. A source must set its value to 0 when it stops.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import { memoize } from "effect/Function"
+import * as Metric from "effect/Metric"
+import { tryOr } from "../diagnostics/formatValue.ts"
+
+/** A function is called at each collection. */
+type Value = number | (() => number)
+
+/** A store and something in it. Of the sources that measure the same subject, only the latest counts. */
+type Subject = readonly [store: object, key: string]
+
+type Labels = Readonly<Record<string, string>>
+
+/** The readings that are not 0, by source, from the earliest to the latest. */
+type Series = Map<object, { readonly value: Value; readonly subject: Subject | undefined }>
+
+export class CombinedGauge {
+  readonly #gauge: Metric.Gauge<number>
+  readonly #operation: "sum" | "max"
+  /** The attributes that the application provides are part of a series' identity. */
+  readonly #seriesIn = memoize((_registry: object) => new Map<string, Series>())
+  readonly #seriesOfSource = new WeakMap<object, Series>()
+
+  constructor(name: string, description: string, operation: "sum" | "max") {
+    this.#gauge = Metric.gauge(name, { description })
+    this.#operation = operation
+  }
+
+  /** Replaces the value of a source, which always has the same labels. Exceptions from the registry are ignored. */
+  set(source: { readonly context: Context.Context<never> }, labels: Labels, value: Value, subject?: Subject): void {
+    let series = this.#seriesOfSource.get(source)
+    if (series === undefined) {
+      series = tryOr(() => this.#register(source.context, labels), undefined) ?? new Map()
+      this.#seriesOfSource.set(source, series)
+    }
+    series.delete(source)
+    if (value !== 0) series.set(source, { value, subject })
+  }
+
+  #register(context: Context.Context<never>, labels: Labels): Series {
+    const all = this.#seriesIn(Context.get(context, Metric.MetricRegistry))
+    const key = JSON.stringify([labels, Context.get(context, Metric.CurrentMetricAttributes)])
+    if (all.has(key)) return all.get(key)!
+    const series: Series = new Map()
+    all.set(key, series)
+    Metric.registerUnsafe(Metric.withAttributes(this.#gauge, labels), context, this.#makeHooks(series))
+    return series
+  }
+
+  #makeHooks(series: Series) {
+    return { get: () => ({ value: this.#combine(series) }), update: () => {}, modify: () => {} }
+  }
+
+  #combine(series: Series): number {
+    const countedIn = memoize((_store: object) => new Set<string>())
+    let result = 0
+    for (const { subject, value } of [...series.values()].reverse()) {
+      if (subject !== undefined) {
+        const [store, key] = subject
+        if (countedIn(store).has(key)) continue
+        countedIn(store).add(key)
+      }
+      const number = typeof value === "number" ? value : value()
+      result = this.#operation === "sum" ? result + number : Math.max(result, number)
+    }
+    return result
+  }
+}
+
+/** Returns an age that grows with the clock until it is replaced, so that a source that hangs does not look healthy. */
+export const ageSince = (context: Context.Context<never>, sinceMillis: number): Value => {
+  const clock = Context.get(context, Clock.Clock)
+  return () => Math.max(0, clock.currentTimeMillisUnsafe() - sinceMillis)
+}

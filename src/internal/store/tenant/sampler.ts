@@ -1,0 +1,59 @@
+/**
+ * Decides when a backlog in the store is measured for the gauges. A backlog can grow and age while its consumer is blocked.
+ *
+ * Owner: the fiber that runs the step.
+ *
+ * 1. Without a backlog or a request, there is no timer and no read. A backlog without requests is sampled less and less often.
+ * 2. The samplers of a backend take turns, and each pauses in proportion to its reads. Their total cost is therefore bounded,
+ *    whatever the number of tenants and definitions.
+ */
+import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
+import type * as Latch from "effect/Latch"
+import * as Semaphore from "effect/Semaphore"
+import type { BackendError } from "../../../BackendError.ts"
+import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
+import { sleepBeforePoll } from "../../base/runtime/polling.ts"
+import type { Keyspace } from "../transaction/attempt.ts"
+
+/** Work that ends within this time causes no read. */
+const MIN_INTERVAL_MILLIS = 1_000
+
+/** Further samples wait for this share of the time since the latest request, up to the usual interval of a metrics scrape. */
+const QUIET_SHARE = 1 / 10
+const MAX_QUIET_MILLIS = 15_000
+
+/** They limit a backend to 20 samples and 500 reads per second. */
+const PAUSE_MILLIS_PER_SAMPLE = 50
+const PAUSE_MILLIS_PER_READ = 2
+
+const turnsOf = memoize((_backend: Keyspace["backend"]) => Semaphore.makeUnsafe(1))
+
+export interface Sampler {
+  /** Opens when a backlog may have begun or changed. */
+  readonly request: Latch.Latch
+  readonly mayHaveBacklog: () => boolean
+  /** Updates the gauges, and returns its number of reads. */
+  readonly sample: Effect.Effect<number, BackendError>
+}
+
+/** Returns a step for `backgroundLoop` that waits for a request, and then samples until the backlog has ended. */
+export const sampleBacklog = Effect.fnUntraced(function*({ backend }: Keyspace, sampler: Sampler) {
+  const { mayHaveBacklog, request, sample } = sampler
+  // The loops that do the work already log the failures of the store.
+  const sampleAndPause = Effect.flatMap(
+    Effect.orElseSucceed(sample, () => 0),
+    (reads) => Effect.sleep(Math.ceil(PAUSE_MILLIS_PER_SAMPLE + PAUSE_MILLIS_PER_READ * reads))
+  )
+  yield* request.await
+  let requestedMillis = 0
+  while (true) {
+    yield* Effect.sleep(MIN_INTERVAL_MILLIS)
+    const nowMillis = yield* monotonicTimeMillis
+    if (request.closeUnsafe()) requestedMillis = nowMillis
+    if (!mayHaveBacklog()) return
+    yield* turnsOf(backend).withPermit(sampleAndPause)
+    const quietMillis = Math.min(MAX_QUIET_MILLIS, Math.ceil(QUIET_SHARE * (nowMillis - requestedMillis)))
+    yield* Effect.raceFirst(request.await, sleepBeforePoll(quietMillis))
+  }
+})

@@ -1,0 +1,95 @@
+/** Tests that the gauges report work that waits while nothing consumes it. */
+import { assert } from "@effect/vitest"
+import { Effect, Latch, Layer, Logger, Metric, Schema, type Scope } from "effect"
+import { type Backend, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { itVirtual } from "../support/itVirtual.ts"
+import { byTier } from "../support/tier.ts"
+
+const test = (title: string, body: () => Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>) =>
+  itVirtual(title, () =>
+    Effect.scoped(body()).pipe(
+      Effect.provide(Layer.provideMerge(Tenant.layer(["a"]), [MemoryBackend.layer, Logger.layer([])])),
+      Effect.provideService(Metric.MetricRegistry, new Map())
+    ))
+
+const gauge = (name: string) =>
+  Effect.map(Metric.snapshot, (all): number => (all.find(({ id }) => id === `effect_dgen_${name}`)!.state as any).value)
+
+const inTenant = (path: string) => <A, E, R>(effect: Effect.Effect<A, E, R>) =>
+  Effect.flatMap(Layer.build(Layer.fresh(Tenant.layer([path]))), (tenant) => Effect.provide(effect, tenant))
+
+const define = (hosted: boolean) => {
+  class Box extends DgenServer.Service<Box>()("Box", {
+    hosted: hosted as true,
+    state: Schema.Int,
+    messages: { Put: DgenServer.cast(), Block: DgenServer.cast(), Crash: DgenServer.cast() },
+    actions: { Wait: Schema.Int }
+  }) {}
+  const behaviour = Box.behaviour({
+    init: Effect.succeed(0),
+    handlers: {
+      Put: (_, n) => DgenServer.noReply(n),
+      Block: (_, n) => DgenServer.noReply(n, [Box.action("Wait", n)]),
+      Crash: () => Effect.die("a bug")
+    }
+  })
+  const gate = Latch.makeUnsafe(false)
+  const actions = Box.layerActions({ Wait: () => gate.await })
+  const run: Effect.Effect<unknown, unknown, Tenant.Tenant | Scope.Scope> = hosted
+    ? Effect.suspend(() => Layer.build(Layer.provide(Box.layerHost(behaviour, { maxActions: 1 }), actions)))
+    : Effect.provide(Box.start(behaviour, { tuid: [0] }), actions)
+  const cast = (id: number, tag: "Put" | "Block" | "Crash", count = 1) =>
+    Effect.flatMap(Box.client({ tuid: [id] }), (client) => client.castAll(Array(count).fill([tag])))
+  return { cast, gate, run }
+}
+
+for (const kind of ["hosted", "started"]) {
+  test(
+    `the gauges count the messages behind the action of a ${kind} server, until they are handled`,
+    Effect.fnUntraced(function*() {
+      const { cast, gate, run } = define(kind === "hosted")
+      yield* Effect.all([
+        run,
+        cast(0, "Block"),
+        Effect.sleep("5 seconds"),
+        cast(0, "Put", 7),
+        Effect.sleep("10 seconds")
+      ])
+      assert.strictEqual(yield* gauge("queue_length"), 7)
+      assert.closeTo(yield* gauge("oldest_message_age_millis"), 10_000, 3_000)
+      yield* Effect.andThen(gate.open, Effect.sleep("3 seconds"))
+      assert.strictEqual(yield* gauge("queue_length"), 0)
+      assert.strictEqual(yield* gauge("oldest_message_age_millis"), 0)
+    })
+  )
+}
+
+test(
+  "the queue length includes servers that have had no turn, and one long queue among them",
+  Effect.fnUntraced(function*() {
+    const { cast, run } = define(true)
+    const servers = byTier({ quick: 600, full: 11_000 })
+    yield* Effect.all([run, cast(0, "Block"), Effect.sleep(100)])
+    yield* Effect.forEach(Array(servers).keys(), (id) => cast(id, "Put", 2), { concurrency: 100 })
+    yield* Effect.sleep("8 seconds")
+    assert.strictEqual(yield* gauge("queue_length"), 2 * servers)
+    yield* Effect.andThen(cast(77, "Put", 500), Effect.sleep(servers * 150))
+    assert.strictEqual(yield* gauge("queue_length"), 2 * servers + 500)
+  })
+)
+
+test(
+  "two hosts of a tenant count each crashing server once, and the queues of tenants add up",
+  Effect.fnUntraced(function*() {
+    const { cast, run } = define(true)
+    const fill = Effect.forEach(Array(6).keys(), (id) => cast(id, "Crash", 3))
+    yield* Effect.all([
+      run,
+      inTenant("a")(run),
+      fill,
+      inTenant("b")(Effect.andThen(run, fill)),
+      Effect.sleep("4 seconds")
+    ])
+    assert.strictEqual(yield* gauge("queue_length"), 36)
+  })
+)
