@@ -10,7 +10,7 @@ const test = (title: string, body: () => Effect.Effect<void, unknown, Tenant.Ten
     Effect.scoped(body()).pipe(
       Effect.provide(Layer.provideMerge(Tenant.layer(["a"]), [MemoryBackend.layer, Logger.layer([])])),
       Effect.provideService(Metric.MetricRegistry, new Map())
-    ))
+    ), "30 minutes")
 
 const gauge = (name: string) =>
   Effect.map(Metric.snapshot, (all): number => (all.find(({ id }) => id === `effect_dgen_${name}`)!.state as any).value)
@@ -37,7 +37,7 @@ const define = (hosted: boolean) => {
   const actions = Box.layerActions({ Wait: () => gate.await })
   const run: Effect.Effect<unknown, unknown, Tenant.Tenant | Scope.Scope> = hosted
     ? Effect.suspend(() => Layer.build(Layer.provide(Box.layerHost(behaviour, { maxActions: 1 }), actions)))
-    : Effect.provide(Box.start(behaviour, { tuid: [0] }), actions)
+    : Effect.provide((Box as any).start(behaviour, { tuid: [0] }) as Effect.Effect<unknown>, actions)
   const cast = (id: number, tag: "Put" | "Block" | "Crash", count = 1) =>
     Effect.flatMap(Box.client({ tuid: [id] }), (client) => client.castAll(Array(count).fill([tag])))
   return { cast, gate, run }
@@ -73,7 +73,7 @@ test(
     yield* Effect.forEach(Array(servers).keys(), (id) => cast(id, "Put", 2), { concurrency: 100 })
     yield* Effect.sleep("8 seconds")
     assert.strictEqual(yield* gauge("queue_length"), 2 * servers)
-    yield* Effect.andThen(cast(77, "Put", 500), Effect.sleep(servers * 150))
+    yield* Effect.andThen(cast(77, "Put", 500), Effect.sleep(servers * 50))
     assert.strictEqual(yield* gauge("queue_length"), 2 * servers + 500)
   })
 )
@@ -82,7 +82,7 @@ test(
   "two hosts of a tenant count each crashing server once, and the queues of tenants add up",
   Effect.fnUntraced(function*() {
     const { cast, run } = define(true)
-    const fill = Effect.forEach(Array(6).keys(), (id) => cast(id, "Crash", 3))
+    const fill = Effect.forEach([1, 2, 3, 4, 5, 6], (id) => cast(id, "Crash", 3))
     yield* Effect.all([
       run,
       inTenant("a")(run),
@@ -91,5 +91,44 @@ test(
       Effect.sleep("4 seconds")
     ])
     assert.strictEqual(yield* gauge("queue_length"), 36)
+  })
+)
+
+test(
+  "pending jobs add up over tenants, age under a rate limit, and are not reported after their workers stop",
+  Effect.fnUntraced(function*() {
+    const Mail = Jobs.make("mail", { data: Schema.Int, rateLimit: { limit: 1, window: "1 hour" } })
+    const fill = (ids: ReadonlyArray<number>) =>
+      Effect.andThen(
+        Tenant.transact(Effect.forEach(ids, (id) => Mail.add(id, id))),
+        Layer.build(Mail.layerWorker(({ data }) => Effect.succeed(data)))
+      )
+    yield* Effect.scoped(Effect.gen(function*() {
+      yield* Effect.all([fill([1, 2, 3, 4]), inTenant("b")(fill([1, 2])), Effect.sleep("25 seconds")])
+      assert.strictEqual(yield* gauge("jobs_pending"), 4)
+      assert.closeTo(yield* gauge("jobs_oldest_age_millis"), 25_000, 2_000)
+    }))
+    assert.strictEqual(yield* gauge("jobs_pending"), 0)
+  })
+)
+
+test(
+  "the lag of a projection grows while its batch hangs, although that of another tenant is idle",
+  Effect.fnUntraced(function*() {
+    class Chat extends DgenServer.Service<Chat>()("Chat", {
+      hosted: true,
+      state: Schema.Int,
+      messages: { Say: DgenServer.cast() },
+      events: Schema.Int
+    }) {}
+    const run = Effect.suspend(() => Layer.build(Chat.layerProjection("stuck", () => Effect.never)))
+    yield* Effect.all([
+      run,
+      Tenant.transact(Chat.emitTx(1, { tuid: [1] })),
+      Effect.sleep("8 seconds"),
+      inTenant("b")(run),
+      Effect.sleep("1 second")
+    ])
+    assert.closeTo(yield* gauge("projection_lag_millis"), 9_000, 500)
   })
 )

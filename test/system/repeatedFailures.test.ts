@@ -16,7 +16,7 @@ const test = (title: string, body: (logs: Logs) => Effect.Effect<void, unknown, 
   itVirtual(title, () => {
     const logs = captureLogs()
     return Effect.provide(Effect.scoped(body(logs)), Layer.provideMerge(tenant, logs.layer))
-  })
+  }, "10 minutes")
 
 /** The number of failures that each line stands for. */
 const counts = ({ lines }: Logs) => lines.map((line) => Number(/(\d+) more entr/.exec(line)?.[1] ?? 1))

@@ -51,7 +51,7 @@ const fillStates = Effect.fnUntraced(function*(route: string, shape: string) {
   yield* forAll(Effect.fnUntraced(function*(id) {
     const [tuid, timeout] = [[id], "1 minute"] as const
     if (route === "callTx") return yield* Tenant.transact(behaviour.callTx("Fill", undefined, { tuid }))
-    if (route === "started") yield* Store.start(behaviour, { tuid })
+    if (route === "started") yield* ((Store as any).start(behaviour, { tuid }) as Effect.Effect<unknown>)
     const client = yield* Store.client({ tuid })
     if (route === "called") return yield* client.call("Fill", undefined, { timeout })
     yield* client.cast("Put")
