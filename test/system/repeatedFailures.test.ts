@@ -38,7 +38,7 @@ test(
     const add = (id: string, text: string) =>
       Effect.flatMap(Cart.client({ tuid: [id] }), (client) => client.cast("Add", text))
     yield* Layer.build(Cart.layerHost(cart, { restart: Schedule.spaced("1 hour") }))
-    yield* times(40, (n) => add("x".repeat(n), `item ${n} has no price`))
+    yield* times(40, (n) => add("x".repeat(n), `item ${n} of ${"x".repeat(n + 1)} has no price`))
     yield* Effect.all([Effect.sleep("1 second"), add("other", "no such currency"), Effect.sleep("10 seconds")])
     assert.deepStrictEqual(counts(logs), [1, 1, 1, 1, 1, 1, 35])
     assert.include(logs.lines[0], "repeatedFailures.test.ts")
@@ -72,9 +72,9 @@ test(
   "errors with ever new messages are bounded, and hide no error from another place",
   Effect.fnUntraced(function*(logs) {
     yield* times(50, (n) => logError("failed", new Error("x".repeat(n + 1))))
-    assert.lengthOf(logs.lines, 12)
+    assert.lengthOf(logs.lines, 20)
     yield* logError("failed", new Error("x"))
-    assert.lengthOf(logs.lines, 13)
+    assert.lengthOf(logs.lines, 21)
   })
 )
 

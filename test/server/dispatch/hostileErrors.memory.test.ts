@@ -3,7 +3,7 @@
  * storage must still work.
  */
 import { assert, describe } from "@effect/vitest"
-import { Cause, Effect, Exit, Logger, Metric, Schedule, Schema } from "effect"
+import { Cause, Effect, Exit, Layer, Logger, Metric, References, Schedule, Schema } from "effect"
 import { DgenQueue, Tenant, Transaction } from "effect-dgen"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { hostileNames, hostileValues, isPresentable } from "../../support/hostileValues.ts"
@@ -39,7 +39,10 @@ const inspectingLogger = () => {
     Logger.make(({ cause, message }) => void lines.push(JSON.stringify([message, cause]) + Cause.pretty(cause))),
     Logger.formatJson
   ])
-  return { layer, count: (part: string) => lines.filter((line) => line.includes(part)).length }
+  // Repeated failures are logged only at this level, and once more in a summary.
+  const debug = Layer.succeed(References.MinimumLogLevel, "Debug")
+  const count = (part: string) => lines.filter((line) => line.includes(part) && !line.includes("like this:")).length
+  return { layer: Layer.merge(layer, debug), count }
 }
 
 storeSuite((name, backend) => {

@@ -15,7 +15,7 @@ const BEFORE_ID = new Set(["job", "execution", "key", "timer", "event", "deletio
 const BEFORE_NUMBERED_NAME = new Set(["activity", "deferred", "clock", "schedule"])
 
 /** Replaces UUIDs and all other words with a digit. */
-export const maskNumbers = (text: string): string => text.replace(/[\w-]+/g, (word) => /\d/.test(word) ? "#" : word)
+const maskNumbers = (text: string): string => text.replace(/[\w-]+/g, (word) => /\d/.test(word) ? "#" : word)
 
 const maskToken = (token: string, previous: string): string => {
   if (BEFORE_NAME.has(previous)) return token
@@ -32,6 +32,19 @@ export const maskIds = (text: string): string => {
     previous = token
     return masked
   })
+}
+
+/** Returns the words of an error's message, without its numbers and quoted values. */
+export const wordsOf = (message: string): ReadonlyArray<string> =>
+  maskNumbers(message.replace(/"[^"]*"/g, "#")).split(" ")
+
+/** In a message of at least this many words, including the error's type, one word can be an id. */
+const MIN_WORDS_WITH_ID = 3
+
+/** Returns whether two messages probably come from one template. */
+export const areSimilar = (a: ReadonlyArray<string>, b: ReadonlyArray<string>): boolean => {
+  const maxDifferences = a.length < MIN_WORDS_WITH_ID ? 0 : 1
+  return a.length === b.length && a.filter((word, index) => word !== b[index]).length <= maxDifferences
 }
 
 const MAX_MESSAGE_CHARS = 500
@@ -57,7 +70,7 @@ export const splitDetail = (detail: string | Cause.Cause<unknown>): Record<"mess
   for (const line of text.split("\n")) {
     frameCount = /^\s+at /.test(line) ? frameCount + 1 : 0
     if (frameCount === 0) messages.push(line.trim())
-    if (frameCount === 1) origin.push(/^[A-Z]\w*(?=:|$)/.exec(messages.at(-1) ?? "")?.[0] ?? "")
+    if (frameCount === 0) origin.push(/^[A-Z][A-Za-z]*(?=:|$)/.exec(line)?.[0] ?? "")
     if (frameCount >= 1 && frameCount <= FRAMES_PER_ERROR) origin.push(line)
   }
   return { message: sanitizeText(messages.join(" "), MAX_MESSAGE_CHARS), origin: origin.join("") }

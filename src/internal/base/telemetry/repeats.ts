@@ -16,13 +16,13 @@ import type * as Scope from "effect/Scope"
 import { monotonicMillis } from "../runtime/clock.ts"
 import { systemClock } from "../runtime/effectInternals.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../runtime/sharedTimers.ts"
-import { maskNumbers } from "./fingerprint.ts"
+import { areSimilar, wordsOf } from "./fingerprint.ts"
 
 const MAX_GROUPS = 500
 
-/** Number of a group's messages that are written although they differ only in numbers, and of all its messages. */
+/** Number of a group's messages that are written although they differ only in ids, and of all its messages. */
 const MAX_SIMILAR_MESSAGES = 5
-const MAX_MESSAGES = 12
+const MAX_MESSAGES = 20
 
 const FIRST_SUMMARY_MILLIS = 10_000
 const SUMMARY_INTERVAL_MILLIS = 60_000
@@ -49,22 +49,25 @@ const startTimer = (clock: Clock.Clock, millis: number, callback: () => void): (
   return () => clearTimeout(timer)
 }
 
+const countMessages = (entries: ReadonlyArray<{ readonly message: string }>): number =>
+  new Set(entries.map(({ message }) => message)).size
+
 class Group {
   lastSeenMillis = 0
-  readonly #written: Array<{ readonly message: string; readonly masked: string; readonly id: string }> = []
+  readonly #written: Array<{ readonly message: string; readonly words: ReadonlyArray<string>; readonly id: string }> =
+    []
   #pending: { count: number; example: Occurrence; readonly cancel: () => void } | undefined
   #summaryMillis = FIRST_SUMMARY_MILLIS
 
   add(occurrence: Occurrence, clock: Clock.Clock): string | undefined {
     const { firstEntries, id, message } = occurrence
-    const masked = maskNumbers(message)
+    const words = wordsOf(message)
     const equal = this.#written.find((entry) => entry.message === message)
-    const similar = this.#written.find((entry) => entry.masked === masked)
-    const messageCount = new Set(this.#written.map((entry) => entry.message)).size
-    const hasRoom = messageCount < (similar === undefined ? MAX_MESSAGES : MAX_SIMILAR_MESSAGES)
+    const similar = this.#written.filter((entry) => areSimilar(entry.words, words))
+    const hasRoom = countMessages(similar) < MAX_SIMILAR_MESSAGES && countMessages(this.#written) < MAX_MESSAGES
     const isNews = equal === undefined && hasRoom
     if (isNews || this.#written.length < firstEntries) {
-      this.#written.push({ message, masked, id })
+      this.#written.push({ message, words, id })
       return undefined
     }
     this.#pending ??= {
@@ -73,8 +76,8 @@ class Group {
       cancel: startTimer(clock, this.#summaryMillis, () => this.flush())
     }
     this.#pending.count++
-    if (similar === undefined) this.#pending.example = occurrence
-    return (equal ?? similar ?? this.#written[0]!).id
+    if (similar.length === 0) this.#pending.example = occurrence
+    return (equal ?? similar[0] ?? this.#written[0]!).id
   }
 
   flush(): void {
