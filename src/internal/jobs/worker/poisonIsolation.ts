@@ -221,9 +221,9 @@ export class PoisonIsolator {
   #warn({ id }: Job<any>, { sinceMillis, stage, untilMillis }: Admission): Effect.Effect<void> {
     const prefix = `jobs of type ${formatElement(this.#type)}: poison-job isolation`
     if (stage === "alone") {
-      return logWarning(
-        `${prefix} runs the job ${formatElement(id)} alone. If this process crashes now, suspect that job`
-      )
+      const text = `${prefix} runs the job ${formatElement(id)} alone. If this process crashes now, suspect that job`
+      // It may be the last entry of this process, so it must not be counted as a repeat of another job's.
+      return logWarning(text, undefined, { kind: text })
     }
     if (sinceMillis < (this.#quietUntilMillis.get(stage) ?? -Infinity)) return Effect.void
     this.#quietUntilMillis.set(stage, untilMillis)

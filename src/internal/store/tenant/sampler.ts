@@ -14,6 +14,7 @@ import * as Semaphore from "effect/Semaphore"
 import type { BackendError } from "../../../BackendError.ts"
 import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
 import { sleepBeforePoll } from "../../base/runtime/polling.ts"
+import { CurrentWorkClass } from "../../base/runtime/workClass.ts"
 import type { Keyspace } from "../transaction/attempt.ts"
 
 /** Work that ends within this time causes no read. */
@@ -40,9 +41,11 @@ export interface Sampler {
 /** Returns a step for `backgroundLoop` that waits for a request, and then samples until the backlog has ended. */
 export const sampleBacklog = Effect.fnUntraced(function*({ backend }: Keyspace, sampler: Sampler) {
   const { mayHaveBacklog, request, sample } = sampler
+  // A sample must not wait behind the backlog that it measures.
+  const promptSample = Effect.provideService(sample, CurrentWorkClass, "interactive")
   // The loops that do the work already log the failures of the store.
   const sampleAndPause = Effect.flatMap(
-    Effect.orElseSucceed(sample, () => 0),
+    Effect.orElseSucceed(promptSample, () => 0),
     (reads) => Effect.sleep(Math.ceil(PAUSE_MILLIS_PER_SAMPLE + PAUSE_MILLIS_PER_READ * reads))
   )
   yield* request.await
