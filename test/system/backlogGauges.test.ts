@@ -39,7 +39,10 @@ const define = (hosted: boolean) => {
     ? Effect.suspend(() => Layer.build(Layer.provide(Box.layerHost(behaviour, { maxActions: 1 }), actions)))
     : Effect.provide((Box as any).start(behaviour, { tuid: [0] }) as Effect.Effect<unknown>, actions)
   const cast = (id: number, tag: "Put" | "Block" | "Crash", count = 1) =>
-    Effect.flatMap(Box.client({ tuid: [id] }), (client) => client.castAll(Array(count).fill([tag])))
+    Effect.flatMap(
+      Box.client({ tuid: [id] }),
+      (client) => client.castAll(Array.from({ length: count }, () => [tag as "Put"] as const))
+    )
   return { cast, gate, run }
 }
 
