@@ -51,13 +51,14 @@ export const behaviour = Order.behaviour({
   }
 })
 
-// The locked handler runs between the two commits. It can use any service, and it may run more than once. It passes the
-// caller's idempotency key to the payment service, or the order number if the caller sent no key.
+// The locked handler runs between the two commits. It can use any service, and it may run more than once. A caller's
+// idempotency key is unique only within one order, so the key for the payment service begins with the order number.
 export const OrderLocked = Order.layerLocked({
   Pay: Effect.fnUntraced(function*(_, state, { from }) {
     const payments = yield* Payments
+    const key = from?.idempotencyKey === undefined ? state.number : `${state.number} ${from.idempotencyKey}`
     // The second commit writes the state and the reply, and releases the lock.
-    return yield* Effect.match(payments.charge(from?.idempotencyKey ?? state.number, state.cents), {
+    return yield* Effect.match(payments.charge(key, state.cents), {
       onSuccess: (receipt) => DgenServer.reply(receipt, { ...state, status: "paid" as const, receipt }),
       // Failing here would leave the status at "paying", so reopen the order and send the error as the reply.
       onFailure: (declined) =>

@@ -110,10 +110,11 @@ describe("examples/payment/server.ts", () => {
   )
 
   const key = "checkout 4711"
+  const providerKey = `order-1 ${key}`
   const receipt = "receipt for 1750"
 
   /**
-   * Defines a test in which `pay` sends `Pay` with one idempotency key. The order must be charged once, under that key.
+   * Defines a test in which `pay` sends `Pay` with one idempotency key. The order must be charged once, under that key and its number.
    */
   const paysOnce = (
     title: string,
@@ -125,7 +126,7 @@ describe("examples/payment/server.ts", () => {
         yield* Effect.flatMap(Order.client({ tuid: ["order", 1] }), (order) => order.cast("Add", { cents: 1_750 }))
         yield* pay(service)
         const order = yield* Order.client({ tuid: ["order", 1] })
-        assert.deepStrictEqual([...service.charged], [[key, 1_750]])
+        assert.deepStrictEqual([...service.charged], [[providerKey, 1_750]])
         assert.strictEqual((yield* order.state)?.status, "paid")
         assert.deepStrictEqual(yield* order.result(key), { _tag: "Done", exit: Exit.succeed(receipt) })
         assert.strictEqual(yield* order.queueLength, 0)
@@ -210,8 +211,10 @@ describe("examples/payment/server.ts", () => {
           assert.strictEqual((yield* order.state)?.status, "paid")
           assert.strictEqual(yield* order.queueLength, 0)
         }).pipe(Effect.provide(store))
-        assert.deepStrictEqual(fs.readdirSync(folder).filter((name) => name.startsWith("charged")), [`charged ${key}`])
-        assert.strictEqual(fs.readFileSync(path.join(folder, "requests"), "utf8"), `${key}\n${key}\n`)
+        assert.deepStrictEqual(fs.readdirSync(folder).filter((name) => name.startsWith("charged")), [
+          `charged ${providerKey}`
+        ])
+        assert.strictEqual(fs.readFileSync(path.join(folder, "requests"), "utf8"), `${providerKey}\n${providerKey}\n`)
       }).pipe(Effect.scoped))
   }
 })
