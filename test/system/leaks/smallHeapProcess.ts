@@ -8,7 +8,7 @@ const [store, count, ...cases] = process.argv.slice(2) as [string, string, ...Ar
 
 const text = (length: number) => Buffer.alloc(length, "x").toString()
 
-/** Each takes 100 to 200 kB of heap. */
+/** Each takes 100 to 400 kB of heap. */
 const SHAPES: Record<string, readonly [Schema.Codec<unknown, unknown>, () => unknown]> = {
   text: [Schema.String, () => text(100_000)],
   wideText: [Schema.String, () => `€${text(100_000)}`],

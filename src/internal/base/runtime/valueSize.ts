@@ -8,6 +8,10 @@ const TYPED_ARRAY_BYTES = 200
 const HASH_TABLE_BYTES = 150
 const HASH_ENTRY_BYTES = 48
 
+/** An array that was built element by element has spare capacity, which is most of a short array. */
+const SPARE_SLOTS = 16
+const ARRAY_GROWTH = 1.5
+
 /** An object with more properties is assumed to be a hash table that has its own keys. */
 const MAX_FIELDS = 16
 
@@ -33,8 +37,10 @@ const shallowBytes = (object: object, pending: Array<object>): number => {
       if (typeof part === "object" && part !== null) pending.push(part)
     }
   }
-  if (Array.isArray(object)) add(object, SLOT_BYTES)
-  else if (object instanceof Map || object instanceof Set) {
+  if (Array.isArray(object)) {
+    if (object.length > 0) bytes += SPARE_SLOTS * SLOT_BYTES
+    add(object, ARRAY_GROWTH * SLOT_BYTES)
+  } else if (object instanceof Map || object instanceof Set) {
     bytes += HASH_TABLE_BYTES
     add(object.keys(), HASH_ENTRY_BYTES)
     if (object instanceof Map) add(object.values(), 0)
