@@ -26,6 +26,7 @@ import { allReads } from "../base/runtime/eager.ts"
 import { logWarning } from "../base/telemetry/logging.ts"
 import { compareArrivals, type Wait } from "./eventLoop.ts"
 import { interruptChild, PAGE_ROWS, writeState } from "./executions.ts"
+import { logForkFailures } from "./failures.ts"
 import * as Layout from "./layout.ts"
 import type { Lease } from "./lease.ts"
 import { CUT } from "./marks.ts"
@@ -140,6 +141,7 @@ class Driver {
     const progress = loop.run()
     if (progress === "yielded") return run.owner.isStopping() ? this.#leave(SHUTDOWN) : Effect.yieldNow
     if (++this.#turns % Replay.TURNS_PER_SLICE === 0) return Effect.yieldNow
+    if (run.services.forkFailures.causes.size > 0) return logForkFailures(run)
     const { exit, now } = run
     if (run.mismatch !== undefined && exit === undefined && !this.#isForced) return this.#stop(run.mismatch)
     if (this.#isReportedBlocked && this.#isPatient(now)) return this.#reportBlocked({ isBlocked: false })

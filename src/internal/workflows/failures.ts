@@ -2,12 +2,12 @@
  * Logs the failures that no caller is known to receive (rule W16). The process that commits a failure logs it, once. It
  * knows its own callers and the suspended parents. Other callers leave no row, because that would cost each a commit.
  */
-import type * as Cause from "effect/Cause"
+import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import { formatElement } from "../base/diagnostics/formatElement.ts"
 import { hasSecret } from "../base/encoding/redaction.ts"
 import { allReads } from "../base/runtime/eager.ts"
-import { logError } from "../base/telemetry/logging.ts"
+import { logError, logWarning } from "../base/telemetry/logging.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import { type Address, formatAddress, toEventKey, Waits } from "./layout.ts"
 import { type Frame, type Run, withFrame } from "./run.ts"
@@ -46,4 +46,15 @@ export class Callers {
 export const logFailure = ({ address, lease, owner }: Run, text: string, cause: Cause.Cause<unknown>) => {
   const key = hasSecret(owner.workflow.payloadSchema) ? undefined : lease.state?.key
   return logError(`${formatAddress(address)}${key === undefined ? "" : `, key ${formatElement(key)}`}: ${text}`, cause)
+}
+
+/** An error is only a warning, because the function may still join the branch and handle it. */
+export const logForkFailures = (run: Run): Effect.Effect<void> => {
+  const { causes } = run.services.forkFailures
+  const logs = Array.from(causes.values(), (cause) =>
+    Cause.hasDies(cause)
+      ? logFailure(run, "a forked branch has died", cause)
+      : logWarning(`${formatAddress(run.address)}: a forked branch has failed before it was joined`, cause))
+  causes.clear()
+  return Effect.all(logs, { discard: true })
 }

@@ -20,6 +20,7 @@ import { seededRandom } from "../base/runtime/seededRandom.ts"
 import { makeWebCrypto } from "../base/runtime/webCrypto.ts"
 import { logWarning } from "../base/telemetry/logging.ts"
 import type { EventLoop } from "./eventLoop.ts"
+import { ForkFailures } from "./forkFailures.ts"
 import { withSaltedKeys } from "./providerKeys.ts"
 
 /** Its digests take the same number of microtasks, so they complete in request order (rule W9). */
@@ -30,6 +31,7 @@ class SilentSpan extends Tracer.NativeSpan {}
 
 export class FunctionContext {
   readonly context: Context.Context<never>
+  readonly forkFailures: ForkFailures
   /** The span of the current run. A run that is kept in memory continues under another. */
   span: Option.Option<Tracer.AnySpan> = Option.none()
   readonly #real: Context.Context<never>
@@ -47,7 +49,9 @@ export class FunctionContext {
     replace(Scheduler.Scheduler, () => loop.scheduler)
     replace(Random.Random, () => seededRandom(() => seed))
     replace(WebCrypto, () => orderedCrypto)
-    replace(Supervisor.Supervisor, (outer) => outer ? Supervisor.combine(outer, loop.fibers) : loop.fibers)
+    this.forkFailures = new ForkFailures(() => loop.isReplaying)
+    const supervisor = Supervisor.combine(loop.fibers, this.forkFailures)
+    replace(Supervisor.Supervisor, (outer) => outer ? Supervisor.combine(outer, supervisor) : supervisor)
     replace(
       Logger.CurrentLoggers,
       (loggers) =>

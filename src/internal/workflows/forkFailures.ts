@@ -1,0 +1,54 @@
+/** A supervisor that finds the forked fibers of a workflow's function whose failure nothing awaits. Effect does not log them. */
+import * as Cause from "effect/Cause"
+import * as Exit from "effect/Exit"
+import type { Supervisor } from "effect/Supervisor"
+
+interface FiberState {
+  readonly parent: FiberState | undefined
+  isBlocked: boolean
+  blockedOn?: object | undefined
+}
+
+/** A parallel combinator blocks on a collection of its fibers. */
+const awaits = ({ blockedOn }: FiberState, fiber: unknown): boolean =>
+  blockedOn === fiber ||
+  (blockedOn instanceof Set ? blockedOn.has(fiber) : Array.isArray(blockedOn) && blockedOn.includes(fiber))
+
+export class ForkFailures implements Supervisor {
+  /** The failures that are not logged yet, by their error or defect. */
+  readonly causes = new Map<unknown, Cause.Cause<unknown>>()
+  readonly #fibers = new Map<unknown, FiberState>()
+  readonly #isReplaying: () => boolean
+  /** The fiber whose exit is the result of the execution. */
+  #root: unknown
+
+  constructor(isReplaying: () => boolean) {
+    this.#isReplaying = isReplaying
+  }
+
+  onStart(fiber: unknown, parent: unknown): void {
+    this.#root ??= fiber
+    this.#fibers.set(fiber, { parent: this.#fibers.get(parent), isBlocked: false })
+  }
+
+  onBlock(fiber: unknown, blockedOn: object | undefined): void {
+    Object.assign(this.#fibers.get(fiber)!, { isBlocked: true, blockedOn })
+  }
+
+  onUnblock(fiber: unknown): void {
+    Object.assign(this.#fibers.get(fiber)!, { isBlocked: false, blockedOn: undefined })
+  }
+
+  onEnd(fiber: unknown, exit: Exit.Exit<unknown, unknown>): void {
+    const { parent } = this.#fibers.get(fiber)!
+    this.#fibers.delete(fiber)
+    if (Exit.isSuccess(exit) || Cause.hasInterruptsOnly(exit.cause) || this.#isReplaying()) return
+    const error = Cause.squash(exit.cause)
+    // A fiber that is awaited may also pass on the failure of one that it has joined late.
+    if (fiber === this.#root || (parent !== undefined && awaits(parent, fiber))) this.causes.delete(error)
+    // Races and streams start fibers without a parent, and pass their errors on. So does a parent that is still running.
+    else if (Cause.hasDies(exit.cause) || (parent?.isBlocked && !Cause.isDone(error))) {
+      this.causes.set(error, exit.cause)
+    }
+  }
+}
