@@ -175,6 +175,26 @@ workflowSuite("code that does not fit", (test) => {
     })
   )
 
+  for (const processes of [2, 3]) {
+    test.slow(
+      `an execution that none of ${processes} processes can run stays stopped, and keeps its age through a restart`,
+      Effect.gen(function*() {
+        const version = (schema: Receipts) => order([], RECORDED["an activity's result"]!(schema))
+        const another = Effect.delay(startFlow(version(NewReceipt)), 100)
+        const first = yield* replayAtGate(version(Receipt), Effect.void, version(NewReceipt))
+        const workers = [first, ...yield* Effect.replicateEffect(another, processes - 1)]
+        const countRuns = () => workers.map(({ counts }) => counts.runs)
+        const readStart = Effect.map(Admin.tenants.problems(), ({ items }) => items.map(({ startedAt }) => startedAt))
+        yield* Effect.all([Effect.sleep(1_000), openGate(Flow, 1), assertStopped("charge")])
+        const [runs, startedAt] = [countRuns(), yield* readStart]
+        yield* Effect.sleep("25 seconds")
+        assert.deepStrictEqual(countRuns(), runs)
+        yield* Effect.all([another, untilStatus("running"), assertStopped("charge")])
+        assert.deepStrictEqual(yield* readStart, startedAt)
+      })
+    )
+  }
+
   const LOSERS: Record<string, (log: Array<string>) => Body> = {
     timer: () => storedSleep("loser", "1 day"),
     activity: (log) => step(log, "loser", Effect.never)

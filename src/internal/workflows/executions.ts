@@ -358,7 +358,8 @@ export const suspend = Effect.fnUntraced(function*(tx: Attempt, address: Address
   const { cachedRun, cause, problem, status, wakeAt } = run
   const target = wakeAt <= tx.timeMillis ? "due" : wakeAt < MAX_TIME_MILLIS ? wakeAt : "none"
   yield* setJob(tx, address, target, state, run.isRetry ? "retried" : "woken")
-  writeState(tx, address, state, { status, cachedRun, problem, isResumed: false })
+  const mismatch = problem?.kind === "mismatch" ? state.mismatch : undefined
+  writeState(tx, address, state, { status, cachedRun, problem, mismatch, isResumed: false })
   writeWaits(tx, address, run.waits)
   if (cause !== undefined) writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: cause })
 })
@@ -425,7 +426,7 @@ export const finish = Effect.fnUntraced(function*(
   writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: exit })
   yield* recordMetric(tx, address.workflow, status)
   yield* recordMetric(tx, address.workflow, "durationMillis", Math.max(0, tx.timeMillis - state.startedAt))
-  const ended = { status, cachedRun: undefined, problem: undefined, isResumed: false } as const
+  const ended = { status, cachedRun: undefined, problem: undefined, mismatch: undefined, isResumed: false } as const
   return writeState(tx, address, state, canRunAgain ? { ...ended, canRunAgain } : ended)
 })
 

@@ -118,6 +118,11 @@ const State = Schema.Struct({
   problem: Schema.optional(
     Schema.Struct({ kind: Schema.Literals(["mismatch", "lostRuns", "blocked"]), message: Schema.String })
   ),
+  /**
+   * Since when the code has not fitted the history, and when the newest process that has tried it registered the workflow.
+   * Unlike the problem, it stays during further tries.
+   */
+  mismatch: Schema.optional(Schema.Struct({ since: Schema.Finite, registeredAt: Schema.Finite })),
   /** Whether the execution has failed with a defect that its workflow does not capture. `resume` then runs it again. */
   canRunAgain: Schema.optionalKey(Schema.Boolean),
   /** The cut of a retry whose writes are not complete (`retry.ts`, invariant 3). */

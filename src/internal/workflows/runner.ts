@@ -9,7 +9,7 @@
  * 3. A shutdown abandons a run as soon as none of its activities is in progress, and at the latest after the grace period.
  * 4. An execution whose history does not fit the code is released once, and retried once, so that other versions can claim
  *    it. Then it is stopped, until a registration of the workflow or a `resume` (rule W13). During a deployment, the stop
- *    also ends by itself, because the newer processes have already registered, and may just have had no free slot.
+ *    also ends by itself until the newest process has tried it, because that process may just have had no free slot.
  * 5. An execution that was started without a concurrency key, for example by an earlier version, gets its key before it runs.
  *    A key is never replaced, so two versions cannot keep returning an execution to the queue.
  */
@@ -193,8 +193,20 @@ const commitSuspension = Effect.fnUntraced(function*<E>({ cache, tenant }: Runne
   return true
 })
 
+/** Records that this process cannot run an execution. Returns the registration time of the newest such process. */
+const recordMismatch = Effect.fnUntraced(function*(lease: Lease, address: Address, registeredAt: number) {
+  const known = lease.state!.mismatch
+  if (known !== undefined && known.registeredAt >= registeredAt) return known.registeredAt
+  lease.revision++
+  yield* lease.commit((tx) => readState(tx, address), (tx, state) => {
+    const mismatch = { since: known?.since ?? tx.timeMillis, registeredAt }
+    return Effect.sync(() => Executions.writeState(tx, address, state, { mismatch }))
+  })
+  return registeredAt
+})
+
 /** Returns the time at which a stop for a mismatch ends (invariant 4). */
-const readEndOfStop = <E>(tx: Attempt, { model, registeredAt }: Runner<E>): Effect.Effect<number> =>
+const readEndOfStop = (tx: Attempt, model: Jobs.JobTypeModel, registeredAt: number): Effect.Effect<number> =>
   Effect.map(readRegistered(tx, registryPrefix(tx.prefix)), ({ layers }) => {
     const since = Math.max(registeredAt, tx.timeMillis - DEPLOYMENT_MILLIS)
     const isDeploying = layers.some(({ record, roles }) =>
@@ -313,6 +325,7 @@ const runJob = Effect.fnUntraced(function*<E>(runner: Runner<E>, job: Job<unknow
   }
   const outcome = yield* Effect.onExit(drive, leave)
   if (outcome._tag === "Complete" || outcome._tag === "Idle") return COMPLETED
+  const newestTry = outcome._tag === "Mismatch" ? yield* recordMismatch(lease, address, runner.registeredAt) : 0
   // Invariant 4. Another process continues a released job at once.
   if (outcome._tag === "Shutdown" || declineJob(runner.model, job.id, run.now)) {
     yield* Effect.ignore(transact(runner.tenant, release(runner.model, job)))
@@ -321,7 +334,7 @@ const runJob = Effect.fnUntraced(function*<E>(runner: Runner<E>, job: Job<unknow
   const prefix = formatAddress(address)
   const message = outcome.message.startsWith(prefix) ? outcome.message : `${prefix}: ${outcome.message}`
   if (job.attempt < 2) return yield* Effect.die(new Error(message))
-  const until = yield* persist(runner.tenant, address, (tx) => readEndOfStop(tx, runner))
+  const until = yield* persist(runner.tenant, address, (tx) => readEndOfStop(tx, runner.model, newestTry))
   return yield* Effect.as(commitStop(lease, address, { kind: "mismatch", message }, [], until), COMPLETED)
 })
 

@@ -237,7 +237,7 @@ const stoppedExecution = (tx: Attempt, address: Address) =>
     description: state?.problem === undefined
       ? "The execution was suspended by a failure, and waits to be resumed."
       : "The engine has stopped the execution without compensating it.",
-    startedAt: state && toDateTime(state.updatedAt),
+    startedAt: state && toDateTime(state.mismatch?.since ?? state.updatedAt),
     remedy: state?.problem === undefined
       ? "Read its steps with `workflows get`, fix the cause, then run `workflows resume`."
       : STOP_REMEDIES[state.problem.kind],
