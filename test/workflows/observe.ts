@@ -5,7 +5,7 @@ import { Admin, Backend, BackendError, type DgenWorkflow, Tenant } from "effect-
 import { DurableClock, DurableDeferred } from "effect/workflow"
 import { hasRemoteWatches } from "../support/suiteTime.ts"
 import { until } from "../support/until.ts"
-import { type Body, define, Gate, openGate, startProcess, step, UNCACHED } from "./support.ts"
+import { type Body, checkWorkflows, define, Gate, openGate, startProcess, step, UNCACHED } from "./support.ts"
 
 type Commit = Effect.Effect<Uint8Array, BackendError.BackendError>
 
@@ -52,6 +52,8 @@ export const startFlow = Effect.fnUntraced(function*(
   const worker = Flow.toLayer(({ n }) => (counts.runs++, Effect.isEffect(body) ? body as Body : body(n)))
   return { ...yield* Effect.provideService(startProcess(worker, options), Backend.Backend, backend), counts }
 })
+
+export const checkFlow = (body: Body) => checkWorkflows(Flow.toLayer(() => body))
 
 export const start = (n = 1) => Flow.execute({ n }, { discard: true })
 

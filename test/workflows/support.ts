@@ -1,7 +1,7 @@
 /** Helpers for the workflow suites. */
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Layer, Option, Schema, Scope, Stream } from "effect"
-import { Admin, Backend, BackendError, DgenWorkflow, Tenant, Transaction } from "effect-dgen"
+import { Admin, Backend, BackendError, Deployment, DgenWorkflow, Tenant, Transaction } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
 import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
@@ -93,6 +93,13 @@ export const untilResult = (workflow: Flow, n: number, tag: "Suspended" | "Compl
   Effect.flatMap(
     workflow.executionId({ n }),
     (id) => until(Effect.map(workflow.poll(id), Option.getOrUndefined), (result) => result?._tag === tag)
+  )
+
+/** Returns the causes of the findings of a deploy check. */
+export const checkWorkflows = <E>(workflows: Layer.Layer<never, E, Engine | Tenant.Tenant>) =>
+  Effect.map(
+    Deployment.check(Layer.provide(workflows, DgenWorkflow.layer())),
+    ({ findings }) => findings.map(({ cause }) => cause)
   )
 
 /** Returns the message of the defect with which an effect ends. */

@@ -1,6 +1,6 @@
 /** Compares what the outside world saw of a run with the outcomes of the model. */
 import { type Outcome, outcomesOf } from "./model.ts"
-import { CHANGED, childOf, isInBranch, leavesOf, type Node, nodesOf, type Program } from "./program.ts"
+import { CHANGED, childOf, isInBranch, leavesOf, type Node, nodesOf, type Program, RENAMED } from "./program.ts"
 import type { Entry, Observation, Scenario } from "./run.ts"
 
 const cache = new WeakMap<Program, ReadonlyArray<Outcome>>()
@@ -55,12 +55,28 @@ const findInChildren = ({ root }: Program, { journal, results }: Observation) =>
     return fits ? [] : [`no run of the child ${child.name} ends like this`]
   })
 
+/** The check predicts a stop, a stopped execution has had no effect, and one that continues has kept its whole history. */
+const findInHandover = ({ deployed }: Scenario, { handover, isRolledBack, journal }: Observation): Array<string> => {
+  if (handover === undefined) return []
+  const { findings, recorded } = handover
+  const next = journal.filter(({ name, process }) => process === 2 && !name.includes("/"))
+  const later = namesOf(journal.filter(({ process }) => process >= 2), "begin", "commit")
+  const isStepLost = deployed !== undefined && recorded.includes(CHANGED) &&
+    !leavesOf(deployed.root).some(({ name }) => name === CHANGED)
+  return [
+    ...findings.length > 0 === isRolledBack ? [] : [`the check has mispredicted the outcome: ${findings}`],
+    ...isRolledBack ? namesOf(next, "begin", "commit").map((name) => `${name} began before the stop`) : [],
+    ...isStepLost && next.length > 0 && !isRolledBack ? ["the execution has continued without a recorded step"] : [],
+    ...later.filter((name) => recorded.includes(name)).map((name) => `${name} was recorded, and began again`)
+  ]
+}
+
 /**
  * Returns what is wrong with an observation. Without a fault, it must be an outcome of the timed model. After a deploy,
- * it must be an outcome of the new version, apart from the changed step. With `mayStop`, the new version may stop the
+ * it must be an outcome of the new version, apart from the changed step. The new version may stop the
  * execution instead, which must then end like a run of the old version after a rollback.
  */
-export const findProblems = (scenario: Scenario, observation: Observation, mayStop = false): Array<string> => {
+export const findProblems = (scenario: Scenario, observation: Observation): Array<string> => {
   const { inconsistencies, isRolledBack, journal, results } = observation
   const isDeployed = scenario.deployed !== undefined && journal.some(({ is, process }) => is === "run" && process === 2)
   const [program, last] = isDeployed && !isRolledBack ? [scenario.deployed!, 2] : [scenario.program, 3]
@@ -68,20 +84,22 @@ export const findProblems = (scenario: Scenario, observation: Observation, maySt
     const entry = { name, process: 0 }
     return [{ ...entry, is: "begin" }, ...result === "interrupted" ? [] : [{ ...entry, is: "end" } as const]]
   })
+  const added = leavesOf(program.root).some(({ name }) => name === RENAMED) ? RENAMED : CHANGED
   // A race or an interrupt can cancel an added step although the old version has already begun the steps that follow it.
   const isCancellable = isDeployed &&
     leavesOf(program.root).some((step) =>
-      step.name === CHANGED && (program.interrupt !== undefined || isInBranch(program.root, step))
+      step.name === added && (program.interrupt !== undefined || isInBranch(program.root, step))
     )
-  const skipped: Array<Entry> = isCancellable ? [{ is: "end", name: CHANGED, process: 1 }] : []
+  const skipped: Array<Entry> = isCancellable ? [{ is: "end", name: added, process: 1 }] : []
   const own = [...journal.filter(({ name }) => !name.includes("/")), ...children, ...skipped]
-  const isExcused = ({ name, process }: Entry) => isDeployed && process !== last && name === CHANGED
+  const isExcused = ({ name, process }: Entry) =>
+    isDeployed && process !== last && (name === CHANGED || name === RENAMED)
   const outcomes = scenario.fault === undefined ? outcomesOf(program, true) : slowOutcomesOf(program)
   const fits = outcomes.some((outcome) => outcome.result === results.get("root") && shows(outcome, own, isExcused))
   return [
     ...new Set([
       ...fits ? [] : ["no run without a crash ends like this"],
-      ...isRolledBack && !mayStop ? ["the new version has stopped the execution"] : [],
+      ...findInHandover(scenario, observation),
       ...findRepeated(scenario, journal),
       ...findLate(program.root, journal.filter(({ name }) => name !== CHANGED)),
       ...findInChildren(program, observation),

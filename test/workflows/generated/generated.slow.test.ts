@@ -14,9 +14,9 @@ const FULL_TIER_SEEDS = 24
 const SEEDS = seeds(byTier({ quick: 2, full: FULL_TIER_SEEDS }))
 
 /** Runs a scenario, asserts that it has no problems, and returns the number of its commits. */
-const verify = Effect.fnUntraced(function*(scenario: Scenario, mayStop = false) {
+const verify = Effect.fnUntraced(function*(scenario: Scenario) {
   const observation = yield* observe(scenario)
-  const problems = findProblems(scenario, observation, mayStop)
+  const problems = findProblems(scenario, observation)
   const { deployed, program, ...rest } = scenario
   if (problems.length === 0) return observation.commits
   return assert.fail([
@@ -89,11 +89,11 @@ describe("generated workflows", () => {
       verifyAllCommits(generate(seed), seed))
 
     const { after, before, change } = generateDeploy(seed)
-    it.live(`a deploy at any commit that ${change} a step ends like some run of the new version (seed ${seed})`, () =>
+    it.live(`a deploy at any commit that ${change} a step stops or continues, as the check predicts (seed ${seed})`, () =>
       Effect.gen(function*() {
         const scenario = { program: before, evicts: seed % 2 === 0 }
         for (const fault of faultsOf(seed, yield* verify(scenario), ["crash before", "shutdown after"])) {
-          yield* verify({ ...scenario, deployed: after, fault }, true)
+          yield* verify({ ...scenario, deployed: after, fault })
         }
       }))
   }

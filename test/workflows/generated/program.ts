@@ -109,11 +109,14 @@ export const generate = (seed: number): Program => {
   }
 }
 
-/** The name of the step that a deploy adds, removes or moves. */
+/** The name of the step that a deploy changes, and its name after a renaming. */
 export const CHANGED = "changed"
+export const RENAMED = "renamed"
+
+const CHANGES = ["adds", "renames", "removes", "moves", "changes the duration of"] as const
 
 export interface Deploy {
-  readonly change: "adds" | "removes" | "moves"
+  readonly change: typeof CHANGES[number]
   readonly before: Program
   readonly after: Program
 }
@@ -133,7 +136,7 @@ const insert = (node: Node, step: Leaf, target: Node): Node =>
     ? { ...node, parts: node.parts.map((part) => insert(part, step, target)) } as unknown as Node
     : node
 
-/** Returns two versions of a program, which differ in the presence or the position of one step. */
+/** Returns two versions of a program, which differ in one step. */
 export const generateDeploy = (seed: number): Deploy => {
   const [program, random] = [generate(seed), new SeededRandom(seed, 1)]
   const limits = new Set(nodesOf(program.root).flatMap((node) => node.kind === "timeout" ? [node.parts[1]] : []))
@@ -141,11 +144,16 @@ export const generateDeploy = (seed: number): Deploy => {
   const take = () => places.splice(random.between(0, places.length - 1), 1)[0]!
   const [from, to] = [take(), take()]
   const step = random.chance(0.5) ? leaf("activityTx", CHANGED) : leaf("activity", CHANGED, TICK_MILLIS)
-  const at = (place: Node) => ({ ...program, root: insert(program.root, step, place) })
-  const change = (["adds", "removes", "moves"] as const)[seed % 3]!
-  return {
-    change,
-    before: change === "adds" ? program : at(from),
-    after: change === "removes" ? program : at(to)
-  }
+  const at = (place: Node, added: Leaf) => ({ ...program, root: insert(program.root, added, place) })
+  // No other timer has these durations, so no other timer changes its ordinal.
+  const sleep = (ticks: number) => at(from, leaf("sleep", CHANGED, ticks * TICK_MILLIS))
+  const change = CHANGES[seed % CHANGES.length]!
+  const [before, after] = ({
+    adds: [program, at(to, step)],
+    renames: [at(from, step), at(from, { ...step, name: RENAMED })],
+    removes: [at(from, step), program],
+    moves: [at(from, step), at(to, step)],
+    "changes the duration of": [sleep(3), sleep(5)]
+  } as const)[change]
+  return { change, before, after }
 }

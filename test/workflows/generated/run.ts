@@ -5,7 +5,7 @@ import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, DurableQueue, Workflow, WorkflowEngine } from "effect/workflow"
 import { withVirtualTime } from "../../support/virtualTime.ts"
 import { aroundCommits, refuse } from "../observe.ts"
-import { startProcess } from "../support.ts"
+import { checkWorkflows, startProcess } from "../support.ts"
 import { childOf, type Leaf, leaf, leavesOf, type Node, type Program, type Race, TICK_MILLIS } from "./program.ts"
 
 export interface Fault {
@@ -32,7 +32,16 @@ export interface Entry {
   readonly process: number
 }
 
+/** What is known just before the next process starts. */
+export interface Handover {
+  /** The findings of a check of that process's version. */
+  readonly findings: ReadonlyArray<string>
+  /** The names of the root's recorded activities. */
+  readonly recorded: ReadonlyArray<string>
+}
+
 export interface Observation {
+  readonly handover: Handover | undefined
   readonly journal: ReadonlyArray<Entry>
   /** The results of the executions that exist, in the terms of `Outcome`. The program's own has the name "root". */
   readonly results: ReadonlyMap<string, string>
@@ -158,11 +167,19 @@ const workersOf = (note: Note, program: Program) =>
     Child.toLayer(({ name }) => interpret(note, childOf(findLeaf(program, name))))
   ).pipe(Layer.provide(Queues))
 
+const readHandover = Effect.fnUntraced(function*(next: Program) {
+  const { steps } = yield* Tenant.transact(Admin.workflows.get("Root", yield* Root.executionId({ name: "root" })))
+  return {
+    findings: yield* checkWorkflows(workersOf(() => Effect.succeed(-1), next)),
+    recorded: steps.items.flatMap(({ kind, name }) => kind === "activity" ? [name] : [])
+  }
+})
+
 /** Runs the workers, with the fault. `first.commits` counts the commits of the first one once `first.isCounting` is set. */
 const startWorkers = Effect.fnUntraced(
   function*({ deployed, evicts, fault, program }: Scenario, journal: Array<Entry>) {
     const options = { ...OPTIONS, ...evicts ? { maxCachedRuns: 0 } : {} }
-    const first = { commits: 0, isCounting: false, isDead: false }
+    const first = { commits: 0, isCounting: false, isDead: false, handover: undefined as Handover | undefined }
     const noteIn = (process: number): Note => (is, name) =>
       // The fibers of a crashed process still run, but nothing that they do reaches the outside.
       Effect.sync(() => process === 1 && first.isDead ? -1 : journal.push({ is, name, process }) - 1)
@@ -189,6 +206,7 @@ const startWorkers = Effect.fnUntraced(
       yield* struck.await
       if (fault!.kind !== "outage before") yield* Effect.forkScoped(worker.stop)
       yield* Effect.sleep(fault!.downMillis)
+      first.handover = yield* readHandover(deployed ?? program)
       const next = yield* startProcess(workersOf(noteIn(2), deployed ?? program), options)
       stopNext = next.stop
       if (fault!.kind !== "outage before") return
@@ -264,5 +282,5 @@ export const observe = (scenario: Scenario): Effect.Effect<Observation> =>
     const written = yield* Tenant.transact(Effect.forEach(all, (_, index) => Transaction.get([index])))
     const journal = all.filter(({ is }, index) => is !== "commit" || written[index] !== undefined)
     const inconsistencies = yield* Stream.runCollect(Admin.tenants.check())
-    return { journal, results, commits: first.commits, isRolledBack, inconsistencies }
+    return { journal, results, commits: first.commits, handover: first.handover, isRolledBack, inconsistencies }
   }).pipe(Effect.scoped, Effect.provide(Services), withVirtualTime, Effect.orDie)

@@ -1,0 +1,240 @@
+/** Tests edits of a workflow that has unfinished executions: the check, the stop and the rollback (rule W13). */
+import { assert } from "@effect/vitest"
+import { Effect, Latch, Schema, Semaphore, Stream } from "effect"
+import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
+import { Activity, DurableDeferred, Workflow } from "effect/workflow"
+import { captureLogs } from "../server/support.ts"
+import { untilTrue } from "../support/until.ts"
+import {
+  awaitGate,
+  awaitSignal,
+  checkFlow,
+  concurrently,
+  finish,
+  Flow,
+  inOrder,
+  note,
+  replayAtGate,
+  start,
+  startFlow,
+  storedSleep,
+  undoable,
+  untilStatus,
+  untilWaiting
+} from "./observe.ts"
+import { type Body, openGate, startProcess, step, workflowSuite } from "./support.ts"
+
+const NOTHING = Effect.succeed("")
+const THROWS = Effect.die(new Error("no such field"))
+const sleep = (millis: number) => Effect.as(Effect.sleep(millis), "")
+const limited = (body: Body, millis = 1e9): Body =>
+  Effect.timeoutOrElse(body, { duration: millis, orElse: () => NOTHING })
+
+/** Its compensation is not an activity, so nothing but the end of the function holds it back. */
+const reserve = (log: Array<string>) =>
+  Flow.withCompensation(step(log, "reserve"), () => Effect.asVoid(note(log, "release")))
+
+const onFailure = (undo: Body) => Flow.withCompensation(NOTHING, () => Effect.asVoid(Effect.orDie(undo)))
+
+/** The problem, and both versions of a function. The old version has got as far as `rest` at the deploy. */
+type Edit = readonly [problem: RegExp, version: (isNew: boolean, log: Array<string>, rest: Body) => Body]
+
+const EDITS_OF_STEPS: Record<string, Edit> = {
+  "a line between two steps throws": [
+    /"charge".*fails.*no such field/,
+    (isNew, log, rest) => inOrder(reserve(log), isNew ? THROWS : NOTHING, undoable(log, "charge"), rest)
+  ],
+  "the function returns early": [
+    /"charge".*returns/,
+    (isNew, log, rest) => isNew ? NOTHING : inOrder(step(log, "charge"), rest)
+  ],
+  "an activity gets more retries after its fallback": [/"invoice".*calls the activity "card"/, (isNew, log, rest) => {
+    const card = Activity.retry(step(log, "card", Effect.fail("declined")), { times: isNew ? 5 : 1 })
+    return inOrder(Effect.catch(card, () => step(log, "invoice")), rest)
+  }],
+  "an activityTx is renamed": [
+    /"debit".*"withdraw"/,
+    (isNew, log, rest) =>
+      Effect.andThen(
+        DgenWorkflow.activityTx({ name: isNew ? "withdraw" : "debit", execute: Effect.asVoid(note(log, "debit")) }),
+        rest
+      )
+  ],
+  "a step is added": [
+    /"b".*"a"/,
+    (isNew, log, rest) => inOrder(isNew ? step(log, "a") : NOTHING, step(log, "b"), rest)
+  ],
+  "a step is removed": [/"a"/, (isNew, log, rest) => inOrder(isNew ? NOTHING : step(log, "a"), rest)],
+  "two steps are swapped": [
+    /"a".*"b"/,
+    (isNew, log, rest) => inOrder(...(isNew ? ["b", "a"] : ["a", "b"]).map((name) => step(log, name)), rest)
+  ],
+  "the sleep of a loop changes": [
+    /30 ms #1.*28 ms #1/,
+    (isNew, log, rest) => inOrder(...[1, 2].flatMap((n) => [step(log, `bill ${n}`), sleep(isNew ? 28 : 30)]), rest)
+  ],
+  "an earlier timeout takes the identity of a timer": [
+    /ms #1/,
+    (isNew, log, rest) => inOrder(isNew ? limited(step(log, "a")) : step(log, "a"), limited(inOrder(sleep(10), rest)))
+  ],
+  "a function that is compensating no longer fails": [
+    /has failed.*"ship"/,
+    (isNew, log, rest) => inOrder(onFailure(rest), isNew ? step(log, "ship") : Effect.fail("open"))
+  ],
+  "a compensation is renamed": [
+    /"refund".*"repay"/,
+    (isNew, log, rest) => inOrder(onFailure(inOrder(step(log, isNew ? "repay" : "refund"), rest)), Effect.fail("open"))
+  ]
+}
+
+const EDITS_OF_WAITS: Record<string, Edit> = {
+  "a line before the wait throws": [
+    /"gate".*fails/,
+    (isNew, log, rest) => inOrder(reserve(log), isNew ? THROWS : rest)
+  ],
+  "a step is added before the wait": [
+    /"gate".*"a"/,
+    (isNew, log, rest) => inOrder(isNew ? step(log, "a") : NOTHING, rest)
+  ],
+  "the deferred is renamed": [/"gate".*"other"/, (isNew, _, rest) => isNew ? awaitSignal("other") : rest],
+  "a named sleep is renamed": [
+    /old".*new"/,
+    (isNew, _, rest) => Effect.race(rest, storedSleep(isNew ? "new" : "old", "1 day"))
+  ],
+  "a timeout that was cancelled now covers more": [
+    /cancelled the timer/,
+    (isNew, log, rest) => isNew ? limited(inOrder(step(log, "a"), rest)) : inOrder(limited(step(log, "a")), rest)
+  ],
+  "the open timeout changes": [/9000000 ms.*8000000 ms/, (isNew, _, rest) => limited(rest, isNew ? 8e6 : 9e6)],
+  "a signal that has arrived no longer decodes": [
+    /"gate" cannot be decoded/,
+    (isNew, _, rest) =>
+      isNew ? Effect.as(DurableDeferred.await(DurableDeferred.make("gate", { success: Schema.Int })), "") : rest
+  ]
+}
+
+/** The engine waits ten seconds in each try, because the primitive might belong to others. */
+const EDITS_BEHIND_PRIMITIVES: Record<string, Edit> = {
+  "a step under the function's own semaphore is renamed": [
+    /"a".*"c"/,
+    (isNew, log, rest) =>
+      Effect.flatMap(Semaphore.make(1), (lock) =>
+        inOrder(
+          concurrently(...[isNew ? "c" : "a", "b"].map((name) => lock.withPermit(step(log, name)))),
+          rest
+        ))
+  ],
+  "a deferred in a stream is renamed": [
+    /"gate".*"other"/,
+    (isNew, _, rest) =>
+      Stream.mkString(Stream.merge(Stream.fromEffect(isNew ? awaitSignal("other") : rest), Stream.make("")))
+  ]
+}
+
+const verify = Effect.fnUntraced(function*([problem, version]: Edit, { crashes }: { readonly crashes: boolean }) {
+  const log: Array<string> = []
+  const crash = Effect.andThen(Effect.sync(() => first.store.isDown = true), Effect.never)
+  const rest = (work?: Effect.Effect<never>) => crashes ? step([], "open", work) : awaitGate
+  const first: Effect.Success<ReturnType<typeof startFlow>> = yield* startFlow(version(false, log, rest(crash)), {
+    leaseTimeout: "1 second",
+    shutdownGrace: 0
+  })
+  yield* start()
+  yield* crashes ? untilTrue(() => first.store.isDown) : untilWaiting("gate")
+  yield* Effect.andThen(first.stop, openGate(Flow, 1))
+  const [old, edited, before] = [version(false, log, rest()), version(true, log, rest()), [...log]]
+  assert.deepStrictEqual(yield* checkFlow(old), [])
+  assert.match(String(yield* checkFlow(edited)), problem)
+  const deployed = yield* startFlow(edited)
+  assert.match((yield* untilStatus("stopped")).problem!.message, problem)
+  yield* Effect.andThen(deployed.stop, startFlow(old))
+  assert.deepStrictEqual([yield* Effect.catch(Flow.execute({ n: 1 }), Effect.succeed), log], ["open", before])
+})
+
+workflowSuite("edits", (test) => {
+  const title = "is found by the check, stops without an effect and ends after a rollback if"
+  for (const [name, edit] of Object.entries({ ...EDITS_OF_STEPS, ...EDITS_OF_WAITS })) {
+    test.slow(`a waiting execution ${title} ${name}`, verify(edit, { crashes: false }))
+  }
+  for (const [name, edit] of Object.entries(EDITS_OF_STEPS)) {
+    test.nightly(`a crashed execution ${title} ${name}`, verify(edit, { crashes: true }))
+  }
+  for (const [name, edit] of Object.entries(EDITS_BEHIND_PRIMITIVES)) {
+    test.nightly(`a waiting execution ${title} ${name}`, verify(edit, { crashes: false }))
+  }
+
+  const GIVEN_UP: Record<string, readonly [version: (pay: Body) => Body, undone: Array<string>]> = {
+    "its function": [(pay) => pay, ["undo car"]],
+    "an uninterruptible region": [Effect.uninterruptible, []],
+    "a compensation": [(pay) => inOrder(onFailure(pay), Effect.fail("refused")), []]
+  }
+  for (const [name, [place, undone]] of Object.entries(GIVEN_UP)) {
+    test.slow(
+      `an unsafe interrupt ends an execution that has stopped in ${name}, repeats nothing, and warns`,
+      Effect.gen(function*() {
+        const [log, logs] = [[] as Array<string>, captureLogs()]
+        const version = (pay: string) => inOrder(undoable(log, "car"), place(inOrder(step(log, pay), awaitGate)))
+        yield* Effect.provide(replayAtGate(version("pay"), Effect.void, version("renamed")), logs.layer)
+        const { id } = yield* Effect.andThen(openGate(Flow, 1), untilStatus("stopped"))
+        yield* Tenant.transact(Admin.workflows.interrupt("Flow", id, { unsafe: true }))
+        yield* Effect.all([
+          untilStatus("interrupted"),
+          untilTrue(() => logs.count("compensations may be missing") === 1)
+        ])
+        assert.deepStrictEqual(log, ["car", "pay", ...undone])
+      })
+    )
+  }
+
+  test.slow(
+    "a retry discards the waits beyond its cut, so the new code need not open them",
+    Effect.gen(function*() {
+      yield* replayAtGate(inOrder(step([], "a"), limited(awaitGate)), Effect.void, step([], "b"))
+      const { id } = yield* Effect.andThen(openGate(Flow, 1), untilStatus("stopped"))
+      yield* Tenant.transact(Admin.workflows.retry("Flow", id, { from: "a", force: true }))
+      assert.strictEqual(yield* Flow.execute({ n: 1 }), "b")
+    })
+  )
+})
+
+workflowSuite("unchanged code", (test) => {
+  test.nightly(
+    "a replay that waits 40 seconds for a shared latch before a recorded step is not stopped",
+    Effect.gen(function*() {
+      const ready = Latch.makeUnsafe(true)
+      yield* replayAtGate(ready.whenOpen(inOrder(step([], "a"), awaitGate)))
+      yield* Effect.all([
+        ready.close,
+        openGate(Flow, 1),
+        Effect.sleep("40 seconds"),
+        ready.open,
+        untilStatus("succeeded")
+      ])
+    })
+  )
+
+  test(
+    "a shared latch that has opened during a suspension wins its race in every later replay",
+    Effect.gen(function*() {
+      const ready = Latch.makeUnsafe()
+      const body = Effect.andThen(Effect.race(ready.await, awaitSignal("skip")), awaitGate)
+      const first = yield* startFlow(body)
+      const [id] = yield* Effect.all([start(), untilWaiting("skip"), first.stop, ready.open])
+      yield* replayAtGate(body, Flow.resume(id))
+      assert.strictEqual(yield* finish(), "open")
+    })
+  )
+
+  test(
+    "an execution that is resumed after a defect passes the recorded steps of its scoped finalizers",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const pay = step(log, "pay", Effect.suspend(() => log.includes("undo car") ? Effect.void : THROWS))
+      const Fragile = Flow.annotate(Workflow.CaptureDefects, false)
+      const car = Effect.acquireRelease(step(log, "car"), () => Effect.orDie(step(log, "undo car")))
+      yield* startProcess(Fragile.toLayer(() => inOrder(limited(car), limited(pay))))
+      yield* Effect.all([untilStatus("failed"), Flow.resume(yield* start()), untilStatus("succeeded")])
+      assert.deepStrictEqual(log, ["car", "pay", "undo car", "pay"])
+    })
+  )
+})
