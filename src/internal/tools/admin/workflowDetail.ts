@@ -343,8 +343,8 @@ const readParents = Effect.fnUntraced(function*({ address: { id, workflow }, tx 
 // --- problems ---
 
 export const STOP_REMEDIES = {
-  mismatch:
-    "Deploy a version that fits its history, which continues it, or give it up with `workflows interrupt --unsafe`.",
+  mismatch: "Deploy a version that fits its history, which continues it, or give it up with " +
+    "`workflows interrupt --unsafe`, after which compensations may be missing.",
   lostRuns: "Fix what crashes the process and run `workflows resume`, or compensate it with `workflows interrupt`.",
   blocked: "Move that work into an activity, or end the execution with `workflows interrupt`."
 }

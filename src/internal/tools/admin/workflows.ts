@@ -70,7 +70,8 @@ export interface WorkflowAdmin {
 
   /**
    * Requests an interrupt, like the workflow's `interrupt`, or like `interruptUnsafe` with `unsafe: true`. A process
-   * that runs the workflow then runs the compensations. Returns `false` if the execution had already finished.
+   * that runs the workflow then runs the compensations. Only an unsafe interrupt ends an execution whose code does not
+   * fit its history, and compensations may then be missing. Returns `false` if the execution had already finished.
    */
   readonly interrupt: (
     workflow: string,

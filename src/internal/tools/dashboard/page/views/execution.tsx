@@ -245,7 +245,8 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
           body={body("interrupt", { unsafe: true })}
         >
           Activities in progress will be interrupted, and what they have done will not be compensated. It will then
-          interrupt its children and run the compensations of its recorded steps.
+          interrupt its children and run the compensations of its recorded steps. If the code does not fit its history,
+          compensations may be missing.
         </MutationButton>
       )}
       <MutationButton
