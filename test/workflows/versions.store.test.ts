@@ -33,8 +33,8 @@ const deploy = Effect.fnUntraced(function*(before: Body, after: Body) {
   return id
 })
 
-const sleep = (name: string, duration: Duration.Input) =>
-  Effect.as(DurableClock.sleep({ name, duration, inMemoryThreshold: 0 }), name)
+const sleep = (name: string, duration: Duration.Input, inMemoryThreshold: Duration.Input = 0) =>
+  Effect.as(DurableClock.sleep({ name, duration, inMemoryThreshold }), name)
 
 workflowSuite("changed code", (test) => {
   test(
@@ -70,6 +70,14 @@ workflowSuite("changed code", (test) => {
     "a sleep that has begun keeps its deadline when its duration changes",
     Effect.gen(function*() {
       yield* deploy(sleep("nap", "3 seconds"), sleep("nap", "400 days"))
+      assert.strictEqual(yield* Flow.execute({ n: 1 }), "nap")
+    })
+  )
+
+  test(
+    "a sleep below its inMemoryThreshold keeps its deadline too",
+    Effect.gen(function*() {
+      yield* deploy(sleep("nap", "3 seconds", "1 day"), sleep("nap", "1 hour", "1 day"))
       assert.strictEqual(yield* Flow.execute({ n: 1 }), "nap")
     })
   )

@@ -21,7 +21,7 @@ import { type Entry, formatAddress, type Path, toEventKey } from "./layout.ts"
 import { backoffMillis } from "./lease.ts"
 import type { Patches } from "./patches.ts"
 import { CurrentKeyScope, type KeyScope } from "./providerKeys.ts"
-import { type Frame, type Run, withFrame } from "./run.ts"
+import { CurrentFrame, type Frame, type Run, withFrame } from "./run.ts"
 import * as Values from "./values.ts"
 import { makeInstance, noteCompensation, releaseInstance } from "./workflowFunction.ts"
 
@@ -67,7 +67,7 @@ const redactCause = (subject: Values.Subject, { errorSchema }: Values.ExitSchema
   )
 
 /** Logs `problem`, once for each name, if the function has received the event at `path` or awaits it. */
-export const warnOfReuse = ({ call, run }: Frame, path: Path, problem: string): Effect.Effect<void> => {
+const warnOfReuse = ({ call, run }: Frame, path: Path, problem: string): Effect.Effect<void> => {
   const key = toEventKey(path)
   const isReused = call === undefined && run.loop.isKnown(key) && run.loop.nextOrdinal(key) === 1
   return isReused
@@ -87,6 +87,9 @@ const keysOfAttempt = ({ history }: Run, outer: KeyScope, name: string, attempt:
   }
 })
 
+export const warnOfClockReuse = (frame: Frame, name: string): Effect.Effect<void> =>
+  warnOfReuse(frame, ["deferred", name], `the clock "${name}" is used again, so it keeps its first deadline`)
+
 export const executeActivity = Effect.fnUntraced(function*(
   activity: Activity.Any & Values.ExitSchemas & { readonly execute: Effect.Effect<unknown, unknown, any> },
   attempt: number
@@ -96,8 +99,10 @@ export const executeActivity = Effect.fnUntraced(function*(
   const { run } = frame
   // Effect runs a sleep below its `inMemoryThreshold` as an activity. In the function, that sleep is a durable timer.
   if (frame.call === undefined && name.startsWith(SLEEP_PREFIX)) {
+    yield* warnOfClockReuse(frame, name)
     // @effect-diagnostics-next-line anyUnknownInErrorContext:off
-    return new Workflow.Complete({ exit: Exit.succeed(yield* activity.execute as Effect.Effect<void>) })
+    yield* Effect.provideService(activity.execute as Effect.Effect<void>, CurrentFrame, { run, timerName: name })
+    return new Workflow.Complete({ exit: Exit.void })
   }
   const path = ["step", name, attempt] as const
   const reuse = `the activity "${name}" is called again, so it returns the first result without running`

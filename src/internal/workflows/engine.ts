@@ -37,7 +37,7 @@ import type { TenantRuntime } from "../store/tenant/service.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import { type Watch, watchKey } from "../store/transaction/watch.ts"
 import { POLL_INTERVAL_MILLIS } from "../store/transaction/watchLoop.ts"
-import { decodeStored, executeActivity, warnOfReuse } from "./activities.ts"
+import { decodeStored, executeActivity, warnOfClockReuse } from "./activities.ts"
 import { placeOf } from "./calls.ts"
 import { startCleaner } from "./cleaner.ts"
 import * as Executions from "./executions.ts"
@@ -355,7 +355,7 @@ const scheduleClock = (engine: Engine, address: Address, { deferred: { name }, d
     const [frame, millis] = [ownFrame(engine, current, address), Duration.toMillis(duration)]
     if (frame !== undefined) {
       frame.run.scheduleClock(frame, name, millis)
-      return warnOfReuse(frame, ["deferred", name], `the clock "${name}" is used again, so it keeps its first deadline`)
+      return warnOfClockReuse(frame, name)
     }
     return Effect.flatMap(Clock.currentTimeMillis, (now) => {
       const deadline = Math.min(MAX_TIME_MILLIS, Math.ceil(now + millis))

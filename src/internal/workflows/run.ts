@@ -57,6 +57,8 @@ export interface RunOwner {
 export interface Frame {
   readonly run: Run
   readonly call?: Call | undefined
+  /** The name of the `DurableClock` whose sleep the fiber runs. */
+  readonly timerName?: string
 }
 
 export const CurrentFrame = optionalReference<Frame>("workflows/CurrentFrame")
@@ -241,14 +243,14 @@ export class Run {
     }
   }
 
-  /** The sleep of the function's clock. A timer is identified by its duration and its ordinal (rule W10). */
+  /** The sleep of the function's clock. An unnamed timer is identified by its duration and its ordinal (rule W10). */
   #sleep(duration: Duration.Duration): Effect.Effect<void> {
     const millis = Duration.toMillis(duration)
     return withFrame((frame) => {
       // An activity can have a value that has captured the function's clock.
       if (frame?.run !== this || frame.call !== undefined) return this.#clock.sleep(duration)
       if (millis <= 0 && !this.loop.isDropped) return Effect.yieldNow
-      const name = `${SLEEP_PREFIX}${millis} ms #${this.loop.nextOrdinal(String(millis))}`
+      const name = frame.timerName ?? `${SLEEP_PREFIX}${millis} ms #${this.loop.nextOrdinal(String(millis))}`
       if (millis < Infinity) this.scheduleClock(frame, name, millis)
       return Effect.asVoid(this.awaitDeferred(frame, name))
     })
