@@ -163,6 +163,23 @@ workflowSuite("edits", (test) => {
     test.nightly(`a waiting execution ${title} ${name}`, verify(edit, { crashes: false }))
   }
 
+  test(
+    "after a shutdown, the next step may change, but the parallel steps that have ended may not be cancelled",
+    Effect.gen(function*() {
+      const [log, done] = [[] as Array<string>, Latch.makeUnsafe()]
+      const version = (afterFirst: Body, next: string) =>
+        inOrder(
+          concurrently(inOrder(step(log, "a", done.await), afterFirst), step(log, "b", done.await)),
+          step(log, next)
+        )
+      const { stop } = yield* startFlow(version(NOTHING, "c"))
+      yield* Effect.andThen(start(), untilTrue(() => log.length === 2))
+      yield* Effect.all([stop, Effect.delay(done.open, 200)], { concurrency: 2 })
+      assert.deepStrictEqual(yield* checkFlow(version(NOTHING, "renamed")), [])
+      assert.match(String(yield* checkFlow(version(THROWS, "c"))), /"b".*fails/)
+    })
+  )
+
   const GIVEN_UP: Record<string, readonly [version: (pay: Body) => Body, undone: Array<string>]> = {
     "its function": [(pay) => pay, ["undo car"]],
     "an uninterruptible region": [Effect.uninterruptible, []],

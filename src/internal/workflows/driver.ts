@@ -247,6 +247,7 @@ class Driver {
     const isBlocked = isHeld || (blockedCount > 0 && loop.openCount === 0) || (counts.semaphore > 0 && isPatient)
     const isBusy = isInProgress || isBlocked || holdsCalls
     if (this.#run.owner.isStopping() && !isInProgress && !holdsCalls && (isBusy || loop.unstarted.size > 0)) {
+      if (!isHeld) loop.seal()
       this.#run.stageMarks()
       return this.#leave(SHUTDOWN)
     }

@@ -345,8 +345,9 @@ export class EventLoop {
 
   /** Marks that the function has run up to its waits, so that a replay knows that none of that code is new. */
   seal(): void {
-    this.#markAwaited()
-    if (!this.marks.isSealed) this.marks.add(["", "sealed", this.fibers.counts.shared])
+    // A single call that a shutdown has kept from starting may still be changed freely.
+    if (this.openCount > 1 || this.unstarted.size === 0) this.#markAwaited()
+    if (!this.marks.isSealed) this.marks.add(["", "sealed", this.fibers.blockedCount])
   }
 
   /** Lets the next run begin the cancelled waits again. */
