@@ -13,6 +13,8 @@ import { formatElement } from "../base/diagnostics/formatElement.ts"
 import { hasSecret } from "../base/encoding/redaction.ts"
 import { retryUntilSuccess } from "../base/runtime/backgroundLoop.ts"
 import { DURABLE_QUEUE_PREFIX, SLEEP_PREFIX } from "../base/runtime/effectInternals.ts"
+import { yieldInHandler } from "../base/runtime/handlerScheduler.ts"
+import { CurrentWorkClass } from "../base/runtime/workClass.ts"
 import { logWarning } from "../base/telemetry/logging.ts"
 import { findPause, type Pause } from "../server/dispatch/backpressure.ts"
 import type { Call } from "./calls.ts"
@@ -135,7 +137,9 @@ export const executeActivity = Effect.fnUntraced(function*(
     return Effect.uninterruptibleMask((restore) => Effect.flatMap(restore(provided), store))
   })
   const reported = run.owner.reportActivity(run, isSilent(context) ? Effect.withSpan(body, name) : body)
-  const stored = yield* run.calls.perform(frame.call, path, reported)
+  const workClass = attempt > 1 ? "retry" : "background"
+  const scheduled = Effect.provideService(Effect.andThen(yieldInHandler, reported), CurrentWorkClass, workClass)
+  const stored = yield* run.calls.perform(frame.call, path, scheduled)
   return new Workflow.Complete({ exit: yield* decodeStored(subject, activity, stored) })
 })
 

@@ -18,6 +18,7 @@ import * as Option from "effect/Option"
 import { SqlClient } from "effect/sql/SqlClient"
 import type { BackendError } from "../../BackendError.ts"
 import { conflictError } from "../backend/postgres/errors.ts"
+import { withoutPreemption } from "../base/runtime/handlerScheduler.ts"
 import { runInChildFiber } from "../base/telemetry/defects.ts"
 import type { TenantRuntime } from "../store/tenant/service.ts"
 import * as Chunks from "../store/transaction/chunks.ts"
@@ -111,7 +112,7 @@ export const commitSqlStep = Effect.fnUntraced(function*(step: Step<never>) {
     yield* Effect.mapError(check, (error) => ({ cause: Cause.die(error) }))
     checkedClients(tenant).add(sql)
   }
-  return yield* Effect.retry(Effect.suspend(() => attempt(step, sql)), {
+  return yield* Effect.retry(Effect.withFiber((fiber) => withoutPreemption(fiber, attempt(step, sql))), {
     times: IMMEDIATE_RETRIES,
     while: ({ cause }) => !Cause.hasFails(cause) && isConflict(Cause.squash(cause))
   })

@@ -1,7 +1,21 @@
 /** Checks each assumption about private parts of Effect, and that no other module copies Effect's private names. */
 import * as NodeHttpServer from "@effect/platform-node/NodeHttpServer"
 import { assert, describe, it } from "@effect/vitest"
-import { Clock, Cron, Deferred, Effect, Exit, Fiber, HashMap, Layer, Option, Schedule, Schema, Tracer } from "effect"
+import {
+  Clock,
+  Cron,
+  Deferred,
+  Effect,
+  Exit,
+  Fiber,
+  HashMap,
+  Layer,
+  Option,
+  Schedule,
+  Scheduler,
+  Schema,
+  Tracer
+} from "effect"
 import { HttpServerRequest, HttpServerResponse } from "effect/http"
 import { HttpApi, HttpApiEndpoint, HttpApiGroup, HttpApiMiddleware, HttpApiSchema, OpenApi } from "effect/http-api"
 import { PersistedQueue } from "effect/persistence"
@@ -41,6 +55,19 @@ describe("fibers and default services", () => {
       yield* Effect.yieldNow
       assert.isBelow(yield* count, 100)
     }))
+
+  it("a scheduler can tell the first operation after a wait from the start of a fiber", async () => {
+    const log: Array<string> = []
+    const scheduler = Object.assign(new Scheduler.MixedScheduler(), {
+      shouldYield: (fiber: Parameters<typeof Internals.isResuming>[0]) => {
+        if (Internals.isResuming(fiber)) log.push("resuming")
+        return false
+      }
+    })
+    const wait = Effect.promise(async () => log.push("waiting"))
+    await Effect.runPromise(Effect.map(wait, () => log.push("continued")), { scheduler })
+    assert.deepStrictEqual(log, ["waiting", "resuming", "continued"])
+  })
 
   it("a running fiber shows an interruption, except in an uninterruptible region", () => {
     const seen: Array<ReadonlyArray<boolean>> = []

@@ -27,6 +27,10 @@ export const defaultTracer = Context.get(Context.empty(), Tracer.Tracer)
 /** Returns the number of operations that a fiber has run since it last waited or yielded. */
 export const opCountOf = (fiber: Fiber.Fiber<unknown, unknown>): number => fiber.currentOpCount
 
+/** Returns whether a fiber is about to run its first operation after a wait. A fiber that only starts has no stack yet. */
+export const isResuming = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
+  opCountOf(fiber) === 1 && (fiber as { _stack?: ReadonlyArray<unknown> })._stack?.length !== 0
+
 /** Returns whether a fiber has been interrupted and is not in an uninterruptible region. */
 export const isBeingInterrupted = (fiber: Fiber.Fiber<unknown, unknown>): boolean => {
   const { _interruptedCause, interruptible } = fiber as { _interruptedCause?: unknown; interruptible?: boolean }

@@ -5,7 +5,7 @@
  */
 
 /** Maximum number of intervals for which one check counts. The excess allows for the transaction's duration. */
-const MAX_COUNTED_INTERVALS = 1.5
+export const MAX_COUNTED_INTERVALS = 1.5
 
 export interface Silence {
   /** A stored value that changes with each heartbeat. */

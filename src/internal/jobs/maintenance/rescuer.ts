@@ -41,6 +41,7 @@ import { MAX_CLOCK_SKEW_MILLIS } from "../../base/recurrence/missed.ts"
 import { retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
 import { ChangeTimer, monotonicTimeMillis, sleepUntil } from "../../base/runtime/clock.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import { MAX_COUNTED_INTERVALS } from "../../base/runtime/silence.ts"
 import { NOW } from "../../store/tenant/idleChecks.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { requestTask } from "../../store/tenant/tasks.ts"
@@ -78,8 +79,8 @@ const MAX_CHECKPOINTS = 1_000
 
 interface Checkpoint {
   readonly stamp: Uint8Array
-  /** The monotonic time at which the heartbeat key was seen. */
-  readonly seenAtMillis: number
+  /** The monotonic time at which the heartbeat key was seen, plus the stalls of this process since then. */
+  seenAtMillis: number
 }
 
 /** The state that is carried between iterations. */
@@ -89,6 +90,8 @@ interface RescuerState {
   readonly timeoutChange: ChangeTimer
   /** The epoch in which the checkpoints were recorded, or `undefined` after a failure of the store (invariant 8). */
   epoch: number | undefined
+  /** The monotonic time after which the next iteration is late. */
+  lateAtMillis: number
 }
 
 /** Returns whether the oldest heartbeat precedes the timeout change. */
@@ -312,6 +315,9 @@ const runIteration = Effect.fnUntraced(function*(
   state.epoch = status.epoch
   const monotonicNow = yield* monotonicTimeMillis
   const now = yield* Clock.currentTimeMillis
+  // While this process was stalled, its own workers could not renew their leases.
+  for (const checkpoint of checkpoints) checkpoint.seenAtMillis += Math.max(0, monotonicNow - state.lateAtMillis)
+  state.lateAtMillis = monotonicNow + MAX_COUNTED_INTERVALS * leaseTimeoutMillis / CHECKPOINTS_PER_TIMEOUT
   const latest = checkpoints.at(-1)
   if (newestStamp !== undefined && (latest === undefined || Tuple.compareBytes(newestStamp, latest.stamp) > 0)) {
     if (checkpoints.length < MAX_CHECKPOINTS) checkpoints.push({ stamp: newestStamp, seenAtMillis: monotonicNow })
@@ -367,7 +373,12 @@ const propagationDeadline = (state: RescuerState, stamp: Uint8Array | undefined,
 /** Starts a type's maintenance loop unless it is already running. The loop retains the runtime. */
 export const startMaintenance = (runtime: JobTypeRuntime): Effect.Effect<void> => {
   const { tenant, type } = runtime
-  const state: RescuerState = { checkpoints: [], timeoutChange: new ChangeTimer(), epoch: undefined }
+  const state: RescuerState = {
+    checkpoints: [],
+    timeoutChange: new ChangeTimer(),
+    epoch: undefined,
+    lateAtMillis: Infinity
+  }
   const step = retryUntilSuccess(loopOptions(type, "the maintenance loop"), runIteration(runtime, state))
   const loop = Effect.repeat(step, { while: (isNeeded) => isNeeded || runtime.isUsed })
   const run = Effect.scoped(Effect.andThen(retainTypeRuntime(tenant, runtime.activeModel), loop))

@@ -6,7 +6,7 @@
  *
  * 1. A lease's age is measured in monotonic time from the start of the transaction that claimed the job or last renewed
  *    it. Once the age exceeds the timeout, the lease is lost regardless of the stored state. Other jobs' leases are not
- *    affected.
+ *    affected. After a stall of the process, a heartbeat first gets one interval to renew the leases that nobody has revoked.
  * 2. When the age of the oldest lease reaches a third of the timeout, one heartbeat renews all leases. Their renewal
  *    times therefore do not drift apart on a slow store. After a handler has ended, its job's lease is renewed until
  *    the completion commits, so that a slow commit does not make the job run again. Such a job is never reported as
@@ -66,8 +66,8 @@ export interface LeasedJob {
   readonly trace: TraceContext | undefined
   /** The monotonic time at which the worker received the job. */
   readonly claimedAtMillis: number
-  /** The monotonic time at which the handler started, or 0 if it has not started. */
-  startedAtMillis: number
+  /** The monotonic time at which the handler started, if it has. */
+  startedAtMillis: number | undefined
   /** The monotonic time at which the transaction of the last claim or renewal started (invariant 1). */
   heartbeatAtMillis: number
   /**
@@ -103,7 +103,7 @@ export const makeLeasedJob = (
   lane: row.lane,
   trace: row.trace,
   claimedAtMillis,
-  startedAtMillis: 0,
+  startedAtMillis: undefined,
   heartbeatAtMillis,
   rewriteBytes: estimateRewriteBytes(row),
   dataBytes: row.body.dataBytes,
@@ -161,6 +161,11 @@ export class LeaseManager {
   #previousTimeoutMillis = 0
   /** Whether the store has failed since the last heartbeat that succeeded. */
   #isStoreFailing = false
+  /** The time at which the expiry loop expects to run next, or `Infinity` if there have been no jobs since. */
+  #expiryCheckAtMillis = Infinity
+  #graceUntilMillis = -Infinity
+  /** Whether a stall has postponed expiries since the last heartbeat that succeeded. */
+  #hasUsedGrace = false
   readonly #heartbeatTimer: LeaseTimer = { latch: Latch.makeUnsafe(false), oldestMillis: Infinity }
   readonly #expiryTimer: LeaseTimer = { latch: Latch.makeUnsafe(false), oldestMillis: Infinity }
   /** Open while the worker has jobs. */
@@ -204,11 +209,18 @@ export class LeaseManager {
     this.#jobs.delete(leased)
     if (this.#jobs.size > 0) return
     this.#isStoreFailing = false
+    this.#expiryCheckAtMillis = Infinity
+    this.#hasUsedGrace = false
     // Replace the empty set. A long-lived `Set` leaves its old hash tables in V8's old generation, where they keep
     // removed jobs alive during minor garbage collections.
     this.#jobs = new Set()
     this.#busy.closeUnsafe()
     this.#idle.openUnsafe()
+  }
+
+  /** Returns whether a lease is older than the timeout, so that another process may have claimed its job. */
+  isOverdue(leased: LeasedJob, nowMillis: number): boolean {
+    return this.#expiresAt(leased.heartbeatAtMillis) <= nowMillis
   }
 
   /** Applies the lease timeout that was read from the store. */
@@ -241,17 +253,21 @@ export class LeaseManager {
   /** The loop that reports expired leases (invariant 1). It runs independently of any heartbeat in progress. */
   get expiryLoop(): Effect.Effect<never> {
     const step = Effect.flatMap(monotonicTimeMillis, (now) => {
+      const intervalMillis = this.#timeoutMillis / HEARTBEATS_PER_TIMEOUT
+      if (now - this.#expiryCheckAtMillis > intervalMillis / 2 && !this.#hasUsedGrace) {
+        this.#hasUsedGrace = true
+        this.#graceUntilMillis = now + intervalMillis
+      }
       for (const leased of this.jobs) {
-        if (!canBeLost(leased) || this.#expiresAt(leased.heartbeatAtMillis) > now) continue
+        if (!canBeLost(leased) || !this.isOverdue(leased, now) || now < this.#graceUntilMillis) continue
         this.#callbacks.onLost(leased, this.#isStoreFailing ? "unrenewed" : "lost")
       }
       const oldest = this.#armTimer(this.#expiryTimer, canBeLost)
       // Cap the wait. A job that its handler completed is excluded from `oldest`, but its lease can expire again if the
       // completion fails to commit.
-      return this.#wait(
-        this.#expiryTimer,
-        Math.min(this.#expiresAt(oldest) - now, this.#timeoutMillis / HEARTBEATS_PER_TIMEOUT)
-      )
+      const waitMillis = Math.min(Math.max(this.#expiresAt(oldest), this.#graceUntilMillis) - now, intervalMillis)
+      if (this.size > 0) this.#expiryCheckAtMillis = now + waitMillis
+      return this.#wait(this.#expiryTimer, waitMillis)
     })
     return backgroundLoop(this.retryOptions("expiring leases"), Effect.andThen(this.#busy.await, step))
   }
@@ -320,8 +336,11 @@ export class LeaseManager {
       })
       const [rows, settings] = yield* transactReportingFailures(this.#runtime.tenant, body, () => {
         this.#isStoreFailing = true
-      })
-      if (shouldRenew) this.#isStoreFailing = false
+      }, { workClass: shouldRenew ? "liveness" : "background" })
+      if (shouldRenew) {
+        this.#isStoreFailing = false
+        this.#hasUsedGrace = false
+      }
       this.setTimeout(settings.leaseTimeoutMillis, yield* monotonicTimeMillis)
       for (const [index, leased] of batch.entries()) {
         const row = rows[index]

@@ -26,6 +26,7 @@
  *    store fails to renew it, or if its handler failed with a store error and the store then fails to complete it.
  * 9. A new job can skip the queue (`eagerStart.ts`), but only while the latest scan has left no due job behind. A queued
  *    job that finds no free capacity ends that state, so eager starts cannot starve it.
+ * 10. Handlers run in time slices (`base/runtime/handlerScheduler.ts`). While they queue up to start, the worker claims no job.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -34,13 +35,17 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Latch from "effect/Latch"
 import * as Random from "effect/Random"
+import * as Scheduler from "effect/Scheduler"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import { completesWithin, monotonicTimeMillis, preciseMonotonicMillis } from "../../base/runtime/clock.ts"
+import { HandlerScheduler } from "../../base/runtime/handlerScheduler.ts"
+import { getScheduler } from "../../base/runtime/scheduler.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
+import { byClass, CurrentWorkClass, type SharedClass } from "../../base/runtime/workClass.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import type { TraceContext } from "../../base/telemetry/traceContext.ts"
 import { type DueCheck, type IdleCheck, NOW } from "../../store/tenant/idleChecks.ts"
@@ -81,6 +86,9 @@ const IDLE_LOSS_FACTOR = 5
 /** Time that an interrupted handler has to run its finalizers before its job is released anyway, in milliseconds. */
 const INTERRUPT_TIMEOUT_MILLIS = 1_000
 
+/** Time for which a handler may wait for the CPU before its worker leaves further jobs in the store, in milliseconds. */
+const MAX_START_DELAY_MILLIS = 100
+
 /** Lazily created abort signals for a handler. */
 export interface HandlerSignals {
   /** Returns a signal that is aborted when the handler is interrupted. */
@@ -117,6 +125,9 @@ export class Worker<E> {
   readonly #run: RunHandler<E>
   readonly #capacity: WorkerCapacity
   readonly #services: Context.Context<never>
+  readonly #handlerServices: Record<SharedClass, Context.Context<never>>
+  /** A manual clock has none. */
+  readonly #scheduler: HandlerScheduler | undefined
   readonly #metrics: JobMetrics
   readonly #leases: LeaseManager
   readonly #isolator: PoisonIsolator
@@ -171,6 +182,10 @@ export class Worker<E> {
     this.#services = services
     this.#metrics = getJobMetrics(model.type)
     this.#clock = Context.get(services, Clock.Clock)
+    const scheduler = getScheduler(this.#clock)
+    this.#scheduler = scheduler && new HandlerScheduler(scheduler, services)
+    const scheduled = this.#scheduler ? Context.add(services, Scheduler.Scheduler, this.#scheduler) : services
+    this.#handlerServices = byClass((workClass) => Context.add(scheduled, CurrentWorkClass, workClass))
     this.#backoff = new ClaimBackoff(runtime.tenant)
     this.#isolator = new PoisonIsolator(runtime.tenant, model.type, {
       slots: capacity.jobs,
@@ -215,7 +230,7 @@ export class Worker<E> {
   /** Whether a new job may skip the queue (invariant 9). */
   get canStartEagerly(): boolean {
     return this.#isQueueDrained && !this.#stopping.isOpen() && this.#usedSlots < this.#capacity.jobs() &&
-      !this.#isolator.isIsolating
+      !this.#isolator.isIsolating && !this.#isShortOfCpu
   }
 
   /** Reserves a slot until an attempt ends. Returns a function that runs the job that the attempt has leased. */
@@ -311,10 +326,10 @@ export class Worker<E> {
       for (const leased of this.#prefetch.removeOverdue(this.#prefetched, this.#now)) this.#abandon(leased)
       const completions = this.#takeCompletions()
       if (completions.length === 0) this.#completionBatchSize.reset()
-      const { isDelayed, request } = this.#nextClaimRequest(completions.length)
-      if (request === undefined && !isDelayed) this.#isQueueDrained = false
+      const { delay, request } = this.#nextClaimRequest(completions.length)
+      if (request === undefined && delay !== this.#backoff.wait) this.#isQueueDrained = false
       if (completions.length === 0 && request === undefined) {
-        return Effect.succeed(this.#awaitWork(isDelayed ? this.#backoff.wait : Effect.never))
+        return Effect.succeed(this.#awaitWork(delay ?? Effect.never))
       }
       this.#lastScan = undefined
       let txStartMillis = 0
@@ -364,8 +379,8 @@ export class Worker<E> {
     this.#remoteClaims = remoteClaims
   }
 
-  /** Returns the claim request for an iteration that completes `completing` jobs. `isDelayed` means that only the backoff blocks it. */
-  #nextClaimRequest(completing: number): { request?: ClaimRequest; isDelayed?: boolean } {
+  /** Returns the claim request for an iteration that completes `completing` jobs. With `delay`, the worker may claim after that wait. */
+  #nextClaimRequest(completing: number): { request?: ClaimRequest; delay?: Effect.Effect<void> } {
     // After a failed iteration, complete jobs without claiming. Another failure can then be attributed to the
     // completions.
     if (this.#stopping.isOpen() || (this.#lastIterationFailed && completing > 0)) return {}
@@ -376,7 +391,8 @@ export class Worker<E> {
     )
     // A worker with prefetched jobs sends a request even without free capacity, to learn whether the type was paused.
     if (free === 0 && (completing === 0 || this.#prefetched.length === 0)) return {}
-    if (this.#backoff.remainingMillis(this.#now) > 0) return { isDelayed: true }
+    if (this.#isShortOfCpu) return { delay: this.#scheduler!.starts.background.turn }
+    if (this.#backoff.remainingMillis(this.#now) > 0) return { delay: this.#backoff.wait }
     return { request: { limit: free, maxScheduledTime: undefined, slots: this.#laneSlots, isolator: this.#isolator } }
   }
 
@@ -477,19 +493,20 @@ export class Worker<E> {
       const leased = this.#prefetched.shift()!
       if (leased.isDone) continue
       this.#activeHandlers++
-      leased.startedAtMillis = this.#now
-      const waited = Math.max(0, this.#clock.currentTimeMillisUnsafe() - leased.job.scheduledAt.epochMilliseconds)
-      recordMetricSync(this.#metrics.waitingMillis, waited, this.#services)
-      recordJobActivity(this.#runtime.tenant, this.#model.type, "maxJobWaitMillis", waited)
-      leased.fiber = Effect.runForkWith(this.#services)(
-        Effect.suspend(() => this.#run(leased.job, leased.trace, this.#makeSignals(leased)))
+      const workClass = leased.lane === "retried" || leased.job.attempt > 1 ? "retry" : "background"
+      // The jobs of a batch only join it. The batch waits for its turn.
+      const turn = this.#capacity.isBatched ? undefined : this.#scheduler?.starts[workClass].turn
+      leased.fiber = Effect.runForkWith(this.#handlerServices[workClass])(
+        Effect.flatMap(turn ?? Effect.void, () => this.#runHandler(leased))
       )
       leased.fiber.addObserver((exit) => {
         // The capacity of a lost or abandoned job was already freed.
         if (!leased.isDone) this.#activeHandlers--
-        const runMillis = this.#now - leased.startedAtMillis
-        this.#prefetch.recordRun(runMillis)
-        recordMetricSync(this.#metrics.runMillis, runMillis, this.#services)
+        if (leased.startedAtMillis !== undefined) {
+          const runMillis = this.#now - leased.startedAtMillis
+          this.#prefetch.recordRun(runMillis)
+          recordMetricSync(this.#metrics.runMillis, runMillis, this.#services)
+        }
         const isCompleted = Exit.isSuccess(exit) && exit.value === COMPLETED
         this.#queueCompletion(leased, isCompleted ? undefined : toHandlerOutcome(this.#model, leased, exit))
         leased.fiber = undefined
@@ -500,6 +517,20 @@ export class Worker<E> {
       })
     }
     this.#isStartingHandlers = false
+  }
+
+  /** Runs a handler whose turn has come, or releases its job if it is too late for that. */
+  #runHandler(leased: LeasedJob): Effect.Effect<unknown, E> {
+    const now = this.#now
+    if (this.#stopping.isOpen() || this.#leases.isOverdue(leased, now)) {
+      leased.interruptReason ??= this.#stopping.isOpen() ? "shutdown" : "unrenewed"
+      return Effect.interrupt
+    }
+    leased.startedAtMillis = now
+    const waited = Math.max(0, this.#clock.currentTimeMillisUnsafe() - leased.job.scheduledAt.epochMilliseconds)
+    recordMetricSync(this.#metrics.waitingMillis, waited, this.#services)
+    recordJobActivity(this.#runtime.tenant, this.#model.type, "maxJobWaitMillis", waited)
+    return this.#run(leased.job, leased.trace, this.#makeSignals(leased))
   }
 
   #makeSignals(leased: LeasedJob): HandlerSignals {
@@ -533,6 +564,11 @@ export class Worker<E> {
     this.#leases.delete(leased)
     this.#isolator.onJobRemoved(leased.job)
     this.#onSlotFreed()
+  }
+
+  /** Retries that wait for their smaller share are no reason to leave new jobs. */
+  get #isShortOfCpu(): boolean {
+    return (this.#scheduler?.starts.background.delayMillis ?? 0) > MAX_START_DELAY_MILLIS
   }
 
   get #usedSlots(): number {

@@ -45,6 +45,7 @@ import { readSequenceNumber, writeSequenceId } from "../../base/encoding/sequenc
 import { applyJitter } from "../../base/runtime/backgroundLoop.ts"
 import { sleepAfterContention } from "../../base/runtime/clock.ts"
 import { evaluateEager, isResolved } from "../../base/runtime/eager.ts"
+import { withoutPreemption } from "../../base/runtime/handlerScheduler.ts"
 import { getScheduler, isManualClock, waitToContinue, waitToStart } from "../../base/runtime/scheduler.ts"
 import { isStackDeep } from "../../base/runtime/stackDepth.ts"
 import { getTestTime } from "../../base/runtime/testTime.ts"
@@ -181,7 +182,7 @@ export const transactIn = <A, E>(
   // The holders of slots can wait for a recovery, so the transactions that run during one take no slot.
   const needsSlot = workClass !== "liveness" && target.recovery !== undefined
   if (scheduler === undefined) return runRetryLoop(fiber, target, body, observer, undefined)
-  return withFinalizer((setFinalizer) => {
+  const transaction: Effect.Effect<A, E | BackendError> = withFinalizer((setFinalizer) => {
     if (!needsSlot) {
       scheduler.countTransactions(workClass, 1)
       setFinalizer(() => {
@@ -204,6 +205,7 @@ export const transactIn = <A, E>(
     observer.onWait?.(slot)
     return Effect.flatMap(slot.await(fiber.context, RETRY_BUDGET_MILLIS), run)
   })
+  return withoutPreemption(fiber, transaction)
 }
 
 /** Runs the attempts of a transaction that holds its slot, or needs none. */
@@ -253,12 +255,16 @@ const runRetryLoop = <A, E>(
 export const transactReportingFailures = <A>(
   target: TransactionTarget,
   body: Effect.Effect<A, never, Transaction>,
-  onStoreFailure: () => void
+  onStoreFailure: () => void,
+  observer?: Pick<TransactionObserver<A>, "workClass">
 ): Effect.Effect<A, BackendError> => {
   const report = (error: BackendError) => {
     if (isStoreFailure(error)) onStoreFailure()
   }
-  return Effect.tapError(transact(target, body, { onRetry: report }), (error) => Effect.sync(() => report(error)))
+  return Effect.tapError(
+    transact(target, body, { ...observer, onRetry: report }),
+    (error) => Effect.sync(() => report(error))
+  )
 }
 
 /** The state of one transaction across its attempts. */

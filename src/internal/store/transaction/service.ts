@@ -6,6 +6,7 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Scheduler from "effect/Scheduler"
 import { CountingScheduler } from "../../base/runtime/countingScheduler.ts"
+import { unwrapScheduler } from "../../base/runtime/handlerScheduler.ts"
 import type { Attempt } from "./attempt.ts"
 
 /**
@@ -37,7 +38,7 @@ export const withAttempt = <A, E, R>(
 /** Runs a body in an attempt. Its fibers get their own scheduler, which an exclusive section can pause. */
 export const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attempt): Effect.Effect<A, E> =>
   Effect.withFiber((fiber) => {
-    const scheduler = tx.scheduler = new CountingScheduler(fiber.getRef(Scheduler.Scheduler))
+    const scheduler = tx.scheduler = new CountingScheduler(unwrapScheduler(fiber.getRef(Scheduler.Scheduler)))
     scheduler.root = fiber
     tx.reads.context ??= fiber.context
     return Effect.setContext(

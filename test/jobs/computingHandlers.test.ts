@@ -1,0 +1,93 @@
+/** Tests that handlers which compute for longer than a lease timeout in total keep their leases. */
+import { assert, it } from "@effect/vitest"
+import { Array, Clock, Duration, Effect, Fiber, Layer, Schema, type Scope } from "effect"
+import { DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { makeClock } from "../../src/internal/base/runtime/clock.ts"
+import { addEventLoop } from "../../src/internal/base/runtime/scheduler.ts"
+import { withVirtualTime } from "../support/virtualTime.ts"
+import { Flow } from "../workflows/observe.ts"
+import { step } from "../workflows/support.ts"
+import { openLayer } from "./support.ts"
+
+const NUMBERS = Array.range(1, 50)
+const OPTIONS = { concurrency: NUMBERS.length }
+const LEASE_MILLIS = 6_000
+const Work = Jobs.make("work", { data: Schema.Int, leaseTimeout: LEASE_MILLIS })
+
+/** Returns a clock that `compute` advances. As in Node.js, the timers that are then due fire in the next iteration. */
+const makeProcess = (virtual: Clock.Clock) => {
+  const stalls = { totalMillis: 0, currentMillis: 0, longestMillis: 0 }
+  const now = () => virtual.currentTimeMillisUnsafe() + stalls.totalMillis
+  const timers = new Map<() => void, number>()
+  const clock = makeClock(now, () => BigInt(now()) * 1_000_000n, (duration) =>
+    Effect.raceFirst(
+      virtual.sleep(duration),
+      Effect.callback<void>((resume) => {
+        const fire = () => resume(Effect.void)
+        timers.set(fire, now() + Duration.toMillis(duration))
+        return Effect.sync(() => timers.delete(fire))
+      })
+    ))
+  const fireTimers = () => {
+    stalls.currentMillis = 0
+    for (const [fire] of [...timers].filter(([, atMillis]) => atMillis <= now())) {
+      timers.delete(fire)
+      fire()
+    }
+  }
+  const compute = () => {
+    if (stalls.currentMillis === 0) setImmediate(fireTimers)
+    stalls.totalMillis += 200
+    stalls.currentMillis += 200
+    stalls.longestMillis = Math.max(stalls.longestMillis, stalls.currentMillis)
+  }
+  const schedule = (task: () => void) => setImmediate(task)
+  addEventLoop({ clock, nowMillis: now, computeMillis: now, schedule, scheduleAfterPause: schedule })
+  return { clock, compute, stalls }
+}
+
+const runJobs = <E>(worker: Layer.Layer<never, E, Tenant.Tenant>) =>
+  Effect.all([
+    Tenant.transact(Effect.forEach(NUMBERS, (n) => Work.add(n, n))),
+    openLayer(worker),
+    Effect.repeat(Effect.delay(Tenant.transact(Work.counts), 500), {
+      until: ({ finished }) => finished === NUMBERS.length
+    })
+  ])
+
+const KINDS: Record<
+  string,
+  (work: Effect.Effect<void>) => Effect.Effect<unknown, unknown, Tenant.Tenant | Scope.Scope>
+> = {
+  jobs: (work) => runJobs(Work.layerWorker(() => work, OPTIONS)),
+  batches: (work) => runJobs(Work.layerBatchWorker(() => work, { ...OPTIONS, maxJobs: 1 })),
+  activities: (work) =>
+    Effect.provide(
+      Effect.forEach(NUMBERS, (n) => Flow.execute({ n }), OPTIONS),
+      Layer.provideMerge(Flow.toLayer(() => step([], "work", work)), DgenWorkflow.layer({ leaseTimeout: LEASE_MILLIS }))
+    )
+}
+
+const PLACES: Record<string, (compute: () => void) => Effect.Effect<void>> = {
+  "at their start": Effect.sync,
+  "after a wait": (compute) => Effect.delay(Effect.sync(compute), 1_000),
+  "in a child fiber": (compute) => Effect.flatMap(Effect.forkChild(Effect.sync(compute)), Fiber.join),
+  "in a promise": (compute) => Effect.delay(Effect.promise(() => Promise.resolve().then(compute)), 1_900)
+}
+
+for (const [kind, run] of Object.entries(KINDS)) {
+  for (const [place, makeWork] of Object.entries(PLACES)) {
+    it.live(`${kind} that compute ${place} run once`, () =>
+      withVirtualTime(Effect.gen(function*() {
+        const { clock, compute, stalls } = makeProcess(yield* Clock.Clock)
+        yield* run(Effect.andThen(makeWork(compute), Effect.sleep(2_000))).pipe(
+          Effect.scoped,
+          Effect.provide(Layer.provide(Tenant.layer(["computing"]), MemoryBackend.layer)),
+          Effect.provideService(Clock.Clock, clock)
+        )
+        assert.strictEqual(stalls.totalMillis, 200 * NUMBERS.length)
+        // A rescuer in another process knows nothing of a stall, so it must stay short.
+        if (place !== "in a promise") assert.isAtMost(stalls.longestMillis, 600)
+      })))
+  }
+}
