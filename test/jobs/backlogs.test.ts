@@ -156,13 +156,13 @@ test(
       arrivals.push(now)
       return Effect.void
     })
-    const actions = Array.makeBy(30, (order) => Orders.action("Confirm", { order }))
+    const actions = [Orders.action("Confirm", { order: 1 })]
     const behaviour = Orders.behaviour({
       init: Effect.succeed(0),
       handlers: { Place: () => DgenServer.reply(0, 0, actions) }
     })
     yield* openLayer(Layer.provide(Orders.layerHost(behaviour), Orders.layerActions({ Confirm: () => send })))
-    for (const n of Array.range(1, 10)) yield* (yield* Orders.client({ tuid: [n] })).call("Place")
+    for (const n of Array.range(1, 300)) yield* (yield* Orders.client({ tuid: [n] })).call("Place")
     yield* Effect.sleep("5 minutes")
     assert.lengthOf(arrivals, 300)
   })
