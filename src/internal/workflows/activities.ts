@@ -138,7 +138,11 @@ export const executeActivity = Effect.fnUntraced(function*(
   })
   const reported = run.owner.reportActivity(run, isSilent(context) ? Effect.withSpan(body, name) : body)
   const workClass = attempt > 1 ? "retry" : "background"
-  const scheduled = Effect.provideService(Effect.andThen(yieldInHandler, reported), CurrentWorkClass, workClass)
+  const scheduled = Effect.provideService(
+    Effect.andThen(yieldInHandler("starts"), reported),
+    CurrentWorkClass,
+    workClass
+  )
   const stored = yield* run.calls.perform(frame.call, path, scheduled)
   return new Workflow.Complete({ exit: yield* decodeStored(subject, activity, stored) })
 })

@@ -70,7 +70,7 @@ class TaskQueue {
 export class HandlerScheduler implements Scheduler.Scheduler {
   readonly executionMode = "async"
   readonly inner: Scheduler.Scheduler
-  /** Handlers that have not started have their own queues, so that a running handler does not wait behind all of them. */
+  /** Handlers and activities start from their own queues, so that a running one does not wait behind all of them. */
   readonly starts: Record<SharedClass, TaskQueue>
   readonly continuations: Record<SharedClass, TaskQueue>
   /** The queue of the fiber that `shouldYield` has just stopped. Effect schedules its continuation next. */
@@ -109,17 +109,21 @@ export class HandlerScheduler implements Scheduler.Scheduler {
 export const unwrapScheduler = (scheduler: Scheduler.Scheduler): Scheduler.Scheduler =>
   scheduler instanceof HandlerScheduler ? scheduler.inner : scheduler
 
-/** In a handler, waits for a later time slice if this one is used up. */
-export const yieldInHandler: Effect.Effect<void> = Effect.withFiber((fiber) => {
-  const scheduler = fiber.getRef(Scheduler.Scheduler)
-  return scheduler instanceof HandlerScheduler
-    ? scheduler.continuations[fiber.getRef(CurrentWorkClass)].turn
-    : Effect.void
-})
+/** In a handler, waits for a later time slice if this one is used up or the queue has waiters. */
+export const yieldInHandler = (queue: "starts" | "continuations"): Effect.Effect<void> =>
+  Effect.withFiber((fiber) => {
+    const scheduler = fiber.getRef(Scheduler.Scheduler)
+    return scheduler instanceof HandlerScheduler
+      ? scheduler[queue][fiber.getRef(CurrentWorkClass)].turn
+      : Effect.void
+  })
 
 /** Runs a transaction of `fiber` (invariant 3). A handler yields afterwards, because many transactions can end together. */
 export const withoutPreemption = <A, E, R>(fiber: AnyFiber, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> => {
   const scheduler = fiber.getRef(Scheduler.Scheduler)
   if (!(scheduler instanceof HandlerScheduler)) return effect
-  return Effect.tap(Effect.provideService(effect, Scheduler.Scheduler, scheduler.inner), yieldInHandler)
+  return Effect.tap(
+    Effect.provideService(effect, Scheduler.Scheduler, scheduler.inner),
+    yieldInHandler("continuations")
+  )
 }
