@@ -5,23 +5,31 @@ import * as Context from "effect/Context"
  * The classes that wait for their turn:
  *
  * - `call`: the batches of servers that have a waiting caller.
- * - `interactive`: whatever else someone waits for, such as the application's transactions, enqueues and the reading of
- *   replies. It is apart from `call`, so that one transaction that serves many callers does not wait behind each of them.
+ * - `delivery`: enqueues, and the reading of notifications and replies. These few transactions each serve many callers, so
+ *   they must not wait behind a spike of others.
+ * - `interactive`: whatever else someone waits for, such as the application's transactions.
  * - `background`: casts, timers, jobs, activities, projections and cleaners.
  * - `retry`: work that has failed before. A conflict is no failure.
  */
-export type SharedClass = "call" | "interactive" | "background" | "retry"
+export type SharedClass = "call" | "delivery" | "interactive" | "background" | "retry"
 
 /** `liveness` is for heartbeats, lease renewals and health checks. They are few and short, and wait for no other work. */
 export type WorkClass = SharedClass | "liveness"
 
 /** The classes that have work share a resource in these proportions. Strict priorities would starve the last. */
-export const SHARES: Readonly<Record<SharedClass, number>> = { interactive: 8, call: 8, background: 3, retry: 1 }
+export const SHARES: Readonly<Record<SharedClass, number>> = {
+  delivery: 8,
+  interactive: 8,
+  call: 8,
+  background: 3,
+  retry: 1
+}
 
 export const SHARED_CLASSES = Object.keys(SHARES) as ReadonlyArray<SharedClass>
 
 /** Returns a record with a value for each class. */
 export const byClass = <A>(make: (workClass: SharedClass) => A): Record<SharedClass, A> => ({
+  delivery: make("delivery"),
   interactive: make("interactive"),
   call: make("call"),
   background: make("background"),

@@ -94,7 +94,7 @@ const examine = Effect.fnUntraced(function*(tenant: TenantRuntime, lines: Readon
   const read = (tx: Attempt) => allReads(lines.map((line) => readServer(tx, line)))
   // The calls themselves report a store that fails.
   const servers = yield* Effect.orElseSucceed(
-    runTransaction(tenant, read, { maxAttempts: 1, workClass: "interactive" }),
+    runTransaction(tenant, read, { maxAttempts: 1, workClass: "delivery" }),
     () => []
   )
   let foundCount = 0

@@ -229,7 +229,7 @@ export const enqueueCall = (
     }
     const precheck = makeCallPrecheck(target, checked, wasAttempted)
     const bytes = item.success.length + (call.caller.origin?.length ?? 0)
-    const reply = Effect.matchEffect(tenant.enqueueBatcher.enqueue(bytes, write, precheck), {
+    const reply = Effect.matchEffect(tenant.enqueueBatcher.enqueue(bytes, write, precheck, "call"), {
       onSuccess: () => {
         call.ticket?.onEnqueued()
         return itemId === undefined ? awaitReply(target, call) : Effect.raceFirst(

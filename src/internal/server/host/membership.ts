@@ -140,7 +140,7 @@ export class Membership implements HeartbeatUser {
       const run = withWatchLoop(this.#tenant, (loop) => {
         this.#loop = loop
         return backgroundLoop(
-          { component: "hosts", name: "the host membership", workClass: "interactive" },
+          { component: "hosts", name: "the host membership", workClass: "delivery" },
           loop.iterate(this.#update(loop))
         )
       })

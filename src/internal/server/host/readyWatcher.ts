@@ -168,7 +168,7 @@ export class ReadyWatcher {
       }
     )
     const loops = [
-      withWatchLoop(tenant, (logLoop) => loop("reading the notification log", this.#followLog(logLoop), "interactive")),
+      withWatchLoop(tenant, (logLoop) => loop("reading the notification log", this.#followLog(logLoop), "delivery")),
       loop("scanning for ready servers", whenRequested(this.#needsScan, this.#scan())),
       loop("scheduling a scan", scheduleScan),
       loop("trimming the notification log", whenRequested(this.#needsTrim, trim)),

@@ -5,7 +5,8 @@
  * in the meantime wait, and form the next batch.
  *
  * 1. An enqueue completes when its commit is durable, or fails with the error that prevented the commit.
- * 2. Enqueues are written in arrival order.
+ * 2. Enqueues are written in arrival order. If more wait than fit in a batch, calls go first, but take at most half of it.
+ *    Admission bounds the calls, while any number of casts can wait.
  * 3. If one enqueue makes the transaction fail, only that enqueue fails: the members of the batch are retried
  *    individually.
  * 4. An interrupted enqueue that has not joined a batch is dropped. If it has joined one, it is still written, and the
@@ -59,6 +60,7 @@ interface EnqueueRequest {
 }
 
 interface Waiter extends EnqueueRequest {
+  readonly isCall: boolean
   readonly bytes: number
   readonly done: (exit: Exit.Exit<void, BackendError | Rejection>) => void
 }
@@ -97,12 +99,15 @@ export class EnqueueBatcher {
   enqueue<E extends Rejection = never>(
     bytes: number,
     write: EnqueueRequest["write"],
-    precheck?: Precheck<E>
+    precheck?: Precheck<E>,
+    kind?: "call"
   ): Effect.Effect<void, BackendError | E> {
     return withFinalizer((setFinalizer): Effect.Effect<void, BackendError | E> => {
       if (this.#closed) return Effect.fail(closedError(this.#target))
       const request: EnqueueRequest = { write, precheck }
-      if (this.#busy || this.#isConcurrent) return this.#wait(request, bytes) as Effect.Effect<void, BackendError | E>
+      if (this.#busy || this.#isConcurrent) {
+        return this.#wait(request, bytes, kind === "call") as Effect.Effect<void, BackendError | E>
+      }
       this.#busy = true
       setFinalizer(() => {
         this.#startNextBatch()
@@ -118,7 +123,7 @@ export class EnqueueBatcher {
   }
 
   /** The caller's fiber can yield before this effect starts, so the effect checks the batcher's state again. */
-  #wait(request: EnqueueRequest, bytes: number): Effect.Effect<void, BackendError | Rejection> {
+  #wait(request: EnqueueRequest, bytes: number, isCall: boolean): Effect.Effect<void, BackendError | Rejection> {
     return Effect.callback((resume) => {
       if (this.#closed) return resume(Effect.fail(closedError(this.#target)))
       let result: Exit.Exit<void, BackendError | Rejection> | undefined
@@ -128,6 +133,7 @@ export class EnqueueBatcher {
         write: request.write,
         precheck: request.precheck,
         bytes,
+        isCall,
         done: (exit) => {
           result = exit
           resume(exit)
@@ -162,7 +168,7 @@ export class EnqueueBatcher {
         (rejections) => tx.failure === undefined ? Effect.succeed(rejections) : Effect.die(tx.failure)
       )
     })
-    return this.#inFlight.track(transact(this.#target, body))
+    return this.#inFlight.track(transact(this.#target, body, { workClass: "delivery" }))
   }
 
   /** Commits the next batch of waiters in a background fiber, or goes idle if there are none. */
@@ -184,14 +190,11 @@ export class EnqueueBatcher {
   }
 
   #takeBatch(): ReadonlyArray<Waiter> {
-    let bytes = 0
-    let count = 0
-    while (count < this.#waiters.length && count < MAX_BATCH_SIZE) {
-      bytes += this.#waiters[count]!.bytes
-      if (bytes > MAX_BATCH_BYTES && count > 0) break
-      count++
-    }
-    return this.#waiters.splice(0, count)
+    if (countFitting(this.#waiters, 1) === this.#waiters.length) return this.#waiters.splice(0)
+    const calls = this.#waiters.filter(({ isCall }) => isCall)
+    const first = new Set(calls.slice(0, countFitting(calls, 0.5)))
+    if (first.size > 0) this.#waiters = [...first, ...this.#waiters.filter((waiter) => !first.has(waiter))]
+    return this.#waiters.splice(0, Math.max(1, countFitting(this.#waiters, 1)))
   }
 
   #runBatch(batch: ReadonlyArray<Waiter>): Effect.Effect<void> {
@@ -208,6 +211,18 @@ export class EnqueueBatcher {
     this.#closed = true
     for (const waiter of this.#waiters.splice(0)) waiter.done(Exit.fail(closedError(this.#target)))
   }
+}
+
+/** Returns how many of the first waiters fit in the given part of a batch. */
+const countFitting = (waiters: ReadonlyArray<Waiter>, fraction: number): number => {
+  let bytes = 0
+  let count = 0
+  while (count < waiters.length && count < fraction * MAX_BATCH_SIZE) {
+    bytes += waiters[count]!.bytes
+    if (bytes > fraction * MAX_BATCH_BYTES) break
+    count++
+  }
+  return count
 }
 
 /** Writes the requests in order, skipping those whose precheck fails (invariant 5). */

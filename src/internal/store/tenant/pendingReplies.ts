@@ -125,7 +125,7 @@ export class PendingReplies {
       const pending = new PendingReplies(target, instance)
       yield* Effect.addFinalizer(() => Effect.sync(() => pending.#stopAll()))
       const loop = <E>(name: string, step: Effect.Effect<unknown, E>) =>
-        backgroundLoop({ component: "replies", name, workClass: "interactive" }, step)
+        backgroundLoop({ component: "replies", name, workClass: "delivery" }, step)
       yield* Effect.forkScoped(withWatchLoop(target, (watches) => loop("reading replies", pending.#read(watches))))
       const trimLater = Effect.delay(pending.trim, TRIM_DELAY_MILLIS)
       yield* Effect.forkScoped(loop("deleting replies", whenRequested(pending.#needsTrim, trimLater)))

@@ -170,7 +170,7 @@ export class SharedWatch {
           if (Exit.isFailure(exit)) this.wakeAll()
         }))
       const step = Effect.suspend(() => hasWoken ? poll : Effect.andThen(this.#hasListeners.await, poll))
-      return backgroundLoop({ component: "jobs", name: "a job watch", workClass: "interactive" }, step)
+      return backgroundLoop({ component: "jobs", name: "a job watch", workClass: "delivery" }, step)
     })
   }
 

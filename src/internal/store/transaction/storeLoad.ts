@@ -27,6 +27,7 @@ import { toWaiterError } from "./failures.ts"
 
 /** Transactions that start together share round trips, so a call waits for about one limit of each other class. */
 const POLICIES: Record<SharedClass, LimitPolicy> = {
+  delivery: { min: 16, initial: 128, max: 1_024, fastFraction: 0.2 },
   interactive: { min: 16, initial: 128, max: 1_024, fastFraction: 0.2 },
   call: { min: 8, initial: 128, max: 1_024, fastFraction: 0.2 },
   background: { min: 4, initial: 32, max: 128, fastFraction: 0.1 },
