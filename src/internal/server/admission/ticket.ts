@@ -46,8 +46,8 @@ export class Ticket {
   readonly position: number
   /** The ticket's place among the queued calls of its server, once the call is enqueued. */
   queued: { readonly node: ListNode<Ticket>; readonly millis: number } | undefined
-  /** Whether the call is tried inline by a process that is not its host. */
-  isGuest = false
+  /** The route that the call tries first: inline in its server's process, inline in another, or the queue. */
+  route: "inline" | "guest" | "queue" = "queue"
   isAbandoned = false
   isReleased = false
   readonly #line: TicketIssuer
@@ -88,7 +88,6 @@ export class Ticket {
     // Only time would show whether the call waits for its host, and under a manual clock no time need pass.
     if (process.store === undefined) return this.release()
     if (this.isReleased || this.queued !== undefined) return
-    this.isGuest = false
     this.queued = { node: this.#line.addQueued(this), millis: process.now() }
     this.#releasePermit(process.pool, this.#permits.processPermit, this.#slowness())
   }
@@ -100,7 +99,8 @@ export class Ticket {
       // The call has waited for something else than its host, if it was slow.
       if ((this.#slowness() ?? 0) > 1) this.releaseHost()
     }
-    if (!this.isGuest) this.#permits.host.recordAnswer(this.#line.shard, this.sentMillis)
+    const isFromHost = this.route !== "guest" || this.queued !== undefined
+    if (isFromHost) this.#permits.host.recordAnswer(this.#line.shard, this.sentMillis)
     this.#release(this.#slowness())
   }
 
