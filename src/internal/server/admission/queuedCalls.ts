@@ -105,6 +105,7 @@ const examine = Effect.fnUntraced(function*(tenant: TenantRuntime, lines: Readon
     if (dequeued.length + stuck.length > 0) foundCount++
     for (const ticket of dequeued) ticket.onDequeued()
     for (const ticket of stuck) ticket.releaseHost()
+    if (!isStuck) tickets.forEach((ticket) => ticket.onStillQueued())
   }
   return foundCount
 })

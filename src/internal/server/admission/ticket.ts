@@ -54,6 +54,8 @@ export class Ticket {
   readonly #permits: Permits
   readonly #slowMillis: number
   #isInTransaction = false
+  /** The slowness of a call that was already slow when it was seen in a queue that was not stuck. */
+  #queuedSlowness: number | undefined
 
   constructor(line: TicketIssuer, permits: Permits, position: number, timeoutMillis: number) {
     this.#line = line
@@ -104,11 +106,17 @@ export class Ticket {
     this.#release(this.#slowness())
   }
 
+  /** Records that the call was found in its queue. If all calls time out, nothing else shows that they are slow. */
+  onStillQueued(): void {
+    const slowness = this.#slowness()
+    if (slowness !== undefined && slowness > 1) this.#queuedSlowness = slowness
+  }
+
   /** Records that the call was found to have left the queue. It may have done so long ago. */
   onDequeued(): void {
     const slowness = this.#slowness()
     this.#permits.host.recordAnswer(this.#line.shard, this.sentMillis)
-    this.#release(slowness !== undefined && slowness < 1 ? slowness : undefined)
+    this.#release(slowness !== undefined && slowness > 1 ? this.#queuedSlowness : slowness)
   }
 
   /** Records that the caller has left. Unless the call was handled, it has failed, timed out or been interrupted. */
