@@ -30,6 +30,10 @@ export class FairQueue<A extends { readonly workClass: SharedClass }> {
     return this.#lanes[workClass].entries.first
   }
 
+  lastOf(workClass: SharedClass): A | undefined {
+    return this.#lanes[workClass].entries.last
+  }
+
   append(entry: A): ListNode<A> {
     const lane = this.#lanes[entry.workClass]
     lane.size++

@@ -17,6 +17,10 @@ export class LinkedList<A> {
     return this.#first?.value
   }
 
+  get last(): A | undefined {
+    return this.#last?.value
+  }
+
   /** A copy of the current values, in order. */
   get values(): ReadonlyArray<A> {
     const values: Array<A> = []

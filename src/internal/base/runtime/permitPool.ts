@@ -3,7 +3,7 @@
  *
  * Owner: whoever has requested a permit releases it, whether or not it was granted.
  *
- * 1. A new request does not overtake those that wait.
+ * 1. A new request does not overtake those that wait, unless the pool's owner makes it a probe.
  * 2. Waiters are granted in a loop and not recursively, because their work can end before their callback returns.
  */
 import { constVoid } from "effect/Function"
@@ -17,6 +17,8 @@ export interface PoolPermit {
   /** The part of the limit that the permit takes. It must be a binary fraction, so that sums are exact. */
   readonly weight: number
   readonly onGrant: () => void
+  /** Whether the permit was granted out of turn. It then takes no part of the limit, so it delays no waiter. */
+  isProbe: boolean
   status: "waiting" | "held" | "released"
   /** The monotonic time at which the permit began to wait, or was granted. */
   sinceMillis: number
@@ -62,9 +64,20 @@ export class PermitPool {
     return permit
   }
 
+  /** Grants the newest waiter of a class as a probe. */
+  grantProbe(workClass: SharedClass): void {
+    const permit = this.#waiters.lastOf(workClass)
+    if (permit === undefined) return
+    this.#waiters.remove(permit.node!)
+    permit.status = "held"
+    permit.isProbe = true
+    permit.onGrant()
+  }
+
   /** Adapts the limit to work that has ended, and whose permit is about to be released. */
   adapt(permit: PoolPermit, slowness: number): void {
-    if (permit.status === "held") this.#limit.adapt(slowness, permit.usedAtStart, this.hasWaiters ? "waiting" : "met")
+    if (permit.status !== "held" || permit.isProbe) return
+    this.#limit.adapt(slowness, permit.usedAtStart, this.hasWaiters ? "waiting" : "met")
   }
 
   /** Releases a permit, or withdraws one that waits. A second call has no effect. */
@@ -72,13 +85,23 @@ export class PermitPool {
     const { status } = permit
     permit.status = "released"
     if (status === "waiting") this.#waiters.remove(permit.node!)
-    if (status !== "held") return
+    if (status !== "held" || permit.isProbe) return
     this.#limit.used -= permit.weight
     if (this.hasWaiters && !this.#isGranting) this.#grantWaiters()
   }
 
   #makePermit(workClass: SharedClass, weight: number, onGrant: () => void): PoolPermit {
-    return { workClass, weight, onGrant, status: "waiting", sinceMillis: this.#now(), usedAtStart: 0, node: undefined }
+    const sinceMillis = this.#now()
+    return {
+      workClass,
+      weight,
+      onGrant,
+      isProbe: false,
+      status: "waiting",
+      sinceMillis,
+      usedAtStart: 0,
+      node: undefined
+    }
   }
 
   #hold(permit: PoolPermit): void {

@@ -64,6 +64,10 @@ class Admission implements LineGroup {
     this.#lockingHost = new HostLoad(process.now)
   }
 
+  get hosts(): ReadonlyArray<HostLoad> {
+    return [this.#host, this.#lockingHost]
+  }
+
   hostOf(message: Message): HostLoad {
     return message.locks ? this.#lockingHost : this.#host
   }

@@ -1,12 +1,20 @@
 /**
  * The unanswered calls of a tenant layer to the hosts of one definition, and what the answers say about those hosts. A
  * caller does not know which host runs a server, only that the servers of one shard have the same host.
+ *
+ * Calls that wait for an action or a server that nobody runs can hold all permits, and only the answer to a later call shows
+ * that the hosts are idle. The next calls in line are likely to wait for the same reason, so the newest is sent as a probe.
+ * Each probe that is answered quickly is followed by two more, until the calls in line are answered again.
  */
 import { type LimitPolicy, SLOW_MILLIS } from "../../base/runtime/adaptiveLimit.ts"
-import { PermitPool } from "../../base/runtime/permitPool.ts"
+import { PermitPool, type PoolPermit } from "../../base/runtime/permitPool.ts"
+import type { SharedClass } from "../../base/runtime/workClass.ts"
 
 /** A queued call takes about ten round trips, which must count as fast on a store that is 20 ms away. */
 export const CALL_POLICY: LimitPolicy = { min: 8, initial: 128, max: 1_024, fastFraction: 0.4 }
+
+/** Time without an answer to any call but a probe, after which probes are sent. */
+const STALL_MILLIS = 100
 
 /** The latest answer, and the latest start of any answered call, in monotonic time. */
 interface Progress {
@@ -21,10 +29,25 @@ export class HostLoad {
   readonly #now: () => number
   readonly #overall = noProgress()
   readonly #byShard: Array<Progress | undefined> = []
+  /** The time of the latest answer to a call that was sent in its turn. */
+  #advancedMillis = -Infinity
 
   constructor(now: () => number) {
     this.#now = now
     this.pool = new PermitPool(CALL_POLICY, now)
+  }
+
+  probeIfStalled(workClass: SharedClass): void {
+    if (this.#now() - this.#advancedMillis >= STALL_MILLIS) this.pool.grantProbe(workClass)
+  }
+
+  /** Records that the call with this permit was handled, by a host or by a guest. */
+  onHandled({ isProbe, workClass }: PoolPermit, slowness = Infinity): void {
+    if (!isProbe) this.#advancedMillis = this.#now()
+    else if (slowness < CALL_POLICY.fastFraction) {
+      this.probeIfStalled(workClass)
+      this.probeIfStalled(workClass)
+    }
   }
 
   recordAnswer(shard: number, sentMillis: number): void {

@@ -11,6 +11,7 @@
  */
 import * as Effect from "effect/Effect"
 import { allReads } from "../../base/runtime/eager.ts"
+import { SHARED_CLASSES } from "../../base/runtime/workClass.ts"
 import * as Queue from "../../queue/queue.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
@@ -38,6 +39,7 @@ export const reviewWhileContended = Effect.fnUntraced(function*(group: LineGroup
     const foundCount = lines.length === 0 ? 0 : yield* examine(tenant, lines)
     const wasFruitful = foundCount > lines.length / 2
     if (lines.length > 0) {
+      for (const host of group.hosts) for (const workClass of SHARED_CLASSES) host.probeIfStalled(workClass)
       sampleSize = wasFruitful ? Math.min(MANY_SERVERS, 4 * sampleSize) : FEW_SERVERS
       pauseMillis = wasFruitful ? MIN_PAUSE_MILLIS : Math.min(MAX_PAUSE_MILLIS, 2 * pauseMillis)
     }

@@ -43,6 +43,7 @@ export interface LineGroup {
   /** The lines that have queued calls. */
   readonly queuedLines: Set<ServerLine>
   readonly waitingCount: number
+  readonly hosts: ReadonlyArray<HostLoad>
 }
 
 export class ServerLine implements TicketIssuer {

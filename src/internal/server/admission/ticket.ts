@@ -103,7 +103,9 @@ export class Ticket {
     }
     const isFromHost = this.route !== "guest" || this.queued !== undefined
     if (isFromHost) this.#permits.host.recordAnswer(this.#line.shard, this.sentMillis)
-    this.#release(this.#slowness())
+    const slowness = this.#slowness()
+    this.#release(slowness)
+    this.#permits.host.onHandled(this.#permits.hostPermit, slowness)
   }
 
   /** Records that the call was found in its queue. If all calls time out, nothing else shows that they are slow. */
