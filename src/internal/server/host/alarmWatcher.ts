@@ -33,7 +33,9 @@ const LATE_MILLIS = 1_000
 
 /** Number of alarms in the first read. It is followed by larger ones only if all of them are due. */
 const FIRST_READ_ALARMS = 16
-const MAX_ALARMS_PER_READ = 1_000
+
+/** The alarms of one read fire together, and calls and the turns of their own servers wait behind them on a busy store. */
+const MAX_ALARMS_PER_READ = 200
 
 /**
  * Number of alarms fired per transaction. The scheduler decides how many of these transactions run at a time.
