@@ -38,6 +38,7 @@ import { serverIdentity } from "../storage/layout.ts"
 import { batchBody } from "./batch.ts"
 import { type BatchResult, type ConsumerState, maxBatchSize } from "./consumerState.ts"
 import { runWhileLocked } from "./lockWait.ts"
+import { recordWaitingTurn } from "./waitingTurns.ts"
 
 /** Number of transaction attempts after which each further conflict halves the batch. */
 const MAX_CONFLICTS = 2
@@ -70,7 +71,7 @@ const transactBatch = (server: ServerInstance, consumer: ConsumerState) => {
   return transact(server.tenant, batchBody(server, consumer), {
     runsUserCode: true,
     workClass: consumer.workClass,
-    onWait: (slot) => server.waitingTurn = slot,
+    onWait: (slot) => recordWaitingTurn(server, slot),
     // A hosted server has one consumer. It takes turns with the transactions that call it, and its retry avoids the
     // conflicts with enqueues.
     contention: server.isHosted ? undefined : server.contention,

@@ -89,6 +89,7 @@ export class StoreSlot {
   runningBody: Attempt | undefined
   #permit: PoolPermit
   #attemptStartMillis = 0
+  #hasCaller = false
   #node: ListNode<StoreSlot> | undefined
   #resume: (() => void) | undefined
 
@@ -128,10 +129,13 @@ export class StoreSlot {
 
   /** Moves a background transaction that still waits to the class of calls, because a caller now waits behind it. */
   raise(): void {
-    if (!this.isWaiting || this.workClass !== "background") return
-    this.release()
-    this.#permit = this.#request("call")
-    if (!this.isWaiting) this.#resume?.()
+    this.#hasCaller = true
+    if (this.workClass === "background") this.#moveTo("call")
+  }
+
+  /** Moves a transaction that still waits as a call to the background, unless it was raised. */
+  lower(): void {
+    if (this.workClass === "call" && !this.#hasCaller) this.#moveTo("background")
   }
 
   beginAttempt(): void {
@@ -157,6 +161,13 @@ export class StoreSlot {
     this.load.applicationSlots.remove(this.#node)
     this.load.scheduler.countTransactions(this.workClass, -1)
     this.load.pools[this.workClass].release(this.#permit)
+  }
+
+  #moveTo(workClass: SharedClass): void {
+    if (!this.isWaiting) return
+    this.release()
+    this.#permit = this.#request(workClass)
+    if (!this.isWaiting) this.#resume?.()
   }
 
   #request(workClass: SharedClass): PoolPermit {
