@@ -1,0 +1,57 @@
+/** A store of limited capacity, for simulations. All processes that use it wait in one queue, in simulated time. */
+import { Clock, Duration, Effect, Exit } from "effect"
+import { Backend, type BackendError } from "effect-dgen"
+import { backendError } from "../../../src/internal/backend/shared/errors.ts"
+import { monotonicMillis } from "../../../src/internal/base/runtime/clock.ts"
+
+/** The cost of a read, in written keys. */
+const READ_COST = 0.25
+
+/** A large value counts as several keys. */
+const costOf = (mutation: Backend.Mutation) => mutation.op === "set" ? 1 + Math.floor(mutation.value.length / 250) : 1
+
+/** A test may change the fields at any time. */
+export class LimitedStore {
+  keysPerSecond: number
+  roundTripMillis = 0
+  isAway = false
+  requestCount = 0
+  #busyUntilMillis = 0
+
+  constructor(keysPerSecond: number) {
+    this.keysPerSecond = keysPerSecond
+  }
+
+  /** Runs the program of a simulated process on this store. */
+  readonly provide = <A, E, R>(program: Effect.Effect<A, E, R>) =>
+    Effect.flatMap(Clock.Clock, (clock) =>
+      Effect.updateService(program, Backend.Backend, (backend) => ({
+        ...backend,
+        begin: Effect.map(backend.begin, (driver) => this.#limit(driver, clock))
+      })))
+
+  #limit(driver: Backend.DriverTransaction, clock: Clock.Clock): Backend.DriverTransaction {
+    const request = <A>(cost: number, run: () => Effect.Effect<A, BackendError.BackendError>) =>
+      Effect.suspend(() => {
+        if (this.isAway) return Effect.fail(backendError("Unavailable", "the store is away"))
+        this.requestCount++
+        if (this.keysPerSecond === Infinity && this.roundTripMillis === 0) return run()
+        const now = monotonicMillis(clock)
+        this.#busyUntilMillis = Math.max(now, this.#busyUntilMillis) + 1_000 * cost / this.keysPerSecond
+        return Effect.flatMap(clock.sleep(Duration.millis(this.#busyUntilMillis - now + this.roundTripMillis)), run)
+      })
+    // A speculative read has its result at once, and does not reach the store.
+    const read = <A>(result: Effect.Effect<A, BackendError.BackendError>) =>
+      Exit.isExit(result) ? result : request(READ_COST, () => result)
+    return {
+      ...driver,
+      get: (key) => read(driver.get(key)),
+      getRange: (...range) => read(driver.getRange(...range)),
+      commit: (writes, onPreCommit) =>
+        writes.mutations.length === 0
+          ? driver.commit(writes, onPreCommit)
+          : request(writes.mutations.reduce((sum, mutation) => sum + costOf(mutation), 0), () =>
+            driver.commit(writes, onPreCommit))
+    }
+  }
+}

@@ -1,0 +1,97 @@
+/** Tests what a call can rely on while it waits for admission. */
+import { assert, it } from "@effect/vitest"
+import { Array, Duration, Effect, Fiber, Layer } from "effect"
+import { MemoryBackend, Tenant } from "effect-dgen"
+import { LimitedStore } from "../limitedStore.ts"
+import { burst, offer } from "../traffic.ts"
+import {
+  Absent,
+  Application,
+  assertAllAnswered,
+  client,
+  gateIf,
+  Hosted,
+  PATIENT,
+  runIn,
+  tenant,
+  test
+} from "./fleet.ts"
+
+for (const shape of ["1x", "1+1"] as const) {
+  test(
+    `${shape}: the calls to a server keep their order, whatever their timeouts`,
+    gateIf(shape === "1x"),
+    function*(fleet) {
+      yield* fleet.start(shape)
+      const counts = yield* burst(1_800, (id) => fleet.addTo(client(id % 2), id % 7 === 0 ? PATIENT : {}))
+      assert.isAbove(counts.Overloaded!, 0)
+      for (const ids of Map.groupBy(fleet.added, (id) => id % 2).values()) {
+        assert.deepStrictEqual(ids, ids.toSorted((a, b) => a - b))
+      }
+    }
+  )
+
+  test(`${shape}: callers who leave at any time leak no permit`, "nightly", function*(fleet) {
+    yield* fleet.start(shape)
+    const impatient = (index: number) => Effect.timeout(fleet.add(index % 2 === 0 ? 1 : 500)(index), index % 97 * 20)
+    yield* Effect.flatten(offer(500, 4, impatient))
+    yield* Effect.sleep("10 seconds")
+    Object.assign(fleet.store, { keysPerSecond: Infinity, roundTripMillis: 10 })
+    for (const servers of [1, 128]) {
+      const send = (timeout: number) => burst(128, (id) => fleet.addTo(client(id % servers), { timeout }))
+      assertAllAnswered(yield* send(5_000))
+      // No permit returns within this timeout, so only calls that are admitted at once get as far as timing out.
+      assert.deepStrictEqual(yield* send(4), { CallTimeout: 128 })
+      yield* Effect.sleep("10 seconds")
+    }
+  })
+}
+
+test("a call is rejected after half of its timeout, without a query", "gate", function*(fleet) {
+  yield* fleet.start("1+1")
+  const send = () => fleet.addTo(Absent.client({ tuid: [0] }))
+  yield* Effect.forkChild(burst(128, send))
+  yield* Effect.sleep("1 second")
+  const before = fleet.store.requestCount
+  const [duration, counts] = yield* Effect.timed(burst(1_000, send))
+  assert.deepStrictEqual(counts, { Overloaded: 1_000 })
+  assert.approximately(Duration.toMillis(duration), 2_500, 20)
+  assert.isBelow(fleet.store.requestCount - before, 100)
+})
+
+test("priority messages, info messages and health checks pass the calls that wait", "gate", function*(fleet) {
+  const { context } = yield* fleet.spawn(fleet.layerHost)
+  const server = yield* runIn(context, Hosted.hosted({ tuid: [0] }))
+  const calls = yield* Effect.forkChild(runIn(context, burst(2_000, (id) => server.call("Add", id))))
+  yield* Effect.sleep(1)
+  yield* runIn(
+    context,
+    Effect.all([server.priorityCall("Add", -1), server.info("Tell"), Tenant.ping], { concurrency: 3 })
+  )
+  assert.isBelow(fleet.added.size, 600)
+  assert.isAbove((yield* Fiber.join(calls)).Overloaded!, 0)
+})
+
+test("a caller sends fewer calls to a server that answers none in time", "nightly", function*(fleet) {
+  yield* fleet.start("1+1", new LimitedStore(Infinity))
+  fleet.store.keysPerSecond = 150
+  yield* Effect.asVoid(offer(200, 20, fleet.add(1)))
+  assert.hasAllKeys(yield* Effect.flatten(offer(200, 5, fleet.add(1))), ["answered", "Overloaded"])
+})
+
+it.effect("under a manual clock, no call waits for time", () =>
+  Effect.gen(function*() {
+    for (const id of Array.range(1_000, 1_199)) {
+      const server = yield* client(id)
+      yield* server.cast("Act")
+      yield* Effect.forkChild(server.call("Defer"))
+      yield* Effect.forkChild(Effect.flatMap(Absent.client({ tuid: [id] }), (absent) => absent.call("Defer")))
+    }
+    for (const servers of [1, 300]) {
+      assertAllAnswered(
+        yield* burst(300, (id) => Effect.flatMap(client(id % servers), (server) => server.call("Add", id)))
+      )
+    }
+  }).pipe(
+    Effect.provide(new Application().layerHost.pipe(Layer.provideMerge(tenant), Layer.provide(MemoryBackend.layer)))
+  ))

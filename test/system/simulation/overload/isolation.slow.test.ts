@@ -1,0 +1,158 @@
+/** Tests that calls that wait, backlogs and spikes of other work keep no call out, and are not starved by calls. */
+import { assert, describe } from "@effect/vitest"
+import { Array, Effect, Fiber, Layer } from "effect"
+import { Tenant, Transaction } from "effect-dgen"
+import { byTier } from "../../../support/tier.ts"
+import { burst, offer, type Request } from "../traffic.ts"
+import {
+  Absent,
+  assertAllAnswered,
+  assertServes,
+  client,
+  type Fleet,
+  gateIf,
+  Hosted,
+  PATIENT,
+  runIn,
+  Started,
+  tenant,
+  test
+} from "./fleet.ts"
+
+/** The first server that `Fleet.add` does not call. */
+const OTHER = 10_000
+
+const call = (server: number, tag: "Lock" | "Defer" | "Crash", options = {}) =>
+  Effect.flatMap(client(OTHER + server), (target) => target.call(tag, undefined, options))
+
+const cast = (server: number, tag: "Note" | "Act") =>
+  Effect.flatMap(client(OTHER + server), (target) => target.cast(tag))
+
+const WAITS: Record<string, (server: number, options: object) => Effect.Effect<unknown, unknown, Tenant.Tenant>> = {
+  "their locked handlers": (server, options) => call(server, "Lock", options),
+  "a lock": (server, options) =>
+    Effect.raceFirst(call(server, "Lock", options), Effect.delay(call(server, "Defer", options), 500)),
+  "deferred replies": (server, options) => call(server, "Defer", options),
+  "crashing servers": (server, options) => call(server, "Crash", options),
+  "slow actions": (server, options) =>
+    Effect.andThen(cast(server, "Act"), Effect.delay(call(server, "Defer", options), 500)),
+  "a definition without a host": (server, options) =>
+    Effect.flatMap(Absent.client({ tuid: [server] }), (target) => target.call("Defer", undefined, options))
+}
+
+/** Commits one step for each of `size` servers, from outside the limited store. */
+const prepare = (size: number, step: (tuid: [number]) => Effect.Effect<unknown, unknown, Transaction.Transaction>) =>
+  Effect.forEach(
+    Array.chunksOf(Array.range(OTHER, OTHER + size - 1), 500),
+    (ids) => Tenant.transact(Effect.forEach(ids, (id) => step([id])))
+  ).pipe(Effect.provide(tenant))
+
+const BACKLOGS = {
+  casts: (size: number) => prepare(size, (tuid) => Hosted.castTx("Note", undefined, { tuid })),
+  timers: (size: number) => prepare(size, (tuid) => Hosted.castLaterTx("Note", { tuid, delay: 100 }))
+}
+
+/** Returns the number of casts and timers that are handled during an effect. */
+const notesDuring = Effect.fnUntraced(function*(fleet: Fleet, effect: Effect.Effect<unknown, unknown>) {
+  const before = fleet.noteCount
+  yield* effect
+  return fleet.noteCount - before
+})
+
+const write: Request<Tenant.Tenant> = (index) => Tenant.transact(Transaction.set(["other", index], new Uint8Array()))
+
+for (const shape of ["1x", "1+1"] as const) {
+  describe(shape, () => {
+    for (const [reason, wait] of Object.entries(WAITS)) {
+      // Of 1,500 servers, some also wait for the host's `maxLocked`.
+      for (const servers of [reason === "a lock" ? 1_500 : 600, 3]) {
+        test(`calls that wait for ${reason} on ${servers} servers keep no other call out`, "nightly", function*(fleet) {
+          fleet.store.keysPerSecond = 50_000
+          yield* fleet.start(shape)
+          yield* Effect.forkChild(
+            burst(Math.max(600, servers), (index) => fleet.run(wait(index % servers, { timeout: "30 seconds" })))
+          )
+          yield* assertServes(20, 1.5, fleet.add())
+        })
+      }
+    }
+
+    for (const [kind, makeBacklog] of Object.entries(BACKLOGS)) {
+      test(
+        `a call overtakes a backlog of ${kind}, which drains under a full load of calls`,
+        gateIf(shape === "1+1" && kind === "casts"),
+        function*(fleet) {
+          const size = byTier({ quick: 1_000, full: shape === "1+1" ? 5_000 : 1_500 })
+          fleet.store.keysPerSecond = 2_000
+          yield* fleet.start(shape)
+          yield* makeBacklog(size)
+          for (const server of [0, 1, OTHER + size - 1]) {
+            yield* Effect.sleep(300)
+            assert.isBelow(yield* notesDuring(fleet, fleet.addTo(client(server))), 400)
+          }
+          assert.isAbove(yield* notesDuring(fleet, offer(300, 4, fleet.add())), 50)
+          yield* Effect.sleep(size * 15)
+          assert.isAtLeast(fleet.noteCount, size)
+        }
+      )
+    }
+
+    const spikes: Record<string, Request<Tenant.Tenant>> = {
+      casts: (index) => cast(index, "Note"),
+      transactions: write,
+      "transactions that sleep": () => Tenant.transact(Effect.sleep("3 seconds")),
+      "calls with a long timeout": (index) =>
+        Effect.flatMap(client(OTHER + index), (target) => target.call("Add", -1, PATIENT))
+    }
+    for (const [kind, request] of Object.entries(spikes)) {
+      test(
+        `a spike of ${kind} succeeds, and so do the calls beside it`,
+        gateIf(shape === "1+1" && kind === "transactions"),
+        function*(fleet) {
+          fleet.store.keysPerSecond = kind === "casts" ? 8_000 : kind === "transactions" ? 1_000 : 3_000
+          yield* fleet.start(shape)
+          const spike = yield* Effect.forkChild(fleet.run(burst(kind === "casts" ? 12_000 : 3_000, request)))
+          yield* assertServes(5, 4, fleet.add())
+          assertAllAnswered(yield* Fiber.join(spike))
+        }
+      )
+    }
+
+    test("nested calls do not wait for the calls that wait for them", "nightly", function*(fleet) {
+      fleet.store.keysPerSecond = 20_000
+      yield* fleet.start(shape)
+      const relay = (index: number) =>
+        Effect.flatMap(client(index), (target) => target.call("Relay", [1_000 + index, 2_000 + index]))
+      assertAllAnswered(yield* fleet.run(burst(200, relay)))
+    })
+  })
+}
+
+test("the calls to a dead host keep no call to another host out", "nightly", function*(fleet) {
+  fleet.store.keysPerSecond = 50_000
+  yield* fleet.start("1+2")
+  yield* fleet.hosts[0]!.kill
+  yield* assertServes(500, 4, fleet.add())
+})
+
+test("calls to servers that nobody has started keep no call to a started server out", "gate", function*(fleet) {
+  fleet.store.keysPerSecond = 50_000
+  yield* fleet.start("1+1")
+  yield* runIn((yield* fleet.spawn(Layer.empty)).context, Started.start(fleet.started, { tuid: [0] }))
+  yield* Effect.forkChild(
+    burst(1_500, (id) => fleet.addTo(Started.client({ tuid: [1 + id] }), { timeout: "30 seconds" }))
+  )
+  yield* assertServes(20, 3, () => fleet.addTo(Started.client({ tuid: [0] })))
+})
+
+test("a call to an idle started server overtakes the casts of the others", "nightly", function*(fleet) {
+  fleet.store.keysPerSecond = 5_000
+  yield* fleet.start("1+1")
+  const start = (id: number) => Started.start(fleet.started, { tuid: [OTHER + id] })
+  yield* runIn((yield* fleet.spawn(Layer.empty)).context, burst(1_501, start))
+  // These servers expect another call.
+  yield* burst(700, (id) => fleet.addTo(Started.client({ tuid: [OTHER + id] }), PATIENT))
+  yield* Effect.sleep("2 seconds")
+  yield* prepare(1_500, (tuid) => Started.castTx("Note", undefined, { tuid }))
+  assert.isBelow(yield* notesDuring(fleet, fleet.addTo(Started.client({ tuid: [OTHER + 1_500] }))), 400)
+})
