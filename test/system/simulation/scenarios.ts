@@ -12,6 +12,7 @@ import * as Deploys from "./deploys.ts"
 import * as Erasure from "./erasure.ts"
 import * as Events from "./events.ts"
 import * as Generated from "./generated/program.ts"
+import { programWithSpike } from "./generated/spike.ts"
 import * as Guests from "./guests.ts"
 import * as Hosting from "./hosting.ts"
 import * as Idempotency from "./idempotency.ts"
@@ -547,14 +548,14 @@ const live = (name: string, faults: Faults): Scenario =>
     })
   })
 
-const generated = (name: string, faults: Faults): Scenario =>
+const generated = (name: string, faults: Faults, program = Generated.program): Scenario =>
   scenario({
     name,
     tenant: Generated.TENANT,
     faults,
     makeObservations: () => undefined,
     check: (_, found: Effect.Success<ReturnType<typeof Generated.program>>) => found.run.problems,
-    program: Generated.program
+    program
   })
 
 /** Faults that are rare enough for a process to build a hit streak and speculate. */
@@ -611,6 +612,7 @@ export const scenarios: ReadonlyArray<Scenario> = [
   indexes("indexes-rewind", { ...allFaults, rewind: 0.002 }),
   generated("generated", Generated.FAULTS),
   generated("generated-rare-faults", { ...Generated.FAULTS, ...rareFaults }),
+  generated("generated-spikes", { ...Generated.FAULTS, ...rareFaults }, programWithSpike),
   jobs("jobs", allFaults, false),
   jobs("jobs-steady", { conflict: 0.05, commitUnknown: 0.03, lostWatch: 0.1, spuriousWatch: 0.1 }, true)
 ]

@@ -40,7 +40,7 @@ export const find = (application: Application, definition: Definition) =>
   )
 
 /** Errors that promise that the message has no effect. */
-const REFUSALS = new Set(["QueueFull", "UniqueViolation", "Locked", "MessageRemoved"])
+const REFUSALS = new Set(["Overloaded", "QueueFull", "UniqueViolation", "Locked", "MessageRemoved"])
 
 const sendOnce = Effect.fnUntraced(function*(application: Application, { copies, message, way }: Send) {
   const { id, lock, server } = message
