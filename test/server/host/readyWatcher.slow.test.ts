@@ -41,9 +41,9 @@ const startWatcher = Effect.fnUntraced(function*(capacity = Infinity, self = "a"
     indexes: indexesOf(tenant),
     wakeAt: () => {},
     accept: () => {},
-    offer: (packed, _, isRemote, mayActivate) => {
-      const n = Tuple.unpack(packed)[0] as number
-      host.offers.push([n, isRemote])
+    offer: ({ packedTuid, source }, mayActivate) => {
+      const n = Tuple.unpack(packedTuid)[0] as number
+      host.offers.push([n, source === "remote"])
       if (!host.accepted.has(n) && (!mayActivate || host.accepted.size >= host.capacity)) return false
       host.accepted.add(n)
       return true
@@ -170,7 +170,7 @@ describe("the ready watcher", () => {
         const [second, scope] = [yield* startWatcher(), yield* Scope.fork(yield* Effect.scope)]
         const { watcher } = yield* Scope.provide(startWatcher(0), scope)
         yield* write((tx) => tx.set(refOf(tx, 1).readyKey, Uint8Array.of(1)))
-        watcher.notify(Tuple.pack([1]), "marker", false)
+        watcher.notify({ packedTuid: Tuple.pack([1]), readyMarker: "marker", source: "local", awaitedUntilMillis: 0 })
         if (event === "stops") yield* Scope.close(scope, Exit.void)
         else watcher.setHosts("a", ["b"])
         yield* settle

@@ -156,11 +156,10 @@ export class Host implements LocalHost {
   }
 
   /** Schedules a ready server. Returns false if it needs a new activation, and cannot or may not get one. */
-  #offer({ awaitedUntilMillis, packedTuid, readyMarker, source }: ReadyServer): boolean {
+  #offer({ awaitedUntilMillis, packedTuid, readyMarker, source }: ReadyServer, mayActivate: boolean): boolean {
     const workClass = this.#classUntil(awaitedUntilMillis)
-    const isLeftToScan = workClass === "background" && source !== "scan" && this.#watcher.isBacklogged
     const activation = this.activations.get(packedTuid) ??
-      (isLeftToScan ? "full" : this.#activate(packedTuid, workClass))
+      (mayActivate ? this.#activate(packedTuid, workClass) : "full")
     if (typeof activation === "string") return activation === "invalid"
     if (source === "remote") recordRemoteWork(activation, this.#now())
     const isNew = activation.readyMarker !== readyMarker

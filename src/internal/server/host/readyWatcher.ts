@@ -62,7 +62,7 @@ export interface ReadyWatcherHost {
   readonly tenant: TenantRuntime
   readonly indexes: IndexKeys
   /** Schedules a ready server. Returns false if the server needs a new activation, and cannot or may not get one. */
-  readonly offer: (server: ReadyServer) => boolean
+  readonly offer: (server: ReadyServer, mayActivate: boolean) => boolean
   /** Schedules a server that another host has delegated. `route` lists the hosts to try after this one. */
   readonly accept: (packedTuid: Uint8Array, route: ReadonlyArray<string>) => void
   /** Reports an alarm that is due at the given time. Time 0 makes the host read the alarm index. */
@@ -78,6 +78,7 @@ export class ReadyWatcher {
   /** The end of this host's previous trim. */
   #trimmed: { readonly last: Uint8Array; readonly epoch: number } | undefined
   #logLoop: WatchLoop | undefined
+  /** Whether the current scan has found the run queue full. */
   #isBacklogged = false
   /** Whether a local notification was left to a scan since the last change of placement (invariant 4). */
   #hasRefusedLocal = false
@@ -90,11 +91,6 @@ export class ReadyWatcher {
 
   constructor(host: ReadyWatcherHost) {
     this.#host = host
-  }
-
-  /** Whether the current scan has found the run queue full. */
-  get isBacklogged(): boolean {
-    return this.#isBacklogged
   }
 
   isPreferred(tuidHash: number): boolean {
@@ -119,7 +115,7 @@ export class ReadyWatcher {
 
   /** Offers a server to the host, or leaves it to a scan (invariants 2 to 4). */
   notify(server: ReadyServer): void {
-    if (this.#host.offer(server)) return
+    if (this.#host.offer(server, !this.#isBacklogged || server.awaitedUntilMillis > 0)) return
     if (!this.isPreferred(hash(server.packedTuid))) return this.handOver()
     this.#hasRefusedLocal ||= server.source === "local"
     this.#needsScan.openUnsafe()
@@ -257,7 +253,8 @@ export class ReadyWatcher {
         for (const { key, value } of rows.filter(Table.isIntact)) {
           const packedTuid = Tuple.pack(key[1])
           if (!this.isPreferred(hash(packedTuid))) continue
-          while (!offer({ packedTuid, readyMarker: Bytes.toLatin1(value), source: "scan", awaitedUntilMillis: 0 })) {
+          const readyMarker = Bytes.toLatin1(value)
+          while (!offer({ packedTuid, readyMarker, source: "scan", awaitedUntilMillis: 0 }, true)) {
             this.#isBacklogged = true
             this.#hasCapacity.closeUnsafe()
             yield* this.#hasCapacity.await

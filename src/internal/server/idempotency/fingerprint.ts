@@ -28,7 +28,10 @@ export const computeFingerprint = (message: Message, payload: unknown, encodedPa
   const decoded = schema === undefined
     ? ""
     : tryOr(() => decodedToCanonicalString(schema, omitDefaults(schema.ast, payload)), undefined)
-  return Bytes.concat(digestOf(tag, decoded ?? (sent && `undecoded ${sent}`)), digestOf(tag, sent))
+  const sentDigest = digestOf(tag, sent)
+  // Most payloads decode to what was sent, and then need one hash.
+  if (decoded === sent) return Bytes.concat(sentDigest, sentDigest)
+  return Bytes.concat(digestOf(tag, decoded ?? (sent && `undecoded ${sent}`)), sentDigest)
 }
 
 /** Returns whether two fingerprints are those of a message and its retry. */
