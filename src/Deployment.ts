@@ -14,6 +14,7 @@ import type { BackendError } from "./BackendError.ts"
 import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
 import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 import * as Rules from "./internal/base/encoding/options.ts"
+import { CurrentWorkClass } from "./internal/base/runtime/workClass.ts"
 import { CurrentTenant } from "./internal/store/tenant/service.ts"
 import { buildDryRun } from "./internal/tools/deployment/build.ts"
 import { Check } from "./internal/tools/deployment/check.ts"
@@ -111,4 +112,4 @@ export const check = <A, E, R>(
       yield* Effect.provideService(scan(run), CurrentTenant, dryRun.tenant)
     }
     return run.report
-  }))
+  })).pipe(Effect.provideService(CurrentWorkClass, "background"))
