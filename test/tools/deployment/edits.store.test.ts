@@ -2,6 +2,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, type Scope } from "effect"
 import { Deployment, Tenant } from "effect-dgen"
 import { DurableDeferred } from "effect/workflow"
+import { inject } from "vitest"
 import { endOfRawPrefix } from "../../../src/internal/base/encoding/tuple/ranges.ts"
 import { runTransaction } from "../../../src/internal/tools/admin/scan.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
@@ -38,6 +39,9 @@ const EDITS: ReadonlyArray<readonly [ReadonlyArray<Edit>, string, ...Array<strin
   [["migrate", "change the index", "raise the index version"], ""]
 ]
 
+/** Every check makes the same reads, so a few edits are enough for the other stores. */
+const editCount = inject("store") === "memory" ? Infinity : byTier({ quick: 3, full: Infinity })
+
 const allRows = runTransaction((tx) => tx.getRange(tx.prefix, endOfRawPrefix(tx.prefix), { snapshot: true }))
 
 storeSuite((name, backend) =>
@@ -61,7 +65,7 @@ storeSuite((name, backend) =>
               checked: { states: 4, messages: 6, events: 3, jobs: 5, executions: 3 },
               isSampled: false
             })
-            for (const [edits, cause, ...expected] of EDITS) {
+            for (const [edits, cause, ...expected] of EDITS.slice(0, editCount)) {
               const { layer, ran } = makeShop(...edits)
               const { findings } = yield* Deployment.check(layer, { complete: true })
               assert.deepStrictEqual(summarize(findings), expected, edits.join())
