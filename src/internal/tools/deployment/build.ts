@@ -41,6 +41,7 @@ const readOnlyTransaction = (driver: DriverTransaction): DriverTransaction => ({
 
 const readOnlyBackend = ({ backend, prefix }: TenantRuntime): Backend["Service"] => ({
   ...backend,
+  processId: globalThis.crypto.getRandomValues(new Uint8Array(16)),
   commitCanBeUnknown: false,
   advanceVersion: undefined,
   begin: Effect.map(backend.begin, readOnlyTransaction),
