@@ -17,6 +17,7 @@
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
+import { scheduleAfterAccepts } from "./connections.ts"
 import { systemClock } from "./effectInternals.ts"
 import { FairQueue } from "./fairQueue.ts"
 import { CurrentWorkClass, isForeground, type SharedClass, type WorkClass } from "./workClass.ts"
@@ -148,7 +149,7 @@ const processScheduler = new WorkScheduler({
   clock: systemClock,
   nowMillis: () => performance.now(),
   computeMillis: () => performance.now(),
-  schedule: (task) => setImmediate(task),
+  schedule: scheduleAfterAccepts,
   // @effect-diagnostics-next-line globalTimers:off
   scheduleAfterPause: (task) => setTimeout(task, 1)
 })

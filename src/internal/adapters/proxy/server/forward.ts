@@ -9,6 +9,7 @@ import type * as Headers from "effect/http/Headers"
 import type { BackendError } from "../../../../BackendError.ts"
 import type { StateError } from "../../../../StateCodec.ts"
 import type { Tenant } from "../../../../Tenant.ts"
+import { noticeClosedConnections } from "../../../base/runtime/connections.ts"
 import { makeServerKeys } from "../../../server/client/client.ts"
 import { type Definition, DefinitionKey } from "../../../server/definition/model.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
@@ -69,6 +70,7 @@ export const forward = (serving: Serving, exposure: Exposure, incoming: Incoming
   const { kind, limits: { timeout, timeToLive }, tag } = exposure
   const request = { tag, address: incoming.address, payload: incoming.payload, headers: incoming.headers }
   const send = Effect.gen(function*() {
+    if (kind === "call") yield* noticeClosedConnections
     const client = yield* openClient(serving, exposure, incoming)
     const payload = exposure.completePayload ? yield* exposure.completePayload(request) : request.payload
     const key = yield* asEffect(exposure.idempotencyKey?.({ ...request, payload }))
