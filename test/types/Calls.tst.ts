@@ -92,6 +92,7 @@ describe("CallError", () => {
   it("CallError is the union of the documented errors", () => {
     expect<Exclude<DgenServer.CallError, BackendError.BackendError>>().type.toBe<
       | DgenServer.CallTimeout
+      | DgenServer.Overloaded
       | DgenServer.DeadLettered
       | DgenServer.HandlerCrashed
       | DgenServer.InvalidOption

@@ -60,6 +60,8 @@ describe("RPC clients", () => {
     const add = rpcs["Counter.Add"]({ tuid: 1, payload: { by: 2 } })
     expect<DgenProxy.CastError>().type.toBeAssignableTo<ErrorOf<typeof add>>()
     expect<Overflow>().type.not.toBeAssignableTo<ErrorOf<typeof add>>()
+    expect<DgenServer.Overloaded>().type.not.toBeAssignableTo<ErrorOf<typeof add>>()
+    expect<DgenServer.Overloaded>().type.toBeAssignableTo<DgenProxy.CallError>()
     expect<DgenServer.CallTimeout>().type.not.toBeAssignableTo<ErrorOf<typeof add>>()
     expect<ErrorOf<typeof add>>().type.not.toBe<any>()
   })

@@ -136,7 +136,7 @@ export type StartError =
 export interface Client<M, State, Event = never> extends EventClient<Event> {
   /**
    * Sends a call and waits for its reply. Fails with `CallTimeout` after `timeout` (default: 5 seconds, maximum: 24
-   * hours).
+   * hours). If the process is too busy to send it within half of that time, it fails with `Overloaded` and has no effect.
    *
    * A call that timed out or was interrupted may still be handled. Pass an `idempotencyKey` to retry it safely: within
    * the definition's `idempotencyRetention`, all messages with the same key take effect once and receive the same

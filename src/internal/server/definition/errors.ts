@@ -29,7 +29,7 @@ export class CallTimeout extends Schema.TaggedError<CallTimeout>("effect-dgen/Dg
 
 /**
  * A call was not sent, because this process already had as many calls in progress as can be answered in time, and the call
- * has waited for half of its `timeout` (`waitedMillis`). It has had no effect and will have none, so it is safe to retry
+ * has waited for up to half of its `timeout` (`waitedMillis`). It has had no effect and will have none, so it is safe to retry
  * without an idempotency key. Retry with backoff and jitter.
  *
  * @since 0.1.0

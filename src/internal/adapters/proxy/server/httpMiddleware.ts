@@ -40,6 +40,7 @@ const RETRY_AFTER_KEYS_SECONDS = 60
 
 const RETRYABLE_ERRORS: ReadonlyArray<new(fields: any) => object> = [
   Errors.LockFenced,
+  Errors.Overloaded,
   Errors.QueueFull,
   Errors.ServerStopped,
   MessageExpired,

@@ -7,6 +7,7 @@ import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import { BackendError } from "../../../../BackendError.ts"
 import { formatValue, isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { withoutStackTrace } from "../../../base/diagnostics/withoutStackTrace.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { logUnlessRepeated } from "../../../base/telemetry/logging.ts"
 import * as Errors from "../../../server/definition/errors.ts"
@@ -131,7 +132,7 @@ const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Caus
   // Any other error is a declared error of the call, and is sent unchanged.
   if (type === undefined) return Effect.succeed(error)
   const key = type === Errors.IdempotencyKeyReused ? { idempotencyKey: request.key ?? "" } : {}
-  return Effect.succeed(copyError(type, error, { tuid, ...key }))
+  return Effect.succeed(withoutStackTrace(() => copyError(type, error, { tuid, ...key })))
 }
 
 /** The options that come from the client. Any other invalid option is a bug in the serving application. */
