@@ -31,6 +31,7 @@ import { captureContext } from "./internal/base/telemetry/userContext.ts"
 import { makeIdSource } from "./internal/store/table/limits.ts"
 import { ActivityRecorder, CurrentActivityRecorder } from "./internal/store/tenant/activityRecorder.ts"
 import { CleanupQueue } from "./internal/store/tenant/cleanupQueue.ts"
+import { reportTenantDelay } from "./internal/store/tenant/delayGauge.ts"
 import { EnqueueBatcher } from "./internal/store/tenant/enqueueBatcher.ts"
 import { KeyWatcher } from "./internal/store/tenant/keyWatcher.ts"
 import { copyKey, userPrefix } from "./internal/store/tenant/layout.ts"
@@ -128,6 +129,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     heartbeat,
     scope
   })
+  yield* Scope.provide(reportTenantDelay(tenant), scope)
   return tenant
 })
 

@@ -7,7 +7,8 @@
  *    - that of the process, during its inline attempt or its enqueue;
  *    - that of its definition, until a host has reached it (`hostLoad.ts`);
  *    - that of its server, until it is handled (`serverLine.ts`).
- * 2. A call that has waited for half of its timeout fails with `Overloaded`. A call that was admitted never does.
+ * 2. A call that has waited for half of its timeout fails with `Overloaded`. A call that was admitted never does. The wait
+ *    is shorter while most callers leave before their timeout (`patience.ts`).
  * 3. A call that waits for something other than a busy host keeps no call to another server out (`queuedCalls.ts`).
  * 4. Calls from actions and locked handlers have limits of their own, so they do not wait behind the calls that wait for them.
  */
@@ -17,6 +18,8 @@ import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import { memoize } from "effect/Function"
+import { withoutStackTrace } from "../../base/diagnostics/withoutStackTrace.ts"
+import { LinkedList, type ListNode } from "../../base/runtime/linkedList.ts"
 import { PermitPool } from "../../base/runtime/permitPool.ts"
 import { getScheduler } from "../../base/runtime/scheduler.ts"
 import { setSharedTimeout } from "../../base/runtime/sharedTimers.ts"
@@ -24,6 +27,7 @@ import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { CurrentWorkClass, type SharedClass } from "../../base/runtime/workClass.ts"
 import { reportInternalError } from "../../base/telemetry/defects.ts"
 import { captureContext } from "../../base/telemetry/userContext.ts"
+import { admissionQueuesOf } from "../../store/tenant/delayGauge.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { getStoreLoad } from "../../store/transaction/storeLoad.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
@@ -32,7 +36,9 @@ import { Overloaded } from "../definition/errors.ts"
 import type { Definition, Message } from "../definition/model.ts"
 import { type AddressedServer, serverIdentity, type ServerKeys } from "../storage/layout.ts"
 import { CALL_POLICY, HostLoad } from "./hostLoad.ts"
+import { Patience } from "./patience.ts"
 import { releaseAbandoned, reviewWhileContended } from "./queuedCalls.ts"
+import { recordRejection } from "./rejections.ts"
 import { type LineGroup, ServerLine, type WaitingCall } from "./serverLine.ts"
 import type { ProcessLoad, Ticket } from "./ticket.ts"
 
@@ -49,7 +55,10 @@ class Admission implements LineGroup {
   readonly process: ProcessLoad
   readonly lines = new Map<string, ServerLine>()
   readonly queuedLines = new Set<ServerLine>()
+  readonly patience: Patience
   waitingCount = 0
+  /** The times at which the waiting calls began to wait, in order. */
+  readonly #waits = new LinkedList<number>()
   readonly #tenant: TenantRuntime
   readonly #host: HostLoad
   /** Messages that lock also wait for the host's `maxLocked`, which does not concern the others. */
@@ -59,6 +68,7 @@ class Admission implements LineGroup {
 
   constructor(process: ProcessLoad, tenant: TenantRuntime) {
     this.process = process
+    this.patience = new Patience(process.now)
     this.#tenant = tenant
     this.#host = new HostLoad(process.now)
     this.#lockingHost = new HostLoad(process.now)
@@ -66,6 +76,26 @@ class Admission implements LineGroup {
 
   get hosts(): ReadonlyArray<HostLoad> {
     return [this.#host, this.#lockingHost]
+  }
+
+  get delayMillis(): number {
+    const now = this.process.now()
+    return now - (this.#waits.first ?? now)
+  }
+
+  beginWait(): ListNode<number> {
+    if (this.waitingCount++ === 0) admissionQueuesOf(this.#tenant).add(this)
+    return this.#waits.append(this.process.now())
+  }
+
+  endWait(wait: ListNode<number>): void {
+    this.#waits.remove(wait)
+    if (--this.waitingCount === 0) admissionQueuesOf(this.#tenant).delete(this)
+  }
+
+  /** Returns the time for which the caller of a call with this timeout is expected to stay. */
+  patienceOf(timeoutMillis: number): number {
+    return timeoutMillis > PATIENT_MILLIS ? timeoutMillis : Math.min(timeoutMillis, this.patience.millis)
   }
 
   hostOf(message: Message): HostLoad {
@@ -95,15 +125,14 @@ class Admission implements LineGroup {
     })
   }
 
-  /** Returns the error for a call. An overloaded process creates very many, so they have no stack trace. */
+  /** Returns the error for a call. Consecutive calls to one server share it. */
   rejection(target: AddressedServer, tag: string, waitedMillis: number): Overloaded {
     const { server, tuid } = serverIdentity(target)
     const last = this.#lastRejection
     if (last?.tuid === tuid && last.tag === tag && last.waitedMillis === waitedMillis) return last
-    const { stackTraceLimit } = Error
-    Reflect.set(Error, "stackTraceLimit", 0)
-    this.#lastRejection = new Overloaded({ server, tuid, tag, waitedMillis }, { disableChecks: true })
-    Reflect.set(Error, "stackTraceLimit", stackTraceLimit)
+    this.#lastRejection = withoutStackTrace(() =>
+      new Overloaded({ server, tuid, tag, waitedMillis }, { disableChecks: true })
+    )
     return this.#lastRejection
   }
 }
@@ -158,7 +187,11 @@ export const withAdmission = <A, E>(
   withFinalizer((setFinalizer, fiber): Effect.Effect<A, E | Overloaded> => {
     const admission = getAdmission(fiber, target)
     const line = admission.lineOf(target.keys)
-    const call = new Applicant(admission.hostOf(message), fiber.getRef(CurrentWorkClass), timeoutMillis)
+    const call = new Applicant(
+      admission.hostOf(message),
+      fiber.getRef(CurrentWorkClass),
+      admission.patienceOf(timeoutMillis)
+    )
     const node = line.join(call)
     setFinalizer(() => {
       line.leave(node)
@@ -166,16 +199,18 @@ export const withAdmission = <A, E>(
     })
     if (call.ticket !== undefined) return send(call.ticket, timeoutMillis)
 
-    const maxWaitMillis = Math.ceil(timeoutMillis * MAX_WAIT_FRACTION)
+    const maxWaitMillis = Math.ceil(call.timeoutMillis * MAX_WAIT_FRACTION)
     const startMillis = admission.process.now()
     return Effect.flatMap(awaitTicket(admission, call, maxWaitMillis, fiber), (): Effect.Effect<A, E | Overloaded> => {
       const waitedMillis = Math.floor(admission.process.now() - startMillis)
       // The timers of a busy process are late, so the ticket can come after the end of the wait.
-      return call.ticket === undefined || waitedMillis > maxWaitMillis
-        ? Effect.fail(
-          admission.rejection({ definition: target.definition, keys: line.keys }, message.tag, maxWaitMillis)
-        )
-        : send(call.ticket, timeoutMillis - waitedMillis)
+      if (call.ticket !== undefined && waitedMillis <= maxWaitMillis) {
+        return admission.patience.observe(send(call.ticket, timeoutMillis - waitedMillis), startMillis)
+      }
+      admission.patience.onRejected()
+      recordRejection(target.tenant, target.definition.name, fiber.context)
+      const server = { definition: target.definition, keys: line.keys }
+      return Effect.fail(admission.rejection(server, message.tag, maxWaitMillis))
     })
   })
 
@@ -186,7 +221,7 @@ const awaitTicket = (admission: Admission, call: Applicant, millis: number, fibe
     const stopWaiting = () => {
       if (call.wake === undefined) return
       call.wake = undefined
-      admission.waitingCount--
+      admission.endWait(wait)
       cancelTimer()
     }
     call.wake = () => {
@@ -195,7 +230,7 @@ const awaitTicket = (admission: Admission, call: Applicant, millis: number, fibe
     }
     const resolutionMillis = Math.floor(millis * TIMER_RESOLUTION_FRACTION)
     const cancelTimer = setSharedTimeout(fiber.getRef(Clock.Clock), fiber.context, millis, resolutionMillis, call.wake)
-    admission.waitingCount++
+    const wait = admission.beginWait()
     admission.review(fiber.context)
     return Effect.sync(stopWaiting)
   })

@@ -220,7 +220,7 @@ export class Host implements LocalHost {
     activation.cancelTimer = undefined
     this.activations.markQueued(activation)
     this.#hostServices.lockLimit.waiters.delete(activation)
-    this.#runQueue.push(activation, this.#classOf(activation))
+    this.#runQueue.push(activation, this.#classOf(activation), this.#now())
     this.#startTurns()
   }
 
@@ -253,6 +253,8 @@ export class Host implements LocalHost {
 
   // --- Scheduling ---
 
+  readonly delayMillis = (): number => this.#runQueue.delayMillis(this.#now())
+
   /** Starts turns from the run queue while slots are free (invariants 2, 5). */
   #startTurns(): void {
     while (!this.#isClosed && !this.#hostServices.actionLimit.isReached) {
@@ -263,7 +265,7 @@ export class Host implements LocalHost {
       else if (workClass === "call" && this.#classOf(activation) === "background") {
         // The callers have left, so the server must not delay those who still wait.
         this.#runQueue.release(activation)
-        this.#runQueue.push(activation, "background")
+        this.#runQueue.push(activation, "background", this.#now())
       } else this.#startTurn(activation, workClass)
     }
     if (this.#runQueue.sizeOf("background") < MAX_RUN_QUEUE_SIZE / 2) this.#watcher.onCapacity()

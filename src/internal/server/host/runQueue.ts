@@ -10,7 +10,7 @@
  */
 import { FairQueue } from "../../base/runtime/fairQueue.ts"
 import type { ListNode } from "../../base/runtime/linkedList.ts"
-import { byClass, type SharedClass } from "../../base/runtime/workClass.ts"
+import { byClass, SHARED_CLASSES, type SharedClass } from "../../base/runtime/workClass.ts"
 
 /** Number of slots that a class gets without room, so that the other users of the store cannot starve the host. */
 const MIN_SLOTS = 16
@@ -21,6 +21,7 @@ const MAX_SLOTS = 128
 interface Entry<A> {
   readonly item: A
   readonly workClass: SharedClass
+  readonly sinceMillis: number
 }
 
 export class RunQueue<A> {
@@ -41,12 +42,17 @@ export class RunQueue<A> {
     return this.#queue.sizeOf(workClass)
   }
 
+  /** Returns the time for which the oldest server has waited, or 0. */
+  delayMillis(nowMillis: number): number {
+    return nowMillis - Math.min(...SHARED_CLASSES.map((name) => this.#queue.firstOf(name)?.sinceMillis ?? nowMillis))
+  }
+
   /** Appends a server. One that already waits keeps its position, unless its class has changed. */
-  push(item: A, workClass: SharedClass): void {
+  push(item: A, workClass: SharedClass, nowMillis: number): void {
     const node = this.#nodes.get(item)
     if (node?.value.workClass === workClass) return
     if (node !== undefined) this.#queue.remove(node)
-    this.#nodes.set(item, this.#queue.append({ item, workClass }))
+    this.#nodes.set(item, this.#queue.append({ item, workClass, sinceMillis: nowMillis }))
   }
 
   /** Dequeues the next server and gives it a slot. Returns `undefined` if no server can start. */

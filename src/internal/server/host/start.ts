@@ -11,6 +11,7 @@ import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import { limitCache } from "../../base/runtime/cacheBudget.ts"
 import { guardContext } from "../../base/telemetry/userContext.ts"
+import { reportDelay } from "../../store/tenant/delayGauge.ts"
 import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
 import { forkTenantScope, withTenantScope } from "../../store/tenant/lifetime.ts"
 import { CurrentLocalHosts } from "../../store/tenant/localHosts.ts"
@@ -95,6 +96,7 @@ export const startHost = Effect.fnUntraced(
     yield* Scope.provide(tenant.recovery.addStep(Effect.andThen(storeManifest, host.forgetWork)), parent)
     yield* Scope.provide(addIdleCheck(tenant, checkHost(host), dueOfHost(host)), parent)
     yield* Scope.provide(startBacklogSampler(host), parent)
+    yield* Scope.provide(reportDelay(host.delayMillis), parent)
     yield* startReconciler(tenant)
     yield* Scope.provide(startEventMaintenance(tenant, definition), parent)
     yield* Scope.provide(startBackfills(tenant, definition), parent)

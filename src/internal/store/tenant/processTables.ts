@@ -65,5 +65,5 @@ export const Probe = Table.make(Process, "probe", {
 export const Roles = Table.make(Table.Library, ["p", "registry"], {
   key: [id, Key.raw("role")],
   value: Value.empty,
-  about: "The process registry: what each process runs, and whether other hosts have taken over its servers."
+  about: "The process registry: what each process runs or rejects, and whether other hosts have taken over its servers."
 })

@@ -66,8 +66,8 @@ export interface ProcessAdmin {
    * Returns a page of processes, ordered by id. `limit` is from 1 to 1,000 and defaults to 100. Runs its own
    * transactions.
    *
-   * A process that only sends messages or adds jobs is not listed. One that is not alive stays listed for an hour, after
-   * which a live process removes it.
+   * A process that only sends messages or adds jobs is listed only while it rejects calls. One that is not alive stays
+   * listed for an hour, after which a live process removes it.
    */
   readonly list: (
     options?: Pagination.ListOptions

@@ -25,6 +25,7 @@ import { jobTypeOperations, type JobTypeRow, workflowOf } from "./jobTypes.ts"
 import { readRegistry, type Registry, serverRoles } from "./liveness.ts"
 import { readManifest } from "./lookup.ts"
 import type { MayRead } from "./operation.ts"
+import { overloadProblems } from "./overloadProblems.ts"
 import { adaptively, collect, filterPages } from "./pages.ts"
 import type * as Pagination from "./pagination.ts"
 import { plural, type Problem, serverSubject, type StuckReason, type Subject, toElementRow } from "./problem.ts"
@@ -41,6 +42,7 @@ import { readStopCause, STOP_REMEDIES } from "./workflowDetail.ts"
  * - `blockedVacuum`: on PostgreSQL, a session, a prepared transaction, a standby or a replication slot has kept vacuum from
  *   removing dead rows for longer than `olderThan`. Every 100 later transactions also count as a second.
  * - `noHost`: a definition has overdue timers, and no live process hosts it.
+ * - `overloaded`: a process has rejected calls to a definition with `Overloaded` within the last ten seconds.
  * - `blockedBackfill`: an index is not ready, because some servers cannot be indexed or no live host declares its version.
  * - `failingProjection`: the latest batch of a projection has failed.
  * - `laggingProjection`: a projection has not consumed an event that is older than `olderThan`.
@@ -59,6 +61,7 @@ export interface TenantProblem extends
   Problem<
     | StuckReason
     | "blockedVacuum"
+    | "overloaded"
     | "blockedBackfill"
     | "failingProjection"
     | "laggingProjection"
@@ -400,6 +403,7 @@ export const findProblems = Effect.fnUntraced(function*(
   const ofProjection = (row: ProjectionRow) => Effect.succeed(projectionProblems(row, context))
   const found = yield* Effect.all([
     Effect.flatMap(ofStore, Effect.filter(({ subject }) => mayRead(subject))),
+    Effect.filter(overloadProblems(registry, nowMillis), ({ subject }) => mayRead(subject)),
     ...names.map((definition) => searchDefinition(definition, context)),
     collectVisible(context, problemReader(projectionOperations.list.call, ofProjection), subjectOf),
     searchJobTypes(context)

@@ -6,6 +6,7 @@ import { CanWrite } from "./mutationButton.tsx"
 /** The problems in which something is slow or waiting, and nothing has failed. */
 const WARNINGS = new Set([
   "blockedVacuum",
+  "overloaded",
   "oldMessage",
   "longLock",
   "paused",

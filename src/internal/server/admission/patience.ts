@@ -1,0 +1,64 @@
+/**
+ * Learns how long callers really wait. An HTTP client that aborts, or `Effect.timeout`, interrupts a call before its own
+ * timeout. The oldest waiting call is then always about to be interrupted, and admitting it would answer nobody.
+ *
+ * 1. If most calls that are admitted after a wait are interrupted, their age stands in for the timeout during admission.
+ * 2. One interruption of many calls teaches nothing, and what was learned is forgotten when calls are no longer rejected.
+ */
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+
+/** The interrupted calls must outnumber the others by this count, and for this time. */
+const MIN_EXCESS = 16
+const MIN_EVIDENCE_MILLIS = 500
+
+const MEMORY_MILLIS = 5_000
+
+/** Clients that abort at once must not take the wait from all others. */
+const MIN_PATIENCE_MILLIS = 500
+
+export class Patience {
+  readonly #now: () => number
+  #millis = Infinity
+  #neededMillis = -Infinity
+  #evidence: { readonly sinceMillis: number; excess: number; count: number; totalAgeMillis: number } | undefined
+
+  /** `now` returns monotonic time in milliseconds. */
+  constructor(now: () => number) {
+    this.#now = now
+  }
+
+  /** The time after which callers are expected to leave. */
+  get millis(): number {
+    if (this.#millis < Infinity && this.#now() - this.#neededMillis > MEMORY_MILLIS) this.#millis = Infinity
+    return this.#millis
+  }
+
+  onRejected(): void {
+    this.#neededMillis = this.#now()
+  }
+
+  /** Runs an admitted call that has waited since `startMillis`, and records whether its caller stays. */
+  observe<A, E>(call: Effect.Effect<A, E>, startMillis: number): Effect.Effect<A, E> {
+    return Effect.onExit(call, (exit) => {
+      if (Exit.hasInterrupts(exit)) this.#onInterrupted(startMillis)
+      else if (this.#evidence !== undefined && --this.#evidence.excess === 0) this.#evidence = undefined
+      return Effect.void
+    })
+  }
+
+  #onInterrupted(startMillis: number): void {
+    const nowMillis = this.#now()
+    if (this.#evidence === undefined || nowMillis - this.#evidence.sinceMillis > MEMORY_MILLIS) {
+      this.#evidence = { sinceMillis: nowMillis, excess: 0, count: 0, totalAgeMillis: 0 }
+    }
+    const evidence = this.#evidence
+    evidence.excess++
+    evidence.count++
+    evidence.totalAgeMillis += nowMillis - startMillis
+    if (evidence.excess < MIN_EXCESS || nowMillis - evidence.sinceMillis < MIN_EVIDENCE_MILLIS) return
+    this.#millis = Math.max(MIN_PATIENCE_MILLIS, evidence.totalAgeMillis / evidence.count)
+    this.#neededMillis = nowMillis
+    this.#evidence = undefined
+  }
+}

@@ -1,0 +1,116 @@
+/**
+ * Tells operators that calls are rejected: in the log, and in the process registry, where the tools find it.
+ *
+ * Owner: one fiber in the tenant layer's scope for each definition whose calls are being rejected.
+ *
+ * 1. Rejecting has ended when no call was rejected for `QUIET_MILLIS`. Until then, a further rejection is only counted.
+ * 2. A backend layer logs one start and one end, however many of its tenants and definitions are affected.
+ * 3. A row in the registry expires unless it is renewed, so neither a crash nor a failed deletion leaves a problem behind.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
+import { memoize } from "effect/Function"
+import * as Tuple from "../../../Tuple.ts"
+import { monotonicMillis } from "../../base/runtime/clock.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
+import { telemetrySettings } from "../../base/telemetry/settings.ts"
+import { registryPrefix } from "../../store/tenant/layout.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { runTransaction } from "../../store/transaction/retryLoop.ts"
+
+const QUIET_MILLIS = 10_000
+
+const RENEWAL_MILLIS = 10_000
+
+/** Allows for a late renewal and for clock skew. */
+const EXPIRY_MILLIS = 30_000
+
+/** Each row costs a transaction for each renewal, which thousands of tenants must not add to an overload. */
+const MAX_ROWS = 200
+
+const KIND = "overloaded"
+
+/** The rejections of a backend layer since it began to reject. */
+interface Episode {
+  count: number
+  /** The number of definitions, in all tenants, whose calls are being rejected. */
+  subjects: number
+  rows: number
+}
+
+const episodeOf = memoize((_backend: TenantRuntime["backend"]): Episode => ({ count: 0, subjects: 0, rows: 0 }))
+
+/** The monotonic time of the latest rejection for each definition that is being reported. */
+const latestOf = memoize((_tenant: TenantRuntime) => new Map<string, number>())
+
+/** Records that a call to the definition `name` has failed with `Overloaded`. `caller` is the context of its fiber. */
+export const recordRejection = (tenant: TenantRuntime, name: string, caller: Context.Context<never>): void => {
+  const [latest, own] = [latestOf(tenant), tenant.heartbeat.context]
+  const isReported = latest.has(name)
+  latest.set(name, monotonicMillis(Context.get(own, Clock.Clock)))
+  episodeOf(tenant.backend).count++
+  if (isReported) return
+  const context = Context.merge(Context.makeUnsafe<never>(telemetrySettings(caller)), own)
+  Fiber.runIn(Effect.runForkWith(context)(report(tenant, name)), tenant.scope)
+}
+
+/** Returns what a row of the registry says about rejected calls, unless it has expired or is of another kind. */
+export const parseRejectionRow = ([kind, definition, startedMillis, renewedMillis]: Tuple.Tuple, nowMillis: number) => {
+  if (kind !== KIND || typeof definition !== "string" || typeof startedMillis !== "number") return undefined
+  const isCurrent = typeof renewedMillis === "number" && Math.abs(nowMillis - renewedMillis) < EXPIRY_MILLIS
+  return isCurrent ? { definition, startedMillis } : undefined
+}
+
+/** These lines limit themselves, and an end must not be counted as a repetition after its start was written. */
+const log = (text: string) => logWarning(text, undefined, { firstEntries: Infinity })
+
+const report = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string) {
+  const episode = episodeOf(tenant.backend)
+  const hasRow = episode.rows < MAX_ROWS
+  const begin = Effect.suspend(() => {
+    if (hasRow) episode.rows++
+    return episode.subjects++ > 0 ? Effect.void : log(
+      `${name}: the process is overloaded, and has begun to reject calls with Overloaded. ` +
+        "Add capacity or reduce the load, or look for a blocked server with `tenants problems`"
+    )
+  })
+  const end = () => {
+    latestOf(tenant).delete(name)
+    if (hasRow) episode.rows--
+    if (--episode.subjects > 0) return Effect.void
+    const { count } = episode
+    episode.count = 0
+    return log(`the process is no longer overloaded. It has rejected ${count} ${count === 1 ? "call" : "calls"}`)
+  }
+  const startedMillis = Math.floor(yield* Clock.currentTimeMillis)
+  const renew = Effect.forever(Effect.andThen(replaceRow(tenant, name, startedMillis), Effect.sleep(RENEWAL_MILLIS)))
+  const quiet = awaitQuiet(tenant, name)
+  yield* Effect.acquireUseRelease(begin, () => hasRow ? Effect.raceFirst(quiet, renew) : quiet, end)
+  if (hasRow) yield* replaceRow(tenant, name, undefined)
+})
+
+const awaitQuiet = (tenant: TenantRuntime, name: string): Effect.Effect<void> =>
+  Effect.clockWith((clock) => {
+    const millis = latestOf(tenant).get(name)! + QUIET_MILLIS - monotonicMillis(clock)
+    return millis > 0 ? Effect.andThen(Effect.sleep(millis), awaitQuiet(tenant, name)) : Effect.void
+  })
+
+/**
+ * Writes the row, or deletes it if there is no start. It is not added as a role, because a process that only calls would
+ * then send heartbeats for the rest of its life. The calls themselves report a store that fails.
+ */
+const replaceRow = (tenant: TenantRuntime, name: string, startedMillis: number | undefined): Effect.Effect<void> => {
+  const prefix = Tuple.pack([tenant.instance, KIND, name], registryPrefix(tenant.prefix))
+  const write = (tx: Attempt) => {
+    const { begin, end } = Tuple.range([], prefix)
+    tx.clearRange(begin, end)
+    if (startedMillis === undefined) return
+    tenant.heartbeat.renew(tx)
+    tx.set(Tuple.pack([startedMillis, Math.floor(tx.timeMillis)], prefix), new Uint8Array(0))
+  }
+  const target = { ...tenant, commitMarkers: undefined }
+  return Effect.ignore(runTransaction(target, (tx) => Effect.sync(() => write(tx)), { workClass: "interactive" }))
+}
