@@ -13,6 +13,7 @@ const COMMANDS = {
     about: "Handlers that use timers, jobs or callTx; TPC-B beside pgbench"
   },
   fleet: { node: source("fleet/main.ts"), about: "Several processes on one store" },
+  overload: { node: source("overload/main.ts"), about: "Spikes and outages, with calls that arrive at a fixed rate" },
   servers: {
     node: source("unpublished/servers/main.ts", "--expose-gc"),
     about: "Servers in one process, beside bare SQLite commits"

@@ -10,6 +10,7 @@ const MODULES: Record<Role["system"], string> = {
   sql: "../fleet/sql.ts",
   restate: "../fleet/restate.ts",
   handlers: "../realistic/handlers.ts",
+  overload: "../overload/carts.ts",
   workflows: "../workflows/workflows.ts",
   clusterWorkflows: "../workflows/clusterWorkflows.ts",
   dbos: "../workflows/dbos.ts",

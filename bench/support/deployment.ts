@@ -24,6 +24,8 @@ export interface Deployment {
   /** Whether the calling processes are hosts too. */
   readonly isReplicated: boolean
   readonly measure: (load: Load) => Promise<Measurement>
+  /** Runs a method in each calling process. */
+  readonly requestCallers: <A>(method: string, ...args: Array<unknown>) => Promise<Array<A>>
   /** Returns the CPU time that each process has used so far. */
   readonly cpuMillis: () => Promise<Array<number>>
   readonly stop: () => Promise<void>
@@ -120,6 +122,7 @@ export const deploy = async (
     processes: all.length,
     isReplicated: fronts === 0,
     measure: (load) => measure(all, calling, role.system, load),
+    requestCallers: (method, ...args) => requestAll(calling, method, ...args),
     cpuMillis: () => requestAll<number>(all, "cpuMillis"),
     stop: async () => {
       for (const child of all) child.off("exit", failOnExit).disconnect()

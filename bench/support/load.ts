@@ -66,7 +66,16 @@ export interface Participant {
 }
 
 export interface Role {
-  readonly system: "library" | "sql" | "restate" | "handlers" | "bank" | "workflows" | "clusterWorkflows" | "dbos"
+  readonly system:
+    | "library"
+    | "sql"
+    | "restate"
+    | "handlers"
+    | "overload"
+    | "bank"
+    | "workflows"
+    | "clusterWorkflows"
+    | "dbos"
   /** `sqlite:FILE`, `fdb:CLUSTER_FILE` or a PostgreSQL URL. */
   readonly store: string
   readonly tenant: string
