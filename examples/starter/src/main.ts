@@ -4,6 +4,7 @@ import { HttpRouter } from "effect/http"
 import { createServer } from "node:http"
 import { ApiRoutes } from "./api.ts"
 import App from "./app.ts"
+import { HealthRoutes } from "./health.ts"
 import { Store } from "./store.ts"
 
 const Server = NodeHttpServer.layerConfig(createServer, {
@@ -12,7 +13,7 @@ const Server = NodeHttpServer.layerConfig(createServer, {
 })
 
 // Layers stop in reverse order, so the HTTP server stops before the host, the worker and the store.
-HttpRouter.serve(ApiRoutes).pipe(
+HttpRouter.serve(Layer.merge(ApiRoutes, HealthRoutes)).pipe(
   Layer.provide(Server),
   Layer.provide(App),
   Layer.provide(Store),
