@@ -28,9 +28,7 @@ export class Api extends HttpApi.make("tickets").add(
     tuid: { schema: Schema.Literals(["hamlet", "carmen"]), toTuid: (show) => [show] },
     authorization: Login,
     fromRequest: { user: User },
-    idempotencyKey: DgenProxy.idempotencyKeyFromHeader(User),
-    // When a sale opens, all buyers wait in the queue of one server.
-    timeout: "1 minute"
+    idempotencyKey: DgenProxy.idempotencyKeyFromHeader(User)
   }).prefix("/shows")
 ) {}
 

@@ -63,7 +63,7 @@ interface OrderItem {
   readonly status: string
 }
 
-/** A user's clients. Each request goes to a random process. Only a lost connection is retried, so a timeout fails the test. */
+/** A user's clients. Each request goes to a random process. Only `Overloaded` and lost connections are retried. */
 const connect = Effect.fnUntraced(function*({ processes }: Example, user: string) {
   const httpClient = HttpClient.mapRequestEffect(
     yield* HttpClient.HttpClient,
@@ -76,7 +76,8 @@ const connect = Effect.fnUntraced(function*({ processes }: Example, user: string
   )
   const retry = <A, E extends { readonly _tag: string }>(request: Effect.Effect<A, E>) =>
     Effect.retry(request, {
-      while: (error: any) => error._tag === "HttpClientError" && error.reason._tag !== "StatusCodeError",
+      while: (error: any) =>
+        error._tag === "Overloaded" || (error._tag === "HttpClientError" && error.reason._tag !== "StatusCodeError"),
       schedule: Schedule.jittered(Schedule.spaced("500 millis"))
     }).pipe(DgenProxy.withIdempotencyKey(randomUUID()))
   const { shows } = yield* HttpApiClient.makeWith(Api, { httpClient })
