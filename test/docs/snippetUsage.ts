@@ -34,6 +34,7 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
   "docs/guides/idempotency-keys.md": {
     takeWithRetry: `await $run(Effect.catchTag(takeWithRetry, "OutOfStock", () => Effect.void), StockLive)`
   },
+  "docs/operations/overload.md": { takeWithRetries: "await $run(takeWithRetries, StockLive)" },
   "docs/guides/errors.md": {
     takeOne: "await $run(takeOne, StockLive)",
     StockWithDeadLetters: "await $start(StockWithDeadLetters)"
