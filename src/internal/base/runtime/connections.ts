@@ -46,7 +46,9 @@ const runUnlessAccepting = (task: () => void): void => {
   acceptUntilMillis = endMillis + Math.max(MIN_ACCEPT_MILLIS, endMillis - startMillis)
 }
 
-const nextIteration = Effect.callback<void>((resume) => void setImmediate(resume, Effect.void))
+const nextIteration = Effect.callback<void>((resume) => {
+  setImmediate(resume, Effect.void)
+})
 
 /**
  * Gives the HTTP server time to interrupt a request whose client has left before its connection was accepted. A process
