@@ -28,8 +28,7 @@ const probeDuringBacklog = Effect.fnUntraced(function*(servers: number) {
     return DgenServer.noReply(n + 1)
   }
   const messages = Array.from({ length: BACKLOG / servers }, () => ["Work"] as const)
-  const fill = (id: number) =>
-    Effect.flatMap(Slow.client({ tuid: [id] }), ({ castAll }) => castAll(messages))
+  const fill = (id: number) => Effect.flatMap(Slow.client({ tuid: [id] }), ({ castAll }) => castAll(messages))
   yield* Effect.forEach(Array(servers).keys(), fill, { concurrency: 100 })
   yield* Layer.build(Slow.layerHost(Slow.behaviour({ init: Effect.succeed(0), handlers: { Work } })))
   yield* Effect.addFinalizer(() => Effect.sync(() => handlers.millis = 0))

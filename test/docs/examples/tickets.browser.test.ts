@@ -63,7 +63,10 @@ interface OrderItem {
   readonly status: string
 }
 
-/** A user's clients. Each request goes to a random process. Only `Overloaded` and lost connections are retried. */
+/**
+ * A user's clients. Each request goes to a random process, and is retried with the same idempotency key. Timeouts are retried
+ * too, because on a slow machine an admitted call can take too long, above all when its host is killed.
+ */
 const connect = Effect.fnUntraced(function*({ processes }: Example, user: string) {
   const httpClient = HttpClient.mapRequestEffect(
     yield* HttpClient.HttpClient,
@@ -77,7 +80,8 @@ const connect = Effect.fnUntraced(function*({ processes }: Example, user: string
   const retry = <A, E extends { readonly _tag: string }>(request: Effect.Effect<A, E>) =>
     Effect.retry(request, {
       while: (error: any) =>
-        error._tag === "Overloaded" || (error._tag === "HttpClientError" && error.reason._tag !== "StatusCodeError"),
+        ["Overloaded", "CallTimeout"].includes(error._tag) ||
+        (error._tag === "HttpClientError" && error.reason._tag !== "StatusCodeError"),
       schedule: Schedule.jittered(Schedule.spaced("500 millis"))
     }).pipe(DgenProxy.withIdempotencyKey(randomUUID()))
   const { shows } = yield* HttpApiClient.makeWith(Api, { httpClient })
