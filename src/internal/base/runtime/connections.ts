@@ -12,6 +12,9 @@ import { systemClock } from "./effectInternals.ts"
  */
 const MIN_ACCEPT_MILLIS = 15
 
+/** A shorter task had no work waiting. The time for accepting then begins after the work that has started without it. */
+const IDLE_TASK_MILLIS = 1
+
 /** The iterations in which Node.js reads the end of a stream, ends its own side, and closes the socket. */
 const CLOSE_ITERATIONS = 3
 
@@ -19,7 +22,7 @@ const CLOSE_ITERATIONS = 3
 const RECENT_MILLIS = 50
 
 let acceptedMillis = -Infinity
-let acceptUntilMillis = 0
+let acceptUntilMillis: number | undefined
 let isSubscribed = false
 let hasAccepted = false
 
@@ -40,10 +43,12 @@ const runUnlessAccepting = (task: () => void): void => {
   const startMillis = performance.now()
   const mayHaveMore = hasAccepted
   hasAccepted = false
+  acceptUntilMillis ??= startMillis + MIN_ACCEPT_MILLIS
   if (mayHaveMore && startMillis < acceptUntilMillis) return scheduleAfterAccepts(task)
   task()
   const endMillis = performance.now()
-  acceptUntilMillis = endMillis + Math.max(MIN_ACCEPT_MILLIS, endMillis - startMillis)
+  const taskMillis = endMillis - startMillis
+  acceptUntilMillis = taskMillis < IDLE_TASK_MILLIS ? undefined : endMillis + Math.max(MIN_ACCEPT_MILLIS, taskMillis)
 }
 
 const nextIteration = Effect.callback<void>((resume) => {
