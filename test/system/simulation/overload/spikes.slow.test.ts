@@ -4,7 +4,7 @@ import { Duration, Effect, Layer, Random } from "effect"
 import { DgenServer } from "effect-dgen"
 import { LimitedStore } from "../limitedStore.ts"
 import { burst, measureCapacity, offer, type Request } from "../traffic.ts"
-import { assertAllAnswered, assertServes, gateIf, PATIENT, runIn, Started, test } from "./fleet.ts"
+import { assertAllAnswered, assertServes, client, gateIf, PATIENT, runIn, Started, test } from "./fleet.ts"
 
 const SHAPES = ["1x", "2x", "1+1"] as const
 
@@ -34,7 +34,7 @@ const assertSurvives = Effect.fnUntraced(function*(multiple: number, request: Re
 for (const multiple of [2, 5]) {
   describe(`at ${multiple} times the capacity, calls are answered or rejected, and afterwards all are answered`, () => {
     for (const shape of SHAPES) {
-      test(`${shape}, many servers`, gateIf(multiple === 2 && shape === "1+1"), function*(fleet) {
+      test(`${shape}, many servers`, "nightly", function*(fleet) {
         fleet.store.keysPerSecond = KEYS_PER_SECOND[shape].many
         yield* fleet.start(shape)
         yield* assertSurvives(multiple, fleet.add())
@@ -74,8 +74,7 @@ for (const shape of SHAPES) {
   for (const servers of [10_000, 1]) {
     describe(`${shape} with ${servers} servers`, () => {
       for (const fault of ["slow", "away"]) {
-        const tier = gateIf(shape === "1x" && servers === 1 && fault === "away")
-        test(`no call fails from ten seconds after the store was ${fault} for 30 seconds`, tier, function*(fleet) {
+        test(`no call fails from ten seconds after the store was ${fault} for 30 seconds`, "nightly", function*(fleet) {
           const keysPerSecond = fleet.store.keysPerSecond = KEYS_PER_SECOND[shape][servers > 1 ? "many" : "one"]
           yield* fleet.start(shape)
           const capacity = yield* measureCapacity(fleet.add(servers))
@@ -129,3 +128,17 @@ for (const servers of [10_000, 1]) {
     }
   )
 }
+
+test(
+  "a busy server returns to inline calls, which cost less, after casts have made its calls queue",
+  "nightly",
+  function*(fleet) {
+    fleet.store.keysPerSecond = 2_000
+    yield* fleet.start("1x")
+    const capacity = yield* measureCapacity(fleet.add(1))
+    const cast = () => fleet.run(Effect.flatMap(client(0), (server) => server.cast("Note")))
+    yield* Effect.forkChild(offer(100, 3, cast))
+    yield* Effect.asVoid(offer(0.9 * capacity, 13, fleet.add(1)))
+    yield* assertServes(0.9 * capacity, 4, fleet.add(1))
+  }
+)
