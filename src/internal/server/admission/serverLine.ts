@@ -6,8 +6,6 @@
  * 1. Calls are admitted in order. Only the line waits for the shared limits, so busy and quiet servers take turns.
  * 2. The line keeps its place if its first call gives up. A busy server would otherwise never reach the front.
  * 3. When it is the line's turn, all calls that the server's own limit allows are sent, because they can share a batch.
- * 4. If the server's limit is reached while calls that could run inline are queued, no call is sent until all have ended.
- *    Each call would otherwise find a queue and join it, and a busy server would stay on that slower route for good.
  */
 import { AdaptiveLimit, type LimitPolicy } from "../../base/runtime/adaptiveLimit.ts"
 import { LinkedList, type ListNode } from "../../base/runtime/linkedList.ts"
@@ -57,7 +55,6 @@ export class ServerLine implements TicketIssuer {
   #request: { readonly host: HostLoad; readonly hostPermit: PoolPermit; processPermit?: PoolPermit } | undefined
   #standingQueue: StandingQueue | undefined
   #isAdvancing = false
-  #isDraining = false
 
   constructor(group: LineGroup, keys: ServerKeys) {
     this.#group = group
@@ -144,12 +141,9 @@ export class ServerLine implements TicketIssuer {
   /** Returns the first waiting call, if the server's limit allows it. A longer timeout allows more calls ahead. */
   #nextCall(): WaitingCall | undefined {
     const call = this.#waiting.first
-    this.#isDraining &&= this.#limit.used > 0
-    if (call === undefined || this.#isDraining) return undefined
+    if (call === undefined) return undefined
     const scale = Math.max(1, call.timeoutMillis / TIMEOUT_MILLIS_PER_LIMIT)
-    if (this.#limit.used < Math.min(SERVER_POLICY.max, this.#limit.value * scale)) return call
-    this.#isDraining = this.queued.first?.route === "inline"
-    return undefined
+    return this.#limit.used < Math.min(SERVER_POLICY.max, this.#limit.value * scale) ? call : undefined
   }
 
   /** Returns both permits once they are held. That of the process comes last, so that none is held during a wait. */

@@ -46,8 +46,8 @@ export class Ticket {
   readonly position: number
   /** The ticket's place among the queued calls of its server, once the call is enqueued. */
   queued: { readonly node: ListNode<Ticket>; readonly millis: number } | undefined
-  /** The route that the call tries first: inline in its server's process, inline in another, or the queue. */
-  route: "inline" | "guest" | "queue" = "queue"
+  /** Whether the call is tried inline by a process that is not its host. */
+  isGuest = false
   isAbandoned = false
   isReleased = false
   readonly #line: TicketIssuer
@@ -101,7 +101,7 @@ export class Ticket {
       // The call has waited for something else than its host, if it was slow.
       if ((this.#slowness() ?? 0) > 1) this.releaseHost()
     }
-    const isFromHost = this.route !== "guest" || this.queued !== undefined
+    const isFromHost = !this.isGuest || this.queued !== undefined
     if (isFromHost) this.#permits.host.recordAnswer(this.#line.shard, this.sentMillis)
     const slowness = this.#slowness()
     this.#release(slowness)

@@ -170,14 +170,13 @@ const makeOneWayMethod = (server: ServerInstance, kinds: ReadonlyArray<MessageKi
 /** Sends a call. It runs inline if the handle has a consumer and `consumeK` is 1 or unset, and is queued otherwise. */
 export const sendCall = (server: ServerInstance, call: OutgoingCall): Effect.Effect<unknown, unknown> => {
   const { consume, consumeK } = server.options
-  if (!consume || consumeK !== 1) return sendVia(server, Clients.queuedCall, call)
-  if (call.ticket !== undefined) call.ticket.route = "inline"
-  return sendVia(server, inlineRoute, call)
+  if (consume && consumeK === 1) return sendVia(server, inlineRoute, call)
+  return sendVia(server, Clients.queuedCall, call)
 }
 
 /** Sends the call of a guest (invariant 3). */
 export const sendGuestCall = (server: ServerInstance, call: OutgoingCall): Effect.Effect<unknown, unknown> => {
-  if (call.ticket !== undefined) call.ticket.route = "guest"
+  if (call.ticket !== undefined) call.ticket.isGuest = true
   return sendVia(server, guestRoute, call)
 }
 
