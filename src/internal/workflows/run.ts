@@ -164,11 +164,11 @@ export class Run {
   }
 
   /** Stores the deadline of a clock unless it has one. */
-  scheduleClock({ call }: Frame, name: string, millis: number): void {
+  scheduleClock({ call }: Frame, name: string, millis: number, startedAt?: number): void {
     if (this.history.get(["clock", name]) !== undefined) return
     // Before a recorded event, the function's time is in the past.
     const { isReplaying, timeMillis } = this.loop
-    const at = call === undefined && !isReplaying ? timeMillis : this.now
+    const at = startedAt ?? (call === undefined && !isReplaying ? timeMillis : this.now)
     this.history.put(["clock", name], { at, value: Math.min(MAX_TIME_MILLIS, Math.ceil(at + millis)) })
   }
 
@@ -243,15 +243,26 @@ export class Run {
     }
   }
 
-  /** The sleep of the function's clock. An unnamed timer is identified by its duration and its ordinal (rule W10). */
+  /**
+   * Identifies an unnamed timer by its duration and its ordinal (rule W10). A new branch can take the ordinal of an open
+   * timer, which then gets the next one. It must not start again, so it shares the start of its predecessor.
+   */
+  #nextTimer(millis: number): { readonly name: string; readonly startedAt?: number } {
+    const [prefix, ordinal] = [`${SLEEP_PREFIX}${millis} ms #`, this.loop.nextOrdinal(String(millis))]
+    const previous = this.loop.isReplaying ? this.history.get(["clock", `${prefix}${ordinal - 1}`]) : undefined
+    const mayBeDisplaced = previous !== undefined && previous.end === undefined && previous.at >= this.loop.timeMillis
+    return { name: `${prefix}${ordinal}`, ...mayBeDisplaced && { startedAt: previous.at } }
+  }
+
+  /** The sleep of the function's clock. */
   #sleep(duration: Duration.Duration): Effect.Effect<void> {
     const millis = Duration.toMillis(duration)
     return withFrame((frame) => {
       // An activity can have a value that has captured the function's clock.
       if (frame?.run !== this || frame.call !== undefined) return this.#clock.sleep(duration)
       if (millis <= 0 && !this.loop.isDropped) return Effect.yieldNow
-      const name = frame.timerName ?? `${SLEEP_PREFIX}${millis} ms #${this.loop.nextOrdinal(String(millis))}`
-      if (millis < Infinity) this.scheduleClock(frame, name, millis)
+      const { name, startedAt } = frame.timerName === undefined ? this.#nextTimer(millis) : { name: frame.timerName }
+      if (millis < Infinity) this.scheduleClock(frame, name, millis, startedAt)
       return Effect.asVoid(this.awaitDeferred(frame, name))
     })
   }
