@@ -12,6 +12,7 @@ import * as Effect from "effect/Effect"
 import * as Logger from "effect/Logger"
 import type * as Workflow from "effect/workflow/Workflow"
 import type { BackendError } from "../../BackendError.ts"
+import { tryOr } from "../base/diagnostics/formatValue.ts"
 import type { TenantRuntime } from "../store/tenant/service.ts"
 import { transact } from "../store/transaction/retryLoop.ts"
 import { withAttempt } from "../store/transaction/service.ts"
@@ -20,6 +21,7 @@ import { History } from "./history.ts"
 import { formatAddress } from "./layout.ts"
 import * as Replay from "./replay.ts"
 import { Run } from "./run.ts"
+import { computeExecutionId } from "./values.ts"
 import { type Execute, startFunction } from "./workflowFunction.ts"
 
 /** What `startRunner` would get: the workflow, its function, and the context of the fiber that registers it. */
@@ -31,7 +33,7 @@ export interface RegisteredWorkflow<E = unknown> {
 
 export interface ReplayProblem {
   /** After a `timeout` the outcome is unknown: the function has waited too long for something that is not an event. */
-  readonly kind: "divergence" | "undecodable" | "timeout"
+  readonly kind: "divergence" | "undecodable" | "timeout" | "changedKey"
   /** It does not name the execution, so that executions with one cause can be grouped. */
   readonly message: string
 }
@@ -61,9 +63,21 @@ const follow = Effect.fnUntraced(function*(run: Run): Effect.fn.Return<ReplayPro
   }
 })
 
+const CHANGED_KEY: ReplayProblem = {
+  kind: "changedKey",
+  message: "the payload now has another idempotency key, so executing it again would start a second execution"
+}
+
+/** A function that returns a new key on each call has never prevented a second execution, so it does not count. */
+const hasChangedKey = (workflow: Workflow.Any, payload: object, id: string): boolean => {
+  const readKey = () => tryOr(() => `${workflow.idempotencyKey(payload)}`, undefined)
+  const key = readKey()
+  return key !== undefined && computeExecutionId(workflow._tag, key) !== id && key === readKey()
+}
+
 /**
- * Returns why the next run of an execution would stop. Returns `undefined` if it would not, or if the execution has
- * finished or does not exist. A damaged row is a defect.
+ * Returns why the next run of an execution would stop, or else that its payload no longer leads to it. Returns `undefined`
+ * if neither holds, or if the execution has finished or does not exist. A damaged row is a defect.
  */
 export const checkReplay = Effect.fnUntraced(function*<E>(
   tenant: TenantRuntime,
@@ -81,10 +95,15 @@ export const checkReplay = Effect.fnUntraced(function*<E>(
     hasSpareSlot: () => false,
     reportActivity: () => Effect.never
   }
+  let keyProblem: ReplayProblem | undefined
+  const checkAndExecute: Execute<E> = (payload) => {
+    if (hasChangedKey(workflow, payload, id)) keyProblem = CHANGED_KEY
+    return execute(payload, id)
+  }
   const start = Effect.sync(() => {
     const run = new Run(owner, address, history, Context.add(context, Logger.CurrentLoggers, new Set()))
-    startFunction(run, execute, recordOffers(run.services.context, false))
+    startFunction(run, checkAndExecute, recordOffers(run.services.context, false))
     return run
   })
-  return yield* Effect.acquireUseRelease(start, follow, (run) => run.close)
+  return (yield* Effect.acquireUseRelease(start, follow, (run) => run.close)) ?? keyProblem
 })

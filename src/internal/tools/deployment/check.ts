@@ -97,7 +97,7 @@ export class Check {
 
   get report(): Report {
     const isWarning = ({ kind }: Finding) =>
-      kind === "missingCode" ? !this.#settings.complete : kind === "deadLetter" || kind === "deadJob"
+      kind === "missingCode" ? !this.#settings.complete : ["deadLetter", "deadJob", "idempotencyKey"].includes(kind)
     const { all } = this.#groups
     return {
       findings: all.filter((group) => !isWarning(group)),

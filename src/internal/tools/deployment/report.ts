@@ -23,6 +23,7 @@ export interface Finding {
     | "deadJob"
     | "continuation"
     | "execution"
+    | "idempotencyKey"
     | "missingCode"
   /** The name of the definition, job type or workflow. It is `"*"` for the groups beyond the first 1,000. */
   readonly name: string
@@ -61,7 +62,7 @@ export interface Counts {
 export interface Report {
   /** What the code would break. Deploy only if this is empty. */
   readonly findings: ReadonlyArray<Finding>
-  /** Stored names without code, and dead letters and dead jobs that would not decode if they were requeued. */
+  /** Stored names without code, changed idempotency keys of workflows, and dead letters and dead jobs that do not decode. */
   readonly warnings: ReadonlyArray<Finding>
   readonly checked: Counts
   /** Whether the option `sample` has ended a scan early, so that objects may be unchecked. */
@@ -103,6 +104,7 @@ const REMEDIES: Record<Finding["kind"], string> = {
   continuation: `${KEEP_MESSAGE}, until the jobs and durable actions that will send it have ended`,
   execution:
     "Put a change of recorded steps behind DgenWorkflow.patched, and make the schemas accept the stored values",
+  idempotencyKey: "Keep the workflow's key for the payloads that callers may repeat, or from which they derive tokens",
   missingCode:
     "Unless another service runs it, keep the code under its stored name until its data is finished or removed"
 }

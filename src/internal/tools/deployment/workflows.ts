@@ -23,7 +23,7 @@ const checkWorkflow = (check: Check, name: string): Checking => {
   const timeouts: Array<string> = []
   const checkExecution = Effect.fnUntraced(function*(id: string) {
     if (registered === undefined) return [missingCode(name, "function for this workflow", id)]
-    const toProblems = (cause: string): Array<Problem> => [{ kind: "execution", name, cause, example: id }]
+    const toProblems = (cause: string, kind: Problem["kind"] = "execution") => [{ kind, name, cause, example: id }]
     if (timeouts.length >= MAX_TIMEOUTS) {
       return toProblems(`unchecked, because too many replays timed out: ${timeouts[0]}`)
     }
@@ -32,6 +32,7 @@ const checkWorkflow = (check: Check, name: string): Checking => {
       return Effect.succeed({ kind: "undecodable", message })
     })
     if (problem?.kind === "timeout") timeouts.push(problem.message)
+    if (problem?.kind === "changedKey") return toProblems(problem.message, "idempotencyKey")
     return problem === undefined ? [] : toProblems(problem.message)
   })
   return check.scan<string>(
