@@ -20,7 +20,7 @@ import { recordOffers } from "./activities.ts"
 import { History } from "./history.ts"
 import { formatAddress } from "./layout.ts"
 import * as Replay from "./replay.ts"
-import { Run } from "./run.ts"
+import { Run, START } from "./run.ts"
 import { computeExecutionId } from "./values.ts"
 import { type Execute, startFunction } from "./workflowFunction.ts"
 
@@ -57,7 +57,7 @@ const follow = Effect.fnUntraced(function*(run: Run): Effect.fn.Return<ReplayPro
     else {
       loop.catchUp()
       const next = loop.nextArrival(history.readAt)
-      if (next === undefined || run.isFinalizing) return undefined
+      if (next === undefined || (run.isFinalizing && next.wait.key !== START)) return undefined
       loop.record([next], run.now)
     }
   }
