@@ -39,6 +39,19 @@ workflowSuite("interrupts", (test) => {
     })
   )
 
+  test(
+    "an interrupt during the last activityTx applies",
+    Effect.gen(function*() {
+      const [entered, proceed] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
+      const pay = DgenWorkflow.activityTx({ name: "pay", execute: Effect.andThen(entered.open, proceed.await) })
+      yield* startProcess(Flow.toLayer(() => Effect.as(pay, "paid")))
+      const id = yield* Effect.tap(start, entered.await)
+      assert.isTrue(yield* interrupt(id))
+      yield* Effect.andThen(proceed.open, Effect.exit(Flow.execute({ n: 1 })))
+      assert.strictEqual((yield* Tenant.transact(Admin.workflows.get("Flow", id))).status, "interrupted")
+    })
+  )
+
   for (const status of ["failed", "succeeded"] as const) {
     test(
       `an execution that has ${status} before it could be interrupted runs the activities and waits of its finalizers`,

@@ -136,8 +136,9 @@ export class Lease {
         speculate(tx, this.#stateKey, known.stateRow)
       }
       return Effect.flatMap(
-        // The lease key is not read, so that a heartbeat causes no conflict.
-        allReads([tx.get(this.#jobKey.begin), tx.get(this.#stateKey.begin, true), read(tx)]),
+        // The lease key is not read, so that a heartbeat causes no conflict. User code can take long, and the run
+        // must not miss an interrupt that arrives meanwhile.
+        allReads([tx.get(this.#jobKey.begin), tx.get(this.#stateKey.begin, !runsUserCode), read(tx)]),
         ([jobRow, stateRow, value]): Effect.Effect<A, E | typeof LEASE_LOST, Transaction> => {
           const isKnown = known !== undefined && jobRow === known.jobRow && stateRow === known.stateRow
           if (!isKnown) this.#job = jobRow && decodeRow(jobRow)
