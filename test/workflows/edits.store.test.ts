@@ -230,6 +230,25 @@ workflowSuite("unchanged code", (test) => {
     })
   )
 
+  /** Suspends two executions. Each replay holds one of two permits while it needs another for its first event. */
+  const suspendRivals = Effect.gen(function*() {
+    const [permits, ready] = [Semaphore.makeUnsafe(2), Latch.makeUnsafe(true)]
+    const slow = permits.withPermit(step([], "slow", Effect.sleep(200)))
+    const body = inOrder(concurrently(slow, ready.whenOpen(permits.withPermit(step([], "fast")))), awaitGate)
+    const { stop } = yield* startFlow(body)
+    for (const n of [1, 2]) yield* Effect.andThen(start(n), untilWaiting("gate", n))
+    yield* Effect.all([stop, ready.close, Effect.forkScoped(Effect.delay(ready.open, "2 seconds"))])
+    return body
+  })
+
+  test.nightly(
+    "replays that each hold part of a shared semaphore do not block each other for good",
+    Effect.gen(function*() {
+      yield* startFlow(yield* suspendRivals)
+      yield* Effect.timeout(Effect.forEach([1, 2], (n) => finish(n), { concurrency: 2 }), "1 minute")
+    })
+  )
+
   test(
     "a shared latch that has opened during a suspension wins its race in every later replay",
     Effect.gen(function*() {

@@ -36,6 +36,9 @@ import { type Idle, INTERRUPT, LINGER_MILLIS, type Run } from "./run.ts"
 /** Age after which a run reads the state row again before it starts an activity, in milliseconds. */
 const MAX_STATE_AGE_MILLIS = 100
 
+/** Time after which a replay that may be deadlocked ends as in a shutdown, which frees its permits and queues it again. */
+const DEADLOCK_MILLIS = 30_000
+
 type Outcome =
   | { readonly _tag: "Complete"; readonly exit: Exit.Exit<unknown, unknown> }
   | Idle
@@ -168,7 +171,11 @@ class Driver {
       if (run.owner.isStopping()) return this.#leave(SHUTDOWN)
       if (isPatient) return run.sleepUntil(this.#patientUntil)
       if (run.isUnsafe) return this.#giveUp()
-      return this.#isReportedBlocked ? run.sleepUntil(Infinity) : this.#reportBlocked({ isBlocked: true })
+      if (!this.#isReportedBlocked) return this.#reportBlocked({ isBlocked: true })
+      // A branch that awaits a later event may hold the permit that another replay needs, and the other way round.
+      const mayDeadlock = run.loop.fibers.counts.semaphore > 0 && run.loop.openCount > 0
+      const leaveAt = mayDeadlock ? this.#deliveredAt + DEADLOCK_MILLIS : Infinity
+      return now < leaveAt ? run.sleepUntil(leaveAt) : this.#leave(SHUTDOWN)
     }
     // An operator who has not seen the divergence may prefer a rollback, which compensates every step.
     const isKnown = (run.mismatch ?? run.patches.findMismatch()) !== undefined || run.history.entries.size === 1
