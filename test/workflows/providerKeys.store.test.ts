@@ -6,7 +6,7 @@ import { WebCrypto } from "effect/crypto/WebCrypto"
 import { Activity, Workflow } from "effect/workflow"
 import { hash } from "node:crypto"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
-import { awaitGate, finish, Flow, inOrder, replayAtGate, startFlow } from "./observe.ts"
+import { awaitGate, Child, finish, Flow, inOrder, note, replayAtGate, startFlow, undoable } from "./observe.ts"
 import { startProcess, step, workflowSuite } from "./support.ts"
 
 const execute = Flow.execute({ n: 1 })
@@ -65,6 +65,57 @@ workflowSuite("keys for other systems", (test) => {
       yield* startFlow(Activity.retry(step([], "order", order as Effect.Effect<string>), { times: 1 }))
       yield* execute
       assert.deepStrictEqual(ledger(), ["charge", "refund", "charge"])
+    })
+  )
+
+  test(
+    "an activity that has refunded its charge at a timeout gets a new key in its next attempt",
+    Effect.gen(function*() {
+      const [keys, refunded] = [[] as Array<string>, [] as Array<string>]
+      const charge = Effect.tap(DgenWorkflow.idempotencyKey("charge"), (key) => note(keys, key))
+      const order = inOrder(
+        Flow.withCompensation(charge, (key) => Effect.asVoid(note(refunded, key))),
+        Effect.suspend(() => refunded.length === 0 ? Effect.never : Effect.succeed(""))
+      )
+      const limited = Effect.timeout(step([], "order", order as Effect.Effect<string>), 500)
+      yield* Effect.andThen(startFlow(Effect.orDie(Activity.retry(limited, { times: 5 }))), execute)
+      assert.notInclude(refunded, keys.at(-1))
+    })
+  )
+
+  const retryFrom = (from: string) =>
+    Effect.flatMap(
+      Flow.executionId({ n: 1 }),
+      (id) => Tenant.transact(Admin.workflows.retry("Flow", id, { from, force: true }))
+    )
+  const ship = step([], "ship", Effect.fail("down"))
+  const KEPT_CHARGES = {
+    "an activity": [inOrder(undoable([], "charge"), ship), "ship", "charge"],
+    "an inner activity": [
+      step([], "order", inOrder(undoable([], "charge"), ship) as Effect.Effect<string>),
+      "ship",
+      "charge"
+    ],
+    "a child": [inOrder(Flow.withCompensation(Child.execute({ n: 1 }), () => Effect.void), ship), "Child", "Child"]
+  } as const
+  for (const [kind, [body, from, undone]] of Object.entries(KEPT_CHARGES)) {
+    test(
+      `a forced retry is refused if it would keep the result of ${kind} that was compensated`,
+      Effect.gen(function*() {
+        yield* Effect.all([startProcess(Child.toLayer(() => step([], "pay"))), startFlow(body), Effect.flip(execute)])
+        assert.include((yield* Effect.flip(retryFrom(from))).message, `keep the result of "${undone}"`)
+      })
+    )
+  }
+
+  test(
+    "a forced retry keeps a step that only a workflow finalizer follows",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const finalizer = Effect.as(Workflow.addFinalizer(() => Effect.void), "")
+      yield* startFlow(inOrder(step(log, "charge"), finalizer, undoable(log, "pack"), ship))
+      yield* Effect.all([Effect.flip(execute), retryFrom("pack"), Effect.flip(execute)])
+      assert.deepStrictEqual(log, ["charge", "pack", "undo pack", "pack", "undo pack"])
     })
   )
 

@@ -183,15 +183,15 @@ workflowSuite("retry", (test) => {
         assert.include(yield* retry({ dryRun: true }), { from: "charge", isCompensated: true })
         provider.isUp = false
         assert.include(yield* Effect.flip(retry({ force: true })) as Effect.Effect<object>, { reason: "compensated" })
-        yield* Effect.all([retry({ force: true, from: "charge" }), result()])
+        yield* Effect.all([retry({ force: true, from: "reserve" }), result()])
         assert.include(yield* Effect.flip(retry({ from: "charge" })) as Effect.Effect<object>, {
           reason: "compensated"
         })
         provider.isUp = true
         provider.log.length = 0
-        yield* retry({ force: true, from: "charge" })
+        yield* retry({ force: true, from: "reserve" })
         assert.notStrictEqual(yield* result(), DOWN)
-        assert.deepStrictEqual(provider.log.filter((line) => line !== "order"), ["charge"])
+        assert.deepStrictEqual(provider.log.filter((line) => line !== "order"), ["reserve", "charge"])
       })
     )
   }

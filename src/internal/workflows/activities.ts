@@ -3,6 +3,7 @@ import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import { constant } from "effect/Function"
 import { PersistedQueueError, PersistedQueueFactory } from "effect/persistence/PersistedQueue"
 import * as Schema from "effect/Schema"
 import * as Activity from "effect/workflow/Activity"
@@ -18,6 +19,7 @@ import { CurrentWorkClass } from "../base/runtime/workClass.ts"
 import { logWarning } from "../base/telemetry/logging.ts"
 import { findPause, type Pause } from "../server/dispatch/backpressure.ts"
 import type { Call } from "./calls.ts"
+import { trackCompensations } from "./compensations.ts"
 import { isSilent } from "./functionContext.ts"
 import { type Entry, formatAddress, type Path, toEventKey } from "./layout.ts"
 import { backoffMillis } from "./lease.ts"
@@ -25,7 +27,7 @@ import type { Patches } from "./patches.ts"
 import { CurrentKeyScope, type KeyScope } from "./providerKeys.ts"
 import { CurrentFrame, type Frame, type Run, withFrame } from "./run.ts"
 import * as Values from "./values.ts"
-import { makeInstance, noteCompensation, releaseInstance } from "./workflowFunction.ts"
+import { makeInstance, releaseInstance } from "./workflowFunction.ts"
 
 /** Decodes a stored exit. One that no longer decodes stops a run (rule W13), and is a defect of any other caller. */
 export const decodeStored = (
@@ -77,13 +79,14 @@ const warnOfReuse = ({ call, run }: Frame, path: Path, problem: string): Effect.
     : Effect.void
 }
 
+const compensationOf = (name: string, attempt: number): string => toEventKey(["compensation", name, attempt])
+
 /** Gives an attempt new keys for each earlier attempt of the activity that has run compensations of its own. */
-const keysOfAttempt = ({ history }: Run, outer: KeyScope, name: string, attempt: number): KeyScope => ({
+const keysOfAttempt = ({ loop }: Run, outer: KeyScope, name: string, attempt: number): KeyScope => ({
   executionId: outer.executionId,
   salt: () => {
     for (let earlier = attempt - 1; earlier > 0; earlier--) {
-      const exit = history.get(["step", name, earlier])?.value as { readonly isCompensated?: boolean } | undefined
-      if (exit?.isCompensated) return `${outer.salt()}/${earlier}`
+      if (loop.marks.noted.has(compensationOf(name, earlier))) return `${outer.salt()}/${earlier}`
     }
     return outer.salt()
   }
@@ -112,11 +115,7 @@ export const executeActivity = Effect.fnUntraced(function*(
   const [{ interrupted }, context] = [yield* WorkflowInstance, yield* Effect.context<never>()]
   const body = Effect.suspend(() => {
     const own = Object.assign(makeInstance(run), { interrupted })
-    let isCompensated = false
-    const note = () => {
-      isCompensated = own.scope.state._tag !== "Empty"
-      return noteCompensation(run, own, toEventKey(["compensation", name]))
-    }
+    const note = constant(trackCompensations(run, own, compensationOf(name, attempt)))
     // @effect-diagnostics-next-line anyUnknownInErrorContext:off
     const result = Workflow.intoResult(Effect.onError(activity.executeEncoded as Effect.Effect<unknown, unknown>, note))
     const store = (result: Workflow.Result<unknown, unknown>): Effect.Effect<unknown> => {
@@ -124,10 +123,7 @@ export const executeActivity = Effect.fnUntraced(function*(
         return Effect.andThen(releaseInstance(run, own), redactCause(subject, activity, result))
       }
       const stored = Values.withMask(activity, Values.toStoredExit(result.exit, Values.encodeDefect))
-      return Effect.map(
-        Values.orDefectExit(Values.fitExit(subject, activity, stored)),
-        (exit) => isCompensated ? { ...exit, isCompensated } : exit
-      )
+      return Values.orDefectExit(Values.fitExit(subject, activity, stored))
     }
     const keys = keysOfAttempt(run, Context.get(context, CurrentKeyScope)!, name, attempt)
     const provided = Effect.provideContext(

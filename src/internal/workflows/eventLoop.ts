@@ -124,6 +124,8 @@ export class EventLoop {
   readonly unstarted = new Set<Wait>()
   /** Number of open waits of each kind. One that an earlier run has cancelled counts only as that. */
   readonly counts = { signal: 0, timer: 0, call: 0, manual: 0, cancelled: 0 }
+  /** The key of the latest event that each activity has received. That of the function is under `undefined`. */
+  readonly latestKeys = new Map<string | undefined, string>()
   readonly #onChange: () => void
   readonly #tasks: Array<() => void> = []
   #ops = 0
@@ -319,6 +321,7 @@ export class EventLoop {
   deliver(): boolean {
     const [wait, { next, pending }] = [this.#deliverable.first?.wait, this.marks]
     if (wait === undefined || (next !== undefined && next.id !== wait.id)) return false
+    if (wait.isOrdered || wait.within !== undefined) this.latestKeys.set(wait.within, wait.key)
     if (wait.isOrdered) {
       this.#current = pending.get(wait.id)!
       pending.delete(wait.id)

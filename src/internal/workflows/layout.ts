@@ -91,6 +91,9 @@ export const fromEventKey = (key: string): Path => JSON.parse(key) as Path
 /** The key of the note that the function has failed, and that its compensations begin. */
 export const COMPENSATION = toEventKey(["compensation"])
 
+/** Precedes the path of a step in the key of the note that a compensation undoes it. */
+export const UNDONE = "undone"
+
 /** Names the entry or the event with this key in a message. */
 export const formatEvent = (key: string): string => {
   const [kind, name] = fromEventKey(key)

@@ -220,6 +220,17 @@ const isDiscardedBy = ({ entries, events }: Recorded, cut: number) => {
   }
 }
 
+/** Returns the name of the first step whose result a cut keeps, although it discards the compensation of that step. */
+export const findUndoneStep = (history: Recorded, cut: number | undefined): string | undefined => {
+  if (cut === undefined) return undefined
+  const earlier = new Set(history.events.slice(0, cut).map(({ key }) => key))
+  const isDiscarded = isDiscardedBy(history, cut)
+  const isKept = (key: string) => kindOf(key) === "child" || isQueueResult(key) ? !isDiscarded(key) : earlier.has(key)
+  const notes = history.events.slice(cut).filter(({ key }) => kindOf(key) === Layout.UNDONE)
+  const undone = notes.map(({ key }) => Layout.toEventKey(Layout.fromEventKey(key).slice(1)))
+  return undone.filter(isKept).flatMap((key) => nameOf(key) ?? [])[0]
+}
+
 /** Adds a step unless there are `max` others. Of two with one name, the one with the greater effect stays. */
 export const addRepeated = (steps: Map<string, RepeatedStep>, step: RepeatedStep, max = Infinity): void => {
   const key = `${step.kind} ${step.name}`

@@ -17,6 +17,7 @@ import * as Scope from "effect/Scope"
 import * as Workflow from "effect/workflow/Workflow"
 import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { suspendUserEffect } from "../base/telemetry/defects.ts"
+import { trackCompensations } from "./compensations.ts"
 import { COMPENSATION, formatAddress } from "./layout.ts"
 import { END, endingOf, mayEnd } from "./replay.ts"
 import { INTERRUPT, type Run, START } from "./run.ts"
@@ -64,18 +65,6 @@ export const releaseInstance = ({ address, services }: Run, instance: Instance):
         ? Effect.void
         : services.warn(`${formatAddress(address)}: a finalizer failed during a suspension`, cause))
   })
-
-/** Notes that the compensations of a failed function or activity begin. The note is durable before their first activity. */
-export const noteCompensation = ({ loop }: Run, instance: Instance, key: string): Effect.Effect<void> =>
-  instance.scope.state._tag === "Empty" ? Effect.void : Scope.addFinalizer(
-    instance.scope,
-    Effect.sync(() => {
-      if (!instance.abandoned) {
-        loop.note(key)
-        loop.hasNewEvents = true
-      }
-    })
-  )
 
 /** Whether an interrupt was accepted before the end of the function, for example during its last activity. */
 const hasPendingInterrupt = (run: Run): boolean =>
@@ -134,7 +123,8 @@ export const startFunction = <E>(run: Run, execute: Execute<E>, context: Context
   // This finalizer is added last, so it runs before the compensations.
   const guard = Scope.addFinalizer(instance.scope, Effect.suspend(() => run.loop.isDropped ? release : Effect.void))
   const fork = Effect.runForkWith(Context.add(context, WorkflowInstance, instance))
-  const body = Effect.onError(runFunction(run, instance, execute), () => noteCompensation(run, instance, COMPENSATION))
+  const noteCompensations = trackCompensations(run, instance, COMPENSATION)
+  const body = Effect.onError(runFunction(run, instance, execute), () => noteCompensations)
   const fiber = fork(Effect.onExit(
     Workflow.intoResult(Effect.ensuring(body, guard)),
     (exit) => Exit.isSuccess(exit) && exit.value._tag === "Suspended" ? release : Effect.void

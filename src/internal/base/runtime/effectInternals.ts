@@ -14,6 +14,7 @@ import type * as Fiber from "effect/Fiber"
 import * as HashMap from "effect/HashMap"
 import type * as Scheduler from "effect/Scheduler"
 import type * as SchemaAST from "effect/SchemaAST"
+import type * as Scope from "effect/Scope"
 import * as Tracer from "effect/Tracer"
 
 // --- fibers and default services ---
@@ -31,10 +32,26 @@ export const opCountOf = (fiber: Fiber.Fiber<unknown, unknown>): number => fiber
 export const isResuming = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
   opCountOf(fiber) === 1 && (fiber as { _stack?: ReadonlyArray<unknown> })._stack?.length !== 0
 
+/** Returns whether a fiber is outside every uninterruptible region. */
+export const isInterruptible = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
+  (fiber as { interruptible?: boolean }).interruptible === true
+
 /** Returns whether a fiber has been interrupted and is not in an uninterruptible region. */
-export const isBeingInterrupted = (fiber: Fiber.Fiber<unknown, unknown>): boolean => {
-  const { _interruptedCause, interruptible } = fiber as { _interruptedCause?: unknown; interruptible?: boolean }
-  return _interruptedCause !== undefined && interruptible === true
+export const isBeingInterrupted = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
+  (fiber as { _interruptedCause?: unknown })._interruptedCause !== undefined && isInterruptible(fiber)
+
+/** Calls `listener` whenever the state of a scope is read, which a fiber does when it adds a finalizer. */
+export const onScopeAccess = (scope: Scope.Scope, listener: () => void): void => {
+  let { state } = scope
+  Object.defineProperty(scope, "state", {
+    get: () => {
+      listener()
+      return state
+    },
+    set: (next: typeof state) => {
+      state = next
+    }
+  })
 }
 
 /** Identifies the generator function that has yielded a fiber's current effect, by the prototype of its generators. */

@@ -4,6 +4,7 @@ import * as Effect from "effect/Effect"
 import * as Stream from "effect/Stream"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { OperationRefused } from "../../base/diagnostics/operationRefused.ts"
+import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
@@ -29,9 +30,20 @@ const REFUSALS = {
     "Name the step to start from with --from or { from }"
 }
 
-const retryRefused = (address: Layout.Address, status: string, reason: keyof typeof REFUSALS): OperationRefused => {
+const keepsUndone = (step: string): string =>
+  `it would keep the result of "${
+    sanitizeText(step, 200)
+  }", which a compensation has undone. Name that step or an earlier ` +
+  "one with --from or { from }. A child or a queue's element does not run again, so remove the execution and start it again"
+
+const retryRefused = (
+  address: Layout.Address,
+  status: string,
+  reason: keyof typeof REFUSALS,
+  why = REFUSALS[reason]
+): OperationRefused => {
   const execution = Layout.formatAddress(address)
-  const message = `${execution} has the status ${status}, and cannot be retried: ${REFUSALS[reason]}`
+  const message = `${execution} has the status ${status}, and cannot be retried: ${why}`
   return new OperationRefused({ reason, message, ...address, status })
 }
 
@@ -88,7 +100,7 @@ const findRefusal = (
   { force, from }: RetryOptions,
   facts: { keepsUndone: boolean; isBulk: boolean }
 ) => {
-  // The history does not show which steps a compensation has undone.
+  // The history does not show all the steps that a compensation has undone.
   const needsFrom = from === undefined && facts.keepsUndone
   if (plan.isCompensated && (!force || needsFrom)) return "compensated"
   // Whoever names a successful step of one execution asks for finished work to be done again.
@@ -124,6 +136,8 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   if (dryRun && !isBulk) return plan
   const refusal = findRefusal(plan, options, { keepsUndone: Retry.keepsUndoneSteps(history, cut), isBulk })
   if (refusal !== undefined) return yield* refuse(refusal)
+  const undone = Retry.findUndoneStep(history, cut)
+  if (undone !== undefined) return yield* retryRefused(address, state.status, "compensated", keepsUndone(undone))
   if (!dryRun) yield* Retry.retry(tx, address, state, history, cut, isBulk)
   return plan
 })
@@ -220,7 +234,8 @@ export const formatPlan = ({ isCompensated, isSeenByParent, repeated }: RetryPla
   [
     formatRepeated(repeated),
     isCompensated
-      ? "Compensations have run and are not undone, so the retry must be forced, from the first step that they have undone. "
+      ? "Compensations have run and are not undone, so the retry must be forced, from the first step that they have undone. " +
+        "All repeated steps get new idempotency keys. "
       : "",
     isSeenByParent ? "A parent has received the failure, and gets the new result only if it is retried too." : ""
   ].join("").trimEnd()
