@@ -761,7 +761,7 @@ export const index = <State>(
  * - `indexes`: the secondary indexes by name, each created with `index`. Requires `hosted: true`.
  * - `history`: the number of handled messages that each server keeps for `Admin.servers.history`, up to 1,000.
  *   Default: 0, which keeps none.
- * - `maxTimers`: maximum number of timers per server. Default and maximum: 100,000.
+ * - `maxTimers`: maximum number of timers per server. Default and maximum: 1,000,000.
  * - `maxQueueLength`: maximum number of queued messages per server. Sending more fails with `QueueFull`. Messages
  *   that wait in the sender's process count too. Priority and info messages are rejected only if that many of them are
  *   waiting. Default: no limit.

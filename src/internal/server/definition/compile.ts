@@ -75,8 +75,9 @@ const MAX_TIMERS = 100_000
 
 /**
  * Default and maximum number of idempotency keys per server. Larger workloads need more servers or a shorter retention.
+ * One busy minute can bring 100,000 keys, and must not close a server for the rest of the retention.
  */
-const MAX_IDEMPOTENCY_KEYS = 100_000
+const MAX_IDEMPOTENCY_KEYS = 1_000_000
 
 /** Default retention of idempotency records. It is longer than senders usually keep retrying. */
 const DEFAULT_IDEMPOTENCY_RETENTION = Duration.hours(24)
