@@ -13,6 +13,8 @@ export interface LimitPolicy {
   readonly max: number
   /** Work is fast if it takes less than this part of the time from which it is slow. */
   readonly fastFraction: number
+  /** Returns whether the resource is known to be fully used, in which case no work counts as fast. */
+  readonly isSaturated?: (() => boolean) | undefined
 }
 
 /** Time from which work is slow. A transaction and a default call both have five seconds, and a call may wait for half. */
@@ -52,13 +54,13 @@ export class AdaptiveLimit {
    * slow, and `usedAtStart` is the amount of work that was in progress when it began.
    */
   adapt(slowness: number, usedAtStart: number, demand: "waiting" | "met"): void {
-    const { fastFraction, initial, max, min } = this.#policy
+    const { fastFraction, initial, isSaturated, max, min } = this.#policy
     if (slowness > 1) {
       const concurrency = Math.max(usedAtStart, this.used)
       this.value = Math.max(min, Math.min(this.value, concurrency * TARGET_FRACTION / slowness))
     } else if (this.value < initial) {
       if (slowness < TARGET_FRACTION) this.value++
-    } else if (slowness > fastFraction) {
+    } else if (slowness > fastFraction || isSaturated?.() === true) {
       this.value = Math.max(initial, this.value - 0.5)
     } else if (demand === "waiting") {
       this.value = Math.min(max, this.value + 1)

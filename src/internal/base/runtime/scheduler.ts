@@ -20,6 +20,7 @@ import * as Effect from "effect/Effect"
 import { scheduleAfterAccepts } from "./connections.ts"
 import { systemClock } from "./effectInternals.ts"
 import { FairQueue } from "./fairQueue.ts"
+import { isEventLoopSaturated } from "./utilization.ts"
 import { CurrentWorkClass, isForeground, type SharedClass, type WorkClass } from "./workClass.ts"
 
 /**
@@ -43,6 +44,8 @@ interface EventLoop {
   readonly nowMillis: () => number
   /** Returns a time in milliseconds that advances while the process computes. */
   readonly computeMillis: () => number
+  /** Returns whether the process has no computing time to spare. */
+  readonly isSaturated: () => boolean
   /** Runs a task in the next iteration. */
   readonly schedule: (task: () => void) => void
   /** Runs a task soon, but lets the event loop wait for I/O first. */
@@ -59,6 +62,7 @@ export class WorkScheduler {
   readonly clock: Clock.Clock
   /** Returns monotonic time in milliseconds. */
   readonly now: () => number
+  readonly isSaturated: () => boolean
   readonly #eventLoop: EventLoop
   readonly #waiters = new FairQueue<Waiter>()
   #sliceStartMillis: number | undefined
@@ -71,6 +75,7 @@ export class WorkScheduler {
     this.#eventLoop = eventLoop
     this.clock = eventLoop.clock
     this.now = eventLoop.nowMillis
+    this.isSaturated = eventLoop.isSaturated
   }
 
   /** Returns the time for which the oldest waiter of a class has waited, or 0. */
@@ -149,6 +154,7 @@ const processScheduler = new WorkScheduler({
   clock: systemClock,
   nowMillis: () => performance.now(),
   computeMillis: () => performance.now(),
+  isSaturated: isEventLoopSaturated,
   schedule: scheduleAfterAccepts,
   // @effect-diagnostics-next-line globalTimers:off
   scheduleAfterPause: (task) => setTimeout(task, 1)

@@ -59,6 +59,7 @@ export class ProcessRuntime {
       clock: this.clock,
       nowMillis: () => time.nowMillis - EPOCH_MILLIS,
       computeMillis: () => computeMillis += random.next() * MAX_COMPUTE_MILLIS,
+      isSaturated: () => false,
       schedule: this.schedule,
       scheduleAfterPause: this.schedule
     })
