@@ -8,7 +8,7 @@
  *    - that of its definition, until a host has reached it (`hostLoad.ts`);
  *    - that of its server, until it is handled (`serverLine.ts`).
  * 2. A call that has waited for half of its timeout fails with `Overloaded`. A call that was admitted never does. The wait
- *    is shorter in a flood (`standingQueue.ts`), and while most callers leave early (`patience.ts`).
+ *    is shorter while most callers leave before their timeout (`patience.ts`).
  * 3. A call that waits for something other than a busy host keeps no call to another server out (`queuedCalls.ts`).
  * 4. Calls from actions and locked handlers have limits of their own, so they do not wait behind the calls that wait for them.
  */
@@ -42,9 +42,8 @@ import { recordRejection } from "./rejections.ts"
 import { type LineGroup, ServerLine, type WaitingCall } from "./serverLine.ts"
 import type { ProcessLoad, Ticket } from "./ticket.ts"
 
-/** The part of its timeout for which a call may wait, normally and in a flood. */
+/** The part of its timeout for which a call may wait. */
 const MAX_WAIT_FRACTION = 0.5
-const STANDING_WAIT_FRACTION = 0.05
 
 /** A wait may end early by this part of its length, so that the waiting calls share timers. */
 const TIMER_RESOLUTION_FRACTION = 0.004
@@ -201,16 +200,14 @@ export const withAdmission = <A, E>(
     })
     if (call.ticket !== undefined) return send(call.ticket, timeoutMillis)
 
+    const maxWaitMillis = Math.ceil(call.timeoutMillis * MAX_WAIT_FRACTION)
     const startMillis = admission.process.now()
-    const isStanding = line.bottleneck.isStandingFor(call.timeoutMillis, startMillis)
-    const maxWaitMillis = Math.ceil(call.timeoutMillis * (isStanding ? STANDING_WAIT_FRACTION : MAX_WAIT_FRACTION))
     return Effect.flatMap(awaitTicket(admission, call, maxWaitMillis, fiber), (): Effect.Effect<A, E | Overloaded> => {
       const waitedMillis = Math.floor(admission.process.now() - startMillis)
       // The timers of a busy process are late, so the ticket can come after the end of the wait.
       if (call.ticket !== undefined && waitedMillis <= maxWaitMillis) {
         return admission.patience.observe(send(call.ticket, timeoutMillis - waitedMillis), startMillis)
       }
-      line.bottleneck.onRejected(call.timeoutMillis, startMillis + waitedMillis)
       admission.patience.onRejected()
       recordRejection(target.tenant, target.definition.name, fiber.context)
       const server = { definition: target.definition, keys: line.keys }

@@ -9,7 +9,6 @@
 import { type LimitPolicy, SLOW_MILLIS } from "../../base/runtime/adaptiveLimit.ts"
 import { PermitPool, type PoolPermit } from "../../base/runtime/permitPool.ts"
 import type { SharedClass } from "../../base/runtime/workClass.ts"
-import { StandingQueue } from "./standingQueue.ts"
 
 /** A queued call takes about ten round trips, which must count as fast on a store that is 20 ms away. */
 export const CALL_POLICY: LimitPolicy = { min: 8, initial: 128, max: 1_024, fastFraction: 0.4 }
@@ -27,7 +26,6 @@ const noProgress = (): Progress => ({ answeredMillis: -Infinity, sentMillis: -In
 
 export class HostLoad {
   readonly pool: PermitPool
-  readonly standingQueue = new StandingQueue()
   readonly #now: () => number
   readonly #overall = noProgress()
   readonly #byShard: Array<Progress | undefined> = []

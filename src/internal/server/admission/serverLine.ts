@@ -13,7 +13,6 @@ import type { PoolPermit } from "../../base/runtime/permitPool.ts"
 import type { SharedClass } from "../../base/runtime/workClass.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import { CALL_POLICY, type HostLoad } from "./hostLoad.ts"
-import { StandingQueue } from "./standingQueue.ts"
 import { type Permits, type ProcessLoad, Ticket, type TicketIssuer } from "./ticket.ts"
 
 /** The maximum lets one full batch wait while another runs. */
@@ -53,7 +52,6 @@ export class ServerLine implements TicketIssuer {
   readonly #waiting = new LinkedList<WaitingCall>()
   /** The permits that the line has requested for its first call. */
   #request: { readonly host: HostLoad; readonly hostPermit: PoolPermit; processPermit?: PoolPermit } | undefined
-  #standingQueue: StandingQueue | undefined
   #isAdvancing = false
 
   constructor(group: LineGroup, keys: ServerKeys) {
@@ -75,11 +73,6 @@ export class ServerLine implements TicketIssuer {
 
   get hasWaiters(): boolean {
     return this.#waiting.first !== undefined
-  }
-
-  /** The queue that holds the waiting calls up: that for the shared limits, or the server's own. */
-  get bottleneck(): StandingQueue {
-    return this.#request?.host.standingQueue ?? (this.#standingQueue ??= new StandingQueue())
   }
 
   /** Adds a call, which may be admitted before this method returns. */

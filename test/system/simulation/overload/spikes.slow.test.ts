@@ -1,7 +1,6 @@
 /** Tests that more calls than a store can serve are rejected early, and that the others are answered. */
 import { assert, describe } from "@effect/vitest"
 import { Duration, Effect, Layer, Random } from "effect"
-import { DgenServer } from "effect-dgen"
 import { LimitedStore } from "../limitedStore.ts"
 import { burst, measureCapacity, offer, type Request } from "../traffic.ts"
 import { assertAllAnswered, assertServes, client, gateIf, PATIENT, runIn, Started, test } from "./fleet.ts"
@@ -106,27 +105,6 @@ for (const shape of SHAPES) {
       })
     })
   }
-}
-
-for (const servers of [10_000, 1]) {
-  test(
-    `a flood of calls to ${servers} servers is rejected early, and a later burst may wait again`,
-    "nightly",
-    function*(fleet) {
-      yield* fleet.start("1x")
-      yield* Effect.asVoid(offer(3_000, 5, fleet.add(servers)))
-      const waits = new Set<number>()
-      const recordWait = (error: unknown) =>
-        Effect.sync(() => {
-          if (error instanceof DgenServer.Overloaded) waits.add(error.waitedMillis)
-        })
-      yield* Effect.flatten(offer(3_000, 1, (index) => Effect.tapError(fleet.add(servers)(index), recordWait)))
-      assert.isAbove(waits.size, 0)
-      assert.isAtMost(Math.max(...waits), 500)
-      yield* Effect.sleep("5 seconds")
-      assertAllAnswered(yield* burst(300, fleet.add(servers)))
-    }
-  )
 }
 
 test(
