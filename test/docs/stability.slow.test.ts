@@ -11,7 +11,11 @@ const UNSTABLE_MEMBERS = [
     files: /\/(?:definition\/projections|projections\/(?:layer|sqlDelivery)|sqlTransaction|statementGuard)\.ts$/,
     uses: "effect/sql/"
   },
-  { name: "workflow", files: /\/promise\/(?:DgenPromise|clients|types)\.ts$/, uses: "effect/workflow/" }
+  {
+    name: "workflow",
+    files: /\/(?:promise\/(?:DgenPromise|clients|types)|workflows\/tokens)\.ts$/,
+    uses: "effect/workflow/"
+  }
 ]
 
 /** Uses of unstable APIs on which no public type depends. */

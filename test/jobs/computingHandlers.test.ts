@@ -42,7 +42,14 @@ const makeProcess = (virtual: Clock.Clock) => {
     stalls.longestMillis = Math.max(stalls.longestMillis, stalls.currentMillis)
   }
   const schedule = (task: () => void) => setImmediate(task)
-  addEventLoop({ clock, nowMillis: now, computeMillis: now, schedule, scheduleAfterPause: schedule })
+  addEventLoop({
+    clock,
+    nowMillis: now,
+    computeMillis: now,
+    isSaturated: () => false,
+    schedule,
+    scheduleAfterPause: schedule
+  })
   return { clock, compute, stalls }
 }
 

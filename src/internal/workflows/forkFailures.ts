@@ -14,6 +14,7 @@ const awaits = ({ blockedOn }: FiberState, fiber: unknown): boolean =>
   blockedOn === fiber ||
   (blockedOn instanceof Set ? blockedOn.has(fiber) : Array.isArray(blockedOn) && blockedOn.includes(fiber))
 
+// @effect-diagnostics-next-line experimentalApiUsage:off
 export class ForkFailures implements Supervisor {
   /** The failures that are not logged yet, by their error or defect. */
   readonly causes = new Map<unknown, Cause.Cause<unknown>>()

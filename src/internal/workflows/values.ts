@@ -214,6 +214,7 @@ export const fitExit = (subject: Subject, schemas: ExitSchemas, exit: StoredExit
     const message = formatThrownMessage(Cause.squash((fromStoredExit(exit) as Exit.Failure<never, unknown>).cause))
     return checkStorable(subject, { ...exit, cause: exit.cause.map(shortenReason) }).pipe(
       Effect.tap((shortened) => decodeExit(subject, schemas, shortened)),
+      // @effect-diagnostics-next-line globalErrorInEffectFailure:off
       Effect.mapError(() => new Error(`${rejection.message}. The error was: ${message}`))
     )
   })

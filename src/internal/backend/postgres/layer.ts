@@ -68,6 +68,7 @@ const prepare = async (connect: Connect, settings: PostgresSettings<unknown>, si
     } catch (cause) {
       const error = toBackendError(cause, "connect")
       if (!error.isRetryable || performance.now() > deadline) throw error
+      // @effect-diagnostics-next-line globalRandom:off
       await new Promise((resolve) => setTimeout(resolve, applyJitter(CONNECT_RETRY_DELAY_MILLIS, Math.random())))
     }
   }

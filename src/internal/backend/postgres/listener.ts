@@ -238,6 +238,7 @@ export class NotificationListener {
     if (!this.#hasWarned) this.#options.log.warn(NOT_LISTENING, cause)
     this.#hasWarned = true
     this.#options.watches().startPolling()
+    // @effect-diagnostics-next-line globalRandom:off
     this.#reconnectTimer = setTimeout(() => this.#open(), applyJitter(this.#reconnectDelayMillis, Math.random()))
     this.#reconnectDelayMillis = Math.min(MAX_RECONNECT_DELAY_MILLIS, 2 * this.#reconnectDelayMillis)
   }

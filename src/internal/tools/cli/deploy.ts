@@ -21,6 +21,7 @@ const importLayer = Effect.fnUntraced(function*(file: string) {
     try: () => import(pathToFileURL(file).href),
     catch: (cause) => new Deployment.InvalidLayer({ message: `cannot import ${file}: ${formatThrownMessage(cause)}` })
   })
+  // @effect-diagnostics-next-line anyUnknownInErrorContext:off
   if (Layer.isLayer(module.default)) return module.default as unknown as Layer.Layer<never, never, Tenant>
   return yield* new Deployment.InvalidLayer({
     message: `${file} exports no layer. Its default export must be the layer of the application's hosts, workers, ` +

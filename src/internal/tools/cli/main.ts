@@ -46,5 +46,6 @@ Effect.runPromiseExit(runTo(process.argv.slice(2), output), { signal: abort.sign
 }).then(() => {
   // A module that `deploy check` has imported can hold a timer or a connection, which would keep the process alive.
   const exitAfterOutput = () => process.stdout.write("", () => process.stderr.write("", () => process.exit()))
+  // @effect-diagnostics-next-line globalTimers:off
   setTimeout(exitAfterOutput, EXIT_GRACE_MILLIS).unref()
 })
