@@ -29,6 +29,9 @@ const BUYERS = 200
 const PARTY = SEATS / BUYERS
 const params = { tuid: "hamlet" } as const
 
+/** Time for another process to take over from a killed host, and to work off the queue. */
+const FAILOVER_MILLIS = 20_000
+
 const poll = <A, E, R>(effect: Effect.Effect<A, E, R>, until: (value: A) => boolean) =>
   Effect.repeat(effect, { until, schedule: Schedule.jittered(Schedule.spaced("500 millis")) })
 
@@ -52,7 +55,7 @@ const startExample = Effect.fnUntraced(function*(store: string, count: number, h
   })
   const started = poll(Effect.sync(() => lines.filter((line) => line.includes("crash it")).length), (n) => n >= count)
   yield* started
-  return { lines, processes, stop, provider: lines[0]!.split(" ").at(-1)! }
+  return { lastKill: { millis: -Infinity }, lines, processes, stop, provider: lines[0]!.split(" ").at(-1)! }
 })
 
 type Example = Effect.Success<ReturnType<typeof startExample>>
@@ -64,10 +67,10 @@ interface OrderItem {
 }
 
 /**
- * A user's clients. Each request goes to a random process, and is retried with the same idempotency key. Timeouts are retried
- * too, because on a slow machine an admitted call can take too long, above all when its host is killed.
+ * A user's clients. Each request goes to a random process, and is retried with the same idempotency key. Only
+ * `Overloaded` and lost connections are retried, and timeouts shortly after a kill.
  */
-const connect = Effect.fnUntraced(function*({ processes }: Example, user: string) {
+const connect = Effect.fnUntraced(function*({ lastKill, processes }: Example, user: string) {
   const httpClient = HttpClient.mapRequestEffect(
     yield* HttpClient.HttpClient,
     (request) =>
@@ -80,7 +83,8 @@ const connect = Effect.fnUntraced(function*({ processes }: Example, user: string
   const retry = <A, E extends { readonly _tag: string }>(request: Effect.Effect<A, E>) =>
     Effect.retry(request, {
       while: (error: any) =>
-        ["Overloaded", "CallTimeout"].includes(error._tag) ||
+        error._tag === "Overloaded" ||
+        (error._tag === "CallTimeout" && performance.now() - lastKill.millis < FAILOVER_MILLIS) ||
         (error._tag === "HttpClientError" && error.reason._tag !== "StatusCodeError"),
       schedule: Schedule.jittered(Schedule.spaced("500 millis"))
     }).pipe(DgenProxy.withIdempotencyKey(randomUUID()))
@@ -141,7 +145,9 @@ const sellOut = Effect.fnUntraced(function*(store: string, count: number) {
       Effect.tap(buy(example, buyer, freeBlocks), () =>
         Effect.sync(() => {
           const victim = example.processes[killAt.indexOf(++served)]
-          if (victim !== undefined) process.kill(victim.pid, "SIGKILL")
+          if (victim === undefined) return
+          example.lastKill.millis = performance.now()
+          process.kill(victim.pid, "SIGKILL")
         })),
     { concurrency: "unbounded" }
   )

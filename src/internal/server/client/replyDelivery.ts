@@ -89,12 +89,16 @@ export const registerInlineCall = (tx: Attempt, caller: Caller | undefined): voi
 /** Returns the reply that this transaction sent to its own inline call, if any. */
 export const getInlineReply = (tx: Attempt): Uint8Array | undefined => getInlineCall(tx)?.reply
 
-/** Replies to a call when the transaction commits, if the caller is still waiting. */
+/**
+ * Replies to a call when the transaction commits, if the caller is still waiting. With `snapshot`, a caller who leaves
+ * meanwhile causes no conflict, and something else must exclude a concurrent reply.
+ */
 export const replyIfWaiting = (
   keys: ServerKeys,
   tx: Attempt,
   caller: Caller,
-  reply: Uint8Array
+  reply: Uint8Array,
+  snapshot = false
 ): Effect.Effect<void> => {
   const inlineCall = getInlineCall(tx)
   if (inlineCall !== undefined && isSameCaller(inlineCall.caller, caller)) {
@@ -102,7 +106,7 @@ export const replyIfWaiting = (
     return Effect.void
   }
   const key = keys.waitingKey(caller.millis, caller.instance, caller.id)
-  return Effect.mapEager(tx.get(key), (waiting) => {
+  return Effect.mapEager(tx.get(key, snapshot), (waiting) => {
     if (waiting === undefined) return
     tx.clear(key)
     sendReply(tx, caller, reply)

@@ -162,7 +162,8 @@ const processItems = Effect.fnUntracedEager(function*(
   }
   yield* tx.prefetch(() => keysToPrefetch(server, items.length, envelopeAt))
   const waitedMillis = Context.get(context, Clock.Clock).currentTimeMillisUnsafe() - tx.timeMillis
-  const batch = yield* applyMessages(server, tx, context, header, { kind: "queue", next, waitedMillis }, consumer)
+  const source = { kind: "queue", next, waitedMillis, queuedCount: items.length } as const
+  const batch = yield* applyMessages(server, tx, context, header, source, consumer)
   const count = batch.applied.length
   const lastItem = items[count - 1]!
   dequeue(server, tx, items.slice(0, count), envelopeAt)

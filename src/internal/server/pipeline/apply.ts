@@ -26,7 +26,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import { preciseMonotonicMillis } from "../../base/runtime/clock.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
 import { waitToContinue } from "../../base/runtime/scheduler.ts"
-import { isExpired } from "../../queue/envelope.ts"
+import { type Caller, isExpired } from "../../queue/envelope.ts"
 import { acceptTimerMessage } from "../../queue/timerIds.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { exceedsStoreLimits, isCausedByTransaction } from "../../store/transaction/failures.ts"
@@ -42,6 +42,7 @@ import {
   registerInlineCall,
   replyIfWaiting
 } from "../client/replyDelivery.ts"
+import type { Message } from "../definition/model.ts"
 import {
   type LoadedState,
   loadOrInit,
@@ -304,7 +305,7 @@ const applyMessage = Effect.fnUntracedEager(function*(
         : lookup._tag === "Expired"
         ? Replies.expired
         : Replies.tooManyKeys(server.definition.maxIdempotencyKeys)
-      if (caller !== undefined) yield* replyIfWaiting(server.keys, tx, caller, reply)
+      if (caller !== undefined) yield* sendReply(batch, message, caller, reply)
       const outcome = lookup._tag === "Expired"
         ? "expired"
         : lookup._tag === "TooManyKeys" && message.kind !== "call"
@@ -329,25 +330,34 @@ const applyMessage = Effect.fnUntracedEager(function*(
   if (key !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, encoded)
   // A server that terminates cannot send a deferred reply.
   const reply = encoded ?? (handled.terminates === true && caller !== undefined ? Replies.killed : undefined)
-  if (caller !== undefined) yield* sendOrDefer(batch, caller, handled, reply)
+  if (caller !== undefined) yield* sendOrDefer(batch, message, caller, handled, reply)
   const outcome = handled.crashCause === undefined ? handled.outcome : "crash"
   return { delivery, handled, outcome, reply, actions, state: handled.state }
 })
 
+/**
+ * A caller who times out must not abort a batch with other messages, whose callers would then time out in turn. Only the
+ * transaction that dequeues a call can reply to it, unless the call has locked the server before.
+ */
+const sendReply = ({ server, source, tx }: Batch, message: Message, caller: Caller, reply: Uint8Array) =>
+  replyIfWaiting(server.keys, tx, caller, reply, (source.queuedCount ?? 0) > 1 && !message.locks)
+
 /** Sends a call's reply, or records that its caller waits for a deferred reply or for the locked handler. */
 const sendOrDefer = (
-  { server: { keys }, source, tx }: Batch,
-  caller: NonNullable<Delivery["input"]["caller"]>,
+  batch: Batch,
+  message: Message,
+  caller: Caller,
   { locks }: HandlerResult,
   reply: Uint8Array | undefined
 ): Effect.Effect<void> => {
+  const { server: { keys }, source, tx } = batch
   if (source.kind === "direct") {
     if (reply !== undefined) return Effect.void
     markWaiting(tx, keys, caller, !locks)
     return locks ? Effect.void : scheduleMarkerExpiry(tx, keys, caller.millis)
   }
   if (locks) return Effect.void
-  return reply === undefined ? markDeferred(tx, keys, caller) : replyIfWaiting(keys, tx, caller, reply)
+  return reply === undefined ? markDeferred(tx, keys, caller) : sendReply(batch, message, caller, reply)
 }
 
 /**

@@ -41,6 +41,8 @@ export interface MessageSource {
   readonly next: (index: number) => Delivery | undefined
   /** The time for which the attempt has waited for its first reads. It extends the time limit of the batch. */
   readonly waitedMillis?: number | undefined
+  /** Number of messages that were read from the queue. */
+  readonly queuedCount?: number
   /** Takes a permit for a message's locked handler or actions. If that fails, the batch fails with `LimitCrash`. */
   readonly tryAcquire?: (index: number, limit: Limit) => boolean
 }
