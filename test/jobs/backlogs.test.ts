@@ -116,6 +116,7 @@ describe("poison-job isolation", () => {
         assert.deepStrictEqual([peak, (yield* transact(Work.counts)).finished], [expected, 32])
         const warnings = logs.filter((line) => line.includes("poison-job isolation"))
         assert.lengthOf(warnings, crashes === 1 ? 0 : expected === 1 ? 32 : 1)
+        assert.isAtMost(logs.filter((line) => line.includes("the lease expired")).length, 5 + 2 * crashes)
       })
     )
   }

@@ -1,6 +1,6 @@
 /** Tests that handlers which compute for longer than a lease timeout in total keep their leases. */
 import { assert, it } from "@effect/vitest"
-import { Array, Clock, Duration, Effect, Fiber, Layer, Schema, type Scope } from "effect"
+import { Array, Clock, Duration, Effect, Fiber, Layer, Metric, Schema, type Scope } from "effect"
 import { DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { makeClock } from "../../src/internal/base/runtime/clock.ts"
 import { addEventLoop } from "../../src/internal/base/runtime/scheduler.ts"
@@ -98,3 +98,20 @@ for (const [kind, run] of Object.entries(KINDS)) {
       })))
   }
 }
+
+it.live("the delay gauge includes the handlers that wait for the CPU", () =>
+  withVirtualTime(Effect.gen(function*() {
+    const { clock, compute } = makeProcess(yield* Clock.Clock)
+    const delays: Array<number> = []
+    const work = Effect.map(Metric.snapshot, (all) => {
+      delays.push((all.find(({ id }) => id === "effect_dgen_delay_millis")!.state as Metric.GaugeState<number>).value)
+      compute()
+    })
+    yield* KINDS.jobs!(Effect.delay(work, 1_000)).pipe(
+      Effect.scoped,
+      Effect.provide(Layer.provide(Tenant.layer(["computing"]), MemoryBackend.layer)),
+      Effect.provideService(Clock.Clock, clock),
+      Effect.provideService(Metric.MetricRegistry, new Map())
+    )
+    assert.isAbove(Math.max(...delays), 5_000)
+  })))

@@ -82,6 +82,12 @@ export class HandlerScheduler implements Scheduler.Scheduler {
     this.continuations = byClass((workClass) => new TaskQueue(scheduler, workClass))
   }
 
+  /** The time for which the oldest handler has waited to start or to continue, or 0. */
+  get delayMillis(): number {
+    const queues = [...Object.values(this.starts), ...Object.values(this.continuations)]
+    return Math.max(...queues.map((queue) => queue.delayMillis))
+  }
+
   shouldYield(fiber: AnyFiber): boolean {
     if (!isResuming(fiber) || isBeingInterrupted(fiber)) return this.inner.shouldYield(fiber)
     const workClass = fiber.getRef(CurrentWorkClass)

@@ -48,6 +48,7 @@ import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { byClass, CurrentWorkClass, type SharedClass } from "../../base/runtime/workClass.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import type { TraceContext } from "../../base/telemetry/traceContext.ts"
+import { reportDelay } from "../../store/tenant/delayGauge.ts"
 import { type DueCheck, type IdleCheck, NOW } from "../../store/tenant/idleChecks.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { isStoreFailure } from "../../store/transaction/failures.ts"
@@ -280,9 +281,9 @@ export class Worker<E> {
     if (!this.#isQueueDrained) this.#wakeup.openUnsafe()
   }
 
-  /** Takes part in poison-job isolation until the scope closes (invariant 6). */
+  /** Takes part in poison-job isolation (invariant 6) and in the delay gauge, until the scope closes. */
   get register(): Effect.Effect<void, never, Scope.Scope> {
-    return this.#isolator.register
+    return Effect.andThen(this.#isolator.register, reportDelay(() => this.#scheduler?.delayMillis ?? 0))
   }
 
   /** Shuts the worker down gracefully (invariant 5). */
