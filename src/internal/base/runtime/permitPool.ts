@@ -3,16 +3,27 @@
  *
  * Owner: whoever has requested a permit releases it, whether or not it was granted.
  *
- * 1. A new request does not overtake those that wait, unless the pool's owner makes it a probe.
+ * 1. A new request does not overtake those of its tenant that wait, unless the pool's owner makes it a probe.
  * 2. Waiters are granted in a loop and not recursively, because their work can end before their callback returns.
+ * 3. Each tenant that uses the pool can have an equal share of the limit, even while the others hold all of it. A tenant whose
+ *    commits are blocked therefore does not stop the others. With more tenants than permits, all wait in one line.
  */
-import { constVoid } from "effect/Function"
+import { constVoid, memoize } from "effect/Function"
 import { AdaptiveLimit, type LimitPolicy } from "./adaptiveLimit.ts"
 import { FairQueue } from "./fairQueue.ts"
-import type { ListNode } from "./linkedList.ts"
+import { LinkedList, type ListNode } from "./linkedList.ts"
 import { SHARED_CLASSES, type SharedClass } from "./workClass.ts"
 
+/** The permits of one tenant. */
+interface Account {
+  /** Number of permits that wait or are held. */
+  count: number
+  used: number
+  readonly waiters: LinkedList<PoolPermit>
+}
+
 export interface PoolPermit {
+  readonly account: Account
   readonly workClass: SharedClass
   /** The part of the limit that the permit takes. It must be a binary fraction, so that sums are exact. */
   readonly weight: number
@@ -24,12 +35,17 @@ export interface PoolPermit {
   sinceMillis: number
   usedAtStart: number
   node: ListNode<PoolPermit> | undefined
+  accountNode: ListNode<PoolPermit> | undefined
 }
 
 export class PermitPool {
   readonly #limit: AdaptiveLimit
   readonly #waiters = new FairQueue<PoolPermit>()
   readonly #now: () => number
+  readonly #accountOf = memoize((_tenant: object): Account => ({ count: 0, used: 0, waiters: new LinkedList() }))
+  /** The accounts with waiters that have released a permit, and may be below their share. */
+  readonly #freedAccounts = new Set<Account>()
+  #tenantCount = 0
   #isGranting = false
 
   /** `now` returns monotonic time in milliseconds. */
@@ -49,16 +65,22 @@ export class PermitPool {
   }
 
   /** Returns a permit that is held, or one that waits. Only for the latter is `onGrant` called. */
-  request(workClass: SharedClass, weight: number, onGrant: () => void): PoolPermit {
-    const permit = this.#makePermit(workClass, weight, onGrant)
-    if (this.#limit.hasRoom && !this.hasWaiters) this.#hold(permit)
-    else permit.node = this.#waiters.append(permit)
+  request(tenant: object, workClass: SharedClass, weight: number, onGrant: () => void): PoolPermit {
+    const permit = this.#makePermit(tenant, workClass, weight, onGrant)
+    const { account } = permit
+    const isFirstOfTenant = account.waiters.first === undefined
+    if ((this.#limit.hasRoom && !this.hasWaiters) || (isFirstOfTenant && this.#isBelowShare(account))) {
+      this.#hold(permit)
+    } else {
+      permit.node = this.#waiters.append(permit)
+      permit.accountNode = account.waiters.append(permit)
+    }
     return permit
   }
 
   /** Returns a permit that is held, even if that exceeds the limit. Later requests wait all the longer. */
-  overdraw(workClass: SharedClass, weight: number): PoolPermit {
-    const permit = this.#makePermit(workClass, weight, constVoid)
+  overdraw(tenant: object, workClass: SharedClass, weight: number): PoolPermit {
+    const permit = this.#makePermit(tenant, workClass, weight, constVoid)
     if (this.hasWaiters) this.#waiters.charge(workClass, weight)
     this.#hold(permit)
     return permit
@@ -68,7 +90,7 @@ export class PermitPool {
   grantProbe(workClass: SharedClass): void {
     const permit = this.#waiters.lastOf(workClass)
     if (permit === undefined) return
-    this.#waiters.remove(permit.node!)
+    this.#endWait(permit)
     permit.status = "held"
     permit.isProbe = true
     permit.onGrant()
@@ -82,17 +104,32 @@ export class PermitPool {
 
   /** Releases a permit, or withdraws one that waits. A second call has no effect. */
   release(permit: PoolPermit): void {
-    const { status } = permit
+    const { account, status } = permit
+    if (status !== "released" && --account.count === 0) this.#tenantCount--
     permit.status = "released"
-    if (status === "waiting") this.#waiters.remove(permit.node!)
+    if (status === "waiting") this.#endWait(permit)
     if (status !== "held" || permit.isProbe) return
     this.#limit.used -= permit.weight
+    account.used -= permit.weight
+    if (account.waiters.first !== undefined && this.#isBelowShare(account)) this.#freedAccounts.add(account)
     if (this.hasWaiters && !this.#isGranting) this.#grantWaiters()
   }
 
-  #makePermit(workClass: SharedClass, weight: number, onGrant: () => void): PoolPermit {
+  #isBelowShare({ used }: Account): boolean {
+    return this.#tenantCount > 1 && used + 1 <= this.#limit.value / this.#tenantCount
+  }
+
+  #endWait({ account, accountNode, node }: PoolPermit): void {
+    this.#waiters.remove(node!)
+    account.waiters.remove(accountNode)
+  }
+
+  #makePermit(tenant: object, workClass: SharedClass, weight: number, onGrant: () => void): PoolPermit {
     const sinceMillis = this.#now()
+    const account = this.#accountOf(tenant)
+    if (account.count++ === 0) this.#tenantCount++
     return {
+      account,
       workClass,
       weight,
       onGrant,
@@ -100,22 +137,33 @@ export class PermitPool {
       status: "waiting",
       sinceMillis,
       usedAtStart: 0,
-      node: undefined
+      node: undefined,
+      accountNode: undefined
     }
   }
 
   #hold(permit: PoolPermit): void {
     this.#limit.add(permit.weight, permit.sinceMillis)
+    permit.account.used += permit.weight
     permit.status = "held"
     permit.usedAtStart = this.#limit.used
+  }
+
+  #nextWaiter(): PoolPermit | undefined {
+    for (const account of this.#freedAccounts) {
+      if (account.waiters.first !== undefined && this.#isBelowShare(account)) return account.waiters.first
+      this.#freedAccounts.delete(account)
+    }
+    const permit = this.#limit.hasRoom ? this.#waiters.take() : undefined
+    if (permit !== undefined) this.#waiters.charge(permit.workClass, permit.weight)
+    return permit
   }
 
   #grantWaiters(): void {
     this.#isGranting = true
     try {
-      while (this.#limit.hasRoom && this.hasWaiters) {
-        const permit = this.#waiters.take()!
-        this.#waiters.charge(permit.workClass, permit.weight)
+      for (let permit = this.#nextWaiter(); permit !== undefined; permit = this.#nextWaiter()) {
+        this.#endWait(permit)
         permit.sinceMillis = this.#now()
         this.#hold(permit)
         permit.onGrant()

@@ -30,6 +30,7 @@ import { captureContext } from "../../base/telemetry/userContext.ts"
 import { admissionQueuesOf } from "../../store/tenant/delayGauge.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { getStoreLoad } from "../../store/transaction/storeLoad.ts"
+import type { CancelSignal } from "../client/cancellation.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import type { ClientTarget } from "../client/target.ts"
 import { Overloaded } from "../definition/errors.ts"
@@ -53,23 +54,23 @@ const PATIENT_MILLIS = 30_000
 
 class Admission implements LineGroup {
   readonly process: ProcessLoad
+  readonly tenant: TenantRuntime
   readonly lines = new Map<string, ServerLine>()
   readonly queuedLines = new Set<ServerLine>()
   readonly patience: Patience
   waitingCount = 0
+  isReviewing = false
   /** The times at which the waiting calls began to wait, in order. */
   readonly #waits = new LinkedList<number>()
-  readonly #tenant: TenantRuntime
   readonly #host: HostLoad
   /** Messages that lock also wait for the host's `maxLocked`, which does not concern the others. */
   readonly #lockingHost: HostLoad
-  #isReviewing = false
   #lastRejection: Overloaded | undefined
 
   constructor(process: ProcessLoad, tenant: TenantRuntime) {
     this.process = process
     this.patience = new Patience(process.now)
-    this.#tenant = tenant
+    this.tenant = tenant
     this.#host = new HostLoad(process.now)
     this.#lockingHost = new HostLoad(process.now)
   }
@@ -84,13 +85,13 @@ class Admission implements LineGroup {
   }
 
   beginWait(): ListNode<number> {
-    if (this.waitingCount++ === 0) admissionQueuesOf(this.#tenant).add(this)
+    if (this.waitingCount++ === 0) admissionQueuesOf(this.tenant).add(this)
     return this.#waits.append(this.process.now())
   }
 
   endWait(wait: ListNode<number>): void {
     this.#waits.remove(wait)
-    if (--this.waitingCount === 0) admissionQueuesOf(this.#tenant).delete(this)
+    if (--this.waitingCount === 0) admissionQueuesOf(this.tenant).delete(this)
   }
 
   /** Returns the time for which the caller of a call with this timeout is expected to stay. */
@@ -112,15 +113,15 @@ class Admission implements LineGroup {
 
   /** Starts reviewing the queued calls, unless a review is running. */
   review(context: Context.Context<never>): void {
-    if (this.#isReviewing || this.process.store === undefined) return
-    this.#isReviewing = true
+    if (this.isReviewing || this.process.store === undefined) return
+    this.isReviewing = true
     const review = Effect.catchDefect(
-      reviewWhileContended(this, this.#tenant),
+      reviewWhileContended(this),
       (defect) => reportInternalError("replies", "reviewing the queued calls failed", Cause.die(defect))
     )
     const fiber = Effect.runForkWith(captureContext(context))(review)
-    Fiber.runIn(fiber, this.#tenant.scope).addObserver(() => {
-      this.#isReviewing = false
+    Fiber.runIn(fiber, this.tenant.scope).addObserver(() => {
+      this.isReviewing = false
       releaseAbandoned(this)
     })
   }
@@ -178,12 +179,13 @@ class Applicant implements WaitingCall {
   }
 }
 
-/** Runs `send` once the call is admitted, with its ticket and the rest of its timeout. */
+/** Runs `send` once the call is admitted, with its ticket and the rest of its timeout. `onStop` ends its wait. */
 export const withAdmission = <A, E>(
   target: ClientTarget,
   message: Message,
   timeoutMillis: number,
-  send: (ticket: Ticket, remainingMillis: number) => Effect.Effect<A, E>
+  send: (ticket: Ticket, remainingMillis: number) => Effect.Effect<A, E>,
+  onStop: CancelSignal<E> | undefined
 ): Effect.Effect<A, E | Overloaded> =>
   withFinalizer((setFinalizer, fiber): Effect.Effect<A, E | Overloaded> => {
     const admission = getAdmission(fiber, target)
@@ -202,7 +204,8 @@ export const withAdmission = <A, E>(
 
     const maxWaitMillis = Math.ceil(call.timeoutMillis * MAX_WAIT_FRACTION)
     const startMillis = admission.process.now()
-    return Effect.flatMap(awaitTicket(admission, call, maxWaitMillis, fiber), (): Effect.Effect<A, E | Overloaded> => {
+    const wait = awaitTicket(admission, call, maxWaitMillis, fiber, onStop)
+    return Effect.flatMap(wait, (): Effect.Effect<A, E | Overloaded> => {
       const waitedMillis = Math.floor(admission.process.now() - startMillis)
       // The timers of a busy process are late, so the ticket can come after the end of the wait.
       if (call.ticket !== undefined && waitedMillis <= maxWaitMillis) {
@@ -216,14 +219,22 @@ export const withAdmission = <A, E>(
   })
 
 /** Waits until the call has its ticket, but for at most `millis`. */
-const awaitTicket = (admission: Admission, call: Applicant, millis: number, fiber: Fiber.Fiber<unknown, unknown>) =>
-  Effect.callback<void>((resume) => {
+const awaitTicket = <E>(
+  admission: Admission,
+  call: Applicant,
+  millis: number,
+  fiber: Fiber.Fiber<unknown, unknown>,
+  onStop: CancelSignal<E> | undefined
+) =>
+  Effect.callback<void, E>((resume) => {
     if (call.ticket !== undefined) return resume(Effect.void)
+    let unsubscribe: (() => void) | undefined = undefined
     const stopWaiting = () => {
       if (call.wake === undefined) return
       call.wake = undefined
       admission.endWait(wait)
       cancelTimer()
+      unsubscribe?.()
     }
     call.wake = () => {
       stopWaiting()
@@ -233,5 +244,10 @@ const awaitTicket = (admission: Admission, call: Applicant, millis: number, fibe
     const cancelTimer = setSharedTimeout(fiber.getRef(Clock.Clock), fiber.context, millis, resolutionMillis, call.wake)
     const wait = admission.beginWait()
     admission.review(fiber.context)
+    unsubscribe = onStop?.((error) => {
+      stopWaiting()
+      resume(Effect.flatMap(error, Effect.fail))
+    }, fiber.context)
+    if (call.wake === undefined) unsubscribe?.()
     return Effect.sync(stopWaiting)
   })

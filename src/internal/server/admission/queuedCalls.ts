@@ -30,13 +30,13 @@ const FEW_SERVERS = 8
 const MANY_SERVERS = 256
 
 /** Reviews the queued calls until no call waits for admission. */
-export const reviewWhileContended = Effect.fnUntraced(function*(group: LineGroup, tenant: TenantRuntime) {
+export const reviewWhileContended = Effect.fnUntraced(function*(group: LineGroup) {
   let pauseMillis = MIN_PAUSE_MILLIS
   let sampleSize = FEW_SERVERS
   while (group.waitingCount > 0) {
     releasePassedOver(group)
     const lines = takeSample(group, sampleSize)
-    const foundCount = lines.length === 0 ? 0 : yield* examine(tenant, lines)
+    const foundCount = lines.length === 0 ? 0 : yield* examine(group.tenant, lines)
     const wasFruitful = foundCount > lines.length / 2
     if (lines.length > 0) {
       for (const host of group.hosts) for (const workClass of SHARED_CLASSES) host.probeIfStalled(workClass)

@@ -11,6 +11,7 @@ import { AdaptiveLimit, type LimitPolicy } from "../../base/runtime/adaptiveLimi
 import { LinkedList, type ListNode } from "../../base/runtime/linkedList.ts"
 import type { PoolPermit } from "../../base/runtime/permitPool.ts"
 import type { SharedClass } from "../../base/runtime/workClass.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import { CALL_POLICY, type HostLoad } from "./hostLoad.ts"
 import { type Permits, type ProcessLoad, Ticket, type TicketIssuer } from "./ticket.ts"
@@ -37,10 +38,12 @@ export interface WaitingCall {
 /** What the lines of one definition share. */
 export interface LineGroup {
   readonly process: ProcessLoad
+  readonly tenant: TenantRuntime
   readonly lines: Map<string, ServerLine>
   /** The lines that have queued calls. */
   readonly queuedLines: Set<ServerLine>
   readonly waitingCount: number
+  readonly isReviewing: boolean
   readonly hosts: ReadonlyArray<HostLoad>
 }
 
@@ -67,8 +70,8 @@ export class ServerLine implements TicketIssuer {
     return this.keys.ref.shard
   }
 
-  get isContended(): boolean {
-    return this.#group.waitingCount > 0
+  get isReviewed(): boolean {
+    return this.#group.isReviewing && this.#group.waitingCount > 0
   }
 
   get hasWaiters(): boolean {
@@ -142,9 +145,10 @@ export class ServerLine implements TicketIssuer {
   /** Returns both permits once they are held. That of the process comes last, so that none is held during a wait. */
   #requestPermits({ host, workClass }: WaitingCall): Permits | undefined {
     const weight = weightAt(this.#limit.used + 1)
-    const request = this.#request ??= { host, hostPermit: host.pool.request(workClass, weight, this.#advance) }
+    const { tenant } = this.#group
+    const request = this.#request ??= { host, hostPermit: host.pool.request(tenant, workClass, weight, this.#advance) }
     if (request.hostPermit.status !== "held") return undefined
-    const processPermit = request.processPermit ??= this.process.pool.request(workClass, weight, this.#advance)
+    const processPermit = request.processPermit ??= this.process.pool.request(tenant, workClass, weight, this.#advance)
     if (processPermit.status !== "held") return undefined
     this.#request = undefined
     return { host, hostPermit: request.hostPermit, processPermit }
@@ -152,8 +156,9 @@ export class ServerLine implements TicketIssuer {
 
   #takePermits({ host, workClass }: WaitingCall): Permits {
     const weight = weightAt(this.#limit.used + 1)
-    const hostPermit = host.pool.overdraw(workClass, weight)
-    return { host, hostPermit, processPermit: this.process.pool.overdraw(workClass, weight) }
+    const { tenant } = this.#group
+    const hostPermit = host.pool.overdraw(tenant, workClass, weight)
+    return { host, hostPermit, processPermit: this.process.pool.overdraw(tenant, workClass, weight) }
   }
 
   #withdrawRequest(): void {

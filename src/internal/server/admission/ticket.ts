@@ -28,8 +28,8 @@ export interface ProcessLoad {
 export interface TicketIssuer {
   readonly process: ProcessLoad
   readonly shard: number
-  /** Whether any call to a server of the same definition waits for admission. */
-  readonly isContended: boolean
+  /** Whether the queued calls are reviewed, as they are while calls wait for admission and the tenant layer is open. */
+  readonly isReviewed: boolean
   addQueued(ticket: Ticket): ListNode<Ticket>
   remove(ticket: Ticket, slowness: number | undefined): void
 }
@@ -124,7 +124,7 @@ export class Ticket {
   /** Records that the caller has left. Unless the call was handled, it has failed, timed out or been interrupted. */
   abandon(): void {
     this.isAbandoned = true
-    const isStillLoad = this.queued === undefined ? this.#isInTransaction : this.#line.isContended
+    const isStillLoad = this.queued === undefined ? this.#isInTransaction : this.#line.isReviewed
     if (!isStillLoad) this.release()
   }
 

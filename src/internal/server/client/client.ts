@@ -80,18 +80,22 @@ export const makeServerKeys = (
 export type SendCall = (call: OutgoingCall) => Effect.Effect<unknown, unknown>
 
 /** Creates `call` or `priorityCall`, which validate a message and pass it to `send`. Only `call` waits for admission. */
-export const makeCallMethod =
-  (target: ClientTarget, operation: "call" | "priorityCall", send: SendCall): CallMethod =>
-  (tag, payload, timeoutMillis, terms) => {
-    const checked = checkMessage(target, ["call"], operation, tag, payload, terms)
-    if (Result.isFailure(checked)) return inSendSpan(Effect.fail(checked.failure), target, "call", tag)
-    const sendWith = (ticket: Ticket | undefined, remainingMillis: number) =>
-      send({ checked: checked.success, timeoutMillis, remainingMillis, ticket })
-    const call = operation === "call"
-      ? withAdmission(target, checked.success.message, timeoutMillis, sendWith)
-      : sendWith(undefined, timeoutMillis)
-    return inSendSpan(call, target, "call", tag)
-  }
+export const makeCallMethod = (
+  target: ClientTarget,
+  operation: "call" | "priorityCall",
+  send: SendCall,
+  onStop?: CancelSignal<unknown>
+): CallMethod =>
+(tag, payload, timeoutMillis, terms) => {
+  const checked = checkMessage(target, ["call"], operation, tag, payload, terms)
+  if (Result.isFailure(checked)) return inSendSpan(Effect.fail(checked.failure), target, "call", tag)
+  const sendWith = (ticket: Ticket | undefined, remainingMillis: number) =>
+    send({ checked: checked.success, timeoutMillis, remainingMillis, ticket })
+  const call = operation === "call"
+    ? withAdmission(target, checked.success.message, timeoutMillis, sendWith, onStop)
+    : sendWith(undefined, timeoutMillis)
+  return inSendSpan(call, target, "call", tag)
+}
 
 /** Returns a signal that cancels a call with `CallTimeout` at the end of its timeout. */
 export const timeoutSignal =

@@ -182,7 +182,10 @@ export const sendGuestCall = (server: ServerInstance, call: OutgoingCall): Effec
 
 /** Creates the handle of a server. */
 export const make = (server: ServerInstance): Erased.WithRawCalls<Erased.Handle> => ({
-  ...Clients.make(server, Clients.makeCallMethod(server, "call", (call) => sendCall(server, call))),
+  ...Clients.make(
+    server,
+    Clients.makeCallMethod(server, "call", (call) => sendCall(server, call), onServerEnd(server))
+  ),
   ...makeTimerClient(server),
   ...makeEventClient(server),
   tuid: server.tuid,

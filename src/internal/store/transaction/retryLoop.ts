@@ -190,7 +190,7 @@ export const transactIn = <A, E>(
       })
       return runRetryLoop(fiber, target, body, observer, undefined)
     }
-    const slot = new StoreSlot(getStoreLoad(scheduler, target.backend), workClass)
+    const slot = new StoreSlot(getStoreLoad(scheduler, target.backend), target.services, workClass)
     let hasStarted = false
     setFinalizer((exit) => {
       // A transaction can also fail before its first attempt, when it cannot create its commit marker.

@@ -87,13 +87,15 @@ export class StoreSlot {
   readonly load: StoreLoad
   /** The attempt whose body is running. */
   runningBody: Attempt | undefined
+  readonly #tenant: object
   #permit: PoolPermit
   #attemptStartMillis = 0
   #hasCaller = false
   #node: ListNode<StoreSlot> | undefined
   #resume: (() => void) | undefined
 
-  constructor(load: StoreLoad, workClass: SharedClass) {
+  constructor(load: StoreLoad, tenant: object, workClass: SharedClass) {
+    this.#tenant = tenant
     this.load = load
     this.#permit = this.#request(workClass)
   }
@@ -172,6 +174,6 @@ export class StoreSlot {
 
   #request(workClass: SharedClass): PoolPermit {
     this.load.scheduler.countTransactions(workClass, 1)
-    return this.load.pools[workClass].request(workClass, 1, () => this.#resume?.())
+    return this.load.pools[workClass].request(this.#tenant, workClass, 1, () => this.#resume?.())
   }
 }

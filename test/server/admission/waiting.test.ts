@@ -1,0 +1,81 @@
+/** Tests that a call does not keep waiting for admission after its handle or layer has closed, or for another tenant. */
+import { assert, it } from "@effect/vitest"
+import { Clock, Effect, Exit, Fiber, Latch, Layer, Schema, Scope } from "effect"
+import { type Backend, DgenServer, Tenant, Transaction } from "effect-dgen"
+import { makeClock } from "../../../src/internal/base/runtime/clock.ts"
+import { addEventLoop } from "../../../src/internal/base/runtime/scheduler.ts"
+import { memoryWithCommitHook } from "../../support/driver.ts"
+import { withVirtualTime } from "../../support/virtualTime.ts"
+import { burst } from "../../system/simulation/traffic.ts"
+
+const shape = { state: Schema.Int, messages: { Buy: DgenServer.call() } }
+
+class Shop extends DgenServer.Service<Shop>()("Shop", shape) {}
+class Cart extends DgenServer.Service<Cart>()("Cart", { ...shape, hosted: true }) {}
+
+const behaviour = {
+  init: Effect.succeed(0),
+  handlers: { Buy: (_: unknown, n: number) => DgenServer.reply(undefined, n + 1) }
+}
+
+/** Runs in virtual time with a scheduler. While the latch is closed, the commits with "blocked" in a key wait. */
+const test = (
+  title: string,
+  body: (latch: Latch.Latch) => Effect.gen.Return<void, unknown, Backend.Backend | Scope.Scope>
+) =>
+  it.live(title, () =>
+    withVirtualTime(Effect.clockWith((virtual) => {
+      const now = () => virtual.currentTimeMillisUnsafe()
+      const clock = makeClock(now, () => virtual.monotonicTimeNanosUnsafe(), (duration) => virtual.sleep(duration))
+      const schedule = (task: () => void) => setImmediate(task)
+      addEventLoop({
+        clock,
+        nowMillis: now,
+        computeMillis: now,
+        isSaturated: () => false,
+        schedule,
+        scheduleAfterPause: schedule
+      })
+      const latch = Latch.makeUnsafe(true)
+      const backend = memoryWithCommitHook(({ mutations }, commit) =>
+        mutations.some((mutation) => mutation.op === "set" && Buffer.from(mutation.key).includes("blocked"))
+          ? latch.whenOpen(commit)
+          : Effect.delay(commit, 1)
+      )
+      return Effect.gen(() => body(latch)).pipe(
+        Effect.ensuring(latch.open),
+        Effect.scoped,
+        Effect.provide(backend),
+        Effect.provideService(Clock.Clock, clock)
+      )
+    })))
+
+test("the calls that wait fail when their handle stops", function*() {
+  const tenant = yield* Layer.build(Tenant.layer(["shop"]))
+  const shop = yield* Effect.provide(Shop.start(Shop.behaviour(behaviour), { tuid: [0], consume: false }), tenant)
+  const calls = yield* Effect.forkChild(burst(300, () => shop.call("Buy")))
+  yield* Effect.delay(shop.stop(), 100)
+  assert.deepStrictEqual(yield* Fiber.join(calls), { ServerStopped: 300 })
+})
+
+test("the calls that wait fail when their tenant layer closes", function*() {
+  const scope = yield* Scope.fork(yield* Effect.scope)
+  const tenant = yield* Layer.buildWithScope(Tenant.layer(["shop"]), scope)
+  const shop = yield* Effect.provide(Shop.client({ tuid: [0] }), tenant)
+  const calls = yield* Effect.forkChild(burst(300, () => shop.call("Buy")))
+  yield* Effect.delay(Scope.close(scope, Exit.void), 100)
+  assert.deepStrictEqual(yield* Effect.timeout(Fiber.join(calls), 100), { ServerStopped: 128, BackendError: 172 })
+})
+
+test("tenants whose commits are blocked keep no call or transaction of another tenant out", function*(latch) {
+  const open = Effect.fnUntraced(function*(name: string) {
+    const host = Cart.layerHost(Cart.behaviour(behaviour))
+    const tenant = yield* Layer.build(Layer.provideMerge(host, Tenant.layer([name])))
+    const call = (id: number) => Effect.flatMap(Cart.client({ tuid: [name, id] }), (cart) => cart.call("Buy"))
+    const write = (id: number) => Tenant.transact(Transaction.set([name, id], Uint8Array.of(1)))
+    return Effect.provide(burst(300, (id) => id % 2 === 0 ? call(id) : write(id)), tenant)
+  })
+  const [first, second, healthy] = yield* Effect.all([open("blocked 1"), open("blocked 2"), open("healthy")])
+  yield* Effect.all([latch.close, Effect.forkChild(first), Effect.forkChild(second), Effect.sleep(100)])
+  assert.deepStrictEqual(yield* Effect.timeout(healthy, "1 second"), { answered: 300 })
+})
