@@ -9,6 +9,7 @@ import { TestClock } from "effect/testing"
 import { spawn } from "node:child_process"
 import { randomUUID } from "node:crypto"
 import { once } from "node:events"
+import { availableParallelism } from "node:os"
 import * as path from "node:path"
 import { createInterface } from "node:readline"
 import { Api } from "../../../examples/tickets/api.ts"
@@ -28,6 +29,12 @@ useBrowser()
 const BUYERS = 200
 const PARTY = SEATS / BUYERS
 const params = { tuid: "hamlet" } as const
+
+/**
+ * Concurrent buyers of several processes. Together these admit a first burst of all buyers, which a host that shares two cores
+ * with them, the database and another test cannot answer in time.
+ */
+const BUYERS_PER_CORE = 32
 
 /** Time for another process to take over from a killed host, and to work off the queue. */
 const FAILOVER_MILLIS = 20_000
@@ -149,7 +156,7 @@ const sellOut = Effect.fnUntraced(function*(store: string, count: number) {
           example.lastKill.millis = performance.now()
           process.kill(victim.pid, "SIGKILL")
         })),
-    { concurrency: "unbounded" }
+    { concurrency: count === 1 ? BUYERS : BUYERS_PER_CORE * availableParallelism() }
   )
 
   const sold = orders.flatMap(({ seats }) => seats).sort((a, b) => a - b)
