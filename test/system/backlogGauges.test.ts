@@ -76,7 +76,8 @@ test(
     yield* Effect.forEach(Array(servers).keys(), (id) => cast(id, "Put", 2), { concurrency: 100 })
     yield* Effect.sleep("8 seconds")
     assert.strictEqual(yield* gauge("queue_length"), 2 * servers)
-    yield* Effect.andThen(cast(77, "Put", 500), Effect.sleep(servers * 50))
+    // The samples of a quiet backlog are 18 seconds apart, and a pass of two reads 256 queues of each page.
+    yield* Effect.andThen(cast(77, "Put", 500), Effect.sleep(servers * 140))
     assert.strictEqual(yield* gauge("queue_length"), 2 * servers + 500)
   })
 )
