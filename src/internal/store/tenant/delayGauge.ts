@@ -39,7 +39,7 @@ export const reportTenantDelay = Effect.fnUntraced(function*(tenant: TenantRunti
   yield* reportDelay(() =>
     Math.max(
       ...SHARED_CLASSES.map((workClass) => scheduler?.delayMillis(workClass) ?? 0),
-      ...[...pools, ...admissionQueuesOf(tenant)].map((queue) => queue.delayMillis)
+      ...[...pools, tenant.enqueueBatcher, ...admissionQueuesOf(tenant)].map((queue) => queue.delayMillis)
     )
   )
 })

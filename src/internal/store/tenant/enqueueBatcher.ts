@@ -62,6 +62,7 @@ interface EnqueueRequest {
 interface Waiter extends EnqueueRequest {
   readonly isCall: boolean
   readonly bytes: number
+  readonly startMillis: number
   readonly done: (exit: Exit.Exit<void, BackendError | Rejection>) => void
 }
 
@@ -117,6 +118,12 @@ export class EnqueueBatcher {
     })
   }
 
+  /** The time for which the oldest enqueue has waited for a batch, or 0. */
+  get delayMillis(): number {
+    const oldest = this.#waiters[0]
+    return oldest === undefined ? 0 : monotonicMillis(this.#clock) - oldest.startMillis
+  }
+
   /** Completes when no transaction is in flight, including those that have outlasted their callers. */
   get awaitTransactions(): Effect.Effect<void> {
     return this.#inFlight.idle
@@ -134,6 +141,7 @@ export class EnqueueBatcher {
         precheck: request.precheck,
         bytes,
         isCall,
+        startMillis,
         done: (exit) => {
           result = exit
           resume(exit)
