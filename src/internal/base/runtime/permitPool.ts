@@ -7,6 +7,7 @@
  * 2. Waiters are granted in a loop and not recursively, because their work can end before their callback returns.
  * 3. Each tenant that uses the pool can have an equal share of the limit, even while the others hold all of it. A tenant whose
  *    commits are blocked therefore does not stop the others. With more tenants than permits, all wait in one line.
+ *    The handlers of a job worker count as a tenant of their own, so their spikes do not stop other background work.
  */
 import { constVoid, memoize } from "effect/Function"
 import { AdaptiveLimit, type LimitPolicy } from "./adaptiveLimit.ts"

@@ -43,3 +43,8 @@ export const isForeground = (workClass: WorkClass): boolean => workClass !== "ba
 export const CurrentWorkClass = Context.Reference<SharedClass>("effect-dgen/WorkClass", {
   defaultValue: () => "interactive"
 })
+
+/** The worker whose handler or activity the current fiber runs. It has its own share of permits, as a tenant does (`permitPool.ts`). */
+export const CurrentWorkSource = Context.Reference<object | undefined>("effect-dgen/WorkSource", {
+  defaultValue: () => undefined
+})

@@ -45,7 +45,7 @@ import { HandlerScheduler } from "../../base/runtime/handlerScheduler.ts"
 import { getScheduler } from "../../base/runtime/scheduler.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
-import { byClass, CurrentWorkClass, type SharedClass } from "../../base/runtime/workClass.ts"
+import { byClass, CurrentWorkClass, CurrentWorkSource, type SharedClass } from "../../base/runtime/workClass.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import type { TraceContext } from "../../base/telemetry/traceContext.ts"
 import { reportDelay } from "../../store/tenant/delayGauge.ts"
@@ -186,7 +186,8 @@ export class Worker<E> {
     const scheduler = getScheduler(this.#clock)
     this.#scheduler = scheduler && new HandlerScheduler(scheduler, services)
     const scheduled = this.#scheduler ? Context.add(services, Scheduler.Scheduler, this.#scheduler) : services
-    this.#handlerServices = byClass((workClass) => Context.add(scheduled, CurrentWorkClass, workClass))
+    const attributed = Context.add(scheduled, CurrentWorkSource, this)
+    this.#handlerServices = byClass((workClass) => Context.add(attributed, CurrentWorkClass, workClass))
     this.#backoff = new ClaimBackoff(runtime.tenant)
     this.#isolator = new PoisonIsolator(runtime.tenant, model.type, {
       slots: capacity.jobs,

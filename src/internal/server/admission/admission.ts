@@ -24,7 +24,7 @@ import { PermitPool } from "../../base/runtime/permitPool.ts"
 import { getScheduler } from "../../base/runtime/scheduler.ts"
 import { setSharedTimeout } from "../../base/runtime/sharedTimers.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
-import { CurrentWorkClass, type SharedClass } from "../../base/runtime/workClass.ts"
+import { CurrentWorkClass, CurrentWorkSource, type SharedClass, SHARES } from "../../base/runtime/workClass.ts"
 import { reportInternalError } from "../../base/telemetry/defects.ts"
 import { captureContext } from "../../base/telemetry/userContext.ts"
 import { admissionQueuesOf } from "../../store/tenant/delayGauge.ts"
@@ -163,13 +163,18 @@ const getAdmission = (fiber: Fiber.Fiber<unknown, unknown>, { definition, tenant
 class Applicant implements WaitingCall {
   readonly host: HostLoad
   readonly workClass: SharedClass
+  readonly source: object
+  readonly urgency: number
   readonly timeoutMillis: number
   ticket: Ticket | undefined
   wake: (() => void) | undefined
 
-  constructor(host: HostLoad, workClass: SharedClass, timeoutMillis: number) {
+  constructor(host: HostLoad, workClass: SharedClass, source: object, timeoutMillis: number) {
+    const isPatient = timeoutMillis > PATIENT_MILLIS
     this.host = host
-    this.workClass = workClass === "interactive" && timeoutMillis > PATIENT_MILLIS ? "background" : workClass
+    this.workClass = workClass === "interactive" && isPatient ? "background" : workClass
+    this.source = source
+    this.urgency = isPatient ? 0 : SHARES[this.workClass]
     this.timeoutMillis = timeoutMillis
   }
 
@@ -193,6 +198,7 @@ export const withAdmission = <A, E>(
     const call = new Applicant(
       admission.hostOf(message),
       fiber.getRef(CurrentWorkClass),
+      fiber.getRef(CurrentWorkSource) ?? target.tenant,
       admission.patienceOf(timeoutMillis)
     )
     const node = line.join(call)

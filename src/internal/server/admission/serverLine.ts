@@ -6,6 +6,7 @@
  * 1. Calls are admitted in order. Only the line waits for the shared limits, so busy and quiet servers take turns.
  * 2. The line keeps its place if its first call gives up. A busy server would otherwise never reach the front.
  * 3. When it is the line's turn, all calls that the server's own limit allows are sent, because they can share a batch.
+ * 4. The line waits in the class of its most urgent call, which would otherwise wait for the backlog of a lower class.
  */
 import { AdaptiveLimit, type LimitPolicy } from "../../base/runtime/adaptiveLimit.ts"
 import { LinkedList, type ListNode } from "../../base/runtime/linkedList.ts"
@@ -31,6 +32,10 @@ const weightAt = (position: number): number => position >= 64 ? 0 : 1 / (1 << ((
 export interface WaitingCall {
   readonly host: HostLoad
   readonly workClass: SharedClass
+  /** The tenant layer or the worker whose share of the permits the call uses. */
+  readonly source: object
+  /** Ranks the calls of a line. The highest is the most urgent. */
+  readonly urgency: number
   readonly timeoutMillis: number
   admit(ticket: Ticket): void
 }
@@ -47,6 +52,13 @@ export interface LineGroup {
   readonly hosts: ReadonlyArray<HostLoad>
 }
 
+interface PermitRequest {
+  readonly host: HostLoad
+  readonly urgency: number
+  readonly hostPermit: PoolPermit
+  processPermit?: PoolPermit
+}
+
 export class ServerLine implements TicketIssuer {
   readonly keys: ServerKeys
   readonly queued = new LinkedList<Ticket>()
@@ -54,7 +66,9 @@ export class ServerLine implements TicketIssuer {
   readonly #limit = new AdaptiveLimit(SERVER_POLICY)
   readonly #waiting = new LinkedList<WaitingCall>()
   /** The permits that the line has requested for its first call. */
-  #request: { readonly host: HostLoad; readonly hostPermit: PoolPermit; processPermit?: PoolPermit } | undefined
+  #request: PermitRequest | undefined
+  /** The latest of the most urgent calls, until it stops waiting. */
+  #mostUrgent: WaitingCall | undefined
   #isAdvancing = false
 
   constructor(group: LineGroup, keys: ServerKeys) {
@@ -81,12 +95,14 @@ export class ServerLine implements TicketIssuer {
   /** Adds a call, which may be admitted before this method returns. */
   join(call: WaitingCall): ListNode<WaitingCall> {
     const node = this.#waiting.append(call)
+    if (call.urgency >= (this.#mostUrgent?.urgency ?? 0)) this.#mostUrgent = call
     this.#advance()
     return node
   }
 
   /** Removes a call, unless it has been admitted. */
   leave(node: ListNode<WaitingCall>): void {
+    if (this.#mostUrgent === node.value) this.#mostUrgent = undefined
     if (this.#waiting.remove(node)) this.#advance()
   }
 
@@ -119,7 +135,8 @@ export class ServerLine implements TicketIssuer {
     let hostInTurn: HostLoad | undefined
     for (;;) {
       const call = this.#nextCall()
-      if (this.#request !== undefined && this.#request.host !== call?.host) {
+      const urgency = this.#mostUrgent?.urgency ?? 0
+      if (this.#request !== undefined && (this.#request.host !== call?.host || this.#request.urgency < urgency)) {
         this.#withdrawRequest()
         continue
       }
@@ -128,6 +145,7 @@ export class ServerLine implements TicketIssuer {
       if (permits === undefined) return
       hostInTurn = call.host
       this.#waiting.shift()
+      if (this.#mostUrgent === call) this.#mostUrgent = undefined
       const ticket = new Ticket(this, permits, this.#limit.used + 1, call.timeoutMillis)
       this.#limit.add(1, ticket.sentMillis)
       call.admit(ticket)
@@ -143,22 +161,26 @@ export class ServerLine implements TicketIssuer {
   }
 
   /** Returns both permits once they are held. That of the process comes last, so that none is held during a wait. */
-  #requestPermits({ host, workClass }: WaitingCall): Permits | undefined {
+  #requestPermits(call: WaitingCall): Permits | undefined {
+    const { host } = call
+    const { source, urgency, workClass } = this.#mostUrgent ?? call
     const weight = weightAt(this.#limit.used + 1)
-    const { tenant } = this.#group
-    const request = this.#request ??= { host, hostPermit: host.pool.request(tenant, workClass, weight, this.#advance) }
+    const request = this.#request ??= {
+      host,
+      urgency,
+      hostPermit: host.pool.request(source, workClass, weight, this.#advance)
+    }
     if (request.hostPermit.status !== "held") return undefined
-    const processPermit = request.processPermit ??= this.process.pool.request(tenant, workClass, weight, this.#advance)
+    const processPermit = request.processPermit ??= this.process.pool.request(source, workClass, weight, this.#advance)
     if (processPermit.status !== "held") return undefined
     this.#request = undefined
     return { host, hostPermit: request.hostPermit, processPermit }
   }
 
-  #takePermits({ host, workClass }: WaitingCall): Permits {
+  #takePermits({ host, source, workClass }: WaitingCall): Permits {
     const weight = weightAt(this.#limit.used + 1)
-    const { tenant } = this.#group
-    const hostPermit = host.pool.overdraw(tenant, workClass, weight)
-    return { host, hostPermit, processPermit: this.process.pool.overdraw(tenant, workClass, weight) }
+    const hostPermit = host.pool.overdraw(source, workClass, weight)
+    return { host, hostPermit, processPermit: this.process.pool.overdraw(source, workClass, weight) }
   }
 
   #withdrawRequest(): void {

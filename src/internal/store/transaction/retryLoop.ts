@@ -50,7 +50,7 @@ import { getScheduler, isManualClock, waitToContinue, waitToStart } from "../../
 import { isStackDeep } from "../../base/runtime/stackDepth.ts"
 import { getTestTime } from "../../base/runtime/testTime.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
-import { CurrentWorkClass, type WorkClass } from "../../base/runtime/workClass.ts"
+import { CurrentWorkClass, CurrentWorkSource, type WorkClass } from "../../base/runtime/workClass.ts"
 import { Attempt, type AttemptHistory, type Keyspace } from "./attempt.ts"
 import {
   type AttemptOutcome,
@@ -190,7 +190,8 @@ export const transactIn = <A, E>(
       })
       return runRetryLoop(fiber, target, body, observer, undefined)
     }
-    const slot = new StoreSlot(getStoreLoad(scheduler, target.backend), target.services, workClass)
+    const source = fiber.getRef(CurrentWorkSource) ?? target.services
+    const slot = new StoreSlot(getStoreLoad(scheduler, target.backend), source, workClass)
     let hasStarted = false
     setFinalizer((exit) => {
       // A transaction can also fail before its first attempt, when it cannot create its commit marker.

@@ -85,7 +85,7 @@ export class Application {
   ])
 }
 
-type Services = Tenant.Tenant | Scope.Scope
+type Services = Backend.Backend | Tenant.Tenant | Scope.Scope
 
 /** `1x` and `2x` are one and two processes that host and call. In `1+1` and `1+2`, one process calls and the others host. */
 export type Shape = "1x" | "2x" | "1+1" | "1+2"

@@ -1,0 +1,70 @@
+/** Tests that a spike does not hold up other work of its own class, and that it shows in the delay. */
+import { assert } from "@effect/vitest"
+import { Deferred, Effect, Layer, Metric, Schema } from "effect"
+import { Jobs, Tenant, Transaction } from "effect-dgen"
+import { burst } from "../traffic.ts"
+import { client, type Fleet, PATIENT, tenant, test } from "./fleet.ts"
+
+const SIZE = 1_500
+
+const write = (id: number) => Tenant.transact(Transaction.set(["other", id], new Uint8Array(1_000)))
+
+/** Runs an effect as the only attempt of a job of its own type. */
+const inJob = Effect.fnUntraced(
+  function*(fleet: Fleet, name: string, work: Effect.Effect<unknown, unknown, Tenant.Tenant>) {
+    const type = Jobs.make(name, { data: Schema.Int })
+    const result = yield* Deferred.make<unknown, unknown>()
+    yield* Effect.provide(Tenant.transact(type.add(0, 0)), tenant)
+    yield* fleet.run(Layer.build(type.layerWorker(() => Effect.asVoid(Deferred.into(work, result)))))
+    yield* Deferred.await(result)
+  }
+)
+
+const startSpike = <R>(spike: Effect.Effect<unknown, unknown, R>) =>
+  Effect.andThen(Effect.forkChild(spike), Effect.sleep(300))
+
+const startImport = (fleet: Fleet) => startSpike(burst(SIZE, (id) => fleet.addTo(client(id), PATIENT)))
+
+test("a tenant's transaction overtakes the spike of another tenant", "gate", function*(fleet) {
+  yield* fleet.start("1x")
+  const quiet = yield* fleet.run(Layer.build(Tenant.layer(["quiet"])))
+  let written = 0
+  yield* startSpike(fleet.run(burst(SIZE, (id) => Effect.map(write(id), () => written++))))
+  yield* fleet.run(Effect.provide(write(0), quiet))
+  assert.isBelow(written, SIZE / 2)
+})
+
+test("a job overtakes the transactions of another type's handler", "nightly", function*(fleet) {
+  yield* fleet.start("1x")
+  let written = 0
+  yield* startSpike(inJob(fleet, "noisy", burst(SIZE, (id) => Effect.map(write(id), () => written++))))
+  yield* inJob(fleet, "quiet", write(0))
+  assert.isBelow(written, SIZE / 2)
+})
+
+test("a job's call is not rejected behind calls with a long timeout", "nightly", function*(fleet) {
+  yield* fleet.start("1x")
+  yield* startImport(fleet)
+  yield* inJob(fleet, "caller", Effect.flatMap(client(SIZE), (server) => server.call("Add", -1)))
+  assert.isBelow(fleet.added.size, SIZE)
+})
+
+test("a call takes along its server's earlier call with a long timeout", "gate", function*(fleet) {
+  yield* fleet.start("1x")
+  yield* startImport(fleet)
+  yield* fleet.addTo(client(SIZE - 1))
+  assert.deepStrictEqual([...fleet.added].filter((id) => id >= SIZE - 1), [SIZE - 1, SIZE])
+})
+
+test("the delay includes the casts that wait to be written", "nightly", function*(fleet) {
+  yield* fleet.start("1+1")
+  const measure = Effect.gen(function*() {
+    yield* Effect.forkChild(burst(5_000, (id) => Effect.flatMap(client(id), (server) => server.cast("Note"))))
+    yield* Effect.sleep("1 second")
+    return (yield* Metric.snapshot).find(({ id }) => id === "effect_dgen_delay_millis")
+  })
+  const gauge = yield* fleet.run(
+    measure.pipe(Effect.provide(Layer.fresh(tenant)), Effect.provideService(Metric.MetricRegistry, new Map()))
+  )
+  assert.isAbove(gauge?.type === "Gauge" ? Number(gauge.state.value) : 0, 900)
+})
