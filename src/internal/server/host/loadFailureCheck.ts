@@ -40,9 +40,10 @@ const clearIfLoadable = Effect.fnUntraced(function*(definition: Definition, tuid
 const checkAll = Effect.fnUntraced(function*(tenant: TenantRuntime, definition: Definition) {
   const failures = LoadFailures.in(tenant.prefix, [definition.name])
   const check = (tuid: Tuple.Tuple) =>
-    Effect.catch(
+    Effect.catchIf(
       transact(tenant, clearIfLoadable(definition, tuid), { maxAttempts: MAX_ATTEMPTS }),
-      (error) => isStoreFailure(error) ? Effect.fail(error) : Effect.void
+      (error) => !isStoreFailure(error),
+      () => Effect.void
     )
   let after: Tuple.Tuple | undefined
   do {
