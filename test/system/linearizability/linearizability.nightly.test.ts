@@ -41,10 +41,10 @@ const { VersionedList } = makeVersioned(2)
 
 const errorOf = ({ response }: Recorded) => response && "error" in response ? response.error : ""
 
-/** The faults cause only errors that leave the operation indeterminate. An old process cannot read a new state. */
+/** The faults cause only errors that leave the operation indeterminate or unsent. An old process cannot read a new state. */
 const hasUnexpectedError = (operation: Recorded) => {
   const [error, isVersioned] = [errorOf(operation), operation.server >= FIRST_VERSIONED]
-  return !/^$|CallTimeout|BackendError/.test(error) && !(isVersioned && /QueueFull/.test(error)) &&
+  return !/^$|CallTimeout|Overloaded|BackendError/.test(error) && !(isVersioned && /QueueFull/.test(error)) &&
     !(isVersioned && operation.version === 1 && /it has version 2/.test(error))
 }
 
@@ -131,7 +131,9 @@ const testLinearizability = (store: string) => {
     const { operations } = history
     for (let server = 0; server < SERVERS; server++) {
       const final = listOf(yield* (yield* clientOf(server, VersionedList)).state)
-      const rejected = operations.filter((it) => /QueueFull/.test(errorOf(it)) && it.idempotencyKey === undefined)
+      const rejected = operations.filter((it) =>
+        /QueueFull|Overloaded/.test(errorOf(it)) && it.idempotencyKey === undefined
+      )
       assert.isEmpty(rejected.filter(({ value }) => final.includes(value!)), "a rejected append was applied")
       const violations = findViolations(operations.filter((operation) => operation.server === server), final)
       assert.deepStrictEqual(violations.slice(0, 3), [], `${violations.length} violations on server ${server}`)
