@@ -78,11 +78,11 @@ const defineViews = (s: string): Record<string, readonly [comment: string, query
     FROM ${children(key("c.prefix", "item"))} i LIMIT 1)`
   const net = (state: string) =>
     `COALESCE(sum(${s}.decode_counter(r.value) * ((r.path->>2 = '${state}')::int - (r.path->>1 = '${state}')::int)), 0)::bigint`
-  // The due time is the element after the priority, or after the read version that follows it.
+  // The due time is the element after the lane and the priority, or after the read version that follows them.
   const firstDue = (index: string, offset: string) =>
     `(SELECT min(${toNumber(`(${s}.decode_element(p.key, ${offset})).element`)}) FROM ${
       children(key("n.prefix", index))
-    } p)`
+    } l, ${children("l.prefix")} p)`
   const action = Tuple.pack([["effect-dgen/durable"]]).subarray(0, -1)
   return {
     tenants: [
