@@ -20,7 +20,7 @@ const UNSTABLE_MEMBERS = [
 
 /** Uses of unstable APIs on which no public type depends. */
 const IMPLEMENTATION_DETAILS = [
-  { files: /\/gauges\.ts$/, uses: "effect/Metric.registerUnsafe" },
+  { files: /\/(?:gauges|combinedGauge)\.ts$/, uses: "effect/Metric.registerUnsafe" },
   // These files only control whether a handler sees the reporters that an application has installed.
   { files: /\/(?:telemetry\/settings|lookAhead)\.ts$/, uses: "effect/ErrorReporter" },
   // This file only lists schemas, so that the library recognizes those that an application uses.
