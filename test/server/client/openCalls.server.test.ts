@@ -50,7 +50,8 @@ storeSuite((name, backend) => {
           const calling = yield* Effect.forkChild(
             Effect.all(Array.from({ length: count }, () => call), { concurrency: "unbounded" })
           )
-          yield* until(client.queueLength, (length) => length >= count)
+          // Further calls to one server wait for admission.
+          yield* until(client.queueLength, (length) => length >= Math.min(count, 2_000))
           assert.isBelow(armed.count, 20)
           yield* Effect.provideService(
             Counter.start(behaviour, { tuid: ["Counter"], consumeK: 500 }),
