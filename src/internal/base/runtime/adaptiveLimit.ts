@@ -13,7 +13,7 @@ export interface LimitPolicy {
   readonly max: number
   /** Work is fast if it takes less than this part of the time from which it is slow. */
   readonly fastFraction: number
-  /** Returns whether the resource is known to be fully used, in which case no work counts as fast. */
+  /** Returns whether the resource is known to be fully used, which keeps the limit at twice its initial value. */
   readonly isSaturated?: (() => boolean) | undefined
 }
 
@@ -60,7 +60,7 @@ export class AdaptiveLimit {
       this.value = Math.max(min, Math.min(this.value, concurrency * TARGET_FRACTION / slowness))
     } else if (this.value < initial) {
       if (slowness < TARGET_FRACTION) this.value++
-    } else if (slowness > fastFraction || isSaturated?.() === true) {
+    } else if (slowness > fastFraction || (this.value > 2 * initial && isSaturated?.() === true)) {
       this.value = Math.max(initial, this.value - 0.5)
     } else if (demand === "waiting") {
       this.value = Math.min(max, this.value + 1)
