@@ -215,10 +215,12 @@ layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (
         assert.notInclude(text, "secret")
         assert.include(yield* findLogLine(body.id), "a store secret")
       }))
-    it.effect("each internal error has a unique id", () =>
+    it.effect("a repeated internal error is logged a few times, and every id leads to its cause", () =>
       Effect.gen(function*() {
         const ids = yield* Effect.replicateEffect(Effect.map(post("/full/push/throws"), ({ body }) => body.id), 20)
-        assert.strictEqual(new Set(ids).size, 20)
+        assert.isAbove(new Set(ids).size, 1)
+        assert.isBelow(new Set(ids).size, 10)
+        for (const id of ids) assert.include(yield* findLogLine(id), "an internal secret")
       }))
   })
 
