@@ -154,7 +154,7 @@ end:
 
 inline send(i, procedure, from) { calls[i].stage = procedure; calls[i].sender = from; calls[i].snapshot = visible }
 
-/* `store/transaction/retryLoop.ts` (runAttempt, retryOrFail). `seen` has the commits whose writes the attempt has read. */
+/* `store/transaction/retryLoop.ts` (retryLoop). `seen` has the commits whose writes the attempt has read. */
 proctype client(byte slot) {
   byte seen
   bool isWriting, isInDoubt

@@ -7,8 +7,9 @@ import { cappedBackoff, type RetryOptions, retryUntilSuccess } from "../../base/
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { isCausedByTransaction } from "../../store/transaction/failures.ts"
-import { type TransactionTarget, transactReportingFailures } from "../../store/transaction/retryLoop.ts"
+import { transactReportingFailures } from "../../store/transaction/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
+import type { TransactionTarget } from "../../store/transaction/transactionState.ts"
 
 /** Maximum number of jobs that one transaction renews, checks, completes, releases or removes. */
 export const MAX_BATCH_JOBS = 500

@@ -17,9 +17,10 @@ import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/runtime/sharedTimers.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
 import type { Keyspace } from "../transaction/attempt.ts"
-import { transact, type TransactionTarget } from "../transaction/retryLoop.ts"
+import { transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
+import type { TransactionTarget } from "../transaction/transactionState.ts"
 import {
   accumulate,
   accumulateAll,

@@ -16,8 +16,9 @@ import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { Coalescer } from "../../base/runtime/coalescer.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
 import type { Keyspace } from "../transaction/attempt.ts"
-import { runTransaction, type TransactionTarget } from "../transaction/retryLoop.ts"
+import { runTransaction } from "../transaction/retryLoop.ts"
 import { awaitInterruptedWrite, awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
+import type { TransactionTarget } from "../transaction/transactionState.ts"
 import { Probe } from "./processTables.ts"
 
 const MAX_QUEUED_KEYS = 100_000

@@ -30,9 +30,10 @@ import { WaitGroup } from "../../base/runtime/waitGroup.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { reportInternalError } from "../../base/telemetry/defects.ts"
 import type { Attempt } from "../transaction/attempt.ts"
-import { transact, type TransactionTarget } from "../transaction/retryLoop.ts"
+import { transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 import { awaitInterruptedWrite } from "../transaction/storeWaits.ts"
+import type { TransactionTarget } from "../transaction/transactionState.ts"
 
 /**
  * Maximum number of enqueues per transaction. The limit keeps latency low. Each enqueue also needs its own user

@@ -13,8 +13,9 @@ import * as Fiber from "effect/Fiber"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../transaction/attempt.ts"
-import { runTransaction, type TransactionTarget } from "../transaction/retryLoop.ts"
+import { runTransaction } from "../transaction/retryLoop.ts"
 import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
+import type { TransactionTarget } from "../transaction/transactionState.ts"
 
 const APPENDS_PER_TRIM = 1_000
 

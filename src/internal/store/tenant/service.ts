@@ -5,7 +5,7 @@
 import * as Context from "effect/Context"
 import type * as Scope from "effect/Scope"
 import type { Recovery } from "../transaction/recovery.ts"
-import type { TransactionTarget } from "../transaction/retryLoop.ts"
+import type { TransactionTarget } from "../transaction/transactionState.ts"
 import type { CleanupQueue } from "./cleanupQueue.ts"
 import type { EnqueueBatcher } from "./enqueueBatcher.ts"
 import type { KeyWatcher } from "./keyWatcher.ts"

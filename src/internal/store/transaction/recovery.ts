@@ -32,8 +32,9 @@ import { finalErrors } from "../../base/runtime/backgroundLoop.ts"
 import { logError } from "../../base/telemetry/logging.ts"
 import { TRANSACTION_ID_BYTES } from "./attempt.ts"
 import { isCausedByTransaction, isFormatMismatch, toWaiterError } from "./failures.ts"
-import { type RecoveryGate, transact, transactionsSoFar, type TransactionTarget } from "./retryLoop.ts"
+import { transact } from "./retryLoop.ts"
 import type { Transaction } from "./service.ts"
+import { type RecoveryGate, transactionsSoFar, type TransactionTarget } from "./transactionState.ts"
 
 /** Number of steps that run at once. A layer has one step for each started server. */
 const STEP_CONCURRENCY = 64

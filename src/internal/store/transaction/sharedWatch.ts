@@ -26,8 +26,9 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import type { Attempt } from "./attempt.ts"
-import { runTransaction, transact, type TransactionTarget } from "./retryLoop.ts"
+import { runTransaction, transact } from "./retryLoop.ts"
 import { CurrentAttempt } from "./service.ts"
+import type { TransactionTarget } from "./transactionState.ts"
 import { type WatchLoop, withWatchLoop } from "./watchLoop.ts"
 
 interface Listener {

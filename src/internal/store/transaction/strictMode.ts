@@ -4,7 +4,7 @@
  *
  * The first run is a dry run: its writes, replies and log lines are discarded.
  *
- * Only transactions that can run the application's code are checked (`runsUserCode` in `retryLoop.ts`). The library's
+ * Only transactions that can run the application's code are checked (`runsUserCode` in `transactionState.ts`). The library's
  * other transactions may depend on the state of the process, as a claim of jobs does on the claims in progress.
  */
 import * as Context from "effect/Context"

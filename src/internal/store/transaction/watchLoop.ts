@@ -30,8 +30,9 @@ import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import type { Attempt } from "./attempt.ts"
 import { PollGate, type PollTarget } from "./pollGate.ts"
-import { transact, type TransactionTarget } from "./retryLoop.ts"
+import { transact } from "./retryLoop.ts"
 import { CurrentAttempt, type Transaction } from "./service.ts"
+import type { TransactionTarget } from "./transactionState.ts"
 
 /** Maximum time between polls, which bounds the delay that a lost watch can cause. */
 export const POLL_INTERVAL_MILLIS = 30_000
