@@ -9,7 +9,7 @@
 import * as Effect from "effect/Effect"
 import type { Client as ServerClient, InvalidTuid } from "./DgenServer.ts"
 import { resolveTuidUnchecked, withCallOptions } from "./internal/server/client/arguments.ts"
-import { makeClientCall, makeServerKeys, sendCasts } from "./internal/server/client/client.ts"
+import { makeCallMethod, makeServerKeys, sendCasts } from "./internal/server/client/client.ts"
 import { compileDefinition, compileProtocol, resolveNameAndOptions } from "./internal/server/definition/compile.ts"
 import type * as Erased from "./internal/server/definition/erased.ts"
 import type { CastInput } from "./internal/server/definition/model.ts"
@@ -110,7 +110,7 @@ export const make: {
     const keys = yield* makeServerKeys(definition, tenant, resolveTuidUnchecked(definition, address))
     const target = { definition, tenant, keys }
     return {
-      call: withCallOptions(definition, "call", makeClientCall(target)),
+      call: withCallOptions(definition, "call", makeCallMethod(target, "call")),
       cast: (tag: string, payload?: unknown, options?: unknown) => sendCasts(target, "cast", [[tag, payload, options]]),
       castAll: (messages: ReadonlyArray<CastInput>) => sendCasts(target, "castAll", messages)
     } satisfies Client<Erased.Messages>

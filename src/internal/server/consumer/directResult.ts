@@ -23,9 +23,11 @@ import { reportInternalError } from "../../base/telemetry/defects.ts"
 import { logError } from "../../base/telemetry/logging.ts"
 import { currentTraceContext } from "../../base/telemetry/traceContext.ts"
 import * as Envelopes from "../../queue/envelope.ts"
-import { describeCause, type ItemHeader } from "../../queue/itemHeader.ts"
+import { describeCause } from "../../queue/itemHeader.ts"
 import type { Ticket } from "../admission/ticket.ts"
-import { clearWaitingMarker, exists } from "../client/client.ts"
+import { exists } from "../client/client.ts"
+import { clearWaitingMarker } from "../client/pendingCall.ts"
+import type { InlineHistory } from "../client/queuedCall.ts"
 import { executionContext } from "../client/reentrancy.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { HandlerCrashed, Locked, LockFenced, ServerKilled, ServerStopped } from "../definition/errors.ts"
@@ -34,7 +36,7 @@ import { runActions } from "../dispatch/actions.ts"
 import { isRejection } from "../dispatch/backpressure.ts"
 import { type ServerInstance, stopKilled, stopUnreadable, type UnreadableState } from "../dispatch/instance.ts"
 import type { HandlerCrash } from "../dispatch/invoke.ts"
-import type { Limit, LimitPermit } from "../dispatch/limit.ts"
+import type { LimitPermit } from "../dispatch/limit.ts"
 import type { LogBuffer } from "../dispatch/purity.ts"
 import { record } from "../metrics.ts"
 import { LockedCrash } from "../pipeline/apply.ts"
@@ -53,19 +55,10 @@ export type MessageProgress =
   | { readonly _tag: "Handled"; readonly reply: Uint8Array | undefined }
   /** The call was accepted, and its reply arrives later. */
   | { readonly _tag: "ReplyPending" }
-  /**
-   * The message must be enqueued, with `header` if it has crashed. If `wasAttempted` is true, the call's handler
-   * may already have run inline, and the call is exempt from `maxQueueLength`.
-   */
-  | { readonly _tag: "Enqueue"; readonly header?: ItemHeader; readonly wasAttempted: boolean }
+  /** The message must be enqueued. */
+  | { readonly _tag: "Enqueue" } & InlineHistory
 
-/** An out-of-band message must wait for a permit and run again. */
-export interface AtLimit {
-  readonly _tag: "AtLimit"
-  readonly limit: Limit
-}
-
-export const ENQUEUE = { _tag: "Enqueue", wasAttempted: false } as const
+const ENQUEUE = { _tag: "Enqueue", wasAttempted: false } as const
 
 const REPLY_PENDING = { _tag: "ReplyPending" } as const
 
@@ -81,7 +74,7 @@ export type DirectFailure =
 /** A direct message whose sender waits for its result. Only an inline call has `toEnvelope`. */
 export interface Sender extends Delivery {
   readonly context: Context.Context<never>
-  result: Deferred.Deferred<MessageProgress | AtLimit, DirectFailure>
+  result: Deferred.Deferred<MessageProgress, DirectFailure>
   /** The host's permit for the message's locked handler or actions. */
   permit: LimitPermit | undefined
   /** The admission of an inline call. */
@@ -93,7 +86,7 @@ export interface Sender extends Delivery {
   wasAttempted: boolean
 }
 
-export const report = ({ result }: Sender, progress: MessageProgress | AtLimit): void => {
+export const report = ({ result }: Sender, progress: MessageProgress): void => {
   Deferred.doneUnsafe(result, Exit.succeed(progress))
 }
 

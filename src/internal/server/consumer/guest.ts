@@ -1,6 +1,6 @@
 /**
  * What a guest reads before it runs a call, and which states it may run (rule G1). A guest is a process that has a
- * server's behaviour but is not its host. `directBatch.ts` runs the call.
+ * server's behaviour but is not its host. `guestCalls.ts` runs the call.
  *
  * 1. A guest never migrates a state, and creates one only in a version that a host has published in the manifest. It
  *    therefore writes no version that the hosts do not know.

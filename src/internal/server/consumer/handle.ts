@@ -12,12 +12,10 @@ import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { isResolved } from "../../base/runtime/eager.ts"
 import type * as Envelopes from "../../queue/envelope.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
 import { INTERRUPTED_WAIT_MILLIS, observeWrites } from "../../store/transaction/storeWaits.ts"
-import { eitherSignal, withCancellation } from "../client/cancellation.ts"
 import * as Clients from "../client/client.ts"
 import {
   type CheckedMessage,
@@ -27,8 +25,10 @@ import {
   enqueueCasts,
   roundTripPayload
 } from "../client/enqueue.ts"
-import type { OutgoingCall } from "../client/localCallers.ts"
+import { awaitOriginalReply, awaitReply, type OutgoingCall, type PendingCall, runCall } from "../client/pendingCall.ts"
+import { deliverQueued, enqueueAndAwaitReply } from "../client/queuedCall.ts"
 import * as Replies from "../client/replyCodec.ts"
+import type { Route } from "../client/route.ts"
 import { inSendSpan } from "../client/sendSpan.ts"
 import type { PriorityError } from "../definition/api.ts"
 import type * as Erased from "../definition/erased.ts"
@@ -39,17 +39,120 @@ import { makeEventClient } from "../events/client.ts"
 import { kill } from "../lifecycle/kill.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { makeTimerClient } from "../timers/client.ts"
-import { countAsQueued, type DirectKind, sendDirect, skipsInline } from "./directBatch.ts"
+import type { DirectBatcher } from "./directBatch.ts"
 import type { DirectMessage, MessageProgress } from "./directResult.ts"
-import { cancelOnEnd, failWithStop, onServerEnd, shutDown } from "./shutdown.ts"
+import { guestCallsOf } from "./guestCalls.ts"
+import { inlineCallsOf } from "./inlineCalls.ts"
+import { outOfBandMessagesOf } from "./outOfBandMessages.ts"
+import { failWithStop, onServerEnd, shutDown } from "./shutdown.ts"
 
-const messageIds = memoize((tenant: TenantRuntime) => ({ prefix: Bytes.toHex(tenant.instance), next: 0 }))
-
-/** Returns the id of a direct message: the id of the tenant layer, followed by a sequence number. */
-const nextMessageId = (tenant: TenantRuntime): string => {
-  const ids = messageIds(tenant)
-  return ids.prefix + (ids.next++).toString(16)
+/** Creates the handle of a server. */
+export const make = (server: ServerInstance): Erased.WithRawCalls<Erased.Handle> => {
+  const runner: Clients.HandleRunner = {
+    role: "handle",
+    definition: server.definition,
+    owns: () => true,
+    mayRunInline: () => server.options.consume && server.options.consumeK === 1,
+    send: (_, route, call) => sendOnRoute(server, route, call),
+    onStop: onServerEnd(server)
+  }
+  return {
+    ...Clients.make(server, runner),
+    ...makeTimerClient(server),
+    ...makeEventClient(server),
+    tuid: server.tuid,
+    priorityCall: Clients.makeCallMethod(server, "priorityCall", runner),
+    priorityCast: makeOneWayMethod(server, "cast", "priorityCast"),
+    info: makeOneWayMethod(server, "info", "info"),
+    stop: (reason?: unknown) =>
+      forbidInHandler("stop", shutDown(server, reason === undefined ? "stop was called" : formatValue(reason))),
+    kill: Effect.suspend(() => Effect.andThen(kill(server), shutDown(server, "the server was killed")))
+  }
 }
+
+/** Sends a call to a server that has an instance in this process, and returns its decoded reply. */
+export const sendOnRoute = (
+  server: ServerInstance,
+  route: Route,
+  call: OutgoingCall
+): Effect.Effect<unknown, unknown> => {
+  const sendDirect = (batcher: DirectBatcher) => runCall(server, call, (pending) => deliverDirect(batcher, pending))
+  switch (route) {
+    case "queued": {
+      // A queued call fails as soon as the handle stops, whereas a direct call lets its running handler finish.
+      const reply = runCall(server, call, (pending) => deliverQueued(server, pending), onServerEnd(server))
+      return failIfEnded(server, detectKillOnTimeout(server, reply))
+    }
+    case "inline":
+      return failIfEnded(server, sendDirect(inlineCallsOf(server)))
+    case "guest":
+      if (call.ticket !== undefined) call.ticket.isGuest = true
+      return sendDirect(guestCallsOf(server))
+    case "priority":
+      return failIfEnded(server, detectKillOnTimeout(server, sendDirect(outOfBandMessagesOf(server))))
+  }
+}
+
+type EncodedReply = Effect.Effect<Uint8Array, unknown>
+
+/** Passes a call to a batcher, and waits for its reply wherever that comes from. */
+const deliverDirect = (batcher: DirectBatcher, call: PendingCall): EncodedReply => {
+  const { server } = batcher
+  const { caller, checked, ticket } = call
+  if (batcher.skipsAttempt(checked.key)) return batcher.awaitQueued(deliverQueued(server, call))
+
+  const progress = Effect.flatMapEager(
+    toDirectMessage(server, checked, caller),
+    (message) => batcher.send(message, ticket)
+  )
+  let reply = Effect.flatMap(progress, (progress) => replyAfter(batcher, call, progress))
+  if (checked.message.locks) reply = Effect.raceFirst(awaitEarlyReply(server, call), reply)
+  if (server.occupancy !== undefined) reply = server.occupancy.whileInProgress(checked.key, reply)
+  return reply
+}
+
+/** Continues a call for which its batcher has a result. */
+const replyAfter = (batcher: DirectBatcher, call: PendingCall, progress: MessageProgress): EncodedReply => {
+  const { server } = batcher
+  switch (progress._tag) {
+    case "Enqueue":
+      return batcher.awaitQueued(enqueueAndAwaitReply(server, call, progress))
+    case "ReplyPending":
+      return batcher.awaitReply(awaitReply(server, call))
+    case "Handled": {
+      const { key } = call.checked
+      if (key === undefined || !Replies.isInProgress(progress.reply!)) return Effect.succeed(progress.reply!)
+      return batcher.awaitReply(awaitOriginalReply(server, key))
+    }
+  }
+}
+
+/**
+ * Waits for a reply that arrives while the call's locked handler still runs. An interim "in progress" reply is ignored,
+ * because the queued route handles it by waiting for the original message's reply.
+ */
+const awaitEarlyReply = (server: ServerInstance, call: PendingCall): EncodedReply =>
+  Effect.filterOrElse(awaitReply(server, call), (reply) => !Replies.isInProgress(reply), () => Effect.never)
+
+/** Builds `priorityCast` or `info`, which handle a message out of band and return no reply. */
+const makeOneWayMethod = (server: ServerInstance, kind: MessageKind, operation: string) =>
+(
+  tag: string,
+  payload?: unknown
+) => {
+  const checked = Effect.fromResult(checkMessage(server, [kind], operation, tag, payload))
+  const send = Effect.flatMap(checked, (message) => sendOneWay(server, message))
+  return forbidInHandler(operation, failIfEnded(server, inSendSpan(send, server, operation, tag)))
+}
+
+/** Sends an out-of-band message that has no reply. It is enqueued only if another host must handle it. */
+const sendOneWay = Effect.fnUntraced(function*(server: ServerInstance, checked: CheckedMessage) {
+  const message = yield* toDirectMessage(server, checked, undefined)
+  const progress = yield* outOfBandMessagesOf(server).send(message)
+  if (progress._tag !== "Enqueue") return
+  const bytes = yield* Effect.fromResult(encodeMessage(server, checked, undefined, yield* currentSendMetadata))
+  yield* enqueueCasts(server, [{ ...checked, bytes, payload: checked.data, tag: checked.message.tag }])
+})
 
 /** Builds the handler's input for a direct message. */
 const toDirectMessage = (
@@ -64,59 +167,17 @@ const toDirectMessage = (
     return { input, data }
   }))
 
+const messageIds = memoize((tenant: TenantRuntime) => ({ prefix: Bytes.toHex(tenant.instance), next: 0 }))
+
+/** Returns the id of a direct message: the id of the tenant layer, followed by a sequence number. */
+const nextMessageId = (tenant: TenantRuntime): string => {
+  const ids = messageIds(tenant)
+  return ids.prefix + (ids.next++).toString(16)
+}
+
 /** Runs `effect`, or fails immediately if the handle has stopped. */
 const failIfEnded = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>) =>
   Effect.suspend((): Effect.Effect<A, E | PriorityError> => isEnded(server) ? failWithStop(server) : effect)
-
-/**
- * Races `effect` against the call's reply if the call may lock, because that reply can arrive before the lock is
- * released. An interim "in progress" reply is ignored here, because `queuedCall` handles it by waiting for the original
- * message's reply.
- */
-const raceWithEarlyReply = <E>(
-  server: ServerInstance,
-  { message }: CheckedMessage,
-  call: Clients.RegisteredCall,
-  effect: Effect.Effect<Uint8Array, E>
-): Effect.Effect<Uint8Array, unknown> => {
-  if (!message.locks) return effect
-  const earlyReply = Effect.filterOrElse(
-    Clients.awaitReply(server, call),
-    (reply) => !Replies.isInProgress(reply),
-    () => Effect.never
-  )
-  return Effect.raceFirst(earlyReply, effect)
-}
-
-/** A way to deliver a call and obtain its encoded reply: inline, queued or out of band. */
-type CallRoute = (
-  server: ServerInstance,
-  checked: CheckedMessage,
-  call: Clients.RegisteredCall
-) => Effect.Effect<Uint8Array, unknown>
-
-/** Sends a call as a direct message, and waits for its reply wherever that comes from. */
-const directRoute = (kind: DirectKind): CallRoute => (server, checked, call) => {
-  const wait = (reply: Effect.Effect<Uint8Array, unknown>) => kind === "guest" ? reply : cancelOnEnd(server, reply)
-  const viaQueue = (reply: Effect.Effect<Uint8Array, unknown>) => countAsQueued(server, kind, wait(reply))
-  if (skipsInline(server, kind, checked.key)) return viaQueue(Clients.queuedCall(server, checked, call))
-  const toReply = (progress: MessageProgress): Effect.Effect<Uint8Array, unknown> => {
-    if (progress._tag === "Enqueue") return viaQueue(Clients.enqueueCall(server, checked, call, progress))
-    if (progress._tag === "ReplyPending") return wait(Clients.awaitReply(server, call))
-    const reply = Clients.awaitIfInProgress(server, checked, progress.reply!)
-    return isResolved(reply) ? reply : wait(reply)
-  }
-  const sent = Effect.flatMapEager(
-    toDirectMessage(server, checked, call.caller),
-    (message) =>
-      raceWithEarlyReply(server, checked, call, Effect.flatMap(sendDirect(server, message, kind, call.ticket), toReply))
-  )
-  return server.occupancy?.whileInProgress(checked.key, sent) ?? sent
-}
-
-const inlineRoute = directRoute("inline")
-const guestRoute = directRoute("guest")
-const priorityRoute = directRoute("outOfBand")
 
 /**
  * Checks whether the server still exists when a call times out. A handle without a consumer has no other way to notice
@@ -136,63 +197,3 @@ const detectKillOnTimeout = (server: ServerInstance, effect: Effect.Effect<unkno
       })
     )
   })
-
-const sendVia = (server: ServerInstance, route: CallRoute, call: OutgoingCall) => {
-  const timeout = Clients.timeoutSignal(server, call)
-  // Only the queued route is cancelled as soon as the handle stops. The inline and priority routes let a running
-  // handler finish, and subscribe to the handle's stop afterwards.
-  const reply = withCancellation<unknown, unknown, unknown>(
-    Clients.runCall(server, route, call),
-    route === Clients.queuedCall ? eitherSignal(timeout, onServerEnd(server)) : timeout
-  )
-  return route === guestRoute ? reply : failIfEnded(server, detectKillOnTimeout(server, reply))
-}
-
-/** Sends an out-of-band message that has no reply. It is enqueued only if another host must handle it. */
-const sendOneWay = Effect.fnUntraced(function*(server: ServerInstance, checked: CheckedMessage) {
-  const progress = yield* sendDirect(server, yield* toDirectMessage(server, checked, undefined), "outOfBand")
-  if (progress._tag !== "Enqueue") return
-  const bytes = yield* Effect.fromResult(encodeMessage(server, checked, undefined, yield* currentSendMetadata))
-  yield* enqueueCasts(server, [{ ...checked, bytes, payload: checked.data, tag: checked.message.tag }])
-})
-
-/** Builds `priorityCast` or `info`, which handle a message out of band and return no reply. */
-const makeOneWayMethod = (server: ServerInstance, kinds: ReadonlyArray<MessageKind>, operation: string) =>
-(
-  tag: string,
-  payload?: unknown
-) => {
-  const checked = Effect.fromResult(checkMessage(server, kinds, operation, tag, payload))
-  const send = Effect.flatMap(checked, (message) => sendOneWay(server, message))
-  return forbidInHandler(operation, failIfEnded(server, inSendSpan(send, server, operation, tag)))
-}
-
-/** Sends a call. It runs inline if the handle has a consumer and `consumeK` is 1 or unset, and is queued otherwise. */
-export const sendCall = (server: ServerInstance, call: OutgoingCall): Effect.Effect<unknown, unknown> => {
-  const { consume, consumeK } = server.options
-  if (consume && consumeK === 1) return sendVia(server, inlineRoute, call)
-  return sendVia(server, Clients.queuedCall, call)
-}
-
-/** Sends the call of a guest (invariant 3). */
-export const sendGuestCall = (server: ServerInstance, call: OutgoingCall): Effect.Effect<unknown, unknown> => {
-  if (call.ticket !== undefined) call.ticket.isGuest = true
-  return sendVia(server, guestRoute, call)
-}
-
-/** Creates the handle of a server. */
-export const make = (server: ServerInstance): Erased.WithRawCalls<Erased.Handle> => ({
-  ...Clients.make(
-    server,
-    Clients.makeCallMethod(server, "call", (call) => sendCall(server, call), onServerEnd(server))
-  ),
-  ...makeTimerClient(server),
-  ...makeEventClient(server),
-  tuid: server.tuid,
-  priorityCall: Clients.makeCallMethod(server, "priorityCall", (call) => sendVia(server, priorityRoute, call)),
-  priorityCast: makeOneWayMethod(server, ["cast"], "priorityCast"),
-  info: makeOneWayMethod(server, ["info"], "info"),
-  stop: (reason?: unknown) =>
-    forbidInHandler("stop", shutDown(server, reason === undefined ? "stop was called" : formatValue(reason))),
-  kill: Effect.suspend(() => Effect.andThen(kill(server), shutDown(server, "the server was killed")))
-})

@@ -17,8 +17,8 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import type { ServerRef } from "../../queue/readyIndex.ts"
-import type { LocalCaller } from "../client/localCallers.ts"
-import { sendGuestCall } from "../consumer/handle.ts"
+import type { CallRunner } from "../client/route.ts"
+import { sendOnRoute } from "../consumer/handle.ts"
 import { shutDown } from "../consumer/shutdown.ts"
 import { resetGauges } from "../dispatch/gauges.ts"
 import {
@@ -187,11 +187,8 @@ export class ActivationTable {
     })
   }
 
-  /** Sends a call as a guest, if the definition and the options allow inline calls (rule G1). */
-  readonly callAsGuest: LocalCaller = (ref, call) =>
-    this.#config.behaviour.definition.allowsGuests && this.#config.options.consumeK === 1
-      ? this.withPinned(ref, (server) => sendGuestCall(server, call))
-      : undefined
+  readonly sendCall: CallRunner["send"] = (ref, route, call) =>
+    this.withPinned(ref, (server) => sendOnRoute(server, route, call))
 
   /** Stops all instances at once. The returned effect waits for their in-flight work. */
   close(reason: string): Effect.Effect<unknown> {

@@ -48,10 +48,8 @@ import { getIndexKeys } from "../../queue/readyIndex.ts"
 import type { LocalHost } from "../../store/tenant/localHosts.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { getStoreLoad } from "../../store/transaction/storeLoad.ts"
-import type { LocalCaller } from "../client/localCallers.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import type { BatchResult } from "../consumer/consumerState.ts"
-import * as ServerHandle from "../consumer/handle.ts"
 import { recordRetry } from "../consumer/pendingWork.ts"
 import type { TurnError } from "../consumer/supervisor.ts"
 import type { Behaviour } from "../definition/model.ts"
@@ -133,13 +131,6 @@ export class Host implements LocalHost {
   }
 
   // --- Notifications ---
-
-  readonly call: LocalCaller = (ref, call) => {
-    if (this.isPreferred(ref.hash)) {
-      return this.activations.withPinned(ref, (server) => ServerHandle.sendCall(server, call))
-    }
-    return this.#isClosed ? undefined : this.activations.callAsGuest(ref, call)
-  }
 
   isPreferred(tuidHash: number): boolean {
     return !this.#isClosed && this.#watcher.isPreferred(tuidHash)

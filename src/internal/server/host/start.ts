@@ -21,7 +21,7 @@ import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import * as Clients from "../client/client.ts"
-import { addLocalCaller } from "../client/localCallers.ts"
+import { addRunner, type CallRunner } from "../client/route.ts"
 import * as ServerHandle from "../consumer/handle.ts"
 import { registerDefinition } from "../consumer/start.ts"
 import type * as Erased from "../definition/erased.ts"
@@ -51,6 +51,14 @@ const registerBehaviour = (behaviour: Behaviour, tenant: TenantRuntime) => {
     "differs from that of another layerHost or layerInline in this tenant layer. Give them the same behaviour"
   return claimName(tenant, ["behaviour", name], invalidOption(name, "behaviour", problem), [behaviour])
 }
+
+const runnerOf = (host: Host): CallRunner => ({
+  role: "host",
+  definition: host.definition,
+  owns: (server) => host.isPreferred(server.hash),
+  mayRunInline: () => !host.isClosed && host.config.options.consumeK === 1,
+  send: host.activations.sendCall
+})
 
 /** Hosts the servers of a definition until the scope closes. */
 export const startHost = Effect.fnUntraced(
@@ -87,10 +95,10 @@ export const startHost = Effect.fnUntraced(
     yield* Scope.provide(limitCache(options.maxCacheBytes), parent)
     const host = new Host({ tenant, behaviour, effects, options, context })
     hosts.set(name, host)
-    const removeCaller = addLocalCaller(tenant, name, "host", host.call)
+    const removeRunner = addRunner(tenant, name, runnerOf(host))
     const unregister = () => {
       hosts.delete(name)
-      removeCaller()
+      removeRunner()
     }
     yield* Scope.addFinalizer(parent, Effect.sync(unregister))
     yield* Scope.provide(tenant.recovery.addStep(Effect.andThen(storeManifest, host.forgetWork)), parent)
@@ -124,9 +132,16 @@ export const startGuest = Effect.fnUntraced(function*(behaviour: Behaviour, opti
   const context = guardContext(yield* Effect.context<never>())
   const activations = new ActivationTable({ tenant, behaviour, effects: NO_SIDE_EFFECTS, options, context })
   yield* withTenantScope(tenant, limitCache(options.maxCacheBytes))
-  const open = Effect.sync(() => addLocalCaller(tenant, name, "guest", activations.callAsGuest))
-  const close = (removeCaller: () => void) => {
-    removeCaller()
+  const runner: CallRunner = {
+    role: "guest",
+    definition: behaviour.definition,
+    owns: () => false,
+    mayRunInline: () => options.consumeK === 1,
+    send: activations.sendCall
+  }
+  const open = Effect.sync(() => addRunner(tenant, name, runner))
+  const close = (removeRunner: () => void) => {
+    removeRunner()
     return activations.close("the guest's scope closed")
   }
   yield* withTenantScope(tenant, Effect.acquireRelease(open, close))

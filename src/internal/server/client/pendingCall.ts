@@ -1,0 +1,149 @@
+/**
+ * A call from the time that it is sent until it ends, on any route.
+ *
+ * Owner: the caller's fiber.
+ *
+ * 1. A call is registered with the tenant layer before anything is written, so that it misses no reply.
+ * 2. A call ends when it gets its reply, when it times out, when the tenant layer's scope closes, or when its handle
+ *    stops. If it ends without a reply, its waiting marker is cleared (rule R9).
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import type * as Fiber from "effect/Fiber"
+import type { BackendError } from "../../../BackendError.ts"
+import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/runtime/sharedTimers.ts"
+import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
+import type { Caller } from "../../queue/envelope.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import { observeWrites } from "../../store/transaction/storeWaits.ts"
+import type { Ticket } from "../admission/ticket.ts"
+import { CallTimeout, QueueFull, ServerStopped } from "../definition/errors.ts"
+import type { ServerKeys } from "../storage/layout.ts"
+import { type AddressedServer, serverIdentity } from "../storage/layout.ts"
+import { awaitResult } from "./awaitResult.ts"
+import { encodeOrigin, monitorCall } from "./callCycles.ts"
+import { type CancelSignal, eitherSignal, withCancellation } from "./cancellation.ts"
+import type { CheckedMessage } from "./enqueue.ts"
+import { CurrentExecution } from "./reentrancy.ts"
+import * as Replies from "./replyCodec.ts"
+import type { ClientTarget } from "./target.ts"
+
+/** A validated call that may be sent. */
+export interface OutgoingCall {
+  readonly checked: CheckedMessage
+  readonly timeoutMillis: number
+  /** What the wait for admission has left of the timeout. */
+  readonly remainingMillis: number
+  /** Absent for a priority call, which needs no admission. */
+  readonly ticket: Ticket | undefined
+}
+
+/** A call that is registered with its tenant layer. */
+export interface PendingCall extends Omit<OutgoingCall, "timeoutMillis"> {
+  readonly caller: Caller
+  readonly reply: Effect.Effect<Uint8Array, "stopped">
+}
+
+/** Delivers a call on one route, and returns its encoded reply. */
+type Deliver = (call: PendingCall) => Effect.Effect<Uint8Array, unknown>
+
+/** Registers a call, delivers it and decodes its reply, unless it times out or `onStop` fires first. */
+export const runCall = (
+  target: ClientTarget,
+  call: OutgoingCall,
+  deliver: Deliver,
+  onStop?: CancelSignal<unknown>
+): Effect.Effect<unknown, unknown> => {
+  const reply = Effect.flatMap(whileRegistered(target, call, deliver), (bytes) => {
+    call.ticket?.onHandled()
+    return Replies.decode(target, call.checked.message, bytes)
+  })
+  const onTimeout = timeoutSignal(target, call)
+  return withCancellation(reply, onStop === undefined ? onTimeout : eitherSignal(onTimeout, onStop))
+}
+
+const timeoutSignal = (server: AddressedServer, call: OutgoingCall): CancelSignal<unknown> => (cancel, context) => {
+  const { checked, remainingMillis, timeoutMillis } = call
+  const onTimeout = () => {
+    const error = new CallTimeout({ ...serverIdentity(server), tag: checked.message.tag, timeoutMillis })
+    cancel(Effect.succeed(error))
+  }
+  return setSharedTimeout(Context.get(context, Clock.Clock), context, remainingMillis, EXACT_RESOLUTION, onTimeout)
+}
+
+const whileRegistered = (target: ClientTarget, { checked, remainingMillis, ticket }: OutgoingCall, deliver: Deliver) =>
+  withFinalizer((setFinalizer, fiber) => {
+    const { keys, tenant } = target
+    const nested = enterNestedCall(fiber, target, checked.message.tag, remainingMillis)
+    const { id, reply, unregister } = tenant.pendingReplies.register()
+    // A test clock can return fractions, but envelopes store whole milliseconds.
+    const millis = Math.floor(fiber.getRef(Clock.Clock).currentTimeMillisUnsafe())
+    const caller = { instance: tenant.instance, id, millis, origin: nested?.origin }
+    const hasWritten = observeWrites(tenant.backend)
+    setFinalizer((exit) => {
+      unregister()
+      nested?.leave()
+      if (Exit.isSuccess(exit) || wasNeverEnqueued(exit)) return undefined
+      const isStoreSlow = !hasWritten()
+      return clearWaitingMarker(tenant, keys, caller, isStoreSlow)
+    })
+    return deliver({ checked, remainingMillis, ticket, caller, reply })
+  })
+
+/**
+ * Keeps a call from an action or a locked handler from deadlocking. The call is watched for a cycle, and the waiting code
+ * does not count towards the limits of its host. Returns `undefined` for any other call.
+ */
+const enterNestedCall = (fiber: Fiber.Fiber<unknown, unknown>, target: ClientTarget, tag: string, millis: number) => {
+  const execution = fiber.getRef(CurrentExecution)
+  if (execution === undefined) return undefined
+  const origin = encodeOrigin(execution, target, tag)
+  const fork = Effect.runForkWith(fiber.context)
+  const monitor = origin === undefined ? undefined : fork(monitorCall(execution.server, millis))
+  const includeInLimit = execution.excludeFromLimit?.()
+  const leave = () => {
+    monitor?.interruptUnsafe()
+    includeInLimit?.()
+  }
+  return { origin, leave }
+}
+
+/** Returns whether a call was rejected before anything was written, so that it has no waiting marker to clear. */
+const wasNeverEnqueued = ({ cause }: Exit.Failure<unknown, unknown>): boolean =>
+  cause.reasons.every((reason) => reason._tag === "Fail" && isInstanceOf(reason.error, QueueFull))
+
+/** Clears the waiting marker of a call, if there is one, in the background. */
+export const clearWaitingMarker = (
+  tenant: TenantRuntime,
+  keys: ServerKeys,
+  caller: Caller,
+  isStoreSlow = false
+): Effect.Effect<void> =>
+  tenant.cleanupQueue.clear(keys.waitingKey(caller.millis, caller.instance, caller.id), isStoreSlow)
+
+/** Waits for the encoded reply to a call. Fails if the tenant layer closes first. */
+export const awaitReply = (
+  target: ClientTarget,
+  call: Pick<PendingCall, "reply">
+): Effect.Effect<Uint8Array, ServerStopped | BackendError> =>
+  Effect.mapError(call.reply, () => {
+    const { recovery } = target.tenant
+    if (recovery.wasRefused) return recovery.finalError!
+    return new ServerStopped({ ...serverIdentity(target), reason: "the scope of this process's tenant layer closed" })
+  })
+
+/** Waits for the reply to the earlier message with the same idempotency key. Fails if the tenant layer closes first. */
+export const awaitOriginalReply = (
+  target: ClientTarget,
+  key: string
+): Effect.Effect<Uint8Array, BackendError | ServerStopped> =>
+  withFinalizer((setFinalizer) => {
+    const registration = target.tenant.pendingReplies.register()
+    setFinalizer(() => {
+      registration.unregister()
+    })
+    return Effect.raceFirst(awaitResult(target, key), awaitReply(target, registration))
+  })

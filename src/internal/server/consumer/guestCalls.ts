@@ -1,0 +1,122 @@
+/**
+ * The policy for the inline calls of a guest, a process that has a server's behaviour but is not its host (rule G1).
+ *
+ * 1. The calls run only if the queue is empty, the server is not locked, and `guest.ts` admits its state.
+ * 2. A guest makes one attempt. If that attempt certainly did not commit, all waiting calls are enqueued as if they were
+ *    new: nothing is logged, and `maxQueueLength` applies.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
+import type { BackendError } from "../../../BackendError.ts"
+import type { Stored } from "../../../StateCodec.ts"
+import { monotonicMillis } from "../../base/runtime/clock.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { isConflict } from "../../store/transaction/failures.ts"
+import { isEnded, type ServerInstance } from "../dispatch/instance.ts"
+import { recordRetry } from "../metrics.ts"
+import type { FinishedBatch } from "../pipeline/model.ts"
+import { Blocked, decodeHeader, type Diagnosis, DirectBatcher, type Precheck } from "./directBatch.ts"
+import type { Sender } from "./directResult.ts"
+import { admitGuest, prefetchAsGuest, recordStateSize } from "./guest.ts"
+import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
+
+/** A guest leaves a server to its host, which can batch the calls, while it has this many calls or a recent conflict. */
+const SEVERAL_CALLS = 4
+const RECENT_CONFLICT_MILLIS = 250
+
+class GuestCalls extends DirectBatcher {
+  protected readonly isInline = true
+  /** Number of calls that were enqueued instead and have no reply yet. */
+  #queuedCalls = 0
+  /** The monotonic time of the latest conflict. */
+  #conflictMillis: number | undefined = undefined
+
+  skipsAttempt(): boolean {
+    const { definition, occupancy } = this.server
+    // A guest does not see the queue shrink, so it ignores what this process knows of the stored messages.
+    if ((occupancy?.waiting ?? 0) >= definition.maxQueueLength) return true
+    // A call must not overtake those that already wait.
+    return this.senders.size === 0 && this.#isServerBusy()
+  }
+
+  awaitQueued<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
+    return withFinalizer((setFinalizer) => {
+      this.#queuedCalls++
+      setFinalizer(() => {
+        this.#queuedCalls--
+      })
+      return reply
+    })
+  }
+
+  /** The reply comes from the host, so the call goes on when the guest stops. */
+  awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
+    return reply
+  }
+
+  protected runBatch(): Effect.Effect<void> {
+    if (isEnded(this.server) || this.#isServerBusy()) {
+      this.sendToQueue(this.senders)
+      return Effect.void
+    }
+    return this.transact(this.nextBatch(), { runsUserCode: true, workClass: "call", maxAttempts: 1 })
+  }
+
+  protected precheck(tx: Attempt, prefetch: () => Effect.Effect<unknown>): Precheck {
+    return checkAdmitted(this.server, tx, prefetch)
+  }
+
+  protected onCommitted(result: FinishedBatch | Blocked): void {
+    if (result instanceof Blocked) return this.sendToQueue(this.senders)
+    recordStateSize(this.server, (result.saved.stored as Stored<unknown> | undefined)?.size)
+  }
+
+  protected onFailed(batch: ReadonlyArray<Sender>, { error }: Diagnosis): void {
+    if (error._tag === "BackendError") {
+      // The calls could run twice if they were enqueued.
+      if (error.isMaybeCommitted) return this.reportDiagnosis(batch, { _tag: "Fatal", error })
+      this.#recordFailure(error)
+    }
+    this.sendToQueue(this.senders)
+  }
+
+  #recordFailure(error: BackendError): void {
+    recordRetry(this.server, error)
+    if (isConflict(error)) this.#conflictMillis = this.#now()
+    // On a slow link, the first rows of a large state can keep the header from arriving. The next attempt reads none.
+    if (error.reason._tag === "TransactionTooOld") recordStateSize(this.server, Infinity)
+  }
+
+  #isServerBusy(): boolean {
+    if (this.senders.size + this.#queuedCalls >= SEVERAL_CALLS) return true
+    return this.#conflictMillis !== undefined && this.#now() - this.#conflictMillis < RECENT_CONFLICT_MILLIS
+  }
+
+  #now(): number {
+    return monotonicMillis(Context.get(this.server.context, Clock.Clock))
+  }
+}
+
+const checkAdmitted = Effect.fnUntracedEager(function*(
+  server: ServerInstance,
+  tx: Attempt,
+  prefetch: () => Effect.Effect<unknown>
+) {
+  const [[bytes, queued]] = yield* allReads([
+    readHeaderAndQueueHead(server, tx),
+    prefetchAsGuest(server, tx),
+    prefetch()
+  ])
+  const header = yield* decodeHeader(server, bytes)
+  if (header?.lock !== undefined || queued.length > 0) return new Blocked()
+  const isAdmitted = yield* admitGuest(server, tx, header)
+  if (!isAdmitted) return new Blocked()
+  server.occupancy?.recordStored(0)
+  return header
+})
+
+export const guestCallsOf = memoize((server: ServerInstance): DirectBatcher => new GuestCalls(server))

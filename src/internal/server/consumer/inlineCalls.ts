@@ -1,0 +1,151 @@
+/**
+ * The policy for inline calls of the process that runs the server (rule R11).
+ *
+ * 1. The calls run only if the queue is empty and the server is not locked. Otherwise they are all enqueued, in order.
+ *    The queue is checked with a snapshot read, so a concurrently enqueued message is ordered after them.
+ * 2. A host enqueues its calls after `MAX_HOST_CONFLICTS` in a row. Guests then find a queue, so they cannot starve it.
+ */
+import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
+import type { BackendError } from "../../../BackendError.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { isConflict } from "../../store/transaction/failures.ts"
+import { NOT_IN_TURN } from "../../store/transaction/sharedCommit.ts"
+import { isEnded, prefetchState, type ServerInstance } from "../dispatch/instance.ts"
+import { recordRetry } from "../metrics.ts"
+import type { FinishedBatch } from "../pipeline/model.ts"
+import { Blocked, decodeHeader, type Diagnosis, DirectBatcher, type Precheck } from "./directBatch.ts"
+import { enqueueUnlessKilled, rejectAfterStop, type Sender } from "./directResult.ts"
+import { MAX_HOST_CONFLICTS } from "./guest.ts"
+import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
+import { cancelOnEnd } from "./shutdown.ts"
+
+/** Number of concurrent calls of one process from which they wait for the queue to drain. */
+const MANY_CALLS = 8
+
+/** Maximum number of times that waiting calls check the queue, in total and for one head of the queue. */
+const MAX_CHECKS = 512
+const MAX_CHECKS_PER_HEAD = 16
+
+class InlineCalls extends DirectBatcher {
+  protected readonly isInline = true
+  /** Number of conflicts of the waiting calls in a row. */
+  #conflicts = 0
+  /** Number of calls that were enqueued instead and have no reply yet. */
+  #queuedCalls = 0
+  /** The checks of the queue, while the calls wait for it to drain. */
+  #drain: { readonly head: string; readonly checks: number; readonly headChecks: number } | undefined = undefined
+
+  skipsAttempt(idempotencyKey: string | undefined): boolean {
+    const { hasBacklog, host, occupancy } = this.server
+    if (hasBacklog && !this.#mayWaitForDrain()) return true
+    // A host at `maxActions` starts no handler.
+    if (host?.actionLimit.isReached === true) return true
+    return occupancy?.needsStoreCheck(idempotencyKey) === true
+  }
+
+  awaitQueued<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
+    return withFinalizer((setFinalizer) => {
+      this.#queuedCalls++
+      setFinalizer(() => {
+        this.#queuedCalls--
+      })
+      return this.awaitReply(reply)
+    })
+  }
+
+  awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
+    return cancelOnEnd(this.server, reply)
+  }
+
+  protected runBatch(): Effect.Effect<void> {
+    const { server } = this
+    if (isEnded(server)) {
+      this.settle([...this.senders], (sender) => rejectAfterStop(server, sender))
+      return Effect.void
+    }
+    const batch = this.nextBatch()
+    // A lone call that conflicts is enqueued. Several calls are retried, because the queue of a started server would
+    // handle them one by one. So is a call that a transaction may have asked to back off (`reservation.ts`).
+    const isRetried = this.senders.size > 1 || server.definition.hasTransactionalCalls
+    if (!isRetried) return this.transact(batch, { runsUserCode: true, workClass: "call", maxAttempts: 1 })
+    const onRetry = (error: BackendError) => this.#recordAttempt(batch, error)
+    return this.transact(batch, { runsUserCode: true, workClass: "call", onRetry, contention: server.contention })
+  }
+
+  protected precheck(tx: Attempt, prefetch: () => Effect.Effect<unknown>): Precheck {
+    const { server } = this
+    if (server.definition.allowsGuests && this.#conflicts >= MAX_HOST_CONFLICTS) return Effect.succeed(new Blocked())
+    return checkIdle(server, tx, prefetch)
+  }
+
+  protected onCommitted(result: FinishedBatch | Blocked): void {
+    this.#conflicts = 0
+    if (result instanceof Blocked) return this.#onBlocked(result)
+    this.server.hasBacklog = result.acquired !== undefined
+    this.#drain = undefined
+  }
+
+  protected onFailed(batch: ReadonlyArray<Sender>, diagnosis: Diagnosis): void {
+    if (diagnosis._tag === "AtLimit") return this.sendToQueue(batch.slice(0, 1))
+    if (diagnosis._tag !== "Recoverable") return this.reportDiagnosis(batch, diagnosis)
+    this.#recordAttempt(batch, diagnosis.error)
+    const runsAgain = isConflict(diagnosis.error) && this.senders.size > 1
+    if (runsAgain) return
+    this.#conflicts = 0
+    this.settle(batch, (sender) => enqueueUnlessKilled(this.server, sender))
+  }
+
+  #recordAttempt(batch: ReadonlyArray<Sender>, error: BackendError): void {
+    recordRetry(this.server, error)
+    if (isConflict(error) && error !== NOT_IN_TURN) this.#conflicts++
+    for (const sender of batch) sender.wasAttempted = true
+  }
+
+  // --- The wait for a draining queue ---
+
+  /**
+   * Many concurrent calls to a server that handles its queue one by one wait in memory until that queue is empty.
+   * Otherwise each answered caller would enqueue its next call, and the calls would never form batches again.
+   */
+  #mayWaitForDrain(): boolean {
+    return !this.server.options.isAdaptive && this.senders.size + this.#queuedCalls >= MANY_CALLS
+  }
+
+  #onBlocked({ head }: Blocked): void {
+    this.server.hasBacklog = true
+    const previous = this.#drain
+    this.#drain = undefined
+    if (head === undefined || !this.#mayWaitForDrain()) return this.sendToQueue(this.senders)
+
+    const checks = (previous?.checks ?? 0) + 1
+    const headChecks = previous?.head === head ? previous.headChecks + 1 : 1
+    if (checks >= MAX_CHECKS || headChecks >= MAX_CHECKS_PER_HEAD) return this.sendToQueue(this.senders)
+    this.#drain = { head, checks, headChecks }
+    this.server.wakeIdle?.()
+  }
+
+  /** While the queue drains, the consumer must get the chance to ask for the permit first. */
+  protected override withPermit(batch: Effect.Effect<void>): Effect.Effect<void> {
+    const run = super.withPermit(batch)
+    return this.#drain === undefined ? run : Effect.andThen(Effect.yieldNow, run)
+  }
+}
+
+const checkIdle = Effect.fnUntracedEager(function*(
+  server: ServerInstance,
+  tx: Attempt,
+  prefetch: () => Effect.Effect<unknown>
+) {
+  const [[bytes, [head]]] = yield* allReads([readHeaderAndQueueHead(server, tx), prefetchState(server, tx), prefetch()])
+  const header = yield* decodeHeader(server, bytes)
+  if (header?.lock !== undefined) return new Blocked()
+  if (head !== undefined) return new Blocked(Bytes.toLatin1(head.keys[0]!))
+  server.occupancy?.recordStored(0)
+  return header
+})
+
+export const inlineCallsOf = memoize((server: ServerInstance): DirectBatcher => new InlineCalls(server))
