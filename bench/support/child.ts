@@ -1,46 +1,14 @@
-/** A measured process: `node child.ts <role as JSON>`. It executes the main process's requests until that disconnects. */
-import { registerHooks } from "node:module"
-import * as path from "node:path"
-import { pathToFileURL } from "node:url"
-import type { Participant, Role } from "./load.ts"
+/** A measured process: `node child.ts MODULE SETTINGS`. It runs its participant's methods for the main process. */
+import { enableCompileCache } from "node:module"
 
-/** The module that runs each system. A process loads only its own, because some need competing libraries. */
-const MODULES: Record<Role["system"], string> = {
-  library: "./library.ts",
-  sql: "../fleet/sql.ts",
-  restate: "../fleet/restate.ts",
-  handlers: "../realistic/handlers.ts",
-  overload: "../overload/carts.ts",
-  workflows: "../workflows/workflows.ts",
-  clusterWorkflows: "../workflows/clusterWorkflows.ts",
-  dbos: "../workflows/dbos.ts",
-  bank: "../unpublished/transfers/bank.ts"
-}
+// Otherwise every process would spend seconds on stripping the types of the library.
+enableCompileCache()
+process.once("disconnect", () => process.exit())
 
-/** Resolves this library to the sources of another checkout, which then use the dependencies of this one. */
-const useCheckout = (checkout: string) => {
-  const sources = pathToFileURL(path.resolve(checkout, "src")).href
-  registerHooks({
-    resolve: (specifier, context, next) => {
-      if (specifier === "effect-dgen") return next(`${sources}/index.ts`, context)
-      const isDependency = context.parentURL?.startsWith(sources) === true && !specifier.startsWith(".")
-      return next(specifier, isDependency ? { ...context, parentURL: import.meta.url } : context)
-    }
-  })
-}
+const { start } = await import(process.argv[2]!)
+const participant = await start(JSON.parse(process.argv[3]!))
 
-const role: Role = JSON.parse(process.argv[2]!)
-if (role.checkout !== undefined) useCheckout(role.checkout)
-const participant: Participant = await (await import(MODULES[role.system])).start(role)
-
-const cpuMillis = () => (process.cpuUsage().user + process.cpuUsage().system) / 1_000
-const methods: Record<string, ((...args: Array<any>) => unknown) | undefined> = { ...participant, cpuMillis }
-
-process.on("message", async ([method, ...args]: [string, ...Array<unknown>]) => {
-  process.send!([await methods[method]?.(...args)])
+process.on("message", async ([method, argument]: [string, unknown]) => {
+  process.send!({ result: await participant[method](argument) })
 })
-process.once("disconnect", async () => {
-  await participant.stop?.()
-  process.exit()
-})
-process.send!([])
+process.send!({})

@@ -1,16 +1,24 @@
-/** A measured process of `bench/workflows/main.ts`: DBOS with default options. A direct call is its fastest way to run a workflow. */
+/** Calls the workflow directly, which spares DBOS the work of its queues. */
 import { DBOS } from "@dbos-inc/dbos-sdk"
-import type { Participant, Role } from "../support/load.ts"
-import { STEPS, workflowParticipant } from "./threeSteps.ts"
+import { CONNECTIONS } from "../support/benchmark.ts"
+import type { Participant } from "../support/load.ts"
+import { queryOnce } from "../support/sql.ts"
+import { executeRepeatedly, type Settings, STEPS } from "./threeSteps.ts"
 
-export const start = async ({ store }: Role): Promise<Participant> => {
-  const steps = STEPS.map((name) => DBOS.registerStep(async () => 1, { name }))
-  const threeSteps = DBOS.registerWorkflow(async () => {
-    let total = 0
-    for (const step of steps) total += await step()
-    return total
-  }, { name: "threeSteps" })
-  DBOS.setConfig({ name: "bench", systemDatabaseUrl: store, logLevel: "error" })
+const steps = STEPS.map((name) => DBOS.registerStep(async () => 1, { name }))
+
+const threeSteps = DBOS.registerWorkflow(async () => {
+  let total = 0
+  for (const step of steps) total += await step()
+  return total
+}, { name: "threeSteps" })
+
+export const start = async ({ callers, url }: Settings): Promise<Participant> => {
+  DBOS.setConfig({ name: "bench", systemDatabaseUrl: url, systemDatabasePoolSize: CONNECTIONS, logLevel: "error" })
   await DBOS.launch()
-  return workflowParticipant(threeSteps)
+  return {
+    run: executeRepeatedly(callers, threeSteps),
+    countStored: () =>
+      queryOnce(url, "SELECT count(*)::int AS executions FROM dbos.workflow_status WHERE status = 'SUCCESS'")
+  }
 }

@@ -1,14 +1,13 @@
-/** What the engines in `bench/workflows/main.ts` have in common. Each step returns 1, and the workflow returns their sum. */
-import { type Participant, sendWith } from "../support/load.ts"
+import { strictEqual } from "node:assert"
+import { closedLoop } from "../support/load.ts"
 
+export interface Settings {
+  readonly url: string
+  readonly callers: number
+}
+
+/** Each step returns 1, and the workflow returns their sum. */
 export const STEPS = ["first", "second", "third"]
 
-/** Counts the executions that return the right sum, in the way in which a deployment checks a counter. */
-export const workflowParticipant = (execute: () => Promise<number>): Participant => {
-  let count = 0
-  return {
-    prepare: async () => void (count = 0),
-    send: (load) => sendWith(load, async () => await execute() === STEPS.length ? ++count : 0),
-    read: async () => [count]
-  }
-}
+export const executeRepeatedly = (callers: number, execute: () => Promise<number>) =>
+  closedLoop(callers, async () => strictEqual(await execute(), STEPS.length))

@@ -1,14 +1,11 @@
 /** Follows the tutorial and the deployment guide as a reader does: saves their files, and runs their commands. */
-import { execFile, spawn } from "node:child_process"
+import { spawn } from "node:child_process"
 import { once } from "node:events"
 import * as fs from "node:fs"
 import * as path from "node:path"
-import { promisify } from "node:util"
 import { assert, describe, it, onTestFinished } from "vitest"
 import { read, root } from "./documents.ts"
 import { env, openProject, readingPath, rehearseDeployment } from "./readingPath.ts"
-
-const run = promisify(execFile)
 
 const startHost = (cwd: string) => {
   const child = spawn(process.execPath, ["host.ts"], { cwd, env, stdio: ["ignore", "pipe", "inherit"] })
@@ -83,10 +80,6 @@ describe("the path to production", () => {
 })
 
 describe("the README and the indexes", () => {
-  it("the README's chart shows the figures of docs/reference/benchmarks.md", async () => {
-    await run(process.execPath, [path.join("scripts", "benchmarkChart.mjs"), "--check"], { cwd: root })
-  })
-
   it.each(["docs/llms.txt", "docs/README.md"])("%s links to every page, and only to files that exist", (index) => {
     const linked = [...read(index).matchAll(/\]\((?!https:)([^)#]+)/g)].map((match) =>
       path.join(path.dirname(index), match[1]!)

@@ -1,0 +1,30 @@
+/** A request with an idempotency key adds an item to a cart, replaces the cart's timer and records an event. */
+import { type Benchmark, type Contender, EFFECT_DGEN } from "../support/benchmark.ts"
+import { startProcesses } from "../support/processes.ts"
+import { CALLERS, CARTS, REPLICAS } from "./cart.ts"
+import { startRestate } from "./restateServer.ts"
+
+const start = (file: string, processes: number, settings: object): Contender["start"] => (environment) =>
+  startProcesses(environment, import.meta.resolve(file), { ...settings, callers: CALLERS / processes }, processes)
+
+const contenders = (carts: number): Array<Contender> => [
+  { ...EFFECT_DGEN, start: start("./effectDgen.ts", REPLICAS, { carts }) },
+  { id: "sql", title: "SQL", start: start("./sql.ts", REPLICAS, { carts, isPrepared: false }) },
+  { id: "prepared", title: "SQL, prepared", start: start("./sql.ts", REPLICAS, { carts, isPrepared: true }) },
+  {
+    id: "restate",
+    title: "Restate",
+    start: async (environment) =>
+      start("./restate.ts", 1, { carts, sockets: await startRestate(environment) })(environment)
+  },
+  { id: "cluster", title: "Effect Cluster", start: start("./cluster.ts", 1, { carts }) }
+]
+
+export const carts: Benchmark = {
+  about: "Shopping carts, beside SQL, Restate and Effect Cluster",
+  packages: ["@restatedev/restate-server"],
+  cases: [
+    { id: "many", title: "10,000 carts", warmUpSeconds: 12, contenders: contenders(CARTS) },
+    { id: "hot", title: "One hot cart", warmUpSeconds: 5, contenders: contenders(1).filter(({ id }) => id !== "sql") }
+  ]
+}

@@ -1,0 +1,75 @@
+/** Formats results as Markdown, for the terminal and for the page. */
+import type { LockRound } from "../commitLock/benchmark.ts"
+import { LOADS, type OverloadRound, type Period } from "../overload/benchmark.ts"
+import type { Results, Row } from "../support/benchmark.ts"
+import { formatNumber, median, sum } from "../support/statistics.ts"
+import { compare, formatRatio, ratesOf } from "./comparison.ts"
+
+const table = (header: ReadonlyArray<string>, lines: ReadonlyArray<ReadonlyArray<string>>): string =>
+  [header, header.map((_, column) => column === 0 ? "---" : "---:"), ...lines]
+    .map((cells) => `| ${cells.join(" | ")} |`)
+    .join("\n")
+
+/** Formats the median of the rounds, and their range. */
+const spread = (figures: ReadonlyArray<number | undefined>): string => {
+  const values = figures.filter((value) => value !== undefined)
+  if (values.length === 0) return "–"
+  if (values.length === 1) return formatNumber(values[0]!)
+  return `${formatNumber(median(values))} (${formatNumber(Math.min(...values))}–${formatNumber(Math.max(...values))})`
+}
+
+const withProblems = (label: string, { error, rounds }: Row): string => {
+  if (error !== undefined) return `${label} (the run failed)`
+  const failures = sum(rounds.map((round) => round.failures))
+  return failures === 0 ? label : `${label} (failed calls: ${failures})`
+}
+
+const rateTables = ({ cases }: Results): string =>
+  cases.map((result) => {
+    const hasLatency = result.rows.every((row) => row.rounds.every((round) => round.p99Millis !== undefined))
+    const lines = result.rows.map((row) => {
+      const comparison = compare(result).find(({ rival }) => rival === row.contender)
+      return [
+        withProblems(row.contender, row),
+        spread(ratesOf(row)),
+        ...hasLatency ? [spread(row.rounds.map((round) => round.p99Millis))] : [],
+        comparison === undefined ? "" : `${comparison.verdict}, ${formatRatio(comparison.ratio)}`
+      ]
+    })
+    return table([result.title, "Per second", ...hasLatency ? ["p99, ms"] : [], "effect-dgen is"], lines)
+  }).join("\n\n")
+
+const lockTable = ({ cases }: Results<LockRound>): string =>
+  table(
+    ["Load", "Calls per second", "Lock held per call, µs", "Ceiling, calls per second"],
+    cases.flatMap(({ rows, title }) =>
+      rows.map((row) => [
+        withProblems(title, row),
+        spread(ratesOf(row)),
+        spread(row.rounds.map(({ heldShare, rate }) => 1e6 * heldShare / rate)),
+        spread(row.rounds.map(({ heldShare, rate }) => rate / heldShare))
+      ])
+    )
+  )
+
+const overloadTable = ({ cases }: Results<OverloadRound>): string => {
+  const row = cases[0]!.rows[0]!
+  const columns: ReadonlyArray<keyof Period> = ["answered", "rejected", "p50Millis", "p99Millis"]
+  return table([withProblems("Load", row), "Answered per second", "Rejected per second", "p50, ms", "p99, ms"], [
+    ["Capacity", spread(ratesOf(row)), "–", "–", spread(row.rounds.map((round) => round.p99Millis))],
+    ...LOADS.map((load, phase) => [
+      `Then ${load}× capacity`,
+      ...columns.map((column) => spread(row.rounds.map((round) => round.phases[phase]![column])))
+    ])
+  ])
+}
+
+/** The formatter of each benchmark. */
+export const TABLES = {
+  carts: rateTables,
+  overload: overloadTable,
+  commitLock: lockTable,
+  jobs: rateTables,
+  workflows: rateTables,
+  tpcb: rateTables
+}

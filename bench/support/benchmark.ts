@@ -1,0 +1,82 @@
+/** What a benchmark consists of. Each folder exports one from its `benchmark.ts`, which imports no measured library. */
+
+/** The result of one round. A benchmark can add figures of its own. */
+export interface Round {
+  /** Completed operations per second. */
+  readonly rate: number
+  readonly failures: number
+  readonly p99Millis?: number | undefined
+  /** The CPU time of the whole machine for one operation. */
+  readonly cpuMicros?: number | undefined
+}
+
+/** A system that is ready to be measured. */
+export interface Running {
+  readonly warmUp: (seconds: number) => Promise<unknown>
+  readonly measure: (seconds: number) => Promise<Round>
+  /** Throws unless the store holds the work that was counted. */
+  readonly verify: () => Promise<void>
+}
+
+export interface Environment {
+  /** An empty PostgreSQL database. */
+  readonly url: string
+  /** A temporary folder on the measured disk. */
+  readonly folder: string
+  /** The environment variables that slow down the disk of a system with its own storage. */
+  readonly variables: NodeJS.ProcessEnv
+  /** Is disposed of when the case ends or the contender fails. */
+  readonly cleanUp: AsyncDisposableStack
+}
+
+export interface Contender {
+  /** Selects it on the command line. */
+  readonly id: string
+  readonly title: string
+  readonly start: (environment: Environment) => Promise<Running>
+}
+
+/** One workload, on which the contenders take turns. */
+export interface Case {
+  /** Selects it on the command line. */
+  readonly id: string
+  readonly title: string
+  readonly warmUpSeconds: number
+  readonly contenders: ReadonlyArray<Contender>
+}
+
+export interface Benchmark {
+  readonly about: string
+  /** The packages of `bench/package.json` that it needs. */
+  readonly packages: ReadonlyArray<string>
+  readonly cases: ReadonlyArray<Case>
+}
+
+/** The rounds of one contender in one case. A row with an error has none. */
+export interface Row<R extends Round = Round> {
+  readonly contender: string
+  readonly rounds: ReadonlyArray<R>
+  readonly error?: string
+}
+
+export interface CaseResult<R extends Round = Round> {
+  readonly title: string
+  readonly warmUpSeconds: number
+  readonly rows: ReadonlyArray<Row<R>>
+}
+
+/** The content of a file in `bench/results`. */
+export interface Results<R extends Round = Round> {
+  readonly commit: string
+  readonly date: string
+  readonly machine: string
+  readonly packages: ReadonlyArray<string>
+  readonly rounds: number
+  readonly seconds: number
+  readonly cases: ReadonlyArray<CaseResult<R>>
+}
+
+export const EFFECT_DGEN = { id: "dgen", title: "effect-dgen" }
+
+/** The size of a competitor's connection pools, over all of its processes. */
+export const CONNECTIONS = 20

@@ -1,0 +1,85 @@
+/** The published benchmarks, and the options and the help that they share. */
+import { parseArgs } from "node:util"
+import { carts } from "../carts/benchmark.ts"
+import { commitLock } from "../commitLock/benchmark.ts"
+import { jobs } from "../jobs/benchmark.ts"
+import { overload } from "../overload/benchmark.ts"
+import { tpcb } from "../tpcb/benchmark.ts"
+import { workflows } from "../workflows/benchmark.ts"
+import type { Benchmark } from "./benchmark.ts"
+
+export const BENCHMARKS: Record<string, Benchmark> = { carts, overload, commitLock, jobs, workflows, tpcb }
+
+const OPTIONS_HELP = `Options:
+  --rounds N        Measurements of each contender. Default: 3
+  --seconds N       Length of a measurement. Default: 10
+  --warm-up N       Seconds of load before the first measurement. Default: depends on the case
+  --case LIST       Runs only these cases, separated by commas
+  --only LIST       Runs only these contenders
+  --url URL         A PostgreSQL server on which the user can create databases. Default: a temporary one in TMPDIR
+  --slow-sync MS    Makes every disk sync slower (needs Linux and cc)
+  --delay MS        Adds this time to every round trip to PostgreSQL, which Restate does not use (needs Linux and cc)
+  --publish         Stores the results in bench/results, and renews the benchmarks page and the charts`
+
+const OPTIONS = {
+  "rounds": { type: "string", default: "3" },
+  "seconds": { type: "string", default: "10" },
+  "warm-up": { type: "string" },
+  "case": { type: "string" },
+  "only": { type: "string" },
+  "url": { type: "string" },
+  "slow-sync": { type: "string", default: "0" },
+  "delay": { type: "string", default: "0" },
+  "publish": { type: "boolean", default: false }
+} as const
+
+const describe = (name: string): string => {
+  const { about, cases } = BENCHMARKS[name]!
+  const lines = cases.map(({ contenders, id, title }) =>
+    `  --case ${id.padEnd(11)}${title}. Contenders: ${contenders.map((contender) => contender.id).join(", ")}`
+  )
+  return [`npm run bench -- ${name} [options]`, `  ${about}`, ...lines].join("\n")
+}
+
+export const helpFor = (names: ReadonlyArray<string>): string => [...names.map(describe), OPTIONS_HELP].join("\n\n")
+
+const parseCount = (option: string, text: string): number => {
+  if (/^[1-9]\d*$/.test(text)) return Number(text)
+  throw new Error(`--${option} must be a positive whole number`)
+}
+
+const parseMillis = (option: string, text: string): number => {
+  if (Number(text) >= 0) return Number(text)
+  throw new Error(`--${option} must be a number of milliseconds`)
+}
+
+const isIn = (list: string | undefined) => ({ id }: { readonly id: string }) => list?.split(",").includes(id) ?? true
+
+/** Returns the options, and the benchmarks with only their selected cases and contenders. Throws if `args` are invalid. */
+export const parseRun = (names: ReadonlyArray<string>, args: Array<string>) => {
+  const { values } = parseArgs({ args, options: OPTIONS })
+  const options = {
+    rounds: parseCount("rounds", values.rounds),
+    seconds: parseCount("seconds", values.seconds),
+    warmUpSeconds: values["warm-up"] === undefined ? undefined : parseCount("warm-up", values["warm-up"]),
+    url: values.url,
+    slowSyncMillis: parseMillis("slow-sync", values["slow-sync"]),
+    delayMillis: parseMillis("delay", values.delay),
+    shouldPublish: values.publish
+  }
+  if (options.url !== undefined && options.slowSyncMillis + options.delayMillis > 0) {
+    throw new Error("--slow-sync and --delay need the temporary server, so leave out --url")
+  }
+  if (values.publish && (values.case ?? values.only) !== undefined) {
+    throw new Error("--publish needs every row of a benchmark, so leave out --case and --only")
+  }
+  const benchmarks = names.map((name) => {
+    const cases = BENCHMARKS[name]!.cases
+      .filter(isIn(values.case))
+      .map((workload) => ({ ...workload, contenders: workload.contenders.filter(isIn(values.only)) }))
+      .filter(({ contenders }) => contenders.length > 0)
+    return { ...BENCHMARKS[name]!, name, cases }
+  }).filter(({ cases }) => cases.length > 0)
+  if (benchmarks.length === 0) throw new Error("--case and --only select nothing")
+  return { benchmarks, options }
+}

@@ -1,0 +1,109 @@
+/** Runs a benchmark. In each case, the contenders start and warm up, take turns for every round, and are verified. */
+import { spawnSync } from "node:child_process"
+import * as fs from "node:fs"
+import * as os from "node:os"
+import * as path from "node:path"
+import { setTimeout as sleep } from "node:timers/promises"
+import type { Benchmark, Case, CaseResult, Contender, Results, Round, Row, Running } from "./benchmark.ts"
+import type { Postgres } from "./postgres.ts"
+import { queryOnce } from "./sql.ts"
+import { formatNumber } from "./statistics.ts"
+
+export interface RunOptions {
+  readonly rounds: number
+  readonly seconds: number
+  readonly warmUpSeconds: number | undefined
+}
+
+interface Entry {
+  readonly contender: Contender
+  readonly cleanUp: AsyncDisposableStack
+  readonly rounds: Array<Round>
+  running?: Running
+  error?: string
+}
+
+const root = path.join(import.meta.dirname, "../..")
+
+const elapsed = () => new Date(performance.now()).toISOString().slice(11, 19)
+
+const stop = (entry: Entry) => entry.cleanUp.disposeAsync().catch(console.error)
+
+/** Runs a step for each contender in turn, and shows the progress. A contender that fails drops out of the case. */
+const takeTurns = async (
+  entries: ReadonlyArray<Entry>,
+  name: string,
+  step: (entry: Entry) => Promise<string | void>
+) => {
+  for (const entry of entries.filter(({ error }) => error === undefined)) {
+    process.stderr.write(`${elapsed()}   ${name}, ${entry.contender.title}: `)
+    try {
+      console.error(await step(entry) ?? "done")
+    } catch (error) {
+      entry.error = String(error)
+      console.error(`FAILED. ${error}`)
+      await stop(entry)
+    }
+  }
+}
+
+const toRow = ({ contender: { title }, error, rounds }: Entry): Row =>
+  error === undefined ? { contender: title, rounds } : { contender: title, rounds: [], error }
+
+const runCase = async (workload: Case, postgres: Postgres, options: RunOptions): Promise<CaseResult> => {
+  console.error(`${elapsed()} ${workload.title}`)
+  const warmUpSeconds = options.warmUpSeconds ?? workload.warmUpSeconds
+  const entries = workload.contenders.map((contender): Entry => ({
+    contender,
+    cleanUp: new AsyncDisposableStack(),
+    rounds: []
+  }))
+  await takeTurns(entries, "warm-up", async (entry) => {
+    const environment = await postgres.makeEnvironment(entry.cleanUp)
+    entry.running = await entry.contender.start(environment)
+    // Until autovacuum's first visit, PostgreSQL would keep the plans that it made for empty tables.
+    const analyzing = sleep(1_000 * warmUpSeconds / 2).then(() => queryOnce(environment.url, "ANALYZE"))
+    await Promise.all([entry.running.warmUp(warmUpSeconds), analyzing])
+  })
+  for (let number = 1; number <= options.rounds; number++) {
+    await takeTurns(entries, `round ${number} of ${options.rounds}`, async ({ rounds, running }) => {
+      const round = await running!.measure(options.seconds)
+      rounds.push(round)
+      const cpu = round.cpuMicros === undefined ? "" : `, ${formatNumber(round.cpuMicros)} µs of the machine's CPU each`
+      return `${formatNumber(round.rate)} a second${cpu}`
+    })
+  }
+  await takeTurns(entries, "verification", ({ running }) => running!.verify())
+  await Promise.all(entries.map(stop))
+  return { title: workload.title, warmUpSeconds, rows: entries.map(toRow) }
+}
+
+const git = (...args: Array<string>) => spawnSync("git", args, { cwd: root, encoding: "utf8" }).stdout?.trim()
+
+const describeCommit = (): string => {
+  const commit = git("rev-parse", "--short=8", "HEAD") || "unknown"
+  return git("status", "--porcelain", "--", "src", "bench", ":!bench/results") ? `${commit}-modified` : commit
+}
+
+const describeMachine = (): string =>
+  `${os.availableParallelism()} cores (${os.cpus()[0]?.model}), ${Math.round(os.totalmem() / 2 ** 30)} GiB, ` +
+  `${os.type()}, Node ${process.versions.node}`
+
+const withVersion = (folder: string, name: string): string => {
+  const manifest = fs.readFileSync(path.join(root, folder, "node_modules", name, "package.json"), "utf8")
+  return `${name}@${JSON.parse(manifest).version}`
+}
+
+export const runBenchmark = async (benchmark: Benchmark, postgres: Postgres, options: RunOptions): Promise<Results> => {
+  const conditions = {
+    commit: describeCommit(),
+    date: new Date().toISOString(),
+    machine: `${describeMachine()}, ${postgres.title}`,
+    packages: [withVersion(".", "effect"), ...benchmark.packages.map((name) => withVersion("bench", name))],
+    rounds: options.rounds,
+    seconds: options.seconds
+  }
+  const cases: Array<CaseResult> = []
+  for (const workload of benchmark.cases) cases.push(await runCase(workload, postgres, options))
+  return { ...conditions, cases }
+}

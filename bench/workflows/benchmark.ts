@@ -1,0 +1,18 @@
+/** A workflow of three empty steps, each durable before the next. The callers are in the worker's process. */
+import { type Benchmark, type Contender, EFFECT_DGEN } from "../support/benchmark.ts"
+import { startProcesses } from "../support/processes.ts"
+
+const contenders = (callers: number): Array<Contender> => {
+  const start = (file: string): Contender["start"] => (environment) =>
+    startProcesses(environment, import.meta.resolve(file), { callers })
+  return [{ ...EFFECT_DGEN, start: start("./effectDgen.ts") }, { id: "dbos", title: "DBOS", start: start("./dbos.ts") }]
+}
+
+export const workflows: Benchmark = {
+  about: "Workflows of three steps, beside DBOS",
+  packages: ["@dbos-inc/dbos-sdk"],
+  cases: [
+    { id: "many", title: "Workflows, 64 callers", warmUpSeconds: 6, contenders: contenders(64) },
+    { id: "one", title: "Workflows, one caller", warmUpSeconds: 6, contenders: contenders(1) }
+  ]
+}

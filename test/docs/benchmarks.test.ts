@@ -1,0 +1,42 @@
+import { assert, it } from "@effect/vitest"
+import { spawnSync } from "node:child_process"
+import { compare } from "../../bench/report/comparison.ts"
+import { renderFiles } from "../../bench/report/page.ts"
+import { BENCHMARKS, parseRun } from "../../bench/support/commandLine.ts"
+import { read, root } from "./documents.ts"
+
+it("the benchmarks page and the charts show the stored results", () => {
+  for (const [file, expected] of Object.entries(renderFiles())) {
+    assert.strictEqual(read(file), expected, `${file} is out of date. Run npm run bench -- page`)
+  }
+})
+
+it("--help describes every benchmark, and starts none", () => {
+  const help = spawnSync(process.execPath, ["bench/main.mjs", "all", "--help"], { cwd: root, encoding: "utf8" })
+  assert.strictEqual(help.status, 0, help.stderr)
+  assert.notInclude(help.stderr, "PostgreSQL")
+  for (const name of Object.keys(BENCHMARKS)) assert.include(help.stdout, `npm run bench -- ${name} [options]`)
+})
+
+it("a benchmark refuses to publish only some of its contenders", () => {
+  assert.throws(() => parseRun(["jobs"], ["--publish", "--only", "dgen"]), /every row/)
+})
+
+it("a comparison begins with the fastest rival, and claims no win over an overlapping range or a failed run", () => {
+  const row = (contender: string, ...rates: Array<number>) => ({
+    contender,
+    rounds: rates.map((rate) => ({ rate, failures: 0 }))
+  })
+  const rows = [
+    row("effect-dgen", 90, 100, 140),
+    row("slow", 40, 50, 60),
+    row("close", 70, 80, 95),
+    row("fast", 150, 200, 210),
+    { ...row("broken"), error: "exited" }
+  ]
+  assert.deepStrictEqual(compare({ title: "Case", warmUpSeconds: 1, rows }), [
+    { rival: "fast", ratio: 0.5, verdict: "slower" },
+    { rival: "close", ratio: 1.25, verdict: "level" },
+    { rival: "slow", ratio: 2, verdict: "faster" }
+  ])
+})
