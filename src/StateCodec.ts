@@ -15,6 +15,9 @@
  * as a term, and so are the inner levels of a recursive schema. The annotations `term`, `assigns` and `components`
  * override these defaults.
  *
+ * A hosted server packs the keys of a small state into one row, unless its schema has one of these annotations. A codec
+ * from `make` always writes separate keys.
+ *
  * The storage kind of each part is stored with the part. A state therefore remains readable after its schema changes to
  * another kind, and each part is converted the next time it changes. The checks of a struct or list run on every read
  * and whenever one of its parts changes. A state that does not match its schema is rejected with the path of the
@@ -43,6 +46,7 @@ import { CodecError, Unstorable } from "./internal/base/encoding/codecError.ts"
 import { waitToContinue } from "./internal/base/runtime/scheduler.ts"
 import * as HeapSize from "./internal/server/state/heapSize.ts"
 import { merge } from "./internal/server/state/merge.ts"
+import { NO_PREFIX, type PackedState, unpackState } from "./internal/server/state/packedState.ts"
 import { type Pack, type StateRows, unpack } from "./internal/server/state/packs.ts"
 import { completeTree, insertRows, type NodeRef, parseRows, toJson } from "./internal/server/state/read.ts"
 import {
@@ -127,6 +131,16 @@ export interface Stored<out A> {
 /** A value that is encoded but not stored yet, and its rows. */
 type Draft<A> = Stored<A> & StateRows
 
+/**
+ * A written value. If it has a `packedState`, it has no rows, and the caller must store that.
+ *
+ * @internal
+ */
+export interface Written<A> {
+  readonly stored: Stored<A>
+  readonly packedState: PackedState | undefined
+}
+
 /** Returns the error for a value that is too large. `fits` is whether the transaction has room for its writes. */
 type SizeCheck = (size: number, fits: boolean) => StateError | undefined
 
@@ -170,6 +184,29 @@ export interface StateCodec<A> {
    * @internal
    */
   readonly fromRowsInSlices: StateCodec<A>["fromRows"]
+  /**
+   * Like `fromRows`, for a packed state.
+   *
+   * @internal
+   */
+  readonly fromPacked: (packedState: PackedState) => Effect.Effect<Stored<A> | undefined, StateError>
+  /**
+   * Like `writeIn`, for a value whose rows are in `packedState` and not under `prefix`. It writes nothing, unless the new
+   * value is larger than `maxSize`, and then all of its rows.
+   *
+   * @internal
+   */
+  readonly writePacked: (
+    tx: Attempt,
+    prefix: Uint8Array,
+    previous: Stored<A> | undefined,
+    value: A,
+    options: {
+      readonly packedState: PackedState
+      readonly maxSize: number
+      readonly checkSize?: (size: number) => StateError | undefined
+    }
+  ) => Effect.Effect<Written<A>, StateError>
   /**
    * Encodes a value for a later `replaceIn`. Returns `undefined` if `write` would fail.
    *
@@ -249,6 +286,9 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
     read: (prefix) =>
       Effect.flatMap(CurrentAttempt, (tx) => Effect.flatMap(readRows(tx, prefix), (rows) => fromRows(prefix, rows))),
     fromRows,
+    fromPacked: (packedState) =>
+      Effect.flatMapEager(tryCodec("decode", () => unpackState(packedState)), (rows) => fromRows(NO_PREFIX, rows)),
+    writePacked: makeWritePacked<A>(plan),
     fromRowsInSlices: (prefix, rows) => fromRowsInSlices<A>(schemaCodec, prefix, rows),
     draft: (tx, prefix, value) =>
       tryOr(() => {
@@ -289,6 +329,25 @@ const makeWriteIn = <A>(plan: StoragePlan): StateCodec<A>["writeIn"] => (tx, pre
   const read = previous === undefined ? Effect.succeed([]) : readRows(tx, prefix)
   return Effect.flatMap(read, (rows) => tryCodec("decode", () => applyCheapest(rows)))
 }
+
+const makeWritePacked =
+  <A>(plan: StoragePlan): StateCodec<A>["writePacked"] =>
+  (tx, prefix, previous, value, { checkSize, maxSize, packedState }) => {
+    const changes = new StateWriteSet(tx.prefix, prefix)
+    const store = (shape: StoredShape): Written<A> => {
+      if (shape.size <= maxSize) {
+        return { stored: toStored(shape, changes.packs), packedState: changes.appliedToPacked(packedState) }
+      }
+      const split = previous === undefined ? changes : changes.toSplit(packedState)
+      const writes = split.isSmall(tx) ? split : cheapest(split, split.toPacked(split.appliedTo([])))
+      return { stored: applyWrites(tx, writes, shape), packedState: undefined }
+    }
+    const encoded = tryCodec("encode", () => writeValue(changes, plan, prefix, shapeOf(previous), value, []))
+    return Effect.flatMapEager(encoded, (shape) => {
+      const error = checkSize?.(shape.size)
+      return error === undefined ? tryCodec("decode", () => store(shape)) : Effect.fail(error)
+    })
+  }
 
 const makeReplaceIn = <A>(plan: StoragePlan): StateCodec<A>["replaceIn"] =>
   Effect.fnUntraced(function*(tx, prefix, value, checkSize, draft) {

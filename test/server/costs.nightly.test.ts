@@ -127,7 +127,7 @@ const inMemory = (run: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Back
 const splitList = (text: string) => text.split(", ")
 
 /** Reads and writes in the two commits of a cast, for both started and hosted servers. */
-const CAST = splitList("add push, clear item, get header, range item, set header, set state, versionstampedKey item")
+const CAST = splitList("add push, clear item, get header, range item, set header, versionstampedKey item")
 
 /**
  * Additional cost for a hosted server: the ready marker is set, then cleared with the counters when the queue is empty.
@@ -156,7 +156,10 @@ describe("the store cost of a definition without optional features", () => {
         ])
         // The consumer handles the cast and polls once more before it waits.
         const waiting = splitList("get header, range item, range timer")
-        assert.deepStrictEqual(yield* costsUntilIdle(plain.cast("Add")), [...CAST, "add pop", ...waiting].sort())
+        assert.deepStrictEqual(
+          yield* costsUntilIdle(plain.cast("Add")),
+          [...CAST, "set state", "add pop", ...waiting].sort()
+        )
         yield* plain.stop()
         const opened = Effect.flatMap(start, (again) => Effect.andThen(firstIdle, again.call("Read")))
         // The start, the consumer's first poll, and a call that loads the state.
@@ -179,22 +182,20 @@ describe("the store cost of a definition without optional features", () => {
           Effect.andThen(Layer.build(host), run).pipe(Effect.scoped, inTenant(context))
         const client = yield* Hosted.client({ tuid: ["hosted"] }).pipe(inTenant(context))
         yield* hosting(Effect.gen(function*() {
-          const creation = splitList("clearRange state, set listed")
+          const creation = splitList("set listed")
           assert.deepStrictEqual(yield* costsUntilIdle(client.cast("Add")), [...CAST, ...HOSTED, ...creation].sort())
           assert.deepStrictEqual(yield* costsUntilIdle(client.cast("Add")), [...CAST, ...HOSTED].sort())
           assert.deepStrictEqual(yield* costs(client.call("Read")), ["get header", "range item"])
           assert.deepStrictEqual(yield* costs(client.call("Count")), [
             "get header",
             "range item",
-            "set header",
-            "set state"
+            "set header"
           ])
         }))
-        // A new host has to load the state.
-        const loaded = splitList("range state")
+        // A new host finds the state in the header.
         assert.deepStrictEqual(
           yield* hosting(costsUntilIdle(client.cast("Add"))),
-          [...CAST, ...HOSTED, ...loaded].sort()
+          [...CAST, ...HOSTED].sort()
         )
       }))
   )

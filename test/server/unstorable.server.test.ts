@@ -132,7 +132,7 @@ storeSuite((name, backend) => {
           const options = { deadLetterThreshold: 1, cache: false }
           const { server } = yield* inTenant(yield* withReadFault(text, fault))(startDesk(options))
           // On a remote store, a small state is read ahead with a limit, which the fault does not match.
-          yield* server.castAll(Array.from({ length: 60 }, (_, i) => ["Put", `${i}`] as const))
+          yield* server.castAll(Array.from({ length: 60 }, (_, i) => ["Put", `${i}`.padEnd(30)] as const))
           yield* server.call("Ids")
           isSlow = true
           yield* server.cast("Put", id)

@@ -74,7 +74,7 @@ storeSuite((name, backend) => {
         const ready = ReadyMarkers.in((yield* CurrentTenant).prefix, ["Meter"]).prefix
         yield* until(rowsUnder(ready), (rows) => rows.length === 0)
         yield* until(rowsUnder(yield* replyLog), (rows) => rows.length === 0)
-        assert.sameMembers([...new Set((yield* scan(["Meter", 1])).map(([part]) => part))], ["header", "state"])
+        assert.sameMembers([...new Set((yield* scan(["Meter", 1])).map(([part]) => part))], ["header"])
       })
     )
 

@@ -130,7 +130,7 @@ storeSuite((name, backend) => {
           Effect.flatMap(Cart.client(address), (other) => other.call("Put", { sku: "ink" }))
         )
         yield* untilIdle
-        assert.deepStrictEqual(names(yield* scan(address.tuid)), ["header", "state"])
+        assert.deepStrictEqual(names(yield* scan(address.tuid)), ["header"])
         assert.strictEqual(yield* cart.queueLength, 0)
         assert.deepStrictEqual((yield* Tenant.transact(Cart.list())).items, [address.tuid])
       })

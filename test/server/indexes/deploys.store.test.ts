@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
+import * as Header from "../../../src/internal/server/storage/header.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import {
   captureLogs,
@@ -10,6 +11,7 @@ import {
   interceptedTenant,
   makeTests,
   overwrite,
+  rowsUnder,
   serverKeys,
   until
 } from "../support.ts"
@@ -224,12 +226,11 @@ storeSuite((name, backend) => {
     const withBadKey = (key: () => string) =>
       makeUsers({ email: emailIndex({ version: 2 }, (email) => email === "bad@" ? key() : email) })
     const damage = (row: "header" | "state") =>
-      Effect.flatMap(serverKeys(["bad"], "User"), (keys) =>
-        overwrite([
-          row === "header"
-            ? { op: "set", key: keys.header, value: new Uint8Array(1) }
-            : { op: "clearRange", begin: keys.state, end: Uint8Array.of(...keys.state, 255) }
-        ]))
+      Effect.gen(function*() {
+        const { key, value } = (yield* rowsUnder((yield* serverKeys(["bad"], "User")).header))[0]!
+        const withoutState = Header.encode({ ...Header.tryDecode(value)!, packedState: undefined })
+        yield* overwrite([{ op: "set", key, value: row === "header" ? new Uint8Array(1) : withoutState }])
+      })
     const FAULTS = [
       ["its function throws", withBadKey(() => assert.fail("no such luck")), Effect.void],
       ["its key is too large", withBadKey(() => "x".repeat(5_000)), Effect.void],

@@ -80,8 +80,8 @@ const VARIABLE_PARTS = [
   ["nonce", `(%92<version>)%CB${BYTE}{8}`],
   ["nonce", `((?:dependents|outcome)%00<version>)(?:%19${BYTE}{5}|%1A${BYTE}{6})`],
   ["nonce", `(trimmed%00\t<version>)${BYTE}{8}`],
-  // So is the incarnation in a header, which only the indexes and the length of the history follow.
-  ["incarnation", `(%02header%00\t.*?)(?:%CBA${BYTE}{7}|%D2${BYTE}{4})(?=(?:%90|%91%A[78]first@1u?${BYTE}?)?$)`],
+  // So is the incarnation in a header, which only the indexes, the length of the history and a packed state follow.
+  ["incarnation", `(%02header%00\t.*?)(?:%CBA${BYTE}{7}|%D2${BYTE}{4})(?=$|%90|%C0|%91%A[78]first@1)`],
   ["span", "(trace%93%D9%20)[0-9a-f]{32}%B0[0-9a-f]{16}"],
   ["machine", `(hostname).*pid.*(?=%ADstartedMillis)`],
   // The counters of watch keys, the heartbeat counter of a host.

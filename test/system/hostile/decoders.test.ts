@@ -137,6 +137,7 @@ describe("decoder fuzzing", () => {
   const headers: ReadonlyArray<Header.ServerHeader> = [
     { version, lock: undefined, stateVersion: 1, hasIdempotencyRecords: false },
     { version, lock, stateVersion: 1, hasIdempotencyRecords: false },
+    { version, lock, stateVersion: 1, hasIdempotencyRecords: false, packedState: "\x93\0\xc4\x02\x15\x01\xc4\0" },
     {
       version,
       lock: { ...lock, kind: "cast", attempts: undefined },

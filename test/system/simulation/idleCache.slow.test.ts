@@ -4,13 +4,14 @@
  */
 import { assert, it } from "@effect/vitest"
 import { Duration, Effect, Layer, Logger, Schema } from "effect"
-import { Backend, DgenServer, Tenant } from "effect-dgen"
+import { Backend, DgenServer, StateCodec, Tenant } from "effect-dgen"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { run } from "../../../src/testing/Simulation.ts"
 
 class Cell extends DgenServer.Service<Cell>()("Cell", {
-  state: Schema.Int,
+  // The annotation keeps the state out of the header, so that each load shows as a range read.
+  state: StateCodec.term(Schema.Int),
   hosted: true,
   messages: { Add: DgenServer.cast(), Work: DgenServer.cast() },
   actions: { Wait: Schema.Duration }

@@ -18,7 +18,14 @@ import type { ClientTarget } from "../client/target.ts"
 import { prefetchState, type ServerInstance } from "../dispatch/instance.ts"
 import { LARGE_STATE_BYTES } from "../dispatch/largeStates.ts"
 import { latestStateVersion, type ServerHeader } from "../storage/header.ts"
-import { declareSecrets, isPublished, manifestKey } from "../storage/manifest.ts"
+import {
+  declareSecrets,
+  isKnownPublished,
+  isPublished,
+  manifestKey,
+  undeclaredManifestKeys
+} from "../storage/manifest.ts"
+import { ReadHint } from "../storage/readHint.ts"
 
 /** Number of consecutive conflicts after which a host turns guests away (invariant 4). */
 export const MAX_HOST_CONFLICTS = 2
@@ -45,17 +52,29 @@ export const recordStateSize = (server: ServerInstance, size = 0): boolean => {
   return true
 }
 
-/** Starts reading the state (invariant 3) and, for a server that may be new, the manifest. */
+/** Whether the servers that this guest has lately called were new. */
+const newServers = new ReadHint()
+
+/** Returns the key of the manifest if `admitGuest` is likely to read it. */
+const likelyManifestKeys = ({ cache, definition }: ServerInstance, tx: Attempt): ReadonlyArray<Uint8Array> => {
+  const mayBeNew = cache === undefined && newServers.isLikely(tx, definition)
+  return mayBeNew && !isKnownPublished(tx, definition)
+    ? [manifestKey(tx.prefix, definition.name)]
+    : undeclaredManifestKeys(tx, definition)
+}
+
+/** Starts reading the state, which another process has probably changed, and the manifest if it will be needed. */
 export const prefetchAsGuest = (server: ServerInstance, tx: Attempt): Effect.Effect<unknown> =>
   tx.hasSpeculated || largeServers.has(server) ? Effect.void : allReads([
     prefetchState(server, tx, true),
-    tx.prefetch(() => server.cache === undefined ? [manifestKey(tx.prefix, server.definition.name)] : [])
+    tx.prefetch(() => likelyManifestKeys(server, tx))
   ])
 
 /** Returns whether a guest may run a state (invariants 1, 2). If so, it declares the secrets of what it will store. */
 export const admitGuest = (server: ServerInstance, tx: Attempt, header: ServerHeader | undefined) => {
   const { definition, keys } = server
   tx.addReadConflict(singleKeyRange(keys.backoff))
+  if (server.cache === undefined) newServers.record(tx, definition, header === undefined)
   const mayRun = header === undefined ? isPublished(tx, definition) : Effect.succeed(
     !recordStateSize(server, header.stateSize) && header.stateVersion === latestStateVersion(definition)
   )

@@ -20,7 +20,7 @@ import * as Header from "../storage/header.ts"
 
 type PrecheckResult = readonly [head: Uint8Array | undefined, queued: ReadonlyArray<Queue.Item>]
 
-/** For each server, the number of consecutive hits (invariant 1) and the header that the last hit read. */
+/** For each server, the number of consecutive hits (invariant 1) and the header that the last hit read, without its state. */
 const hitStreaks = new WeakMap<ServerInstance, { readonly hits: number; readonly header: Header.ServerHeader }>()
 
 /** Reads a server's header and first queued message, speculatively if possible (invariant 1). */
@@ -30,14 +30,16 @@ export const readHeaderAndQueueHead = (server: ServerInstance, tx: Attempt): Eff
   if (tx.driver.speculativeReads === undefined || cache === undefined || definition.hasTransactionalCalls) return read()
   const streak = hitStreaks.get(server)
   if (streak !== undefined && streak.hits >= MIN_HIT_STREAK) {
-    speculate(tx, Bytes.singleKeyRange(keys.header), Header.encode({ ...streak.header, version: cache.version }))
+    const { packedState, stored, version } = cache
+    const header = { ...streak.header, version, stateSize: stored?.size, packedState }
+    speculate(tx, Bytes.singleKeyRange(keys.header), Header.encode(header))
     speculate(tx, keys.allItems, undefined)
   }
   return Effect.mapEager(read(), (result) => {
     const header = Header.tryDecode(result[0])
     const isHit = tx.maySpeculate && header?.version === cache.version && header.lock === undefined &&
       result[1].length === 0
-    if (isHit) hitStreaks.set(server, { hits: (streak?.hits ?? 0) + 1, header })
+    if (isHit) hitStreaks.set(server, { hits: (streak?.hits ?? 0) + 1, header: { ...header, packedState: undefined } })
     else hitStreaks.delete(server)
     return result
   })

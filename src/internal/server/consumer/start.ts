@@ -42,8 +42,9 @@ import { initialHeader, latestStateVersion, type ServerHeader } from "../storage
 import type { ServerKeys } from "../storage/layout.ts"
 import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../storage/loadFailure.ts"
 import { writeManifest } from "../storage/manifest.ts"
-import { addToList, decodeHeader, readState, withServerIdentity, writeHeader } from "../storage/state.ts"
+import { addToList, decodeHeader, readState, withServerIdentity } from "../storage/state.ts"
 import { checkGrowth, rejectedState } from "../storage/stateSize.ts"
+import { writeHeader } from "../storage/stateWrite.ts"
 import { consume } from "./consumer.ts"
 import * as ServerHandle from "./handle.ts"
 import { checkStartedServer, dueOfStartedServer } from "./pendingWork.ts"
@@ -104,6 +105,7 @@ const writeInitialState = Effect.fnUntraced(
       ...baseHeader,
       indexes: writer.indexes,
       version,
+      packedState: undefined,
       stateSize: stored.size,
       stateVersion: latestStateVersion(definition)
     })

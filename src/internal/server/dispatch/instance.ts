@@ -21,7 +21,6 @@ import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import * as StateCodec from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import * as Tuple from "../../../Tuple.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { suspendEager } from "../../base/runtime/eager.ts"
@@ -39,11 +38,21 @@ import type { Behaviour, Options, SideEffectHandlers } from "../definition/model
 import { Catalogs } from "../indexes/storage.ts"
 import { getServerMetrics, type ServerMetrics } from "../metrics.ts"
 import { CHANGED_IN_PLACE } from "../state/listDiff.ts"
+import type { PackedState } from "../state/packedState.ts"
 import * as Header from "../storage/header.ts"
-import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
+import { serverIdentity } from "../storage/layout.ts"
 import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../storage/loadFailure.ts"
-import { addToList, decodeError, decodeHeader, OutdatedState, readState, writeHeader } from "../storage/state.ts"
-import { checkGrowth, writeMigrated } from "../storage/stateSize.ts"
+import {
+  addToList,
+  decodeError,
+  decodeHeader,
+  firstStateRows,
+  isLikelySplit,
+  OutdatedState,
+  readState,
+  splitStates
+} from "../storage/state.ts"
+import { hasStateRows, type PreviousState, writeHeader, writeState } from "../storage/stateWrite.ts"
 import { decodeTuid } from "../storage/tuid.ts"
 import { resetGauges } from "./gauges.ts"
 import { LARGE_STATE_BYTES, reportLargeState } from "./largeStates.ts"
@@ -92,7 +101,7 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   cacheEntry: StateEntry<any> | undefined
   /** True if another process had changed the state when it was last loaded. */
   isCacheContended: boolean
-  /** Whether the next load must look for a recorded load failure. `start` has done so for a started server. */
+  /** False once a load has looked for the server's recorded load failure. Only the servers of a host do that. */
   mayHaveLoadFailure: boolean
   /** The latest message whose state was too slow to encode, and how often it was (`pipeline/slowEncoding.ts`). */
   slowEncoding: { readonly id: string; readonly attempts: number } | undefined
@@ -125,6 +134,8 @@ export const signalShutdown = (signal: ShutdownSignal, info: StopInfo): boolean 
 export interface HostServices extends ShutdownSignal {
   /** Whether the definition has a host with other code, to which a server can be delegated (rule H9). */
   readonly hasOtherVersions: Effect.Effect<boolean>
+  /** What the host knows about the recorded load failures of its definition. */
+  readonly loadFailures: { readonly mayExist: boolean; onRecorded(): void }
   readonly lockLimit: Limit
   readonly actionLimit: Limit
 }
@@ -171,7 +182,7 @@ export const make = (
   cache: undefined,
   cacheEntry: undefined,
   isCacheContended: false,
-  mayHaveLoadFailure: parts.definition.hosted && parts.isCallee !== true,
+  mayHaveLoadFailure: true,
   slowEncoding: undefined,
   nextExpiryMillis: Infinity,
   isConsumerIdle: false,
@@ -193,10 +204,13 @@ export const stop = (server: ServerInstance, reason: string): void => end(server
 export const stopKilled = (server: ServerInstance): void =>
   end(server, { reason: "the server was killed", killed: true })
 
+const recordUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> =>
+  Effect.ensuring(recordLoadFailure(server, failure), Effect.sync(() => server.host?.loadFailures.onRecorded()))
+
 /** Stops the handle of a server whose state cannot be read. No failed delivery attempt is recorded (rule R16). */
 export const stopUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> =>
   logError(`${server.name}: stopping, because the state cannot be read`, failure.error).pipe(
-    Effect.andThen(recordLoadFailure(server, failure)),
+    Effect.andThen(recordUnreadable(server, failure)),
     Effect.ensuring(Effect.sync(() => stop(server, formatThrownMessage(failure.error))))
   )
 
@@ -204,7 +218,7 @@ export const stopUnreadable = (server: ServerInstance, failure: UnreadableState)
 export const reportUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> => {
   server.mayHaveLoadFailure = true
   server.cache = undefined
-  return recordLoadFailure(server, failure)
+  return recordUnreadable(server, failure)
 }
 
 /** Returns whether a server's handle has stopped. */
@@ -231,11 +245,7 @@ export class UnreadableState {
 const toUnreadableTuid = (problem: string) => new UnreadableState(decodeError("SchemaMismatch", problem))
 
 /** A server's header and state, as loaded in a transaction. */
-export interface LoadedState {
-  readonly header: Header.ServerHeader
-  readonly state: unknown
-  /** `undefined` if the state comes from `init` and has not been stored yet. */
-  readonly stored: Stored | OutdatedState | undefined
+export interface LoadedState extends PreviousState {
   /** Whether `init` has written. The state must then be stored, or the next message would repeat those writes. */
   hasInitWrites?: boolean
 }
@@ -247,6 +257,9 @@ export const decodeHeaderOrUnreadable = (bytes: Uint8Array): Effect.Effect<Heade
 const cachedState = ({ cache, options }: ServerInstance, header: Header.ServerHeader): LoadedState | undefined =>
   options.cache && cache?.version === header.version ? { header, state: cache.state, stored: cache.stored } : undefined
 
+const mustCheckLoadFailure = ({ host, mayHaveLoadFailure }: ServerInstance): boolean =>
+  mayHaveLoadFailure && host?.loadFailures.mayExist === true
+
 /** Loads the state for a header from the cache, or else from the store. */
 export const loadState = (
   server: ServerInstance,
@@ -257,7 +270,7 @@ export const loadState = (
   const isLarge = (header.stateSize ?? 0) >= LARGE_STATE_BYTES
   const load = cached === undefined ? readAndCache(server, header, isLarge) : Effect.succeed(cached)
   // A large state can have been cached by an attempt that did not commit.
-  if ((cached !== undefined && !isLarge) || !server.mayHaveLoadFailure) return load
+  if ((cached !== undefined && !isLarge) || !mustCheckLoadFailure(server)) return load
   return withAttempt((tx) => {
     tx.onCommit.push(() => {
       server.mayHaveLoadFailure = false
@@ -283,30 +296,24 @@ const readAndCache = (
     })
   )
 
-/** Maximum number of rows that are read before the header shows whether the state is needed, and how large it is. */
-const MAX_PREFETCHED_ROWS = 40
-
-export const firstStateRows = (keys: ServerKeys) => ({
-  ...Tuple.range([], keys.state),
-  limit: MAX_PREFETCHED_ROWS,
-  reverse: false
-})
-
 /**
- * Starts reading a small state together with the header, unless the cached state is probably current. A server that
- * is not cached may be new, and then needs the catalog of indexes. Otherwise it may have a load failure.
+ * Starts reading the rows of a split state together with the header, unless the cached state is probably current. A
+ * server that is not cached may be new, and then needs the catalog of indexes. Otherwise it may have a load failure.
  */
 export const prefetchState = (
-  { cache, isCacheContended, keys, mayHaveLoadFailure }: ServerInstance,
+  server: ServerInstance,
   tx: Attempt,
-  isContended = isCacheContended
-): Effect.Effect<unknown> =>
-  cache === undefined || isContended
-    ? tx.prefetch(() => [
-      firstStateRows(keys),
-      ...cache === undefined || mayHaveLoadFailure ? [Catalogs.prefixOf(keys.ref.indexes), loadFailureKey(keys)] : []
-    ])
-    : Effect.void
+  isContended = server.isCacheContended
+): Effect.Effect<unknown> => {
+  const { cache, definition, keys } = server
+  if (cache !== undefined && !isContended) return Effect.void
+  const isSplit = cache === undefined ? isLikelySplit(tx, definition) : cache.packedState === undefined
+  return tx.prefetch(() => [
+    ...isSplit ? [firstStateRows(keys)] : [],
+    ...cache === undefined ? [Catalogs.prefixOf(keys.ref.indexes)] : [],
+    ...mustCheckLoadFailure(server) ? [loadFailureKey(keys)] : []
+  ])
+}
 
 /** Loads the state, or runs `init` if the server has no header. */
 export const loadOrInit = (
@@ -325,6 +332,8 @@ export interface SavedState {
   readonly version: string
   readonly state: unknown
   readonly stored: Stored | OutdatedState | undefined
+  /** What the header had. It only predicts reads, because a state can be split without getting a new version. */
+  readonly packedState?: PackedState | undefined
 }
 
 /**
@@ -343,19 +352,22 @@ export const save = (
   mustCreate = change !== undefined
 ): Effect.Effect<SavedState, StateCodec.StateError | UnreadableState, Transaction> => {
   if ((loaded.state === state || tx.isLookAhead) && (loaded.stored !== undefined || !mustCreate)) {
-    if (change !== undefined) writeHeader(tx, server.keys, { ...loaded.header, ...change })
-    return Effect.succeed(
-      cacheOnPreCommit(server, tx, { version: loaded.header.version, state, stored: loaded.stored })
-    )
+    const { packedState, version } = change === undefined
+      ? loaded.header
+      : writeHeader(tx, server.keys, { ...loaded.header, ...change })
+    return Effect.succeed(cacheOnPreCommit(server, tx, { version, state, stored: loaded.stored, packedState }))
   }
   const { definition, keys } = server
-  return Effect.mapEager(writeState(server, tx, loaded, state), (stored) => {
+  const written = Effect.mapErrorEager(writeState(server, tx, loaded, state), (error) => onWriteError(server, error))
+  return Effect.mapEager(written, ({ packedState, stored }) => {
     const version = Bytes.toLatin1(tx.attemptId)
     const stateVersion = Header.latestStateVersion(definition)
     if (loaded.stored === undefined) addToList(tx, keys)
     if (stored.size >= LARGE_STATE_BYTES) reportLargeState(server, tx, stored.size, loaded.header.stateSize ?? 0)
-    writeHeader(tx, keys, { ...loaded.header, ...change, version, stateVersion, stateSize: stored.size })
-    return cacheOnPreCommit(server, tx, { version, state: stored.value, stored })
+    const stateSize = stored.size
+    const header = writeHeader(tx, keys, { ...loaded.header, ...change, version, stateVersion, stateSize, packedState })
+    if (!hasStateRows(loaded) && header.packedState === undefined) splitStates.record(tx, definition, true)
+    return cacheOnPreCommit(server, tx, { version, state: stored.value, stored, packedState: header.packedState })
   })
 }
 
@@ -378,27 +390,12 @@ export const makeStateNormalizer = (
 }
 
 /**
- * Writes `state` in place of the loaded state. The write fails if the cached state was mutated in place. The cache is
- * then dropped, because every later write would fail in the same way (invariant 1). No message is at fault if the result
- * of a migration cannot be stored, so the server stops.
+ * A write fails if the cached state was mutated in place. The cache is then dropped, because every later write would fail
+ * in the same way. No message is at fault if the result of a migration cannot be stored, so the server stops.
  */
-const writeState = (
-  server: ServerInstance,
-  tx: Attempt,
-  { header, state: migrated, stored }: LoadedState,
-  state: unknown
-): Effect.Effect<Stored, StateCodec.StateError | UnreadableState, Transaction> => {
-  const { codec, definition, keys } = server
-  const written = stored instanceof OutdatedState
-    ? writeMigrated(codec, keys.state, { ...stored, migrated, state }, [
-      header.stateVersion,
-      Header.latestStateVersion(definition)
-    ])
-    : codec.writeIn(tx, keys.state, stored, state, (size) => checkGrowth(size, stored?.size ?? 0))
-  return Effect.mapErrorEager(written, (error) => {
-    if (error.problem === CHANGED_IN_PLACE) server.cache = undefined
-    return error.reason === "MigrationFailed" || error.operation === "decode" ? new UnreadableState(error) : error
-  })
+const onWriteError = (server: ServerInstance, error: StateCodec.StateError) => {
+  if (error.problem === CHANGED_IN_PLACE) server.cache = undefined
+  return error.reason === "MigrationFailed" || error.operation === "decode" ? new UnreadableState(error) : error
 }
 
 /** Runs `init` for a server that has no state, such as a hosted server on its first message. */
@@ -408,6 +405,7 @@ const runInit = (
   runner: PureRunner
 ): Effect.Effect<LoadedState, never> => {
   const { writeCount } = tx
+  splitStates.record(tx, server.definition, false)
   return Effect.map(
     Effect.orDie(runner.run("init", suspendEager(() => server.behaviour.init({ tuid: server.tuid })))),
     ({ state }) => ({

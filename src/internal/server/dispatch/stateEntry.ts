@@ -16,6 +16,7 @@ const DRAFT_FACTOR = 10
 interface CachedState {
   readonly state: unknown
   readonly stored: StateCodec.Stored<unknown> | OutdatedState | undefined
+  readonly packedState?: string | undefined
 }
 
 export class StateEntry<A> extends CacheEntry<A> {
@@ -23,7 +24,7 @@ export class StateEntry<A> extends CacheEntry<A> {
   #measuredBytes = 0
 
   useState(cached: CachedState | undefined, otherBytes: number): void {
-    this.use(otherBytes + (cached === undefined ? 0 : this.#estimate(cached)))
+    this.use(otherBytes + (cached === undefined ? 0 : this.#estimate(cached) + (cached.packedState?.length ?? 0)))
   }
 
   #estimate({ state, stored }: CachedState): number {

@@ -29,7 +29,7 @@ import { commitBuffer } from "../../store/transaction/commitBuffer.ts"
 import { MIN_HIT_STREAK, speculate } from "../../store/transaction/speculation.ts"
 import * as Header from "../storage/header.ts"
 import type { ServerKeys } from "../storage/layout.ts"
-import { writeHeader } from "../storage/state.ts"
+import { writeHeader } from "../storage/stateWrite.ts"
 
 const OUTCOMES = [
   "reply",

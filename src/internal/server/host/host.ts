@@ -61,7 +61,7 @@ import { ActivationTable } from "./activationTable.ts"
 import { AlarmWatcher } from "./alarmWatcher.ts"
 import { Delegator, needsOtherVersion } from "./delegator.ts"
 import { makeLimitReporter } from "./limitReporter.ts"
-import { startLoadFailureCheck } from "./loadFailureCheck.ts"
+import { LoadFailureCheck } from "./loadFailureCheck.ts"
 import { Membership } from "./membership.ts"
 import { type ReadyServer, ReadyWatcher } from "./readyWatcher.ts"
 import { RunQueue } from "./runQueue.ts"
@@ -91,6 +91,7 @@ export class Host implements LocalHost {
 
   readonly #runQueue: RunQueue<Activation>
   readonly #hostServices: HostServices
+  readonly #loadFailures = new LoadFailureCheck()
   readonly #clock: Clock.Clock
   readonly #closing = Latch.makeUnsafe(false)
   /** The scopes of the calls of `runUntilIdle` in progress (invariant 8). */
@@ -110,6 +111,7 @@ export class Host implements LocalHost {
     this.#hostServices = {
       ended: Deferred.makeUnsafe(),
       hasOtherVersions: Effect.suspend(() => this.#delegator.hasOtherVersions),
+      loadFailures: this.#loadFailures,
       lockLimit: new Limit(options.maxLocked, makeLimitReporter(this.definition.name, context, "maxLocked")),
       actionLimit: new Limit(
         options.maxActions,
@@ -434,13 +436,13 @@ export class Host implements LocalHost {
   get open(): Effect.Effect<void, never, Scope.Scope> {
     return Effect.gen({ self: this }, function*() {
       yield* this.#watcher.seekToEnd
-      const loadFailureCheck = yield* startLoadFailureCheck(this.tenant, this.definition)
+      yield* this.#loadFailures.start(this.tenant, this.definition)
       yield* this.#membership.join(this.definition.name, {
         timeoutMillis: this.config.options.heartbeatTimeoutMillis,
         checksum: this.#delegator.checksum,
         onChange: () => {
+          this.#loadFailures.request()
           this.#onMembershipChange()
-          loadFailureCheck.openUnsafe()
         }
       })
       this.#onMembershipChange()

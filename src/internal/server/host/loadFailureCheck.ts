@@ -37,6 +37,7 @@ const clearIfLoadable = Effect.fnUntraced(function*(definition: Definition, tuid
   if (yield* Effect.isSuccess(readCurrentState(definition, keys))) tx.clear(loadFailureKey(keys))
 })
 
+/** Returns whether the definition had any record. */
 const checkAll = Effect.fnUntraced(function*(tenant: TenantRuntime, definition: Definition) {
   const failures = LoadFailures.in(tenant.prefix, [definition.name])
   const check = (tuid: Tuple.Tuple) =>
@@ -46,20 +47,48 @@ const checkAll = Effect.fnUntraced(function*(tenant: TenantRuntime, definition: 
       () => Effect.void
     )
   let after: Tuple.Tuple | undefined
+  let hasRecords = false
   do {
     const page = yield* runTransaction(tenant, (tx) => readTuids(tx, failures, after))
     yield* Effect.forEach(page.tuids, check, { concurrency: CONCURRENCY, discard: true })
+    hasRecords ||= page.tuids.length > 0
     after = page.next
   } while (after !== undefined)
+  return hasRecords
 })
 
-/** Makes a pass whenever the returned latch is opened, and one at once. */
-export const startLoadFailureCheck = Effect.fnUntraced(function*(tenant: TenantRuntime, definition: Definition) {
-  const name = `${definition.name}: checking the states that could not be loaded`
-  const request = Latch.makeUnsafe(true)
-  const idle = Latch.makeUnsafe(false)
-  const pass = Effect.all([idle.close, checkAll(tenant, definition), idle.open])
-  yield* addIdleCheck(tenant, Effect.sync(() => idle.isOpen() ? [] : [name]))
-  yield* Effect.forkScoped(backgroundLoop({ component: "hosts", name }, whenRequested(request, pass)))
-  return request
-})
+export class LoadFailureCheck {
+  readonly #request = Latch.makeUnsafe(true)
+  /** Whether the latest pass has begun and not succeeded. */
+  #isChecking = false
+  /** Whether the latest pass found a record, or this host has written one since. */
+  #hasRecords = false
+
+  /** Whether an activation must look for its server's record. A pass leaves the servers with messages to their turns. */
+  get mayExist(): boolean {
+    return this.#hasRecords || this.#isChecking || this.#request.isOpen()
+  }
+
+  onRecorded(): void {
+    this.#hasRecords = true
+  }
+
+  request(): void {
+    this.#request.openUnsafe()
+  }
+
+  /** Makes a pass at once, and one after each request. */
+  start(tenant: TenantRuntime, definition: Definition) {
+    const name = `${definition.name}: checking the states that could not be loaded`
+    const pass = Effect.gen({ self: this }, function*() {
+      this.#isChecking = true
+      this.#hasRecords = false
+      if (yield* checkAll(tenant, definition)) this.#hasRecords = true
+      this.#isChecking = false
+    })
+    return Effect.andThen(
+      addIdleCheck(tenant, Effect.sync(() => this.#isChecking || this.#request.isOpen() ? [name] : [])),
+      Effect.forkScoped(backgroundLoop({ component: "hosts", name }, whenRequested(this.#request, pass)))
+    )
+  }
+}

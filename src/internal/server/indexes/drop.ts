@@ -16,7 +16,7 @@ import type { Attempt } from "../../store/transaction/attempt.ts"
 import { runTransaction } from "../../store/transaction/retryLoop.ts"
 import * as Header from "../storage/header.ts"
 import { ServerKeys } from "../storage/layout.ts"
-import { writeHeader } from "../storage/state.ts"
+import { writeHeader } from "../storage/stateWrite.ts"
 import { scanServers } from "./scan.ts"
 import * as Storage from "./storage.ts"
 

@@ -28,7 +28,7 @@ import { type CompiledIndex, type IndexNotReady, InvalidIndexKeys, UniqueViolati
 import type { Definition } from "../definition/model.ts"
 import * as Header from "../storage/header.ts"
 import { serverIdentity, ServerKeys } from "../storage/layout.ts"
-import { writeHeader } from "../storage/state.ts"
+import { writeHeader, writeInterimHeader } from "../storage/stateWrite.ts"
 import { computeAllKeys, type StateKeys } from "./keys.ts"
 import { IndexReader } from "./reader.ts"
 import * as Storage from "./storage.ts"
@@ -115,6 +115,9 @@ export class IndexWriter {
     )
     return Effect.map(allReads(missing.map((index) => this.#plan(index, this.#previous!, true))), (plans) => {
       this.#write(plans, [...new Set([...this.indexes ?? [], ...plans.filter(isCovered).map(({ index }) => index.id)])])
+      if (this.indexes !== this.#header.indexes) {
+        writeHeader(this.#tx, this.#server.keys, { ...this.#header, indexes: this.indexes })
+      }
       return plans.find(({ index }) => index.id === id)!.problem
     })
   }
@@ -180,7 +183,7 @@ export class IndexWriter {
     if (!hasWritten || this.isNew) return
     tx.addReadConflict(Bytes.singleKeyRange(keys.header))
     // A batch writes the state at its end. Until then, the header tells its readers to trust the entries.
-    if (!isSame && this.#header.version !== "") writeHeader(tx, keys, { ...this.#header, indexes: indexed })
+    if (!isSame && this.#header.version !== "") writeInterimHeader(tx, keys, { ...this.#header, indexes: indexed })
   }
 
   /** `isVisit` is set for the stored state, which makes no claim and is never rejected. */

@@ -21,6 +21,7 @@ import { terminateLog } from "../events/removal.ts"
 import { freeOpen, setAlarmToNextExpiry } from "../idempotency/records.ts"
 import { States, SubscriptionsEnded } from "../storage/layout.ts"
 import { loadFailureKey } from "../storage/loadFailure.ts"
+import { hasStateRows, type PreviousState } from "../storage/stateWrite.ts"
 import { TimerMessageKeys } from "../timers/messages.ts"
 import { TimerCount, Timers } from "../timers/storage.ts"
 import { notifyExpiry } from "./expiry.ts"
@@ -33,9 +34,11 @@ import { notifyDeleted } from "./kill.ts"
 export const terminate = Effect.fnUntraced(function*(
   server: ServerInstance,
   tx: Attempt,
+  loaded: PreviousState,
   state: unknown
 ): Effect.fn.Return<SavedState, never, Transaction> {
   const { keys } = server
+  if (hasStateRows(loaded)) States.of(keys).clear(tx, [])
   const callers = new CallerSet()
   for (const { key, rawKey } of yield* readDeferredCalls(tx, keys)) {
     tx.clear(rawKey)
@@ -44,7 +47,7 @@ export const terminate = Effect.fnUntraced(function*(
   callers.send(tx, Replies.killed)
   yield* freeOpen(tx, keys, Replies.killed)
   tx.clear(keys.header)
-  for (const table of [States, Timers, TimerIds, TimerMessageKeys, TimerCount, SubscriptionsEnded]) {
+  for (const table of [Timers, TimerIds, TimerMessageKeys, TimerCount, SubscriptionsEnded]) {
     table.of(keys).clear(tx, [])
   }
   ServerList.of(keys.ref.indexes).clear(tx, [keys.tuid])

@@ -62,7 +62,7 @@ const writeResult = Effect.fnUntracedEager(function*(
   batch.progress.isInStateTransfer = loaded.stored instanceof OutdatedState
   if (handled?.terminates === true && indexes !== undefined) yield* deleteIndexRows(tx, server.keys)
   const saved = handled?.terminates === true
-    ? yield* terminate(server, tx, last.state)
+    ? yield* terminate(server, tx, loaded, last.state)
     : yield* Effect.mapErrorEager(
       timeEncoding(batch, delivery.input, () => save(server, tx, loaded, last.state, change, mustCreate)),
       (error) => toSaveFailure(batch, error)

@@ -22,7 +22,7 @@ import { recordUnhandled } from "../history/unhandled.ts"
 import * as IdempotencyRecords from "../idempotency/records.ts"
 import type { ServerHeader } from "../storage/header.ts"
 import type { ServerKeys } from "../storage/layout.ts"
-import { writeHeader } from "../storage/state.ts"
+import { writeHeader } from "../storage/stateWrite.ts"
 import * as TimerMessages from "../timers/messages.ts"
 
 /** A message that is being dead-lettered. */

@@ -64,7 +64,7 @@ export const suffixOf = (key: Uint8Array, prefix: Uint8Array): string => Bytes.t
 export const isPack = ({ key }: KeyValue, prefix: Uint8Array): boolean =>
   key[prefix.length] === 0x15 && key[prefix.length + 1] === PACK_TAG
 
-const damaged = () => new CodecError([], "a pack of rows is damaged")
+export const damaged = () => new CodecError([], "a pack of rows is damaged")
 
 /** Returns the id of the innermost item that contains a row, in the bytes that MessagePack has for it. */
 const itemIdOf = (suffix: Uint8Array): Uint8Array | undefined => {
@@ -76,7 +76,7 @@ const itemIdOf = (suffix: Uint8Array): Uint8Array | undefined => {
 }
 
 /** Returns the keys without the prefix and the values of a pack, alternately. */
-const decodeParts = (pack: Uint8Array): ReadonlyArray<Uint8Array> => {
+export const decodeParts = (pack: Uint8Array): ReadonlyArray<Uint8Array> => {
   const coded = decodeMsgpack(pack, [], true)
   if (!Array.isArray(coded) || coded.length === 0) throw damaged()
   const isOffset = (offset: number, bytes: Uint8Array) =>
@@ -98,9 +98,15 @@ const decodeParts = (pack: Uint8Array): ReadonlyArray<Uint8Array> => {
 
 type CodedRow = ReadonlyArray<number | Uint8Array>
 
-const encodeRow = (key: Uint8Array, value: Uint8Array, previous: Uint8Array | undefined): CodedRow => {
+/** Returns the number of leading bytes that a key has in common with the previous one. */
+export const countShared = (key: Uint8Array, previous: Uint8Array | undefined): number => {
   let shared = 0
   while (shared < key.length && key[shared] === previous?.[shared]) shared++
+  return shared
+}
+
+const encodeRow = (key: Uint8Array, value: Uint8Array, previous: Uint8Array | undefined): CodedRow => {
+  const shared = countShared(key, previous)
   const rest = Bytes.readonlySlice(key, shared)
   const id = value.length > MIN_CUT_ID_BYTES ? itemIdOf(key) : undefined
   const offset = id === undefined || id.length < MIN_CUT_ID_BYTES
@@ -139,6 +145,12 @@ export const unpack = (stored: ReadonlyArray<KeyValue>, prefix: Uint8Array): Sta
   if (rows.some(({ key }, index) => index > 0 && Tuple.equalsBytes(rows[index - 1]!.key, key))) throw damaged()
   return { rows, packs }
 }
+
+/** Returns the row that would store a pack as the only one under `prefix`. */
+export const toPackRow = (prefix: Uint8Array, value: Uint8Array): KeyValue => ({
+  key: Tuple.pack([PACK_TAG, 0], prefix),
+  value
+})
 
 export const sortRows = (rows: Array<KeyValue>): Array<KeyValue> =>
   rows.sort((a, b) => Tuple.compareBytes(a.key, b.key))

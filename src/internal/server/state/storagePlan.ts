@@ -150,6 +150,24 @@ const getOverride = (ast: SchemaAST.AST): Override | undefined => {
   return (onChecks ?? ast.annotations?.[ANNOTATION]) as Override | undefined
 }
 
+/** Returns whether a schema or any of its parts requests a layout. */
+export const isAnnotated = (schema: PureSchema): boolean => {
+  const visited = new Set([schema.ast])
+  for (let depth = 0; depth <= MAX_SUSPENDS; depth++) {
+    if (depth > 0) { for (const ast of [...visited].filter(SchemaAST.isSuspend)) visited.add(ast.thunk()) }
+    // The iteration also visits the parts that it adds.
+    for (const ast of visited) for (const part of partsOf(ast)) visited.add(part)
+  }
+  return [...visited].some((ast) => getOverride(ast) !== undefined)
+}
+
+const partsOf = (ast: SchemaAST.AST): ReadonlyArray<SchemaAST.AST> => {
+  if (SchemaAST.isObjects(ast)) return [...ast.propertySignatures, ...ast.indexSignatures].map(({ type }) => type)
+  if (SchemaAST.isArrays(ast)) return [...ast.elements, ...ast.rest]
+  if (SchemaAST.isUnion(ast)) return ast.types
+  return SchemaAST.isDeclaration(ast) ? ast.typeParameters : []
+}
+
 const planAst = (ast: SchemaAST.AST, parent: PlanContext): StoragePlan => {
   let override = getOverride(ast)
   let target = ast

@@ -62,6 +62,8 @@ const onlyChunkKey = (prefix: Uint8Array): Uint8Array => Chunks.chunkKey(Layout.
 const clearStored = (writes: StateWriteSet, prefix: Uint8Array, shape: StoredShape): void => {
   if (shape.kind === "absent" || shape.kind === "moved") return
   if (shape.kind === "term" && shape.chunkCount === 1) writes.clear(onlyChunkKey(prefix))
+  else if (shape.kind === "assigns" && shape.entries.size === 0) writes.clear(Layout.assignsKey(prefix))
+  else if (shape.kind === "components" && shape.items.size === 0) writes.clear(Layout.componentsKey(prefix))
   else clearSubtree(writes, prefix)
 }
 

@@ -11,7 +11,9 @@ import {
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { type Path, Unstorable } from "../../base/encoding/codecError.ts"
+import { countBefore } from "../../base/runtime/binarySearch.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import { type PackedState, packState, unpackState } from "./packedState.ts"
 import * as Packs from "./packs.ts"
 import { rowSize } from "./read.ts"
 
@@ -100,6 +102,28 @@ export class StateWriteSet {
     }
     const sets = this.#writes.filter((write) => write.op === "set").filter((row) => !Packs.isPack(row, this.#prefix))
     return Packs.sortRows([...rows.filter((_, i) => isChanged[i] === 0), ...sets])
+  }
+
+  /** Returns a packed state with these writes applied. Throws `CodecError` if it is damaged. */
+  appliedToPacked(packed: PackedState): PackedState {
+    const rows = unpackState(packed)
+    const withoutPrefix = (key: Uint8Array) => Bytes.readonlySlice(key, this.#prefix.length)
+    const indexOf = (key: Uint8Array) => countBefore(rows, (row) => Tuple.compareBytes(row.key, key) < 0)
+    for (const write of this.#writes) {
+      const key = withoutPrefix(write.op === "clearRange" ? write.begin : write.key)
+      const index = indexOf(key)
+      const count = indexOf(write.op === "clearRange" ? withoutPrefix(write.end) : Bytes.keyAfter(key)) - index
+      if (write.op === "set") rows.splice(index, count, { key, value: write.value })
+      else rows.splice(index, count)
+    }
+    return packState(rows)
+  }
+
+  /** Returns other writes, which create the rows that a packed state has after these writes. */
+  toSplit(packed: PackedState): StateWriteSet {
+    const split = new StateWriteSet(this.#tenantPrefix, this.#prefix)
+    for (const { key, value } of this.appliedTo(unpackState(packed, this.#prefix))) split.set(key, value, [])
+    return split
   }
 
   /** Returns other writes, which turn the `stored` rows into `rows` and touch only those that differ. */

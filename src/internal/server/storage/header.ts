@@ -1,9 +1,9 @@
 /**
- * The header of a server: the version of its state and its lock. Both are in one small key, so a batch needs only one
- * read for them (rule R17).
+ * The header of a server: the version of its state, its lock, and the state itself if that is packed. They are in one
+ * small row, so a batch needs only one read for them (rule R17).
  *
  * Format: `<version: 22 bytes>`, followed by `[stateVersion, hasIdempotencyRecords, lock, stateSize, incarnation, indexes?,
- * historyLength?]` as MessagePack.
+ * historyLength?, packedState?]` as MessagePack.
  *
  * Versions and lock tokens are derived from transaction ids, not from counters. A server that is deleted and created
  * again therefore never repeats one, so a cached state or a lock owner from an earlier incarnation cannot be mistaken
@@ -12,11 +12,15 @@
 import * as Result from "effect/Result"
 import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { packValue, unpackValue } from "../../base/encoding/codec.ts"
+import { packValue, unpackZeroCopy } from "../../base/encoding/codec.ts"
 import { isCount, isTime } from "../../store/table/limits.ts"
 import type { MessageKind } from "../definition/model.ts"
+import type { PackedState } from "../state/packedState.ts"
 
 const VERSION_BYTES = 22
+
+/** The later fields are omitted from the end while they are absent. */
+const REQUIRED_FIELDS = 5
 
 /**
  * Length of a lock token, which is the id of the transaction that acquired the lock. Tokens are used in keys, so
@@ -60,6 +64,8 @@ export interface ServerHeader {
   readonly indexes?: ReadonlyArray<string> | undefined
   /** The number of entries that the history keeps. It is absent if the server has no history (`history.ts`). */
   readonly historyLength?: number | undefined
+  /** The state, unless it is split into rows of its own (`stateWrite.ts`). */
+  readonly packedState?: PackedState | undefined
 }
 
 interface VersionedDefinition {
@@ -81,30 +87,32 @@ export const initialHeader = (definition: VersionedDefinition): ServerHeader => 
   hasIdempotencyRecords: false
 })
 
-export const encode = (
-  { hasIdempotencyRecords, historyLength, incarnation, indexes, lock, stateSize, stateVersion, version }: ServerHeader
-): Uint8Array =>
-  Bytes.concat(
-    Bytes.fromLatin1(version),
-    packValue([
-      stateVersion,
-      hasIdempotencyRecords,
-      lock === undefined
-        ? null
-        : [lock.token, lock.millis, lock.tag, lock.kind, lock.attempts ?? null, lock.timeoutMillis ?? null],
-      stateSize ?? null,
-      incarnation ?? null,
-      ...(historyLength !== undefined ? [indexes ?? null, historyLength] : indexes === undefined ? [] : [indexes])
-    ])
-  )
+export const encode = (header: ServerHeader): Uint8Array => {
+  const { lock, packedState } = header
+  const fields = [
+    header.stateVersion,
+    header.hasIdempotencyRecords,
+    lock === undefined
+      ? null
+      : [lock.token, lock.millis, lock.tag, lock.kind, lock.attempts ?? null, lock.timeoutMillis ?? null],
+    header.stateSize ?? null,
+    header.incarnation ?? null,
+    header.indexes ?? null,
+    header.historyLength ?? null,
+    packedState === undefined ? null : Bytes.fromCompact(packedState)
+  ]
+  while (fields.length > REQUIRED_FIELDS && fields.at(-1) === null) fields.pop()
+  return Bytes.concat(Bytes.fromLatin1(header.version), packValue(fields))
+}
 
 /** Decodes a header, or fails with a description of the problem. */
 export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> => {
   if (bytes.length <= VERSION_BYTES) return Result.fail("the server's header is truncated")
-  const unpacked = unpackValue(Bytes.readonlySlice(bytes, VERSION_BYTES))
+  const unpacked = unpackZeroCopy(Bytes.readonlySlice(bytes, VERSION_BYTES))
   if (Result.isFailure(unpacked)) return Result.fail(unpacked.failure)
   const data: ReadonlyArray<unknown> = Array.isArray(unpacked.success) ? unpacked.success : []
-  const [stateVersion, hasIdempotencyRecords, storedLock, stateSize, incarnation, indexes = null, historyLength] = data
+  const [stateVersion, hasIdempotencyRecords, storedLock, stateSize, incarnation, ...optional] = data
+  const [indexes = null, historyLength, pack] = optional
   if (typeof hasIdempotencyRecords !== "boolean") return Result.fail("the server's header cannot be decoded")
   if (!isCount(stateVersion) || stateVersion < 1) {
     return Result.fail("the state version in the server's header is invalid")
@@ -114,6 +122,9 @@ export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> =
   if (indexes !== null && !isIndexIds(indexes)) {
     return Result.fail("the indexes in the server's header cannot be decoded")
   }
+  if (pack !== undefined && !(pack instanceof Uint8Array)) {
+    return Result.fail("the state in the server's header cannot be decoded")
+  }
   return Result.succeed({
     version: Bytes.prefixToLatin1(bytes, VERSION_BYTES),
     lock,
@@ -122,7 +133,8 @@ export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> =
     ...(isCount(stateSize) ? { stateSize } : {}),
     ...(isCount(incarnation) ? { incarnation } : {}),
     ...(indexes === null ? {} : { indexes }),
-    ...(isCount(historyLength) ? { historyLength } : {})
+    ...(isCount(historyLength) ? { historyLength } : {}),
+    ...(pack === undefined ? {} : { packedState: Bytes.toLatin1(pack) })
   })
 }
 
@@ -146,7 +158,7 @@ const decodeLock = (data: unknown): ServerLock | undefined => {
   if (kind !== "call" && kind !== "cast" && kind !== "info") return undefined
   if (attempts !== null && !isCount(attempts)) return undefined
   return {
-    token,
+    token: Bytes.detach(token),
     millis,
     tag,
     kind,

@@ -63,14 +63,15 @@ export const serverIdentity = ({ definition, keys }: AddressedServer) => ({
 export const Headers = Table.make(ServerSpace, "header", {
   key: [],
   value: Value.explained(Header.encode, Header.decode),
-  about: "The version and the size of the state, and the lock.",
+  about: "The version and the size of the state, the lock, and the small state of a hosted server.",
   isHot: true
 })
 
 export const States = Table.make(ServerSpace, "state", {
   key: [Key.raw("path")],
   value: Value.bytes,
-  about: "The state, split into keys according to its schema, or packs of those keys after a very large change."
+  about:
+    "A state that is not in the header, split into keys according to its schema, or packs of those keys after a very large change."
 })
 
 export const SubscriptionsEnded = Table.make(ServerSpace, "subscriptionsEnded", {

@@ -208,12 +208,23 @@ const publishedManifests = new ManifestCache()
 export const publishManifest = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
   update(tx, definition, publishedManifests, mergeManifests, latestStateVersion(definition))
 
+/** No host withdraws the first version, because none has an earlier one. A later version must be read every time. */
+const publishedForGood = new ManifestCache()
+
+/** Returns whether `isPublished` holds without a read. */
+export const isKnownPublished = (tx: Attempt, definition: Definition): boolean =>
+  publishedForGood.isDone(tx, definition)
+
 /** Returns whether a host has published the definition's latest state version. */
-export const isPublished = (tx: Attempt, definition: Definition): Effect.Effect<boolean> =>
-  Effect.mapEager(
-    tx.get(manifestKey(tx.prefix, definition.name), true),
-    (bytes) => decode(bytes)?.published.includes(latestStateVersion(definition)) === true
-  )
+export const isPublished = (tx: Attempt, definition: Definition): Effect.Effect<boolean> => {
+  if (isKnownPublished(tx, definition)) return Effect.succeed(true)
+  const version = latestStateVersion(definition)
+  return Effect.mapEager(tx.get(manifestKey(tx.prefix, definition.name), true), (bytes) => {
+    const isListed = decode(bytes)?.published.includes(version) === true
+    if (isListed && version === 1) publishedForGood.markDone(tx, definition)
+    return isListed
+  })
+}
 
 const declaredSecrets = new ManifestCache()
 

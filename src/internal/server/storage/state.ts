@@ -1,22 +1,24 @@
-/** Transactional access to a server's stored state and header. These functions do not need a running server. */
+/** Reads a server's header, and its state in either form (`stateWrite.ts`). These functions do not need a running server. */
 import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
-import type { KeyValue } from "../../../Backend.ts"
 import * as StateCodec from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
-import { hash, ServerList } from "../../queue/readyIndex.ts"
-import { recordChange } from "../../store/tenant/keyWatcher.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { ServerList } from "../../queue/readyIndex.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { CHUNK_BYTES } from "../../store/transaction/chunks.ts"
 import { type RangeReader, readResumably } from "../../store/transaction/resumableRead.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
 import { migrate } from "../definition/versions.ts"
-import type { StateRows } from "../state/packs.ts"
+import { type StateRows, toPackRow } from "../state/packs.ts"
+import { isAnnotated } from "../state/storagePlan.ts"
 import * as Header from "./header.ts"
 import { type AddressedServer, serverIdentity, type ServerKeys } from "./layout.ts"
+import { ReadHint } from "./readHint.ts"
 
 /** Adds the server's name and tuid to any `StateError` that `effect` fails with. */
 export const withServerIdentity = <A, E, R>(server: AddressedServer, effect: Effect.Effect<A, E, R>) =>
@@ -55,6 +57,25 @@ export interface StateReadResult {
 export const decodeError = (reason: StateCodec.StateError["reason"], problem: string) =>
   new StateCodec.StateError({ operation: "decode", reason, field: "", problem })
 
+/** Returns whether the small states of a definition are packed into their headers. */
+export const mayPack = memoize(({ hosted, state }: Definition): boolean => hosted && !isAnnotated(state))
+
+/** Whether the states of a definition that this process has lately seen had rows of their own. */
+export const splitStates = new ReadHint()
+
+/** Returns whether a state of which this process knows nothing is likely enough to be split to prefetch its rows. */
+export const isLikelySplit = (tx: Attempt, definition: Definition): boolean =>
+  !mayPack(definition) || splitStates.isLikely(tx, definition)
+
+/** Maximum number of rows that are read before the header shows whether the state is needed, and how large it is. */
+const MAX_PREFETCHED_ROWS = 40
+
+export const firstStateRows = (keys: ServerKeys) => ({
+  ...Tuple.range([], keys.state),
+  limit: MAX_PREFETCHED_ROWS,
+  reverse: false
+})
+
 /** A smaller state is read at once, unless that has taken too long and it is larger than one row can be. */
 const RESUMABLE_BYTES = 500_000
 
@@ -65,10 +86,10 @@ const RESUMABLE_BYTES = 500_000
 export const loadResumably = <A, E>(
   tx: Attempt,
   keys: ServerKeys,
-  { version }: Header.ServerHeader,
+  { packedState, version }: Header.ServerHeader,
   reader: RangeReader<A, E>
 ): Effect.Effect<A, E> =>
-  readResumably(
+  packedState !== undefined ? reader.decode([toPackRow(keys.state, Bytes.fromCompact(packedState))]) : readResumably(
     tx,
     Tuple.range([], keys.state),
     { ...reader, identity: [version, ...reader.identity] },
@@ -89,7 +110,7 @@ export const readState = (
   purpose?: "write" | "feed"
 ): Effect.Effect<StateReadResult, StateCodec.StateError, Transaction> => {
   const { previousVersions, state } = definition
-  const { stateSize = 0, stateVersion } = header
+  const { packedState, stateSize = 0, stateVersion } = header
   const latest = previousVersions.length + 1
   if (stateVersion > latest) {
     const problem = `it has version ${stateVersion}, and this process knows only versions up to ${latest}`
@@ -97,9 +118,10 @@ export const readState = (
   }
   const codec = StateCodec.make(previousVersions[stateVersion - 1]?.schema ?? state)
   const [mayWrite, isLarge] = [purpose === "write", stateSize >= CHUNK_BYTES]
-  const decode = (rows: ReadonlyArray<KeyValue>, toDraft?: (value: unknown) => Draft | undefined) =>
-    Effect.flatMap(
-      codec[purpose === "feed" && isLarge ? "fromRowsInSlices" : "fromRows"](keys.state, rows),
+  const fromRows = codec[purpose === "feed" && isLarge ? "fromRowsInSlices" : "fromRows"]
+  const toLatest = (decoded: ReturnType<typeof fromRows>, toDraft?: (value: unknown) => Draft | undefined) =>
+    Effect.flatMapEager(
+      decoded,
       (stored) => {
         if (stored === undefined) return Effect.fail(decodeError("Damaged", "the state is missing"))
         if (stateVersion === latest) return Effect.succeed<StateReadResult>({ state: stored.value, stored })
@@ -111,13 +133,18 @@ export const readState = (
       }
     )
   return withAttempt((tx) => {
+    if (purpose !== "feed") splitStates.record(tx, definition, packedState === undefined)
+    if (packedState !== undefined) return toLatest(codec.fromPacked(packedState))
     if (stateSize < Math.max(CHUNK_BYTES, tx.pageSize(RESUMABLE_BYTES))) {
       const { begin, end } = Tuple.range([], keys.state)
-      return Effect.flatMap(tx.getRange(begin, end, { snapshot: true }), (rows) => decode(rows))
+      return Effect.flatMap(tx.getRange(begin, end, { snapshot: true }), (rows) => toLatest(fromRows(keys.state, rows)))
     }
     const toDraft = (value: unknown) => mayWrite ? StateCodec.make(state).draft(tx, keys.state, value) : undefined
     const identity = [state, previousVersions, mayWrite]
-    return loadResumably(tx, keys, header, { identity, decode: (rows) => decode(rows, toDraft) })
+    return loadResumably(tx, keys, header, {
+      identity,
+      decode: (rows) => toLatest(fromRows(keys.state, rows), toDraft)
+    })
   })
 }
 
@@ -130,14 +157,6 @@ export const readCurrentState = (definition: Definition, keys: ServerKeys) =>
     readHeader(keys),
     (header) => header ? Effect.map(readState(definition, keys, header), (read) => read.state) : Effect.undefined
   )
-
-export const writeHeader = (tx: Attempt, keys: ServerKeys, header: Header.ServerHeader): void => {
-  tx.set(
-    keys.header,
-    Header.encode(header.incarnation === undefined ? { ...header, incarnation: hash(tx.attemptId) } : header)
-  )
-  recordChange(tx, keys.header)
-}
 
 /** Adds a server to its definition's list. Runs in the transaction that writes the server's first state. */
 export const addToList = (tx: Attempt, keys: ServerKeys): void => {

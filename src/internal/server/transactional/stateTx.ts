@@ -17,10 +17,9 @@ import { exclusiveSection } from "../../store/transaction/exclusiveSection.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
 import { calleeStateErrors } from "../dispatch/backpressure.ts"
-import { firstStateRows } from "../dispatch/instance.ts"
 import { CurrentRunner } from "../dispatch/purity.ts"
 import { ServerKeys } from "../storage/layout.ts"
-import { readCurrentState, withServerIdentity } from "../storage/state.ts"
+import { firstStateRows, isLikelySplit, readCurrentState, withServerIdentity } from "../storage/state.ts"
 import { findCycle } from "./callTx.ts"
 
 /** Returns the state of each server or its error. A server without a state has `undefined`. The tuids are in their stored form. */
@@ -43,7 +42,9 @@ export const readStates = (
         ),
       { concurrency: "unbounded" }
     )
-    return tx.prefetch(() => servers.flatMap(({ keys }) => [keys.header, firstStateRows(keys)])).pipe(
+    const isSplit = isLikelySplit(tx, definition)
+    const reads = () => servers.flatMap(({ keys }) => isSplit ? [keys.header, firstStateRows(keys)] : [keys.header])
+    return tx.prefetch(reads).pipe(
       Effect.andThen(
         exclusiveSection(tx, caller?.scheduler ?? tx.scheduler!, context as Context.Context<Transaction>, section)
       )

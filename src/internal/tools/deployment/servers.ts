@@ -12,13 +12,12 @@ import { ServerList } from "../../queue/readyIndex.ts"
 import { DefinitionSpace, ServerSpace } from "../../queue/spaces.ts"
 import type { Behaviour, Definition } from "../../server/definition/model.ts"
 import { RegisteredBehaviours } from "../../server/definition/registries.ts"
-import { firstStateRows } from "../../server/dispatch/instance.ts"
 import { decodeIncoming } from "../../server/dispatch/invoke.ts"
 import { computeAllKeys } from "../../server/indexes/keys.ts"
 import * as Indexes from "../../server/indexes/storage.ts"
 import { countFitting } from "../../server/queries.ts"
 import { formatTuid, LockedMessages, ServerKeys } from "../../server/storage/layout.ts"
-import { readHeader, readState } from "../../server/storage/state.ts"
+import { firstStateRows, isLikelySplit, readHeader, readState } from "../../server/storage/state.ts"
 import { decodeTuid } from "../../server/storage/tuid.ts"
 import { Timers } from "../../server/timers/storage.ts"
 import * as Key from "../../store/table/key.ts"
@@ -85,7 +84,7 @@ const checkStates = Effect.fnUntraced(
   function*(tx: Attempt, definition: Definition, servers: ReadonlyArray<ServerKeys>) {
     const [catalog] = yield* allReads([
       Indexes.readCatalog(tx, definition.name, true),
-      tx.prefetch(() => servers.map(firstStateRows))
+      tx.prefetch(() => isLikelySplit(tx, definition) ? servers.map(firstStateRows) : [])
     ])
     const problems = yield* Effect.forEach(servers, (keys) => checkState(tx, definition, keys, catalog), {
       concurrency: "unbounded"

@@ -1,7 +1,7 @@
 /** Tests `changes`: what it emits, what it costs, and how it survives failures (rules L1 to L3). */
 import { assert, describe } from "@effect/vitest"
 import { type Context, Deferred, Effect, Exit, Fiber, Latch, Layer, Queue, Schema, Scope, Stream } from "effect"
-import { Admin, Backend, BackendError, DgenServer, Tenant, Tuple } from "effect-dgen"
+import { Admin, Backend, BackendError, DgenServer, StateCodec, Tenant, Tuple } from "effect-dgen"
 import { idle } from "../../../support/idle.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { byStore } from "../../../support/tier.ts"
@@ -341,7 +341,10 @@ storeSuite((name, backend) => {
       "a permanent failure to read one server fails only its own subscribers",
       Effect.gen(function*() {
         const { faults, tenant } = yield* observedTenant()
-        yield* Effect.andThen(add(0), add(1))
+        const options = { hosted: true, state: StateCodec.assigns(State), messages: { Add: messages.Add } } as const
+        class Split extends DgenServer.Service<Split>()("Hosted", options) {}
+        const split = Split.behaviour({ init: Effect.succeed({ count: 0 }), handlers: { Add } })
+        yield* Effect.andThen(Tenant.transact(split.callTx("Add", undefined, { tuid: [0] })), add(1))
         faults.corruptPrefix = (yield* serverKeys([0], "Hosted")).state
         const [damaged, next] = [yield* followIn(tenant, 0), yield* followIn(tenant, 1)]
         assert.strictEqual(yield* Effect.flip(damaged), corrupt)
@@ -391,7 +394,7 @@ storeSuite((name, backend) => {
               Effect.andThen(add(), untilTrue(() => [...counts.values()].every((count) => count === before + 1)))
             )
           })))
-        for (const cost of costs) assert.deepStrictEqual(cost, { transactions: 2, reads: 3, writes: 0, watches: 1 })
+        for (const cost of costs) assert.deepStrictEqual(cost, { transactions: 2, reads: 2, writes: 0, watches: 1 })
         assert.strictEqual(armed.size, 0)
       })
     )
@@ -435,8 +438,8 @@ storeSuite((name, backend) => {
             return (yield* measure(inTenant(tenant)(add()))).writes - (commitCanBeUnknown ? 1 : 0)
           })
         )
-        // The header and the count, without the commit marker.
-        assert.deepStrictEqual(writes, [2, 3])
+        // The header with its state, without the commit marker.
+        assert.deepStrictEqual(writes, [1, 2])
       })
     )
 

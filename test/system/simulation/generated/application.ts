@@ -1,5 +1,5 @@
 /** Builds the definitions, handlers and workers of a plan, in one of two application versions. */
-import { Clock, Effect, Exit, Layer, Random, Schedule, Schema } from "effect"
+import { Clock, Effect, Exit, Layer, Random, Schedule, Schema, SchemaGetter } from "effect"
 import { DgenServer, DgenWorkflow, Jobs, Tenant, type Transaction } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { computeExecutionId } from "../../../../src/internal/workflows/values.ts"
@@ -23,7 +23,13 @@ export const Flow = Workflow.make("Flow", {
 
 const Signal = DurableDeferred.make("signal")
 
-const V1 = Schema.Struct({ ids: Schema.Array(Schema.String), key: Schema.NullOr(Schema.Int) })
+/** The padding makes a state outgrow its header at its fifth or sixth message, depending on what else the header holds. */
+const PaddedId = Schema.String.pipe(Schema.decode({
+  decode: SchemaGetter.transform((stored) => stored.trimEnd()),
+  encode: SchemaGetter.transform((id) => id.padEnd(328))
+}))
+
+const V1 = Schema.Struct({ ids: Schema.Array(PaddedId), key: Schema.NullOr(Schema.Int) })
 
 /** The second version stores its fields under other names, so it can read an old state only by migrating it. */
 const V2 = DgenServer.versions(V1).to(V1.pipe(Schema.encodeKeys({ ids: "handled", key: "claimed" })), (state) => state)

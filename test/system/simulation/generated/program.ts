@@ -9,6 +9,8 @@
  */
 import { Effect, Exit, Fiber, Random, Stream } from "effect"
 import { Admin, Tenant, type Transaction } from "effect-dgen"
+import { Headers, ServerKeys } from "../../../../src/internal/server/storage/layout.ts"
+import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
 import { allFaults, type Faults, type Process, type World } from "../../../../src/testing/Simulation.ts"
 import { Application, Flow, Work } from "./application.ts"
 import { compare, type Stored } from "./compare.ts"
@@ -118,6 +120,14 @@ const drain = Effect.fnUntraced(function*(run: Run) {
   }
 })
 
+const readForm = ({ definition: { name }, id }: Server) =>
+  Effect.map(
+    Tenant.transact(
+      withAttempt((tx) => Headers.of(new ServerKeys(tx.prefix, [id], { name, hosted: true })).get(tx, []))
+    ),
+    (header) => header?.packedState === undefined ? "split state" : "packed state"
+  )
+
 const readStored = Effect.fnUntraced(function*(application: Application, server: Server) {
   const { events, state } = yield* application.client(server)
   const history = yield* Tenant.transact(Admin.servers.history(server.definition.name, [server.id]))
@@ -145,6 +155,7 @@ const settle = Effect.fnUntraced(function*(application: Application) {
   yield* Effect.forEach(definitions, (definition) => find(application, definition))
   const stored = yield* Effect.forEach(servers, (server) => readStored(application, server))
   if (stored.some(({ history }) => history.length > 0)) run.reached.add("history")
+  for (const server of servers) run.reached.add(yield* readForm(server))
   const hasCaughtUp = ({ id }: Server) =>
     run.states[id]!.at(-1)?.ids.join() === stored[id]!.state?.ids.join() &&
     stored[id]!.events.every((event) => run.followed[id]!.includes(event))

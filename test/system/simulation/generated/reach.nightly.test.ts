@@ -50,6 +50,8 @@ const FEATURES: Record<Feature, Goal> = {
 
 const GOALS: Record<string, Goal> = {
   ...FEATURES,
+  "a state stays in its header": ({ run }) => run.reached.has("packed state"),
+  "a state outgrows its header": ({ run }) => run.reached.has("split state"),
   "a lock ends without an outcome": leadsTo("locked", "locked"),
   "dead work sends a continuation": handles(({ id }) => isDeathNotice(id)),
   "a unique index refuses a key": ({ run }) => run.reached.has("UniqueViolation"),

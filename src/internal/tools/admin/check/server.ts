@@ -113,8 +113,10 @@ const checkState = Effect.fnUntraced(
     const hasHeader = rowsOf(Headers).length > 0
     if (!hasHeader && rows.length > 0) findings.add("orphan", "the server has state rows but no header")
     if (header === undefined) return
-    if (rows.length === 0) return findings.add("missing", "the server has a header but no state")
-    const read = !isPartial ? measureState(rows, keys.state) : yield* loadResumably(tx, keys, header, {
+    const isPacked = header.packedState !== undefined
+    if (isPacked && rows.length > 0) findings.add("orphan", "the server has state rows beside the state in its header")
+    if (!isPacked && rows.length === 0) return findings.add("missing", "the server has a header but no state")
+    const read = !isPacked && !isPartial ? measureState(rows, keys.state) : yield* loadResumably(tx, keys, header, {
       identity: [measureState],
       decode: (all) => Effect.succeed(measureState(all, keys.state)),
       isEnough: (some) => isTooLarge(some, keys.state)

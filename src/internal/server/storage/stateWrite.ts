@@ -1,0 +1,89 @@
+/**
+ * Writes a server's state and header, and decides the form of the state (`docs/decisions/0076-two-rows.md`).
+ *
+ * 1. A state is either packed into the header, and then has no rows, or split into rows. Only the header says which.
+ * 2. A header with a packed state is smaller than `MAX_HEADER_BYTES`. A write that would make it larger splits the
+ *    state, also if it only adds a lock. That keeps the state's version, because a cached state is valid for both forms.
+ * 3. A split state is never packed again, so a size near the limit does not rewrite the state with every message.
+ */
+import * as Effect from "effect/Effect"
+import * as StateCodec from "../../../StateCodec.ts"
+import type { Transaction } from "../../../Transaction.ts"
+import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { hash } from "../../queue/readyIndex.ts"
+import { recordChange } from "../../store/tenant/keyWatcher.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Definition } from "../definition/model.ts"
+import { NO_ROWS, unpackState } from "../state/packedState.ts"
+import * as Header from "./header.ts"
+import type { ServerKeys } from "./layout.ts"
+import { mayPack, OutdatedState } from "./state.ts"
+import { checkGrowth, writeMigrated } from "./stateSize.ts"
+
+/** The limit includes the key. PostgreSQL compresses a row of about 2,000 bytes, or moves its value to another table. */
+const MAX_HEADER_BYTES = 1_800
+
+/** A pack is smaller than its state's size, because its keys share their prefixes. A state that would need more is not tried. */
+const MAX_COMPRESSION = 3
+
+/** A state as a transaction has loaded it. */
+export interface PreviousState {
+  readonly header: Header.ServerHeader
+  readonly state: unknown
+  /** `undefined` if the state comes from `init` and has not been stored yet. */
+  readonly stored: StateCodec.Stored<unknown> | OutdatedState | undefined
+}
+
+export const hasStateRows = ({ header, stored }: PreviousState): boolean =>
+  stored !== undefined && header.packedState === undefined
+
+/** Writes `state` in place of the previous one. The caller must then write a header with the result's `packedState`. */
+export const writeState = (
+  { definition, keys }: { readonly definition: Definition; readonly keys: ServerKeys },
+  tx: Attempt,
+  { header, state: migrated, stored }: PreviousState,
+  state: unknown
+): Effect.Effect<StateCodec.Written<unknown>, StateCodec.StateError, Transaction> => {
+  const codec = StateCodec.make(definition.state)
+  const packedState = stored === undefined ? NO_ROWS : header.packedState
+  const maxSize = mayPack(definition) ? MAX_COMPRESSION * (MAX_HEADER_BYTES - keys.header.length) : 0
+  if (stored instanceof OutdatedState) {
+    const preview = packedState === undefined ? undefined : codec.preview(keys.state, undefined, state)
+    if (preview !== undefined && preview.size <= maxSize) {
+      return codec.writePacked(tx, keys.state, undefined, state, { packedState: NO_ROWS, maxSize })
+    }
+    const versions = [header.stateVersion, Header.latestStateVersion(definition)] as const
+    return Effect.map(writeMigrated(codec, keys.state, { ...stored, migrated, state }, versions), asSplit)
+  }
+  const checkSize = (size: number) => checkGrowth(size, stored?.size ?? 0)
+  return packedState === undefined
+    ? Effect.mapEager(codec.writeIn(tx, keys.state, stored, state, checkSize), asSplit)
+    : codec.writePacked(tx, keys.state, stored, state, { packedState, maxSize, checkSize })
+}
+
+const asSplit = (stored: StateCodec.Stored<unknown>) => ({ stored, packedState: undefined })
+
+/**
+ * Writes a header, and splits its packed state if that does not fit. A later write in the same transaction must
+ * therefore derive from the returned header, or read it again.
+ */
+export const writeHeader = (tx: Attempt, keys: ServerKeys, next: Header.ServerHeader): Header.ServerHeader => {
+  const header = next.incarnation === undefined ? { ...next, incarnation: hash(tx.attemptId) } : next
+  const { packedState } = header
+  const bytes = Header.encode(header)
+  if (packedState !== undefined && keys.header.length + bytes.length >= MAX_HEADER_BYTES) {
+    // A damaged state stays as it is, for its next reader to report.
+    const rows = tryOr(() => unpackState(packedState, keys.state), undefined)
+    if (rows !== undefined) {
+      for (const { key, value } of rows) tx.set(key, value)
+      return writeHeader(tx, keys, { ...header, packedState: undefined })
+    }
+  }
+  tx.set(keys.header, bytes)
+  recordChange(tx, keys.header)
+  return header
+}
+
+/** Writes a header that the transaction replaces before it commits. The state keeps its form, on which that write relies. */
+export const writeInterimHeader = (tx: Attempt, keys: ServerKeys, header: Header.ServerHeader): void =>
+  tx.set(keys.header, Header.encode(header))
