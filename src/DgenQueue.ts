@@ -22,6 +22,7 @@ import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
 import { NameNotFound } from "./internal/base/diagnostics/nameNotFound.ts"
 import type { Page } from "./internal/base/encoding/page.ts"
 import { allReads } from "./internal/base/runtime/eager.ts"
+import { isBytes } from "./internal/base/runtime/realms.ts"
 import * as DeadLetters from "./internal/queue/deadLetters.ts"
 import { discardDeadLetter, discardDeadLetters, discardQueue, releaseTimer } from "./internal/queue/discard.ts"
 import * as Envelopes from "./internal/queue/envelope.ts"
@@ -135,7 +136,7 @@ export const pushAll = (
   items: ReadonlyArray<Uint8Array>
 ): Effect.Effect<void, never, Transaction> =>
   withQueue(queue, (tx, keys) => {
-    if (!Array.isArray(items) || !Array.from(items).every((item) => item instanceof Uint8Array)) {
+    if (!Array.isArray(items) || !Array.from(items).every(isBytes)) {
       return failInvalidArgument(tx, "the items must be an array of Uint8Arrays", ".pushAll")
     }
     for (const item of items) Queue.push(tx, keys, item)

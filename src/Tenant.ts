@@ -26,6 +26,7 @@ import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
 import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 import * as Options from "./internal/base/encoding/options.ts"
 import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
+import { shareRedactedValues } from "./internal/base/runtime/effectInternals.ts"
 import { summarizeRepeats } from "./internal/base/telemetry/repeats.ts"
 import { captureContext } from "./internal/base/telemetry/userContext.ts"
 import { makeIdSource } from "./internal/store/table/limits.ts"
@@ -54,7 +55,7 @@ import type { Transaction } from "./Transaction.ts"
 export { Tenant } from "./internal/store/tenant/service.ts"
 
 /** A process can build several layers on one store, and each layer has its own pending replies and commit markers. */
-const makeInstanceId = makeIdSource()
+const makeInstanceId = makeIdSource("tenant layer")
 
 /** Closes a part of the tenant layer when the scope closes. */
 const closedWithScope = <A extends { close(): Effect.Effect<unknown> }>(part: A) =>
@@ -170,8 +171,10 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
  * @since 0.1.0
  * @category layers
  */
-export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendError, Backend> =>
-  Layer.effect(CurrentTenant, makeTenant(path))
+export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendError, Backend> => {
+  shareRedactedValues()
+  return Layer.effect(CurrentTenant, makeTenant(path))
+}
 
 /**
  * Runs a transaction effect and commits its writes atomically and durably. Requires a `Tenant`.

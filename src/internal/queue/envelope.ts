@@ -5,6 +5,7 @@
  */
 import * as Result from "effect/Result"
 import { type CodecProblem, packValue, tryPackValue, unpackValue } from "../base/encoding/codec.ts"
+import { isBytes } from "../base/runtime/realms.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../base/telemetry/traceContext.ts"
 import { INSTANCE_ID_BYTES, isTime } from "../store/table/limits.ts"
 
@@ -130,7 +131,7 @@ export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
     if (!Array.isArray(caller)) return Result.fail("the message has an invalid caller")
     const [instance, callId, callMillis] = caller as Array<unknown>
     // An oversized layer id would not fit in a reply key.
-    const isInstance = instance instanceof Uint8Array && instance.length === INSTANCE_ID_BYTES
+    const isInstance = isBytes(instance) && instance.length === INSTANCE_ID_BYTES
     if (!isInstance || !isSafeInteger(callId) || !isSafeInteger(callMillis)) {
       return Result.fail("the message has an invalid caller")
     }
@@ -154,7 +155,7 @@ export const tryDecode = (bytes: Uint8Array): Envelope | undefined => Result.get
 const decodeTimer = (data: unknown): Envelope["timer"] => {
   if (!Array.isArray(data)) return undefined
   const [id, due, generation, isDetached] = data as Array<unknown>
-  if (typeof id !== "string" || !isTime(due) || !(generation instanceof Uint8Array)) return undefined
+  if (typeof id !== "string" || !isTime(due) || !isBytes(generation)) return undefined
   return { id, due, generation, isDetached: isDetached === true }
 }
 

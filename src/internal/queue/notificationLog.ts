@@ -19,6 +19,7 @@ import * as Bytes from "../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../base/encoding/codec.ts"
 import * as Counters from "../base/encoding/counters.ts"
 import * as Ranges from "../base/encoding/tuple/ranges.ts"
+import { isBytes } from "../base/runtime/realms.ts"
 import * as Key from "../store/table/key.ts"
 import * as Table from "../store/table/table.ts"
 import * as Value from "../store/table/value.ts"
@@ -183,7 +184,7 @@ const merge = (notifications: ReadonlyArray<Notification>): ReadonlyArray<Notifi
   return [...merged.values()]
 }
 
-const pendingNotifications = commitBuffer<Notification>((tx, notifications) => {
+const pendingNotifications = commitBuffer<Notification>("notifications", (tx, notifications) => {
   for (const [keys, group] of Map.groupBy(notifications, ({ server }) => server.indexes)) send(tx, keys, merge(group))
 })
 
@@ -221,14 +222,14 @@ export const trimLog = (tx: Attempt, keys: Pick<IndexKeys, "log">, last: Uint8Ar
 }
 
 const isByteArrays = (value: unknown): value is ReadonlyArray<Uint8Array> =>
-  Array.isArray(value) && value.every((bytes) => bytes instanceof Uint8Array)
+  Array.isArray(value) && value.every(isBytes)
 
 /** Decodes an entry. Returns `undefined` if the entry is empty or damaged (invariant 2). */
 export const decodeLogEntry = (value: Uint8Array): LogEntry | undefined => {
   const data = Result.getOrUndefined(unpackValue(value))
   if (!Array.isArray(data)) return undefined
   const [readyMarker, alarmMillis, packedTuids, deadlines = [], requests = []] = data as ReadonlyArray<unknown>
-  const isValid = readyMarker instanceof Uint8Array && (alarmMillis === null || typeof alarmMillis === "number") &&
+  const isValid = isBytes(readyMarker) && (alarmMillis === null || typeof alarmMillis === "number") &&
     isByteArrays(packedTuids) && Array.isArray(deadlines) && deadlines.every(Number.isFinite) &&
     Array.isArray(requests) && requests.every(isByteArrays)
   if (!isValid) return undefined

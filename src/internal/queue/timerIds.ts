@@ -3,6 +3,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../Tuple.ts"
 import { packValue, unpackValue } from "../base/encoding/codec.ts"
+import { isBytes } from "../base/runtime/realms.ts"
 import * as Key from "../store/table/key.ts"
 import { isTime } from "../store/table/limits.ts"
 import * as Table from "../store/table/table.ts"
@@ -37,7 +38,7 @@ const encodeIdRecord = ({ generation, position }: TimerIdRecord): Uint8Array =>
 
 const decodeIdRecord = (bytes: Uint8Array): TimerIdRecord | undefined => {
   const data = Result.getOrUndefined(unpackValue(bytes))
-  if (!Array.isArray(data) || data[0] !== FORMAT || !(data[1] instanceof Uint8Array)) return undefined
+  if (!Array.isArray(data) || data[0] !== FORMAT || !isBytes(data[1])) return undefined
   const [, generation, position] = data as [unknown, Uint8Array, unknown]
   if (!Array.isArray(position)) return { generation, position: undefined }
   const [due, version, index] = position as Array<unknown>

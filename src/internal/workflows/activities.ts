@@ -11,6 +11,7 @@ import * as Workflow from "effect/workflow/Workflow"
 import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { StateError } from "../../StateCodec.ts"
 import { formatElement } from "../base/diagnostics/formatElement.ts"
+import { isInstanceOf } from "../base/diagnostics/formatValue.ts"
 import { hasSecret } from "../base/encoding/redaction.ts"
 import { retryUntilSuccess } from "../base/runtime/backgroundLoop.ts"
 import { DURABLE_QUEUE_PREFIX, SLEEP_PREFIX } from "../base/runtime/effectInternals.ts"
@@ -192,7 +193,7 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
     if (pause === undefined) return yield* Effect.failCause(cause as Cause.Cause<E>)
     const waits = `${formatAddress(run.address)}: the activity "${name}" waits for ${pause.blockedBy}`
     // Only another version can read that state.
-    if (pause.error instanceof StateError) return yield* run.reportMismatch(`${waits}: ${pause.error.message}`)
+    if (isInstanceOf(pause.error, StateError)) return yield* run.reportMismatch(`${waits}: ${pause.error.message}`)
     if (pauses === 0) yield* logWarning(waits, pause.error)
     // The activity has had no effect yet. It only waits, so it delays no interrupt and needs no slot.
     const key = toEventKey(["pause", run.loop.nextOrdinal("~pause")])

@@ -20,6 +20,7 @@ import * as Latch from "effect/Latch"
 import * as Predicate from "effect/Predicate"
 import * as Semaphore from "effect/Semaphore"
 import * as Workflow from "effect/workflow/Workflow"
+import { isInstanceOf } from "../base/diagnostics/formatValue.ts"
 import { BACKOFF_PREFIX } from "../base/runtime/effectInternals.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import type { Transaction } from "../store/transaction/service.ts"
@@ -217,7 +218,7 @@ export class Calls {
       this.cancelled.delete(fiber)
       if (wait.isRecorded || wait.waiters.size === 0) return run.onChange()
       value = Exit.isSuccess(exit) ? exit.value ?? null : toFailure(exit)
-      if (value instanceof Workflow.Suspended) call.suspended = value
+      if (isInstanceOf(value, Workflow.Suspended)) call.suspended = value
       else run.loop.complete(wait, run.now)
       if (call.suspended?.failed) run.loop.note(wait.key, wait.within)
       run.onChange()

@@ -66,7 +66,7 @@ export const persist = <A, E = never>(
 /** Runs `body` once, in a transaction other than the store's own (`sqlSteps.ts`). It fails unless that has committed. */
 export type Transactor<E> = <A, E2>(body: (tx: Attempt) => Effect.Effect<A, E2, Transaction>) => Effect.Effect<A, E>
 
-const LEASE_LOST = Symbol("lease lost")
+const LEASE_LOST = Symbol.for("effect-dgen/workflows/leaseLost")
 
 /** The stored job row and state row of a running execution, and the decoded state. */
 export interface LeasedRows {

@@ -6,6 +6,7 @@
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import { equalsBytes } from "../../Tuple.ts"
+import { sharedWeakMap } from "../base/runtime/acrossCopies.ts"
 import { genericJobScope } from "../jobs/definition/model.ts"
 import { load } from "../jobs/storage/indexes.ts"
 import type { TenantRuntime } from "../store/tenant/service.ts"
@@ -22,7 +23,7 @@ interface TakenElement {
 }
 
 /** The latest element of each worker. Effect's worker stores a result in the fiber that took the element, and passes only its token. */
-export const takenElements = new WeakMap<Fiber.Fiber<unknown, unknown>, TakenElement>()
+export const takenElements = sharedWeakMap<Fiber.Fiber<unknown, unknown>, TakenElement>("takenElements")
 
 export const readHasOffered = (tx: Attempt, address: Address, name: string): Effect.Effect<boolean> =>
   Effect.map(

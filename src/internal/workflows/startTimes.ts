@@ -3,14 +3,17 @@
  * unless an execution is started, removed and started again within a millisecond, as under a `TestClock`. A process
  * therefore remembers the start times that it has retired in the current millisecond, and adds a fraction to the next one.
  */
-import { memoize } from "effect/Function"
+import { memoizeAcrossCopies } from "../base/runtime/acrossCopies.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import { type Address, formatAddress } from "./layout.ts"
 
 /** A fraction of a millisecond that a floating-point time can still represent. */
 const STEP_MILLIS = 2 ** -10
 
-const retiredBy = memoize((_processId: Uint8Array) => ({ atMillis: NaN, startTimes: new Map<string, number>() }))
+const retiredBy = memoizeAcrossCopies(
+  "retiredStartTimes",
+  (_processId: Uint8Array) => ({ atMillis: NaN, startTimes: new Map<string, number>() })
+)
 
 /** Records the start time of an execution that `tx` removes. If `tx` does not commit, the record is just not needed. */
 export const retireStartTime = ({ keyspace, timeMillis }: Attempt, address: Address, startedAt: number): void => {

@@ -1,32 +1,48 @@
 /** Next.js bundles each route on its own, so routes with their own copies of the library share one runtime. */
 import { Effect, Layer } from "effect"
+import { DgenWorkflow, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import { DgenTest } from "effect-dgen/testing"
 import { build } from "esbuild"
+import { randomUUID } from "node:crypto"
 import { createRequire } from "node:module"
 import { fileURLToPath } from "node:url"
-import { runInThisContext } from "node:vm"
+import { runInNewContext, runInThisContext } from "node:vm"
+import { Client } from "pg"
 import { expect, it, onTestFinished } from "vitest"
 import { Members } from "../../../src/internal/server/host/membership.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import * as Postgres from "../../backend/postgres/support.ts"
+import { temporaryFolder } from "../../support/temporary.ts"
 import * as own from "./otherBundle.ts"
 
-const bundleCopy = async (): Promise<typeof own> => {
+const bundle = async (): Promise<string> => {
   const { outputFiles } = await build({
     entryPoints: [fileURLToPath(new URL("otherBundle.ts", import.meta.url))],
     bundle: true,
     minify: true,
     platform: "node",
     conditions: ["effect-dgen-source"],
+    external: ["pg"],
     write: false
   })
+  return `(module, require) => {${outputFiles[0]!.text}}`
+}
+
+let code: Promise<string> | undefined
+
+const loadCopy = async (evaluate: (code: string) => any = runInThisContext) => {
   const module = { exports: {} }
-  runInThisContext(`(module, require) => {${outputFiles[0]!.text}}`)(module, createRequire(import.meta.url))
+  evaluate(await (code ??= bundle()))(module, createRequire(import.meta.url))
   return module.exports as typeof own
 }
 
-let loaded: Promise<typeof own> | undefined
-const loadCopy = () => loaded ??= bundleCopy()
+const start = async <R, E>(layer: Layer.Layer<R, E, Tenant.Tenant>) => {
+  const store = Layer.provide(Tenant.layer([randomUUID()]), Postgres.layer)
+  const dgen = await DgenPromise.make<any, unknown>(Layer.provideMerge(layer, store) as never)
+  onTestFinished(dgen.dispose)
+  return { dgen, copy: await loadCopy() }
+}
 
 it("a minified copy of the library uses the runtime of another, and both give an error the same status", async () => {
   const copy = await loadCopy()
@@ -56,3 +72,71 @@ it("the hosts of two copies of the library share the membership row of their ten
   )
   expect(await dgen.transact(readNames)).toEqual([["Shelf", "Stock"]])
 }, 60_000)
+
+it("transactWith of another copy commits with the caller's transaction, and its job can be awaited", async () => {
+  const { copy, dgen } = await start(own.Emails.layerWorker(() => Effect.void))
+  const client = new Client(Postgres.server.url)
+  await client.connect()
+  onTestFinished(() => client.end())
+  await client.query("BEGIN")
+  await dgen.run(copy.PostgresBackend.transactWith(client, copy.Emails.add(1, "ada")))
+  await client.query("COMMIT")
+  await dgen.run(copy.Tenant.runUntilIdle())
+  expect(await dgen.jobs(copy.Emails).counts()).toMatchObject({ finished: 1 })
+  expect((await dgen.jobs(copy.Emails).awaitEnd(1)).state).toBe("finished")
+})
+
+it("a guest answers the calls of another copy, and each side has its own classes and can read the secrets", async () => {
+  const { copy, dgen } = await start(own.Vault.layerInline(own.vault))
+  // A guest creates only the servers whose manifest a host has published.
+  await dgen.run(Effect.scoped(Layer.build(own.Vault.layerHost(own.vault))))
+  const tuid = [new copy.Tuple.Uuid(new Uint8Array(16))]
+  for (const { Entry, Vault } of [copy, own]) {
+    const reply = await dgen.client(Vault, { tuid }).call("Echo", new Entry({ secret: copy.Redacted.make("a") }))
+    expect(reply).toBeInstanceOf(Entry)
+    expect(copy.Redacted.value(reply.secret)).toBe("a true")
+  }
+})
+
+it("another copy executes a workflow with a secret", async () => {
+  const workflow = own.Unlock.toLayer(({ secret }) => Effect.succeed(secret))
+  const { copy, dgen } = await start(Layer.provideMerge(workflow, DgenWorkflow.layer()))
+  expect(copy.Redacted.value(await dgen.workflow(copy.Unlock).execute({ secret: copy.Redacted.make("a") }))).toBe("a")
+})
+
+it("concurrent transactions that mix two copies apply each call and each event once", async () => {
+  const { copy, dgen } = await start(own.Vault.layerHost(own.vault))
+  const address = { tuid: ["hot"] }
+  const all = Array.from({ length: 60 }, (_, index) => index + 1)
+  const counts = await Promise.all(
+    all.slice(0, 20).map((index) => {
+      const [a, b] = index % 2 === 0 ? [own, copy] : [copy, own]
+      return dgen.run(a.Tenant.transact(Effect.forEach([b, a, b], ({ vault }) => vault.callTx("Add", null, address))))
+    })
+  )
+  expect(counts.flat().toSorted((a, b) => a - b)).toEqual(all)
+  for (const { Vault } of [own, copy]) {
+    const events = []
+    for await (const { event } of dgen.client(Vault, address).events()) if (events.push(event) === all.length) break
+    expect(events).toEqual(all)
+  }
+})
+
+const folder = temporaryFolder()
+
+it("a copy in a vm context, as in Jest, runs on SQLite and accepts the values of the outer realm", async () => {
+  const builtIn = new Set(runInNewContext("Object.getOwnPropertyNames(globalThis)"))
+  const names = Object.getOwnPropertyNames(globalThis).filter((name) => !builtIn.has(name))
+  const globals = Object.fromEntries(names.map((name) => [name, Reflect.get(globalThis, name)]))
+  const copy = await loadCopy((code) => runInNewContext(code, globals))
+  const dgen = await copy.DgenPromise.make(
+    copy.Vault.layerHost(copy.vault).pipe(
+      copy.Layer.provideMerge(copy.Tenant.layer(["realm"])),
+      copy.Layer.provide(copy.SqliteBackend.layer({ filename: `${folder}/realm.db` }))
+    )
+  )
+  onTestFinished(dgen.dispose)
+  const vault = dgen.client(copy.Vault, { tuid: [Buffer.from("a")] })
+  const add = () => vault.call("Add", { items: [{ id: 1 }] }, { idempotencyKey: "once" })
+  expect([await add(), await add(), await vault.state()]).toEqual([1, 1, 1])
+})

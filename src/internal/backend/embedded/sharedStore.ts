@@ -1,6 +1,8 @@
 /** What `optimisticStore.ts` needs from a base store that other processes write to. */
 import * as Effect from "effect/Effect"
 import { BackendError } from "../../../BackendError.ts"
+import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { recognizeCopies } from "../../base/runtime/acrossCopies.ts"
 import { suspendEager } from "../../base/runtime/eager.ts"
 import type { ChangeSet } from "./changeSet.ts"
 import type { StringRange } from "./pendingCommit.ts"
@@ -34,6 +36,10 @@ export interface ExternalChanges {
 
 /** Thrown when an operation cannot run yet. The caller runs `wait` and retries. */
 export class BaseStoreBusy {
+  static {
+    recognizeCopies(this, "BaseStoreBusy")
+  }
+
   readonly error: BackendError
   readonly wait: Effect.Effect<void>
   constructor(error: BackendError, wait: Effect.Effect<void>) {
@@ -54,7 +60,7 @@ export const retryBusy = <A>(
     try {
       return step()
     } catch (cause) {
-      if (cause instanceof BackendError) return Effect.fail(cause)
+      if (isInstanceOf(cause, BackendError)) return Effect.fail(cause)
       if (!(cause instanceof BaseStoreBusy)) throw cause
       return retries === 0 ? Effect.fail(cause.error) : Effect.andThen(cause.wait, retryBusy(step, retries - 1))
     }

@@ -15,6 +15,7 @@ import type { Directory } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { isError } from "../../base/runtime/realms.ts"
 import { retryIdempotent, toPrefix } from "../shared/directory.ts"
 import { backendError } from "../shared/errors.ts"
 import { checkOrWriteFormatMarker, checkRemoval, markerOf } from "../shared/formatMarker.ts"
@@ -24,7 +25,7 @@ import type { FoundationDbSession } from "./session.ts"
 import { begin } from "./transaction.ts"
 
 /** Unlike the errors of the client library, those of the directory layer have no code. */
-const isDirectoryError = (cause: unknown): cause is Error => cause instanceof Error && !isFdbError(cause)
+const isDirectoryError = (cause: unknown): cause is Error => isError(cause) && !isFdbError(cause)
 
 /**
  * Converts an error of the directory layer to `InvalidArgument`. Examples are a directory partition and a directory

@@ -8,6 +8,7 @@
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import * as BackendError from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
+import { isError } from "../../base/runtime/realms.ts"
 import { backendError, type ReasonTag } from "../shared/errors.ts"
 import type { FdbError } from "./fdbModule.ts"
 
@@ -33,7 +34,7 @@ const CANCELLED_CODES = new Set([1025, 1101])
 const isClientError = (code: number): boolean => code >= 2000 && code < 2100
 
 export const isFdbError = (cause: unknown): cause is FdbError =>
-  cause instanceof Error && typeof (cause as { readonly code?: unknown }).code === "number"
+  isError(cause) && typeof (cause as { readonly code?: unknown }).code === "number"
 
 type Diagnosis = readonly [tag: ReasonTag, hint: string]
 

@@ -1,5 +1,6 @@
 /** Gives `transactWith` access to a PostgreSQL backend. It is separate from `layer.ts`, so that servers do not load the driver. */
 import type { Backend } from "../../../Backend.ts"
+import { sharedWeakMap } from "../../base/runtime/acrossCopies.ts"
 import type { PostgresContext } from "./transaction.ts"
 
 export interface PostgresInternals {
@@ -8,4 +9,4 @@ export interface PostgresInternals {
 }
 
 /** Has an entry for each backend that is a PostgreSQL backend. */
-export const internalsByBackend = new WeakMap<Backend["Service"], PostgresInternals>()
+export const internalsByBackend = sharedWeakMap<Backend["Service"], PostgresInternals>("postgresInternals")

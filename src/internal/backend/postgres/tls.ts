@@ -5,6 +5,7 @@
  */
 import { readFileSync } from "node:fs"
 import { checkServerIdentity, type ConnectionOptions, createSecureContext } from "node:tls"
+import { isBytes } from "../../base/runtime/realms.ts"
 import { rejectOption } from "./errors.ts"
 import type { ConnectionParameters } from "./url.ts"
 
@@ -96,7 +97,7 @@ const resolveOptions = (parameters: ConnectionParameters, ssl: boolean | object 
 }
 
 const isCertificate = (pem: unknown): boolean =>
-  (pem instanceof Uint8Array ? Buffer.from(pem) : String(pem)).includes("CERTIFICATE-----")
+  (isBytes(pem) ? Buffer.from(pem) : String(pem)).includes("CERTIFICATE-----")
 
 /** Throws a `BackendError` if the settings contradict each other, or a certificate or key cannot be used. */
 export const resolveTls = (parameters: ConnectionParameters, option: boolean | object | undefined): TlsSettings => {

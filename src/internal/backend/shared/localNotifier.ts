@@ -8,6 +8,7 @@
  * 2. A key without listeners uses no memory.
  */
 import * as Effect from "effect/Effect"
+import { sharedValue } from "../../base/runtime/acrossCopies.ts"
 
 export class LocalNotifier {
   readonly #listeners = new Map<string, Set<() => void>>()
@@ -37,7 +38,10 @@ export class LocalNotifier {
 }
 
 /** The local notifiers of this process by store, with their reference counts. */
-const localNotifiers = new Map<string, { readonly notifier: LocalNotifier; layers: number }>()
+const localNotifiers = sharedValue(
+  "localNotifiers",
+  () => (new Map<string, { readonly notifier: LocalNotifier; layers: number }>())
+)
 
 /** Returns the notifier that all open backend layers of a store share. */
 export const acquireLocalNotifier = Effect.fnUntraced(function*(store: string) {

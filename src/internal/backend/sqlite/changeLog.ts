@@ -13,6 +13,7 @@
  * ```
  */
 import type { DatabaseSync, StatementSync } from "node:sqlite"
+import { isBytes } from "../../base/runtime/realms.ts"
 import { ALL_KEYS, type ChangeSet } from "../embedded/changeSet.ts"
 import type { StringRange } from "../embedded/pendingCommit.ts"
 import { prepareArrayQuery } from "./kvTable.ts"
@@ -98,7 +99,7 @@ const uint16 = (value: number): string => String.fromCharCode(value >> 8, value 
 
 /** Decodes a row's changes. Returns `undefined` if they are corrupt. */
 const decode = (encoded: unknown): ChangeSet | undefined => {
-  if (!(encoded instanceof Uint8Array)) return undefined
+  if (!isBytes(encoded)) return undefined
   const text = Buffer.from(encoded.buffer, encoded.byteOffset, encoded.length).toString("latin1")
   const uint16At = (offset: number) => text.charCodeAt(offset) << 8 | text.charCodeAt(offset + 1)
   const keys: Array<string> = []

@@ -19,6 +19,7 @@ import * as path from "node:path"
 import { DatabaseSync, type StatementSync } from "node:sqlite"
 import type { BackendError } from "../../../BackendError.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import type { StringRange } from "../embedded/pendingCommit.ts"
 import { ChangeLog } from "./changeLog.ts"
 import { corruptFileError, filesChangedError, invalidPathError, syncFailedError, toBackendError } from "./errors.ts"
@@ -310,7 +311,7 @@ export class SqliteFile {
 
   /** Checks the type of a stored value. SQLite columns are dynamically typed, so another writer can store any type. */
   #requireBytes(value: unknown): Uint8Array {
-    if (value instanceof Uint8Array) return value
+    if (isBytes(value)) return value
     throw corruptFileError(this.filename, "contains a value that is not a BLOB")
   }
 

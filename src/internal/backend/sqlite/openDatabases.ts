@@ -12,13 +12,12 @@
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { sharedValue } from "../../base/runtime/acrossCopies.ts"
 import { statIfExists } from "./openChecks.ts"
 import type { SqliteStore } from "./store.ts"
 
 /** Version of the registry. Increment it whenever the fields or methods of the entries change. */
 const REGISTRY_VERSION = 3
-
-const REGISTRY_KEY = Symbol.for(`effect-dgen/SqliteBackend/files/${REGISTRY_VERSION}`)
 
 /** Maximum number of symbolic links to follow. A longer chain is treated as a loop. */
 const MAX_SYMLINKS = 40
@@ -29,9 +28,10 @@ export interface OpenDatabase {
   refCount: number
 }
 
-const global = globalThis as { [REGISTRY_KEY]?: Map<string, OpenDatabase> }
-
-export const openDatabases: Map<string, OpenDatabase> = global[REGISTRY_KEY] ??= new Map()
+export const openDatabases = sharedValue(
+  `SqliteBackend/files/${REGISTRY_VERSION}`,
+  () => new Map<string, OpenDatabase>()
+)
 
 /** Returns the device and inode of a file, or `undefined` if the file does not exist. */
 export const fileId = (filename: string): string | undefined => {

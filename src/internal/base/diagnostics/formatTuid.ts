@@ -1,5 +1,6 @@
 /** Formats the ids of servers for errors, logs and spans. */
 import type * as Tuple from "../../../Tuple.ts"
+import { isBytes } from "../runtime/realms.ts"
 import { formatValue } from "./formatValue.ts"
 import { sanitizeText } from "./sanitize.ts"
 
@@ -13,5 +14,5 @@ const formatElement = (element: Tuple.Element): string => {
   if (Array.isArray(element)) return `[${element.map(formatElement).join(",")}]`
   // A bigint packs to the same key as the equal number, so both are formatted alike.
   if (typeof element === "bigint") return `${element}`
-  return element instanceof Uint8Array ? `0x${Buffer.from(element).toString("hex")}` : formatValue(element)
+  return isBytes(element) ? `0x${Buffer.from(element).toString("hex")}` : formatValue(element)
 }

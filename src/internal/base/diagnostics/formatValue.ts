@@ -4,6 +4,7 @@
  */
 import * as Redactable from "effect/Redactable"
 import * as Redacted from "effect/Redacted"
+import { isBytes, isDate, isMap, isPlainObject, isSet } from "../runtime/realms.ts"
 import { prefixOf, sanitizeText } from "./sanitize.ts"
 
 /** Maximum length of a formatted value, in characters. */
@@ -33,6 +34,9 @@ export const isInstanceOf = <A>(value: unknown, type: abstract new(...args: Arra
       value instanceof type || ("identifier" in type && (value as any)?.constructor?.identifier === type.identifier),
     false
   )
+
+/** A plain object of another realm inherits that realm's `toString`. */
+const inheritsToString = (value: object): boolean => isPlainObject(value) && !Object.hasOwn(value, "toString")
 
 /** Formats any value. A top-level string is sanitized but not quoted. */
 export const formatValue = (value: unknown): string =>
@@ -76,13 +80,13 @@ class ValueFormatter {
     if (Redacted.isRedacted(value)) return checkToStringResult(value.toString())
     if (Redactable.isRedactable(value)) return this.format(Redactable.redact(value), depth + 1)
     if (Array.isArray(value)) return `[${this.#formatItems(value, depth)}]`
-    if (value instanceof Date) return tryOr(() => value.toISOString(), "Invalid Date")
-    if (value instanceof Uint8Array) return `${value.constructor.name}(${value.length} bytes)`
-    if (value instanceof Map || value instanceof Set) {
+    if (isDate(value)) return tryOr(() => value.toISOString(), "Invalid Date")
+    if (isBytes(value)) return `${value.constructor.name}(${value.length} bytes)`
+    if (isMap(value) || isSet(value)) {
       return this.#withClassName(value, `[${this.#formatItems(value, depth)}]`)
     }
     const toString: unknown = value.toString
-    if (typeof toString === "function" && toString !== Object.prototype.toString) {
+    if (typeof toString === "function" && toString !== Object.prototype.toString && !inheritsToString(value)) {
       return tryOr(() => checkToStringResult(value.toString()), "[toString threw]")
     }
     return this.#withClassName(value, `{${this.#formatEntries(value, depth)}}`)
@@ -116,7 +120,7 @@ class ValueFormatter {
   }
 
   #withClassName(value: object, body: string): string {
-    const name = tryOr(() => value.constructor === Object ? "" : value.constructor.name, "")
+    const name = tryOr(() => value.constructor.name === "Object" ? "" : value.constructor.name, "")
     return typeof name === "string" && name !== "" ? `${name}(${body})` : body
   }
 }

@@ -25,6 +25,7 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import type * as SchemaAST from "effect/SchemaAST"
 import { tryOr } from "../diagnostics/formatValue.ts"
+import { isBytes, isDate, isMap, isPlainObject, isSet } from "../runtime/realms.ts"
 import * as Bytes from "./bytes.ts"
 import { type Codec, getStrictCodec } from "./codec.ts"
 
@@ -69,22 +70,21 @@ const durationToString = ({ value }: Duration.Duration): string =>
 /** Returns `undefined` for an instance of an unrecognised class. */
 export const toContainer = (value: object): Container | undefined => {
   if (value instanceof Container) return value
-  const prototype: { readonly constructor?: unknown } | null = Object.getPrototypeOf(value)
   // Effect's guards test for marker properties, which a JSON value can imitate, so plain objects are checked first.
-  if (prototype === Object.prototype || prototype === null) {
-    return unordered("Object", ownProperties(value, Reflect.ownKeys(value)))
-  }
-  const type = prototype.constructor
+  if (isPlainObject(value)) return unordered("Object", ownProperties(value, Reflect.ownKeys(value)))
+  const type: { readonly name?: string } | undefined = Object.getPrototypeOf(value).constructor
   if (Schema.isSchema(type) && "fields" in type && "identifier" in type) {
     const keys = Reflect.ownKeys(type.fields as object)
     return unordered(`Class${JSON.stringify(type.identifier)}`, ownProperties(value, keys))
   }
   // A subclass of a built-in class can add fields, so it is treated as an unrecognised class (invariant 3).
-  if (type === Array) return ordered("", value as Array<unknown>)
-  if (type === Uint8Array || type === Buffer) return ordered("Bytes", [Bytes.toHex(value as Uint8Array)])
-  if (type === Date) return ordered("Date", [(value as Date).getTime()])
-  if (type === Map) return unordered("Map", value as Map<unknown, unknown>)
-  if (type === Set) return unordered("Set", value as Set<unknown>)
+  // The classes are compared by name, because each realm has its own.
+  const name = type?.name
+  if (name === "Array" && Array.isArray(value)) return ordered("", value)
+  if ((name === "Uint8Array" || name === "Buffer") && isBytes(value)) return ordered("Bytes", [Bytes.toHex(value)])
+  if (name === "Date" && isDate(value)) return ordered("Date", [value.getTime()])
+  if (name === "Map" && isMap(value)) return unordered("Map", value)
+  if (name === "Set" && isSet(value)) return unordered("Set", value)
   return toEffectContainer(value)
 }
 

@@ -13,6 +13,7 @@ import type * as SchemaIssue from "effect/SchemaIssue"
 import { formatThrownMessage } from "../diagnostics/formatError.ts"
 import { isInstanceOf, tryOr } from "../diagnostics/formatValue.ts"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
+import { shareRedactedValues } from "../runtime/effectInternals.ts"
 import { CodecError, TOO_DEEP } from "./codecError.ts"
 import { decodeMsgpack, encodeMsgpack } from "./msgpack.ts"
 import { getMask, hasSecret } from "./redaction.ts"
@@ -86,6 +87,7 @@ type AnySchema = Schema.Codec<any, any, never, never>
 
 /** Returns the cached codec for a state schema. Encoding rejects excess properties, because they would be lost. */
 export const getStrictCodec = memoize((schema: AnySchema): Codec => {
+  shareRedactedValues()
   const json = Schema.toCodecJson(schema)
   return {
     encode: catchProblems(schema, Schema.encodeUnknownResult(json, { onExcessProperty: "error" })),

@@ -3,6 +3,7 @@
  * widen the selection.
  */
 import { formatValue } from "../diagnostics/formatValue.ts"
+import { isPlainObject } from "../runtime/realms.ts"
 
 /**
  * Returns the problem with `options`, or `undefined` if it is a plain object that has only `allowedNames` as
@@ -19,10 +20,4 @@ export const validateFilterOptions = (
   return option === undefined
     ? undefined
     : { option, problem: `is not a known option. Valid options are ${allowedNames.join(", ")}` }
-}
-
-const isPlainObject = (value: unknown): value is object => {
-  if (typeof value !== "object" || value === null) return false
-  const prototype: unknown = Object.getPrototypeOf(value)
-  return prototype === null || Object.getPrototypeOf(prototype) === null
 }

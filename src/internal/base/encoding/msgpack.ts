@@ -7,6 +7,7 @@
  * non-string and duplicate keys, integers outside the safe range, and all other types. It checks each declared length
  * against the remaining input before it allocates.
  */
+import { isBytes, isPlainObject } from "../runtime/realms.ts"
 import * as Bytes from "./bytes.ts"
 import { CodecError, MAX_DEPTH, type Path, TOO_DEEP, Unstorable } from "./codecError.ts"
 import { intrinsicLength } from "./tuple/element.ts"
@@ -153,8 +154,8 @@ class Writer {
         if (value === null) return this.byte(0xc0)
         if (this.relativePath.length >= MAX_DEPTH) throw new Unstorable(this.basePath, TOO_DEEP)
         if (Array.isArray(value)) return this.array(value)
-        if (value instanceof Uint8Array) return this.bytes(value)
-        if (isPlainObject(value)) return this.object(value as Record<string, unknown>)
+        if (isBytes(value)) return this.bytes(value)
+        if (isPlainObject(value)) return this.object(value)
     }
     throw this.error(`only JSON values and byte arrays can be stored, got ${Object.prototype.toString.call(value)}`)
   }
@@ -187,11 +188,6 @@ class Writer {
     }
     this.relativePath.pop()
   }
-}
-
-const isPlainObject = (value: object): boolean => {
-  const prototype: unknown = Object.getPrototypeOf(value)
-  return prototype === Object.prototype || prototype === null
 }
 
 /**

@@ -7,6 +7,7 @@
 import * as Predicate from "effect/Predicate"
 import * as Redacted from "effect/Redacted"
 import { tryOr } from "../diagnostics/formatValue.ts"
+import { isBytes } from "../runtime/realms.ts"
 
 /** The alternatives for one position in a value. The empty mask describes nothing. */
 export type Mask = ReadonlyArray<Scalar | Container>
@@ -74,7 +75,7 @@ const isLiteral = (expected: Scalar, data: unknown): boolean =>
   (Predicate.isString(data) || Predicate.isNumber(data) || Predicate.isBoolean(data)) && expected === literal(data)
 
 const isNested = (data: unknown): data is Record<string, unknown> =>
-  typeof data === "object" && data !== null && !(data instanceof Uint8Array)
+  typeof data === "object" && data !== null && !isBytes(data)
 
 /** Wraps each hidden part of `data` in `Redacted`. Returns `data` itself if no part is hidden. */
 export const redact = (mask: Mask, data: unknown): unknown =>

@@ -7,6 +7,7 @@
 import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
 import { tryOr } from "../diagnostics/formatValue.ts"
+import { isDate } from "../runtime/realms.ts"
 
 const UNITS = new Set(["weeks", "days", "hours", "minutes", "seconds", "milliseconds", "microseconds", "nanoseconds"])
 
@@ -29,7 +30,7 @@ const isDurationInput = (input: unknown): boolean => {
 const isTimeInput = (input: unknown): boolean => {
   if (typeof input === "string") return YEAR.test(input)
   if (typeof input !== "object" || input === null) return isNumber(input)
-  if (input instanceof Date || "epochMilliseconds" in input) return true
+  if (isDate(input) || "epochMilliseconds" in input) return true
   // The result of `DateTime.toParts` also contains `weekDay`.
   return isNumber(Reflect.get(input, "year")) && hasOnly({ ...input, weekDay: undefined }, PARTS)
 }

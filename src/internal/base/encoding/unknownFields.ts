@@ -13,6 +13,7 @@
 import { memoize } from "effect/Function"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
+import { isBytes } from "../runtime/realms.ts"
 import { setOwnProperty } from "./msgpack.ts"
 
 /**
@@ -107,7 +108,7 @@ const buildStructShape = (ast: SchemaAST.Objects): StructShape => {
 }
 
 const isJsonObject = (data: unknown): data is JsonObject =>
-  typeof data === "object" && data !== null && !Array.isArray(data) && !(data instanceof Uint8Array)
+  typeof data === "object" && data !== null && !Array.isArray(data) && !isBytes(data)
 
 /**
  * Returns the struct or list shape that matches `data`. For a union, it selects the first matching member, as the

@@ -1,5 +1,6 @@
 /** Converts a stored value to a JSON value of bounded size, in which the parts that a mask hides are replaced. */
 import { prefixOf } from "../diagnostics/sanitize.ts"
+import { isBytes } from "../runtime/realms.ts"
 import * as Bytes from "./bytes.ts"
 import { child, type Mask, match } from "./redactionMask.ts"
 
@@ -59,7 +60,7 @@ export const renderValue = (root: unknown, rootMask: Mask, { stringChars, valueC
     const mask = match(allowed, data)
     if (mask === undefined) return emit(REDACTED)
     if (typeof data === "string") return renderString(data)
-    if (data instanceof Uint8Array) return renderBytes(data)
+    if (isBytes(data)) return renderBytes(data)
     if (typeof data !== "object" || data === null) {
       remainingChars -= 8
       // JSON cannot represent non-finite numbers or `undefined`.

@@ -1,12 +1,34 @@
-/** Bundles can put several copies of the library in one process, each with its own module state. */
+/**
+ * Bundlers and hot reloading put several copies of the library in one process, each with its own module state and classes.
+ * A copy then works with the tenant layer, and inside the transactions, of another.
+ *
+ * Counters, limits and registries that belong to a process, a store or a tenant layer are therefore shared by name, and the
+ * keys of a transaction's local values come from `Symbol.for`. A cache can stay in its copy. A shared object must not read the
+ * private fields of another instance, whose class can be a different one.
+ */
 
-/** Returns the map with this name that all copies share. */
+/** Returns the value with this name that all copies share. The first copy makes it. */
+export const sharedValue = <A>(name: string, make: () => A): A =>
+  (globalThis as any)[Symbol.for(`effect-dgen/${name}`)] ??= make()
+
 export const sharedWeakMap = <K extends object, V>(name: string): WeakMap<K, V> =>
-  (globalThis as any)[Symbol.for(`effect-dgen/${name}`)] ??= new WeakMap()
+  sharedValue(name, () => new WeakMap())
 
-/** Like `memoize`, for the only writer of a row. The writers of two copies would keep overwriting each other. */
-export const memoizeAcrossCopies = <K extends object, V>(name: string, make: (key: K) => V) => (key: K): V => {
+/** Like `memoize`, with results that all copies share. */
+export const memoizeAcrossCopies = <K extends object, V extends object>(name: string, make: (key: K) => V) => {
   const values = sharedWeakMap<K, V>(name)
-  if (!values.has(key)) values.set(key, make(key))
-  return values.get(key)!
+  return (key: K): V => {
+    let value = values.get(key)
+    if (value === undefined) values.set(key, value = make(key))
+    return value
+  }
+}
+
+/** Makes `instanceof` accept the instances of all copies of a class. Schema classes use `isInstanceOf` instead. */
+export const recognizeCopies = (type: { readonly prototype: object }, name: string): void => {
+  const brand = Symbol.for(`effect-dgen/class/${name}`)
+  Object.defineProperty(type.prototype, brand, { value: true })
+  Object.defineProperty(type, Symbol.hasInstance, {
+    value: (value: unknown) => typeof value === "object" && value !== null && brand in value
+  })
 }

@@ -15,6 +15,7 @@ import * as Random from "effect/Random"
 import * as Schedule from "effect/Schedule"
 import { type InternalErrorSource, reportInternalError } from "../telemetry/defects.ts"
 import { logWarning } from "../telemetry/logging.ts"
+import { sharedValue } from "./acrossCopies.ts"
 import { CurrentWorkClass, type SharedClass } from "./workClass.ts"
 
 /**
@@ -58,7 +59,7 @@ const makePause = (schedule: Schedule.Schedule<unknown, unknown>): Effect.Effect
   )
 
 /** The errors whose source logs them and then interrupts every loop that they can reach (invariant 1). */
-export const finalErrors = new WeakSet<object>()
+export const finalErrors = sharedValue("finalErrors", () => (new WeakSet<object>()))
 
 const report = ({ component, name }: RetryOptions, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
   finalErrors.has(Cause.squash(cause) as object) && !Cause.hasDies(cause)

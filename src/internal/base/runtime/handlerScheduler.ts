@@ -14,6 +14,7 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import * as Scheduler from "effect/Scheduler"
+import { recognizeCopies } from "./acrossCopies.ts"
 import { isBeingInterrupted, isResuming } from "./effectInternals.ts"
 import { LinkedList } from "./linkedList.ts"
 import type { WorkScheduler } from "./scheduler.ts"
@@ -68,6 +69,10 @@ class TaskQueue {
 }
 
 export class HandlerScheduler implements Scheduler.Scheduler {
+  static {
+    recognizeCopies(this, "HandlerScheduler")
+  }
+
   readonly executionMode = "async"
   readonly inner: Scheduler.Scheduler
   /** Handlers and activities start from their own queues, so that a running one does not wait behind all of them. */

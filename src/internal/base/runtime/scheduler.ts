@@ -17,6 +17,7 @@
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
+import { sharedValue } from "./acrossCopies.ts"
 import { scheduleAfterAccepts } from "./connections.ts"
 import { systemClock } from "./effectInternals.ts"
 import { FairQueue } from "./fairQueue.ts"
@@ -150,18 +151,22 @@ export class WorkScheduler {
   }
 }
 
-const processScheduler = new WorkScheduler({
-  clock: systemClock,
-  nowMillis: () => performance.now(),
-  computeMillis: () => performance.now(),
-  isSaturated: isEventLoopSaturated,
-  schedule: scheduleAfterAccepts,
-  // @effect-diagnostics-next-line globalTimers:off
-  scheduleAfterPause: (task) => setTimeout(task, 1)
-})
+const processScheduler = sharedValue("processScheduler", () =>
+  new WorkScheduler({
+    clock: systemClock,
+    nowMillis: () => performance.now(),
+    computeMillis: () => performance.now(),
+    isSaturated: isEventLoopSaturated,
+    schedule: scheduleAfterAccepts,
+    // @effect-diagnostics-next-line globalTimers:off
+    scheduleAfterPause: (task) => setTimeout(task, 1)
+  }))
 
 /** The scheduler of each clock that has been used, or `undefined` for a manual clock. */
-const schedulers = new WeakMap<Clock.Clock, WorkScheduler | undefined>([[systemClock, processScheduler]])
+const schedulers = sharedValue(
+  "schedulers",
+  () => (new WeakMap<Clock.Clock, WorkScheduler | undefined>([[systemClock, processScheduler]]))
+)
 
 /** Returns whether a clock advances while no other code runs. */
 const advancesByItself = (clock: Clock.Clock): boolean => {

@@ -13,8 +13,8 @@
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import { memoize } from "effect/Function"
 import type * as Scheduler from "effect/Scheduler"
+import { memoizeAcrossCopies } from "./acrossCopies.ts"
 import {
   addSleeper,
   addSleeperDueNow,
@@ -131,7 +131,7 @@ export class TestTime {
   }
 }
 
-const testTimeOf = memoize((clock: TestClockInternals) => new TestTime(clock))
+const testTimeOf = memoizeAcrossCopies("testTime", (clock: TestClockInternals) => new TestTime(clock))
 
 /** Returns the `TestTime` of a `TestClock`, or of a copy that tells the same time. Returns `undefined` for other clocks. */
 export const getTestTime = (clock: Clock.Clock): TestTime | undefined => {

@@ -1,5 +1,6 @@
 /** Estimates the memory of decoded values, from the layout of V8's objects on 64-bit machines. */
 import { tryOr } from "../diagnostics/formatValue.ts"
+import { isMap, isSet } from "./realms.ts"
 
 const SLOT_BYTES = 8
 const BOXED_BYTES = 24
@@ -40,10 +41,10 @@ const shallowBytes = (object: object, pending: Array<object>): number => {
   if (Array.isArray(object)) {
     if (object.length > 0) bytes += SPARE_SLOTS * SLOT_BYTES
     add(object, ARRAY_GROWTH * SLOT_BYTES)
-  } else if (object instanceof Map || object instanceof Set) {
+  } else if (isMap(object) || isSet(object)) {
     bytes += HASH_TABLE_BYTES
     add(object.keys(), HASH_ENTRY_BYTES)
-    if (object instanceof Map) add(object.values(), 0)
+    if (isMap(object)) add(object.values(), 0)
   } else {
     const values = Object.values(object)
     add(values, SLOT_BYTES)

@@ -1,6 +1,7 @@
 /** Separates what identifies the failure in a log entry from what varies between its occurrences. */
 import type * as Cause from "effect/Cause"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
+import { isError } from "../runtime/realms.ts"
 
 /** Strings, tuples and words. A tuple can have one level of nesting, and the parts of a deeper one match separately. */
 const STRING = String.raw`"(?:[^"\\]|\\.)*"`
@@ -53,7 +54,7 @@ const MAX_MESSAGE_CHARS = 500
 const FRAMES_PER_ERROR = 2
 
 const stacksOf = (error: unknown): string => {
-  if (!(error instanceof Error)) return String(error)
+  if (!isError(error)) return String(error)
   const stack = error.stack!.includes(error.message) ? error.stack : `${error.name}: ${error.message}\n${error.stack}`
   return error.cause === undefined ? stack! : `${stack}\n${stacksOf(error.cause)}`
 }

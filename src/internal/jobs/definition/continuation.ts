@@ -9,6 +9,7 @@ import * as Schema from "effect/Schema"
 import * as SchemaGetter from "effect/SchemaGetter"
 import * as SchemaIssue from "effect/SchemaIssue"
 import * as Tuple from "../../../Tuple.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 
 /** The recipient of a continuation. It contains no tenant prefix, so it stays valid when the tenant is copied. */
@@ -35,7 +36,7 @@ export const decodeTarget = (value: unknown): ContinuationTarget | undefined => 
   if (!Array.isArray(value)) return undefined
   const [name, hosted, packed, tag] = value as ReadonlyArray<unknown>
   if (typeof name !== "string" || typeof hosted !== "boolean" || typeof tag !== "string") return undefined
-  const tuid = packed instanceof Uint8Array ? Result.getOrUndefined(Tuple.unpackResult(packed)) : undefined
+  const tuid = isBytes(packed) ? Result.getOrUndefined(Tuple.unpackResult(packed)) : undefined
   const isValid = tuid !== undefined && tuid.length > 0 && Result.isSuccess(Tuple.packResult([name, tuid]))
   return isValid ? { name, hosted, tuid, tag } : undefined
 }

@@ -17,6 +17,7 @@ import { type Codec, getCodec, tryPackValue, unpackValue } from "../../base/enco
 import * as Options from "../../base/encoding/options.ts"
 import { getMask } from "../../base/encoding/redaction.ts"
 import type { Mask } from "../../base/encoding/redactionMask.ts"
+import { sharedWeakMap } from "../../base/runtime/acrossCopies.ts"
 import { cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
 import { logError } from "../../base/telemetry/logging.ts"
@@ -224,7 +225,7 @@ const validateType = (type: Tuple.Element): string | undefined => {
     : undefined
 }
 
-const models = new WeakMap<object, JobTypeModel>()
+const models = sharedWeakMap<object, JobTypeModel>("jobModels")
 
 /** Associates a definition with its model and returns the definition. */
 export const registerModel = <D extends object>(definition: D, model: JobTypeModel): D => {

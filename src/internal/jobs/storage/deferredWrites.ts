@@ -125,7 +125,7 @@ export class DeferredWrites {
   }
 }
 
-const DEFERRED_WRITES = Symbol("effect-dgen/jobs/touched")
+const DEFERRED_WRITES = Symbol.for("effect-dgen/jobs/touched")
 
 /** Returns the transaction attempt's buffer, creating the buffer on first use. */
 export const deferredWrites = (tx: Attempt): DeferredWrites => {

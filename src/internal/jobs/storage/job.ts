@@ -4,6 +4,8 @@
  */
 import type * as DateTime from "effect/DateTime"
 import type * as Tuple from "../../../Tuple.ts"
+import { sharedValue } from "../../base/runtime/acrossCopies.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { toDateTime } from "../definition/model.ts"
 import type { StoredJobRow } from "./row.ts"
@@ -53,7 +55,7 @@ export const makeJob = <A>(
  * Fencing tokens of the job attempts that were completed in this process. Their leases ended normally and must not be
  * treated as lost.
  */
-const locallyCompleted = new WeakSet<Uint8Array>()
+const locallyCompleted = sharedValue("locallyCompletedJobs", () => (new WeakSet<Uint8Array>()))
 
 /**
  * Records that this transaction completes the job attempt identified by `token`. The record is added as soon as the
@@ -83,5 +85,5 @@ export const wasCompletedLocally = (token: Uint8Array): boolean => locallyComple
 /** Returns a job's fencing token, or `undefined` if the value is not a `Job`. */
 export const getFencingToken = (job: unknown): Uint8Array | undefined => {
   const token = typeof job === "object" && job !== null ? (job as Partial<Job<unknown>>)[TypeId] : undefined
-  return token instanceof Uint8Array ? token : undefined
+  return isBytes(token) ? token : undefined
 }

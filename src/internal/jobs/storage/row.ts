@@ -10,6 +10,7 @@ import { escapeSurrogates, prefixOf } from "../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../base/encoding/codec.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../base/telemetry/traceContext.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
@@ -215,7 +216,6 @@ const encodeRow = (row: StoredJobRow): Uint8Array =>
     encodeOptionalFields(row)
   ])
 
-const isBytes = (value: unknown): value is Uint8Array => value instanceof Uint8Array
 const isIntegerAtLeast = (value: unknown, min: number): value is number =>
   Number.isSafeInteger(value) && (value as number) >= min
 const isNumberOrNull = (value: unknown): boolean => value === null || isNumber(value)

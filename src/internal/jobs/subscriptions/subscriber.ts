@@ -17,6 +17,7 @@ import * as Stream from "effect/Stream"
 import { crc32 } from "node:zlib"
 import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
+import { recognizeCopies } from "../../base/runtime/acrossCopies.ts"
 import * as Feed from "../../store/tenant/feed.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { runTransaction } from "../../store/transaction/retryLoop.ts"
@@ -54,6 +55,10 @@ const jobSource = (tenant: TenantRuntime, model: JobTypeModel, id: Tuple.Element
 }
 
 export class JobSubscriber {
+  static {
+    recognizeCopies(this, "JobSubscriber")
+  }
+
   readonly model: JobTypeModel
   readonly id: Tuple.Element
   /** Completes when `latest` is at least as recent as the start of this effect (`feed.ts`, invariant 2). */

@@ -4,6 +4,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatCause, formatThrown } from "../../base/diagnostics/formatError.ts"
+import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { isConflict, isStoreFailure } from "../../store/transaction/failures.ts"
 import { lookAheadOnMiss } from "../../store/transaction/lookAhead.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
@@ -23,7 +24,7 @@ export type HandlerOutcome =
   | { readonly _tag: "Release" }
 
 /** The result of a handler that has durably ended its own lease, so that the worker has nothing to write or check. */
-export const COMPLETED = Symbol("effect-dgen/jobs/completed")
+export const COMPLETED = Symbol.for("effect-dgen/jobs/completed")
 
 export interface Completion {
   readonly leased: LeasedJob
@@ -54,7 +55,7 @@ export const toHandlerOutcome = (
   if (Exit.isSuccess(encoded)) return { _tag: "Finish", data: encoded.value }
   const failure = Cause.squash(encoded.cause)
   // Another attempt would repeat the side effects of a handler that has succeeded, and could not be stored either.
-  return { _tag: "Fail", failure, message: formatThrown(failure), isFinal: failure instanceof JobTooLarge }
+  return { _tag: "Fail", failure, message: formatThrown(failure), isFinal: isInstanceOf(failure, JobTooLarge) }
 }
 
 /** Turns the completion of a handler that failed with a store error into a release, which counts no attempt. */

@@ -50,7 +50,7 @@ export interface HandlerContext<in out A> {
   >
 }
 
-const SignalsKey = Symbol("effect-dgen/jobs/signals")
+const SignalsKey = Symbol.for("effect-dgen/jobs/signals")
 
 interface HasSignals {
   readonly [SignalsKey]: HandlerSignals

@@ -19,6 +19,7 @@ import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import { memoize } from "effect/Function"
 import { withoutStackTrace } from "../../base/diagnostics/withoutStackTrace.ts"
+import { sharedValue } from "../../base/runtime/acrossCopies.ts"
 import { LinkedList, type ListNode } from "../../base/runtime/linkedList.ts"
 import { PermitPool } from "../../base/runtime/permitPool.ts"
 import { getScheduler } from "../../base/runtime/scheduler.ts"
@@ -151,7 +152,7 @@ const makeRegistry = () =>
     })
   )
 
-const registries = { outer: makeRegistry(), nested: makeRegistry() }
+const registries = sharedValue("admissions", () => ({ outer: makeRegistry(), nested: makeRegistry() }))
 
 const getAdmission = (fiber: Fiber.Fiber<unknown, unknown>, { definition, tenant }: ClientTarget): Admission => {
   const clock = fiber.getRef(Clock.Clock)

@@ -11,8 +11,8 @@ import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
-import { memoize } from "effect/Function"
 import * as Tuple from "../../../Tuple.ts"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { telemetrySettings } from "../../base/telemetry/settings.ts"
@@ -41,10 +41,13 @@ interface Episode {
   rows: number
 }
 
-const episodeOf = memoize((_backend: TenantRuntime["backend"]): Episode => ({ count: 0, subjects: 0, rows: 0 }))
+const episodeOf = memoizeAcrossCopies(
+  "rejectionEpisodes",
+  (_backend: TenantRuntime["backend"]): Episode => ({ count: 0, subjects: 0, rows: 0 })
+)
 
 /** The monotonic time of the latest rejection for each definition that is being reported. */
-const latestOf = memoize((_tenant: TenantRuntime) => new Map<string, number>())
+const latestOf = memoizeAcrossCopies("latestRejections", (_tenant: TenantRuntime) => new Map<string, number>())
 
 /** Records that a call to the definition `name` has failed with `Overloaded`. `caller` is the context of its fiber. */
 export const recordRejection = (tenant: TenantRuntime, name: string, caller: Context.Context<never>): void => {

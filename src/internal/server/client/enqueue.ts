@@ -125,19 +125,24 @@ export const encodeMessage = (
 
 /**
  * Encodes and decodes a message that bypasses the queue, so that the same size limits and schema conversions apply as to a
- * queued message. Returns the encoded and the decoded payload.
+ * queued message. Returns the encoded and the decoded payload, and the recipient's own declaration of the message, because a
+ * sender in another bundle has other classes.
  */
 export const roundTripPayload = (
   server: Recipient,
   checked: CheckedMessage,
   caller: Envelopes.Caller | undefined
-): Result.Result<{ readonly data: unknown; readonly payload: unknown }, PayloadTooLarge | InvalidPayload> =>
+): Result.Result<
+  { readonly data: unknown; readonly payload: unknown; readonly message: Message },
+  PayloadTooLarge | InvalidPayload
+> =>
   Result.flatMap(encodeMessage(server, checked, caller, { trace: undefined, millis: 0 }), (bytes) => {
-    const { payload: schema, tag } = checked.message
+    const message = server.definition.messages.get(checked.message.tag) ?? checked.message
+    const { payload: schema, tag } = message
     const data = Result.getOrThrow(Envelopes.decode(bytes)).payload
     return Result.mapBoth(schema === undefined ? Result.succeed(undefined) : getCodec(schema).decode(data), {
       onFailure: (problem) => invalidPayload(server, tag, problem),
-      onSuccess: (payload) => ({ data, payload })
+      onSuccess: (payload) => ({ data, payload, message })
     })
   })
 
@@ -306,7 +311,7 @@ export const castAllTx = Effect.fnUntraced(
   }
 )
 
-const CURRENT_SERVER = Symbol("effect-dgen/server/self")
+const CURRENT_SERVER = Symbol.for("effect-dgen/server/self")
 
 /** Records which server's handlers run in this transaction from now on. */
 export const setCurrentServer = (tx: Attempt, definition: Definition, tuid: Tuple.Tuple): void =>
@@ -328,7 +333,9 @@ interface CurrentServer {
 /** Returns whether a handler of the recipient is running in this transaction. */
 const isCurrentServer = (tx: Attempt, { definition, keys }: Recipient): boolean => {
   for (let server = tx.getLocal<CurrentServer>(CURRENT_SERVER); server !== undefined; server = server.caller) {
-    if (server.definition === definition && Tuple.equalsBytes(Tuple.pack(server.tuid), keys.ref.packed)) return true
+    if (server.definition.name === definition.name && Tuple.equalsBytes(Tuple.pack(server.tuid), keys.ref.packed)) {
+      return true
+    }
   }
   return false
 }
@@ -340,7 +347,7 @@ export const currentServerTuid = (
 ): Effect.Effect<Tuple.Tuple, never, Transaction> =>
   withAttempt((tx) => {
     const current = tx.getLocal<CurrentServer>(CURRENT_SERVER)
-    return current?.definition === definition
+    return current?.definition.name === definition.name
       ? Effect.succeed(current.tuid)
       : Effect.die(
         new TypeError(`${definition.name}.${operation} can only be used inside a handler of ${definition.name}`)

@@ -12,12 +12,15 @@
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
-import { memoize } from "effect/Function"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import type { Keyspace } from "../../store/transaction/attempt.ts"
 import type { ClientTarget, Recipient } from "./target.ts"
 
-const occupancies = memoize((_services: Keyspace["services"]) => new Map<string, Occupancy>())
+const occupancies = memoizeAcrossCopies(
+  "occupancies",
+  (_services: Keyspace["services"]) => new Map<string, Occupancy>()
+)
 
 export class Occupancy {
   /** Number of direct messages that wait in this process, and the out-of-band messages among them. */

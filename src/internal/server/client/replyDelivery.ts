@@ -40,7 +40,7 @@ interface InlineCallReply {
   reply: Uint8Array | undefined
 }
 
-const INLINE_CALL = Symbol("effect-dgen/server/openCall")
+const INLINE_CALL = Symbol.for("effect-dgen/server/openCall")
 
 const getInlineCall = (tx: Attempt): InlineCallReply | undefined => tx.getLocal<InlineCallReply>(INLINE_CALL)
 

@@ -5,7 +5,7 @@
  * it stops.
  */
 import type * as Effect from "effect/Effect"
-import { memoize } from "effect/Function"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import type { ServerRef } from "../../queue/readyIndex.ts"
 import type { Keyspace } from "../../store/transaction/attempt.ts"
 import type { OutgoingCall } from "./pendingCall.ts"
@@ -50,7 +50,10 @@ export const chooseRoute = (
   return { route: "queued", runner: undefined }
 }
 
-const runnersByName = memoize((_services: Keyspace["services"]) => new Map<string, ReadonlyArray<CallRunner>>())
+const runnersByName = memoizeAcrossCopies(
+  "callRunners",
+  (_services: Keyspace["services"]) => new Map<string, ReadonlyArray<CallRunner>>()
+)
 
 /** Returns the host and the guests that a tenant layer has for a definition. */
 export const getRunners = ({ services }: Keyspace, name: string): ReadonlyArray<CallRunner> =>

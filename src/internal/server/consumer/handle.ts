@@ -7,11 +7,11 @@
  * 3. A guest's call is like that of a client: it needs only the tenant layer, and does not fail when the guest stops.
  */
 import * as Effect from "effect/Effect"
-import { memoize } from "effect/Function"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import type * as Envelopes from "../../queue/envelope.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
@@ -160,14 +160,17 @@ const toDirectMessage = (
   checked: CheckedMessage,
   caller: Envelopes.Caller | undefined
 ): Effect.Effect<DirectMessage, InvalidPayload | PayloadTooLarge> =>
-  Effect.fromResult(Result.map(roundTripPayload(server, checked, caller), ({ data, payload }) => {
-    const { expiresMillis, key, message } = checked
+  Effect.fromResult(Result.map(roundTripPayload(server, checked, caller), ({ data, message, payload }) => {
+    const { expiresMillis, key } = checked
     const id = nextMessageId(server.tenant)
     const input = { id, message, payload, caller, attempt: 1, trace: undefined, timer: undefined, key, expiresMillis }
     return { input, data }
   }))
 
-const messageIds = memoize((tenant: TenantRuntime) => ({ prefix: Bytes.toHex(tenant.instance), next: 0 }))
+const messageIds = memoizeAcrossCopies(
+  "messageIds",
+  (tenant: TenantRuntime) => ({ prefix: Bytes.toHex(tenant.instance), next: 0 })
+)
 
 /** Returns the id of a direct message: the id of the tenant layer, followed by a sequence number. */
 const nextMessageId = (tenant: TenantRuntime): string => {

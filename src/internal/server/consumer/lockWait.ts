@@ -9,6 +9,7 @@ import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { sharedValue } from "../../base/runtime/acrossCopies.ts"
 import { ChangeTimer, monotonicTimeMillis } from "../../base/runtime/clock.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
@@ -51,7 +52,7 @@ export const awaitOrBreakLock = (
   })
 
 /** The tokens of the locks whose sections are running in this process. */
-const runningSections = new Set<string>()
+const runningSections = sharedValue("runningSections", () => (new Set<string>()))
 
 /** Runs a part of a locked section. */
 export const inSection = <A, E>({ lock }: AcquiredLock, effect: Effect.Effect<A, E>): Effect.Effect<A, E> =>

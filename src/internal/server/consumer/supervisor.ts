@@ -31,6 +31,7 @@ import * as Schedule from "effect/Schedule"
 import * as Semaphore from "effect/Semaphore"
 import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
+import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { cappedBackoff, retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import * as Envelopes from "../../queue/envelope.ts"
@@ -175,7 +176,7 @@ export class Supervisor {
       const delay = isRepeated
         ? delayOf(this.#lastDelayMillis)
         : yield* this.#nextDelay(crash, exhaustion)
-      const run = pause?.error instanceof Locked ? Effect.andThen(delay.run, jitter) : delay.run
+      const run = isInstanceOf(pause?.error, Locked) ? Effect.andThen(delay.run, jitter) : delay.run
       yield* this.#delayUntil({ ...delay, run }, endOfRequeuedDelay(this.#server.keys, input.id, delay.millis))
     })
   }

@@ -10,6 +10,7 @@ import { StateError } from "../../../StateCodec.ts"
 import { isInstanceOf, tryOr } from "../../base/diagnostics/formatValue.ts"
 import { getValidator, isTooDeep } from "../../base/encoding/codec.ts"
 import { UnstorableValue } from "../../base/encoding/codecError.ts"
+import { sharedValue } from "../../base/runtime/acrossCopies.ts"
 import { JobTooLarge } from "../../jobs/definition/errors.ts"
 import { isConflict, isUnstorable } from "../../store/transaction/failures.ts"
 import { ReplyTooLarge } from "../client/replyCodec.ts"
@@ -19,7 +20,7 @@ import type { Message } from "../definition/model.ts"
 import { isTransactionError } from "../definition/transactionError.ts"
 
 /** The errors for the unreadable states of servers that were called with `callTx`, or read with `stateTx`. */
-export const calleeStateErrors = new WeakSet<object>()
+export const calleeStateErrors = sharedValue("calleeStateErrors", () => (new WeakSet<object>()))
 
 /** The errors that pause a message. `blockedBy` completes the log line "the handler is blocked by". */
 const PAUSING_ERRORS: ReadonlyArray<{ readonly matches: (error: unknown) => boolean; readonly blockedBy: string }> = [

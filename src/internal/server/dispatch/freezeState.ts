@@ -11,6 +11,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import { getStrictCodec, tryPackValue } from "../../base/encoding/codec.ts"
+import { isPlainObject } from "../../base/runtime/realms.ts"
 import { StateChanged, StrictMode } from "../../store/transaction/strictMode.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import type { ServerInstance } from "./instance.ts"
@@ -80,8 +81,7 @@ const deepFreeze = (value: unknown): boolean => {
   if (typeof value !== "object" || value === null) return true
   const cached = frozen.get(value)
   if (cached !== undefined) return cached
-  const prototype: unknown = Object.getPrototypeOf(value)
-  const isPlain = Array.isArray(value) || prototype === Object.prototype || prototype === null
+  const isPlain = Array.isArray(value) || isPlainObject(value)
   frozen.set(value, isPlain)
   if (!isPlain) return false
   const isFullyFrozen = Object.values(Object.freeze(value)).map(deepFreeze).every(Boolean)

@@ -18,12 +18,12 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
-import { memoize } from "effect/Function"
 import * as Scope from "effect/Scope"
 import * as Semaphore from "effect/Semaphore"
 import type { BackendError } from "../../../BackendError.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import { retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
 import { CacheEntry } from "../../base/runtime/cacheBudget.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
@@ -53,7 +53,10 @@ const OVERHEAD_BYTES = 1_000
 /** The assumed ratio of memory to stored size. A cached event keeps its decoded form once a follower has read it. */
 const DECODED_FACTOR = 8
 
-const proxiedReads = memoize((_tenant: TenantRuntime) => Semaphore.makeUnsafe(MAX_PROXIED_READS))
+const proxiedReads = memoizeAcrossCopies(
+  "proxiedReads",
+  (_tenant: TenantRuntime) => Semaphore.makeUnsafe(MAX_PROXIED_READS)
+)
 
 export type PageError = CursorExpired | BackendError
 

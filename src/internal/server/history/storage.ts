@@ -112,7 +112,7 @@ const rangeFrom = (keys: ServerKeys, position: number): Tuple.KeyRange =>
 /** For each server of this process: the position after its last append, and how often in a row it was still the next. */
 const predictions = new WeakMap<ServerKeys, { next: number; hits: number; epoch: number }>()
 
-const POSITIONS = Symbol("effect-dgen/server/history")
+const POSITIONS = Symbol.for("effect-dgen/server/history")
 
 /** Returns the first free position of the attempt's snapshot (invariant 2). Only an attempt's first call reads. */
 const readPosition = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> => {
@@ -158,7 +158,7 @@ interface Append {
 const clearedCount = (position: number, next: number): number => 2 ** Math.max(4, 32 - Math.clz32(position ^ next))
 
 // The other buffers are written first, so that `hasWrites` includes them.
-const pendingAppends = commitBuffer<Append>((tx, appends) => {
+const pendingAppends = commitBuffer<Append>("history", (tx, appends) => {
   tx.beforeCommit.push(() => write(tx, appends))
 })
 

@@ -26,6 +26,7 @@ import { packValue, unpackValue } from "../../base/encoding/codec.ts"
 import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import * as Key from "../../store/table/key.ts"
 import { INSTANCE_ID_BYTES } from "../../store/table/limits.ts"
 import * as Table from "../../store/table/table.ts"
@@ -65,7 +66,7 @@ export interface PeerHost {
   readonly checksum: unknown
 }
 
-const isInstanceId = (id: unknown): id is Uint8Array => id instanceof Uint8Array && id.length === INSTANCE_ID_BYTES
+const isInstanceId = (id: unknown): id is Uint8Array => isBytes(id) && id.length === INSTANCE_ID_BYTES
 
 const decodeRow = (bytes: Uint8Array): Row | undefined => {
   const data = Result.getOrUndefined(unpackValue(bytes))

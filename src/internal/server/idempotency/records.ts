@@ -16,6 +16,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import { ServerSpace } from "../../queue/spaces.ts"
 import * as Key from "../../store/table/key.ts"
 import { isTime } from "../../store/table/limits.ts"
@@ -79,7 +80,7 @@ const encode = (record: IdempotencyRecord): Uint8Array => {
 /** Decodes a record. A damaged record is treated as absent. */
 export const decode = (bytes: Uint8Array | undefined): IdempotencyRecord | undefined => {
   const data = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
-  if (!Array.isArray(data) || data[0] !== FORMAT || !(data[2] instanceof Uint8Array)) return undefined
+  if (!Array.isArray(data) || data[0] !== FORMAT || !isBytes(data[2])) return undefined
   const [, kind, fingerprint, ...fields] = data as [unknown, unknown, Uint8Array, ...Array<unknown>]
   if (kind === OPEN) {
     return typeof fields[0] === "string"
@@ -94,7 +95,7 @@ export const decode = (bytes: Uint8Array | undefined): IdempotencyRecord | undef
     fingerprint,
     expiryMillis,
     tag,
-    reply: reply instanceof Uint8Array || reply === "chunked" ? reply : undefined,
+    reply: isBytes(reply) || reply === "chunked" ? reply : undefined,
     messageId
   }
 }

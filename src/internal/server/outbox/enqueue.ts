@@ -76,7 +76,7 @@ export const prepareActions = (
   return Effect.fromResult(Result.mapError(prepared, (error) => new HandlerCrash(tag, Cause.die(error))))
 }
 
-const ACTION_COUNT = Symbol("effect-dgen/server/durableActionCount")
+const ACTION_COUNT = Symbol.for("effect-dgen/server/durableActionCount")
 
 /** Appends durable actions to the outbox. Each id consists of the transaction id and the action's index in it. */
 export const enqueueDurableActions = (

@@ -2,6 +2,7 @@
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { packValue, unpackZeroCopy } from "../../base/encoding/codec.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../base/telemetry/traceContext.ts"
 import { type ContinuationTarget, decodeTarget, encodeTarget } from "../../jobs/definition/continuation.ts"
 import * as Key from "../../store/table/key.ts"
@@ -35,7 +36,7 @@ const decodeEntry = (bytes: Uint8Array): OutboxEntry | undefined => {
   const [, id, tag, data, trace, target] = fields as Array<unknown>
   const onEnd = decodeTarget(target)
   if (fields.length !== (onEnd === undefined ? 5 : 6)) return undefined
-  const isEntry = typeof id === "string" && id !== "" && typeof tag === "string" && data instanceof Uint8Array
+  const isEntry = typeof id === "string" && id !== "" && typeof tag === "string" && isBytes(data)
   return isEntry ? { id, tag, data, trace: decodeTraceContext(trace), onEnd } : undefined
 }
 

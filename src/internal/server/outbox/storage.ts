@@ -18,6 +18,7 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../base/encoding/codec.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import { genericJobScope, type JobScope } from "../../jobs/definition/model.ts"
 import { addEncoded } from "../../jobs/operations/operations.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
@@ -45,7 +46,7 @@ export const encodeActionData = (tuid: Tuple.Tuple, payload: unknown) => [Tuple.
 
 /** Extracts the server's tuid from an action's job data. Returns `undefined` if the data is malformed. */
 export const decodeActionTuid = (data: unknown): Tuple.Tuple | undefined =>
-  Array.isArray(data) && data.length >= 2 && data[0] instanceof Uint8Array
+  Array.isArray(data) && data.length >= 2 && isBytes(data[0])
     ? Result.getOrUndefined(Tuple.unpackResult(data[0]))
     : undefined
 

@@ -4,6 +4,7 @@
  */
 import * as Option from "effect/Option"
 import * as Schema from "effect/Schema"
+import { isBytes, isDate, isMap, isPlainObject, isSet } from "../../base/runtime/realms.ts"
 
 /** A part with more values than this is copied only once, so that the cost depends on what has changed (rule R15). */
 const MAX_RECOPIED_VALUES = 200
@@ -22,12 +23,15 @@ export const copyData = (value: unknown): unknown => {
 
 const copyObject = (value: object): object => {
   if (Array.isArray(value)) return value.map(copyData)
-  if (value instanceof Map) return new Map(copyData([...value]) as Array<[unknown, unknown]>)
-  if (value instanceof Set) return new Set([...value].map(copyData))
-  if (value instanceof Date || ArrayBuffer.isView(value)) return structuredClone(value)
+  if (isMap(value)) return new Map(copyData([...value]) as Array<[unknown, unknown]>)
+  if (isSet(value)) return new Set([...value].map(copyData))
+  // In a `vm` context, `structuredClone` returns a value of the outer realm, which a schema would refuse.
+  if (isDate(value)) return new Date(value)
+  if (isBytes(value)) return new Uint8Array(value)
+  if (ArrayBuffer.isView(value)) return structuredClone(value)
   if (Option.isOption(value)) return Option.map(value, copyData)
   const prototype = Object.getPrototypeOf(value)
-  if (prototype !== Object.prototype && prototype !== null && !Schema.isSchema(prototype.constructor)) return value
+  if (!isPlainObject(value) && !Schema.isSchema(prototype.constructor)) return value
   const copy: Record<string, unknown> = { ...value }
   for (const key in copy) copy[key] = copyData(copy[key])
   return Object.setPrototypeOf(copy, prototype)

@@ -9,6 +9,7 @@
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { UniqueViolation } from "../definition/indexes.ts"
 import { HandlerCrash, type HandlerResult, type IncomingMessage, unchangedResult } from "../dispatch/invoke.ts"
 import { IndexWriter } from "../indexes/writer.ts"
@@ -42,7 +43,7 @@ export const updateIndexes = (
   batch.indexWriter ??= new IndexWriter(server, tx, loaded.header, loaded)
   return Effect.flatMapEager(batch.indexWriter.update(next.value), (rejection) => {
     if (rejection === undefined) return Effect.succeed(handled)
-    if (message.kind !== "call" || !(rejection instanceof UniqueViolation)) {
+    if (message.kind !== "call" || !(isInstanceOf(rejection, UniqueViolation))) {
       return Effect.fail(new HandlerCrash(message.tag, Cause.die(rejection)))
     }
     runner.rollback()

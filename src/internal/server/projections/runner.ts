@@ -28,6 +28,7 @@ import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
+import { isError } from "../../base/runtime/realms.ts"
 import { ageSince, CombinedGauge } from "../../base/telemetry/combinedGauge.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { allSeries, counter, recordMetricSync } from "../../base/telemetry/metrics.ts"
@@ -80,7 +81,7 @@ const formatError = (cause: Cause.Cause<unknown>): string => {
   let error = Cause.squash(sanitizeCause(cause))
   do {
     messages.add(formatThrownMessage(error))
-    error = error instanceof Error ? error.cause : undefined
+    error = isError(error) ? error.cause : undefined
   } while (error !== undefined)
   return sanitizeText([...messages].join(": "), MAX_ERROR_CHARS)
 }

@@ -20,6 +20,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { CodecError } from "../../base/encoding/codecError.ts"
 import { decodeMsgpack, encodeMsgpack } from "../../base/encoding/msgpack.ts"
 import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 
 /** It sorts after the tags of `read.ts`. */
 const PACK_TAG = 3
@@ -72,7 +73,7 @@ const itemIdOf = (suffix: Uint8Array): Uint8Array | undefined => {
   const id = elements.findLast((element, index) =>
     index % 2 === 1 && elements[index - 1] === COMPONENTS_TAG && typeof element !== "number"
   )
-  return typeof id === "string" ? Buffer.from(id) : id instanceof Uint8Array ? id : undefined
+  return typeof id === "string" ? Buffer.from(id) : isBytes(id) ? id : undefined
 }
 
 /** Returns the keys without the prefix and the values of a pack, alternately. */
@@ -86,7 +87,7 @@ export const decodeParts = (pack: Uint8Array): ReadonlyArray<Uint8Array> => {
     const [shared, rest] = [coded[i++], coded[i++]]
     const offset: number | undefined = typeof coded[i] === "number" ? coded[i++] : undefined
     const value: unknown = coded[i++]
-    if (!(isOffset(shared, key) && rest instanceof Uint8Array && value instanceof Uint8Array)) throw damaged()
+    if (!(isOffset(shared, key) && isBytes(rest) && isBytes(value))) throw damaged()
     parts.push(key = Bytes.concat(Bytes.readonlySlice(key, 0, shared), rest))
     const id = offset === undefined ? undefined : itemIdOf(key)
     if (offset === undefined) parts.push(value)

@@ -25,6 +25,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { CodecError, type Path, Unstorable } from "../../base/encoding/codecError.ts"
 import { decodeMsgpack, setOwnProperty } from "../../base/encoding/msgpack.ts"
 import { decodeWtf8, encodeWtf8 } from "../../base/encoding/wtf8.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { isOrderKey } from "./fractionalIndex.ts"
 import { unpack } from "./packs.ts"
@@ -174,7 +175,7 @@ const insertRow = (root: NodeRef, elements: ReadonlyArray<Tuple.Element>, row: K
       stored.size += size
       return
     }
-    const name = element instanceof Uint8Array ? decodeWtf8(element) : element
+    const name = isBytes(element) ? decodeWtf8(element) : element
     if (typeof name !== "string") throw new CodecError(path, "invalid key in the stored state")
     path.push(name)
     if (stored.tag === ASSIGNS) ref = getOrCreate(stored.entries, name, () => ({ stored: undefined }))

@@ -13,6 +13,7 @@ import * as Result from "effect/Result"
 import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../base/encoding/codec.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import { isCount, isTime } from "../../store/table/limits.ts"
 import type { MessageKind } from "../definition/model.ts"
 import type { PackedState } from "../state/packedState.ts"
@@ -149,7 +150,7 @@ export const holdsLock = (header: ServerHeader | undefined, { token }: ServerLoc
 const isIndexIds = (value: unknown): value is ReadonlyArray<string> =>
   Array.isArray(value) && value.every((id) => typeof id === "string" && id.isWellFormed())
 
-const isToken = (value: unknown): value is Uint8Array => value instanceof Uint8Array && value.length === TOKEN_BYTES
+const isToken = (value: unknown): value is Uint8Array => isBytes(value) && value.length === TOKEN_BYTES
 
 const decodeLock = (data: unknown): ServerLock | undefined => {
   if (!Array.isArray(data)) return undefined

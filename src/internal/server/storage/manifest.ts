@@ -22,6 +22,7 @@ import { getMask, hasSecret } from "../../base/encoding/redaction.ts"
 import { type Mask, SECRET, UNKNOWN } from "../../base/encoding/redactionMask.ts"
 import { describeSchema } from "../../base/encoding/schemaDescription.ts"
 import { decodeMask, encodeMask, marksSecret } from "../../base/encoding/storedMask.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import { DefinitionSpace } from "../../queue/spaces.ts"
 import { isCount } from "../../store/table/limits.ts"
 import * as Table from "../../store/table/table.ts"
@@ -134,7 +135,7 @@ const decodeMessage = (data: unknown): MessageManifest | undefined => {
     locks: locks === true,
     hasPayload: hasPayload === true,
     mask: decodeMask(mask),
-    description: description instanceof Uint8Array ? description : undefined
+    description: isBytes(description) ? description : undefined
   }
 }
 

@@ -11,6 +11,7 @@
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import { InvalidArgument } from "../../../BackendError.ts"
+import { sharedWeakMap } from "../../base/runtime/acrossCopies.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt, Keyspace } from "../../store/transaction/attempt.ts"
 import type { Definition } from "../definition/model.ts"
@@ -27,7 +28,7 @@ export interface CachedState {
   readonly isContended: boolean
 }
 
-const sharedCaches = new WeakMap<Keyspace["services"], SharedCache>()
+const sharedCaches = sharedWeakMap<Keyspace["services"], SharedCache>("callTxCaches")
 
 class SharedCache {
   readonly #states = new Map<string, { readonly state: CachedState; readonly entry: StateEntry<string> }>()
@@ -65,7 +66,7 @@ class SharedCache {
   }
 }
 
-const ATTEMPT_STATES = Symbol("effect-dgen/server/attemptStates")
+const ATTEMPT_STATES = Symbol.for("effect-dgen/server/attemptStates")
 
 export class AttemptStates {
   readonly #shared: SharedCache
@@ -102,7 +103,7 @@ export class AttemptStates {
   }
 
   get(definition: Definition, { prefixString: id }: ServerKeys): CachedState | undefined {
-    const state = this.#written(id) ?? this.#shared.get(id)
+    const state = this.written(id) ?? this.#shared.get(id)
     return state?.definition === definition ? state : undefined
   }
 
@@ -128,7 +129,7 @@ export class AttemptStates {
   }
 
   /** Returns the latest state of this attempt, or of those that precede it in a shared commit. */
-  #written(id: string): CachedState | undefined {
-    return this.#states.get(id) ?? (this.#earlier && this.#earlier.#written(id))
+  written(id: string): CachedState | undefined {
+    return this.#states.get(id) ?? (this.#earlier && this.#earlier.written(id))
   }
 }

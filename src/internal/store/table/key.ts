@@ -1,6 +1,7 @@
 /** The columns of a table's key. Each column is one tuple element. Its label appears in the documented key layout. */
 import * as Tuple from "../../../Tuple.ts"
 import { unpackLeading } from "../../base/encoding/tuple/reader.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import { isTime } from "./limits.ts"
 
 export interface Column<out A extends Tuple.Element = Tuple.Element> {
@@ -28,7 +29,7 @@ export const element = kind<Tuple.Element>(() => true)
 export const string = kind<string>((element) => typeof element === "string")
 export const number = kind<number>((element) => typeof element === "number")
 export const integer = kind<number>(Number.isSafeInteger)
-export const bytes = kind<Uint8Array>((element) => element instanceof Uint8Array)
+export const bytes = kind<Uint8Array>(isBytes)
 
 /** Milliseconds since the epoch. */
 export const millis = kind<number>(isTime)

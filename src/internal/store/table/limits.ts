@@ -1,6 +1,6 @@
 /** Limits that several modules share. */
-import { memoize } from "effect/Function"
 import { writeSequenceId } from "../../base/encoding/sequenceId.ts"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 
 /** Maximum timeout of a call. A call that is older than this has no waiting caller. */
 export const MAX_CALL_TIMEOUT_MILLIS = 24 * 60 * 60 * 1000
@@ -19,8 +19,8 @@ export const isTime = (millis: unknown): millis is number =>
 export const isCount = (value: unknown): value is number => Number.isSafeInteger(value) && (value as number) >= 0
 
 /** Returns a function that makes ids of `INSTANCE_ID_BYTES` from a backend's process id and a sequence number. */
-export const makeIdSource = (): (backend: { readonly processId: Uint8Array }) => Uint8Array => {
-  const counterOf = memoize((_processId: Uint8Array) => ({ next: 0 }))
+export const makeIdSource = (name: string): (backend: { readonly processId: Uint8Array }) => Uint8Array => {
+  const counterOf = memoizeAcrossCopies(`ids/${name}`, (_processId: Uint8Array) => ({ next: 0 }))
   return ({ processId }) => {
     const id = new Uint8Array(INSTANCE_ID_BYTES)
     writeSequenceId(id, processId, counterOf(processId).next++)

@@ -5,6 +5,7 @@ import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
 import * as Counters from "../../base/encoding/counters.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import * as Key from "./key.ts"
 import { isTime } from "./limits.ts"
 
@@ -93,7 +94,7 @@ export const fields = <const F extends Record<string, Field>>(
       const value: any = {}
       for (const [index, { codec, is, name }] of all.entries()) {
         const field: unknown = stored[index] ?? undefined
-        value[name] = codec === undefined ? field : field instanceof Uint8Array ? codec.decode(field) : undefined
+        value[name] = codec === undefined ? field : isBytes(field) ? codec.decode(field) : undefined
         if (!is(value[name])) return undefined
       }
       return isValid?.(value) === false ? undefined : value

@@ -92,7 +92,7 @@ interface Peer {
 /** The time until which each paused heartbeat is known to be alive (invariant 6). */
 const pausedUntil = memoize((_clock: Clock.Clock) => new Map<string, number>())
 
-const nextId = makeIdSource()
+const nextId = makeIdSource("heartbeat")
 
 /** Returns the time of a heartbeat's last renewal, or `-Infinity`. */
 export const readRenewal = (tx: Attempt, id: Uint8Array): Effect.Effect<number> =>

@@ -6,8 +6,8 @@
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import { memoize } from "effect/Function"
 import type * as Scope from "effect/Scope"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import { getScheduler } from "../../base/runtime/scheduler.ts"
 import { SHARED_CLASSES } from "../../base/runtime/workClass.ts"
 import { CombinedGauge } from "../../base/telemetry/combinedGauge.ts"
@@ -21,7 +21,10 @@ const gauge = new CombinedGauge(
 )
 
 /** The queues in which calls of a tenant layer wait for admission at the moment. */
-export const admissionQueuesOf = memoize((_tenant: TenantRuntime) => new Set<{ readonly delayMillis: number }>())
+export const admissionQueuesOf = memoizeAcrossCopies(
+  "admissionQueues",
+  (_tenant: TenantRuntime) => new Set<{ readonly delayMillis: number }>()
+)
 
 export const reportDelay = (delayMillis: () => number): Effect.Effect<void, never, Scope.Scope> =>
   Effect.withFiber(({ context }) => {

@@ -8,12 +8,12 @@
 import type * as Clock from "effect/Clock"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
-import { memoize } from "effect/Function"
 import type * as Scope from "effect/Scope"
 import type { TestClock } from "effect/testing/TestClock"
 import type { Notifier } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import { addScoped } from "../../base/runtime/addScoped.ts"
 import type { TenantRuntime } from "./service.ts"
 
@@ -45,7 +45,7 @@ interface Registration {
   readonly due: DueCheck
 }
 
-const registrationsOf = memoize((_store: Notifier) => new Set<Registration>())
+const registrationsOf = memoizeAcrossCopies("idleChecks", (_store: Notifier) => new Set<Registration>())
 
 /** Registers a component until the scope closes. */
 export const addIdleCheck = (

@@ -15,7 +15,6 @@
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import { memoize } from "effect/Function"
 import * as Latch from "effect/Latch"
 import * as Scope from "effect/Scope"
 import type { WatchRequest } from "../../../Backend.ts"
@@ -23,6 +22,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import { backendError } from "../../backend/shared/errors.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import { Coalescer, type CoalescerOptions } from "../../base/runtime/coalescer.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { arePollsPaused, setTimeoutAfterWrite } from "../../base/runtime/polling.ts"
@@ -50,7 +50,7 @@ const UNWATCHED_POLL_MILLIS = 1_000
 const MAX_WATCHING_ATTEMPTS = 3
 
 /** The number of watches that the key watchers of all tenants hold on a backend. */
-const watchCounter = memoize((_processId: Uint8Array) => ({ count: 0 }))
+const watchCounter = memoizeAcrossCopies("watchCounter", (_processId: Uint8Array) => ({ count: 0 }))
 
 /** Returns the key whose watch reports the changes of `key` (invariant 3). */
 const toWatchedKey = ({ backend, prefix }: Keyspace, key: Uint8Array): Uint8Array => {

@@ -30,6 +30,7 @@ import { packValue, unpackValue } from "../../base/encoding/codec.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { backgroundLoop, whenRequested } from "../../base/runtime/backgroundLoop.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "../transaction/chunks.ts"
 import { commitBuffer } from "../transaction/commitBuffer.ts"
@@ -76,7 +77,7 @@ const appendEntry = (tx: Attempt, instance: Uint8Array, replies: ReadonlyArray<A
   sendSignal(tx, watchKey)
 }
 
-const bufferedReplies = commitBuffer<BufferedReply>((tx, replies) => {
+const bufferedReplies = commitBuffer<BufferedReply>("replies", (tx, replies) => {
   for (const group of Map.groupBy(replies, ({ instance }) => Bytes.toLatin1(instance)).values()) {
     appendEntry(tx, group[0]!.instance, group.map(({ addressed }) => addressed))
   }
@@ -91,7 +92,7 @@ export const writeReply = (tx: Attempt, instance: Uint8Array, ids: ReadonlyArray
 }
 
 const isAddressedReply = (value: unknown): value is AddressedReply =>
-  Array.isArray(value) && value[0] instanceof Uint8Array && Array.isArray(value[1])
+  Array.isArray(value) && isBytes(value[0]) && Array.isArray(value[1])
 
 /** Decodes an entry. A damaged entry yields no replies, so its calls time out. */
 const decodeEntry = (entry: Chunks.ChunkedValue): ReadonlyArray<AddressedReply> => {

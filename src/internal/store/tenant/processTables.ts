@@ -1,6 +1,7 @@
 /** The tables of the tenant layers (processes) that use a tenant. */
 import * as Schema from "effect/Schema"
 import type * as Tuple from "../../../Tuple.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import * as Key from "../table/key.ts"
 import { INSTANCE_ID_BYTES } from "../table/limits.ts"
 import * as Table from "../table/table.ts"
@@ -18,9 +19,9 @@ const RecordSchema = Schema.Struct({
 export type ProcessRecord = typeof RecordSchema.Type
 
 /** The length is limited, so that the sweep can write a record for every id that it finds. */
-const id = Key.kind<Uint8Array>((element: Tuple.Element) =>
-  element instanceof Uint8Array && element.length <= INSTANCE_ID_BYTES
-)("process")
+const id = Key.kind<Uint8Array>((element: Tuple.Element) => isBytes(element) && element.length <= INSTANCE_ID_BYTES)(
+  "process"
+)
 
 export const Process = Table.space(Table.Library, "p", [id], "A process")
 

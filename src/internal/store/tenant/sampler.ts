@@ -8,10 +8,10 @@
  *    whatever the number of tenants and definitions.
  */
 import * as Effect from "effect/Effect"
-import { memoize } from "effect/Function"
 import type * as Latch from "effect/Latch"
 import * as Semaphore from "effect/Semaphore"
 import type { BackendError } from "../../../BackendError.ts"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
 import { sleepBeforePoll } from "../../base/runtime/polling.ts"
 import { CurrentWorkClass } from "../../base/runtime/workClass.ts"
@@ -28,7 +28,7 @@ const MAX_QUIET_MILLIS = 15_000
 const PAUSE_MILLIS_PER_SAMPLE = 50
 const PAUSE_MILLIS_PER_READ = 2
 
-const turnsOf = memoize((_backend: Keyspace["backend"]) => Semaphore.makeUnsafe(1))
+const turnsOf = memoizeAcrossCopies("samplerTurns", (_backend: Keyspace["backend"]) => Semaphore.makeUnsafe(1))
 
 export interface Sampler {
   /** Opens when a backlog may have begun or changed. */

@@ -1,10 +1,10 @@
 /** Reference-counted resources that the components of one tenant layer share. */
 import * as Effect from "effect/Effect"
 import * as Equal from "effect/Equal"
-import { memoize } from "effect/Function"
 import * as Hash from "effect/Hash"
 import * as RcMap from "effect/RcMap"
 import * as Scope from "effect/Scope"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import type { TenantRuntime } from "./service.ts"
 
 /** A key of the `RcMap` that also says how to create its resource. Objects are compared by identity. */
@@ -13,8 +13,10 @@ interface Request extends Equal.Equal {
   readonly create: Effect.Effect<unknown, never, Scope.Scope>
 }
 
-const getMap = memoize((_tenant: TenantRuntime): RcMap.RcMap<Request, unknown> =>
-  Effect.runSync(Scope.provide(RcMap.make({ lookup: (request: Request) => request.create }), Scope.makeUnsafe()))
+const getMap = memoizeAcrossCopies(
+  "sharedResources",
+  (_tenant: TenantRuntime): RcMap.RcMap<Request, unknown> =>
+    Effect.runSync(Scope.provide(RcMap.make({ lookup: (request: Request) => request.create }), Scope.makeUnsafe()))
 )
 
 /**

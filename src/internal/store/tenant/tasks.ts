@@ -9,13 +9,16 @@
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import { memoize } from "effect/Function"
 import * as Scope from "effect/Scope"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import type { TenantRuntime } from "./service.ts"
 
 /** The running tasks by key, and whether each must run again. */
-const runningTasks = memoize((_tenant: TenantRuntime) => new Map<string | object, boolean>())
+const runningTasks = memoizeAcrossCopies(
+  "runningTasks",
+  (_tenant: TenantRuntime) => new Map<string | object, boolean>()
+)
 
 /** Starts `task` immediately, or requests another run if the task with this key is running. */
 export const requestTaskUnsafe = (

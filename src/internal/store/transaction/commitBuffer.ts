@@ -7,9 +7,10 @@ import type { Attempt } from "./attempt.ts"
  * array is empty.
  */
 export const commitBuffer = <A>(
+  subject: string,
   flush: (tx: Attempt, items: ReadonlyArray<A>) => void
 ): (tx: Attempt) => Array<A> => {
-  const name = Symbol("effect-dgen/transaction/commitBuffer")
+  const name = Symbol.for(`effect-dgen/commitBuffer/${subject}`)
   return (tx) => {
     const existing = tx.getLocal<Array<A>>(name)
     if (existing !== undefined) return existing

@@ -4,6 +4,8 @@
  */
 import { BackendError, InvalidArgument, isBackendError, type Reason } from "../../../BackendError.ts"
 import { backendError } from "../../backend/shared/errors.ts"
+import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { sharedValue } from "../../base/runtime/acrossCopies.ts"
 
 const LIMIT_REASONS: ReadonlySet<Reason["_tag"]> = new Set([
   "EntryTooLarge",
@@ -15,7 +17,7 @@ const LIMIT_REASONS: ReadonlySet<Reason["_tag"]> = new Set([
  * The errors of the library's own checks. Their reason does not identify them: a driver also reports `InvalidArgument`,
  * for example for a missing privilege.
  */
-const rejections = new WeakSet<BackendError>()
+const rejections = sharedValue("rejectedCommits", () => (new WeakSet<BackendError>()))
 
 /** Creates the error for an operation that the library rejects before it reaches the store. */
 export const rejection = (reason: Reason): BackendError => {
@@ -35,7 +37,7 @@ export class UnencodableKey extends InvalidArgument {}
 
 /** Returns whether a value is the error for data that no store accepts, as opposed to a mistake in the code. */
 export const isUnstorable = (error: unknown): boolean =>
-  isBackendError(error) && (error.reason._tag.endsWith("TooLarge") || error.reason instanceof UnencodableKey)
+  isBackendError(error) && (error.reason._tag.endsWith("TooLarge") || isInstanceOf(error.reason, UnencodableKey))
 
 /** Returns whether the operations of a transaction caused an error, so that it would fail on a healthy store too. */
 export const isCausedByTransaction = (error: BackendError): boolean =>

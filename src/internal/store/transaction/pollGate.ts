@@ -5,14 +5,14 @@
  * 2. A process with many tenants polls each of them less often, so that it polls `TENANTS_PER_MINUTE` of them in a minute.
  *    No poll may therefore be the only way in which prompt work is found.
  */
-import { memoize } from "effect/Function"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import type { Keyspace } from "./attempt.ts"
 
 const TENANTS_PER_MINUTE = 5
 
 /** The number of a backend's tenant layers that have background work (`store/tenant/registry.ts`). */
-export const pollingTenants = memoize((_backend: Keyspace["backend"]) => ({ count: 0 }))
+export const pollingTenants = memoizeAcrossCopies("pollingTenants", (_backend: Keyspace["backend"]) => ({ count: 0 }))
 
 export type PollTarget = Pick<Keyspace, "backend" | "prefix">
 

@@ -16,6 +16,7 @@ import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import type { Backend } from "../../../Backend.ts"
 import { type BackendError, isBackendError } from "../../../BackendError.ts"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import { type LimitPolicy, SLOW_MILLIS } from "../../base/runtime/adaptiveLimit.ts"
 import { LinkedList, type ListNode } from "../../base/runtime/linkedList.ts"
 import { PermitPool, type PoolPermit } from "../../base/runtime/permitPool.ts"
@@ -76,7 +77,10 @@ export class StoreLoad {
   }
 }
 
-const loadsOf = memoize((scheduler: WorkScheduler) => memoize((_processId: Uint8Array) => new StoreLoad(scheduler)))
+const loadsOf = memoizeAcrossCopies(
+  "storeLoads",
+  (scheduler: WorkScheduler) => memoize((_processId: Uint8Array) => new StoreLoad(scheduler))
+)
 
 /** Returns the load that the scheduler's process puts on a store. */
 export const getStoreLoad = (scheduler: WorkScheduler, { processId }: Backend["Service"]): StoreLoad =>

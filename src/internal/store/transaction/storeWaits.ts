@@ -14,9 +14,9 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
-import { memoize } from "effect/Function"
 import type * as Option from "effect/Option"
 import { type Backend, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import { completesWithin, monotonicMillis } from "../../base/runtime/clock.ts"
 
 /** Long enough for a commit of a healthy store, and short compared with the timeouts of applications. */
@@ -40,7 +40,10 @@ interface Outage {
   lastWaitMillis: number
 }
 
-const recordOf = memoize((_backend: Backend["Service"]) => ({ writes: 0, outage: undefined as Outage | undefined }))
+const recordOf = memoizeAcrossCopies(
+  "storeWaits",
+  (_backend: Backend["Service"]) => ({ writes: 0, outage: undefined as Outage | undefined })
+)
 
 /** Records that the store has acknowledged a write (invariant 2). */
 export const recordWrite = (backend: Backend["Service"]): void => {

@@ -53,7 +53,7 @@ export class StateChanged extends Schema.TaggedError<StateChanged>("effect-dgen/
   }
 }
 
-const RECORDING = Symbol("effect-dgen/transaction/strictMode")
+const RECORDING = Symbol.for("effect-dgen/transaction/strictMode")
 
 /** What the two runs of a body share. */
 interface Recording {

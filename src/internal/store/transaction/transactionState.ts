@@ -2,10 +2,10 @@
 import * as Clock from "effect/Clock"
 import type * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
-import { memoize } from "effect/Function"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { readSequenceNumber, writeSequenceId } from "../../base/encoding/sequenceId.ts"
+import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import { CurrentWorkClass, type WorkClass } from "../../base/runtime/workClass.ts"
 import { type AttemptHistory, type Keyspace, TRANSACTION_ID_BYTES } from "./attempt.ts"
 import type { AttemptOutcome, BodyResult } from "./attemptOutcome.ts"
@@ -60,7 +60,7 @@ export interface TransactionOptions<A> {
 }
 
 /** The next transaction number of each backend instance, keyed by its unique `processId`. */
-export const transactionCounter = memoize((_processId: Uint8Array) => ({ next: 0 }))
+export const transactionCounter = memoizeAcrossCopies("transactionCounter", (_processId: Uint8Array) => ({ next: 0 }))
 
 /** Returns a unique attempt id: the transaction id (20 bytes) and the attempt number (2 bytes). */
 export const makeAttemptId = (processId: Uint8Array, transactionNumber: number, attempts: number): Uint8Array => {

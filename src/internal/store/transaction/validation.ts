@@ -7,6 +7,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { packStampedTuple } from "../../base/encoding/tuple/writer.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import type { Attempt } from "./attempt.ts"
 import { UnencodableKey } from "./failures.ts"
 
@@ -46,7 +47,7 @@ export const packRange = (
 
 /** Returns a copy of the value, because the caller may mutate it later. `slice` would not copy a `Buffer`. */
 export const checkValue = (tx: Attempt, operation: string, value: unknown): Uint8Array | undefined =>
-  value instanceof Uint8Array ? new Uint8Array(value) : failInvalid(tx, operation, "the value must be a Uint8Array")
+  isBytes(value) ? new Uint8Array(value) : failInvalid(tx, operation, "the value must be a Uint8Array")
 
 interface ReadOptions {
   readonly limit: number

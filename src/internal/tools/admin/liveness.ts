@@ -96,7 +96,7 @@ export const readRegistryFrom = Effect.fnUntraced(function*(tx: Attempt, from: U
   return new Registry(processes.some(({ ref }) => ref.isAlive) ? processes.filter(isRecent) : processes, next)
 })
 
-const CACHE = Symbol("effect-dgen/admin/registry")
+const CACHE = Symbol.for("effect-dgen/admin/registry")
 
 /** Reads the registry once per transaction attempt. */
 export const readRegistry = (tx: Attempt): Effect.Effect<Registry> =>

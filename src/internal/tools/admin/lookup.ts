@@ -31,7 +31,7 @@ const MAX_SCAN_BYTES = 4_000_000
 /** Returns the key prefix of the manifests and indexes of all definitions in a tenant. */
 export const definitionsPrefix = (tenant: Uint8Array): Uint8Array => DefinitionSpace.prefix(tenant, [])
 
-const MANIFEST_CACHE = Symbol("effect-dgen/admin/manifests")
+const MANIFEST_CACHE = Symbol.for("effect-dgen/admin/manifests")
 
 /** Reads the manifest of a definition. The result is cached for the transaction attempt. */
 export const readManifest = (

@@ -10,6 +10,7 @@ import { packValue } from "../../base/encoding/codec.ts"
 import { maskOfVersion } from "../../base/encoding/maskVersions.ts"
 import type { Page } from "../../base/encoding/page.ts"
 import { ANY, child, type Mask, match } from "../../base/encoding/redactionMask.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import { parseRows, rowSize, toJson } from "../../server/state/read.ts"
 import * as Header from "../../server/storage/header.ts"
 import type { ServerKeys } from "../../server/storage/layout.ts"
@@ -148,7 +149,7 @@ const display = ({ data, mask }: Part, bytes: number): Value => toDisplayValue(d
 
 /** Returns the keys of an object or an array that may be shown, and `undefined` for any other part. */
 const keysOf = ({ data, mask }: Part): ReadonlyArray<string> | undefined =>
-  Predicate.isObjectOrArray(data) && !(data instanceof Uint8Array) && match(mask, data) !== undefined
+  Predicate.isObjectOrArray(data) && !isBytes(data) && match(mask, data) !== undefined
     ? Object.keys(data)
     : undefined
 

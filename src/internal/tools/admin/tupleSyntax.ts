@@ -14,6 +14,7 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 
 /**
  * A tuid in two representations, for display and for programs that do not use this library.
@@ -66,7 +67,7 @@ export const formatElement = (element: Tuple.Element): string => {
   if (element instanceof Tuple.Versionstamp) {
     return `versionstamp(${Bytes.toHex(element.bytes)}${element.userVersion.toString(16).padStart(4, "0")})`
   }
-  if (element instanceof Uint8Array) return `0x${Bytes.toHex(element)}`
+  if (isBytes(element)) return `0x${Bytes.toHex(element)}`
   return `[${element.map(formatElement).join(",")}]`
 }
 

@@ -92,7 +92,7 @@ const printList = Effect.fnUntraced(function*(list: Operation.List, input: any, 
   yield* writeNote(`${shown.toLocaleString("en")} shown, ${scanned.toLocaleString("en")} scanned.${more}`)
 })
 
-const ROLLBACK = Symbol("effect-dgen/cli/rollback")
+const ROLLBACK = Symbol.for("effect-dgen/cli/rollback")
 
 /** Asks the question of a mutation. A missing target fails first, because the mutation is tried and rolled back. */
 const askFirst = Effect.fnUntraced(function*(mutation: Operation.Mutation, input: unknown) {

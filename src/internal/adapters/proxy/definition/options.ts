@@ -8,6 +8,7 @@ import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { optional, type Parsed, positiveDuration, positiveInteger } from "../../../base/encoding/options.ts"
+import { isError } from "../../../base/runtime/realms.ts"
 import { isProtocol } from "../../../server/definition/compile.ts"
 import { parseOrThrow } from "../../../server/definition/parse.ts"
 import {
@@ -160,7 +161,7 @@ const validateAccessOptions = (
 
 /** An instance of an error class is an effect too, but one that can only fail. A callback that returns it means the value. */
 export const isComputation = (value: unknown): value is Effect.Effect<any, never, any> =>
-  Effect.isEffect(value) && !(value instanceof Error)
+  Effect.isEffect(value) && !isError(value)
 
 /** Wraps the result of a user's callback in an effect, unless it already is one. A failure becomes a defect. */
 export const asEffect = <A>(value: A | Effect.Effect<A, never, any>): Effect.Effect<A, never, any> =>

@@ -5,6 +5,8 @@
 import * as Hex from "effect/encoding/Hex"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
+import { recognizeCopies } from "../../runtime/acrossCopies.ts"
+import { isBytes } from "../../runtime/realms.ts"
 
 /**
  * Maximum nesting depth of a tuple.
@@ -82,7 +84,7 @@ const lengthGetter = Object.getOwnPropertyDescriptor(Object.getPrototypeOf(Uint8
 export const intrinsicLength = (bytes: Uint8Array): number => lengthGetter.call(bytes)
 
 export const assertBytes: (value: unknown, name: string) => asserts value is Uint8Array = (value, name) => {
-  if (!(value instanceof Uint8Array)) {
+  if (!isBytes(value)) {
     throw invalidArgument(`${name} must be a Uint8Array, got ${describeType(value)}`)
   }
 }
@@ -116,6 +118,10 @@ const view = new DataView(new ArrayBuffer(8))
  * @category elements
  */
 export class Float {
+  static {
+    recognizeCopies(this, "Float")
+  }
+
   readonly _tag = "Float"
   readonly value: number
   readonly nanBits: number | undefined
@@ -165,6 +171,10 @@ export class Float {
  * @category elements
  */
 export class Double {
+  static {
+    recognizeCopies(this, "Double")
+  }
+
   readonly _tag = "Double"
   readonly value: number
   readonly nanBits: bigint | undefined
@@ -203,6 +213,10 @@ const uuidPattern = /^[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{1
  * @category elements
  */
 export class Uuid {
+  static {
+    recognizeCopies(this, "Uuid")
+  }
+
   readonly _tag = "Uuid"
   readonly bytes: Uint8Array
 
@@ -242,6 +256,10 @@ export class Uuid {
  * @category elements
  */
 export class Versionstamp {
+  static {
+    recognizeCopies(this, "Versionstamp")
+  }
+
   readonly _tag = "Versionstamp"
   readonly bytes: Uint8Array
   readonly userVersion: number

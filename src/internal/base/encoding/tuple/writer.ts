@@ -11,6 +11,7 @@
  */
 import * as Hex from "effect/encoding/Hex"
 import * as Result from "effect/Result"
+import { isBytes } from "../../runtime/realms.ts"
 import {
   assertBytes,
   canonicalNanBits32,
@@ -143,7 +144,7 @@ const writeElement = (writer: Writer, element: unknown, depth: number): void => 
   if (typeof element === "bigint") return writeBigInt(writer, element, depth)
   if (typeof element === "boolean") return writeCode(writer, element ? Code.true : Code.false)
   if (element === null) return writeNull(writer, depth)
-  if (element instanceof Uint8Array) return writeBytes(writer, Code.bytes, element)
+  if (isBytes(element)) return writeBytes(writer, Code.bytes, element)
   if (Array.isArray(element)) return writeNested(writer, element, depth)
   if (element instanceof Versionstamp) return writeVersionstamp(writer, element, depth)
   if (element instanceof Uuid) return writeFixed(writer, Code.uuid, element.bytes)

@@ -4,8 +4,8 @@
  * server's event cannot be decoded. Such a message of the library starts with the address and a colon.
  */
 import * as Effect from "effect/Effect"
-import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
+import { isPlainObject } from "../../../base/runtime/realms.ts"
 import { validateTuid } from "../../../server/storage/tuid.ts"
 import type { MayRead } from "../../admin/operation.ts"
 import { DENIED_ERROR, serverSubject, type Subject } from "../../admin/problem.ts"
@@ -48,7 +48,7 @@ export const redactErrors = <A>(body: A, mayRead: MayRead): Effect.Effect<A> =>
     const errors: Array<readonly [row: Record<string, unknown>, field: string]> = []
     const copy = (value: unknown): unknown => {
       if (Array.isArray(value)) return value.map(copy)
-      if (!Predicate.isObject(value) || Object.getPrototypeOf(value) !== Object.prototype) return value
+      if (!isPlainObject(value)) return value
       // A stored value belongs to its row, and is shown as it is.
       if (value._tag === "Shown") return value
       const row = Object.fromEntries(Object.entries(value).map(([field, item]) => [field, copy(item)]))
