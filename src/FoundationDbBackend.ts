@@ -29,6 +29,7 @@ import type { FoundationDbSettings } from "./internal/backend/foundationdb/sessi
 import { backendError } from "./internal/backend/shared/errors.ts"
 import { findUnknownOption } from "./internal/backend/shared/options.ts"
 import { mayContainCredentials } from "./internal/base/diagnostics/credentials.ts"
+import { withCleanContext } from "./internal/base/runtime/asyncContext.ts"
 import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
 
 /**
@@ -150,7 +151,7 @@ export const layer = (options: Options = {}): Layer.Layer<Backend, BackendError>
     Backend,
     forbidInDryRun("FoundationDbBackend.layer").pipe(
       Effect.andThen(parseOptions(options)),
-      Effect.flatMap((settings) => make(settings, importFoundationDb))
+      Effect.flatMap((settings) => withCleanContext(make(settings, importFoundationDb)))
     )
   )
 

@@ -35,6 +35,7 @@ import {
 import * as Vacuum from "./internal/backend/postgres/vacuum.ts"
 import { backendError } from "./internal/backend/shared/errors.ts"
 import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
+import { withCleanContext } from "./internal/base/runtime/asyncContext.ts"
 import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
 import { CurrentTenant } from "./internal/store/tenant/service.ts"
 import { forbidInHandler } from "./internal/store/transaction/handlerGuard.ts"
@@ -181,7 +182,7 @@ export const layer = <R = never>(
     Backend,
     forbidInDryRun("PostgresBackend.layer").pipe(
       Effect.andThen(parseOptions(options)),
-      Effect.flatMap((settings) => make(settings, importPg))
+      Effect.flatMap((settings) => withCleanContext(make(settings, importPg)))
     )
   )
 

@@ -14,6 +14,7 @@
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
+import { forkScopedClean } from "../base/runtime/asyncContext.ts"
 import { backgroundLoop, whenRequested } from "../base/runtime/backgroundLoop.ts"
 import { allReads } from "../base/runtime/eager.ts"
 import { isLeasedWith } from "../jobs/storage/indexes.ts"
@@ -74,7 +75,7 @@ export const startReports = Effect.fnUntraced(function*(tenant: TenantRuntime, a
     Effect.forEach(Arr.chunksOf([...active].filter(isOutdated), RUNS_PER_COMMIT), write)
   )
   const step = Effect.andThen(request.await, Effect.delay(whenRequested(request, pass), REPORT_MILLIS))
-  yield* Effect.forkScoped(backgroundLoop({ component: "jobs", name: "the report of activities in progress" }, step))
+  yield* forkScopedClean(backgroundLoop({ component: "jobs", name: "the report of activities in progress" }, step))
   const onCancel = () => Effect.asVoid(request.open)
   const report: RunOwner["reportActivity"] = (run, body) =>
     Effect.suspend(() => {

@@ -21,6 +21,7 @@ import * as Predicate from "effect/Predicate"
 import * as Semaphore from "effect/Semaphore"
 import * as Workflow from "effect/workflow/Workflow"
 import { isInstanceOf } from "../base/diagnostics/formatValue.ts"
+import { runForkClean } from "../base/runtime/asyncContext.ts"
 import { BACKOFF_PREFIX } from "../base/runtime/effectInternals.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import type { Transaction } from "../store/transaction/service.ts"
@@ -204,7 +205,7 @@ export class Calls {
       run.history.put(path, { at, startedAt, value })
       if (path[0] === "step") run.history.stage(0, (tx, lease) => this.#countStep(tx, lease))
     }
-    const fiber = Effect.runForkWith(run.contextOf(call, outer))(body)
+    const fiber = runForkClean(run.contextOf(call, outer))(body)
     wait.onCancel = () => {
       this.open.delete(call)
       if (call.hasEnded) return

@@ -15,6 +15,7 @@ import * as Scheduler from "effect/Scheduler"
 import * as Supervisor from "effect/Supervisor"
 import * as Tracer from "effect/Tracer"
 import * as DurableClock from "effect/workflow/DurableClock"
+import { runForkClean } from "../base/runtime/asyncContext.ts"
 import { makeClock } from "../base/runtime/clock.ts"
 import { seededRandom } from "../base/runtime/seededRandom.ts"
 import { makeWebCrypto } from "../base/runtime/webCrypto.ts"
@@ -99,7 +100,7 @@ export class FunctionContext {
   warn(...entry: Parameters<typeof logWarning>): Effect.Effect<void> {
     return Effect.withFiber(({ context }) =>
       this.#loop.isReplaying ? Effect.void : Effect.sync(() => {
-        Effect.runForkWith(this.leave(context))(logWarning(...entry))
+        runForkClean(this.leave(context))(logWarning(...entry))
       })
     )
   }
@@ -108,7 +109,7 @@ export class FunctionContext {
   outside<A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
     return Effect.flatMap(Effect.context<R>(), (context) =>
       Effect.callback<A, E>((resume) => {
-        const fiber = Effect.runForkWith(this.leave(context) as Context.Context<R>)(effect)
+        const fiber = runForkClean(this.leave(context) as Context.Context<R>)(effect)
         fiber.addObserver(resume)
         return Effect.sync(() => fiber.interruptUnsafe())
       }))

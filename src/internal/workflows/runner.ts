@@ -24,6 +24,7 @@ import * as Schema from "effect/Schema"
 import * as Workflow from "effect/workflow/Workflow"
 import { sanitizeText } from "../base/diagnostics/sanitize.ts"
 import * as Bytes from "../base/encoding/bytes.ts"
+import { forkScopedClean, runForkClean } from "../base/runtime/asyncContext.ts"
 import { cappedBackoff } from "../base/runtime/backgroundLoop.ts"
 import { allReads } from "../base/runtime/eager.ts"
 import { logError, logWarning } from "../base/telemetry/logging.ts"
@@ -183,7 +184,7 @@ const commitSuspension = Effect.fnUntraced(function*<E>({ cache, tenant }: Runne
     const state = yield* readState(tx, address)
     if (state?.status === "suspended") yield* Executions.wake(tx, address, state)
   })
-  const fork = Effect.runForkWith(yield* Effect.context<never>())
+  const fork = runForkClean(yield* Effect.context<never>())
   run.onWake = () => {
     run.onWake = undefined
     fork(persist(tenant, address, wakeIfSuspended))
@@ -405,11 +406,11 @@ export const startRunner = Effect.fnUntraced(function*<E>(
     isStopping = true
     runner.active.forEach((run) => run.onChange())
   })
-  yield* Effect.forkScoped(Effect.interruptible(Effect.andThen(freshRuns.worker.stopping, stop)))
+  yield* forkScopedClean(Effect.interruptible(Effect.andThen(freshRuns.worker.stopping, stop)))
   yield* Effect.addFinalizer(() => stop)
   // A short run must not end before the stopped executions have been woken.
   const keepDue = addIdleCheck(tenant, Effect.succeed([]), () => Effect.succeed(NOW))
   const retry = Effect.scoped(Effect.andThen(keepDue, retryStopped(tenant, workflow._tag)))
-  yield* Effect.forkScoped(Effect.interruptible(retry))
+  yield* forkScopedClean(Effect.interruptible(retry))
   return freshRuns
 })

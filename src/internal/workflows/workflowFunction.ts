@@ -16,6 +16,7 @@ import * as Fiber from "effect/Fiber"
 import * as Scope from "effect/Scope"
 import * as Workflow from "effect/workflow/Workflow"
 import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
+import { runForkClean } from "../base/runtime/asyncContext.ts"
 import { suspendUserEffect } from "../base/telemetry/defects.ts"
 import { trackCompensations } from "./compensations.ts"
 import { COMPENSATION, formatAddress } from "./layout.ts"
@@ -122,7 +123,7 @@ export const startFunction = <E>(run: Run, execute: Execute<E>, context: Context
   const release = releaseInstance(run, instance)
   // This finalizer is added last, so it runs before the compensations.
   const guard = Scope.addFinalizer(instance.scope, Effect.suspend(() => run.loop.isDropped ? release : Effect.void))
-  const fork = Effect.runForkWith(Context.add(context, WorkflowInstance, instance))
+  const fork = runForkClean(Context.add(context, WorkflowInstance, instance))
   const noteCompensations = trackCompensations(run, instance, COMPENSATION)
   const body = Effect.onError(runFunction(run, instance, execute), () => noteCompensations)
   const fiber = fork(Effect.onExit(

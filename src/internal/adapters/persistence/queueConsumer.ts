@@ -24,6 +24,7 @@ import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { formatCause } from "../../base/diagnostics/formatError.ts"
+import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
 import { backgroundLoop, cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
@@ -162,8 +163,8 @@ export class QueueConsumer {
     const idleCheck = Effect.suspend(() => this.#takers.size + this.#leases.size === 0 ? Effect.succeed([]) : check)
     const dueMillis = () => this.#takers.size === 0 ? Infinity : this.#lastScan?.nextDueAt ?? NOW
     yield* addIdleCheck(runtime.tenant, idleCheck, dueOfWorker(runtime, idleCheck, dueMillis))
-    yield* Effect.forkScoped(this.#leases.heartbeatLoop)
-    yield* Effect.forkScoped(backgroundLoop(this.#leases.retryOptions("claiming jobs"), step))
+    yield* forkScopedClean(this.#leases.heartbeatLoop)
+    yield* forkScopedClean(backgroundLoop(this.#leases.retryOptions("claiming jobs"), step))
     // Finalizers run in reverse order, so the loops are still running during this one.
     yield* Effect.addFinalizer(() => {
       this.#isClosed = true

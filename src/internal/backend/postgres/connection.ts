@@ -13,6 +13,7 @@
  * 5. If the wait for a synchronous standby is cancelled, PostgreSQL sends a warning and then reports success. The warning
  *    marks the connection as lost, and a lost connection delivers no more rows.
  */
+import { runClean } from "../../base/runtime/asyncContext.ts"
 import { ConnectionLost, isConnectionLost, isWrongServer } from "./errors.ts"
 import type { Parameter } from "./parameters.ts"
 import type { PgCallback, PgClient, PgNotification, PgProtocol, PgSubmittable } from "./pgModule.ts"
@@ -169,16 +170,18 @@ export class Connection {
     this.needsRollback = false
     return new Promise((resolve, reject) => {
       if (this.#lostError !== undefined) return reject(this.#lostError)
-      this.#client.query(
-        new PipelinedQuery(all, (row) => {
-          if (!this.isLost) rows.push(row)
-        }, (error) => {
-          this.#pendingRejects.delete(reject)
-          this.responseCount++
-          if (!error) return resolve(rows)
-          if (isConnectionLost(error) || isWrongServer(error)) this.destroy(error)
-          reject(error)
-        })
+      runClean(() =>
+        this.#client.query(
+          new PipelinedQuery(all, (row) => {
+            if (!this.isLost) rows.push(row)
+          }, (error) => {
+            this.#pendingRejects.delete(reject)
+            this.responseCount++
+            if (!error) return resolve(rows)
+            if (isConnectionLost(error) || isWrongServer(error)) this.destroy(error)
+            reject(error)
+          })
+        )
       )
       if (this.#pendingRejects.add(reject).size > 1) return
       this.#waitedSeconds = 0

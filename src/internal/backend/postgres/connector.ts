@@ -17,6 +17,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
+import { runClean, runForkClean } from "../../base/runtime/asyncContext.ts"
 import type { DriverLog } from "../shared/driverLog.ts"
 import { closedError } from "../shared/errors.ts"
 import { Connection } from "./connection.ts"
@@ -69,7 +70,10 @@ export class Connector<R = never> {
   }
 
   /** Returns a connection that has passed `check`. Rejects with a `BackendError`. */
-  readonly connect = async (check: ConnectionCheck, signal: AbortSignal): Promise<Connection> => {
+  readonly connect = (check: ConnectionCheck, signal: AbortSignal): Promise<Connection> =>
+    runClean(() => this.#connect(check, signal))
+
+  async #connect(check: ConnectionCheck, signal: AbortSignal): Promise<Connection> {
     const { password } = this.#options.target
     if (!Effect.isEffect(password)) return this.#tryHosts(password, check, signal)
     const first = await this.#runPassword(password, signal)
@@ -84,7 +88,7 @@ export class Connector<R = never> {
   async #runPassword(password: PasswordEffect<R>, signal: AbortSignal): Promise<string> {
     const { context, timeoutMillis } = this.#options
     if (signal.aborted) throw closedError()
-    const fiber = Effect.runForkWith(context)(Effect.scoped(password))
+    const fiber = runForkClean(context)(Effect.scoped(password))
     // The effect may be uninterruptible, so nothing waits for its interruption.
     const exit = await new Promise<Exit.Exit<unknown>>((resolve) => {
       const finish = (exit: Exit.Exit<unknown>) => {

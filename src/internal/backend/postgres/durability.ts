@@ -8,6 +8,7 @@
  * 2. A call names the incarnation in which its versions were read, so it fails if they may have been lost.
  * 3. A waiter must hold no connection, because the call needs one.
  */
+import { runClean } from "../../base/runtime/asyncContext.ts"
 import { incarnationEndedError } from "./errors.ts"
 import type { IncarnationTracker } from "./incarnation.ts"
 import { array } from "./parameters.ts"
@@ -39,7 +40,7 @@ export class DurabilityWaits {
     return new Promise((resolve, reject) => {
       const waiter = { incarnation, version, resolve, reject }
       const waiting = this.#waiting.get(partition)
-      if (waiting === undefined) void this.#run(partition, [waiter])
+      if (waiting === undefined) void runClean(() => this.#run(partition, [waiter]))
       else waiting.push(waiter)
     })
   }

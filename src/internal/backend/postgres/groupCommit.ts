@@ -18,6 +18,7 @@
  * 6. A commit may release its lock early unless a recent flush was fast. Either choice is safe.
  */
 import type { BackendError } from "../../../BackendError.ts"
+import { runClean } from "../../base/runtime/asyncContext.ts"
 import { backendError } from "../shared/errors.ts"
 import { lateCommitError } from "../shared/timeline.ts"
 import { Status } from "./commitFunctions.ts"
@@ -116,7 +117,7 @@ export class GroupCommitter {
     let queue = this.#queues.get(queueKey)
     if (queue === undefined) this.#queues.set(queueKey, queue = this.#makeQueue(partitions))
     queue.waiting.push(request)
-    if (!queue.isBusy) void this.#run(queue)
+    if (!queue.isBusy) void runClean(() => this.#run(queue))
   }
 
   /** Resolves when no request is in flight and all notifications have been sent. */

@@ -21,6 +21,7 @@
 import type { WatchRequest } from "../../../Backend.ts"
 import { type BackendError, isBackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { runClean } from "../../base/runtime/asyncContext.ts"
 import { SortedMap } from "../embedded/sortedMap.ts"
 import { FORMAT_VERSION } from "../shared/format.ts"
 import type { Row, Statement } from "./connection.ts"
@@ -307,7 +308,7 @@ export class WatchRegistry {
     if (watches === undefined) {
       watches = new PartitionWatches(partition, this.#options, () => this.startPolling())
       this.#partitions.set(partition, watches)
-      this.#checkTimer ??= setInterval(() => this.#onCheckInterval(), CHECK_INTERVAL_MILLIS)
+      this.#checkTimer ??= runClean(() => setInterval(() => this.#onCheckInterval(), CHECK_INTERVAL_MILLIS))
       this.#options.listener.subscribe(partition)
     }
     watches.arm(request, baseVersion, ownVersion)
@@ -356,12 +357,14 @@ export class WatchRegistry {
   /** Checks frequently for as long as any partition needs it. */
   startPolling(): void {
     if (this.#failure !== undefined) return
-    this.#pollTimer ??= setTimeout(() => {
-      this.#pollTimer = undefined
-      if (![...this.#partitions.values()].some((watches) => watches.needsPolling)) return
-      this.checkThroughPool()
-      this.startPolling()
-    }, FALLBACK_POLL_INTERVAL_MILLIS)
+    this.#pollTimer ??= runClean(() =>
+      setTimeout(() => {
+        this.#pollTimer = undefined
+        if (![...this.#partitions.values()].some((watches) => watches.needsPolling)) return
+        this.checkThroughPool()
+        this.startPolling()
+      }, FALLBACK_POLL_INTERVAL_MILLIS)
+    )
   }
 
   rewind(): void {

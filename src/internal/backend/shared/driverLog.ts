@@ -3,6 +3,7 @@
  * which the backend layer was built.
  */
 import * as Effect from "effect/Effect"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 
 export interface DriverLog {
@@ -18,6 +19,6 @@ export const makeDriverLog = (source: string): Effect.Effect<DriverLog> =>
   Effect.map(Effect.context<never>(), (context) => ({
     warn: (text, detail) => {
       const line = `${source}: ${text}`
-      Effect.runForkWith(context)(logWarning(line, detail, { kind: line, firstEntries: 1 }))
+      runForkClean(context)(logWarning(line, detail, { kind: line, firstEntries: 1 }))
     }
   }))

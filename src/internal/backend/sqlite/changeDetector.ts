@@ -15,6 +15,7 @@
  *    does not restart it. It keeps the process alive only while it is needed.
  */
 import * as fs from "node:fs"
+import { runClean } from "../../base/runtime/asyncContext.ts"
 import type { SqliteFile } from "./database.ts"
 
 /** Interval of the fallback poll, which bounds the detection delay when no file system event arrives. */
@@ -54,11 +55,13 @@ export class ChangeDetector {
       this.#pollTimer?.unref()
       return
     }
-    this.#pollTimer ??= setInterval(() => {
-      if (!this.#isNeeded) return this.stop()
-      this.#watch()
-      this.#hooks.check()
-    }, POLL_MILLIS)
+    this.#pollTimer ??= runClean(() =>
+      setInterval(() => {
+        if (!this.#isNeeded) return this.stop()
+        this.#watch()
+        this.#hooks.check()
+      }, POLL_MILLIS)
+    )
     this.#pollTimer.ref()
     if (this.#watcher === undefined) this.#watch()
   }
@@ -79,11 +82,13 @@ export class ChangeDetector {
     if (this.#watcher !== undefined) return false
     const file = this.#file.versionFilePath
     try {
-      this.#watcher = fs.watch(file ?? `${this.#file.filename}-wal`, { persistent: false }, (event) => {
-        if (event === "rename") this.#closeWatcher()
-        if (file === undefined || this.#watcher === undefined) this.#onUnknownWrite()
-        else this.#onVersionFileEvent()
-      })
+      this.#watcher = runClean(() =>
+        fs.watch(file ?? `${this.#file.filename}-wal`, { persistent: false }, (event) => {
+          if (event === "rename") this.#closeWatcher()
+          if (file === undefined || this.#watcher === undefined) this.#onUnknownWrite()
+          else this.#onVersionFileEvent()
+        })
+      )
       this.#watcher.on("error", () => this.#closeWatcher())
     } catch {
       // The file cannot be watched. The fallback poll still runs (invariant 3).

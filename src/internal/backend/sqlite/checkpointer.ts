@@ -14,6 +14,7 @@
  */
 import { pathToFileURL } from "node:url"
 import { Worker } from "node:worker_threads"
+import { runClean } from "../../base/runtime/asyncContext.ts"
 
 /** A request to the worker thread. */
 export type CheckpointTask =
@@ -98,13 +99,15 @@ export class Checkpointer {
 
   constructor(filename: string, identity: string, limitBytes: number) {
     const url = `${pathToFileURL(filename).href}?mode=rw`
-    this.#worker = new Worker(WORKER_SOURCE, {
-      eval: true,
-      // On Node 22, the main thread has already printed this warning.
-      execArgv: ["--disable-warning=ExperimentalWarning"],
-      name: "effect-dgen checkpoints",
-      workerData: { filename, identity, limitBytes, url }
-    })
+    this.#worker = runClean(() =>
+      new Worker(WORKER_SOURCE, {
+        eval: true,
+        // On Node 22, the main thread has already printed this warning.
+        execArgv: ["--disable-warning=ExperimentalWarning"],
+        name: "effect-dgen checkpoints",
+        workerData: { filename, identity, limitBytes, url }
+      })
+    )
     this.#worker.unref()
     this.#worker.on("message", (result: CheckpointResult) => this.#deliver(result))
     this.#worker.on("error", () => this.#deliver(undefined))

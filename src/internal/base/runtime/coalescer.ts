@@ -11,6 +11,7 @@ import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
+import { runForkClean } from "./asyncContext.ts"
 import { type RetryOptions, retryUntilSuccess } from "./backgroundLoop.ts"
 import { BatchSize } from "./batchSize.ts"
 
@@ -47,7 +48,7 @@ export class Coalescer<A> {
     queue.set(this.#keyOf(request), request)
     if (!this.#idle.closeUnsafe()) return
     const { context, scope } = this.#options
-    Effect.runForkWith(context)(scope ? Effect.forkIn(this.#drain(), scope, { startImmediately: true }) : this.#drain())
+    runForkClean(context)(scope ? Effect.forkIn(this.#drain(), scope, { startImmediately: true }) : this.#drain())
   }
 
   /** Withdraws a request, unless a batch has taken it. */

@@ -12,6 +12,7 @@ import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import { tryOr } from "../diagnostics/formatValue.ts"
+import { runForkClean } from "./asyncContext.ts"
 import { monotonicMillis, sleepTowards } from "./clock.ts"
 import { systemClock } from "./effectInternals.ts"
 
@@ -65,7 +66,7 @@ const startTimer = (
     // is cleared, unless that timer is unreferenced. The next timeout can then reuse the list.
     return { callbacks, cancel: () => clearTimeout(timer.unref()) }
   }
-  const fiber = Effect.runForkWith(context)(Effect.map(sleepTowards(clock, millis), fire))
+  const fiber = runForkClean(context)(Effect.map(sleepTowards(clock, millis), fire))
   return { callbacks, cancel: () => fiber.interruptUnsafe() }
 }
 

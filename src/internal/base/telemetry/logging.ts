@@ -18,6 +18,7 @@ import * as References from "effect/References"
 import { sanitizeCause } from "../diagnostics/formatError.ts"
 import { formatValue, tryOr } from "../diagnostics/formatValue.ts"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
+import { runForkClean } from "../runtime/asyncContext.ts"
 import { maskIds, splitDetail } from "./fingerprint.ts"
 import { countIfRepeated } from "./repeats.ts"
 import { telemetrySettings } from "./settings.ts"
@@ -72,7 +73,7 @@ const describeDestination = (context: Context.Context<never>): string => {
 const makeSummarizer =
   (settings: Map<string, unknown>, level: Level, text: string, message: string) => (count: number) => {
     const summary = `${count} more ${count === 1 ? "entry" : "entries"} like this: ${text}`
-    Effect.runForkWith(Context.makeUnsafe<never>(settings))(writeLog(level, summary, message || undefined))
+    runForkClean(Context.makeUnsafe<never>(settings))(writeLog(level, summary, message || undefined))
   }
 
 /** Logs or counts an entry. Returns its `id`, or that of the written entry that it repeats. */

@@ -34,6 +34,7 @@ import type { Tenant } from "../../../Tenant.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { exceedsClockSkew, latestDue, MAX_CLOCK_SKEW_MILLIS } from "../../base/recurrence/missed.ts"
 import { catchUpStart, occurrencesBetween } from "../../base/recurrence/occurrences.ts"
+import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { sleepUntil } from "../../base/runtime/clock.ts"
 import { allReads } from "../../base/runtime/eager.ts"
@@ -355,7 +356,7 @@ const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronS
     if ((last?.wakeAtMillis ?? Infinity) <= now) watch.wakeAll()
   })
   const due = dueUnlessBusy(Effect.andThen(wake, check), () => last?.dueMillis ?? Infinity)
-  return Effect.andThen(addIdleCheck(runtime.tenant, check, due), Effect.forkScoped(loop))
+  return Effect.andThen(addIdleCheck(runtime.tenant, check, due), forkScopedClean(loop))
 }
 
 export const layerCron = (

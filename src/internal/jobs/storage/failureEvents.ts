@@ -6,6 +6,7 @@ import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { formatTuid } from "../../base/diagnostics/formatTuid.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import type { JobScope } from "../definition/model.ts"
@@ -48,7 +49,7 @@ export const reportFailure = Effect.fnUntraced(
       if (isDead) recordMetricSync(metrics.dead, 1, context)
       recordJobActivity(tx.keyspace, type, "jobsFailed", 1)
       if (isDead) recordJobActivity(tx.keyspace, type, "jobsDead", 1)
-      Effect.runForkWith(context)(Effect.annotateLogs(log, { ...annotations, ...describeAction(type, row) }))
+      runForkClean(context)(Effect.annotateLogs(log, { ...annotations, ...describeAction(type, row) }))
     })
   }
 )

@@ -23,6 +23,7 @@ import * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
 import * as Result from "effect/Result"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { runInChildFiber } from "../../base/telemetry/defects.ts"
 import type { Job } from "../storage/job.ts"
@@ -103,7 +104,7 @@ export class JobBatcher<A, E> {
   #forkBatch(batch: Batch<A, E>, context: Context.Context<never>): Fiber.Fiber<unknown> {
     const isReady = Effect.raceAllFirst([batch.full.await, this.#stopping, Effect.sleep(this.#limits.maxWaitMillis)])
     // Yield first, so that jobs that were claimed together join the same batch.
-    return Effect.runForkWith(context)(
+    return runForkClean(context)(
       Effect.yieldNow.pipe(Effect.andThen(isReady), Effect.andThen(this.#runBatch(batch)))
     )
   }

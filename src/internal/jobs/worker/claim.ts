@@ -34,6 +34,7 @@ import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { monotonicTimeMillis, sleepUntil } from "../../base/runtime/clock.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
@@ -460,7 +461,7 @@ const claimOne = (
     let isInterrupted = false
     const startRelease = () =>
       isInterrupted && job !== undefined
-        ? Effect.runForkWith(context)(Effect.ignore(transact(tenant, release(model, job))))
+        ? runForkClean(context)(Effect.ignore(transact(tenant, release(model, job))))
         : undefined
     setFinalizer((exit) => {
       isInterrupted = Exit.hasInterrupts(exit)

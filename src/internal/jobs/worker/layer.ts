@@ -9,6 +9,7 @@ import * as Tracer from "effect/Tracer"
 import type { Tenant } from "../../../Tenant.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import * as Options from "../../base/encoding/options.ts"
+import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
 import { suspendUserEffect } from "../../base/telemetry/defects.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { traced } from "../../base/telemetry/tracing.ts"
@@ -139,7 +140,7 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
   yield* withRole(
     runtime.tenant,
     ["worker", model.type],
-    (role) => Effect.forkScoped(Effect.interruptible(writeManifest(role)))
+    (role) => forkScopedClean(Effect.interruptible(writeManifest(role)))
   )
   yield* runtime.tenant.recovery.addStep(writeJobManifest(workerModel))
   const run: RunHandler<E> = (job, trace, signals) => {
@@ -169,7 +170,7 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
   yield* startMaintenance(runtime)
   yield* worker.register
   yield* addIdleCheck(runtime.tenant, worker.idleCheck, worker.dueCheck)
-  for (const loop of worker.loops) yield* Effect.forkScoped(loop)
+  for (const loop of worker.loops) yield* forkScopedClean(loop)
   // Finalizers run in reverse order, so the loops keep running until the drain has finished.
   yield* Effect.addFinalizer(() => worker.drain(config.graceMillis))
   return worker

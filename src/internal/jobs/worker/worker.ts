@@ -38,6 +38,7 @@ import * as Random from "effect/Random"
 import * as Scheduler from "effect/Scheduler"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import { completesWithin, monotonicTimeMillis, preciseMonotonicMillis } from "../../base/runtime/clock.ts"
@@ -498,7 +499,7 @@ export class Worker<E> {
       const workClass = leased.lane === "retried" || leased.job.attempt > 1 ? "retry" : "background"
       // The jobs of a batch only join it. The batch waits for its turn.
       const turn = this.#capacity.isBatched ? undefined : this.#scheduler?.starts[workClass].turn
-      leased.fiber = Effect.runForkWith(this.#handlerServices[workClass])(
+      leased.fiber = runForkClean(this.#handlerServices[workClass])(
         Effect.flatMap(turn ?? Effect.void, () => this.#runHandler(leased))
       )
       leased.fiber.addObserver((exit) => {

@@ -20,6 +20,7 @@ import * as Fiber from "effect/Fiber"
 import { memoize } from "effect/Function"
 import { withoutStackTrace } from "../../base/diagnostics/withoutStackTrace.ts"
 import { sharedValue } from "../../base/runtime/acrossCopies.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { LinkedList, type ListNode } from "../../base/runtime/linkedList.ts"
 import { PermitPool } from "../../base/runtime/permitPool.ts"
 import { getScheduler } from "../../base/runtime/scheduler.ts"
@@ -120,7 +121,7 @@ class Admission implements LineGroup {
       reviewWhileContended(this),
       (defect) => reportInternalError("replies", "reviewing the queued calls failed", Cause.die(defect))
     )
-    const fiber = Effect.runForkWith(captureContext(context))(review)
+    const fiber = runForkClean(captureContext(context))(review)
     Fiber.runIn(fiber, this.tenant.scope).addObserver(() => {
       this.isReviewing = false
       releaseAbandoned(this)

@@ -13,6 +13,7 @@ import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import * as Tuple from "../../../Tuple.ts"
 import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { telemetrySettings } from "../../base/telemetry/settings.ts"
@@ -57,7 +58,7 @@ export const recordRejection = (tenant: TenantRuntime, name: string, caller: Con
   episodeOf(tenant.backend).count++
   if (isReported) return
   const context = Context.merge(Context.makeUnsafe<never>(telemetrySettings(caller)), own)
-  Fiber.runIn(Effect.runForkWith(context)(report(tenant, name)), tenant.scope)
+  Fiber.runIn(runForkClean(context)(report(tenant, name)), tenant.scope)
 }
 
 /** Returns what a row of the registry says about rejected calls, unless it has expired or is of another kind. */

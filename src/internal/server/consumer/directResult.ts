@@ -18,6 +18,7 @@ import * as Exit from "effect/Exit"
 import { BackendError } from "../../../BackendError.ts"
 import { formatCause, formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { trackStackDepth } from "../../base/runtime/stackDepth.ts"
 import { reportInternalError } from "../../base/telemetry/defects.ts"
 import { logError } from "../../base/telemetry/logging.ts"
@@ -104,7 +105,7 @@ export const forkInServer = (
   })
   server.inFlight.enter()
   const context = executionContext({ server, blocksQueue: false, isFinished: false }, sender.context)
-  trackStackDepth(() => Effect.runForkWith(context)(run, { uninterruptible: true }))
+  trackStackDepth(() => runForkClean(context)(run, { uninterruptible: true }))
 }
 
 /**

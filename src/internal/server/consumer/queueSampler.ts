@@ -5,6 +5,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
+import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { sampleBacklog } from "../../store/tenant/sampler.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
@@ -37,7 +38,7 @@ const makeSampler = Effect.fnUntraced(function*(tenant: TenantRuntime) {
     return READS_PER_QUEUE * servers.length
   })
   const step = sampleBacklog(tenant, { request, sample, mayHaveBacklog: () => busy.size > 0 })
-  yield* Effect.forkScoped(backgroundLoop({ component: "consumer", name: "sampling the queues" }, step))
+  yield* forkScopedClean(backgroundLoop({ component: "consumer", name: "sampling the queues" }, step))
   return {
     add: (server) => {
       busy.add(server)

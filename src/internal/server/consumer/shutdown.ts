@@ -16,6 +16,7 @@
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
+import { withCleanContext } from "../../base/runtime/asyncContext.ts"
 import { LinkedList } from "../../base/runtime/linkedList.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { awaitDuringShutdown } from "../../store/transaction/storeWaits.ts"
@@ -59,10 +60,10 @@ const startGracePeriod = (server: ServerInstance): Effect.Effect<void> =>
     if (server.isClosing) return Effect.void
     server.isClosing = true
     const grace = awaitDuringShutdown(server.tenant.backend, server.inFlight.idle, server.options.shutdownGraceMillis)
-    return Effect.asVoid(Effect.forkDetach(
+    return Effect.asVoid(withCleanContext(Effect.forkDetach(
       Effect.flatMap(grace, (isIdle) => isIdle ? Effect.void : Deferred.succeed(server.graceExpired, undefined)),
       { startImmediately: true }
-    ))
+    )))
   })
 
 const awaitInFlight = Effect.fnUntraced(function*({ graceExpired, inFlight, name, options, tenant }: ServerInstance) {

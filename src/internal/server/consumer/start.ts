@@ -15,6 +15,7 @@ import * as Scope from "effect/Scope"
 import * as StateCodec from "../../../StateCodec.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
+import { withCleanContext } from "../../base/runtime/asyncContext.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
@@ -156,7 +157,9 @@ const runConsumer = (server: ServerInstance, sampler: QueueSampler): Effect.Effe
       sampler.remove(server)
       server.inFlight.leave()
     })
-    return Effect.forkDetach(Effect.ensuring(withExecution(reentrancy, consume(server, sampler)), leave))
+    return withCleanContext(
+      Effect.forkDetach(Effect.ensuring(withExecution(reentrancy, consume(server, sampler)), leave))
+    )
   })
 
 /** Starts a server in the current scope and returns its handle. */

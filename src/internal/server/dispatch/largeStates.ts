@@ -1,6 +1,6 @@
 /** Reports the states that approach the size limit, with a metric and a rate-limited warning. */
-import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import type { Attempt, Keyspace } from "../../store/transaction/attempt.ts"
 import { type MetricSource, record } from "../metrics.ts"
@@ -36,7 +36,7 @@ export const reportLargeState = (
     const isRecent = latest !== undefined && Math.abs(tx.timeMillis - latest.millis) < WARNING_INTERVAL_MILLIS
     if (isRecent && level <= latest.level) return
     warnings.set(server.keys.ref.name, { level, millis: tx.timeMillis })
-    Effect.runForkWith(server.context)(logWarning(
+    runForkClean(server.context)(logWarning(
       `${server.name}: the state has ${size.toLocaleString("en")} bytes, which is ${
         Math.floor(100 * size / STATE_LIMIT_BYTES)
       }% of the size limit. A message that grows it beyond the limit is dead-lettered. Remove data from the state, or ` +

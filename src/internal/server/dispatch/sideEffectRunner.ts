@@ -16,6 +16,7 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { completesWithin } from "../../base/runtime/clock.ts"
 import { CurrentExecution, type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import type { ServerInstance } from "./instance.ts"
@@ -65,7 +66,7 @@ export const runSideEffect = Effect.fnUntraced(function*<A, E>(
     execution.isFinished = true
     execution.excludeFromLimit?.()
   }
-  const fiber = yield* Effect.forkDetach(withExecution(execution, run), { startImmediately: true })
+  const fiber = runForkClean(yield* Effect.context<never>())(withExecution(execution, run))
   const exit = fiber.pollUnsafe()
   if (exit !== undefined) {
     finish()

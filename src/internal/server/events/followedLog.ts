@@ -24,6 +24,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
 import { CacheEntry } from "../../base/runtime/cacheBudget.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
@@ -231,7 +232,7 @@ class FollowedLog {
       if (page.period?.incarnation !== undefined) keyWatcher.observe(this.#proxied!.header)
       return page
     })
-    Fiber.runIn(Effect.runForkWith(this.#tenant.keyWatcher.context)(run), this.#scope).addObserver((exit) => {
+    Fiber.runIn(runForkClean(this.#tenant.keyWatcher.context)(run), this.#scope).addObserver((exit) => {
       if (this.#followers > 0) this.#cache(positionKey(after), read)
       Deferred.doneUnsafe(read.result, exit)
     })

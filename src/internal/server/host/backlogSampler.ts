@@ -13,6 +13,7 @@ import * as Effect from "effect/Effect"
 import { sumAll } from "effect/Number"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { getIndexKeys, hash, ReadyMarkers } from "../../queue/readyIndex.ts"
 import * as Table from "../../store/table/table.ts"
@@ -118,7 +119,7 @@ export const startBacklogSampler = Effect.fnUntraced(function*(host: Host) {
   const step = sampleBacklog(tenant, { request: activations.workChanged, sample, mayHaveBacklog })
   const reset = Effect.sync(() => resetGauges(source))
   yield* Effect.acquireRelease(reset, () => reset)
-  yield* Effect.forkScoped(
+  yield* forkScopedClean(
     backgroundLoop({ component: "hosts", name: `${definition.name}: sampling the queues` }, step)
   )
 })

@@ -35,6 +35,7 @@ import * as Result from "effect/Result"
 import * as Scope from "effect/Scope"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { forkScopedClean, runForkClean } from "../../base/runtime/asyncContext.ts"
 import { applyJitter, backgroundLoop, jitteredMillis } from "../../base/runtime/backgroundLoop.ts"
 import { capSleep, monotonicMillis, WALL_CLOCK_POLL_MILLIS } from "../../base/runtime/clock.ts"
 import { getScheduler } from "../../base/runtime/scheduler.ts"
@@ -289,7 +290,7 @@ export class Host implements LocalHost {
       onFailure: (cause) => Effect.flatMap(this.#onTurnFailure(activation, resident, cause), endTurn)
     })
     const execution = { server, blocksQueue: true, isFinished: false, onWait: () => this.#releaseSlot(activation) }
-    const fork = Effect.runForkWith(Context.add(this.config.context, CurrentExecution, execution))
+    const fork = runForkClean(Context.add(this.config.context, CurrentExecution, execution))
     return () => {
       fork(turn)
     }
@@ -447,8 +448,8 @@ export class Host implements LocalHost {
       })
       this.#onMembershipChange()
       yield* this.#watcher.start
-      yield* Effect.forkScoped(Effect.raceFirst(this.#alarms.run, this.#closing.await))
-      yield* Effect.forkScoped(
+      yield* forkScopedClean(Effect.raceFirst(this.#alarms.run, this.#closing.await))
+      yield* forkScopedClean(
         backgroundLoop(
           { component: "hosts", name: `${this.definition.name}: passivation` },
           this.activations.evictExpired

@@ -1,7 +1,7 @@
 /** Counts and logs that a host has reached `maxLocked` or `maxActions` (rule H11). */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
-import * as Effect from "effect/Effect"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { getServerMetrics, record } from "../metrics.ts"
 
@@ -27,7 +27,7 @@ export const makeLimitReporter = (
     const nowMillis = Context.get(context, Clock.Clock).currentTimeMillisUnsafe()
     if (Math.abs(nowMillis - warnedMillis) < WARNING_INTERVAL_MILLIS) return
     warnedMillis = nowMillis
-    Effect.runForkWith(context)(
+    runForkClean(context)(
       logWarning(`${name}: the host has reached ${limit}; ${CONSEQUENCES[limit]}. Raise ${limit} or add hosts`)
     )
   }

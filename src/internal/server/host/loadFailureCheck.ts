@@ -9,6 +9,7 @@ import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import * as Result from "effect/Result"
 import type * as Tuple from "../../../Tuple.ts"
+import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
 import { backgroundLoop, whenRequested } from "../../base/runtime/backgroundLoop.ts"
 import * as Queue from "../../queue/queue.ts"
 import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
@@ -88,7 +89,7 @@ export class LoadFailureCheck {
     })
     return Effect.andThen(
       addIdleCheck(tenant, Effect.sync(() => this.#isChecking || this.#request.isOpen() ? [name] : [])),
-      Effect.forkScoped(backgroundLoop({ component: "hosts", name }, whenRequested(this.#request, pass)))
+      forkScopedClean(backgroundLoop({ component: "hosts", name }, whenRequested(this.#request, pass)))
     )
   }
 }

@@ -24,6 +24,7 @@ import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
 import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { isBytes } from "../../base/runtime/realms.ts"
@@ -146,7 +147,7 @@ export class Membership implements HeartbeatUser {
         )
       })
       if (this.#fiber !== undefined) return this.#loop?.wake()
-      this.#fiber = Fiber.runIn(Effect.runForkWith(context)(Effect.andThen(Effect.yieldNow, run)), this.#tenant.scope)
+      this.#fiber = Fiber.runIn(runForkClean(context)(Effect.andThen(Effect.yieldNow, run)), this.#tenant.scope)
     })
   }
 

@@ -23,6 +23,7 @@ import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { forkScopedClean, runForkClean } from "../../base/runtime/asyncContext.ts"
 import { backgroundLoop, whenRequested } from "../../base/runtime/backgroundLoop.ts"
 import { sleepBeforePoll } from "../../base/runtime/polling.ts"
 import type { SharedClass } from "../../base/runtime/workClass.ts"
@@ -179,13 +180,13 @@ export class ReadyWatcher {
       if (this.#hasRefusedLocal) this.handOver()
       // The yield lets the notifications of one commit share a request.
       this.#forkHandOver = () => {
-        Effect.runForkWith(context)(Effect.andThen(Effect.yieldNow, lastHandOver))
+        runForkClean(context)(Effect.andThen(Effect.yieldNow, lastHandOver))
       }
       return lastHandOver
     })
     return Effect.andThen(
       Effect.addFinalizer(() => stop),
-      Effect.forEach(loops, (run) => Effect.forkScoped(run), { discard: true })
+      Effect.forEach(loops, (run) => forkScopedClean(run), { discard: true })
     )
   }
 

@@ -20,6 +20,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
 import { backgroundLoop, jitteredMillis } from "../../base/runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
 import { allReads } from "../../base/runtime/eager.ts"
@@ -303,6 +304,6 @@ export const startBackfills = (
   const turn = Semaphore.makeUnsafe(1)
   return Effect.forEach(definition.indexes, (index) => {
     const backfill = new Backfill(tenant, definition, index, turn)
-    return Effect.andThen(addIdleCheck(tenant, backfill.idleCheck), Effect.forkScoped(backfill.run))
+    return Effect.andThen(addIdleCheck(tenant, backfill.idleCheck), forkScopedClean(backfill.run))
   }, { discard: true })
 }

@@ -14,6 +14,7 @@ import * as Layer from "effect/Layer"
 import * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { withCleanContext } from "../../base/runtime/asyncContext.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import type { Job } from "../../jobs/storage/job.ts"
 import { layerWorker, type WorkerOptions } from "../../jobs/worker/layer.ts"
@@ -62,7 +63,7 @@ export const startOutboxWorker = Effect.fnUntraced(
     })
     // The definition's options have already been validated.
     yield* Effect.orDie(Effect.all(workers, { concurrency: "unbounded", discard: true }))
-    yield* Effect.forkIn(runJanitor(tenant, definition), yield* forkTenantScope(tenant))
+    yield* withCleanContext(Effect.forkIn(runJanitor(tenant, definition), yield* forkTenantScope(tenant)))
   }
 )
 

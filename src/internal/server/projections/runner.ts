@@ -25,6 +25,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import { formatThrownMessage, sanitizeCause } from "../../base/diagnostics/formatError.ts"
 import { formatTuid } from "../../base/diagnostics/formatTuid.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
+import { withCleanContext } from "../../base/runtime/asyncContext.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
@@ -144,7 +145,7 @@ export class Runner {
       (isDue) => isDue ? [`${this.#cursor.label} has unconsumed events`] : []
     )
     return Effect.andThen(
-      Effect.acquireRelease(Effect.forkDetach(loop), (fiber) => this.#close(fiber)),
+      Effect.acquireRelease(withCleanContext(Effect.forkDetach(loop)), (fiber) => this.#close(fiber)),
       addIdleCheck(this.#cursor.tenant, idleCheck, () => this.#lease.nextDueMillis(this.#backoff))
     )
   }

@@ -123,7 +123,7 @@ export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> =
   if (indexes !== null && !isIndexIds(indexes)) {
     return Result.fail("the indexes in the server's header cannot be decoded")
   }
-  if (pack !== undefined && !(pack instanceof Uint8Array)) {
+  if (pack !== undefined && !isBytes(pack)) {
     return Result.fail("the state in the server's header cannot be decoded")
   }
   return Result.succeed({

@@ -13,6 +13,7 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import type * as Tuple from "../../../Tuple.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/runtime/sharedTimers.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
@@ -93,7 +94,7 @@ export class ActivityRecorder {
     const context = this.#context
     return setSharedTimeout(Context.get(context, Clock.Clock), context, PERIOD_MILLIS, EXACT_RESOLUTION, () => {
       if (this.#writer === undefined || this.#writer.pollUnsafe() !== undefined) {
-        this.#writer = Effect.runForkWith(context)(this.#endPeriod())
+        this.#writer = runForkClean(context)(this.#endPeriod())
       } else this.#period = { ...this.#period!, cancelTimer: this.#startTimer() }
     })
   }

@@ -28,6 +28,7 @@ import type { Backend, WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { allReads } from "../../base/runtime/eager.ts"
@@ -217,7 +218,7 @@ export class BackendHeartbeat {
     this.#takeNewId()
     this.#renewedMillis = this.#now()
     const stopListening = backend.timeline.listen(() => this.#takeNewId())
-    const fiber = Effect.runForkWith(context)(withWatchLoop(this.#target, (loop) => {
+    const fiber = runForkClean(context)(withWatchLoop(this.#target, (loop) => {
       this.#loop = loop
       // `wake` resumes the fiber synchronously, and its caller may be in the middle of a change.
       const step = Effect.andThen(Effect.yieldNow, loop.iterate(Effect.suspend(() => this.#step(loop))))

@@ -25,6 +25,7 @@ import * as Exit from "effect/Exit"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import { backendError } from "../../backend/shared/errors.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
@@ -87,7 +88,7 @@ export class EnqueueBatcher {
   private constructor(target: TransactionTarget, context: Context.Context<never>) {
     this.#target = target
     this.#clock = Context.get(context, Clock.Clock)
-    this.#run = Effect.runForkWith(context)
+    this.#run = runForkClean(context)
   }
 
   static make(target: TransactionTarget): Effect.Effect<EnqueueBatcher, never, Scope.Scope> {

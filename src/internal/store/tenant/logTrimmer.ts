@@ -10,6 +10,7 @@
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../transaction/attempt.ts"
@@ -56,7 +57,7 @@ export class LogTrimmer {
     if (log.appends < APPENDS_PER_TRIM || (log.fiber !== undefined && log.fiber.pollUnsafe() === undefined)) return
     log.appends = 0
     // The caller is about to commit, so the trim must not begin synchronously.
-    log.fiber = Effect.runForkWith(this.#context)(Effect.andThen(Effect.yieldNow, log.trim))
+    log.fiber = runForkClean(this.#context)(Effect.andThen(Effect.yieldNow, log.trim))
   }
 
   close(): Effect.Effect<unknown> {

@@ -28,6 +28,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
 import { backgroundLoop, whenRequested } from "../../base/runtime/backgroundLoop.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { isBytes } from "../../base/runtime/realms.ts"
@@ -128,9 +129,9 @@ export class PendingReplies {
       yield* Effect.addFinalizer(() => Effect.sync(() => pending.#stopAll()))
       const loop = <E>(name: string, step: Effect.Effect<unknown, E>) =>
         backgroundLoop({ component: "replies", name, workClass: "delivery" }, step)
-      yield* Effect.forkScoped(withWatchLoop(target, (watches) => loop("reading replies", pending.#read(watches))))
+      yield* forkScopedClean(withWatchLoop(target, (watches) => loop("reading replies", pending.#read(watches))))
       const trimLater = Effect.delay(pending.trim, TRIM_DELAY_MILLIS)
-      yield* Effect.forkScoped(loop("deleting replies", whenRequested(pending.#needsTrim, trimLater)))
+      yield* forkScopedClean(loop("deleting replies", whenRequested(pending.#needsTrim, trimLater)))
       return pending
     })
   }

@@ -27,6 +27,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { completesWithin } from "../../base/runtime/clock.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
@@ -197,7 +198,7 @@ export class ProcessHeartbeat {
     this.#sweptMillis = timeMillis
     const sweep = runTransaction(this.#target, (tx) => Effect.andThen(this.#sweep(tx), sweepRoles(tx)))
     // A failure is only logged, because a later renewal starts a new sweep.
-    this.#sweepFiber = Effect.runForkWith(this.context)(
+    this.#sweepFiber = runForkClean(this.context)(
       Effect.catchCause(sweep, (cause) => logDebug("failed to delete the keys of expired processes", cause))
     )
   }
@@ -213,7 +214,7 @@ export class ProcessHeartbeat {
   /** A commit can write its marker after the layer has closed, so the last release deletes the layer's keys again. */
   onMarkerReleased(): void {
     this.#markersInUse--
-    if (this.#markersInUse === 0 && this.#isClosed) Effect.runForkWith(this.context)(this.close())
+    if (this.#markersInUse === 0 && this.#isClosed) runForkClean(this.context)(this.close())
   }
 
   #sweep(tx: Attempt): Effect.Effect<void> {

@@ -16,6 +16,7 @@ import * as Random from "effect/Random"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
 import { backgroundLoop, cappedBackoff, type RetryOptions } from "../../base/runtime/backgroundLoop.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import { sleepAfterContention } from "../../base/runtime/clock.ts"
@@ -127,4 +128,4 @@ export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effe
 
 /** Runs a sweeper until the scope or the tenant layer closes. */
 export const startSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effect<void, never, Scope.Scope> =>
-  Effect.asVoid(withTenantScope(tenant, Effect.forkScoped(runSweeper(tenant, sweeper))))
+  Effect.asVoid(withTenantScope(tenant, forkScopedClean(runSweeper(tenant, sweeper))))

@@ -11,6 +11,7 @@ import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import type { TenantRuntime } from "./service.ts"
 
@@ -36,7 +37,7 @@ export const requestTaskUnsafe = (
     else tasks.delete(key)
     return tasks.has(key) ? run : Effect.void
   })
-  Effect.runForkWith(context)(Effect.forkIn(run, tenant.scope, { startImmediately: true }))
+  runForkClean(context)(Effect.forkIn(run, tenant.scope, { startImmediately: true }))
 }
 
 /** Like `requestTaskUnsafe`, in the current context. */

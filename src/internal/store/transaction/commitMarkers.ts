@@ -32,6 +32,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { retryIdempotent, writeConflictsOf } from "../../backend/shared/directory.ts"
 import { isRemovedError } from "../../backend/shared/errors.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { getTestTime } from "../../base/runtime/testTime.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { type Attempt, type Keyspace, TRANSACTION_ID_BYTES } from "./attempt.ts"
@@ -206,7 +207,7 @@ export class CommitMarkerPool {
       if (this.#deletion === undefined || this.#deletion.pollUnsafe() !== undefined) {
         const clears = this.#inDoubt.slice(0, MAX_DELETIONS).map(({ key }) => ({ op: "clear" as const, key }))
         const release = () => this.#inDoubt.splice(0, clears.length).forEach(() => this.#heartbeat.onMarkerReleased())
-        this.#deletion = Effect.runForkWith(context)(commitWithRetries({ backend }, clock, clears, [], release))
+        this.#deletion = runForkClean(context)(commitWithRetries({ backend }, clock, clears, [], release))
       }
       return Fiber.join(this.#deletion)
     })

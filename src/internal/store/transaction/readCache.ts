@@ -18,6 +18,7 @@ import * as Fiber from "effect/Fiber"
 import { type DriverTransaction, type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import { fromLatin1, toLatin1 } from "../../base/encoding/bytes.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { countBefore } from "../../base/runtime/binarySearch.ts"
 import { evaluateEager, isResolved } from "../../base/runtime/eager.ts"
 
@@ -184,9 +185,7 @@ export class ReadCache {
       return result
     })
     const flight: Flight = {
-      result: Effect.withFiber(({ context }) =>
-        Fiber.join(flight.fiber ??= Effect.runForkWith(this.context ?? context)(run))
-      )
+      result: Effect.withFiber(({ context }) => Fiber.join(flight.fiber ??= runForkClean(this.context ?? context)(run)))
     }
     inFlight.set(id, flight)
     return flight.result

@@ -28,6 +28,7 @@ import { equalsBytes } from "../../../Tuple.ts"
 import { backendError } from "../../backend/shared/errors.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { addScoped } from "../../base/runtime/addScoped.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { finalErrors } from "../../base/runtime/backgroundLoop.ts"
 import { logError } from "../../base/telemetry/logging.ts"
 import { TRANSACTION_ID_BYTES } from "./attempt.ts"
@@ -146,7 +147,7 @@ export class Recovery implements RecoveryGate {
     const result = this.#result = Deferred.makeUnsafe<void, BackendError>()
     // The driver starts an epoch in the middle of its own work, so the recovery must not begin synchronously.
     const run = Effect.andThen(Effect.yieldNow, Effect.gen(() => this.#recover()))
-    this.#fiber = Effect.runForkWith(this.#context)(Effect.map(Effect.exit(run), (exit) => {
+    this.#fiber = runForkClean(this.#context)(Effect.map(Effect.exit(run), (exit) => {
       if (this.#isStopped) return
       this.#result = undefined
       Deferred.doneUnsafe(result, Exit.mapError(exit, toWaiterError))

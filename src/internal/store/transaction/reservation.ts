@@ -32,6 +32,7 @@ import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { isManualClock, yieldToScheduler } from "../../base/runtime/scheduler.ts"
@@ -210,7 +211,7 @@ export class Reservation implements Candidate {
         }
         for (const candidate of candidates) candidate.#isCandidate = true
         // The commit must start even if this fiber is interrupted, but only when it waits again.
-        Effect.runForkWith(context)(Effect.andThen(Effect.yieldNow, runSharedCommit(candidates, this.#clock)))
+        runForkClean(context)(Effect.andThen(Effect.yieldNow, runSharedCommit(candidates, this.#clock)))
       }
     })
   }

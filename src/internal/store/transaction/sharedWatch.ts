@@ -24,6 +24,7 @@ import type * as Scope from "effect/Scope"
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { withCleanContext } from "../../base/runtime/asyncContext.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import type { Attempt } from "./attempt.ts"
 import { runTransaction, transact } from "./retryLoop.ts"
@@ -154,7 +155,7 @@ export class SharedWatch {
   get #start(): Effect.Effect<void> {
     return Effect.suspend(() => {
       if (this.#fiber !== undefined || this.#target.backend.signals !== undefined) return Effect.void
-      return Effect.map(Effect.forkIn(this.#run, this.#scope), (fiber) => {
+      return Effect.map(withCleanContext(Effect.forkIn(this.#run, this.#scope)), (fiber) => {
         this.#fiber = fiber
       })
     })

@@ -8,6 +8,7 @@ import { pathToFileURL } from "node:url"
 import * as Deployment from "../../../Deployment.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
+import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
 import * as Arguments from "./arguments.ts"
 import { CheckFailed, StoreUnreadable } from "./errors.ts"
 import { CurrentOutput, progress, toLines, write, writeFields, writeJson, writeLine, writeNote } from "./output.ts"
@@ -57,7 +58,7 @@ const checkWithProgress = Effect.fnUntraced(
     let status = "building the layer"
     yield* writeNote("checking the layer against the stored work")
     if ((yield* CurrentOutput).err.isTTY !== true) {
-      yield* Effect.forkScoped(Effect.forever(Effect.delay(Effect.suspend(() => writeNote(status)), LOG_INTERVAL)))
+      yield* forkScopedClean(Effect.forever(Effect.delay(Effect.suspend(() => writeNote(status)), LOG_INTERVAL)))
     }
     const onProgress = (counts: Deployment.Counts) => {
       status = formatCounts(counts)

@@ -15,6 +15,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Admin from "../../../../Admin.ts"
 import { type Tenant, transact } from "../../../../Tenant.ts"
+import { withCleanContext } from "../../../base/runtime/asyncContext.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import type { Failure } from "../../admin/operation.ts"
 import { readDefinitionNames } from "../../admin/serverScan.ts"
@@ -49,7 +50,7 @@ export const make = Effect.map(Effect.scope, (scope) => {
     const current = Effect.flatMap(Clock.currentTimeMillis, (now) => {
       if (latest?.generation === generation && now < latest.expiresAt) return Effect.succeed(latest)
       latest = { result: Deferred.makeUnsafe(), generation, expiresAt: Infinity }
-      return Effect.as(Effect.forkIn(run(latest, now), scope), latest)
+      return Effect.as(withCleanContext(Effect.forkIn(run(latest, now), scope)), latest)
     })
     return Effect.flatMap(Effect.uninterruptible(current), ({ result }) => Deferred.await(result))
   }
