@@ -416,7 +416,7 @@ describe("Dashboard.layer", () => {
       const page = yield* fetchApp("/dgen/", { headers })
       assert.strictEqual(page.status, 200)
       assert.strictEqual((yield* fetchApp("/dgen/")).status, 401)
-      assert.strictEqual((yield* fetchApp("/dgen", { headers })).headers.get("location"), "./dgen/")
+      assert.strictEqual((yield* fetchApp("/dgen", { headers })).status, 200)
       assert.strictEqual(
         (yield* fetchApp(`/dgen/api/server?definition=Cart&tuid=${tuidParam("cart", 1)}`, { headers })).status,
         200

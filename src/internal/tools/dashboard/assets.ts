@@ -1,16 +1,14 @@
 /**
- * The dashboard's static files, as built by `npm run build`. Each file is read once and cached, both raw and gzipped.
+ * The dashboard's static files, as built by `npm run build`. Each file is read once and cached.
  * The files contain no data from a store.
  */
 import * as Effect from "effect/Effect"
-import { gzipSync } from "node:zlib"
 import { readBuiltFile } from "./builtFiles.ts"
 
 /** A static file. */
 export interface Asset {
   readonly type: string
-  readonly bytes: Uint8Array
-  readonly compressed: Uint8Array
+  readonly text: string
 }
 
 const CONTENT_TYPES = {
@@ -24,10 +22,7 @@ export type AssetName = keyof typeof CONTENT_TYPES
 
 export const NAMES = Object.keys(CONTENT_TYPES) as ReadonlyArray<AssetName>
 
-const read = (name: AssetName): Asset => {
-  const bytes = new TextEncoder().encode(readBuiltFile(name))
-  return { type: CONTENT_TYPES[name], bytes, compressed: new Uint8Array(gzipSync(bytes)) }
-}
+const read = (name: AssetName): Asset => ({ type: CONTENT_TYPES[name], text: readBuiltFile(name) })
 
 let cache: Readonly<Record<AssetName, Asset>> | undefined
 

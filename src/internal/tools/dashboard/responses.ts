@@ -4,6 +4,7 @@
  */
 import * as DateTime from "effect/DateTime"
 import * as HttpServerResponse from "effect/http/HttpServerResponse"
+import { hash } from "node:crypto"
 import type { RequestError } from "./api/authorization.ts"
 import type { Asset } from "./assets.ts"
 
@@ -32,7 +33,7 @@ const SECURITY_HEADERS = {
 }
 
 /** Adds the security headers to a response. */
-export const withSecurityHeaders = HttpServerResponse.setHeaders(SECURITY_HEADERS)
+const withSecurityHeaders = HttpServerResponse.setHeaders(SECURITY_HEADERS)
 
 /** Writes a time as epoch milliseconds. `value` is the result of the time's `toJSON`, so the time is read from `this`. */
 function toJsonValue(this: Readonly<Record<string, unknown>>, key: string, value: unknown): unknown {
@@ -45,14 +46,31 @@ export const json = (body: object, status = 200): HttpServerResponse.HttpServerR
     HttpServerResponse.text(JSON.stringify(body, toJsonValue), { status, contentType: "application/json" })
   )
 
-/** Responds with a static file, gzipped if the client accepts that encoding. */
-export const asset = (
-  { bytes, compressed, type }: Asset,
-  acceptEncoding = ""
-): HttpServerResponse.HttpServerResponse => {
-  const isGzip = /\bgzip\b/.test(acceptEncoding)
-  const headers = { vary: "accept-encoding", ...isGzip && { "content-encoding": "gzip" } }
-  return withSecurityHeaders(HttpServerResponse.uint8Array(isGzip ? compressed : bytes, { contentType: type, headers }))
+/** Responds with a static file. Compression is left to the HTTP server, because Next.js removes `content-encoding`. */
+export const asset = ({ text, type }: Asset): HttpServerResponse.HttpServerResponse =>
+  withSecurityHeaders(HttpServerResponse.text(text, { contentType: type }))
+
+const ADD_SLASH = `location.pathname.endsWith("/") ||
+  history.replaceState(null, "", location.pathname + "/" + location.search + location.hash)`
+
+/**
+ * Responds with the HTML page. Its URLs are relative, because a framework or a proxy can remove a prefix from `path`. A
+ * redirect to the path with a trailing slash would loop in frameworks that redirect to the one without.
+ */
+export const page = ({ text, type }: Asset, path: string): HttpServerResponse.HttpServerResponse => {
+  if (path !== "/") {
+    const folder = path.slice(path.lastIndexOf("/") + 1)
+    return asset({
+      type,
+      text: folder === "" ? text : text.replaceAll(/ (?:href|src)="/g, (start) => `${start}./${folder}/`)
+    })
+  }
+  // If the whole path was such a prefix, only the browser knows whether it ends with a slash.
+  return HttpServerResponse.setHeader(
+    asset({ type, text: text.replace("<title>", `<script>${ADD_SLASH}</script><title>`) }),
+    "content-security-policy",
+    CONTENT_SECURITY_POLICY.replace("script-src 'self'", `$& 'sha256-${hash("sha256", ADD_SLASH, "base64")}'`)
+  )
 }
 
 export const jsonError = ({ message, status }: RequestError): HttpServerResponse.HttpServerResponse =>

@@ -5,7 +5,7 @@
 import * as Effect from "effect/Effect"
 import type { HttpRouter } from "effect/http/HttpRouter"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
-import * as HttpServerResponse from "effect/http/HttpServerResponse"
+import type * as HttpServerResponse from "effect/http/HttpServerResponse"
 import { logError } from "../../base/telemetry/logging.ts"
 import { type AccessPolicy, checkAccess, checkOrigin, DENIED, RequestError } from "./api/authorization.ts"
 import { type Params, type Plan, readSubject, type RunContext } from "./api/endpoint.ts"
@@ -112,7 +112,7 @@ export const add = Effect.fnUntraced(
           Responses.jsonError
         ))
 
-    yield* addPage(router, policy, base, session === undefined ? checkPage : () => Effect.void)
+    yield* addPage(router, policy, mount, session === undefined ? checkPage : () => Effect.void)
 
     const about: About = { tenant: source.tenant, store: source.store, readOnly: policy.readOnly }
     yield* api("read", "about", (request) => Effect.as(checkPage(request), about))
@@ -135,29 +135,24 @@ export const add = Effect.fnUntraced(
 const addPage = Effect.fnUntraced(function*(
   router: HttpRouter,
   policy: AccessPolicy,
-  base: string,
+  { base, session }: MountOptions,
   check: (request: HttpServerRequest) => Effect.Effect<void, RequestError>
 ) {
   const assets = yield* Assets.load
-  const serveAsset = (name: Assets.AssetName, request: HttpServerRequest) =>
-    Effect.as(check(request), Responses.asset(assets[name], request.headers["accept-encoding"]))
-  const guarded = (
-    request: HttpServerRequest,
-    response: Effect.Effect<HttpServerResponse.HttpServerResponse, RequestError>
-  ) => handleErrors(Effect.andThen(checkOrigin(policy, request, "page"), response), Responses.textError)
-
-  // The page uses relative URLs for its assets, so its own URL must end with a slash.
-  const redirect = Responses.withSecurityHeaders(
-    HttpServerResponse.redirect(`.${base.slice(base.lastIndexOf("/"))}/`, { status: 308 })
+  const serve = (path: string, respond: (request: HttpServerRequest) => HttpServerResponse.HttpServerResponse) =>
+    router.add("GET", `${base}/${path}` as "/", (request) =>
+      handleErrors(
+        Effect.map(Effect.andThen(checkOrigin(policy, request, "page"), check(request)), () => respond(request)),
+        Responses.textError
+      ))
+  const html = assets["index.html"]
+  // The CLI's own HTTP server has no prefix. `URL` escapes the characters that could end an attribute.
+  yield* serve(
+    "",
+    ({ originalUrl }) =>
+      session === undefined
+        ? Responses.page(html, URL.parse(originalUrl, "http://host")?.pathname ?? "/")
+        : Responses.asset(html)
   )
-  yield* router.add("GET", `${base}/` as "/", (request) =>
-    guarded(
-      request,
-      request.url.split("?", 1)[0]!.endsWith("/")
-        ? serveAsset("index.html", request)
-        : Effect.as(check(request), redirect)
-    ))
-  for (const name of Assets.NAMES) {
-    yield* router.add("GET", `${base}/${name}` as "/", (request) => guarded(request, serveAsset(name, request)))
-  }
+  for (const name of Assets.NAMES) yield* serve(name, () => Responses.asset(assets[name]))
 })

@@ -71,14 +71,16 @@ const WRITE_VALUE = "dashboard"
 /** Returns the host of an `Origin` header, or `undefined` if the origin is `null` or invalid. */
 const originHost = (origin: string): string | undefined => URL.canParse(origin) ? new URL(origin).host : undefined
 
-/** Returns the host to which a request was sent. */
-const requestHost = ({ headers }: HttpServerRequest): string | undefined =>
-  (headers["host"] ?? headers[":authority"])?.toLowerCase()
+/** Returns the host to which a request was sent. A `Request` of the Fetch API may have it only in its URL. */
+const requestHost = ({ headers, originalUrl }: HttpServerRequest): string | undefined =>
+  (headers["host"] ?? headers[":authority"] ?? originHost(originalUrl))?.toLowerCase()
 
 /** Returns whether the browser's headers mark a request as cross-origin (invariant 2). */
 const isCrossOrigin = (request: HttpServerRequest, isPage: boolean): boolean => {
   const { origin, "sec-fetch-mode": mode, "sec-fetch-site": site } = request.headers
-  if (origin !== undefined && originHost(origin) !== requestHost(request)) return true
+  // A proxy that replaces `Host` passes on the original, which counts only if the browser vouches for the request.
+  const forwardedHost = site === "same-origin" ? request.headers["x-forwarded-host"]?.split(",", 1)[0] : undefined
+  if (origin !== undefined && ![requestHost(request), forwardedHost].includes(originHost(origin) ?? origin)) return true
   // Following a link to the page is safe: it changes nothing, and only an authorized user sees data.
   if (isPage && mode === "navigate") return false
   return site !== undefined && site !== "same-origin" && site !== "none"

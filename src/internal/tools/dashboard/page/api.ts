@@ -30,7 +30,13 @@ const request = async <A>(path: string, init: RequestInit, timeout: number, sign
   let response: Response
   try {
     const headers = { ...init.headers as Record<string, string>, ...credentials() }
-    response = await fetch(`api/${path}`, { ...init, headers, signal: AbortSignal.any(signals), redirect: "error" })
+    // A framework can redirect in order to add a trailing slash.
+    response = await fetch(new URL(`api/${path}`, import.meta.url), {
+      ...init,
+      headers,
+      signal: AbortSignal.any(signals),
+      mode: "same-origin"
+    })
   } catch (cause) {
     if (signal?.aborted) throw cause
     throw new RequestFailed(0, "The dashboard server is not responding. Check that its process is still running.")
@@ -40,6 +46,9 @@ const request = async <A>(path: string, init: RequestInit, timeout: number, sign
     body = await response.json()
   } catch {
     body = undefined
+  }
+  if (response.redirected && body === undefined) {
+    throw new RequestFailed(0, "The request was redirected to another page. Reload this page to sign in again.")
   }
   if (response.ok) return body as A
   const message = (body as { message?: unknown } | undefined)?.message

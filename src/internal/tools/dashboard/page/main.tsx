@@ -67,7 +67,7 @@ const Sidebar = ({ about, current }: { readonly current: View; readonly about: A
   <header class="sidebar">
     <div class="sidebar-content">
       <div class="brand">
-        <img src="icon.svg" alt="" width={28} height={28} />
+        <img src={new URL("icon.svg", import.meta.url).href} alt="" width={28} height={28} />
         <span>effect-dgen</span>
       </div>
       <SearchBox />
