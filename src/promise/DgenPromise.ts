@@ -17,7 +17,8 @@ import type * as Stream from "effect/Stream"
 import type * as Workflow from "effect/workflow/Workflow"
 import type { WorkflowEngine } from "effect/workflow/WorkflowEngine"
 import * as Clients from "../internal/adapters/promise/clients.ts"
-import { makeRunner } from "../internal/adapters/promise/runner.ts"
+import { makeRunner, type Runner } from "../internal/adapters/promise/runner.ts"
+import { makeSharedRunner } from "../internal/adapters/promise/sharedRunner.ts"
 import { statusOf } from "../internal/adapters/promise/statuses.ts"
 import type {
   Abortable,
@@ -26,6 +27,7 @@ import type {
   ServerClient,
   WorkflowClient
 } from "../internal/adapters/promise/types.ts"
+import { runClean } from "../internal/base/runtime/asyncContext.ts"
 import type { JobType } from "../Jobs.ts"
 import type { Protocol } from "../Protocol.ts"
 import * as Tenant from "../Tenant.ts"
@@ -110,24 +112,61 @@ export const make = async <R, E>(
   const runtime = isLayer
     ? ManagedRuntime.make(source as Layer.Layer<any, E>)
     : source as ManagedRuntime.ManagedRuntime<any, E>
-  const context = await runtime.context()
+  const context = await runClean(runtime.context)
   if (Context.getOrUndefined(context, Tenant.Tenant) === undefined) {
     if (isLayer) await runtime.dispose()
     throw new TypeError("DgenPromise.make: the layer provides no tenant. Add Tenant.layer with Layer.provideMerge")
   }
-  const runner = makeRunner(runtime, context)
-  return {
-    ...runner,
-    client: (definition, ...[address]) => Clients.makeServerClient(runner, definition, address) as never,
-    jobs: (type) => Clients.makeJobsClient(runner, type),
-    workflow: (workflow) => Clients.makeWorkflowClient(runner, context, workflow),
-    transact: (effect, options) => runner.run(Tenant.transact(effect), options),
-    runUntilIdle: async (options) =>
-      Option.getOrUndefined(Option.map(await runner.run(Tenant.runUntilIdle(options), options), DateTime.toDateUtc)),
-    dispose: runtime.dispose,
-    [Symbol.asyncDispose]: runtime.dispose
-  }
+  return toRuntime(makeRunner(runtime, context), context)
 }
+
+/**
+ * Returns the runtime that all bundles of a process share under `name`, for frameworks that evaluate a module several
+ * times, such as Next.js and Vite. Call it at the top level of one module.
+ *
+ * The first operation builds the layer, so importing the module needs no store. If the layer fails, that operation rejects
+ * like `make`, and the next one tries again.
+ *
+ * Unless `NODE_ENV` is `production`, a later call with the same name is a hot reload. The next operation gives the pending ones
+ * two seconds, disposes of the old layer and builds the new one. Runtimes and clients from earlier calls use it too.
+ *
+ * **Example** (A runtime at the top level of a module)
+ *
+ * ```ts import.meta.vitest
+ * import { Layer } from "effect"
+ * import { MemoryBackend, Tenant } from "effect-dgen"
+ * import { DgenPromise } from "effect-dgen/promise"
+ *
+ * const dgen = DgenPromise.shared("docs", Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer)))
+ * const tenant = await dgen.run(Tenant.Tenant)
+ * tenant.path // => ["docs"]
+ * await dgen.dispose()
+ * ```
+ *
+ * @since 0.1.0
+ * @category constructors
+ */
+export const shared = <R, E>(
+  name: string,
+  layer:
+    & Layer.Layer<R, E>
+    & ([Tenant.Tenant] extends [R] ? unknown : "add Tenant.layer to the layer, with Layer.provideMerge")
+): Runtime<R> => {
+  Clients.check(typeof name === "string", "shared", "a name", name)
+  Clients.check(Layer.isLayer(layer), "shared", "a Layer", layer)
+  return toRuntime(makeSharedRunner(name, () => make<R, E>(layer) as Promise<Runner>))
+}
+
+const toRuntime = <R>(runner: Runner, context?: Context.Context<any>): Runtime<R> => ({
+  ...runner,
+  client: (definition, ...[address]) => Clients.makeServerClient(runner, definition, address) as never,
+  jobs: (type) => Clients.makeJobsClient(runner, type),
+  workflow: (workflow) => Clients.makeWorkflowClient(runner, context, workflow),
+  transact: (effect, options) => runner.run(Tenant.transact(effect), options),
+  runUntilIdle: async (options) =>
+    Option.getOrUndefined(Option.map(await runner.run(Tenant.runUntilIdle(options), options), DateTime.toDateUtc)),
+  [Symbol.asyncDispose]: runner.dispose
+})
 
 /**
  * Returns the HTTP status with which `DgenProxyServer` answers an error: 400 for `InvalidPayload`, 429 for `QueueFull`,

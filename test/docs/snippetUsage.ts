@@ -12,11 +12,7 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       const live = (await app.request("/stock/plums/live")).body!.getReader()
       await live.read()
       await live.cancel()
-      if (statuses !== "200,409,400") throw new Error(statuses)`,
-    getDgen: `const request = new Request("http://shop/stock/pears", { method: "POST", body: '{"count":11}' })
-      const { status } = await POST(request, { params: Promise.resolve({ item: "pears" }) })
-      await (await getDgen()).dispose()
-      if (status !== 409) throw new Error(String(status))`
+      if (statuses !== "200,409,400") throw new Error(statuses)`
   },
   "docs/guides/rpc-and-http.md": { RoomsLive: "await $start(Layer.provide(RoomsLive, LoginLive))" },
   "docs/guides/timers.md": { setTimers: "await $run(Effect.andThen(setTimers, setTimersInTransaction))" },

@@ -104,9 +104,10 @@ describe("snippets in the documentation", () => {
     assert.deepStrictEqual(counts, NOT_RUN)
   })
 
-  it("only the documents that the tutorial's test follows have blocks that are files", () => {
+  it("only the documents that a test follows have blocks that are files", () => {
     assert.deepStrictEqual([...new Set(files.map(documentOf))], [
       "docs/guides/tutorial.md",
+      "docs/how-to/nextjs.md",
       "docs/operations/deploying.md",
       "docs/operations/stores.md"
     ])

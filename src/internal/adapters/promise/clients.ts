@@ -17,7 +17,7 @@ import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import type * as Erased from "../../server/definition/erased.ts"
 import { type HasServerTypes, ProtocolTypeId } from "../../server/definition/protocol.ts"
 import { parseToken } from "../../workflows/tokens.ts"
-import type { makeRunner } from "./runner.ts"
+import type { Runner } from "./runner.ts"
 import { declaredStatus, withStatus } from "./statuses.ts"
 import type { JobsClient, ServerClient, WorkflowClient } from "./types.ts"
 
@@ -25,8 +25,6 @@ import type { JobsClient, ServerClient, WorkflowClient } from "./types.ts"
 interface HostedDefinition extends HasServerTypes<unknown, Erased.Messages> {
   readonly client: () => Effect.Effect<Erased.KillableClient>
 }
-
-type Runner = ReturnType<typeof makeRunner>
 
 export const check = (isValid: boolean, operation: string, expected: string, value: unknown): void => {
   if (!isValid) throw new TypeError(`DgenPromise.${operation} needs ${expected}, not ${formatValue(value)}`)
@@ -94,12 +92,12 @@ export const makeJobsClient = ({ iterate, run }: Runner, type: any): JobsClient<
 
 export const makeWorkflowClient = (
   { run }: Runner,
-  context: Context.Context<any>,
+  context: Context.Context<any> | undefined,
   input: Workflow.Any
 ): WorkflowClient<unknown, any, any> => {
   const workflow = input as Workflow.Workflow<string, Workflow.AnyStructSchema, Schema.Top, Schema.Top>
   check(Predicate.isFunction(workflow?.execute), "workflow", "the result of Workflow.make", workflow)
-  if (Context.getOrUndefined(context, WorkflowEngine) === undefined) {
+  if (context !== undefined && Context.getOrUndefined(context, WorkflowEngine) === undefined) {
     throw new TypeError(
       "DgenPromise.workflow: the layer has no engine. Add DgenWorkflow.layer() with Layer.provideMerge"
     )

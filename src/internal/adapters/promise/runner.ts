@@ -36,23 +36,31 @@ export class Interrupted extends Schema.TaggedError<Interrupted>("effect-dgen/pr
   }
 }
 
+/** Returns the signal among an operation's options. Throws if it is invalid or aborted. */
+export const signalOf = (options: unknown = {}): AbortSignal | undefined => {
+  const invalid = (option: string, expected: string, value: unknown) =>
+    new InvalidOption({ option, problem: `must be ${expected}, not ${formatValue(value)}` })
+  if (options instanceof AbortSignal) {
+    throw new InvalidOption({ option: "signal", problem: "must be given as { signal }" })
+  }
+  if (!Predicate.isObject(options)) throw invalid("options", "an object", options)
+  const signal = options.signal as AbortSignal | undefined
+  // Frameworks and test environments have their own classes of signals.
+  if (signal !== undefined && !Predicate.isFunction(signal?.addEventListener)) {
+    throw invalid("signal", "an AbortSignal", signal)
+  }
+  if (signal?.aborted) throw signal.reason
+  return signal
+}
+
+export type Runner = ReturnType<typeof makeRunner>
+
 export const makeRunner = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>, context: Context.Context<any>) => {
   const isDisposed = () => runtime.scope.state._tag === "Closed"
 
   /** Returns the signal of an operation that may proceed, and throws otherwise (invariant 1). */
-  const checkSignal = (options: unknown = {}): AbortSignal | undefined => {
-    const invalid = (option: string, expected: string, value: unknown) =>
-      new InvalidOption({ option, problem: `must be ${expected}, not ${formatValue(value)}` })
-    if (options instanceof AbortSignal) {
-      throw new InvalidOption({ option: "signal", problem: "must be given as { signal }" })
-    }
-    if (!Predicate.isObject(options)) throw invalid("options", "an object", options)
-    const signal = options.signal as AbortSignal | undefined
-    // Frameworks and test environments have their own classes of signals.
-    if (signal !== undefined && !Predicate.isFunction(signal?.addEventListener)) {
-      throw invalid("signal", "an AbortSignal", signal)
-    }
-    if (signal?.aborted) throw signal.reason
+  const checkSignal = (options: unknown): AbortSignal | undefined => {
+    const signal = signalOf(options)
     if (isDisposed()) throw new Interrupted({ disposed: true })
     return signal
   }
@@ -96,5 +104,5 @@ export const makeRunner = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>,
     }
   })
 
-  return { run, iterate }
+  return { run, iterate, dispose: runtime.dispose }
 }
