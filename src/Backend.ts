@@ -341,8 +341,8 @@ export interface Inspection {
  * exist. The library then signals waiters by such a clear, which stores no row. Otherwise it increments a counter. Either
  * all backends that write or watch a store have this capability, or none has.
  *
- * `readVersion` is the version of a snapshot of the current epoch that has read `key`. Both functions may report a write
- * that did not happen.
+ * `readVersion` is the version of a snapshot of the current epoch that has read in the directory of `key`. Both functions
+ * may report a write that did not happen.
  *
  * @stability unstable
  * @since 0.1.0

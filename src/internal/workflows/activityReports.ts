@@ -66,6 +66,7 @@ export const startReports = Effect.fnUntraced(function*(tenant: TenantRuntime, a
   const writeOne = Effect.fnUntraced(function*(tx: Attempt, run: Run) {
     const job = yield* tx.get(jobScopeOf(tx, run.address).keys.job(run.address.id))
     const [{ lease }, reports] = [run, collect(run)]
+    run.hasReported = true
     if (isLeasedWith(job && decodeRow(job), lease.token)) writeWaits(tx, run.address, reports)
     tx.onCommit.push(() => stored.set(lease, reports))
   })

@@ -105,7 +105,7 @@ export class Calls {
       isOrdered: caller === undefined,
       isStaged: true,
       start: (wait) => loop.complete(wait, this.#run.now),
-      onRecord: () => history.stage(bytes, body)
+      onRecord: () => history.stageOperation(bytes, body)
     })
   }
 
@@ -135,6 +135,8 @@ export class Calls {
     const commit = Effect.suspend(() =>
       history.commit(run.lease, {
         transactor,
+        // The snapshot of a `transactor` can be of any age.
+        inbox: transactor ? "unread" : "snapshot",
         read: (tx) => {
           if (transactor) return Effect.undefined
           expectEmpty(tx, key)
@@ -203,7 +205,7 @@ export class Calls {
       // An `activityTx` has recorded its step, and the first value of a name stays.
       if (value === undefined || (wait.generation === 0 && run.history.get(path) !== undefined)) return
       run.history.put(path, { at, startedAt, value })
-      if (path[0] === "step") run.history.stage(0, (tx, lease) => this.#countStep(tx, lease))
+      if (path[0] === "step") run.history.stageUpdate((tx, lease) => this.#countStep(tx, lease))
     }
     const fiber = runForkClean(run.contextOf(call, outer))(body)
     wait.onCancel = () => {

@@ -104,7 +104,7 @@ class Driver {
 
   #commit(): Effect.Effect<void> {
     this.#run.stageMarks()
-    return this.#run.history.commit(this.#lease, { write: () => Effect.void })
+    return this.#run.history.flush(this.#lease)
   }
 
   /** Returns the function's wait for an interrupt, if one has been requested. */
@@ -358,7 +358,7 @@ class Driver {
     for (const ended of results) ended.wait.onRecord?.(ended)
     // Without results, code that does not fit stores nothing, not even the deadlines of its timers.
     if (history.hasStaged && (results.length > 0 || (outcome === SHUTDOWN && !Replay.isBehind(this.#run)))) {
-      return history.commit(this.#lease, { write: () => Effect.void })
+      return history.flush(this.#lease)
     }
     const until = this.#patientUntil
     const isAwaited = calls.isInProgress && calls.transactionCount < calls.open.size && this.#run.now < until

@@ -250,7 +250,7 @@ const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<v
   return Effect.map(calls.stage(frame.call, operation, bytes, link), () => {
     if (history.get(path) !== undefined) return
     // The parent runs again after a defect, and has forgotten this child, which may have ended in the meantime.
-    history.stage(bytes, link)
+    history.stageOperation(bytes, link)
     history.hasUnread = true
   })
 }

@@ -34,7 +34,7 @@ import { deferredWrites } from "../jobs/storage/deferredWrites.ts"
 import * as Indexes from "../jobs/storage/indexes.ts"
 import { declareSecrets } from "../jobs/storage/manifest.ts"
 import { recordJobActivity } from "../jobs/storage/metrics.ts"
-import { decodeRow, type StoredJobRow } from "../jobs/storage/row.ts"
+import { decodeRow, type StoredJobRow, writeRow } from "../jobs/storage/row.ts"
 import { newRow } from "../jobs/storage/stateMachine.ts"
 import { notifySubscribers } from "../store/tenant/keyWatcher.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
@@ -265,11 +265,8 @@ export const writeOnce = Effect.fnUntraced(function*(
 
 export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Address, mode: "safe" | "unsafe") {
   const { keys } = jobScopeOf(tx, address)
-  const [state, ordinal, jobRow] = yield* allReads([
-    readState(tx, address),
-    readOrdinal(tx, address),
-    tx.get(keys.job(fitToKey(address.id)))
-  ])
+  const jobKey = keys.job(fitToKey(address.id))
+  const [state, ordinal] = yield* allReads([readState(tx, address), readOrdinal(tx, address), tx.get(jobKey)])
   const interrupt = state?.interrupt === "unsafe" ? "unsafe" : mode
   // The engine can stop an execution before it has delivered an earlier request.
   if (!isUnfinished(state) || (state.interrupt === interrupt && state.status !== "stopped")) return
@@ -279,9 +276,13 @@ export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Addre
   signal(tx, address, state)
   if (state.status !== "running") return yield* wake(tx, address, state, change)
   writeState(tx, address, state, change)
+  // Another fiber of this transaction may have changed the job during the reads.
+  const jobRow = yield* tx.get(jobKey)
   const job = jobRow && decodeRow(jobRow)
   const isBehindBacklog = job?.state === "pending" && job.lane !== "woken"
   if (mode === "unsafe" || isBehindBacklog) yield* setJob(tx, address, "due", state)
+  // A run reads the state row again only when its job row has changed.
+  else if (job?.state === "running") writeRow(tx, keys, address.id, job, { ...job, revision: job.revision + 1 })
   // A run that only runs activities watches no signal, so its lease is revoked. The replay delivers the interrupt.
   if (mode === "unsafe") deferredWrites(tx).notify(keys.revokedWatchKey)
 })
@@ -328,13 +329,13 @@ export const resume = Effect.fnUntraced(function*(tx: Attempt, address: Address)
   return true
 })
 
-/** Reads the state row, and prefetches the job for the transaction that ends a run. */
+/** Prefetches the job and its lease for the transaction that ends a run. */
+export const prefetchJob = (tx: Attempt, address: Address): Effect.Effect<void> =>
+  Indexes.prefetchRows(jobScopeOf(tx, address), () => [address.id], true)
+
+/** Like `prefetchJob`, and reads the state row, which a leased job always has. */
 export const readToEndRun = (tx: Attempt, address: Address): Effect.Effect<State> =>
-  Effect.mapEager(
-    allReads([readState(tx, address), Indexes.prefetchRows(jobScopeOf(tx, address), () => [address.id], true)]),
-    // A leased job has an execution.
-    ([state]) => state!
-  )
+  Effect.mapEager(allReads([readState(tx, address), prefetchJob(tx, address)]), ([state]) => state!)
 
 export interface Suspension extends Pick<State, "cachedRun" | "problem" | "revision"> {
   readonly status: "suspended" | "stopped"
@@ -422,7 +423,6 @@ export const finish = Effect.fnUntraced(function*(
   const status = exit._tag === "Success" ? "succeeded" : isInterrupted ? "interrupted" : "failed"
   const field = status === "succeeded" ? "workflowsSucceeded" : "workflowsFailed"
   tx.onCommit.push(() => recordJobActivity(tx.keyspace, jobTypeOf(address.workflow), field, 1))
-  writeWaits(tx, address, [])
   writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: exit })
   yield* recordMetric(tx, address.workflow, status)
   yield* recordMetric(tx, address.workflow, "durationMillis", Math.max(0, tx.timeMillis - state.startedAt))

@@ -4,7 +4,7 @@
  * Owner: the run. Only its driver writes, or a transaction for which the driver waits, so the writes of a history never overlap.
  *
  * 1. Only the lease owner writes steps and turns, so the history that was loaded stays complete. What other processes add
- *    is also in the inbox, which every commit reads.
+ *    is also in the inbox, which the commit of every step reads.
  * 2. Staged writes commit in their order, and the entry of an event is staged before its mark. Whatever prefix of them is
  *    durable is therefore a valid history. Each is idempotent.
  * 3. A row of the inbox is cleared by a later commit than the one that has read it. The run thus has the row even if it
@@ -59,14 +59,19 @@ interface Inbox {
   readonly readAt: number
 }
 
+/** What a commit has found: the state as the lease knows it, and whether the inbox has new rows. */
+interface Found {
+  readonly state: Layout.State | undefined
+  readonly hasNews: boolean
+}
+
 export interface CommitOptions<B, A, E> {
   readonly read?: (tx: Attempt) => Effect.Effect<B>
-  readonly write: (tx: Attempt, value: B, hasNews: boolean) => Effect.Effect<A, E, Transaction>
-  /** With `conflict`, the transaction fails if a row is added to the inbox. Defaults to `snapshot`. */
-  readonly inbox?: "conflict" | "snapshot"
+  readonly write: (tx: Attempt, value: B, found: Found) => Effect.Effect<A, E, Transaction>
+  /** With `conflict`, the transaction fails if a row is added to the inbox. */
+  readonly inbox: "conflict" | "snapshot" | "unread"
   /** Runs user code before the staged writes are chosen. It must end by making the driver wait for the commit. */
   readonly prepare?: (value: B) => Effect.Effect<unknown, E, Transaction>
-  /** Its snapshot can be of any age, so the transaction leaves the inbox to the next one. */
   readonly transactor?: Transactor<E> | undefined
 }
 
@@ -88,7 +93,7 @@ export class History {
   readonly #tenant: TenantRuntime
   readonly #address: Layout.Address
   readonly #inboxPrefix: Uint8Array
-  readonly #staged: Array<{ readonly bytes: number; readonly write: Write }> = []
+  readonly #staged: Array<{ readonly bytes: number; readonly write: Write; readonly isOperation: boolean }> = []
   /** The rows of the inbox that have been read and not yet cleared (invariant 3). */
   readonly #consumed = new Set<string>()
   #turns = 0
@@ -124,8 +129,14 @@ export class History {
     return Layout.keyOf(this.#tenant, this.#address, "history", path)
   }
 
-  stage(bytes: number, write: Write): void {
-    this.#staged.push({ bytes: bytes + WRITE_BYTES, write })
+  /** Stages an operation of the function, such as the start of a child. Its commit hooks must not be lost. */
+  stageOperation(bytes: number, write: Write): void {
+    this.#staged.push({ bytes: bytes + WRITE_BYTES, write, isOperation: true })
+  }
+
+  /** Stages a change of this execution's own rows, which a retry can repeat together with its commit hooks. */
+  stageUpdate(write: Write, bytes = 0): void {
+    this.#staged.push({ bytes: bytes + WRITE_BYTES, write, isOperation: false })
   }
 
   /** Adds or replaces an entry, and stages its write. */
@@ -144,6 +155,15 @@ export class History {
     for (const value of Arr.chunksOf(marks, MARKS_PER_TURN)) this.#stageEntry(this.nextTurn(), { at, value }, false)
   }
 
+  /** Commits only the staged writes, and reads the inbox. */
+  flush(lease: Lease): Effect.Effect<void> {
+    const write = (tx: Attempt) =>
+      Effect.sync(() => {
+        tx.isIdempotent = !this.#staged.some(({ isOperation }) => isOperation)
+      })
+    return this.commit(lease, { inbox: "snapshot", write })
+  }
+
   /** Commits the staged writes (invariant 2). The last transaction also runs `options.write`. */
   commit<B, A, E = never>(lease: Lease, options: CommitOptions<B, A, E>): Effect.Effect<A, E> {
     return Effect.suspend(() => {
@@ -160,20 +180,24 @@ export class History {
           () => this.commit(lease, options)
         )
       }
-      const isExpectedEmpty = !this.isNotified && this.#consumed.size === 0
+      const readsInbox = options.inbox !== "unread"
+      const isExpectedEmpty = readsInbox && !this.isNotified && this.#consumed.size === 0
       // The driver does not wait for user code, so it must read the signals itself.
       if (prepare === undefined) this.isNotified = false
       const committed = lease.commit(
         (tx) => {
           if (isExpectedEmpty) Layout.expectEmpty(tx, this.#inboxPrefix)
           const read = options.read?.(tx) ?? Effect.undefined as Effect.Effect<B>
-          return allReads([transactor ? UNREAD_INBOX : this.#readInbox(tx, options.inbox !== "conflict"), read])
+          return allReads([readsInbox ? this.#readInbox(tx, options.inbox === "snapshot") : UNREAD_INBOX, read])
         },
-        (tx, [inbox, value]) =>
+        (tx, [inbox, value], state) =>
           Effect.flatMap(
             prepare ? Effect.flatMap(prepare(value), () => apply(tx)) : apply(tx),
             (applied) =>
-              Effect.map(options.write(tx, value, inbox.rows.length > 0), (result) => ({ applied, inbox, result }))
+              Effect.map(
+                options.write(tx, value, { state, hasNews: inbox.rows.length > 0 }),
+                (result) => ({ applied, inbox, result })
+              )
           ),
         prepare !== undefined,
         transactor
@@ -208,6 +232,8 @@ export class History {
   load(lease: Lease): Effect.Effect<Layout.State | undefined> {
     return Effect.gen({ self: this }, function*() {
       const prefix = Layout.keyOf(this.#tenant, this.#address, "history")
+      // The run must see a `resume` that has arrived since it tried to continue from the cache.
+      lease.forgetRows()
       for (let cursor = prefix, first: Layout.State | undefined;;) {
         const [{ isEnd, values }, inbox, revision] = yield* lease.commit((tx) => {
           const limit = Math.max(MIN_PAGE_ROWS, tx.pageSize(HISTORY_PAGE_ROWS))
@@ -283,11 +309,12 @@ export class History {
 
   #stageEntry(path: Layout.Path, entry: Layout.Entry, replaces: boolean): void {
     const [key, bytes] = [this.keyOf(path), packValue(entry)]
-    this.stage(key.length + bytes.length, (tx) =>
+    const write = (tx: Attempt) =>
       Effect.sync(() => {
         if (replaces) Chunks.clear(tx, key)
         Chunks.write(tx, key, bytes)
-      }))
+      })
+    this.stageUpdate(write, key.length + bytes.length)
   }
 
   #readInbox(tx: Attempt, snapshot: boolean): Effect.Effect<Inbox> {
@@ -330,11 +357,12 @@ export class History {
       }
       const mapKey = Bytes.toLatin1(key)
       this.#consumed.add(mapKey)
-      this.stage(0, (tx) =>
+      this.stageUpdate((tx) =>
         Effect.sync(() => {
           tx.clear(key)
           tx.onCommit.push(() => this.#consumed.delete(mapKey))
-        }))
+        })
+      )
     }
   }
 }

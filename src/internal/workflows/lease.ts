@@ -6,12 +6,14 @@
  * 1. Every transaction first checks the fencing token (rule W3). If the lease is lost or the store has changed, the
  *    transaction ends with interruption, and so does every later one.
  * 2. A failure of the store is retried, or loses the lease. The workflow's code never sees it.
- * 3. A transaction predicts that the job row and the state row are as the run last saw them. The store validates that
- *    with the commit, so a step is one round trip.
+ * 3. A transaction predicts that the job row is as the run last saw it. The store validates that with the commit, so a step
+ *    is one round trip.
+ * 4. The state row is read again only after the job row has changed or the run has written it. An interrupt therefore also
+ *    changes the job row. `resume` does not, so a transaction that must keep `isResumed` reads the state itself.
  */
 import * as Effect from "effect/Effect"
 import { type BackendError, isBackendError } from "../../BackendError.ts"
-import type * as Tuple from "../../Tuple.ts"
+import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../base/encoding/bytes.ts"
 import { jitteredMillis } from "../base/runtime/backgroundLoop.ts"
 import { allReads } from "../base/runtime/eager.ts"
@@ -68,10 +70,9 @@ export type Transactor<E> = <A, E2>(body: (tx: Attempt) => Effect.Effect<A, E2, 
 
 const LEASE_LOST = Symbol.for("effect-dgen/workflows/leaseLost")
 
-/** The stored job row and state row of a running execution, and the decoded state. */
+/** The stored job row of a running execution, and its state. */
 export interface LeasedRows {
-  readonly jobRow: Uint8Array | undefined
-  readonly stateRow: Uint8Array | undefined
+  readonly jobRow: Uint8Array
   readonly state: State | undefined
 }
 
@@ -86,7 +87,7 @@ export class Lease {
   readonly #tenant: TenantRuntime
   readonly #address: Address
   readonly #jobKey: Tuple.KeyRange
-  readonly #stateKey: Tuple.KeyRange
+  readonly #stateKey: Uint8Array
   /** The rows as the run last saw them. The commit validates them, which saves a step the round trip of a read. */
   #rows: LeasedRows | undefined
   #job: StoredJobRow | undefined
@@ -98,8 +99,14 @@ export class Lease {
     this.#tenant = tenant
     this.#address = address
     this.#jobKey = Bytes.singleKeyRange(getJobKeys(tenant.prefix, jobTypeOf(address.workflow)).job(address.id))
-    this.#stateKey = Bytes.singleKeyRange(keyOf(tenant, address, "state"))
+    this.#stateKey = keyOf(tenant, address, "state")
     this.#rows = rows
+    this.#job = rows && decodeRow(rows.jobRow)
+  }
+
+  /** Makes the next transaction read the state row. */
+  forgetRows(): void {
+    this.#rows = undefined
   }
 
   /** Number of runs whose lease has expired since the latest step (rule W13). */
@@ -118,6 +125,10 @@ export class Lease {
     return this.commit(() => Effect.void, write)
   }
 
+  #readState(tx: Attempt): Effect.Effect<State | undefined> {
+    return Effect.flatMapEager(tx.get(this.#stateKey, true), (row) => requireState(this.#address, row))
+  }
+
   #updateJob(tx: Attempt, change: Partial<StoredJobRow>): void {
     writeRow(tx, jobScopeOf(tx, this.#address).keys, this.#address.id, this.#job, { ...this.#job!, ...change })
   }
@@ -131,25 +142,21 @@ export class Lease {
   ): Effect.Effect<A, E> {
     const body = (tx: Attempt) => {
       const known = this.#rows
-      if (known !== undefined) {
-        speculate(tx, this.#jobKey, known.jobRow)
-        speculate(tx, this.#stateKey, known.stateRow)
-      }
+      if (known !== undefined) speculate(tx, this.#jobKey, known.jobRow)
+      const stateRow = known === undefined ? tx.prefetch(() => [this.#stateKey]) : Effect.void
       return Effect.flatMap(
-        // The lease key is not read, so that a heartbeat causes no conflict. User code can take long, and the run
-        // must not miss an interrupt that arrives meanwhile.
-        allReads([tx.get(this.#jobKey.begin), tx.get(this.#stateKey.begin, !runsUserCode), read(tx)]),
-        ([jobRow, stateRow, value]): Effect.Effect<A, E | typeof LEASE_LOST, Transaction> => {
-          const isKnown = known !== undefined && jobRow === known.jobRow && stateRow === known.stateRow
-          if (!isKnown) this.#job = jobRow && decodeRow(jobRow)
-          const isLeased = isKnown || isLeasedWith(this.#job, this.token)
-          if (this.isLost || tx.epoch !== this.epoch || !isLeased) return Effect.fail(LEASE_LOST)
-          const decoded = isKnown ? Effect.succeed(known.state) : requireState(this.#address, stateRow)
-          return Effect.flatMapEager(decoded, (state) => {
+        // The lease key is not read, so that a heartbeat causes no conflict.
+        allReads([tx.get(this.#jobKey.begin), read(tx), stateRow]),
+        ([jobRow, value]): Effect.Effect<A, E | typeof LEASE_LOST, Transaction> => {
+          if (this.isLost || tx.epoch !== this.epoch || jobRow === undefined) return Effect.fail(LEASE_LOST)
+          const isKnown = known !== undefined && Tuple.equalsBytes(jobRow, known.jobRow)
+          if (!isKnown) this.#job = decodeRow(jobRow)
+          if (!isKnown && !isLeasedWith(this.#job, this.token)) return Effect.fail(LEASE_LOST)
+          return Effect.flatMapEager(isKnown ? Effect.succeed(known.state) : this.#readState(tx), (state) => {
             tx.onCommit.push(() => {
               this.state = state
-              const isChanged = tx.hasSet(this.#stateKey.begin) || tx.hasSet(this.#jobKey.begin)
-              this.#rows = isChanged ? undefined : { jobRow, stateRow, state }
+              const isChanged = tx.hasSet(this.#stateKey) || tx.hasSet(this.#jobKey.begin)
+              this.#rows = isChanged ? undefined : { jobRow, state }
             })
             return write(tx, value, state)
           })

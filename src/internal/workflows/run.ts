@@ -92,6 +92,8 @@ export class Run {
   mismatch: string | undefined
   /** Whether the run began in the transaction that started the execution. */
   isEager = false
+  /** Whether a transaction has tried to store the activities in progress (`activityReports.ts`). */
+  hasReported = false
   /** Whether an unsafe interrupt has found the execution stopped, or its code unfit. It then waits for no new code. */
   isGivenUp = false
   /** Whether a run that is given up has discarded all that its function does not reach. */

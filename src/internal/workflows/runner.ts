@@ -110,7 +110,7 @@ const discardDefects = ({ history, loop, patches }: Run): void => {
   for (const [key, { value }] of history.entries) {
     const path = fromEventKey(key)
     if (value !== undefined && (!hasDied(key) || loop.isKnown(key))) continue
-    history.stage(0, (tx) => Effect.sync(() => Chunks.clear(tx, history.keyOf(path))))
+    history.stageUpdate((tx) => Effect.sync(() => Chunks.clear(tx, history.keyOf(path))))
   }
 }
 
@@ -123,14 +123,18 @@ const commitResult = Effect.fnUntraced(
       Exit.hasDies(Values.fromStoredExit(result)) && !hasCompensated(run)
     if (canRunAgain) discardDefects(run)
     run.stageMarks()
+    // A run that is not fresh can follow a lost one, and a call that is still open can be reported during the commit.
+    const mayHaveReport = fresh === undefined || run.hasReported || run.calls.open.size > 0
     const [state, isAwaited] = yield* history.commit(lease, {
+      inbox: "unread",
       read: (tx) => {
         predictEnd(tx, address, fresh)
-        return allReads([Executions.readToEndRun(tx, address), Executions.readParents(tx, address)])
+        return allReads([Executions.readParents(tx, address), Executions.prefetchJob(tx, address)])
       },
-      write: Effect.fnUntraced(function*(tx, [state, page]) {
+      write: Effect.fnUntraced(function*(tx, [page], { state }) {
+        if (mayHaveReport) Executions.writeWaits(tx, address, [])
         const isAwaited = result._tag === "Failure" && (yield* callers.isAwaited(tx, address, page.parents))
-        const finished = yield* Executions.finish(tx, address, state, page, result, canRunAgain)
+        const finished = yield* Executions.finish(tx, address, state!, page, result, canRunAgain)
         trackLocalCompletion(tx, lease.token)
         if (fresh !== undefined && page.parents.length === 0) allowLateNotification(tx)
         return [finished, isAwaited] as const
@@ -169,7 +173,7 @@ const commitSuspension = Effect.fnUntraced(function*<E>({ cache, tenant }: Runne
   const isSuspended = yield* history.commit(lease, {
     inbox: "conflict",
     read: (tx) => Executions.readToEndRun(tx, address),
-    write: (tx, state, hasNews) => {
+    write: (tx, state, { hasNews }) => {
       if (hasNews || state.interrupt !== interrupt) return Effect.succeed(false)
       trackLocalCompletion(tx, lease.token)
       return Effect.as(Executions.suspend(tx, address, state, suspension), true)

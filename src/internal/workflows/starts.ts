@@ -97,7 +97,7 @@ export class FreshRuns {
       // The start is delivered at once, so its time needs no mark.
       const entry = { at: tx.timeMillis, startedAt: tx.timeMillis, ...payload }
       const state = yield* Executions.create(tx, address, entry, trace, queueing)
-      const rows = { jobRow: yield* tx.get(rowKeys[0]), stateRow: yield* tx.get(rowKeys[1]), state }
+      const rows = { jobRow: (yield* tx.get(rowKeys[0]))!, state }
       allowLateNotification(tx)
       const run: FreshRun = { epoch: tx.epoch, rows, payload: entry, ended }
       this.#runs.set(job, run)

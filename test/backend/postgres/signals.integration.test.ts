@@ -21,7 +21,7 @@ const setUp = Effect.gen(function*() {
   const notifier = { ...other.backend.notifier, notify: () => {} }
   const sender = { ...other, backend: { ...other.backend, notifier } }
   const keyOf = (name: string) => Uint8Array.of(...waiter.prefix, ...bytes(name))
-  const watch = new SharedWatch(waiter, yield* Scope.Scope, keyOf("signal"))
+  const watch = new SharedWatch(waiter, yield* Scope.Scope, keyOf("signal"), [keyOf("counter")])
   return {
     schema,
     watch,
@@ -39,6 +39,16 @@ describe("signals on PostgreSQL", () => {
       yield* send("signal")
       yield* Fiber.join(waiting)
       assert.isEmpty(yield* run(`SELECT FROM ${schema}.data WHERE position('signal'::bytea IN key) > 0`))
+    }))
+
+  it.live("a write of one of a watch's counters wakes a waiter of another process", () =>
+    Effect.gen(function*() {
+      const { observe, send, watch } = yield* setUp
+      const observed = yield* observe
+      const waiting = yield* Effect.forkChild(watch.awaitChange(observed), { startImmediately: true })
+      yield* send("counter")
+      yield* Fiber.join(waiting)
+      assert.isFalse(yield* watch.isUnchanged(observed))
     }))
 
   it.live.each([0, 300])(

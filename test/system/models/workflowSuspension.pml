@@ -9,6 +9,7 @@
  *
  * Not modelled: children, `resume`, stopped executions, eager starts, pages, a store that goes back in time, a run that
  * keeps its lease while it waits, and how a worker learns that a job is due. A speculative read counts as a read.
+ * The repetition of a FLUSH that has written no commit marker counts as a transaction that gives up.
  *
  * WITHOUT_INBOX_READ violates ends: a run suspends although a signal has arrived since its previous commit.
  * WITHOUT_INBOX_CONFLICT violates ends: a signal arrives between the suspension's read and its commit.
@@ -88,7 +89,7 @@ inline free(i) {
 #else
 #define INBOX(i) commits[i].kind == SUSPEND
 #endif
-#define STATE_ROW(i) commits[i].kind != FLUSH && commits[i].kind != CHARGE && commits[i].kind != DECLINE
+#define STATE_ROW(i) commits[i].kind == LOAD || commits[i].kind == CONTINUE || commits[i].kind == SUSPEND
 #define STEP_ROW(i) commits[i].kind == CHARGE && (c.writes & STEP)
 #define MARKER(i) isInDoubt[c.sender] && commits[i].sender == c.sender
 
@@ -245,7 +246,7 @@ active proctype client() {
       if
       :: signal -> history = history | signal; inbox = inbox | signal; WRITE(INBOX)
         isAEarly = isAEarly || signal == A && !isPastDeadline
-      :: else -> isInterrupted = true; WRITE(STATE_ROW)
+      :: else -> isInterrupted = true; WRITE(STATE_ROW); WRITE(JOB_ROW)
       fi
       if :: seen == SUSPENDED -> setStatus(RUNNING); setJob(DUE) :: else fi
       seen = 0

@@ -146,6 +146,13 @@ export class JobKeys extends Table.Instance<typeof JobType> {
   readonly revokedWatchKey = RevokedWatch.prefixOf(this)
   readonly #jobs = Tuple.pack([JOB_ROWS], this.prefix)
   readonly #transitionKeys: Record<string, Record<string, Uint8Array>> = {}
+  /** The counters of the usual starts and ends of runs. They can stand in for the "changed" watch key. */
+  readonly watchedCounters = [
+    this.transition("none", "running"),
+    this.transition("pending", "running"),
+    this.transition("running", "finished"),
+    this.transition("running", "none")
+  ]
   #lastId: Tuple.Element | undefined
   #lastJob: Uint8Array | undefined
   #lastLease: Uint8Array | undefined

@@ -75,7 +75,7 @@ export class JobTypeRuntime {
     this.#defaultModel = model
     this.keys = getJobKeys(tenant.prefix, model.type)
     this.pendingWatch = new SharedWatch(tenant, scope, this.keys.pendingWatchKey)
-    this.changedWatch = new SharedWatch(tenant, scope, this.keys.changedWatchKey)
+    this.changedWatch = new SharedWatch(tenant, scope, this.keys.changedWatchKey, this.keys.watchedCounters)
     this.revokedWatch = new SharedWatch(tenant, scope, this.keys.revokedWatchKey)
     this.schedulesWatch = new SharedWatch(tenant, scope, SchedulesWatch.prefixOf(this.keys))
   }

@@ -14,7 +14,7 @@ import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
-import { sendSignal } from "../../store/transaction/watch.ts"
+import { sendSignal, signalKey } from "../../store/transaction/watch.ts"
 import { Heartbeats, type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
 
 interface LeaseUpdate {
@@ -34,7 +34,7 @@ const USER_VERSION_POSITION = 10
 export class DeferredWrites {
   readonly #tx: Attempt
   #leases = new Map<string, LeaseUpdate>()
-  #watchKeys = new Set<Uint8Array>()
+  #watchKeys = new Map<Uint8Array, "write" | "counted">()
   /** The entries that this transaction has added to a pending queue and not removed, each with the queue's watch key. */
   #pendingEntries = new Map<string, Uint8Array>()
 
@@ -44,12 +44,12 @@ export class DeferredWrites {
     tx.addSavepointParticipant(() => {
       // The collections are usually empty at a savepoint, so avoid copying them.
       const leases = this.#leases.size === 0 ? undefined : new Map(this.#leases)
-      const watchKeys = this.#watchKeys.size === 0 ? undefined : new Set(this.#watchKeys)
+      const watchKeys = this.#watchKeys.size === 0 ? undefined : new Map(this.#watchKeys)
       const pendingEntries = this.#pendingEntries.size === 0 ? undefined : new Map(this.#pendingEntries)
       return () => {
         this.#pendingEntries = new Map(pendingEntries)
         this.#leases = new Map(leases)
-        this.#watchKeys = new Set(watchKeys)
+        this.#watchKeys = new Map(watchKeys)
       }
     })
   }
@@ -91,7 +91,12 @@ export class DeferredWrites {
   }
 
   notify(watchKey: Uint8Array): void {
-    this.#watchKeys.add(watchKey)
+    if (!this.#watchKeys.has(watchKey)) this.#watchKeys.set(watchKey, "write")
+  }
+
+  /** Like `notify`, in a transaction that adds to one of the counters of the key's `SharedWatch`. */
+  notifyByCounter(watchKey: Uint8Array): void {
+    this.#watchKeys.set(watchKey, this.#tx.keyspace.backend.signals === undefined ? "write" : "counted")
   }
 
   /** Notifies `watchKey` of a new queue entry, unless this transaction removes the entry again, for example by a claim. */
@@ -121,7 +126,10 @@ export class DeferredWrites {
       tx.setVersionstampedKey(heartbeats.pack([stamp]), heartbeats.prefix.length, Heartbeats.value.encode([lease.id]))
       tx.setVersionstampedValue(lease.key, stamp, 0)
     }
-    for (const watchKey of this.#watchKeys) sendSignal(tx, watchKey)
+    for (const [watchKey, method] of this.#watchKeys) {
+      if (method === "write") sendSignal(tx, watchKey)
+      else signalKey(tx.keyspace, tx, watchKey)
+    }
   }
 }
 

@@ -254,7 +254,11 @@ export const writeJob = (
   }
   const from = before?.state ?? "none"
   const to = after?.state ?? "none"
-  if (from !== to) tx.add(keys.transition(from, to), Counters.PLUS_ONE)
+  if (from !== to) {
+    const counter = keys.transition(from, to)
+    tx.add(counter, Counters.PLUS_ONE)
+    if (keys.watchedCounters.includes(counter)) deferredWrites(tx).notifyByCounter(keys.changedWatchKey)
+  }
   writeRow(tx, keys, id, before, after)
   if (before === undefined && after?.requester !== undefined) Requesters.of(keys).set(tx, [after.requester, id], null)
   if (after === undefined && before?.requester !== undefined) Requesters.of(keys).clear(tx, [before.requester, id])

@@ -118,6 +118,8 @@ export interface ClaimRequest {
   readonly slots?: LaneSlots
   /** Without an isolator, suspects are claimed like other jobs. */
   readonly isolator?: PoisonIsolator
+  /** Whether the result has `remoteClaims`, which costs a read. */
+  readonly countsRemoteClaims?: boolean
 }
 
 export interface ClaimResult {
@@ -132,7 +134,7 @@ export interface ClaimResult {
   /** Whether the scan stopped at a limit, so that more jobs may be claimable immediately. */
   readonly hasMore: boolean
   /** The number of claims that other processes have ever made, plus a constant. */
-  readonly remoteClaims: number
+  readonly remoteClaims: number | undefined
   /** The type's current lease timeout. */
   readonly leaseTimeoutMillis: number
   readonly isPaused: boolean
@@ -333,12 +335,13 @@ export const claimJobs = Effect.fnUntraced(function*(
   const hasFixedDueTime = request.maxScheduledTime !== undefined
   const cursor = new PendingCursor(jobScope, request.maxScheduledTime ?? tx.timeMillis, hasFixedDueTime)
   const { maxRunning, rateLimit } = model
+  const settingsKey = Settings.StoredSettings.prefixOf(runtime.keys)
   const [{ isPaused, leaseTimeoutMillis }, observed, claims, running, changed, allowance] = yield* allReads([
     Settings.read(jobScope),
-    runtime.pendingWatch.beginRead()(tx),
-    tx.get(runtime.keys.transition("pending", "running"), true),
+    runtime.pendingWatch.beginRead(settingsKey)(tx),
+    request.countsRemoteClaims ? tx.get(runtime.keys.transition("pending", "running"), true) : Effect.undefined,
     maxRunning === Infinity ? Effect.succeed(0) : countRunning(jobScope),
-    maxRunning === Infinity ? Effect.undefined : runtime.changedWatch.beginRead()(tx),
+    maxRunning === Infinity ? Effect.undefined : runtime.changedWatch.beginRead(settingsKey)(tx),
     rateLimit === undefined ? Effect.succeed(UNLIMITED) : Rates.readAllowance(jobScope, rateLimit),
     // Reading the first page now saves a round trip.
     request.limit === 0 ? Effect.void : cursor.fill(pageRows(runtime, spreadRows(runtime, request.limit)))
@@ -350,7 +353,7 @@ export const claimJobs = Effect.fnUntraced(function*(
     observed,
     nextDueAt: NEVER,
     hasMore: false,
-    remoteClaims: Counters.decode(claims) - runtime.claimCount,
+    remoteClaims: request.countsRemoteClaims ? Counters.decode(claims) - runtime.claimCount : undefined,
     leaseTimeoutMillis,
     isPaused
   }

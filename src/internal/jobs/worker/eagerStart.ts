@@ -9,7 +9,6 @@
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import type { JobScope } from "../definition/model.ts"
-import { deferredWrites } from "../storage/deferredWrites.ts"
 import { writeJob } from "../storage/indexes.ts"
 import { type Job, makeJob } from "../storage/job.ts"
 import { countOnCommit } from "../storage/metrics.ts"
@@ -29,7 +28,7 @@ export const startEagerly = Effect.fnUntraced(function*(
   pending: StoredJobRow,
   onDone: () => void
 ): Effect.fn.Return<Job<null> | undefined> {
-  const { keys, model, tx } = jobScope
+  const { model, tx } = jobScope
   const { isPaused, leaseTimeoutMillis } = yield* Settings.read(jobScope)
   if (isPaused || !worker.canStartEagerly) return undefined
   const run = worker.reserveSlot(tx)
@@ -37,8 +36,6 @@ export const startEagerly = Effect.fnUntraced(function*(
   const row: StoredJobRow = { ...pending, state: "running", token, attempts: 1, revision: 1, order: 0 }
   const job = makeJob(model.type, id, token, row, null)
   writeJob(jobScope, id, undefined, row)
-  // The rescuers of other processes may be idle (invariant 1).
-  deferredWrites(tx).notify(keys.changedWatchKey)
   tx.onCommit.push(() => run(job, row, leaseTimeoutMillis, onDone))
   yield* countOnCommit(tx, model.type, "claimed", 1)
   return job

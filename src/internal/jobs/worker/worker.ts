@@ -376,10 +376,10 @@ export class Worker<E> {
 
   /** Delays the next claim of an idle worker if another process has claimed a job since the previous scan. */
   #recordScan({ jobs, remoteClaims }: ClaimResult, txStartMillis: number): void {
-    const isLost = this.#usedSlots === 0 && remoteClaims > this.#remoteClaims
+    const isLost = remoteClaims !== undefined && remoteClaims > this.#remoteClaims
     if (isLost) this.#backoff.recordLoss(this.#now - txStartMillis, IDLE_LOSS_FACTOR)
     this.#backoff.recordScan(jobs.length)
-    this.#remoteClaims = remoteClaims
+    this.#remoteClaims = remoteClaims ?? this.#remoteClaims
   }
 
   /** Returns the claim request for an iteration that completes `completing` jobs. With `delay`, the worker may claim after that wait. */
@@ -396,7 +396,15 @@ export class Worker<E> {
     if (free === 0 && (completing === 0 || this.#prefetched.length === 0)) return {}
     if (this.#isShortOfCpu) return { delay: this.#scheduler!.starts.background.turn }
     if (this.#backoff.remainingMillis(this.#now) > 0) return { delay: this.#backoff.wait }
-    return { request: { limit: free, maxScheduledTime: undefined, slots: this.#laneSlots, isolator: this.#isolator } }
+    return {
+      request: {
+        limit: free,
+        maxScheduledTime: undefined,
+        slots: this.#laneSlots,
+        isolator: this.#isolator,
+        countsRemoteClaims: this.#usedSlots === 0
+      }
+    }
   }
 
   /** Waits for local work, for `event`, for `untilMillis`, or until a prefetched job is overdue (invariant 1). */
@@ -446,6 +454,8 @@ export class Worker<E> {
     this.#lastIterationFailed = false
     this.#completionBatchSize.grow()
     for (const { leased } of completions) this.#removeJob(leased)
+    // The isolator has counted the completed jobs as running.
+    if (completions.length > 0 && this.#isolator.rescanAtMillis !== undefined) this.wake()
     this.#needsSample.openUnsafe()
     const warnings = this.#isolator.endScan(result?.jobs ?? [])
     if (result === undefined) return Effect.succeed(Effect.void)
@@ -460,7 +470,7 @@ export class Worker<E> {
       })
       this.#prefetched.sort((a, b) => compare(sortKey(a.job), sortKey(b.job)))
       this.#startHandlers()
-      if (result.hasMore) return Effect.void
+      if (result.hasMore || this.#completions.length > 0) return Effect.void
       const { rescanAtMillis } = this.#isolator
       if (rescanAtMillis !== undefined) return this.#awaitWork(awaitClaimable(result), rescanAtMillis)
       this.#lastScan = { nextDueAt: result.nextDueAt, observed: result.observed, watch: result.watch }
@@ -552,8 +562,10 @@ export class Worker<E> {
     if (leased.isDone) return
     leased.isDone = true
     this.#laneSlots[leased.lane]--
-    if (outcome === undefined || leased.interruptReason === "lost") this.#removeJob(leased)
-    else {
+    if (outcome === undefined || leased.interruptReason === "lost") {
+      this.#removeJob(leased)
+      this.#onSlotFreed()
+    } else {
       this.#completions.push({ leased, outcome })
       this.#wakeup.openUnsafe()
     }
@@ -566,7 +578,6 @@ export class Worker<E> {
     if (this.#latestById.size === 0) this.#latestById = new Map()
     this.#leases.delete(leased)
     this.#isolator.onJobRemoved(leased.job)
-    this.#onSlotFreed()
   }
 
   /** Retries that wait for their smaller share are no reason to leave new jobs. */

@@ -135,6 +135,8 @@ export class Attempt {
   isAwaited = false
   /** Whether a written key can have subscriptions (`recordChange` in `store/tenant/keyWatcher.ts`). */
   mayHaveSubscribers = false
+  /** Whether the body may run again after its commit was applied, so that the commit need not write its marker. */
+  isIdempotent = false
   /** The versionstamp of the commit, for `onCommit` hooks. It is unknown if the commit's response was lost. */
   versionstamp: Uint8Array | undefined
   /**

@@ -8,7 +8,8 @@
  *    value and has a read conflict on the marker. If that commit is delayed until the marker is in use, it conflicts
  *    and does not overwrite the marker.
  * 2. Every attempt that writes adds a read conflict on the marker and sets it to the transaction id and attempt number.
- *    At most one attempt of a transaction is therefore applied, and a later attempt can tell which.
+ *    At most one attempt of a transaction is therefore applied, and a later attempt can tell which. An idempotent
+ *    attempt has only the read conflict. It can be applied before its retry, but never after it.
  * 3. Only the transaction that owns a marker sets it. After an attempt with an unknown commit result, the next attempt
  *    writes the marker even if it is read-only or its body fails. The delayed commit then conflicts (invariant 2), so a
  *    transaction that was reported as not applied is never applied later.
@@ -65,7 +66,7 @@ export class CommitMarker {
   /** Adds the marker's read conflict and write to an attempt (invariant 2). */
   write(tx: Attempt): void {
     tx.addReadConflict(Bytes.singleKeyRange(this.key))
-    tx.set(this.key, tx.attemptId)
+    if (!tx.isIdempotent || this.hasUnknownCommit) tx.set(this.key, tx.attemptId)
     this.onUnknownResult.push(...tx.onUnknownResult)
     // A retry reads the marker.
     tx.reads.log.push(this.key)

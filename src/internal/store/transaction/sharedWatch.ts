@@ -14,7 +14,8 @@
  * 4. When the watch fires, the listeners that observed its value are woken before the key is read again. Their next reads
  *    can then share the round trip that renews the watch.
  * 5. On a backend with `signals` the key has no value, and there is no polling fiber. Each listener arms a watch at the
- *    read version of its observation, which costs no query.
+ *    read version of its observation, which costs no query. It also watches the counters, so that a transaction which
+ *    adds to one of them need not write the key.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -34,8 +35,9 @@ import { type WatchLoop, withWatchLoop } from "./watchLoop.ts"
 
 interface Listener {
   readonly observed: ObservedValue
-  /** Only invariant 5 arms it. */
-  readonly request: WatchRequest
+  readonly fire: () => void
+  /** They are armed only on a backend with `signals`. */
+  readonly requests: ReadonlyArray<WatchRequest>
 }
 
 /** The value of the watched key, as a listener read it. */
@@ -55,6 +57,8 @@ export class SharedWatch {
   readonly #target: TransactionTarget
   readonly #scope: Scope.Scope
   readonly #key: Uint8Array
+  /** The key and the counters. */
+  readonly #signalKeys: ReadonlyArray<Uint8Array>
   readonly #listeners = new Set<Listener>()
   readonly #hasListeners = Latch.makeUnsafe(false)
   /** The key's value when the current watch was armed, and a function that triggers another poll. */
@@ -63,17 +67,27 @@ export class SharedWatch {
   #fiber: Fiber.Fiber<never> | undefined
   #wakeCount = 0
 
-  constructor(target: TransactionTarget, scope: Scope.Scope, key: Uint8Array) {
+  constructor(
+    target: TransactionTarget,
+    scope: Scope.Scope,
+    key: Uint8Array,
+    counters: ReadonlyArray<Uint8Array> = []
+  ) {
     this.#target = target
     this.#scope = scope
     this.#key = key
+    this.#signalKeys = [key, ...counters]
   }
 
-  /** Returns a function that reads the key. Call this method before the transaction begins (invariant 1). */
-  beginRead(): (tx: Attempt) => Effect.Effect<ObservedValue> {
+  /**
+   * Returns a function that reads the key. Call this method before the transaction begins (invariant 1). With `signals`, any
+   * read brings the version, so the caller can save one by naming a key that it reads anyway, without a prediction.
+   */
+  beginRead(keyReadAnyway = this.#key): (tx: Attempt) => Effect.Effect<ObservedValue> {
     const wakeCount = this.#wakeCount
+    const key = this.#target.backend.signals === undefined ? this.#key : keyReadAnyway
     return (tx) =>
-      Effect.flatMapEager(tx.get(this.#key, true), (value) =>
+      Effect.flatMapEager(tx.get(key, true), (value) =>
         this.#target.backend.signals === undefined
           ? Effect.succeed({ value: valueToString(value, tx.epoch), wakeCount })
           // The read has brought the snapshot's version. `tx.readVersion` may have been cached before there was a snapshot.
@@ -93,7 +107,9 @@ export class SharedWatch {
     if (signals === undefined) {
       return Effect.map(runTransaction(this.#target, this.beginRead()), ({ value }) => value === observed.value)
     }
-    return Effect.map(signals.wasWritten(this.#key, observed.version!), (wasWritten) => {
+    const checks = Effect.forEach(this.#signalKeys, (key) => signals.wasWritten(key, observed.version!))
+    return Effect.map(checks, (results) => {
+      const wasWritten = results.includes(true)
       if (wasWritten) this.#wakeIf((other) => other.version === observed.version)
       return !wasWritten && this.#isOfThisEpoch(observed)
     })
@@ -110,15 +126,13 @@ export class SharedWatch {
           this.#removeListener(listener)
           resume(Effect.void)
         }
-        const listener: Listener = { observed, request: { key: this.#key, fire, fail: fire, onCancel: undefined } }
+        const requests = this.#signalKeys.map((key) => ({ key, fire, fail: fire, onCancel: undefined }))
+        const listener: Listener = { observed, fire, requests }
         this.#listeners.add(listener)
         this.#stopListening ??= this.#target.backend.notifier.listen(Bytes.toLatin1(this.#key), () => this.wakeAll())
         this.#hasListeners.openUnsafe()
         if (this.#armed !== undefined && this.#armed.value !== observed.value) this.#armed.poll()
-        if (observed.version !== undefined) {
-          if (this.#isOfThisEpoch(observed)) this.#target.backend.signals!.watch(listener.request, observed.version)
-          else fire()
-        }
+        if (observed.version !== undefined) this.#armSignals(listener, observed.version)
         return Effect.sync(() => this.#removeListener(listener))
       })
     )
@@ -135,8 +149,16 @@ export class SharedWatch {
   /** Wakes the listeners whose observed value is outdated. Returns whether there were any. */
   #wakeIf(isOutdated: (observed: ObservedValue) => boolean): boolean {
     const outdated = Array.from(this.#listeners).filter(({ observed }) => isOutdated(observed))
-    for (const { request } of outdated) request.fire()
+    for (const { fire } of outdated) fire()
     return outdated.length > 0
+  }
+
+  #armSignals(listener: Listener, version: bigint): void {
+    if (!this.#isOfThisEpoch(listener.observed)) return listener.fire()
+    for (const request of listener.requests) {
+      // A watch can fire at once, and nothing would cancel those that are armed after it.
+      if (this.#listeners.has(listener)) this.#target.backend.signals!.watch(request, version)
+    }
   }
 
   #isOfThisEpoch({ value }: ObservedValue): boolean {
@@ -145,7 +167,7 @@ export class SharedWatch {
 
   #removeListener(listener: Listener): void {
     this.#listeners.delete(listener)
-    listener.request.onCancel?.()
+    for (const request of listener.requests) request.onCancel?.()
     if (this.#listeners.size > 0) return
     this.#hasListeners.closeUnsafe()
     this.#stopListening?.()
