@@ -140,6 +140,9 @@ export interface ClaimResult {
   readonly isPaused: boolean
 }
 
+/** What a caller keeps of a scan in order to wait for more jobs. */
+export type ScanEnd = Pick<ClaimResult, "nextDueAt" | "observed" | "watch">
+
 const UNLIMITED: Rates.RateAllowance = { jobs: Infinity, nextAt: NEVER }
 
 /** The state of one scan of the pending queue. */
@@ -444,7 +447,7 @@ export const transactClaim = <A>(
   })
 
 /** Waits until another scan could find a job that the last scan did not (invariant 5). */
-export const awaitClaimable = ({ nextDueAt, observed, watch }: ClaimResult): Effect.Effect<void> =>
+export const awaitClaimable = ({ nextDueAt, observed, watch }: ScanEnd): Effect.Effect<void> =>
   nextDueAt === NEVER
     ? watch.awaitChange(observed)
     : Effect.raceFirst(watch.awaitChange(observed), sleepUntil(nextDueAt))

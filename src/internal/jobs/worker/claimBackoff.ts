@@ -26,6 +26,9 @@ const MAX_DELAY_MILLIS = 250
 /** The end of a standby's delay is rounded down to a multiple of this (invariant 3). */
 const STANDBY_RESOLUTION_MILLIS = 200
 
+/** The factor by which the delay of an idle worker grows when another process has taken the job. */
+const IDLE_LOSS_FACTOR = 5
+
 export class ClaimBackoff {
   readonly #phaseMillis: number
   #delayMillis = 0
@@ -33,6 +36,7 @@ export class ClaimBackoff {
   #untilMillis: number | undefined
   /** The end of the latest delay that was waited for. */
   #waitedMillis = -Infinity
+  #remoteClaims = Infinity
 
   constructor({ backend }: TenantRuntime) {
     this.#phaseMillis = Bytes.hash(Bytes.toLatin1(backend.processId)) % STANDBY_RESOLUTION_MILLIS
@@ -72,6 +76,12 @@ export class ClaimBackoff {
   recordLoss(millis: number, factor: number): void {
     this.#delayMillis = Math.min(MAX_DELAY_MILLIS, factor * Math.max(this.#delayMillis, millis))
     this.#untilMillis = undefined
+  }
+
+  /** Records the claims of other processes, as an idle worker has read them in `millis`. An increase is a loss. */
+  recordRemoteClaims(count: number, millis: number): void {
+    if (count > this.#remoteClaims) this.recordLoss(millis, IDLE_LOSS_FACTOR)
+    this.#remoteClaims = count
   }
 
   /** Records a committed scan of the queue. */

@@ -1,15 +1,18 @@
-/** Writes the results of ended handlers, within a worker's transaction. */
+/** Collects the results of ended handlers, and writes them within a worker's transaction. */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatCause, formatThrown } from "../../base/diagnostics/formatError.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { BatchSize } from "../../base/runtime/batchSize.ts"
 import { isConflict, isStoreFailure } from "../../store/transaction/failures.ts"
 import { lookAheadOnMiss } from "../../store/transaction/lookAhead.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { JobTooLarge } from "../definition/errors.ts"
 import { encodeData, type JobScope, type JobTypeModel } from "../definition/model.ts"
+import { isPermanentFailure, MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/batchLimits.ts"
 import { isLeasedWith, prefetchRows, tryLoad } from "../storage/indexes.ts"
 import { wasCompletedLocally } from "../storage/job.ts"
 import { countOnCommit } from "../storage/metrics.ts"
@@ -32,7 +35,7 @@ export interface Completion {
 }
 
 /** Estimates the number of bytes that completing a job writes: its id, its error, and its final or rewritten data. */
-export const estimateCompletionBytes = ({ leased, outcome }: Completion): number => {
+const estimateCompletionBytes = ({ leased, outcome }: Completion): number => {
   // Final data keeps the unknown fields of the stored data, which is therefore read, and can be written again.
   const dataBytes = outcome._tag === "Finish" && outcome.data ? outcome.data.length + leased.dataBytes : 0
   const messageLength = outcome._tag === "Fail" ? outcome.message.length : 0
@@ -59,10 +62,58 @@ export const toHandlerOutcome = (
 }
 
 /** Turns the completion of a handler that failed with a store error into a release, which counts no attempt. */
-export const releaseIfStoreFailed = (completion: Completion): Completion =>
+const releaseIfStoreFailed = (completion: Completion): Completion =>
   completion.outcome._tag === "Fail" && isStoreFailure(completion.outcome.failure)
     ? { ...completion, outcome: { _tag: "Release" } }
     : completion
+
+/**
+ * The completions that a worker has yet to write. Their batches stay well below the size limit of a transaction, and halve
+ * after each failure. A completion that always fails therefore ends up alone, and can be dropped.
+ */
+export class CompletionQueue {
+  /** Whether the worker's latest transaction has failed. */
+  hasFailed = false
+  #waiting: Array<Completion> = []
+  readonly #batchSize = new BatchSize(MAX_BATCH_JOBS)
+
+  get isEmpty(): boolean {
+    return this.#waiting.length === 0
+  }
+
+  add(completion: Completion): void {
+    this.#waiting.push(completion)
+  }
+
+  /** Removes and returns the batch for one transaction. */
+  take(): ReadonlyArray<Completion> {
+    if (this.isEmpty) this.#batchSize.reset()
+    let bytes = 0
+    let count = 0
+    for (const completion of this.#waiting) {
+      bytes += estimateCompletionBytes(completion)
+      const isFull = bytes > MAX_BATCH_BYTES || count >= this.#batchSize.limit
+      if (isFull && count > 0) break
+      count++
+    }
+    return this.#waiting.splice(0, count)
+  }
+
+  recordCommit(): void {
+    this.hasFailed = false
+    this.#batchSize.grow()
+  }
+
+  /** Takes a batch back. If a single job is at fault, returns that job instead, whose lease is then left to expire. */
+  recordFailure(batch: ReadonlyArray<Completion>, cause: Cause.Cause<BackendError>): LeasedJob | undefined {
+    const isAtFault = this.hasFailed && batch.length === 1 && isPermanentFailure(cause)
+    if (!isAtFault) this.#waiting.unshift(...batch)
+    if (isStoreFailure(Cause.squash(cause))) this.#waiting = this.#waiting.map(releaseIfStoreFailed)
+    if (batch.length > 0) this.#batchSize.shrink(batch.length)
+    this.hasFailed = true
+    return isAtFault ? batch[0]!.leased : undefined
+  }
+}
 
 const completeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, outcome: HandlerOutcome) => {
   if (outcome._tag === "Finish") return finish(jobScope, id, row, outcome.data)

@@ -9,7 +9,7 @@ import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import * as Dependencies from "../operations/dependencies.ts"
 import { update, updateProgress } from "../operations/operations.ts"
 import type { Job } from "../storage/job.ts"
-import type { HandlerSignals } from "./worker.ts"
+import type { HandlerSignals } from "./handlerPool.ts"
 
 /**
  * The second argument of a job handler.

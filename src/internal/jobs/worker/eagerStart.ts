@@ -4,7 +4,7 @@
  * Owner: the transaction attempt owns the worker's slot until it ends. After the commit, the worker owns the job.
  *
  * 1. The job has an ordinary lease. If this process is killed, or never learns the commit's result, the lease expires.
- * 2. The queue had no due job (`worker.ts`, invariant 9), so a job that loses its lease goes to the head of the queue.
+ * 2. The queue had no due job, so a job that loses its lease goes to the head of the queue.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"

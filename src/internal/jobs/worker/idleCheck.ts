@@ -7,12 +7,12 @@ import { runTransaction } from "../../store/transaction/retryLoop.ts"
 import { maintainOnce } from "../maintenance/rescuer.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { hasUnresolvedOutcomes } from "../storage/dependents.ts"
-import type { ClaimResult } from "./claim.ts"
+import type { ScanEnd } from "./claim.ts"
 import type { LeasedJob } from "./leases.ts"
 
 interface WorkerStatus {
   readonly leased: Iterable<LeasedJob>
-  readonly lastScan: Pick<ClaimResult, "nextDueAt" | "observed" | "watch"> | undefined
+  readonly lastScan: ScanEnd | undefined
 }
 
 /**

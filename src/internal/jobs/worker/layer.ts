@@ -1,4 +1,4 @@
-/** The worker layers. They validate the options, start the worker's loops and register its shutdown. */
+/** The worker layers. They validate the options and start a worker. */
 import * as Cause from "effect/Cause"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -14,7 +14,6 @@ import { suspendUserEffect } from "../../base/telemetry/defects.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { traced } from "../../base/telemetry/tracing.ts"
 import { captureContext, guardContext } from "../../base/telemetry/userContext.ts"
-import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
 import { claimName } from "../../store/tenant/names.ts"
 import { withRole } from "../../store/tenant/registry.ts"
@@ -30,7 +29,8 @@ import type { Job } from "../storage/job.ts"
 import { writeJobManifest } from "../storage/manifest.ts"
 import { type BatchResult, JobBatcher, type RunBatch } from "./batchWorker.ts"
 import { type HandlerContext, makeHandlerContext } from "./context.ts"
-import { type HandlerSignals, type RunHandler, Worker, type WorkerCapacity } from "./worker.ts"
+import type { HandlerSignals, RunHandler, WorkerCapacity } from "./handlerPool.ts"
+import { Worker } from "./worker.ts"
 
 /** Maximum number of concurrent jobs per worker. Each job has a lease that must be renewed. */
 const MAX_CONCURRENCY = 10_000
@@ -157,22 +157,13 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
       links: trace === undefined ? [] : [{ span: Tracer.externalSpan(trace), attributes: {} }]
     }))
   }
-  const worker = new Worker(
-    runtime,
-    workerModel,
-    run,
-    capacity,
-    guardContext(captureContext(yield* Effect.context<R>()))
-  )
+  const services = guardContext(captureContext(yield* Effect.context<R>()))
+  const worker = new Worker({ runtime, model: workerModel, run, capacity, services })
   const runOne = makeRun(worker.stopping)
   runtime.setDefaultModel(model)
   yield* runtime.registerWorker(workerModel)
   yield* startMaintenance(runtime)
-  yield* worker.register
-  yield* addIdleCheck(runtime.tenant, worker.idleCheck, worker.dueCheck)
-  for (const loop of worker.loops) yield* forkScopedClean(loop)
-  // Finalizers run in reverse order, so the loops keep running until the drain has finished.
-  yield* Effect.addFinalizer(() => worker.drain(config.graceMillis))
+  yield* worker.start(config.graceMillis)
   return worker
 }, (effect, runtime) => withTenantScope(runtime.tenant, effect))
 

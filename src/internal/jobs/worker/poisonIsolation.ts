@@ -111,6 +111,11 @@ export class PoisonIsolator {
     return this.#isolatingUntilMillis > this.#worker.nowMillis()
   }
 
+  /** Whether the latest scan has held a job back. */
+  get isHoldingBack(): boolean {
+    return this.rescanAtMillis !== undefined
+  }
+
   /** Starts a scan, and forgets the admissions of one that has not committed. */
   beginScan(): void {
     this.rescanAtMillis = undefined
@@ -215,7 +220,7 @@ export class PoisonIsolator {
   }
 
   #wakeWaiting(): void {
-    for (const isolator of this.#all) if (isolator.rescanAtMillis !== undefined) isolator.#worker.wake()
+    for (const isolator of this.#all) if (isolator.isHoldingBack) isolator.#worker.wake()
   }
 
   #warn({ id }: Job<any>, { sinceMillis, stage, untilMillis }: Admission): Effect.Effect<void> {

@@ -10,6 +10,7 @@
  * 2. A prefetched job that waits longer than a commit takes is released, because a handler ahead of it is unexpectedly
  *    slow.
  */
+import { hasSharedLimit, type JobTypeModel } from "../definition/model.ts"
 import type { LeasedJob } from "./leases.ts"
 
 /** Maximum number of prefetched jobs. */
@@ -17,6 +18,14 @@ const MAX_PREFETCH = 64
 
 /** Minimum wait before a prefetched job is released, in milliseconds. Timers are not more precise than this. */
 const MIN_PREFETCH_TIMEOUT_MILLIS = 5
+
+/** Returns the maximum number of jobs that a worker may prefetch. */
+export const prefetchLimit = (model: JobTypeModel, concurrency: number): number => {
+  // A prefetched job would count towards a limit that other processes share.
+  if (hasSharedLimit(model)) return 0
+  // A prefetched job loses an attempt if this process crashes.
+  return model.maxAttempts === Infinity ? MAX_PREFETCH : Math.min(concurrency, MAX_PREFETCH)
+}
 
 export class PrefetchController {
   /** Number of jobs that may be claimed in addition to one per free handler. */
@@ -27,7 +36,7 @@ export class PrefetchController {
   #longestRunMillis = 0
 
   constructor(limit: number) {
-    this.#limit = Math.min(limit, MAX_PREFETCH)
+    this.#limit = limit
   }
 
   /** Records the duration of a handler's run. */

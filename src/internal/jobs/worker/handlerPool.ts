@@ -1,0 +1,263 @@
+/**
+ * Runs the handlers of the jobs that a worker has claimed. It never touches the store.
+ *
+ * Owner: one pool per worker. Handlers run in detached fibers, so an uninterruptible one cannot block a shutdown.
+ *
+ * 1. At most `capacity.jobs()` handlers run, in time slices (`base/runtime/handlerScheduler.ts`). The other jobs are
+ *    prefetched: they wait in claim order.
+ * 2. Each job leaves the pool exactly once, through `onDone`: when its handler ends, or when it is abandoned.
+ * 3. A handler whose lease is lost is interrupted, and frees its place at once, however long it takes to end.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Latch from "effect/Latch"
+import * as Scheduler from "effect/Scheduler"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
+import { preciseMonotonicMillis } from "../../base/runtime/clock.ts"
+import { HandlerScheduler } from "../../base/runtime/handlerScheduler.ts"
+import { getScheduler } from "../../base/runtime/scheduler.ts"
+import { byClass, CurrentWorkClass, CurrentWorkSource, type SharedClass } from "../../base/runtime/workClass.ts"
+import { recordMetricSync } from "../../base/telemetry/metrics.ts"
+import type { TraceContext } from "../../base/telemetry/traceContext.ts"
+import { NO_SLOTS } from "../definition/lanes.ts"
+import { compareClaimOrder, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
+import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
+import { type Job, wasCompletedLocally } from "../storage/job.ts"
+import { getJobMetrics, type JobMetrics, recordJobActivity } from "../storage/metrics.ts"
+import { COMPLETED, type HandlerOutcome, toHandlerOutcome } from "./completer.ts"
+import type { LeasedJob, LeaseLoss } from "./leases.ts"
+import { PrefetchController, prefetchLimit } from "./prefetch.ts"
+
+/** Time for which a handler may wait for the CPU before its worker leaves further jobs in the store, in milliseconds. */
+const MAX_START_DELAY_MILLIS = 100
+
+const SHUTDOWN_REASON = new Error("the worker is shutting down")
+
+/** Lazily created abort signals for a handler. */
+export interface HandlerSignals {
+  /** Returns a signal that is aborted when the handler is interrupted. */
+  readonly interrupted: () => AbortSignal
+  /** Returns a signal that is aborted when shutdown starts. */
+  readonly stopping: () => AbortSignal
+}
+
+/** Runs the handler for one job. The effect requires no services. */
+export type RunHandler<E> = (
+  job: Job<any>,
+  trace: TraceContext | undefined,
+  signals: HandlerSignals
+) => Effect.Effect<unknown, E>
+
+/** The number of jobs that a worker can currently run, and whether it passes them to a batch handler. */
+export interface WorkerCapacity {
+  readonly jobs: () => number
+  readonly isBatched: boolean
+  /** Whether jobs can skip the queue (`eagerStart.ts`). The type must have no limits. */
+  readonly startsEagerly?: boolean
+}
+
+/** What a worker runs. Its handlers use the loggers, the tracer and the clock of `services`. */
+export interface WorkerSetup<E> {
+  readonly runtime: JobTypeRuntime
+  readonly model: JobTypeModel
+  readonly run: RunHandler<E>
+  readonly capacity: WorkerCapacity
+  readonly services: Context.Context<never>
+}
+
+/** The view that a pool has of its worker. */
+interface PoolOwner {
+  readonly isLeaseOverdue: (leased: LeasedJob, nowMillis: number) => boolean
+  /** There is no outcome if the lease is gone, so that nothing must be written. */
+  readonly onDone: (leased: LeasedJob, outcome: HandlerOutcome | undefined) => void
+  readonly wake: () => void
+}
+
+const getInterruptController = (leased: LeasedJob): AbortController => {
+  leased.interruptController ??= new AbortController()
+  return leased.interruptController
+}
+
+const positionOf = ({ job }: LeasedJob) => ({ priority: job.priority, scheduledAt: job.scheduledAt.epochMilliseconds })
+
+export class HandlerPool<E> {
+  readonly prefetch: PrefetchController
+  /** Opens when shutdown starts. No handler starts after that. */
+  readonly stopping = Latch.makeUnsafe(false)
+  /** Counts the jobs that are running or prefetched. */
+  readonly laneSlots = { ...NO_SLOTS }
+  /** A manual clock has none. */
+  readonly scheduler: HandlerScheduler | undefined
+  readonly #setup: WorkerSetup<E>
+  readonly #owner: PoolOwner
+  readonly #clock: Clock.Clock
+  readonly #metrics: JobMetrics
+  readonly #contexts: Record<SharedClass, Context.Context<never>>
+  /** A job can have two runs at once: a handler can complete its own job, and keep running while it is claimed again. */
+  #latestRunById = new Map<string, LeasedJob>()
+  readonly #prefetched: Array<LeasedJob> = []
+  #runningCount = 0
+  #isStarting = false
+
+  constructor(setup: WorkerSetup<E>, owner: PoolOwner) {
+    const { capacity, model, services } = setup
+    this.#setup = setup
+    this.#owner = owner
+    this.#clock = Context.get(services, Clock.Clock)
+    this.#metrics = getJobMetrics(model.type)
+    this.prefetch = new PrefetchController(capacity.isBatched ? 0 : prefetchLimit(model, capacity.jobs()))
+    const scheduler = getScheduler(this.#clock)
+    this.scheduler = scheduler && new HandlerScheduler(scheduler, services)
+    const scheduled = this.scheduler ? Context.add(services, Scheduler.Scheduler, this.scheduler) : services
+    const attributed = Context.add(scheduled, CurrentWorkSource, this)
+    this.#contexts = byClass((workClass) => Context.add(attributed, CurrentWorkClass, workClass))
+  }
+
+  /** The monotonic time in fractional milliseconds. */
+  get now(): number {
+    return preciseMonotonicMillis(this.#clock)
+  }
+
+  get isIdle(): boolean {
+    return this.#runningCount === 0
+  }
+
+  get hasPrefetched(): boolean {
+    return this.#prefetched.length > 0
+  }
+
+  /** Retries that wait for their smaller share do not count, because they are no reason to leave new jobs. */
+  get isShortOfCpu(): boolean {
+    return (this.scheduler?.starts.background.delayMillis ?? 0) > MAX_START_DELAY_MILLIS
+  }
+
+  /** The time until `releaseOverdue` has work, or `Infinity`. */
+  get millisUntilOverdue(): number {
+    return this.prefetch.millisUntilOverdue(this.#prefetched, this.now)
+  }
+
+  /** Takes a claimed job, which waits for `start`. */
+  add(leased: LeasedJob): void {
+    const mapKey = elementToMapKey(leased.job.id)
+    const previous = this.#latestRunById.get(mapKey)
+    // The job was claimed again before this worker noticed the lost lease. The old run must not overlap the new one.
+    if (previous !== undefined && !wasCompletedLocally(previous.token)) this.interrupt(previous, "lost")
+    this.#latestRunById.set(mapKey, leased)
+    this.laneSlots[leased.lane]++
+    this.#prefetched.push(leased)
+  }
+
+  /** Starts as many jobs as there is room for. During a shutdown, releases them instead. */
+  start(): void {
+    if (this.stopping.isOpen()) return this.releasePrefetched()
+    const compare = compareClaimOrder(this.#setup.model)
+    this.#prefetched.sort((a, b) => compare(positionOf(a), positionOf(b)))
+    this.#startHandlers()
+  }
+
+  releasePrefetched(): void {
+    for (const leased of this.#prefetched.splice(0)) this.abandon(leased)
+  }
+
+  /** Releases the prefetched jobs that have waited too long, so that other workers can run them. */
+  releaseOverdue(): void {
+    for (const leased of this.prefetch.removeOverdue(this.#prefetched, this.now)) this.abandon(leased)
+  }
+
+  /** Tells the handlers of `jobs` that shutdown has started, and releases the jobs that have no handler yet. */
+  stop(jobs: ReadonlyArray<LeasedJob>): void {
+    this.stopping.openUnsafe()
+    for (const { stopController } of jobs) stopController?.abort(SHUTDOWN_REASON)
+    this.releasePrefetched()
+  }
+
+  interrupt(leased: LeasedJob, reason: LeaseLoss | "shutdown"): void {
+    if (leased.isDone || leased.interruptReason === "lost") return
+    leased.interruptReason = reason
+    const isShutdown = reason === "shutdown"
+    getInterruptController(leased).abort(isShutdown ? SHUTDOWN_REASON : new Error("the job's lease was lost"))
+    leased.fiber?.interruptUnsafe()
+    const awaitsFinalizers = isShutdown && leased.fiber !== undefined
+    if (!awaitsFinalizers) this.abandon(leased)
+  }
+
+  /** Releases a job without waiting for its handler, which may still be running. */
+  abandon(leased: LeasedJob): void {
+    if (leased.isDone) return
+    this.#leave(leased, { _tag: "Release" })
+    this.#startHandlers()
+  }
+
+  // --- internal ---
+
+  /** A handler that ends synchronously calls this method again. That call leaves the next start to the outer loop. */
+  #startHandlers(): void {
+    if (this.#isStarting) return
+    this.#isStarting = true
+    while (this.#runningCount < this.#setup.capacity.jobs() && this.hasPrefetched) {
+      const leased = this.#prefetched.shift()!
+      if (!leased.isDone) this.#fork(leased)
+    }
+    this.#isStarting = false
+  }
+
+  #fork(leased: LeasedJob): void {
+    const workClass = leased.lane === "retried" || leased.job.attempt > 1 ? "retry" : "background"
+    // The jobs of a batch only join it. The batch waits for its turn.
+    const turn = this.#setup.capacity.isBatched ? undefined : this.scheduler?.starts[workClass].turn
+    const handler = Effect.flatMap(turn ?? Effect.void, () => this.#run(leased))
+    this.#runningCount++
+    leased.fiber = runForkClean(this.#contexts[workClass])(handler)
+    leased.fiber.addObserver((exit) => this.#onExit(leased, exit))
+  }
+
+  /** Runs a handler whose turn has come, or releases its job if it is too late for that. */
+  #run(leased: LeasedJob): Effect.Effect<unknown, E> {
+    const { model, run, runtime, services } = this.#setup
+    const { now } = this
+    if (this.stopping.isOpen() || this.#owner.isLeaseOverdue(leased, now)) {
+      leased.interruptReason ??= this.stopping.isOpen() ? "shutdown" : "unrenewed"
+      return Effect.interrupt
+    }
+    leased.startedAtMillis = now
+    const waited = Math.max(0, this.#clock.currentTimeMillisUnsafe() - leased.job.scheduledAt.epochMilliseconds)
+    recordMetricSync(this.#metrics.waitingMillis, waited, services)
+    recordJobActivity(runtime.tenant, model.type, "maxJobWaitMillis", waited)
+    return run(leased.job, leased.trace, {
+      interrupted: () => getInterruptController(leased).signal,
+      stopping: () => {
+        leased.stopController ??= new AbortController()
+        if (this.stopping.isOpen()) leased.stopController.abort(SHUTDOWN_REASON)
+        return leased.stopController.signal
+      }
+    })
+  }
+
+  #onExit(leased: LeasedJob, exit: Exit.Exit<unknown, unknown>): void {
+    if (leased.startedAtMillis !== undefined) {
+      const runMillis = this.now - leased.startedAtMillis
+      this.prefetch.recordRun(runMillis)
+      recordMetricSync(this.#metrics.runMillis, runMillis, this.#setup.services)
+    }
+    // The job was abandoned, but a batch handler frees its capacity only now.
+    if (leased.isDone) this.#owner.wake()
+    else if (Exit.isSuccess(exit) && exit.value === COMPLETED) this.#leave(leased, undefined)
+    else this.#leave(leased, toHandlerOutcome(this.#setup.model, leased, exit))
+    leased.fiber = undefined
+    this.#startHandlers()
+  }
+
+  #leave(leased: LeasedJob, outcome: HandlerOutcome | undefined): void {
+    leased.isDone = true
+    if (leased.fiber !== undefined) this.#runningCount--
+    this.laneSlots[leased.lane]--
+    const mapKey = elementToMapKey(leased.job.id)
+    if (this.#latestRunById.get(mapKey) === leased) this.#latestRunById.delete(mapKey)
+    // The old hash tables of a long-lived map would keep ended jobs alive during minor garbage collections.
+    if (this.#latestRunById.size === 0) this.#latestRunById = new Map()
+    this.#owner.onDone(leased, leased.interruptReason === "lost" ? undefined : outcome)
+    leased.onDone?.()
+  }
+}
