@@ -418,7 +418,7 @@ export const finish = Effect.fnUntraced(function*(
   canRunAgain: boolean
 ) {
   yield* setJob(tx, address, page.next === undefined ? "finished" : "due", state)
-  if (page.next === undefined) yield* wakeParents(tx, address, page.parents)
+  if (page.next === undefined && page.parents.length > 0) yield* wakeParents(tx, address, page.parents)
   const isInterrupted = exit._tag === "Failure" && exit.cause.every(({ _tag }) => _tag === "Interrupt")
   const status = exit._tag === "Success" ? "succeeded" : isInterrupted ? "interrupted" : "failed"
   const field = status === "succeeded" ? "workflowsSucceeded" : "workflowsFailed"

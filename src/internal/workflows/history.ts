@@ -23,6 +23,7 @@ import type { Attempt } from "../store/transaction/attempt.ts"
 import * as Chunks from "../store/transaction/chunks.ts"
 import { readResumably } from "../store/transaction/resumableRead.ts"
 import type { Transaction } from "../store/transaction/service.ts"
+import { speculate } from "../store/transaction/speculation.ts"
 import { markRunning, writeState } from "./executions.ts"
 import * as Layout from "./layout.ts"
 import type { Lease, Transactor } from "./lease.ts"
@@ -92,7 +93,7 @@ export class History {
   onEntry: (key: string, entry: Layout.Entry) => void = () => {}
   readonly #tenant: TenantRuntime
   readonly #address: Layout.Address
-  readonly #inboxPrefix: Uint8Array
+  readonly #inbox: Tuple.KeyRange
   readonly #staged: Array<{ readonly bytes: number; readonly write: Write; readonly isOperation: boolean }> = []
   /** The rows of the inbox that have been read and not yet cleared (invariant 3). */
   readonly #consumed = new Set<string>()
@@ -101,7 +102,8 @@ export class History {
   constructor(tenant: TenantRuntime, address: Layout.Address) {
     this.#tenant = tenant
     this.#address = address
-    this.#inboxPrefix = Layout.keyOf(tenant, address, "inbox")
+    const inbox = Layout.keyOf(tenant, address, "inbox")
+    this.#inbox = { begin: Bytes.intern(inbox), end: Bytes.intern(Ranges.endOf(inbox)) }
   }
 
   get hasStaged(): boolean {
@@ -186,7 +188,7 @@ export class History {
       if (prepare === undefined) this.isNotified = false
       const committed = lease.commit(
         (tx) => {
-          if (isExpectedEmpty) Layout.expectEmpty(tx, this.#inboxPrefix)
+          if (isExpectedEmpty) speculate(tx, this.#inbox, undefined)
           const read = options.read?.(tx) ?? Effect.undefined as Effect.Effect<B>
           return allReads([readsInbox ? this.#readInbox(tx, options.inbox === "snapshot") : UNREAD_INBOX, read])
         },
@@ -318,9 +320,9 @@ export class History {
   }
 
   #readInbox(tx: Attempt, snapshot: boolean): Effect.Effect<Inbox> {
-    const [prefix, readAt] = [this.#inboxPrefix, tx.timeMillis]
+    const [{ begin: prefix, end }, readAt] = [this.#inbox, tx.timeMillis]
     const limit = tx.pageSize(INBOX_PAGE_ROWS) + this.#consumed.size
-    return Effect.flatMapEager(tx.getRange(prefix, Ranges.endOf(prefix), { limit, snapshot }), (found) => {
+    return Effect.flatMapEager(tx.getRange(prefix, end, { limit, snapshot }), (found) => {
       const rows = found.filter(({ key }) => !this.#consumed.has(Bytes.toLatin1(key))).map(({ key }) => {
         const [ordinal, packed] = Tuple.unpack(key, prefix.length) as [number, Uint8Array]
         const path = Tuple.unpack(packed) as unknown as Layout.Path

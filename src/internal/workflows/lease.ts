@@ -98,8 +98,9 @@ export class Lease {
     this.state = rows?.state
     this.#tenant = tenant
     this.#address = address
-    this.#jobKey = Bytes.singleKeyRange(getJobKeys(tenant.prefix, jobTypeOf(address.workflow)).job(address.id))
-    this.#stateKey = keyOf(tenant, address, "state")
+    const jobKey = getJobKeys(tenant.prefix, jobTypeOf(address.workflow)).job(address.id)
+    this.#jobKey = { begin: jobKey, end: Bytes.keyAfter(jobKey) }
+    this.#stateKey = Bytes.intern(keyOf(tenant, address, "state"))
     this.#rows = rows
     this.#job = rows && decodeRow(rows.jobRow)
   }

@@ -311,24 +311,26 @@ const acquireRun = Effect.fnUntraced(function*<E>(runner: Runner<E>, lease: Leas
   return run
 })
 
+/** Advances a run until it has committed its result or its suspension, or cannot go on in this process. */
+const drive = Effect.fnUntraced(function*<E>(runner: Runner<E>, run: Run, lease: Lease, fresh?: FreshRun) {
+  for (;;) {
+    const outcome = yield* advance(run, lease)
+    if (outcome._tag === "Complete") yield* commitResult(runner, run, outcome.exit, fresh)
+    if (outcome._tag !== "Idle" || (yield* commitSuspension(runner, run, outcome))) return outcome
+  }
+})
+
 /** Returns `COMPLETED` if the run has ended its job, and `undefined` if the worker must finish it. */
 const runJob = Effect.fnUntraced(function*<E>(runner: Runner<E>, job: Job<unknown>, lease: Lease, fresh?: FreshRun) {
   const address = { workflow: runner.workflow._tag, id: String(job.id) }
   const run = yield* acquireRun(runner, lease, address, fresh)
   if (run === undefined) return lease.state === undefined || isFinished(lease.state) ? undefined : COMPLETED
   runner.active.add(run)
-  const drive = Effect.gen(function*() {
-    for (;;) {
-      const outcome = yield* advance(run, lease)
-      if (outcome._tag === "Complete") yield* commitResult(runner, run, outcome.exit, fresh)
-      if (outcome._tag !== "Idle" || (yield* commitSuspension(runner, run, outcome))) return outcome
-    }
-  })
   const leave = () => {
     runner.active.delete(run)
     return runner.cache.has(run) ? Effect.void : run.close
   }
-  const outcome = yield* Effect.onExit(drive, leave)
+  const outcome = yield* Effect.onExit(drive(runner, run, lease, fresh), leave)
   if (outcome._tag === "Complete" || outcome._tag === "Idle") return COMPLETED
   const newestTry = outcome._tag === "Mismatch" ? yield* recordMismatch(lease, address, runner.registeredAt) : 0
   // Invariant 4. Another process continues a released job at once.

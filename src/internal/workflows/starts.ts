@@ -8,7 +8,7 @@
  * 2. `FreshRun.ended` always opens after a commit, whatever becomes of the run. A caller that gets no status reads the store.
  * 3. A short run usually ends with its first heartbeat and without a parent. Its last transaction predicts both.
  */
-import * as Effect from "effect/Effect"
+import type * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import * as Bytes from "../base/encoding/bytes.ts"
 import { allReads } from "../base/runtime/eager.ts"
@@ -73,36 +73,35 @@ export class FreshRuns {
   }
 
   /** Starts an execution eagerly. Writes nothing and returns `undefined` if it exists or must be queued. */
-  start(
+  *start(
     tx: Attempt,
     address: Address,
     payload: StoredPayload,
     trace: TraceContext | undefined,
     queueing: Queueing,
     isChild: boolean
-  ): Effect.Effect<FreshRun | undefined> {
+  ): Effect.fn.Return<FreshRun | undefined> {
     const { worker } = this
-    return worker?.canStartEagerly !== true ? Effect.undefined : Effect.gen({ self: this }, function*() {
-      const jobScope = { ...Executions.jobScopeOf(tx, address), model: this.#model }
-      const rowKeys = [jobScope.keys.job(address.id), keyOf(tx, address, "state")] as const
-      const keys = [...rowKeys, StoredSettings.prefixOf(jobScope.keys)]
-      if (this.#hitStreak >= MIN_HIT_STREAK) keys.forEach((key) => speculate(tx, Bytes.singleKeyRange(key), undefined))
-      const [jobRow, stateRow, settings] = yield* allReads(keys.map((key) => tx.get(key)))
-      this.#hitStreak = (jobRow ?? stateRow ?? settings) === undefined ? this.#hitStreak + 1 : 0
-      if (jobRow !== undefined || stateRow !== undefined) return undefined
-      const ended = Latch.makeUnsafe(false)
-      const row = Executions.newJobRow(tx, trace, queueing)
-      const job = yield* startEagerly(worker, jobScope, address.id, row, () => ended.openUnsafe())
-      if (job === undefined) return undefined
-      // The start is delivered at once, so its time needs no mark.
-      const entry = { at: tx.timeMillis, startedAt: tx.timeMillis, ...payload }
-      const state = yield* Executions.create(tx, address, entry, trace, queueing)
-      const rows = { jobRow: (yield* tx.get(rowKeys[0]))!, state }
-      allowLateNotification(tx)
-      const run: FreshRun = { epoch: tx.epoch, rows, payload: entry, ended }
-      this.#runs.set(job, run)
-      if (!isChild) tx.onCommit.push(() => run.lease = deferredWrites(tx).committedStamp(jobScope.keys, job.id))
-      return run
-    })
+    if (worker?.canStartEagerly !== true) return undefined
+    const jobScope = { ...Executions.jobScopeOf(tx, address), model: this.#model }
+    const rowKeys = [jobScope.keys.job(address.id), keyOf(tx, address, "state")] as const
+    const keys = [...rowKeys, StoredSettings.prefixOf(jobScope.keys)]
+    if (this.#hitStreak >= MIN_HIT_STREAK) keys.forEach((key) => speculate(tx, Bytes.singleKeyRange(key), undefined))
+    const [jobRow, stateRow, settings] = yield* allReads(keys.map((key) => tx.get(key)))
+    this.#hitStreak = (jobRow ?? stateRow ?? settings) === undefined ? this.#hitStreak + 1 : 0
+    if (jobRow !== undefined || stateRow !== undefined) return undefined
+    const ended = Latch.makeUnsafe(false)
+    const row = Executions.newJobRow(tx, trace, queueing)
+    const job = yield* startEagerly(worker, jobScope, address.id, row, () => ended.openUnsafe())
+    if (job === undefined) return undefined
+    // The start is delivered at once, so its time needs no mark.
+    const entry = { at: tx.timeMillis, startedAt: tx.timeMillis, ...payload }
+    const state = yield* Executions.create(tx, address, entry, trace, queueing)
+    const rows = { jobRow: (yield* tx.get(rowKeys[0]))!, state }
+    allowLateNotification(tx)
+    const run: FreshRun = { epoch: tx.epoch, rows, payload: entry, ended }
+    this.#runs.set(job, run)
+    if (!isChild) tx.onCommit.push(() => run.lease = deferredWrites(tx).committedStamp(jobScope.keys, job.id))
+    return run
   }
 }

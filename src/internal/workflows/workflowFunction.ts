@@ -41,17 +41,27 @@ class AwaitCounts extends Map<string, number> {
   }
 }
 
+const ABANDONMENT = Symbol.for("effect-dgen/workflows/abandonment")
+
+interface Abandonable {
+  readonly [ABANDONMENT]: { assigned: boolean; readonly loop: Run["loop"] }
+}
+
+/** All instances share these functions. V8 keeps accessors, and whatever they close over, until a major collection. */
+const ABANDONED_ACCESSORS: PropertyDescriptor & ThisType<Abandonable> = {
+  get() {
+    return this[ABANDONMENT].assigned || this[ABANDONMENT].loop.isDropped
+  },
+  set(value: boolean) {
+    this[ABANDONMENT].assigned = value
+  }
+}
+
 /** Returns an instance that counts as abandoned once the run is dropped, whatever Effect assigns to it (invariant 3). */
 export const makeInstance = ({ address, loop, owner }: Run): Instance => {
-  let isAbandoned = false
   const instance = WorkflowInstance.initial(owner.workflow, address.id, { awaitedDeferreds: new AwaitCounts() })
-  return Object.defineProperty(instance, "abandoned", {
-    enumerable: true,
-    get: () => isAbandoned || loop.isDropped,
-    set: (value: boolean) => {
-      isAbandoned = value
-    }
-  })
+  Object.assign(instance, { [ABANDONMENT]: { assigned: false, loop } })
+  return Object.defineProperty(instance, "abandoned", ABANDONED_ACCESSORS)
 }
 
 /** Closes the scope of an instance as abandoned. If it is already closing, its remaining compensations are skipped. */

@@ -42,18 +42,27 @@ export const isInterruptible = (fiber: Fiber.Fiber<unknown, unknown>): boolean =
 export const isBeingInterrupted = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
   (fiber as { _interruptedCause?: unknown })._interruptedCause !== undefined && isInterruptible(fiber)
 
+const OBSERVED = Symbol.for("effect-dgen/observed scope")
+
+interface ObservedScope {
+  readonly [OBSERVED]: { state: Scope.Scope["state"]; readonly listener: () => void }
+}
+
+/** All scopes share these functions. V8 keeps accessors, and whatever they close over, until a major collection. */
+const STATE_ACCESSORS: PropertyDescriptor & ThisType<ObservedScope> = {
+  get() {
+    this[OBSERVED].listener()
+    return this[OBSERVED].state
+  },
+  set(state: Scope.Scope["state"]) {
+    this[OBSERVED].state = state
+  }
+}
+
 /** Calls `listener` whenever the state of a scope is read, which a fiber does when it adds a finalizer. */
 export const onScopeAccess = (scope: Scope.Scope, listener: () => void): void => {
-  let { state } = scope
-  Object.defineProperty(scope, "state", {
-    get: () => {
-      listener()
-      return state
-    },
-    set: (next: typeof state) => {
-      state = next
-    }
-  })
+  Object.assign(scope, { [OBSERVED]: { state: scope.state, listener } })
+  Object.defineProperty(scope, "state", STATE_ACCESSORS)
 }
 
 /** Identifies the generator function that has yielded a fiber's current effect, by the prototype of its generators. */
