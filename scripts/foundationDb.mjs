@@ -1,4 +1,4 @@
-// Finds FoundationDB for the tests, examples and benchmarks. They need the client library, and either an existing
+// Finds FoundationDB for the tests and examples. They need the client library, and either an existing
 // cluster (FDB_CLUSTER_FILE) or fdbserver and fdbcli to start a temporary one.
 //
 //   node scripts/foundationDb.mjs   prints whether FoundationDB was found, or why its suites are skipped

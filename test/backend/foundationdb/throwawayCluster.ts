@@ -1,4 +1,4 @@
-/** A temporary single-process FoundationDB cluster for tests and benchmarks, with its own directory and a free port. */
+/** A temporary single-process FoundationDB cluster for tests, with its own directory and a free port. */
 import { execFileSync, spawn } from "node:child_process"
 import * as fs from "node:fs"
 import * as net from "node:net"
@@ -27,28 +27,17 @@ export interface Cluster {
   readonly start: () => void
 }
 
-export interface ClusterOptions {
-  /** Additional environment variables of the server. */
-  readonly variables?: NodeJS.ProcessEnv
-  /** Starts a proxy for the server's port, and returns the port to which clients connect. */
-  readonly proxy?: (port: number) => Promise<number>
-}
-
 /** Starts a single-process cluster. It stops when this process exits, at the latest. */
-export const startCluster = async (
-  found: Found = findFoundationDb(),
-  options: ClusterOptions = {}
-): Promise<Cluster> => {
+export const startCluster = async (found: Found = findFoundationDb()): Promise<Cluster> => {
   const folder = fs.mkdtempSync(path.join(os.tmpdir(), "effect-dgen-fdb-"))
   const port = await freePort()
-  const address = `127.0.0.1:${await options.proxy?.(port) ?? port}`
+  const address = `127.0.0.1:${port}`
   const clusterFile = path.join(folder, "fdb.cluster")
   fs.writeFileSync(clusterFile, `test:${path.basename(folder).replace(/\W/g, "")}@${address}`)
-  const where = ["--cluster-file", clusterFile, "--public-address", address, "--listen-address", `127.0.0.1:${port}`]
+  const where = ["--cluster-file", clusterFile, "--public-address", address, "--listen-address", address]
   const files = ["--datadir", path.join(folder, "data"), "--logdir", folder]
-  const env = { ...process.env, ...options.variables }
   const start = () =>
-    spawn(found.fdbserver!, where.concat(files, "--parentpid", String(process.pid)), { stdio: "ignore", env })
+    spawn(found.fdbserver!, where.concat(files, "--parentpid", String(process.pid)), { stdio: "ignore" })
   let server = start()
   const stop = () => {
     server.kill("SIGKILL")
