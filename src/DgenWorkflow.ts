@@ -6,7 +6,7 @@
  * A workflow's function sees its events in one recorded order, so `Effect.all`, `race`, `timeout`, `sleep` and forks are
  * durable. It can be replayed from its start after any suspension or crash, so its side effects belong in
  * activities. An ordinary activity runs at least once and must be idempotent. An `activityTx` or `activitySql` takes effect exactly once.
- * `startTx` and `completeTx` start or signal a workflow in the commit of a handler or of any other transaction.
+ * `startTx`, `completeTx` and `interruptTx` act on a workflow in the commit of a handler or of any other transaction.
  *
  * @stability unstable
  * @since 0.1.0
@@ -18,7 +18,7 @@ import type * as Exit from "effect/Exit"
 import * as Layer from "effect/Layer"
 import type * as Redacted from "effect/Redacted"
 import * as Result from "effect/Result"
-import type * as Schema from "effect/Schema"
+import * as Schema from "effect/Schema"
 import type { Scope } from "effect/Scope"
 import type { SqlClient } from "effect/sql/SqlClient"
 import type { SqlError } from "effect/sql/SqlError"
@@ -37,21 +37,24 @@ import type { TransactionError } from "./internal/server/definition/transactionE
 import { CurrentTenant } from "./internal/store/tenant/service.ts"
 import { withAttempt } from "./internal/store/transaction/service.ts"
 import { traceToStore } from "./internal/store/transaction/strictMode.ts"
-import { transactionalActivity, withPatches } from "./internal/workflows/activities.ts"
+import { checkLease, transactionalActivity, withPatches } from "./internal/workflows/activities.ts"
+import { type ExecutionEnd, executionEndSchema, resolveRecipient } from "./internal/workflows/continuation.ts"
 import { makeEngine } from "./internal/workflows/engine.ts"
 import * as Executions from "./internal/workflows/executions.ts"
+import { isUnfinished, readState } from "./internal/workflows/layout.ts"
 import * as FlowControl from "./internal/workflows/limits.ts"
 import { deriveKey } from "./internal/workflows/providerKeys.ts"
 import { removeWithChildren } from "./internal/workflows/removal.ts"
 import { commitSqlStep } from "./internal/workflows/sqlSteps.ts"
 import { parseToken } from "./internal/workflows/tokens.ts"
 import * as Values from "./internal/workflows/values.ts"
-import type { RateLimit } from "./Jobs.ts"
+import type { Continuation, Halt, RateLimit } from "./Jobs.ts"
 import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
 export { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
+export type { ExecutionEnd } from "./internal/workflows/continuation.ts"
 
 /**
  * The options of `layer`. They apply to the workflows that are registered with that layer.
@@ -83,7 +86,10 @@ export interface LayerOptions {
    * it is resumed, so that an activity that crashes its process does not crash every worker. Defaults to 5.
    */
   readonly maxLostRuns?: number | undefined
-  /** The time without a heartbeat after which another process takes over an execution. Defaults to 30 seconds. */
+  /**
+   * The time without a heartbeat after which another process takes over an execution, unless the `Limits` of its workflow
+   * have their own. Defaults to 30 seconds.
+   */
   readonly leaseTimeout?: Duration.Input | undefined
   /** Time that activities in progress have to end during a shutdown. Defaults to 2 seconds. */
   readonly shutdownGrace?: Duration.Input | undefined
@@ -177,6 +183,8 @@ export interface Limits<in Payload = any> {
   readonly priority?: number | ((payload: Payload) => number) | undefined
   /** The wait for a slot after which an execution gains one priority level. By default, executions do not age. */
   readonly aging?: Duration.Input | undefined
+  /** The time without a heartbeat after which another process takes over an execution. Defaults to that of `layer`. */
+  readonly leaseTimeout?: Duration.Input | undefined
 }
 
 /**
@@ -228,22 +236,83 @@ export interface Limits<in Payload = any> {
 export const Limits: Context.Reference<Limits> = FlowControl.Limits
 
 /**
+ * Returns the payload schema of the cast that the `onEnd` of `startTx` names. The schemas of the workflow's result must need no
+ * services. Throws a `TypeError` if the argument is not a workflow.
+ *
+ * **Example** (A server that learns how its export has ended)
+ *
+ * ```ts
+ * import { Effect, Schema } from "effect"
+ * import { DgenServer, DgenWorkflow } from "effect-dgen"
+ * import { Workflow } from "effect/workflow"
+ *
+ * const Export = Workflow.make("Export", { payload: { id: Schema.String }, idempotencyKey: ({ id }) => id })
+ *
+ * class Report extends DgenServer.Service<Report>()("Report", {
+ *   state: Schema.String,
+ *   messages: { Start: DgenServer.cast(), Exported: DgenServer.cast({ payload: DgenWorkflow.Ended(Export) }) }
+ * }) {}
+ *
+ * const report = Report.behaviour({
+ *   init: Effect.succeed("Idle"),
+ *   handlers: {
+ *     Start: Effect.fnUntraced(function*(_, _state, { id, tuid }) {
+ *       yield* DgenWorkflow.startTx(Export, { id }, { onEnd: Report.continuation("Exported", { tuid }) })
+ *       return DgenServer.noReply("Running")
+ *     }),
+ *     Exported: ({ outcome }) => DgenServer.noReply(outcome._tag)
+ *   }
+ * })
+ * ```
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category schemas
+ */
+export const Ended = <A, E>(
+  workflow: { readonly successSchema: Schema.Codec<A, unknown>; readonly errorSchema: Schema.Codec<E, unknown> }
+): Schema.Codec<ExecutionEnd<NoInfer<A>, NoInfer<E>>, unknown> => {
+  if (!Schema.isSchema(workflow?.successSchema)) {
+    throw new TypeError("DgenWorkflow.Ended: the argument must be a workflow")
+  }
+  return executionEndSchema(workflow.successSchema, workflow.errorSchema)
+}
+
+/**
  * The options of `startTx`.
  *
  * @stability unstable
  * @since 0.1.0
  * @category models
  */
-export interface StartOptions {
+export interface StartOptions<A = unknown, E = unknown> {
   /** The time from now until the execution may begin. An interrupt or a `resume` ends the delay, and a signal does not. */
   readonly delay?: Duration.Input | undefined
   /** An integer from -100 to 100, which replaces the priority of the workflow's `Limits`. */
   readonly priority?: number | undefined
+  /**
+   * The cast that a server receives when the execution ends, from the `continuation` method of its definition. The payload
+   * must be `Ended` of this workflow. A stopped execution has not ended, and one that is retried ends again.
+   */
+  readonly onEnd?: Continuation<ExecutionEnd<A, E>> | undefined
 }
 
 /**
- * Starts an execution in the current transaction, and succeeds with its id. It does nothing if the execution exists. The
- * id is the one that `workflow.executionId` returns, so tokens can be derived from it. A payload that is invalid or
+ * The result of `startTx`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface StartResult {
+  /** The id that `workflow.executionId` returns, from which tokens can be derived. */
+  readonly executionId: string
+  /** `false` if the execution already existed, finished or not. The options, including `onEnd`, then had no effect. */
+  readonly started: boolean
+}
+
+/**
+ * Starts an execution in the current transaction unless it exists, and says whether it did. A payload that is invalid or
  * larger than 4 MB is a defect, and so is an invalid or unknown option (`InvalidOption`).
  *
  * **Example** (Starting and signalling a workflow in one commit)
@@ -261,7 +330,7 @@ export interface StartOptions {
  * })
  *
  * const startApproved = Effect.gen(function*() {
- *   const executionId = yield* DgenWorkflow.startTx(Order, { id: "a" })
+ *   const { executionId } = yield* DgenWorkflow.startTx(Order, { id: "a" })
  *   const token = DurableDeferred.tokenFromExecutionId(Approval, { workflow: Order, executionId })
  *   yield* DgenWorkflow.completeTx(Approval, { token, exit: Exit.succeed(true) })
  * })
@@ -289,21 +358,85 @@ export const startTx = <
 >(
   workflow: Workflow.Workflow<Name, Payload, Success, Error>,
   payload: Payload["~type.make.in"],
-  options?: StartOptions
-): Effect.Effect<string, never, Transaction | Payload["EncodingServices"]> =>
-  withAttempt((tx, context) => {
+  options?: StartOptions<Success["Type"], Error["Type"]>
+): Effect.Effect<StartResult, never, Transaction | Payload["EncodingServices"]> =>
+  withAttempt(Effect.fnUntraced(function*(tx, context) {
     const value = workflow.payloadSchema.make(payload)
     const key = `${workflow.idempotencyKey(value)}`
     const address = { workflow: workflow._tag, id: Values.computeExecutionId(workflow._tag, key) }
     const queueing = FlowControl.queueingOf(workflow, value, options)
     const trace = traceToStore(tx, currentTraceContext(context))
-    return Effect.flatMap(
-      Effect.tap(Values.encodePayload(tx, workflow, address, value, key), () =>
-        Executions.declareWorkflowSecrets(tx, workflow)),
-      (encoded) =>
-        Effect.as(Executions.start(tx, address, { ...encoded, salt: tx.transactionId }, trace, queueing), address.id)
-    )
-  })
+    const encoded = yield* Values.encodePayload(tx, workflow, address, value, key)
+    const onEnd = queueing.onEnd && (yield* resolveRecipient(tx, workflow, address.id, queueing.onEnd))
+    yield* Executions.declareWorkflowSecrets(tx, workflow)
+    const stored = { ...encoded, salt: tx.transactionId, ...onEnd && { onEnd } }
+    const { started } = yield* Executions.start(tx, address, stored, trace, queueing)
+    return { executionId: address.id, started }
+  }))
+
+/**
+ * Requests an interrupt in the current transaction. Like the workflow's `interrupt`, it lets the activities in progress end
+ * and then runs the compensations. With `unsafe: true` it also cancels those activities, like `interruptUnsafe`, and their
+ * `checkLeaseTx` fails from this commit on. Succeeds with `false` if the execution has finished or does not exist. An interrupt
+ * can come too late even after `true`, so take the outcome from `onEnd` or from the result.
+ *
+ * **Example** (Cancelling an export and its mail in one commit)
+ *
+ * ```ts
+ * import { Effect, Schema } from "effect"
+ * import { DgenWorkflow, Jobs, Tenant } from "effect-dgen"
+ * import { Workflow } from "effect/workflow"
+ *
+ * const Export = Workflow.make("Export", { payload: { id: Schema.String }, idempotencyKey: ({ id }) => id })
+ * const Mails = Jobs.make("mails", { data: Schema.String })
+ *
+ * const cancel = (executionId: string) =>
+ *   Tenant.transact(Effect.andThen(DgenWorkflow.interruptTx(Export, executionId), Mails.remove(executionId)))
+ * ```
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category transactions
+ */
+export const interruptTx = (
+  workflow: Workflow.Any,
+  executionId: string,
+  options?: { readonly unsafe?: boolean | undefined }
+): Effect.Effect<boolean, never, Transaction> =>
+  withAttempt(Effect.fnUntraced(function*(tx) {
+    if (typeof executionId !== "string") {
+      return yield* Effect.die(
+        FlowControl.invalidOption(workflow, { option: "executionId", problem: "must be a string" })
+      )
+    }
+    const address = { workflow: workflow._tag, id: executionId }
+    yield* Executions.interrupt(tx, address, options?.unsafe === true ? "unsafe" : "safe")
+    return isUnfinished(yield* readState(tx, address))
+  }))
+
+/**
+ * Fences a transaction that an activity runs itself: it commits only while this process has the execution's lease. Without
+ * the check, a process that was paused can go on writing after another one has taken over.
+ *
+ * Fails with `Jobs.Halt` if the lease has ended, or if the fiber has outlived its activity. A run without a lease records
+ * nothing, so `Effect.orDie` on that error does not fail the execution. A use outside an activity, in `activitySql`, or on
+ * another tenant is a defect.
+ *
+ * **Example** (Storing the progress of a long activity)
+ *
+ * ```ts
+ * import { Effect } from "effect"
+ * import { DgenWorkflow, Tenant, Transaction } from "effect-dgen"
+ *
+ * const saveProgress = (percent: number) =>
+ *   Tenant.transact(Effect.andThen(DgenWorkflow.checkLeaseTx, Transaction.set(["progress"], Uint8Array.of(percent))))
+ * ```
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category transactions
+ */
+export const checkLeaseTx: Effect.Effect<void, Halt, Transaction> = withAttempt(checkLease)
 
 /**
  * Completes a deferred in the current transaction, and wakes its execution. The first exit stays. The execution need not

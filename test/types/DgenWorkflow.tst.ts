@@ -16,7 +16,9 @@ describe("DgenWorkflow", () => {
   })
 
   it("startTx and completeTx are transaction effects that check their values", () => {
-    expect(DgenWorkflow.startTx(Order, { id: "a" })).type.toBe<Effect.Effect<string, never, Transaction.Transaction>>()
+    expect(DgenWorkflow.startTx(Order, { id: "a" })).type.toBe<
+      Effect.Effect<DgenWorkflow.StartResult, never, Transaction.Transaction>
+    >()
     expect(DgenWorkflow.startTx).type.not.toBeCallableWith(Order, { id: 1 })
     expect(DgenWorkflow.completeTx(Approval, { token, exit: Exit.succeed(true) })).type.toBe<
       Effect.Effect<void, never, Transaction.Transaction>

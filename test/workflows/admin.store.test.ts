@@ -19,7 +19,8 @@ const { workflows } = Admin
 const Flow = define("Flow")
 const Child = define("Child")
 
-const start = (workflow: typeof Flow, n: number) => transact(DgenWorkflow.startTx(workflow, { n }))
+const start = (workflow: typeof Flow, n: number) =>
+  Effect.map(transact(DgenWorkflow.startTx(workflow, { n })), ({ executionId }) => executionId)
 
 const untilDetail = (workflow: string, id: string, isDone: (detail: Admin.ExecutionDetail) => boolean) =>
   until(transact(workflows.get(workflow, id)), isDone)
@@ -49,7 +50,14 @@ workflowSuite("admin", (test) => {
       const batches: Array<ReadonlyArray<string>> = []
       for (let n = 0; n < 4; n++) {
         // These two have the same start time.
-        batches.unshift(yield* transact(Effect.forEach([Flow, Child], (each) => DgenWorkflow.startTx(each, { n }))))
+        batches.unshift(
+          yield* transact(
+            Effect.forEach(
+              [Flow, Child],
+              (each) => Effect.map(DgenWorkflow.startTx(each, { n }), ({ executionId }) => executionId)
+            )
+          )
+        )
         yield* untilResult(Flow, n, n % 2 === 0 ? "Complete" : "Suspended")
         yield* Effect.sleep(5)
       }
@@ -148,7 +156,7 @@ workflowSuite("admin", (test) => {
         Pay!.toLayer(() => Effect.andThen(steps, Effect.fail(card))),
         Inner!.toLayer(Effect.succeed)
       ))
-      const executionId = yield* transact(DgenWorkflow.startTx(Pay!, card))
+      const { executionId } = yield* transact(DgenWorkflow.startTx(Pay!, card))
       const tokenOf = DurableDeferred.tokenFromExecutionId({ workflow: Pay!, executionId })
       yield* DurableDeferred.succeed(Done!, { token: tokenOf(Done!), value: card })
       yield* transact(DgenWorkflow.completeTx(DoneTx!, { token: tokenOf(DoneTx!), exit: Exit.fail(card) }))

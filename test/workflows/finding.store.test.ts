@@ -27,7 +27,8 @@ const { workflows } = Admin
 
 const Order = Workflow.make("Order", { payload: { key: Schema.String }, idempotencyKey: ({ key }) => key })
 
-const startOrder = (key: string) => transact(DgenWorkflow.startTx(Order, { key }))
+const startOrder = (key: string) =>
+  Effect.map(transact(DgenWorkflow.startTx(Order, { key })), ({ executionId }) => executionId)
 
 const search = (text: string) =>
   Effect.map(transact(Admin.search(text)), ({ items }) => items.filter((item) => item._tag === "Execution"))

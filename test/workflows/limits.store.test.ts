@@ -34,7 +34,10 @@ const serve = (flow: typeof Flow, body: (n: number) => Body, options?: DgenWorkf
 
 /** Starts each execution in a commit of its own, which fixes their order. */
 const enqueue = (flow: typeof Flow, numbers: ReadonlyArray<number>, options?: DgenWorkflow.StartOptions) =>
-  Effect.forEach(numbers, (n) => Tenant.transact(DgenWorkflow.startTx(flow, { n }, options)))
+  Effect.forEach(
+    numbers,
+    (n) => Effect.map(Tenant.transact(DgenWorkflow.startTx(flow, { n }, options)), ({ executionId }) => executionId)
+  )
 
 const executeAll = (flow: typeof Flow, numbers: ReadonlyArray<number>) =>
   Effect.forEach(numbers, (n) => flow.execute({ n }), { concurrency: "unbounded" })

@@ -32,7 +32,7 @@ workflowSuite("transactions", (test) => {
       })
       for (const key of ["", "a:b", "日本語😀"]) {
         assert.strictEqual(
-          yield* Tenant.transact(DgenWorkflow.startTx(Named, { key })),
+          yield* Tenant.transact(Effect.map(DgenWorkflow.startTx(Named, { key }), ({ executionId }) => executionId)),
           yield* Named.executionId({ key })
         )
       }
@@ -45,11 +45,12 @@ workflowSuite("transactions", (test) => {
       yield* startProcess(Flow.toLayer(() => DurableDeferred.await(Gate)))
       const abort = <A>(effect: Effect.Effect<A, never, Transaction.Transaction>) =>
         Effect.flip(Tenant.transact(Effect.flatMap(effect, Effect.fail)))
-      const id = yield* abort(DgenWorkflow.startTx(Flow, { n: 1 }))
+      const id = yield* Flow.executionId({ n: 1 })
+      yield* abort(DgenWorkflow.startTx(Flow, { n: 1 }))
       const token = yield* tokenOf(Flow, 1)
       yield* abort(DgenWorkflow.completeTx(Gate, { token, exit: Exit.succeed("aborted") }))
       yield* Effect.sleep(200)
-      assert.isTrue(Option.isNone(yield* Flow.poll(String(id))))
+      assert.isTrue(Option.isNone(yield* Flow.poll(id)))
       yield* Tenant.transact(Effect.replicateEffect(DgenWorkflow.startTx(Flow, { n: 1 }), 2))
       yield* untilResult(Flow, 1, "Suspended")
       yield* Tenant.transact(DgenWorkflow.completeTx(Gate, { token, exit: Exit.succeed("committed") }))
@@ -67,7 +68,8 @@ workflowSuite("transactions", (test) => {
       const behaviour = Desk.behaviour({
         init: Effect.succeed(""),
         handlers: {
-          Open: () => Effect.map(DgenWorkflow.startTx(Flow, { n: 1 }), (id) => DgenServer.reply(undefined, id)),
+          Open: () =>
+            Effect.map(DgenWorkflow.startTx(Flow, { n: 1 }), ({ executionId: id }) => DgenServer.reply(undefined, id)),
           Approve: (_, executionId) => {
             const token = DurableDeferred.tokenFromExecutionId(Gate, { workflow: Flow, executionId })
             const complete = DgenWorkflow.completeTx(Gate, { token, exit: Exit.succeed("approved") })

@@ -10,6 +10,7 @@ import * as Activity from "effect/workflow/Activity"
 import * as Workflow from "effect/workflow/Workflow"
 import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { StateError } from "../../StateCodec.ts"
+import { equalsBytes } from "../../Tuple.ts"
 import { formatElement } from "../base/diagnostics/formatElement.ts"
 import { isInstanceOf } from "../base/diagnostics/formatValue.ts"
 import { hasSecret } from "../base/encoding/redaction.ts"
@@ -18,9 +19,12 @@ import { DURABLE_QUEUE_PREFIX, SLEEP_PREFIX } from "../base/runtime/effectIntern
 import { yieldInHandler } from "../base/runtime/handlerScheduler.ts"
 import { CurrentWorkClass } from "../base/runtime/workClass.ts"
 import { logWarning } from "../base/telemetry/logging.ts"
+import { Halt } from "../jobs/definition/errors.ts"
 import { findPause, type Pause } from "../server/dispatch/backpressure.ts"
+import type { Attempt } from "../store/transaction/attempt.ts"
 import type { Call } from "./calls.ts"
 import { trackCompensations } from "./compensations.ts"
+import { jobTypeOf } from "./executions.ts"
 import { isSilent } from "./functionContext.ts"
 import { type Entry, formatAddress, type Path, toEventKey } from "./layout.ts"
 import { backoffMillis } from "./lease.ts"
@@ -50,6 +54,18 @@ const requireFrame = (name: string): Effect.Effect<Frame & { readonly subject: V
       subject: { address: frame.run.address, name: `the result of the activity "${name}"` }
     })
   })
+
+/** Fails unless the current activity is still in progress, in the run that has the execution's lease. */
+export const checkLease = Effect.fnUntraced(function*(tx: Attempt) {
+  const frame = yield* CurrentFrame
+  if (frame?.call === undefined || !equalsBytes(frame.run.owner.tenant.prefix, tx.prefix)) {
+    const advice = "use it in an activity other than activitySql, in a transaction on the tenant of its workflow"
+    return yield* Effect.die(new Error(`checkLeaseTx: ${advice}`))
+  }
+  const { address, lease } = frame.run
+  const isHeld = yield* lease.isHeldIn(tx)
+  if (!isHeld || frame.call.hasEnded) return yield* new Halt({ type: jobTypeOf(address.workflow), id: address.id })
+})
 
 /** Runs an operation on the patches of the current function (rule W14). */
 export const withPatches = <A>(operation: string, name: string, use: (patches: Patches) => A): Effect.Effect<A> =>

@@ -226,7 +226,7 @@ const prepareStart = Effect.fnUntraced(function*(
     const [local, stored] = [runners.get(address.workflow), { ...encoded, salt, ...isChild && { isChild } }]
     const fresh = local && (yield* local.start(tx, address, stored, trace, queueing, isChild))
     if (fresh !== undefined) return { state: fresh.rows.state, fresh }
-    const state = yield* Executions.start(tx, address, stored, trace, queueing)
+    const { state } = yield* Executions.start(tx, address, stored, trace, queueing)
     return isSettled(state) && !isChild ? yield* readStatus(tx, address) : { state }
   })
   return { run, payload: encoded }

@@ -39,6 +39,7 @@ import { newRow } from "../jobs/storage/stateMachine.ts"
 import { notifySubscribers } from "../store/tenant/keyWatcher.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import * as Chunks from "../store/transaction/chunks.ts"
+import { sendEnd } from "./continuation.ts"
 import {
   type Address,
   decodeState,
@@ -176,7 +177,7 @@ export const create = (
   { concurrencyKey, priority }: Queueing
 ): Effect.Effect<State> => {
   writeEntry(tx, keyOf(tx, address, "history", ["payload"]), { at: tx.timeMillis, ...payload })
-  const origin: Origin = Struct.pick(payload, ["key", "starter", "isChild"])
+  const origin: Origin = Struct.pick(payload, ["key", "starter", "isChild", "onEnd"])
   const state = writeState(tx, address, undefined, {
     ...origin,
     priority,
@@ -187,7 +188,7 @@ export const create = (
   return Effect.as(recordMetric(tx, address.workflow, "started"), state)
 }
 
-/** Starts an execution unless it exists, and returns its state. */
+/** Starts an execution unless it exists, and returns its state and whether it is new. */
 export const start = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Address,
@@ -195,15 +196,17 @@ export const start = Effect.fnUntraced(function*(
   trace: TraceContext | undefined,
   queueing: Queueing
 ) {
-  const [existing] = yield* allReads([
+  const [stored] = yield* allReads([
     readState(tx, address),
     Indexes.prefetchRows(jobScopeOf(tx, address), () => [address.id], false)
   ])
-  if (existing !== undefined) return existing
+  // Another fiber of this transaction may have started the execution during the read.
+  const existing = tx.hasSet(keyOf(tx, address, "state")) ? yield* readState(tx, address) : stored
+  if (existing !== undefined) return { state: existing, started: false }
   const state = yield* create(tx, address, payload, trace, queueing)
   const { delayMillis } = queueing
   yield* setJob(tx, address, delayMillis > 0 ? Math.ceil(tx.timeMillis + delayMillis) : "due", state, "new")
-  return state
+  return { state, started: true }
 })
 
 /** Gives a leased execution a concurrency key, and returns it to the queue. */
@@ -408,7 +411,7 @@ export const wakeParents = (tx: Attempt, child: Address, parents: ReadonlyArray<
     if (isUnfinished(state)) yield* addToInbox(tx, parent, state, ["child", child.workflow, child.id], ordinal)
   })))
 
-/** Records the exit of an execution, and wakes its parents. Returns the new state. */
+/** Records the exit of an execution, wakes its parents and sends its continuation. Returns the new state. */
 export const finish = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Address,
@@ -424,6 +427,7 @@ export const finish = Effect.fnUntraced(function*(
   const field = status === "succeeded" ? "workflowsSucceeded" : "workflowsFailed"
   tx.onCommit.push(() => recordJobActivity(tx.keyspace, jobTypeOf(address.workflow), field, 1))
   writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: exit })
+  sendEnd(tx, address, state, exit)
   yield* recordMetric(tx, address.workflow, status)
   yield* recordMetric(tx, address.workflow, "durationMillis", Math.max(0, tx.timeMillis - state.startedAt))
   const ended = { status, cachedRun: undefined, problem: undefined, mismatch: undefined, isResumed: false } as const

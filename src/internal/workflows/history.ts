@@ -38,7 +38,7 @@ const INBOX_PAGE_ROWS = 64
 const MIN_PAGE_ROWS = 64
 
 /** A transaction takes staged writes until they have this many bytes. One entry can exceed it. */
-const MAX_COMMIT_BYTES = 1_000_000
+export const MAX_COMMIT_BYTES = 1_000_000
 
 /** What a write counts besides its value. It covers the keys, and limits a transaction to 500 writes. */
 const WRITE_BYTES = 2_000

@@ -140,15 +140,17 @@ const State = Schema.Struct({
   /** Whether a parent has started the execution. */
   isChild: Schema.optionalKey(Schema.Boolean),
   /** The packed definition and tuid of the server that started the execution. */
-  starter: Schema.optionalKey(Schema.Uint8Array)
+  starter: Schema.optionalKey(Schema.Uint8Array),
+  /** The encoded recipient of the continuation. */
+  onEnd: Schema.optionalKey(Schema.Unknown)
 })
 
 export type State = typeof State.Type
 
 /** The payload's entry has a copy, with which an execution whose state row is damaged can be removed. */
-export type Origin = Pick<State, "key" | "starter" | "isChild">
+export type Origin = Pick<State, "key" | "starter" | "isChild" | "onEnd">
 
-export const isFinished = ({ status }: State): boolean =>
+export const isFinished = ({ status }: Pick<State, "status">): boolean =>
   status === "succeeded" || status === "failed" || status === "interrupted"
 
 export const isUnfinished = (state: State | undefined): state is State => state !== undefined && !isFinished(state)

@@ -130,6 +130,14 @@ export class Lease {
     return Effect.flatMapEager(tx.get(this.#stateKey, true), (row) => requireState(this.#address, row))
   }
 
+  /** Returns whether the lease is held. If it is, `tx` conflicts with whatever ends the lease. */
+  isHeldIn(tx: Attempt): Effect.Effect<boolean> {
+    return Effect.map(
+      tx.get(this.#jobKey.begin),
+      (row) => !this.isLost && tx.epoch === this.epoch && isLeasedWith(row && decodeRow(row), this.token)
+    )
+  }
+
   #updateJob(tx: Attempt, change: Partial<StoredJobRow>): void {
     writeRow(tx, jobScopeOf(tx, this.#address).keys, this.#address.id, this.#job, { ...this.#job!, ...change })
   }

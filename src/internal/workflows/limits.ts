@@ -17,7 +17,8 @@ import { InvalidOption } from "../base/diagnostics/invalidOption.ts"
 import { validateFilterOptions } from "../base/encoding/filterOptions.ts"
 import * as Options from "../base/encoding/options.ts"
 import { hasSecret } from "../base/encoding/redaction.ts"
-import { FLOW_RULES, MAX_TIME_MILLIS, PRIORITY } from "../jobs/definition/model.ts"
+import { type ContinuationSource, getContinuationSource } from "../jobs/definition/continuation.ts"
+import { FLOW_RULES, LEASE_TIMEOUT, MAX_TIME_MILLIS, PRIORITY } from "../jobs/definition/model.ts"
 import { fitToKey, type State } from "./layout.ts"
 
 /** The value is validated when it is used, because `annotate` cannot fail. */
@@ -28,6 +29,7 @@ const MAX_KEY_BYTES = 1_000
 
 const RULES = {
   ...FLOW_RULES,
+  leaseTimeoutMillis: Options.optional(LEASE_TIMEOUT),
   concurrencyKey: Options.optional(Options.rule(Schema.declare(Predicate.isFunction), "a function of the payload")),
   priority: {
     decode: (input) => Predicate.isFunction(input) ? Result.succeed(input) : PRIORITY.decode(input),
@@ -35,32 +37,44 @@ const RULES = {
   } satisfies Options.Rule<number | Function>
 }
 
+const isContinuation = (value: unknown): value is object => getContinuationSource(value) !== undefined
+
 const START_RULES = {
   delayMillis: Options.optional(
     Options.rule(Options.MillisBetween(0, MAX_TIME_MILLIS / 2), "a finite duration that is not negative"),
     0
   ),
-  priority: Options.optional(PRIORITY)
+  priority: Options.optional(PRIORITY),
+  onEnd: Options.optional(
+    Options.rule(Schema.declare(isContinuation), "created with the continuation method of a server definition")
+  )
 }
 
-const invalid = ({ _tag }: Workflow.Any, { option, problem }: Options.OptionProblem): InvalidOption =>
+export const invalidOption = ({ _tag }: Workflow.Any, { option, problem }: Options.OptionProblem): InvalidOption =>
   new InvalidOption({ option, problem: `of the workflow ${formatElement(_tag)} ${problem}` })
 
 /** Unknown options are rejected, because a misspelt limit would otherwise be no limit. */
 const parse = <Rules extends Options.Rules>(workflow: Workflow.Any, rules: Rules, options: unknown) => {
   const unknown = validateFilterOptions(options, Object.keys(rules).map((name) => name.replace(/Millis$/, "")))
   const parsed = unknown === undefined ? Options.parse(rules, options) : Result.fail(unknown)
-  return Result.getOrThrowWith(parsed, (problem) => invalid(workflow, problem))
+  return Result.getOrThrowWith(parsed, (problem) => invalidOption(workflow, problem))
 }
 
 /** Returns the validated annotation of a workflow. Throws `InvalidOption`. */
 export const limitsOf = memoize((workflow: Workflow.Any) => {
-  const { concurrencyKey, priority, ...flow } = parse(workflow, RULES, Context.get(workflow.annotations, Limits))
+  const { concurrencyKey, leaseTimeoutMillis, priority, ...flow } = parse(
+    workflow,
+    RULES,
+    Context.get(workflow.annotations, Limits)
+  )
   const hasLimitPerKey = flow.maxRunningPerConcurrencyKey < Infinity || flow.rateLimitPerConcurrencyKey
   if (concurrencyKey === undefined && hasLimitPerKey) {
-    throw invalid(workflow, { option: "concurrencyKey", problem: "is required by its limits per concurrency key" })
+    throw invalidOption(workflow, {
+      option: "concurrencyKey",
+      problem: "is required by its limits per concurrency key"
+    })
   }
-  return { concurrencyKey, flow, priority: priority as number | Function }
+  return { concurrencyKey, flow, leaseTimeoutMillis, priority: priority as number | Function }
 })
 
 const derive = <A>(workflow: Workflow.Any, option: string, compute: () => A): A => {
@@ -68,7 +82,7 @@ const derive = <A>(workflow: Workflow.Any, option: string, compute: () => A): A 
     return compute()
   } catch (thrown) {
     const reason = hasSecret(workflow.payloadSchema) ? "the payload has redacted fields" : formatThrownMessage(thrown)
-    throw invalid(workflow, { option, problem: `cannot be derived from the payload (${reason})` })
+    throw invalidOption(workflow, { option, problem: `cannot be derived from the payload (${reason})` })
   }
 }
 
@@ -87,17 +101,25 @@ export const concurrencyKeyOf = (workflow: Workflow.Any, payload: unknown): Uint
   })
 }
 
-/** How the job of a new execution is queued. */
+/** How the job of a new execution is queued, and who learns of its end. */
 export interface Queueing extends Pick<State, "concurrencyKey" | "priority"> {
   readonly delayMillis: number
+  readonly onEnd: ContinuationSource | undefined
 }
 
 /** Applies the annotation and the options of `startTx` to a payload. Throws `InvalidOption`. */
 export const queueingOf = (workflow: Workflow.Any, payload: unknown, options?: unknown): Queueing => {
   const declared = limitsOf(workflow).priority
-  const { delayMillis = 0, priority: chosen } = options === undefined ? {} : parse(workflow, START_RULES, options)
+  const { delayMillis = 0, onEnd, priority: chosen } = options === undefined
+    ? {}
+    : parse(workflow, START_RULES, options)
   const priority = chosen ?? (typeof declared === "number"
     ? declared
     : parse(workflow, START_RULES, { priority: derive(workflow, "priority", () => declared(payload)) }).priority)
-  return { concurrencyKey: concurrencyKeyOf(workflow, payload), priority: priority || undefined, delayMillis }
+  return {
+    concurrencyKey: concurrencyKeyOf(workflow, payload),
+    priority: priority || undefined,
+    delayMillis,
+    onEnd: getContinuationSource(onEnd)
+  }
 }

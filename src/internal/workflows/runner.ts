@@ -24,6 +24,7 @@ import * as Schema from "effect/Schema"
 import * as Workflow from "effect/workflow/Workflow"
 import { sanitizeText } from "../base/diagnostics/sanitize.ts"
 import * as Bytes from "../base/encoding/bytes.ts"
+import { packValue } from "../base/encoding/codec.ts"
 import { forkScopedClean, runForkClean } from "../base/runtime/asyncContext.ts"
 import { cappedBackoff } from "../base/runtime/backgroundLoop.ts"
 import { allReads } from "../base/runtime/eager.ts"
@@ -50,7 +51,7 @@ import { expiryOptions } from "./cleaner.ts"
 import { advance } from "./driver.ts"
 import * as Executions from "./executions.ts"
 import { type Callers, logFailure } from "./failures.ts"
-import { History } from "./history.ts"
+import { History, MAX_COMMIT_BYTES } from "./history.ts"
 import { type Address, formatAddress, fromEventKey, isFinished, isGivenUp, readState, type State } from "./layout.ts"
 import { Lease, persist } from "./lease.ts"
 import { concurrencyKeyOf, limitsOf } from "./limits.ts"
@@ -125,6 +126,10 @@ const commitResult = Effect.fnUntraced(
     run.stageMarks()
     // A run that is not fresh can follow a lost one, and a call that is still open can be reported during the commit.
     const mayHaveReport = fresh === undefined || run.hasReported || run.calls.open.size > 0
+    // A continuation is a second copy of the result, and two large copies leave no room for a large step.
+    if (lease.state?.onEnd !== undefined && packValue(result).length > MAX_COMMIT_BYTES) {
+      yield* history.flush(lease)
+    }
     const [state, isAwaited] = yield* history.commit(lease, {
       inbox: "unread",
       read: (tx) => {
@@ -372,7 +377,7 @@ export const startRunner = Effect.fnUntraced(function*<E>(
   const model: Jobs.JobTypeModel = {
     ...Jobs.make(Executions.jobTypeOf(workflow._tag), {
       data: Schema.Null,
-      leaseTimeout: leaseTimeoutMillis,
+      leaseTimeout: limitsOf(workflow).leaseTimeoutMillis ?? leaseTimeoutMillis,
       retry: cappedBackoff("1 second", "30 seconds")
     }),
     ...expiryOptions(workflow._tag, retentionMillis),

@@ -19,6 +19,13 @@ import { describe, expect, it, onTestFinished } from "vitest"
 class TooMuch extends Schema.TaggedError<TooMuch>()("TooMuch", { limit: Schema.Int }) {}
 class Unpaid extends Schema.TaggedError<Unpaid>()("Unpaid", {}, { httpApiStatus: 402 }) {}
 
+const Review = Workflow.make("Review", {
+  payload: { id: Schema.String },
+  success: Schema.String,
+  error: Unpaid,
+  idempotencyKey: ({ id }) => id
+})
+
 class Counter extends DgenServer.Service<Counter>()("Counter", {
   hosted: true,
   state: Schema.Int,
@@ -29,7 +36,8 @@ class Counter extends DgenServer.Service<Counter>()("Counter", {
     Echo: DgenServer.call({ payload: { signal: Schema.String }, success: Schema.String }),
     Refuse: DgenServer.call({ error: Schema.Literal("no") }),
     Hang: DgenServer.call(),
-    Increment: DgenServer.cast()
+    Increment: DgenServer.cast(),
+    Reviewed: DgenServer.cast({ payload: DgenWorkflow.Ended(Review) })
   }
 }) {}
 
@@ -46,18 +54,13 @@ const CounterHost = Counter.layerHost(Counter.behaviour({
     Echo: ({ signal }, count) => DgenServer.reply(signal, count),
     Refuse: () => Effect.fail("no" as const),
     Hang: (_, count) => DgenServer.noReply(count + 1),
+    Reviewed: ({ outcome }, count) => DgenServer.noReply(outcome._tag === "Failed" ? -1 : count),
     Increment: (_, count) => DgenServer.noReply(count + 1)
   }
 }))
 
 const Emails = Jobs.make("emails", { data: Schema.String })
 const Approval = DurableDeferred.make("approval", { success: Schema.String, error: Unpaid })
-const Review = Workflow.make("Review", {
-  payload: { id: Schema.String },
-  success: Schema.String,
-  error: Unpaid,
-  idempotencyKey: ({ id }) => id
-})
 
 const App = Layer.mergeAll(
   CounterHost,
@@ -205,6 +208,15 @@ describe("jobs and workflows", () => {
     await emails.remove("b", options)
     const errors = [emails.add("a", "again"), emails.add("c", 1 as never), emails.getData("b")].map(rejection)
     expect((await Promise.all(errors)).map((error) => DgenPromise.httpStatus(error))).toEqual([409, 400, 404])
+  })
+
+  it("a promise client starts an execution with a continuation", async () => {
+    const { counter, dgen } = await start()
+    const onEnd = Counter.continuation("Reviewed", { tuid: ["a"] })
+    const executionId = await dgen.workflow(Review).start({ id: "a" }, { onEnd, signal: new AbortController().signal })
+    await dgen.workflow(Review).fail(Approval, { executionId, error: new Unpaid() })
+    await rejection(dgen.workflow(Review).execute({ id: "a" }))
+    expect(await counter.call("Get")).toBe(-1)
   })
 
   it("a promise client starts, completes and interrupts workflow executions", async () => {

@@ -30,6 +30,9 @@ export class Order extends DgenServer.Service<Order>()("Order", {
     Confirm: DgenServer.cast({ payload: Schema.Array(Schema.String) }),
     Sent: DgenServer.cast({ payload: DgenServer.ActionEnded() }),
     Ended: DgenServer.cast({ payload: Jobs.Ended(Schema.String) }),
+    CheckedOut: DgenServer.cast({
+      payload: DgenWorkflow.Ended({ successSchema: Schema.Int, errorSchema: Schema.Never })
+    }),
     Close: DgenServer.cast()
   },
   actions: { Email: DgenServer.durable({ payload: Schema.String, retry: Schedule.spaced("1 hour"), onEnd: "Sent" }) },
@@ -48,6 +51,7 @@ const orderBehaviour = Order.behaviour({
     Confirm: (subjects, state) => DgenServer.noReply(state, subjects.map((subject) => Order.action("Email", subject))),
     Sent: (_, state) => DgenServer.noReply(state),
     Ended: ({ id }, state) => DgenServer.noReply({ ...state, lines: [...state.lines, `${id} ended`] }),
+    CheckedOut: (_, state) => DgenServer.noReply(state),
     Close: () => DgenServer.noReply(DgenServer.terminate)
   }
 })
@@ -204,7 +208,10 @@ export const workflowWorkers = Layer.merge(checkoutWorker, shipmentWorker).pipe(
 
 const workflows = Effect.gen(function*() {
   const engine = yield* Layer.build(Layer.provideMerge(checkoutWorker, DgenWorkflow.layer()))
-  for (const n of [1, 2]) yield* Effect.andThen(transact(DgenWorkflow.startTx(Checkout, { n })), settle)
+  const onEnd = Order.continuation("CheckedOut", { tuid: ["ada"] })
+  for (const n of [1, 2]) {
+    yield* Effect.andThen(transact(DgenWorkflow.startTx(Checkout, { n }, n === 2 ? { onEnd } : {})), settle)
+  }
   // The child runs only now, so that it does not race with the suspension of its parent.
   yield* Effect.andThen(Effect.provide(Layer.build(shipmentWorker), engine), settle)
 })

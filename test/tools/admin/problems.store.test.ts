@@ -427,7 +427,7 @@ storeSuite((store, backend) => {
         const make = <S extends Schema.Top>(id: S) =>
           Workflow.make("Refund", { payload: { id }, idempotencyKey: () => "r" })
         const [Old, New] = [make(Schema.String), make(Schema.Int)]
-        const id = yield* transact(DgenWorkflow.startTx(Old, { id: "r" }))
+        const { executionId: id } = yield* transact(DgenWorkflow.startTx(Old, { id: "r" }))
         const stop = yield* spawn(Layer.build(Layer.provide(New.toLayer(() => Effect.void), DgenWorkflow.layer())))
         // A worker registers in the background, so its first run can briefly be reported as having no worker.
         const { items: [problem] } = yield* until(
@@ -451,7 +451,7 @@ storeSuite((store, backend) => {
       Effect.gen(function*() {
         const Refund = Workflow.make("Refund", { payload: { id: Schema.String }, idempotencyKey: ({ id }) => id })
           .annotate(Workflow.SuspendOnFailure, true)
-        const id = yield* transact(DgenWorkflow.startTx(Refund, { id: "r" }))
+        const { executionId: id } = yield* transact(DgenWorkflow.startTx(Refund, { id: "r" }))
         assert.deepStrictEqual(yield* tenantProblems({ olderThan: 0 }), ["workflow Refund: noWorker"])
         yield* Layer.build(Refund.toLayer(() => Effect.die("no bank")).pipe(Layer.provide(DgenWorkflow.layer())))
         const expected = `execution ${id} of workflow Refund: stoppedExecution`

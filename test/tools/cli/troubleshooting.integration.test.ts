@@ -61,7 +61,7 @@ const causeProblems = Effect.gen(function*() {
   yield* cart.castLater("Add", { sku: "ink" }, { delay: "1 day", id: "reminder" })
   yield* Effect.andThen(cart.cast("Crash"), cart.cast("Crash"))
   yield* Tenant.transact(Mail.add("welcome", null))
-  const execution = yield* Tenant.transact(DgenWorkflow.startTx(Refund, { id: "r" }))
+  const { executionId: execution } = yield* Tenant.transact(DgenWorkflow.startTx(Refund, { id: "r" }))
   const find = (tag: string) =>
     Effect.map(
       until(Admin.tenants.problems(), ({ items }) => items.some(({ _tag }) => _tag === tag)),

@@ -185,7 +185,10 @@ describe("dashboard lists of jobs and executions with denied rows", () => {
     Effect.gen(function*() {
       const start = (workflow: string, n: number) => {
         const definition = Workflow.make(workflow, { payload: { n: Schema.Int }, idempotencyKey: () => String(n) })
-        return Effect.map(Tenant.transact(DgenWorkflow.startTx(definition, { n })), (id) => ({ workflow, id }))
+        return Effect.map(
+          Tenant.transact(DgenWorkflow.startTx(definition, { n })),
+          ({ executionId: id }) => ({ workflow, id })
+        )
       }
       const child = yield* start("Child", 0)
       for (let n = 0; n <= 100; n++) {
@@ -391,9 +394,12 @@ describe("dashboard errors that are about a denied object", () => {
       const ids = yield* Effect.forEach(
         [0, 1, 2, 3],
         (n) =>
-          Effect.tap(Tenant.transact(DgenWorkflow.startTx(Stops, { n })), (id) => untilStatus("Stops", id, "stopped"))
+          Effect.tap(
+            Tenant.transact(DgenWorkflow.startTx(Stops, { n })),
+            ({ executionId: id }) => untilStatus("Stops", id, "stopped")
+          )
       )
-      for (const id of ids) {
+      for (const { executionId: id } of ids) {
         const read = yield* viewer(({ workflow }) => workflow?.id !== undefined && workflow.id !== id)
         assert.include(yield* read("tenants.problems?limit=1"), id)
       }

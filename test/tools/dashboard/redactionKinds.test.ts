@@ -117,7 +117,7 @@ describe("a field that a later version redacts is hidden", () => {
     test(
       `in the payload and result of a workflow that ${status}`,
       Effect.gen(function*() {
-        const id = yield* Tenant.transact(DgenWorkflow.startTx(flow(Plain), value))
+        const { executionId: id } = yield* Tenant.transact(DgenWorkflow.startTx(flow(Plain), value))
         const get = Admin.workflows.get("Flow", id, values)
         yield* inOtherProcess(
           Effect.andThen(worker(Plain, body), until(Tenant.transact(get), ({ result }) => result?.outcome === status))
@@ -136,7 +136,7 @@ describe("a field that a later version redacts is hidden", () => {
     test(
       `in the payload of a workflow, if the later version only starts executions with ${method}`,
       Effect.gen(function*() {
-        const id = yield* Tenant.transact(DgenWorkflow.startTx(flow(Plain), value))
+        const { executionId: id } = yield* Tenant.transact(DgenWorkflow.startTx(flow(Plain), value))
         yield* assertHiddenBy(start, { execution: Admin.workflows.get("Flow", id, values) })
       })
     )

@@ -50,7 +50,9 @@ export const seedInvoices = Effect.fnUntraced(function*(provider: { readonly isU
     Activity.retry(Activity.make({ name: "send", error: Schema.String, execute }), { times: 1 })
   ], { discard: true })
   yield* Layer.build(Layer.provide(Invoice.toLayer(() => steps), DgenWorkflow.layer()))
-  const ids = yield* Tenant.transact(Effect.forEach([1, 2], (n) => DgenWorkflow.startTx(Invoice, { n })))
+  const ids = yield* Tenant.transact(
+    Effect.forEach([1, 2], (n) => Effect.map(DgenWorkflow.startTx(Invoice, { n }), ({ executionId }) => executionId))
+  )
   return yield* Effect.as(Effect.forEach(ids, (id) => untilStatus("Invoice", id, "failed")), ids)
 })
 
@@ -60,7 +62,9 @@ export const untilStatus = (workflow: string, id: string, status: Admin.Executio
 /** Starts the workers and an order, and returns the ids of the order and its shipment once both are suspended. */
 export const seedOrder = Effect.gen(function*() {
   yield* Layer.build(Layer.provide(workers, DgenWorkflow.layer()))
-  const id = yield* Tenant.transact(DgenWorkflow.startTx(Order!, { orderId: "a", card: Redacted.make("hunter2") }))
+  const { executionId: id } = yield* Tenant.transact(
+    DgenWorkflow.startTx(Order!, { orderId: "a", card: Redacted.make("hunter2") })
+  )
   const { waits } = yield* untilStatus("Order", id, "suspended")
   const childId = waits[0]!.childId!
   yield* untilStatus("Shipment", childId, "suspended")
@@ -76,7 +80,10 @@ class Till extends DgenServer.Service<Till>()("Till", {
 
 const till = Till.behaviour({
   init: Effect.succeed(null),
-  handlers: { Pay: (key) => Effect.map(DgenWorkflow.startTx(Payment, { key }), (id) => DgenServer.reply(id, null)) }
+  handlers: {
+    Pay: (key) =>
+      Effect.map(DgenWorkflow.startTx(Payment, { key }), ({ executionId: id }) => DgenServer.reply(id, null))
+  }
 })
 
 const callProvider = (key: string) =>

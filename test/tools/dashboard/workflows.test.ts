@@ -48,7 +48,7 @@ test(
       Activity.make({ name: "wait", execute: Effect.andThen(started.open, Effect.never) })
     )
     yield* Layer.build(Layer.provide(worker, DgenWorkflow.layer()))
-    const id = yield* Tenant.transact(DgenWorkflow.startTx(Stuck, {}))
+    const { executionId: id } = yield* Tenant.transact(DgenWorkflow.startTx(Stuck, {}))
     yield* started.await
     const { mutate, query } = yield* serveAndSignIn()
     assert.isFalse((yield* query(`workflows.get?workflow=Stuck&id=${id}`)).json.canResume)

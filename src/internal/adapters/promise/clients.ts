@@ -12,7 +12,9 @@ import * as Stream from "effect/Stream"
 import * as DurableDeferred from "effect/workflow/DurableDeferred"
 import type * as Workflow from "effect/workflow/Workflow"
 import { WorkflowEngine } from "effect/workflow/WorkflowEngine"
+import { type StartResult, startTx } from "../../../DgenWorkflow.ts"
 import * as Tenant from "../../../Tenant.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import type * as Erased from "../../server/definition/erased.ts"
 import { type HasServerTypes, ProtocolTypeId } from "../../server/definition/protocol.ts"
@@ -103,11 +105,14 @@ export const makeWorkflowClient = (
     )
   }
   // Effect treats an invalid payload as a defect, but here it usually comes from a request.
-  const withPayload =
-    <A>(use: (payload: any) => Effect.Effect<A, unknown, any>) => (payload: unknown, options?: unknown) => {
-      const made = Effect.mapError(workflow.payloadSchema.makeEffect(payload), (issue) => new Schema.SchemaError(issue))
-      return run(Effect.flatMap(withStatus(made, () => 400), use), options)
-    }
+  const withPayload = <A>(use: (payload: any, options: any) => Effect.Effect<A, unknown, any>) =>
+  (
+    payload: unknown,
+    options?: unknown
+  ) => {
+    const made = Effect.mapError(workflow.payloadSchema.makeEffect(payload), (issue) => new Schema.SchemaError(issue))
+    return run(Effect.flatMap(withStatus(made, () => 400), (value) => use(value, options)), options)
+  }
   const withId = <A>(use: (id: string) => Effect.Effect<A, never, any>) => async (id: string, options?: unknown) => {
     check(Predicate.isString(id), "workflow", "an execution id", id)
     return run(use(id), options)
@@ -124,7 +129,13 @@ export const makeWorkflowClient = (
     execute: withPayload((payload) =>
       withStatus(workflow.execute(payload), declaredStatus({ error: workflow.errorSchema }))
     ),
-    start: withPayload((payload) => workflow.execute(payload, { discard: true })),
+    start: withPayload((payload, options) => {
+      const { signal: _, ...startOptions } = options ?? {}
+      // Effect's `execute` has none of these options, but it can begin the run in the starting transaction.
+      if (Record.isEmptyRecord(startOptions)) return workflow.execute(payload, { discard: true })
+      const start = startTx(workflow, payload, startOptions) as Effect.Effect<StartResult, never, Transaction>
+      return Effect.map(Tenant.transact(start), ({ executionId }) => executionId)
+    }),
     executionId: withPayload((payload) => workflow.executionId(payload)),
     poll: withId((id) => Effect.map(workflow.poll(id), Option.getOrUndefined)),
     interrupt: withId((id) => workflow.interrupt(id)),

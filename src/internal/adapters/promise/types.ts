@@ -4,6 +4,7 @@ import type * as Schema from "effect/Schema"
 import type * as Stream from "effect/Stream"
 import type * as DurableDeferred from "effect/workflow/DurableDeferred"
 import type * as Workflow from "effect/workflow/Workflow"
+import type { StartOptions } from "../../../DgenWorkflow.ts"
 import type { JobType } from "../../../Jobs.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { TimerOptions } from "../../server/definition/options.ts"
@@ -100,8 +101,11 @@ export type DeferredAddress = { readonly token: string } | { readonly executionI
 export interface WorkflowClient<Payload, Success, Error> {
   /** Starts the execution unless it exists, and returns its result. Rejects with the workflow's error. */
   readonly execute: (payload: Payload, options?: Abortable) => Promise<Success>
-  /** Starts the execution unless it exists, and returns its id without waiting. */
-  readonly start: (payload: Payload, options?: Abortable) => Promise<string>
+  /**
+   * Starts the execution unless it exists, and returns its id without waiting. It takes the options of `DgenWorkflow.startTx`.
+   * To learn whether the execution is new, pass `startTx` to `transact` instead.
+   */
+  readonly start: (payload: Payload, options?: StartOptions<Success, Error> & Abortable) => Promise<string>
   /** Computes the id of the execution for a payload. */
   readonly executionId: (payload: Payload, options?: Abortable) => Promise<string>
   /** Returns the result of an execution, or `undefined` if it is running or does not exist. */

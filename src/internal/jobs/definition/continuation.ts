@@ -52,8 +52,8 @@ export interface ContinuationSource {
 }
 
 /**
- * A cast to one server that accepts `Payload`, for the `onEnd` option of a job. Create it with the `continuation` method
- * of the server's definition.
+ * A cast to one server that accepts `Payload`, for the `onEnd` option of a job or a workflow. Create it with the
+ * `continuation` method of the server's definition.
  *
  * @since 0.1.0
  * @category models

@@ -13,6 +13,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import { getCodec, unpackValue } from "../../base/encoding/codec.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { InboxKeys, push } from "../../queue/inbox.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import { type ContinuationTarget, getContinuationSource, JobId } from "../definition/continuation.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import { invalidOption, type JobScope } from "../definition/model.ts"
@@ -36,29 +37,42 @@ const dead = (error: string) => ({ _tag: "Dead", error: truncateError(error) })
 
 const REMOVED = { _tag: "Removed" }
 
-/** Enqueues a continuation. An outcome that cannot be stored is reported as `Dead`, because the end must be reported. */
+/** The encoded parts of a continuation. An end must be reported, so `ifUnstorable` replaces an outcome that cannot be sent. */
+interface End extends Pick<StoredJobRow, "trace"> {
+  readonly id: unknown
+  readonly outcome: unknown
+  readonly ifUnstorable: (problem: string) => unknown
+}
+
+/** Enqueues the continuation of a job or of a workflow's execution. */
+export const pushContinuation = (tx: Attempt, target: ContinuationTarget, end: End): void => {
+  const toEnvelope = (outcome: unknown) => ({
+    tag: target.tag,
+    payload: { id: end.id, outcome },
+    caller: undefined,
+    trace: end.trace,
+    millis: Math.floor(tx.timeMillis)
+  })
+  const message = Result.getOrElse(
+    Envelopes.tryEncode(toEnvelope(end.outcome)),
+    ({ problem }) => Envelopes.encode(toEnvelope(end.ifUnstorable(problem)))
+  )
+  push(tx, new InboxKeys(tx.prefix, target.tuid, target), [message])
+}
+
 const enqueue = (
   { model, tx }: JobScope,
   id: Tuple.Element,
   { onEnd, trace }: ContinuationFields,
   outcome: Result.Result<unknown, string>
 ): Effect.Effect<void> => {
-  const encode = (outcome: unknown) =>
-    Result.mapError(
-      Envelopes.tryEncode({
-        tag: onEnd!.tag,
-        payload: { id: encodeId(id), outcome },
-        caller: undefined,
-        trace,
-        millis: Math.floor(tx.timeMillis)
-      }),
-      ({ problem }) => problem
-    )
-  const message = Result.getOrElse(
-    Result.flatMap(outcome, encode),
-    (problem) => Result.getOrThrow(encode(dead(`the job finished, but its data cannot be sent: ${problem}`)))
-  )
-  push(tx, new InboxKeys(tx.prefix, onEnd!.tuid, onEnd!), [message])
+  const ifUnstorable = (problem: string) => dead(`the job finished, but its data cannot be sent: ${problem}`)
+  pushContinuation(tx, onEnd!, {
+    id: encodeId(id),
+    trace,
+    outcome: Result.getOrElse(outcome, ifUnstorable),
+    ifUnstorable
+  })
   return countOnCommit(tx, model.type, "continuations", 1)
 }
 

@@ -3,16 +3,21 @@ import * as Result from "effect/Result"
 import type { Continuation } from "../../../Jobs.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { getCodec } from "../../base/encoding/codec.ts"
-import { type ActionEnd, type JobEnd, MAX_TAG_BYTES } from "../../jobs/definition/continuation.ts"
+import { type ActionEnd, MAX_TAG_BYTES } from "../../jobs/definition/continuation.ts"
 import type { Durable } from "./durable.ts"
 import type { Action, Message } from "./model.ts"
 import type { AddressArgs } from "./options.ts"
 import type { CastTag, PayloadOf, PayloadType } from "./protocol.ts"
 
 /** The tags of the casts whose payload accepts `Payload`. */
-export type ReceivingTag<M, Payload> = {
+type ReceivingTag<M, Payload> = {
   readonly tags: { [T in CastTag<M>]: [Payload] extends [PayloadOf<M[T]>] ? T : never }[CastTag<M>]
 }["tags"]
+
+/** The end that jobs and executions have in common. The `onEnd` option checks the others. */
+type Removal = { readonly id: string; readonly outcome: { readonly _tag: "Removed" } }
+
+export type ContinuationTag<M> = ReceivingTag<M, Removal>
 
 /** Rejects a durable action whose `onEnd` does not accept its end. The string appears in the compiler's error message. */
 export type CheckActionEnds<A, M> = {
@@ -30,11 +35,12 @@ export type CheckActionEnds<A, M> = {
  */
 export interface ContinuationOperations<M, NeedsTuid extends boolean, Tuid> {
   /**
-   * Creates the value for the `onEnd` option of a job. When the job ends, the server at the given address receives the
-   * cast `tag`, whose payload must be `Jobs.Ended` of the job's data. The tuid is required for a hosted definition, and
+   * Creates the value for the `onEnd` option of a job or a workflow. At the end, the server at the given address receives
+   * the cast `tag`, whose payload must be `Jobs.Ended` of the job's data, or `DgenWorkflow.Ended` of the workflow.
+   * The tuid is required for a hosted definition, and
    * otherwise defaults to `[name]`. An invalid tag or tuid is a defect of the operation that uses the value.
    */
-  readonly continuation: <T extends ReceivingTag<M, JobEnd<never>>>(
+  readonly continuation: <T extends ContinuationTag<M>>(
     tag: T,
     ...address: AddressArgs<NeedsTuid, Tuid>
   ) => Continuation<PayloadOf<M[T]>>

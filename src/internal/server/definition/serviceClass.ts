@@ -8,7 +8,6 @@ import type { DgenQueue } from "../../../DgenQueue.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import type { JobEnd } from "../../jobs/definition/continuation.ts"
 import type {
   Behaviour,
   CastInput,
@@ -20,7 +19,7 @@ import type {
   KillableClient,
   StartError
 } from "./api.ts"
-import type { ContinuationOperations, ReceivingTag } from "./continuations.ts"
+import type { ContinuationOperations, ContinuationTag } from "./continuations.ts"
 import type { DurableTag, DurableWorkerOptions } from "./durable.ts"
 import type * as Errors from "./errors.ts"
 import type { EventOperations } from "./events.ts"
@@ -79,7 +78,7 @@ export type ServiceClass<
   & IfSome<Extract<NeedsTuid, false>, SingletonOperations<Self, Name, M, A>>
   & IfSome<ProtocolTypes.CallTag<M>, ReplyOperations<M>>
   & IfSome<ProtocolTypes.CastTag<M>, CastOperations<M, NeedsTuid, Tuid>>
-  & IfSome<ReceivingTag<M, JobEnd<never>>, ContinuationOperations<M, NeedsTuid, Tuid>>
+  & IfSome<ContinuationTag<M>, ContinuationOperations<M, NeedsTuid, Tuid>>
   & IfSome<ProtocolTypes.LockingTag<M>, LockOperations<Name, State, M, Tuid>>
   & IfSome<keyof A, ActionOperations<Name, State, M, A, Tuid>>
   & IfSome<DurableTag<A>, DurableOperations<Name>>

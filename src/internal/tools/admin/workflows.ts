@@ -11,6 +11,7 @@ import type { Page } from "../../base/encoding/page.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
+import { sendEnd } from "../../workflows/continuation.ts"
 import * as Executions from "../../workflows/executions.ts"
 import * as Layout from "../../workflows/layout.ts"
 import { erase, eraseEarlySignals, readParentLinks, removalRefused } from "../../workflows/removal.ts"
@@ -118,7 +119,8 @@ export interface WorkflowAdmin {
    *
    * Fails with `OperationRefused` if the execution has not finished, or an unfinished parent has not received its result.
    * With `force: true`, it is deleted anyway and no compensation runs. A run in progress is abandoned and can write
-   * nothing more. Waiting callers and those parents get a defect that says that the execution was removed.
+   * nothing more. Waiting callers and those parents get a defect that says that the execution was removed, and the
+   * recipient of `onEnd` gets `Removed`.
    */
   readonly remove: (
     workflow: string,
@@ -136,13 +138,20 @@ const changeExisting = Effect.fnUntraced(function*(
   return yield* change(tx, address, state)
 })
 
-/** Clears the index entries of an execution whose state row is damaged. The payload's entry has their keys too. */
-const clearUnknownStatus = (tx: Attempt, address: Layout.Address): Effect.Effect<void> =>
-  Effect.map(Chunks.read(tx, Layout.keyOf(tx, address, "history", ["payload"])), (payload) => {
-    const { at: startedAt = 0, ...origin } = (payload && Layout.decodeEntry(payload)) ?? {}
-    for (const key of Layout.originRows(tx, address, { ...origin, startedAt })) tx.clear(key)
-    for (const status of Layout.STATUSES) tx.clear(Layout.statusKey(tx, address, { status, startedAt }))
-  })
+/**
+ * Clears the index entries of an execution whose state row is damaged, and sends its continuation if they show it as
+ * unfinished. The payload's entry has their keys and the recipient too.
+ */
+const removeDamaged = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address) {
+  const payload = yield* Chunks.read(tx, Layout.keyOf(tx, address, "history", ["payload"]))
+  const { at: startedAt = 0, ...origin } = (payload && Layout.decodeEntry(payload)) ?? {}
+  for (const key of Layout.originRows(tx, address, { ...origin, startedAt })) tx.clear(key)
+  for (const status of Layout.STATUSES) {
+    const key = Layout.statusKey(tx, address, { status, startedAt })
+    if (!Layout.isFinished({ status }) && (yield* tx.get(key)) !== undefined) sendEnd(tx, address, origin, "removed")
+    tx.clear(key)
+  }
+})
 
 const remove = Effect.fnUntraced(function*({ force, id, workflow }: Layout.Address & { readonly force: boolean }) {
   const [tx, address] = [yield* CurrentAttempt, { workflow, id }]
@@ -157,7 +166,8 @@ const remove = Effect.fnUntraced(function*({ force, id, workflow }: Layout.Addre
   const exit = defectExit(new Error(`${Layout.formatAddress(address)}: an operator has removed the execution`))
   for (const parent of parents) Executions.linkChild(tx, parent, address, { value: exit })
   yield* Executions.wakeParents(tx, address, parents)
-  if (state === undefined) yield* clearUnknownStatus(tx, address)
+  if (state === undefined) yield* removeDamaged(tx, address)
+  else if (!Layout.isFinished(state)) sendEnd(tx, address, state, "removed")
   yield* erase(tx, address, state)
 })
 

@@ -15,8 +15,7 @@ import { decodeData, getJobKeys } from "../../jobs/definition/model.ts"
 import { RegisteredSchedules, RegisteredWorkers } from "../../jobs/definition/registries.ts"
 import { Schedules } from "../../jobs/schedules/row.ts"
 import { JobRows, readData, sizeOf } from "../../jobs/storage/row.ts"
-import { validateContinuationTag, validateEncodedPayload } from "../../server/definition/continuations.ts"
-import { RegisteredBehaviours, RegisteredOutboxes } from "../../server/definition/registries.ts"
+import { RegisteredOutboxes } from "../../server/definition/registries.ts"
 import { getActionJobModel } from "../../server/outbox/jobs.ts"
 import { Outboxes, WaitingActions } from "../../server/outbox/layout.ts"
 import { actionJobType, parseActionJobType } from "../../server/outbox/storage.ts"
@@ -24,6 +23,7 @@ import * as Table from "../../store/table/table.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { JOB_TYPE_PREFIX } from "../../workflows/executions.ts"
 import { type Check, type Checking, forEachName, missingCode } from "./check.ts"
+import { checkRecipient } from "./continuations.ts"
 import { RegisteredQueues } from "./queues.ts"
 import type { Problem } from "./report.ts"
 
@@ -72,25 +72,12 @@ const checkData = Effect.fnUntraced(
 )
 
 /** Checks that the recipient accepts the job's end. The value that a durable action will return is not known yet. */
-const checkContinuation = ({ dryRun }: Check, { data, id, isDead, onEnd, type }: StoredJob): Array<Problem> => {
+const checkContinuation = (check: Check, { data, id, isDead, onEnd, type }: StoredJob): Array<Problem> => {
   if (onEnd === undefined || isDead) return []
-  const { name, tag } = onEnd
-  const example = nameOf(id)
-  const messages = RegisteredBehaviours.get(dryRun, name)[0]?.behaviour.definition.messages
-  if (messages === undefined) return [missingCode(name, `recipient for the continuation "${tag}"`, example)]
   const outcome = parseActionJobType(type) === undefined
     ? { _tag: "Finished", data: Result.getOrUndefined(unpackValue(data)) }
     : { _tag: "Dead", error: "" }
-  const problem = messages.has(tag)
-    ? validateContinuationTag(messages, tag) ?? validateEncodedPayload(messages, tag, { id: example, outcome })
-    : "the definition has no such message"
-  if (problem === undefined) return []
-  return [{
-    kind: "continuation",
-    name,
-    cause: `the end of ${formatElement(type)} sends "${tag}": ${problem}`,
-    example
-  }]
+  return checkRecipient(check, onEnd, formatElement(type), { id: nameOf(id), outcome })
 }
 
 const readJobs = Effect.fnUntraced(function*(tx: Attempt, type: Tuple.Element, limit: number, cursor?: string) {

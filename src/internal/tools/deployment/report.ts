@@ -101,7 +101,7 @@ const REMEDIES: Record<Finding["kind"], string> = {
   event: "Keep the stored version of the event's schema, and add a version with a migration",
   job: "Make the schema accept the stored data, for example with a default for each new field",
   deadJob: "Make the code accept the stored data, or remove the dead jobs",
-  continuation: `${KEEP_MESSAGE}, until the jobs and durable actions that will send it have ended`,
+  continuation: `${KEEP_MESSAGE}, until the jobs, durable actions and executions that will send it have ended`,
   execution:
     "Put a change of recorded steps behind DgenWorkflow.patched, and make the schemas accept the stored values",
   idempotencyKey: "Keep the workflow's key for the payloads that callers may repeat, or from which they derive tokens",

@@ -3,13 +3,16 @@
  * in the index by status.
  */
 import * as Effect from "effect/Effect"
+import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
+import { decodeTarget } from "../../jobs/definition/continuation.ts"
 import * as Table from "../../store/table/table.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
 import { RegisteredWorkflows } from "../../workflows/engine.ts"
-import { formatAddress, isFinished, States } from "../../workflows/layout.ts"
+import { formatAddress, isFinished, type State, States } from "../../workflows/layout.ts"
 import { checkReplay } from "../../workflows/replayCheck.ts"
 import { type Check, type Checking, forEachName, missingCode } from "./check.ts"
+import { checkRecipient } from "./continuations.ts"
 import type { Problem } from "./report.ts"
 
 /** Number of histories in memory at once. */
@@ -17,6 +20,13 @@ const CONCURRENCY = 32
 
 /** After this many timeouts, a workflow's other executions are not replayed. Waiting for thousands would take hours. */
 const MAX_TIMEOUTS = CONCURRENCY
+
+/** The result of an execution is not known yet, so this checks only the form of its end. */
+const checkContinuation = (check: Check, workflow: string, id: string, { onEnd }: State): Array<Problem> => {
+  const target = decodeTarget(onEnd)
+  if (target === undefined) return []
+  return checkRecipient(check, target, formatElement(workflow), { id, outcome: { _tag: "Interrupted" } })
+}
 
 const checkWorkflow = (check: Check, name: string): Checking => {
   const [registered] = RegisteredWorkflows.get(check.dryRun, name)
@@ -39,8 +49,10 @@ const checkWorkflow = (check: Check, name: string): Checking => {
     "executions",
     Effect.fnUntraced(function*(read, cursor) {
       const page = yield* read((tx, limit) => States.in(tx.prefix, [name]).page(tx, { cursor, limit }))
-      const ids = page.items.filter(Table.isIntact).flatMap(({ key, value }) => isFinished(value) ? [] : key)
+      const unfinished = page.items.filter(Table.isIntact).filter(({ value }) => !isFinished(value))
+      const ids = unfinished.map(({ key: [id] }) => id)
       const problems = yield* Effect.forEach(ids, checkExecution, { concurrency: CONCURRENCY })
+      for (const { key: [id], value } of unfinished) problems.push(checkContinuation(check, name, id, value))
       return { counts: { executions: ids.length }, problems: problems.flat(), next: page.cursor }
     })
   )

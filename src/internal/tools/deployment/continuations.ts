@@ -1,0 +1,22 @@
+/** Checks that the recipient of a continuation accepts it. */
+import type { ContinuationTarget } from "../../jobs/definition/continuation.ts"
+import { validateContinuationTag, validateEncodedPayload } from "../../server/definition/continuations.ts"
+import { RegisteredBehaviours } from "../../server/definition/registries.ts"
+import { type Check, missingCode } from "./check.ts"
+import type { Problem } from "./report.ts"
+
+/** `sender` names the job type or the workflow, and `end` is an encoded payload that it may send. */
+export const checkRecipient = (
+  { dryRun }: Check,
+  { name, tag }: ContinuationTarget,
+  sender: string,
+  end: { readonly id: string; readonly outcome: unknown }
+): Array<Problem> => {
+  const messages = RegisteredBehaviours.get(dryRun, name)[0]?.behaviour.definition.messages
+  if (messages === undefined) return [missingCode(name, `recipient for the continuation "${tag}"`, end.id)]
+  const problem = messages.has(tag)
+    ? validateContinuationTag(messages, tag) ?? validateEncodedPayload(messages, tag, end)
+    : "the definition has no such message"
+  if (problem === undefined) return []
+  return [{ kind: "continuation", name, cause: `the end of ${sender} sends "${tag}": ${problem}`, example: end.id }]
+}
