@@ -6,7 +6,7 @@
  *
  * A group can also have views: named values that the serving process computes from a server's state. A client can read
  * a view and subscribe to it, while the state itself stays private. In the same way, a group can expose a server's event
- * log, as the events that a function of the serving process returns.
+ * log, as the events that a function of the serving process returns. `follow` keeps either kind of subscription alive.
  *
  * Access is denied by default: a message is exposed only if its tag is in `messages`, and only to requests that pass
  * `authorization`. Internal errors of the server or the store are logged, and the client receives only an error id.
@@ -36,8 +36,10 @@ import * as RpcMiddleware from "effect/rpc/RpcMiddleware"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import * as SchemaGetter from "effect/SchemaGetter"
+import type * as Stream from "effect/Stream"
 import { bodyErrors, callErrors, castErrors, declaredErrors } from "./internal/adapters/proxy/definition/errors.ts"
 import { type EventsEndpoint, type EventsRpc, resolveEvents } from "./internal/adapters/proxy/definition/events.ts"
+import * as Follow from "./internal/adapters/proxy/definition/follow.ts"
 import type { FromRequest, PublicPayload, Request } from "./internal/adapters/proxy/definition/fromRequest.ts"
 import {
   Exposed,
@@ -67,6 +69,12 @@ export {
   TooManySubscriptions
 } from "./internal/adapters/proxy/definition/errors.ts"
 export type { EventsEndpoint, EventsError, EventsRpc } from "./internal/adapters/proxy/definition/events.ts"
+export type {
+  Connection,
+  EventsUpdate,
+  FollowOptions,
+  ViewUpdate
+} from "./internal/adapters/proxy/definition/follow.ts"
 export type { FromRequest } from "./internal/adapters/proxy/definition/fromRequest.ts"
 export type {
   ReadError,
@@ -271,8 +279,8 @@ export class RpcGuard extends RpcMiddleware.Service<RpcGuard>()("effect-dgen/Dge
  * `ServerNotFound`. `"Cart.summaryChanges"` streams its value and each change, with `null` while the server does not
  * exist.
  *
- * With `events`, the procedure `"Cart.events"` takes `{ tuid, cursor?, from? }` and streams `{ cursor, event }`. An element
- * without an `event` only moves the cursor: past hidden events, or to where a stream with `from: "end"` has started.
+ * With `events`, the procedure `"Cart.events"` takes `{ tuid, cursor?, from?, cursors? }` and streams `{ cursor, event }`. An element
+ * without an `event` only moves the cursor: past hidden events, or to where a stream with `from: "end"` or `cursors: true` has started.
  *
  * Throws a `TypeError` for invalid options, such as a tag that is not a call or cast, or a missing `authorization`.
  *
@@ -374,6 +382,53 @@ const requireDistinct = ({ invalid }: ResolvedGroup, problem: string, values: Re
   const duplicate = values.find((value, index) => values.indexOf(value) !== index)
   if (duplicate !== undefined) throw invalid(`two ${problem} ${duplicate}`)
 }
+
+/**
+ * Turns the subscription of a derived HTTP or RPC client into a stream that survives restarts, outages and the end of
+ * `subscriptionLifetime`. It reconnects after a random delay, whose limit doubles from 250 ms to 5 seconds.
+ *
+ * - For a view, pass the subscription itself. Each element is `{ status, value }`.
+ * - For an event log, pass a function that adds `start` to the request: as the `query` over HTTP, and spread into the payload
+ *   over RPC. Each element is `{ status, events, cursor, expired }`, and each event arrives once.
+ *
+ * The stream never ends. It fails if the data cannot be decoded, or if access is refused: with `InvalidTuid`, with the status 401
+ * or 403, or with an error of a middleware, unless the class of that error has the status 429 or 5xx. Effect's RPC client
+ * reports the status of a gateway only over HTTP, with `transformClient: HttpClient.filterStatusOk`.
+ *
+ * **Example** (Following a view and a log)
+ *
+ * ```ts
+ * import { Schema } from "effect"
+ * import { DgenProxy, Protocol } from "effect-dgen"
+ * import type { RpcClient } from "effect/rpc"
+ *
+ * const Rpcs = DgenProxy.toRpcGroup(Protocol.make("Room", { messages: {} }), {
+ *   views: { topic: Schema.String },
+ *   events: Schema.String,
+ *   tuid: { schema: Schema.String, toTuid: (name) => [name] },
+ *   authorization: "public"
+ * })
+ *
+ * const followRoom = (client: RpcClient.FromGroup<typeof Rpcs>, tuid: string) => ({
+ *   topic: DgenProxy.follow(client["Room.topicChanges"]({ tuid })),
+ *   lines: DgenProxy.follow((start) => client["Room.events"]({ tuid, ...start }))
+ * })
+ * ```
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category combinators
+ */
+export const follow: {
+  <Element extends Follow.LogElement, E, R, E2 = never, R2 = never>(
+    events: (start: Follow.Start) => Follow.Subscription<Element, E, R, E2, R2>,
+    options?: Follow.FollowOptions
+  ): Stream.Stream<Follow.EventsUpdate<Follow.EventOf<Element>>, Follow.FollowError<E | E2>, R | R2>
+  <A, E, R, E2 = never, R2 = never>(
+    view: Follow.Subscription<A, E, R, E2, R2>,
+    options?: Pick<Follow.FollowOptions, "idleTimeout">
+  ): Stream.Stream<Follow.ViewUpdate<A>, Follow.FollowError<E | E2>, R | R2>
+} = (source: any, options: Follow.FollowOptions = {}): any => Follow.follow(source, options)
 
 /**
  * Sends an `Idempotency-Key` header with the request of a derived HTTP or RPC client. Apply it to one call, with or without

@@ -198,7 +198,7 @@ const handle = (
   if (kind === "call" || kind === "cast") return forward(serving, exposure, incoming)
   if (kind === "read") return readView(serving, exposure, incoming, views.get(tag)!)
   const open = event === undefined ? openView(exposure, views.get(tag)!) : openEvents(exposure, incoming, mapEvent!)
-  return toResult(subscribe(serving, exposure, incoming, open), exposure)
+  return toResult(subscribe(serving, exposure, incoming, open), exposure, incoming)
 }
 
 /**
@@ -262,7 +262,7 @@ export const layerRpcHandlers = <
       const { messages, name } = definition[ProtocolTypeId]
       const functions = compileFunctions(`DgenProxyServer.layerRpcHandlers: ${name}`, options)
       const handler = (
-        { cursor, from, payload, tuid }: Omit<IncomingRequest, "address"> & { readonly tuid: unknown },
+        { cursor, cursors, from, payload, tuid }: Omit<IncomingRequest, "address"> & { readonly tuid: unknown },
         { headers, rpc }: { readonly headers: Headers.Headers; readonly rpc: Rpc.Any }
       ) => {
         const exposure = findExposure(rpc, name)
@@ -271,7 +271,13 @@ export const layerRpcHandlers = <
             new TypeError(`DgenProxyServer.layerRpcHandlers: ${rpc._tag} was not created by DgenProxy.toRpcGroup`)
           )
         }
-        return handle(serving, exposure, { address: tuid, payload, cursor, from, headers }, functions, toRpcStream)
+        return handle(
+          serving,
+          exposure,
+          { address: tuid, payload, cursor, cursors, from, headers },
+          functions,
+          toRpcStream
+        )
       }
       const viewTags = [...functions.views.keys()].flatMap((view) => [view, subscriptionName(view)])
       const eventTags = functions.mapEvent === undefined ? [] : [EVENTS]
@@ -335,7 +341,14 @@ export const layerHttpApi = <
         hasEvents ||= exposure.event !== undefined
         handlers = handlers.handle(endpoint.identifier, ({ params, payload, query, request: { headers } }: any) => {
           const cursor = cursorOfHttpRequest(headers, query)
-          const incoming = { address: params.tuid, payload, cursor, from: query?.from, headers }
+          const incoming = {
+            address: params.tuid,
+            payload,
+            cursor,
+            cursors: query?.cursors,
+            from: query?.from,
+            headers
+          }
           return handle(serving, exposure, incoming, functions, toServerSentEvents)
         })
       }

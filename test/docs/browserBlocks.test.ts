@@ -4,20 +4,31 @@ import { assert, it } from "vitest"
 import { documents } from "./programs.ts"
 
 for (const block of documents.filter(({ language }) => language === "js")) {
-  it(`the browser code at ${block.location} subscribes, and shows what it receives`, () => {
-    const sources: Array<{ onmessage?: (event: { data: string }) => void }> = []
-    const shown: Array<unknown> = []
-    const show = (value: unknown) => void shown.push(value)
-    vm.runInNewContext(block.code, {
-      EventSource: function(this: object) {
+  it(`the browser code at ${block.location} keeps what it has received while it reconnects`, () => {
+    const sources: Array<EventSource> = []
+    class EventSource extends EventTarget {
+      static readonly CLOSED = 2
+      readonly readyState = EventSource.CLOSED
+      onmessage?: (event: { data: string }) => void
+      onerror?: () => void
+      constructor() {
+        super()
         sources.push(this)
-      },
-      document: Object.defineProperty({}, "title", { set: show }),
-      output: { append: show },
-      render: show
+      }
+    }
+    let shown = ""
+    vm.runInNewContext(block.code, {
+      EventSource,
+      setTimeout: (run: () => void) => run(),
+      output: { append: (text: string) => shown += text, replaceChildren: () => shown = "" },
+      render: ({ text }: { text: string }) => shown = text
     })
-    assert.lengthOf(sources, 1)
-    sources[0]!.onmessage!({ data: JSON.stringify({ status: "received", text: "received" }) })
-    assert.include(JSON.stringify(shown), "received")
+    for (const [index, text] of ["first", "second"].entries()) {
+      assert.lengthOf(sources, index + 1)
+      sources[index]!.dispatchEvent(new Event("open"))
+      sources[index]!.onmessage!({ data: JSON.stringify({ text }) })
+      sources[index]!.onerror!()
+      assert.strictEqual(shown, text)
+    }
   })
 }

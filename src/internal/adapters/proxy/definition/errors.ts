@@ -191,7 +191,7 @@ export const declaredErrors = (error: Schema.Top): ReadonlyArray<Schema.Top> => 
 const unionMembers = (schema: Schema.Top): ReadonlyArray<Schema.Top> =>
   (schema as { readonly members?: ReadonlyArray<Schema.Top> }).members ?? []
 
-const getStatus = SchemaAST.resolveAt<number>("httpApiStatus")
+export const getStatus = SchemaAST.resolveAt<number>("httpApiStatus")
 
 /** Returns the status of the first of `schemas` that accepts an error. */
 export const findStatus = (schemas: ReadonlyArray<Schema.Top>, error: unknown): number | undefined => {

@@ -29,8 +29,12 @@ export type EventsError = typeof eventErrors[number]["Type"]
 
 type Codec<A> = Schema.Codec<A, any, never, never>
 
-/** Where a stream starts. */
-const start = { cursor: Schema.optional(Schema.String), from: Schema.optional(Schema.Literals(["start", "end"])) }
+/** Where a stream starts. With `cursors`, it begins with its cursor, and any client receives the elements without an event. */
+const start = {
+  cursor: Schema.optional(Schema.String),
+  from: Schema.optional(Schema.Literals(["start", "end"])),
+  cursors: Schema.optional(Schema.Boolean)
+}
 
 /**
  * The procedure derived from a group's `events`, or `never` if the group has none. An element without an `event` only moves
@@ -61,7 +65,7 @@ export type EventsRpc<
 /**
  * The HTTP endpoint derived from a group's `events`, or `never` if the group has none. The `id` of a server-sent event
  * is its cursor. An event of the type `cursor` has no data, and only moves the cursor. The derived client receives it with
- * `sseOptions: { dispatchEmptyNamedEvents: true }`.
+ * the query parameter `cursors: true`.
  *
  * @stability unstable
  * @since 0.1.0

@@ -39,12 +39,12 @@ export const checkEventMapper = (subject: string, events: unknown): EventMapper<
  */
 export const openEvents = (
   exposure: Exposure,
-  { cursor, from }: IncomingRequest,
+  { cursor, cursors, from }: IncomingRequest,
   mapEvent: EventMapper<unknown, unknown>
 ): OpenReader =>
   Effect.fnUntraced(function*(target) {
     const read = yield* makeEventReader(target, { cursor, from }, true)
-    let needsCursor = cursor === undefined && from === "end"
+    let needsCursor = cursors === true || (cursor === undefined && from === "end")
     const expose = (entry: EventEntry<unknown>) =>
       Effect.map(Effect.suspend(() => asEffect(mapEvent(entry.event, entry))), (event): Element => ({
         ...event === undefined ? {} : toElement("the exposed event", exposure.event!, event),

@@ -40,6 +40,8 @@ export interface IncomingRequest {
   /** The cursor after which a subscription to an event log starts. */
   readonly cursor: string | undefined
   readonly from: "start" | "end" | undefined
+  /** Whether the client asks for every cursor, as `DgenProxy.follow` does. */
+  readonly cursors: boolean | undefined
   readonly headers: Headers.Headers
 }
 

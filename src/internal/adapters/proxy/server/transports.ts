@@ -17,6 +17,7 @@ import * as Stream from "effect/Stream"
 import { SSE_FAILURE_EVENT } from "../../../base/runtime/effectInternals.ts"
 import { cursorExpired, streamErrors } from "../definition/errors.ts"
 import type { Exposure } from "../definition/options.ts"
+import type { IncomingRequest } from "./forward.ts"
 import { type Element, type Subscription, toElement } from "./subscriptions.ts"
 
 /** Keeps compression and reverse proxies from holding elements back. A compressor also needs memory for each stream. */
@@ -53,8 +54,12 @@ const toRpcElement = ({ cursor, json, value }: Element) =>
 export const toRpcStream = (subscription: Subscription) =>
   Rpc.fork(Stream.map(Stream.scoped(Stream.fromPull(Effect.andThen(prepareRpcResponse, subscription))), toRpcElement))
 
-const toServerSentEvent = ({ cursor, json }: Element): string =>
-  `${cursor === undefined ? "" : `id: ${cursor}\n`}${json === undefined ? "event: cursor" : `data: ${json}`}\n\n`
+/** A client ignores an event that has no `data` field, except that an `EventSource` remembers its id. */
+const toServerSentEvent = ({ cursor, json }: Element, showsCursors: boolean): string => {
+  const id = cursor === undefined ? "" : `id: ${cursor}\n`
+  if (json !== undefined) return `${id}data: ${json}\n\n`
+  return `${id}event: cursor\n${showsCursors ? "data:\n" : ""}\n`
+}
 
 /** Returns a pull that yields a comment whenever `pull` has been silent for `millis`. */
 const withKeepAlive = <E>(pull: Effect.Effect<string, E>, millis: number) =>
@@ -74,17 +79,21 @@ const withKeepAlive = <E>(pull: Effect.Effect<string, E>, millis: number) =>
  * sends the headers with the first bytes of the body. Only a client that accepts server-sent events by name, as an
  * `EventSource` does, gets a reconnect delay, because Effect's client fails when it reads one.
  */
-export const toServerSentEvents = Effect.fnUntraced(function*(subscription: Subscription, { limits }: Exposure) {
-  const { headers } = yield* HttpServerRequest
-  const pull = Effect.map(yield* subscription, (elements) => elements.map(toServerSentEvent).join(""))
-  const retry = headers["accept"]?.includes(EVENT_STREAM)
-    ? `retry: ${yield* Random.nextIntBetween(...RECONNECT_MILLIS)}\n`
-    : ""
-  const toFailureEvent = (error: unknown) =>
-    Buffer.from(`event: ${SSE_FAILURE_EVENT}\ndata: ${toElement("the error", Failure, Cause.fail(error)).json}\n\n`)
-  const body = Stream.fromPull(Effect.succeed(yield* withKeepAlive(pull, limits.keepAliveMillis))).pipe(
-    Stream.catch((error) => Stream.make(toFailureEvent(error))),
-    Stream.prepend([Buffer.from(`: open\n${retry}\n`)])
-  )
-  return HttpServerResponse.stream(body, { contentType: EVENT_STREAM, headers: STREAM_HEADERS })
-})
+export const toServerSentEvents = Effect.fnUntraced(
+  function*(subscription: Subscription, { limits }: Exposure, { cursors = false, headers }: IncomingRequest) {
+    const pull = Effect.map(
+      yield* subscription,
+      (elements) => elements.map((element) => toServerSentEvent(element, cursors)).join("")
+    )
+    const retry = headers["accept"]?.includes(EVENT_STREAM)
+      ? `retry: ${yield* Random.nextIntBetween(...RECONNECT_MILLIS)}\n`
+      : ""
+    const toFailureEvent = (error: unknown) =>
+      Buffer.from(`event: ${SSE_FAILURE_EVENT}\ndata: ${toElement("the error", Failure, Cause.fail(error)).json}\n\n`)
+    const body = Stream.fromPull(Effect.succeed(yield* withKeepAlive(pull, limits.keepAliveMillis))).pipe(
+      Stream.catch((error) => Stream.make(toFailureEvent(error))),
+      Stream.prepend([Buffer.from(`: open\n${retry}\n`)])
+    )
+    return HttpServerResponse.stream(body, { contentType: EVENT_STREAM, headers: STREAM_HEADERS })
+  }
+)
