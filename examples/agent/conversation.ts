@@ -1,0 +1,96 @@
+/** One server per conversation. Its state is the transcript, which stays. Its events are batches of tokens, which expire. */
+import { Clock, Effect, Exit, Schema } from "effect"
+import { DgenServer, DgenWorkflow } from "effect-dgen"
+import { DurableDeferred, Workflow } from "effect/workflow"
+import { organisation } from "./organisation.ts"
+import { ConversationId, ConversationState, Entry, publicMessages, Refused, Tokens } from "./protocol.ts"
+
+export const Answer = Workflow.make("Answer", {
+  payload: { tuid: ConversationId, questionId: Schema.String },
+  error: Schema.Literals(["The token budget is used up.", "The model is unavailable."]),
+  idempotencyKey: ({ questionId, tuid }) => [...tuid, questionId].join("/")
+}).annotate(DgenWorkflow.Limits, { leaseTimeout: "3 seconds" })
+
+export const Approval = (entryId: string) => DurableDeferred.make(`approval of ${entryId}`, { success: Schema.Boolean })
+
+export class Conversation extends DgenServer.Service<Conversation>()("Conversation", {
+  hosted: true,
+  tuid: ConversationId,
+  state: ConversationState,
+  events: Tokens,
+  eventRetention: "10 minutes",
+  messages: {
+    ...publicMessages,
+    BeginDraft: DgenServer.call({ payload: Schema.String, success: Schema.Array(Entry), transactional: true }),
+    Save: DgenServer.call({ payload: Entry, transactional: true }),
+    Ended: DgenServer.cast({ payload: DgenWorkflow.Ended(Answer) })
+  }
+}) {}
+
+const readDraft = Effect.fnUntraced(function*(tuid: ConversationId, draftId: string | null) {
+  const { items } = yield* Effect.orDie(Conversation.readEvents({ tuid, reverse: true, limit: 1_000 }))
+  return items.toReversed().flatMap(({ event }) => event.draftId === draftId ? [event.text] : []).join("")
+})
+
+const cancelPayment = (entry: Entry): Entry =>
+  entry.payment?.status === "awaiting" ? { ...entry, payment: { ...entry.payment, status: "cancelled" } } : entry
+
+const NOTICES = { Interrupted: "Stopped.", Removed: "Stopped by an operator.", Died: "Something went wrong." }
+
+export const conversation = Conversation.behaviour({
+  init: Effect.succeed({ transcript: [], executionId: null, draftId: null }),
+  handlers: {
+    Ask: Effect.fnUntraced(function*({ text }, state, { id, tuid }) {
+      if (state.executionId !== null) return yield* new Refused({ message: "An answer is in progress." })
+      if (state.transcript.length === 0) {
+        yield* organisation.callTx("Opened", { id: tuid[1], title: [...text].slice(0, 60).join("") }, {
+          tuid: [tuid[0]]
+        })
+      }
+      const onEnd = Conversation.continuation("Ended", { tuid })
+      const { executionId } = yield* DgenWorkflow.startTx(Answer, { tuid, questionId: id }, { onEnd })
+      const question: Entry = { id, role: "user", text }
+      return DgenServer.reply(undefined, { ...state, executionId, transcript: [...state.transcript, question] })
+    }),
+
+    Decide: Effect.fnUntraced(function*({ approved, entryId }, state) {
+      const payment = state.transcript.find(({ id }) => id === entryId)?.payment
+      if (payment?.status !== "awaiting" || payment.deadline <= (yield* Clock.currentTimeMillis)) {
+        return yield* new Refused({ message: "This payment no longer awaits a decision." })
+      }
+      const approval = Approval(entryId)
+      const token = DurableDeferred.tokenFromExecutionId(approval, {
+        workflow: Answer,
+        executionId: state.executionId!
+      })
+      yield* DgenWorkflow.completeTx(approval, { token, exit: Exit.succeed(approved) })
+      return DgenServer.reply(undefined, state)
+    }),
+
+    // A payment in progress may end. Anything else, such as a request to the model, is cut off at once.
+    Stop: Effect.fnUntraced(function*({ executionId }, state) {
+      const unsafe = state.transcript.at(-1)?.payment?.status !== "paying"
+      if (executionId === state.executionId) yield* DgenWorkflow.interruptTx(Answer, executionId, { unsafe })
+      return DgenServer.reply(undefined, state)
+    }),
+
+    BeginDraft: (draftId, state) => DgenServer.reply(state.transcript, { ...state, draftId }),
+
+    Save: (entry, state) => {
+      const transcript = [...state.transcript.filter(({ id }) => id !== entry.id), entry]
+      return DgenServer.reply(undefined, { ...state, transcript, draftId: null })
+    },
+
+    // This message arrives however the answer ends, so the conversation cannot stay busy.
+    Ended: Effect.fnUntraced(function*({ id, outcome }, state, { tuid }) {
+      if (id !== state.executionId) return DgenServer.noReply(state)
+      const transcript = state.transcript.map(cancelPayment)
+      if (outcome._tag !== "Succeeded") {
+        const text = yield* readDraft(tuid, state.draftId)
+        if (text !== "") transcript.push({ id: state.draftId!, role: "assistant", text })
+        transcript.push({ id, role: "notice", text: outcome._tag === "Failed" ? outcome.error : NOTICES[outcome._tag] })
+      }
+      return DgenServer.noReply({ transcript, executionId: null, draftId: null })
+    })
+  }
+})
