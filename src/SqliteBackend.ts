@@ -125,7 +125,8 @@ const release = (database: OpenDatabase): Effect.Effect<void> =>
  * Fails with `BackendError`, with one of these reasons:
  *
  * - `InvalidArgument`: the directory does not exist, the path is a device or a pipe, the path is a second hard link to
- *   a file that is in use, or `filename` is `":memory:"` (use `MemoryBackend` instead).
+ *   a file that is in use, the file is mounted without its directory, or `filename` is `":memory:"`
+ *   (use `MemoryBackend` instead).
  * - `ForeignDatabase`, `FormatMismatch`, `ReadOnly`, `DiskFull` or `Corrupt`: the message says what to do. The file was
  *   not modified.
  * - `Unavailable`: another process held the file's lock for 5 seconds.

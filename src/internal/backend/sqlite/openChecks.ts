@@ -25,6 +25,7 @@ import {
   truncatedFileError
 } from "./errors.ts"
 import { prepareArrayQuery } from "./kvTable.ts"
+import { isMountPoint } from "./mounts.ts"
 import { versionFilePath } from "./versionFile.ts"
 
 /** The `application_id` of every database that this library creates: "dgen" in ASCII. */
@@ -65,11 +66,18 @@ export const readHeader = (db: DatabaseSync) => ({
   bytes: pragma(db, "page_count") * pragma(db, "page_size")
 })
 
-/** Rejects a path that is not a regular file, or that is a hard link to a database used under another name. */
+/** Rejects a path that is not a regular file, or that separates the database from its WAL. */
 const checkPath = (filename: string, stat: fs.BigIntStats): void => {
   if (stat.isDirectory()) throw invalidPathError(filename, "is a directory. Choose another filename")
   // Opening a pipe would block until another process writes to it.
   if (!stat.isFile()) throw invalidPathError(filename, "is a device or a pipe. Choose the path of a regular file")
+  if (isMountPoint(filename)) {
+    throw invalidPathError(
+      filename,
+      "is mounted as a single file. The latest commits are in a -wal file beside it, and would be lost with the " +
+        "container. Mount the directory that contains the file instead, as in -v ./data:/data"
+    )
+  }
   // The WAL path derives from the database path, so a connection through another hard link would miss the latest
   // commits. A missing version file shows that the database was never opened under this name.
   if (stat.size > 0n && stat.nlink > 1n && !fs.existsSync(versionFilePath(filename))) {
