@@ -154,6 +154,16 @@ describe.concurrent("the connections of a PostgreSQL layer", () => {
     yield* untilRows(`SELECT ${sessionsOf(role, `pid IN (${silent})`)} HAVING count(*) = 0`)
   })
 
+  test("a connection that was dropped silently during a long rest fails no attempt", function*() {
+    const role = yield* createRole()
+    const proxy = yield* scopedProxy(server)
+    const { backend } = yield* open(role, proxy.port)
+    yield* read(backend)
+    yield* untilRows(`SELECT ${sessionsOf(role)} HAVING now() - max(state_change) > '18 s'`)
+    proxy.silence("existing")
+    yield* write(backend, put("a", "1"))
+  })
+
   const assertIdleTransactionsEnd = Effect.fnUntraced(function*(role: string, port: number) {
     const proxy = yield* scopedProxy({ ...server, port })
     const { backend } = yield* open(role, proxy.port)

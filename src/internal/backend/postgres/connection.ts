@@ -50,7 +50,7 @@ class PipelinedQuery implements PgSubmittable {
   readonly #onRow: (row: Row) => void
 
   constructor(statements: ReadonlyArray<Statement>, onRow: (row: Row) => void, callback: PgCallback) {
-    this.text = statements.at(-1)!.text
+    this.text = statements.at(-1)?.text ?? ""
     this.callback = callback
     this.#statements = statements
     this.#onRow = onRow
@@ -111,8 +111,16 @@ export class Connection {
       this.#queryTimer.refresh()
       return
     }
-    this.hasTimedOut = true
-    this.destroy(new ConnectionLost(`the server did not respond within ${this.timeoutSeconds} seconds`))
+    // Timers run before sockets are read, so the response may have arrived while this process was busy.
+    const { responseCount } = this
+    setImmediate(() => {
+      if (this.responseCount !== responseCount) {
+        this.#queryTimer.refresh()
+        return
+      }
+      this.hasTimedOut = true
+      this.destroy(new ConnectionLost(`the server did not respond within ${this.timeoutSeconds} seconds`))
+    })
   }, 1_000).unref()
 
   constructor(client: PgClient) {
@@ -159,6 +167,13 @@ export class Connection {
     this.#client.on("notification", listener)
   }
 
+  /** Sets the time limit of the owner's queries. For a query in flight, it counts from now. */
+  restartTimeout(seconds: number): void {
+    this.timeoutSeconds = seconds
+    this.#waitedSeconds = 0
+    this.#queryTimer.refresh()
+  }
+
   /** Runs statements without parameters in one round trip. */
   query(...texts: ReadonlyArray<string>): Promise<ReadonlyArray<Row>> {
     return this.execute(texts.map((text) => ({ text, values: [] })))
@@ -183,9 +198,7 @@ export class Connection {
           })
         )
       )
-      if (this.#pendingRejects.add(reject).size > 1) return
-      this.#waitedSeconds = 0
-      this.#queryTimer.refresh()
+      if (this.#pendingRejects.add(reject).size === 1) this.restartTimeout(this.timeoutSeconds)
     })
   }
 

@@ -113,12 +113,13 @@ const makeResources = (
 ) => {
   const { storeId, versionCache } = incarnations
   const schema = Literals.identifier(settings.schema)
-  const pool = new ConnectionPool({
+  const pool: ConnectionPool = new ConnectionPool({
     maxConnections: settings.maxConnections,
     schema,
     open: (signal) => connect((connection) => incarnations.verify(connection), signal),
     openListener: (signal) =>
       connectListener((connection) => requirePrimary(connection).then(() => allowIdleSession(connection)), signal),
+    onPause: () => listener.check(),
     log
   })
   const { commits: commitPool, reads: readPool } = pool

@@ -14,6 +14,8 @@
  *    listener or another process. The listener gives way if it has the only connection that the server allows.
  * 6. If a query times out, every connection that has not responded lately is closed with it, so that connections which
  *    fall silent together cost one time limit together.
+ * 7. A network can drop a connection without notice while it is unused or the process is paused. Such a stale connection
+ *    must answer a ping before its next use, and a query that was in flight during the pause gets as little time.
  */
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
@@ -29,6 +31,13 @@ const READ_TIMEOUT_SECONDS = TRANSACTION_LIMIT_MILLIS / 1_000 + 3
 
 /** A connection is closed along with one that timed out if its last response is this old (invariant 6). */
 const SUSPECT_SECONDS = READ_TIMEOUT_SECONDS / 2
+
+/** A connection is stale after this time without a response, or after a pause of this length (invariant 7). */
+const STALE_SECONDS = 10
+const PAUSE_MILLIS = 3_000
+
+/** It leaves a call with the default timeout enough time for a new connection. */
+const PING_TIMEOUT_SECONDS = 1
 
 const ACQUIRE_TIMEOUT_SECONDS = 30
 
@@ -62,6 +71,8 @@ export interface PoolOptions {
   readonly schema: string
   readonly open: (signal: AbortSignal) => Promise<Connection>
   readonly openListener: (signal: AbortSignal) => Promise<Connection>
+  /** Called when the process continues after a pause. */
+  readonly onPause: () => void
   readonly log: DriverLog
 }
 
@@ -84,7 +95,12 @@ interface Usage {
   /** The connection's number of responses when the pool last saw it change, and the time of that. */
   responseCount: number
   respondedSeconds: number
+  isStale: boolean
 }
+
+/** The monotonic clock cannot show every pause, because it stops with a suspended machine. */
+// @effect-diagnostics-next-line globalDate:off
+const wallClockMillis = (): number => Date.now()
 
 const makeUsers = (timeoutSeconds: number): Users => ({ timeoutSeconds, waiters: [], inUse: 0, abortError: undefined })
 
@@ -103,6 +119,10 @@ export class ConnectionPool {
   #limit: number
   #regrowSeconds = 0
   #opening: Promise<void> | undefined
+  #openingAbort = new AbortController()
+  #hasRestartedOpening = false
+  #pingCount = 0
+  #awakeMillis = wallClockMillis()
   #isCheckingLost = false
   #listener: Connection | undefined
   /** Set while the server refuses even the first connection of the pool as one too many. */
@@ -140,6 +160,7 @@ export class ConnectionPool {
   async close(): Promise<void> {
     clearInterval(this.#timer)
     this.#closed.abort()
+    this.#openingAbort.abort()
     this.commits.abort(closedError())
     this.reads.abort(closedError())
     for (const connection of this.#idle.list()) connection.destroy(closedError())
@@ -171,6 +192,7 @@ export class ConnectionPool {
 
   #acquire(users: Users): Promise<Connection> {
     if (users.abortError !== undefined) return Promise.reject(users.abortError)
+    this.#detectPause()
     return new Promise((resolve, reject) => {
       users.waiters.push({ resolve, reject, deadlineSeconds: this.#seconds + ACQUIRE_TIMEOUT_SECONDS })
       this.#dispatch()
@@ -178,9 +200,10 @@ export class ConnectionPool {
   }
 
   #assign(connection: Connection, users: Users): Connection {
-    this.#usages.get(connection)!.users = users
+    const usage = this.#usages.get(connection)!
+    usage.users = users
     users.inUse++
-    connection.timeoutSeconds = users.timeoutSeconds
+    connection.timeoutSeconds = usage.isStale ? PING_TIMEOUT_SECONDS : users.timeoutSeconds
     connection.mayCommit = users === this.#committers
     return connection
   }
@@ -192,7 +215,7 @@ export class ConnectionPool {
     usage.users = undefined
     if (this.#usages.size > this.#limit || this.#closed.signal.aborted) return connection.destroy(closedError())
     connection.needsRollback ||= inTransaction
-    const next = this.#nextUsers()
+    const next = usage.isStale ? undefined : this.#nextUsers()
     if (next !== undefined) next.waiters.shift()!.resolve(this.#assign(connection, next))
     else this.#idle.add(connection, this.#readers.inUse + this.#committers.inUse > 0)
     this.#dispatch()
@@ -213,23 +236,36 @@ export class ConnectionPool {
     for (; users !== undefined; users = this.#nextUsers()) {
       const connection = this.#idle.take()
       if (connection === undefined) break
-      users.waiters.shift()!.resolve(this.#assign(connection, users))
+      if (this.#usages.get(connection)!.isStale) this.#ping(connection)
+      else users.waiters.shift()!.resolve(this.#assign(connection, users))
     }
+    if (this.#pingCount > 0) return
     if (this.#opening !== undefined || this.#readers.waiters.length + this.#committers.waiters.length === 0) return
     const count = this.#usages.size + this.#closing.size + this.#lost.committingCount
     const size = this.#options.maxConnections - 1
     const mayRegrow = this.#limit < size && this.#seconds >= this.#regrowSeconds
     if (count < size && (this.#usages.size === 0 || mayRegrow || (users !== undefined && count < this.#limit))) {
-      this.#opening = this.#options.open(this.#closed.signal).then(
-        (connection) => this.#add(connection),
-        (error) => this.#onOpenFailure(error)
-      )
+      this.#open()
     }
+  }
+
+  #open(): void {
+    this.#hasRestartedOpening = this.#openingAbort.signal.aborted
+    this.#openingAbort = new AbortController()
+    this.#opening = this.#options.open(this.#openingAbort.signal).then(
+      (connection) => this.#add(connection),
+      (error) => this.#onOpenFailure(error)
+    )
   }
 
   #add(connection: Connection): void {
     this.#opening = this.#refusal = undefined
-    this.#usages.set(connection, { users: undefined, responseCount: 0, respondedSeconds: this.#seconds })
+    this.#usages.set(connection, {
+      users: undefined,
+      responseCount: 0,
+      respondedSeconds: this.#seconds,
+      isStale: false
+    })
     this.#limit = Math.max(this.#limit, this.#usages.size + this.#lost.committingCount)
     connection.onLost((wasBusy) => this.#remove(connection, wasBusy))
     this.#release(connection, false)
@@ -238,6 +274,7 @@ export class ConnectionPool {
   /** Continues with the connections that are open. The waiters fail only if there is none. */
   #onOpenFailure(error: BackendError): void {
     this.#opening = undefined
+    if (this.#openingAbort.signal.aborted) return this.#dispatch()
     if (this.#usages.size > 0) return this.#reduceLimit(error)
     if (isTooManyConnections(error)) {
       this.#refusal = error
@@ -300,7 +337,9 @@ export class ConnectionPool {
     const error = new ConnectionLost("the server did not respond on another connection, nor lately on this one")
     this.#options.log.warn("the server did not respond to a query in time. Replacing the connections that are silent")
     // No waiter may receive a suspect in the meantime.
-    const suspects = [...this.#usages.keys()].filter((connection) => this.#quietSeconds(connection) >= SUSPECT_SECONDS)
+    const suspects = [...this.#usages]
+      .filter(([connection, { isStale }]) => isStale || this.#quietSeconds(connection) >= SUSPECT_SECONDS)
+      .map(([connection]) => connection)
     for (const connection of suspects) this.#idle.remove(connection)
     for (const connection of suspects) connection.destroy(error)
   }
@@ -319,6 +358,30 @@ export class ConnectionPool {
       .then(() => this.#release(connection, false), (error) => connection.destroy(error))
   }
 
+  #ping(connection: Connection): void {
+    this.#pingCount++
+    this.#assign(connection, this.#readers)
+    this.#usages.get(connection)!.isStale = false
+    connection.execute([])
+      .finally(() => this.#pingCount--)
+      .then(() => this.#release(connection, false), (error) => connection.destroy(error))
+      .finally(() => this.#dispatch())
+  }
+
+  /** A request can arrive before the first tick after a pause, so both call this. */
+  #detectPause(): void {
+    const previousMillis = this.#awakeMillis
+    this.#awakeMillis = wallClockMillis()
+    if (this.#awakeMillis - previousMillis < PAUSE_MILLIS) return
+    for (const [connection, usage] of this.#usages) {
+      usage.isStale = true
+      connection.restartTimeout(PING_TIMEOUT_SECONDS)
+    }
+    // Only once, because opening can itself be the pause, as with a password from a synchronous command.
+    if (this.#opening !== undefined && !this.#hasRestartedOpening) this.#openingAbort.abort()
+    this.#options.onPause()
+  }
+
   #checkLost(): void {
     if (this.#isCheckingLost || this.#lost.isEmpty) return
     this.#isCheckingLost = true
@@ -330,7 +393,10 @@ export class ConnectionPool {
 
   #tick(): void {
     this.#seconds++
-    for (const connection of this.#usages.keys()) this.#quietSeconds(connection)
+    this.#detectPause()
+    for (const [connection, usage] of this.#usages) {
+      if (this.#quietSeconds(connection) >= STALE_SECONDS && usage.users === undefined) usage.isStale = true
+    }
     for (const connection of this.#idle.list().slice(0, -MIN_CONNECTIONS)) {
       if (this.#quietSeconds(connection) >= IDLE_TIMEOUT_SECONDS) connection.destroy(closedError())
     }
