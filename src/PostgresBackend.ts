@@ -47,7 +47,8 @@ import type { Transaction } from "./Transaction.ts"
 /**
  * The options of the PostgreSQL backend. A connection parameter is taken from its option, or else from `url`, or else
  * from PostgreSQL's standard environment variable, such as `PGHOST` or `PGUSER`. An option or a parameter that the
- * backend cannot honour is rejected by name. `R` is what a password effect requires.
+ * backend cannot honour is rejected by name, except those for the schema and the pool of an ORM that shares the URL.
+ * `R` is what a password effect requires.
  *
  * @since 0.1.0
  * @category models
@@ -72,7 +73,8 @@ export interface Options<R = never> {
   readonly ssl?: boolean | object | undefined
   /**
    * The schema that contains the store. Use one schema per store to keep several stores in one database. Default: the
-   * parameter `schema` of `url`, or else `"effect_dgen"`.
+   * parameter `dgen_schema` of `url`, or else `"effect_dgen"`. Do not name a schema that an ORM manages, because it may
+   * drop the tables. For that reason, `schema` and `search_path` in `url` do not move the store.
    */
   readonly schema?: string | undefined
   /**

@@ -56,7 +56,7 @@ const stores: Record<ProvidedContext["store"], (root: string) => SuiteStore> = {
     return {
       name: "PostgresBackend",
       backend: PostgresBackend.layer({ url, schema }),
-      location: `${url}?schema=${schema}`
+      location: `${url}?dgen_schema=${schema}`
     }
   },
   "foundationdb-fake": () => {

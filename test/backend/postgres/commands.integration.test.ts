@@ -1,6 +1,6 @@
 /** The CLI on a PostgreSQL store that an application is using. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect } from "effect"
+import { Effect, Layer } from "effect"
 import { Admin, PostgresBackend, Tenant } from "effect-dgen"
 import { allRows, populate } from "../../tools/admin/populated.ts"
 import { run } from "../../tools/cli/run.ts"
@@ -26,15 +26,37 @@ describe("the CLI on PostgreSQL", () => {
       (error) => assert.include(error.message, "schema must")
     ))
 
+  it.live("the URL of an ORM puts no table into the ORM's schema, and the CLI finds the same store", () =>
+    Effect.gen(function*() {
+      const query = (text: string) => Effect.promise(() => server.run(text))
+      const create = (name: string, options: PostgresBackend.Options) =>
+        Effect.scoped(Layer.build(Layer.provide(Tenant.layer([name]), PostgresBackend.layer(options))))
+      const list = (url: string) => run(["tenants", "list", "--store", url], { write: () => true })
+      yield* query("CREATE SCHEMA orm; CREATE TABLE orm.meta (id int)")
+      const parameters = [
+        "schema=public&connection_limit=1&pool_timeout=0",
+        "schema=orm",
+        "currentSchema=orm&search_path=orm&options=-c%20search_path%3Dorm"
+      ]
+      for (const url of parameters.map((text) => `${server.url}?${text}`)) {
+        yield* create("beside-orm", { url, listen: { url } })
+        assert.include(yield* list(url), "beside-orm")
+      }
+      const tables = yield* query("SELECT tablename FROM pg_tables WHERE schemaname IN ('public', 'orm')")
+      assert.deepStrictEqual(tables, [{ tablename: "meta" }])
+      yield* create("elsewhere", { url: server.url, schema: "chosen" })
+      assert.include(yield* list(`${server.url}?schema=chosen`), "elsewhere")
+    }))
+
   it.live("a command with a misspelt PostgreSQL schema creates no store and suggests the closest name", () =>
     Effect.gen(function*() {
       yield* Effect.scoped(backends(1, "billing"))
-      const misspelt = `${server.url}?schema=biling`
+      const misspelt = `${server.url}?dgen_schema=biling`
       const commands = [
         ["tenants", "list", "--store", misspelt],
         ["vacuum", "--store", misspelt],
         ["jobs", "pause", "llm", "--tenant", "app", "--store", misspelt],
-        ["copy", "--tenant", "app", "--from", misspelt, "--to", `${server.url}?schema=biling_copy`]
+        ["copy", "--tenant", "app", "--from", misspelt, "--to", `${server.url}?dgen_schema=biling_copy`]
       ]
       for (const args of commands) {
         const error = yield* Effect.flip(run(args, { write: () => true }))
@@ -54,7 +76,7 @@ describe("the CLI on PostgreSQL", () => {
           "tenants stats --tenant shpo"
         ]
       ) {
-        const args = [...command.split(" "), "--store", `${server.url}?schema=names`]
+        const args = [...command.split(" "), "--store", `${server.url}?dgen_schema=names`]
         assert.include((yield* Effect.flip(run(args, { write: () => true }))).message, "The closest existing name is")
       }
       assert.deepStrictEqual(yield* allRows, before)
@@ -64,7 +86,7 @@ describe("the CLI on PostgreSQL", () => {
     Effect.gen(function*() {
       yield* Effect.scoped(backends(1, "foreign_owner"))
       yield* Effect.promise(() => server.run(`CREATE ROLE ${GUEST_ROLE} LOGIN IN ROLE pg_read_all_data`))
-      const url = `${server.url}?schema=foreign_owner&user=${GUEST_ROLE}`
+      const url = `${server.url}?dgen_schema=foreign_owner&user=${GUEST_ROLE}`
       const error = yield* Effect.flip(run(["vacuum", "--store", url], { write: () => true }))
       assert.include(error.message, "may not vacuum")
     }))

@@ -120,6 +120,8 @@ describe("the options of a PostgreSQL layer", () => {
       const withPassword = url.replace("app@", `app:${SECRET}@`)
       const parameters = {
         "sslmod=require": "parameter sslmod of url",
+        "sslaccept=strict&sslmode=no-verify": "sslaccept=strict needs",
+        "sslaccept=strict&sslmode=disable": "sslaccept needs TLS",
         "sslmode=always": "sslmode of url must be",
         "target_session_attrs=standby": "target_session_attrs",
         "channel_binding=require&sslmode=disable": "channel_binding needs TLS",

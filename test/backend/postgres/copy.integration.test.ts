@@ -24,11 +24,11 @@ describe("the copy and sql commands on PostgreSQL", () => {
         )
       const url = server.url.replace("postgres@", "postgres:secret@")
       const importOutput = yield* run(
-        ["copy", "--from", `sqlite:${first}`, "--to", `${url}?schema=copied`, "--tenant", "app", "--quiet"],
+        ["copy", "--from", `sqlite:${first}`, "--to", `${url}?dgen_schema=copied`, "--tenant", "app", "--quiet"],
         silent
       )
       const exportOutput = yield* run(
-        ["copy", "--from", `${url}?schema=copied`, "--to", `sqlite:${last}`, "--tenant", "app", "--quiet"],
+        ["copy", "--from", `${url}?dgen_schema=copied`, "--to", `sqlite:${last}`, "--tenant", "app", "--quiet"],
         silent
       )
       assert.strictEqual(exportOutput, importOutput)
@@ -73,9 +73,9 @@ describe("the copy and sql commands on PostgreSQL", () => {
           )
         const alias = server.url.replace("postgres:", "postgresql:").replace("127.0.0.1", "localhost")
         for (const tenant of ["app", "app/old", "app/old/below"]) {
-          assert.include((yield* Effect.flip(copyTo(`${alias}?schema=effect_dgen`, tenant))).message, "overlap")
+          assert.include((yield* Effect.flip(copyTo(`${alias}?dgen_schema=effect_dgen`, tenant))).message, "overlap")
         }
-        yield* copyTo(`${alias}?schema=other`, "app/old")
+        yield* copyTo(`${alias}?dgen_schema=other`, "app/old")
         for (const schema of ["effect_dgen", "other"]) {
           const rows = yield* inSchema(schema)(Tenant.transact(Transaction.getRange([])))
           assert.deepStrictEqual(rows.map(({ key }) => key), [["effect_dgen"]])

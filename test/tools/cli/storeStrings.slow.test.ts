@@ -30,7 +30,7 @@ const AMBIGUOUS_URLS = [
   "postgres://h;password=hunter2/db",
   "postgres://h/db&password=hunter2",
   "postgres://h/db password=hunter2",
-  "postgres://h/db?schema=app?password=hunter2",
+  "postgres://h/db?dgen_schema=app?password=hunter2",
   "postgres://h/db?host=h password=hunter2",
   "postgres://h/db?sslcert=/a;password=hunter2",
   "postgres:///me:hunter2@h/db"
@@ -119,7 +119,8 @@ describe("store strings", () => {
       const names = {
         "postgres://me:hunter2@h:5/db": "postgres://me@h:5/db",
         "postgres://me:a@b:hunter2@h/db\n": "postgres://me@h/db",
-        "postgresql://[::1]/db?password=a=@hunter2&sslpassword=hunter2&schema=s": "postgresql://[::1]/db, schema s",
+        "postgresql://[::1]/db?password=a=@hunter2&sslpassword=hunter2&dgen_schema=s":
+          "postgresql://[::1]/db, schema s",
         "postgres://me:hunter2@/db?host=/run/postgresql": "postgres://me@/db"
       }
       for (const [text, name] of Object.entries(names)) {

@@ -79,7 +79,7 @@ const HINTS: Readonly<Record<string, string>> = {
 }
 
 /** Wrong credentials or privileges, a missing or clashing object, a syntax error and an invalid setting. */
-const INVALID_ARGUMENT_CODE = /^(?:28P01|28000|3D000|42501|42P01|42P07|42883|3F000|42601|22023)$/
+const INVALID_ARGUMENT_CODE = /^(?:28P01|28000|3D000|42501|42P01|42P07|42703|42883|3F000|42601|22023)$/
 
 const CHECK_CERTIFICATE =
   "give the certificate of the server's CA as ssl.ca or sslrootcert, and connect to a host name " +

@@ -108,8 +108,8 @@ const toSource = <R>(options: Options): TargetSource<R> => {
 const toListenTarget = <R>(source: TargetSource<R>, listen: unknown, schema: string): Target<R> => {
   reject(findUnknownOption(listen, ["url"], "listen"))
   const parameters = urlParameters("listen.url", revealSecret((listen as Options).url))
-  if ((parameters.schema ?? schema) !== schema) {
-    rejectOption("the parameter schema of listen.url differs from the schema")
+  if ((parameters.dgen_schema ?? schema) !== schema) {
+    rejectOption("the parameter dgen_schema of listen.url differs from the schema")
   }
   if ("connect_timeout" in parameters && parameters.connect_timeout !== source.parameters.connect_timeout) {
     rejectOption("the parameter connect_timeout of listen.url differs from that of url. Use the option connectTimeout")
@@ -135,7 +135,7 @@ const toConnectTimeoutMillis = (option: unknown, parameters: ConnectionParameter
 export const toSettings = <R>(options: Options): PostgresSettings<R> => {
   reject(findUnknownOption(options, OPTION_NAMES))
   const source = toSource<R>(options)
-  const schema = (options.schema ?? source.parameters.schema ?? DEFAULT_SCHEMA) as string
+  const schema = (options.schema ?? source.parameters.dgen_schema ?? DEFAULT_SCHEMA) as string
   reject(validateSchemaName(schema))
   const maxConnections = (options.maxConnections ?? DEFAULT_MAX_CONNECTIONS) as number
   if (!Number.isInteger(maxConnections) || maxConnections < MIN_CONNECTIONS || maxConnections > MAX_CONNECTIONS) {

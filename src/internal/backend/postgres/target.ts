@@ -3,8 +3,8 @@
  *
  * 1. An option takes precedence over the URL, and the URL over the environment. The listen URL takes precedence over
  *    all of them.
- * 2. Every parameter is either used or rejected by name. Errors never show a value, because a misplaced password can be
- *    in any of them.
+ * 2. Every parameter is used or rejected by name, unless it configures another client that shares the URL. Errors never
+ *    show a value, because a misplaced password can be in any of them.
  */
 import type * as Effect from "effect/Effect"
 import { userInfo } from "node:os"
@@ -50,13 +50,27 @@ interface ParameterRule {
   readonly values?: ReadonlyArray<string>
 }
 
+/** The parameters of ORMs and other drivers that select neither the server nor a check of it. */
+const OTHER_CLIENTS_PARAMETERS = [
+  // The application's schema, in which an ORM drops the tables that it does not know.
+  ["schema", "currentSchema", "search_path", "searchPath"],
+  // Prisma
+  ["connection_limit", "pool_timeout", "socket_timeout", "statement_cache_size"],
+  ["max_connection_lifetime", "max_idle_connection_lifetime", "single_use_connections"],
+  // Postgres.js, JDBC and Doctrine
+  ["max", "idle_timeout", "max_lifetime", "prepare", "prepareThreshold", "serverVersion", "charset"],
+  // pgx
+  ["pool_max_conns", "pool_min_conns", "pool_max_conn_lifetime", "pool_max_conn_idle_time"]
+].flat()
+
 const PARAMETERS = new Map(Object.entries<ParameterRule>({
+  ...Object.fromEntries(OTHER_CLIENTS_PARAMETERS.map((name) => [name, {}])),
   host: { variable: "PGHOST" },
   port: { variable: "PGPORT" },
   dbname: { variable: "PGDATABASE" },
   user: { variable: "PGUSER" },
   password: { variable: "PGPASSWORD" },
-  schema: {},
+  dgen_schema: {},
   connect_timeout: { variable: "PGCONNECT_TIMEOUT" },
   application_name: { variable: "PGAPPNAME" },
   fallback_application_name: {},
@@ -73,11 +87,14 @@ const PARAMETERS = new Map(Object.entries<ParameterRule>({
   sslkey: { variable: "PGSSLKEY" },
   sslpassword: {},
   sslnegotiation: { variable: "PGSSLNEGOTIATION", values: ["postgres", "direct"] },
+  // Prisma's parameter can demand the checks of the certificate, but only `sslmode` can lift them.
+  sslaccept: { values: ["strict", "accept_invalid_certs"] },
   uselibpqcompat: { values: ["true", "false"] },
   channel_binding: { variable: "PGCHANNELBINDING", values: ["disable", "prefer", "require"] },
-  // Supabase adds these to say that the server is a pooler, which the backend detects by itself.
+  // Supabase and Vercel add these to say that the server is a pooler, which the backend detects by itself.
   pgbouncer: { values: ["true", "false"] },
   supa: {},
+  workaround: {},
   client_encoding: { values: ["UTF8", "utf8", "UTF-8", "utf-8"] },
   gssencmode: { variable: "PGGSSENCMODE", values: ["disable", "prefer"] },
   load_balance_hosts: { variable: "PGLOADBALANCEHOSTS", values: ["disable"] },

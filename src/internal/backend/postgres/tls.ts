@@ -19,7 +19,7 @@ export interface TlsSettings {
 /** The parameters that name a file, and the TLS option that receives its contents. */
 const FILES = { sslrootcert: "ca", sslcert: "cert", sslkey: "key" } as const
 
-export const TLS_PARAMETERS = ["sslmode", "ssl", "sslnegotiation", "sslpassword", ...Object.keys(FILES)]
+export const TLS_PARAMETERS = ["sslmode", "ssl", "sslnegotiation", "sslpassword", "sslaccept", ...Object.keys(FILES)]
 
 /** The `sslmode` for each value of the parameter `ssl`. */
 const MODES: ConnectionParameters = {
@@ -50,6 +50,7 @@ const readFiles = (parameters: ConnectionParameters): ConnectionOptions => {
 const relaxations = (mode: string | undefined, parameters: ConnectionParameters, hasCa: boolean): ConnectionOptions => {
   if (mode === undefined || mode === "verify-full") return {}
   if (mode !== "no-verify" && parameters.uselibpqcompat !== "true") return {}
+  if (parameters.sslaccept === "strict") rejectOption("sslaccept=strict needs sslmode=verify-full")
   if (parameters.sslrootcert === "system") rejectOption("sslrootcert=system needs sslmode=verify-full")
   if (mode === "no-verify") {
     if (hasCa) rejectOption("ssl.ca and sslrootcert have no effect with sslmode=no-verify. Use sslmode=verify-full")
@@ -80,7 +81,8 @@ const resolveOptions = (parameters: ConnectionParameters, ssl: boolean | object 
   }
   const file = Object.keys(FILES).find((name) => name in parameters)
   const binding = parameters.channel_binding === "require" ? "channel_binding" : undefined
-  const request = parameters.sslnegotiation === "direct" ? "sslnegotiation" : file ?? binding
+  const strict = parameters.sslaccept === "strict" ? "sslaccept" : undefined
+  const request = parameters.sslnegotiation === "direct" ? "sslnegotiation" : file ?? binding ?? strict
   if (ssl === false || mode === "disable") {
     return request !== undefined &&
       rejectOption(`${request} needs TLS, which ssl or sslmode disables. Remove one of them`)

@@ -52,7 +52,7 @@ ${NOUNS.map(({ noun, verbs }) => `${noun.padEnd(16)} ${verbs}`).join("\n")}
 other commands   dashboard, copy, vacuum, sql, init
 
   STORE          sqlite:FILE, foundationdb:CLUSTERFILE, foundationdb: for the default cluster file,
-                 postgres://USER:PASSWORD@HOST:PORT/DATABASE, with ?schema=NAME for a schema other than
+                 postgres://USER:PASSWORD@HOST:PORT/DATABASE, with ?dgen_schema=NAME for a schema other than
                  effect_dgen, or postgres: to connect with PGHOST, PGDATABASE, PGUSER and PGPASSWORD
   PATH           the tenant path: names separated by /, or a JSON array of names
 

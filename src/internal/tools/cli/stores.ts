@@ -35,22 +35,36 @@ export interface StoreSpec {
   readonly kind: "sqlite" | "foundationdb" | "postgres"
   /** The SQLite file name, or the PostgreSQL connection options, depending on `kind`. */
   readonly filename?: string
-  readonly postgres?: PostgresBackend.Options
+  readonly postgres?: Effect.Effect<PostgresBackend.Options, BackendError>
 }
+
+const postgresLayer = (options: NonNullable<StoreSpec["postgres"]>, mode: PostgresBackend.Options) =>
+  Layer.unwrap(Effect.map(options, (options) => PostgresBackend.layer({ ...options, ...mode })))
+
+/**
+ * The parameter `schema` of a URL is the ORM's, and the backend ignores it. But if that schema has a store, the operator
+ * means it, and a command must not change the default store instead.
+ */
+const preferExistingStore = (url: string, schema: string): Effect.Effect<PostgresBackend.Options, BackendError> =>
+  Effect.scoped(Layer.build(PostgresBackend.layer({ url, schema, readOnly: true }))).pipe(
+    Effect.as({ url, schema }),
+    Effect.catchIf(({ reason }) => reason._tag === "InvalidArgument", () => Effect.succeed({ url }))
+  )
 
 /** Parses a PostgreSQL URL. A bare `postgres:` uses the `PG*` environment variables. */
 const parsePostgresStore = (source: string, text: string, mustExist: boolean): Effect.Effect<StoreSpec, UsageError> => {
-  const makeSpec = (name: string, postgres: PostgresBackend.Options): Effect.Effect<StoreSpec> => {
-    const layer = PostgresBackend.layer({ ...postgres, migrate: !mustExist })
+  const makeSpec = (name: string, postgres: NonNullable<StoreSpec["postgres"]>): Effect.Effect<StoreSpec> => {
+    const layer = postgresLayer(postgres, { migrate: !mustExist })
     return Effect.succeed({ name, kind: "postgres", layer, postgres })
   }
-  if (/^\w+:$/.test(text)) return makeSpec(text, {})
+  if (/^\w+:$/.test(text)) return makeSpec(text, Effect.succeed({}))
   const parameters = parseConnectionUrl(text)
   if (parameters === undefined) return failUsage(`${source}: the URL ${URL_ADVICE}`)
   const [address = ""] = text.trimEnd().split("?")
-  const { schema } = parameters
+  const { dgen_schema: schema, schema: ormSchema } = parameters
   const name = address.replace(/^(\w+:\/\/[^:/]*):[^/]*@/, "$1@")
-  return makeSpec(schema === undefined ? name : `${name}, schema ${schema}`, { url: text })
+  if (schema === undefined && ormSchema !== undefined) return makeSpec(name, preferExistingStore(text, ormSchema))
+  return makeSpec(schema === undefined ? name : `${name}, schema ${schema}`, Effect.succeed({ url: text }))
 }
 
 /**
@@ -158,7 +172,7 @@ export const openStore = Effect.fnUntraced(function*(selection: TenantSelection)
   return yield* Effect.catchIf(buildBackend(store), isReadOnly, () =>
     Effect.andThen(
       writeNote("The server or the role is read-only, so the store is opened only for reading."),
-      buildBackend({ ...store, layer: PostgresBackend.layer({ ...store.postgres, readOnly: true }) })
+      buildBackend({ ...store, layer: postgresLayer(store.postgres!, { readOnly: true }) })
     ))
 })
 

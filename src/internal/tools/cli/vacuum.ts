@@ -55,6 +55,6 @@ export const vacuum = Effect.fnUntraced(function*(store: StoreSpec, show: (text:
   if (store.kind === "sqlite") {
     return result("the file shrinks at the next checkpoint", yield* vacuumSqlite(store, show))
   }
-  yield* PostgresBackend.vacuum(store.postgres!)
+  yield* PostgresBackend.vacuum(yield* store.postgres!)
   return result("the store's tables were vacuumed")
 })
