@@ -696,7 +696,8 @@ export const versions = <S extends ProtocolTypes.PureSchema>(schema: S): StateVe
 /**
  * Defines a secondary index, for the `indexes` option of a hosted definition. `keysOf` is a pure function that returns
  * the keys of a state: none, one or several tuples. The entries change in the commit that changes the state, and the
- * definition's `find` reads them.
+ * definition's `find` reads them. The second argument has the server's decoded tuid, as in
+ * `(state, { tuid }) => [[tuid[0], state.slug]]`.
  *
  * - `unique`: if `true`, a message that would give its server another server's key changes nothing. A call fails with
  *   `UniqueViolation`, and a cast is dead-lettered at once. Default: `false`.
@@ -741,10 +742,10 @@ export const versions = <S extends ProtocolTypes.PureSchema>(schema: S): StateVe
  * @since 0.1.0
  * @category definitions
  */
-export const index = <State>(
-  keysOf: (state: State) => ReadonlyArray<Tuple.Tuple>,
+export const index = <State, Tuid = unknown>(
+  keysOf: (state: State, context: { readonly tuid: Tuid }) => ReadonlyArray<Tuple.Tuple>,
   options?: Indexes.IndexOptions
-): Indexes.Index<State> => Indexes.makeIndex(keysOf, options)
+): Indexes.Index<State, Tuid> => Indexes.makeIndex(keysOf, options)
 
 /**
  * Defines a server. Pass a name or a `Protocol`, and extend the returned class.

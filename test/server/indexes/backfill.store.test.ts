@@ -1,7 +1,7 @@
 /** Tests backfills, and application versions with different indexes that run side by side. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Layer, Schema, Scope, Stream } from "effect"
-import { DgenServer, Tenant } from "effect-dgen"
+import { Admin, Deployment, DgenServer, Tenant } from "effect-dgen"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
 import { idle } from "../../support/idle.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
@@ -22,6 +22,38 @@ storeSuite((name, backend) => {
   const test = makeTests(backend, "index backfill")
 
   describe(`${name}: backfills`, () => {
+    test(
+      "an index function gets the decoded tuid in a write, a query before the backfill, the backfill and a deployment check",
+      Effect.gen(function*() {
+        const options = {
+          hosted: true,
+          tuid: Schema.Tuple([Schema.FiniteFromString, Schema.String]),
+          state: Schema.String,
+          messages: { Name: DgenServer.call({ payload: Schema.String, transactional: true }) }
+        } as const
+        class Old extends DgenServer.Service<Old>()("Space", options) {}
+        class Space extends DgenServer.Service<Space>()("Space", {
+          ...options,
+          indexes: { name: DgenServer.index((name, { tuid }) => [[tuid[0] + 1, name]], { unique: true }) }
+        }) {}
+        const code = {
+          init: Effect.succeed(""),
+          handlers: { Name: (name: string) => DgenServer.reply(undefined, name) }
+        }
+        const [old, space] = [Old.behaviour(code), Space.behaviour(code)]
+        const keys = Effect.map(Tenant.transact(Space.find("name")), ({ items }) => items.map(({ key }) => key))
+        yield* Tenant.transact(old.callTx("Name", "docs", { tuid: [1, "a"] }))
+        yield* Tenant.transact(space.callTx("Name", "docs", { tuid: [2, "a"] }))
+        assert.deepStrictEqual(yield* keys, [[2, "docs"], [3, "docs"]])
+        yield* Layer.build(Space.layerHost(space))
+        yield* until(Tenant.transact(Admin.indexes.list("Space")), ([index]) => index?.status === "ready")
+        assert.deepStrictEqual(yield* keys, [[2, "docs"], [3, "docs"]])
+        const duplicate = Tenant.transact(space.callTx("Name", "docs", { tuid: [1, "b"] }))
+        assert.strictEqual((yield* Effect.flip(duplicate))._tag, "UniqueViolation")
+        assert.deepStrictEqual((yield* Deployment.check(Space.layerHost(space))).findings, [])
+      })
+    )
+
     test.slow(
       "find fails with IndexNotReady until a new index is registered, and a backfill resumes after a crash",
       Effect.gen(function*() {

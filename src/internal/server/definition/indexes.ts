@@ -11,14 +11,14 @@ const TypeId = "~effect-dgen/DgenServer/Index"
 
 /**
  * A secondary index over states of type `State`. Create it with `DgenServer.index`. Calling it returns the keys of a
- * state.
+ * server with that state and tuid.
  *
  * @since 0.1.0
  * @category models
  */
-export interface Index<in State> {
+export interface Index<in State, in Tuid = unknown> {
   // The call signature makes TypeScript infer the definition's state before it checks the index function.
-  (state: State): ReadonlyArray<Tuple.Tuple>
+  (state: State, context: { readonly tuid: Tuid }): ReadonlyArray<Tuple.Tuple>
   readonly [TypeId]: { readonly unique: boolean; readonly version: number }
 }
 
@@ -102,7 +102,7 @@ export interface IndexVersion {
 }
 
 export interface CompiledIndex extends IndexVersion {
-  readonly keysOf: (state: unknown) => unknown
+  readonly keysOf: (state: unknown, context: { readonly tuid: unknown }) => unknown
 }
 
 export const makeIndexVersion = (name: string, version: number, unique: boolean): IndexVersion => ({
@@ -118,14 +118,14 @@ const INDEX_RULES = {
 }
 
 /** Implements `DgenServer.index`. */
-export const makeIndex = <State>(
-  keysOf: (state: State) => ReadonlyArray<Tuple.Tuple>,
+export const makeIndex = <State, Tuid>(
+  keysOf: (state: State, context: { readonly tuid: Tuid }) => ReadonlyArray<Tuple.Tuple>,
   options: IndexOptions | undefined
-): Index<State> => {
+): Index<State, Tuid> => {
   if (!Predicate.isFunction(keysOf)) {
     throw new TypeError(`DgenServer.index: the first argument must be a function, not ${formatValue(keysOf)}`)
   }
-  return Object.assign((state: State) => keysOf(state), {
+  return Object.assign((state: State, context: { readonly tuid: Tuid }) => keysOf(state, context), {
     [TypeId]: parseOrThrow("DgenServer.index", INDEX_RULES, options)
   })
 }

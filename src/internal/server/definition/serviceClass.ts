@@ -447,7 +447,7 @@ export interface DefinitionOptions<S, A, H, E, I extends string, Tuid> {
   readonly hosted?: H
   readonly events?: E
   readonly eventRetention?: Duration.Input
-  readonly indexes?: { readonly [Name in I]: Index<ProtocolTypes.StateType<S>> }
+  readonly indexes?: { readonly [Name in I]: Index<ProtocolTypes.StateType<S>, NoInfer<Tuid>> }
   readonly history?: number
   readonly maxTimers?: number
   readonly maxQueueLength?: number

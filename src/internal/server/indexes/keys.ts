@@ -4,6 +4,9 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import type { CompiledIndex } from "../definition/indexes.ts"
+import type { Definition } from "../definition/model.ts"
+import type { ServerKeys } from "../storage/layout.ts"
+import { decodeTuid } from "../storage/tuid.ts"
 import type { PackedKey } from "./storage.ts"
 
 /** Maximum size of a packed key. The rest of an entry is reserved for the tuid and the two names. */
@@ -17,20 +20,37 @@ const ENTRY_OVERHEAD_BYTES = 32
 
 export type KeySet = ReadonlySet<PackedKey>
 
+/** Decodes the tuid on demand, because every change of a state runs every function, and most do not use it. */
+class IndexContext {
+  readonly #definition: Definition
+  readonly #stored: Tuple.Tuple
+
+  constructor(definition: Definition, stored: Tuple.Tuple) {
+    this.#definition = definition
+    this.#stored = stored
+  }
+
+  get tuid(): unknown {
+    // A backfill unpacks the tuid from a key, and a caller's own array must give the same keys.
+    const unpacked = Tuple.unpack(Tuple.pack(this.#stored))
+    return Result.getOrThrowWith(decodeTuid(this.#definition, unpacked), (problem) => new TypeError(problem))
+  }
+}
+
 /**
  * Returns the distinct keys of a state, or a description of the problem. The description does not quote a key, because
  * keys can be secret. The size of the keys' entries is subtracted from `budget`.
  */
 export const computeKeys = (
   index: CompiledIndex,
-  server: { readonly name: string; readonly packed: Uint8Array },
+  { definition, keys: { ref } }: { readonly definition: Definition; readonly keys: ServerKeys },
   state: unknown,
   budget = { bytes: MAX_ENTRIES_BYTES }
 ): Result.Result<KeySet, string> => {
   const invalid = (problem: string) => Result.fail(`the function of the index "${index.name}" ${problem}`)
-  const overheadBytes = ENTRY_OVERHEAD_BYTES + server.name.length + index.id.length + server.packed.length
+  const overheadBytes = ENTRY_OVERHEAD_BYTES + ref.name.length + index.id.length + ref.packed.length
   try {
-    const tuples = index.keysOf(state)
+    const tuples = index.keysOf(state, new IndexContext(definition, ref.tuid))
     if (!Array.isArray(tuples)) return invalid("must return an array of keys, such as [[state.email]]")
     const keys = new Set<PackedKey>()
     let bytes = 0
@@ -65,12 +85,13 @@ export type StateKeys = ReadonlyMap<CompiledIndex, Result.Result<KeySet, string>
  * new index cannot make their keys invalid.
  */
 export const computeAllKeys = (
-  indexes: ReadonlyArray<CompiledIndex>,
   first: ReadonlyArray<string>,
   server: Parameters<typeof computeKeys>[1],
   state: unknown
 ): StateKeys => {
   const budget = { bytes: MAX_ENTRIES_BYTES }
-  const ordered = indexes.toSorted((a, b) => Number(first.includes(b.id)) - Number(first.includes(a.id)))
+  const ordered = server.definition.indexes.toSorted((a, b) =>
+    Number(first.includes(b.id)) - Number(first.includes(a.id))
+  )
   return new Map(ordered.map((index) => [index, computeKeys(index, server, state, budget)]))
 }

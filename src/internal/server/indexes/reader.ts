@@ -119,7 +119,8 @@ export class IndexReader {
       if (claimant === undefined) tx.addReadConflict(Bytes.singleKeyRange(keys.header))
       const read = header &&
         (yield* Effect.result(Effect.provideService(readState(this.#definition, keys, header), CurrentAttempt, tx)))
-      const computed = read?._tag === "Success" && computeKeys(this.#index, keys.ref, read.success.state)
+      const computed = read?._tag === "Success" &&
+        computeKeys(this.#index, { definition: this.#definition, keys }, read.success.state)
       if (computed && Result.isSuccess(computed)) return { tuid, keys: computed.success }
       const versions = yield* this.versions
       const current = versions.filter((id) => header?.indexes?.includes(id))

@@ -141,7 +141,7 @@ export class IndexWriter {
   }
 
   #keysOf(state: unknown): StateKeys {
-    return computeAllKeys(this.#server.definition.indexes, this.indexes ?? [], this.#server.keys.ref, state)
+    return computeAllKeys(this.indexes ?? [], this.#server, state)
   }
 
   #isIndexed(id: string): boolean {

@@ -58,7 +58,7 @@ const checkState = Effect.fnUntraced(
     const problems: Array<Problem> = []
     if (definition.indexes.length === 0) return problems
     const indexed = header.indexes ?? []
-    for (const [index, computed] of computeAllKeys(definition.indexes, indexed, keys.ref, state)) {
+    for (const [index, computed] of computeAllKeys(indexed, { definition, keys }, state)) {
       if (Result.isFailure(computed)) {
         problems.push(problem("index", computed.failure))
         continue
