@@ -193,10 +193,13 @@ export const formatSubject: (subject: Problems.Subject) => string = Problems.for
 /**
  * Finds the servers, jobs and workflow executions whose id is `text` or starts with it, in all definitions, job types
  * and workflows. It finds an execution by its idempotency key in the same way, unless the payload has redacted fields.
- * `limit` is from 1 to 100 and defaults to 20. The cost does not depend on the number of objects.
+ * `limit` is from 1 to 100 and defaults to 20.
  *
- * `text` is in the syntax of `parseElement`, or a bare string. `ada` finds the servers `["ada"]`, `["adam"]` and
- * `["ada",7]`, but not `["cart","ada"]`. `Cart ["ada"]` also works. Fails with `InvalidOption` if `text` is empty.
+ * `text` is in the syntax of `parseElement`, or a bare string. `ada` finds the servers `["ada"]`, `["adam"]`,
+ * `["ada",7]` and `["cart","ada"]`. `Cart ["ada"]` also works. Fails with `InvalidOption` if `text` is empty.
+ *
+ * The start of an id is looked up, and always found. For the later elements of a tuid, the search reads about 50,000 tuids
+ * at most, and skips ahead where many have the same first elements. It sets `isTruncated` if tuids remain unread.
  *
  * **Example** (Finding a job)
  *

@@ -135,10 +135,12 @@ storeSuite((store, backend) => {
         yield* Effect.forEach([["ada"], ["ada", 1], ["adam"], ["bob", "ada"], [7], [70], ["7"]], create)
         yield* transact(Effect.forEach(["ada", "adage", 7], (id) => Mail.add(id, null)))
         const job = (id: string) => `job ${id} of type "mail"`
+        const equalElements = (yield* search("ada")).slice(2, 4)
+        assert.sameMembers(equalElements, [`Cart ["ada",1]`, `Cart ["bob","ada"]`])
         assert.deepStrictEqual(yield* search("ada"), [
           "Cart [\"ada\"]",
           job("\"ada\""),
-          "Cart [\"ada\",1]",
+          ...equalElements,
           "Cart [\"adam\"]",
           job("\"adage\"")
         ])

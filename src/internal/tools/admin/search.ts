@@ -1,10 +1,10 @@
 /**
  * Finds servers, jobs and workflow executions by id, and executions also by idempotency key. Both are ordered in each
  * definition, job type and workflow, so the search reads a few short ranges of each, however many objects they have.
+ * Only the later elements of tuids need a scan (`tuidSearch.ts`).
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
@@ -12,7 +12,7 @@ import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
 import { decodeRow, JobRows } from "../../jobs/storage/row.ts"
 import { readTypes } from "../../jobs/storage/typeFamilies.ts"
 import { Heads } from "../../server/outbox/layout.ts"
-import { serversPrefix } from "../../server/storage/layout.ts"
+import { type Address, serversPrefix } from "../../server/storage/layout.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
 import { Keys, States } from "../../workflows/layout.ts"
@@ -22,6 +22,7 @@ import { workflowOf } from "./jobTypes.ts"
 import { disclose, type MayRead } from "./operation.ts"
 import { formatSubject, type Subject, toElementRow } from "./problem.ts"
 import { readDefinitionNames } from "./serverScan.ts"
+import { findByElement, MAX_ID_BYTES, prefixRange, type Transact, tuidRanges } from "./tuidSearch.ts"
 import { parseElement, parseElementArgument, toTuidRow } from "./tupleSyntax.ts"
 import { mayShowKeys } from "./workflowList.ts"
 
@@ -34,16 +35,16 @@ import { mayShowKeys } from "./workflowList.ts"
  */
 export interface SearchResult {
   readonly items: ReadonlyArray<Extract<Subject, { readonly _tag: "Server" | "Job" | "Execution" }>>
-  /** Whether there may be more matches, because the search reached `limit` or the tenant has over 500 definitions or job types. */
+  /**
+   * Whether there may be more matches, because the search reached `limit`, or the tenant has over 500 definitions or job
+   * types, or more tuids than the search reads.
+   */
   readonly isTruncated: boolean
 }
 
 type Match = SearchResult["items"][number]
 
 const MAX_NAMES = 500
-
-/** Longer ids would exceed the key size limit together with the prefix of their range. */
-const MAX_ID_BYTES = 9_000
 
 /** The ids of one definition, job type or workflow. Each key continues with an id after `parent`. */
 interface Source {
@@ -64,15 +65,6 @@ const parseIds = (text: string): ReadonlyArray<Tuple.Element> => {
   return [...new Set([element, text]), ...completed.filter(Result.isSuccess).map(({ success }) => success)].filter((
     id
   ) => Result.getOrElse(Result.map(Tuple.packResult([id]), ({ length }) => length <= MAX_ID_BYTES), () => false))
-}
-
-/** Returns the range of the ids that start with `id`: longer arrays, and longer strings in the last position. */
-const prefixRange = (id: Tuple.Element, parent: Uint8Array): Tuple.KeyRange => {
-  const last = Array.isArray(id) ? id.at(-1) : id
-  // Strings and arrays end with a terminator.
-  const terminators = Number(Array.isArray(id)) + Number(typeof last === "string")
-  const packed = Tuple.pack([id], parent)
-  return Ranges.subtree(packed.slice(0, packed.length - terminators))
 }
 
 /** Reads up to `limit` ids that start with `id`, and skips the other keys of each. */
@@ -159,6 +151,7 @@ const findRanges = Effect.fnUntraced(function*(untrimmed: string) {
   const queries = sources.flatMap((source) => source.ids.map((id) => ({ source, id })))
   const firsts = yield* Effect.forEach(queries, ({ id, source }) => readMatches(tx, source, id, 1), { concurrency: 32 })
   return {
+    tuids: definitions.names.flatMap((name) => tuidRanges(tx.prefix, name)),
     ranges: queries.filter((_, index) => firsts[index]!.found.length > 0),
     exact: firsts.flatMap(({ found }) => found).filter(({ isExact }) => isExact),
     isTruncated: definitions.isTruncated || next !== undefined
@@ -172,9 +165,12 @@ const MAX_DENIED = 10_000
 export const findMatches = Effect.fnUntraced(function*<E, R>(
   { limit, text }: { readonly text: string; readonly limit: number },
   mayRead: MayRead,
-  transact: <A>(read: Effect.Effect<A, never, Transaction>) => Effect.Effect<A, E, R>
+  transact: Transact<E, R>
 ): Effect.fn.Return<SearchResult, E, R> {
-  const { exact, isTruncated, ranges } = yield* transact(findRanges(text))
+  const { exact, isTruncated, ranges, tuids } = yield* transact(findRanges(text))
+  // An array is the start of a tuid, which needs no scan.
+  const ids = parseIds(text.trim())
+  const byElement = yield* findByElement(ids.some(Array.isArray) ? [] : tuids, ids, transact)
   const matches = new Map<string, Match>()
   let denied = 0
   /** Adds the visible matches, and returns whether any was denied. */
@@ -188,7 +184,15 @@ export const findMatches = Effect.fnUntraced(function*<E, R>(
       }
     )
   const isDone = () => matches.size > limit || denied >= MAX_DENIED
+  const addServers = Effect.fnUntraced(function*(addresses: ReadonlyArray<Address>) {
+    for (const { name, tuid } of addresses) {
+      if (isDone()) return
+      const match: Match = { _tag: "Server", definition: name, tuid: toTuidRow(tuid) }
+      yield* add([{ match, isExact: false, subjects: [match] }])
+    }
+  })
   yield* add(exact)
+  yield* addServers(byElement.equal)
   for (const { id, source } of ranges) {
     let from: Uint8Array | undefined
     while (!isDone()) {
@@ -199,6 +203,7 @@ export const findMatches = Effect.fnUntraced(function*<E, R>(
       from = next
     }
   }
+  yield* addServers(byElement.partial)
   const items = [...matches.values()].slice(0, limit)
-  return { items, isTruncated: isTruncated || isDone() }
+  return { items, isTruncated: isTruncated || !byElement.isComplete || isDone() }
 })

@@ -62,7 +62,7 @@ const search = view(
       const key = "idempotencyKey" in item ? `, key ${formatElement(item.idempotencyKey)}` : ""
       yield* json ? writeJson(item) : writeLine(Admin.formatSubject(item) + key)
     }
-    if (isTruncated) yield* writeNote("There may be more: raise --limit, or give more of the id.")
+    if (isTruncated) yield* writeNote("There may be more: raise --limit, or give more of the id, from its start.")
   })
 )
 

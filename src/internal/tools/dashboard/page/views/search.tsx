@@ -60,14 +60,14 @@ export const Search = ({ route: { params } }: ViewProps) => (
         <Card
           title="Results"
           note={isTruncated
-            ? "There may be more. Type more of the id."
+            ? "There may be more. Type more of the id, from its start."
             : results.length === 0
             ? undefined
             : plural(results.length, "match", "matches")}
         >
           <Table
             label="Results"
-            empty={`Nothing was found. Type a job id, the id or idempotency key of an execution, or the start of a tuid, such as ada or ["cart",7].`}
+            empty={`Nothing was found. Type a job id, the id or idempotency key of an execution, or an element or the start of a tuid, such as ada or ["cart",7].`}
             columns={[{ title: "Name" }, { title: "Kind" }, { title: "Idempotency key" }]}
             rows={results.map((subject) => {
               const { kind, url } = describeSubject(subject)
