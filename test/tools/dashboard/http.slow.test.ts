@@ -430,9 +430,11 @@ describe("Dashboard.layer", () => {
       const remove = { operation: "jobs.remove", type: "\"letters\"", id: "\"dies\"" }
       assert.strictEqual((yield* fetchApp("/dgen/api/mutate", { ...write, body: remove })).status, 200)
 
+      // The parts of the server's page are authorized too.
+      const requests = seen.filter(({ isWrite, operation, tuid }) => isWrite || !tuid || operation === "servers.get")
       assert.isTrue(seen.every(({ tenant }) => tenant.join("/") === "shop/live"))
       assert.deepStrictEqual(
-        seen.map(({ isWrite, job, operation, tuid }) => ({ operation, isWrite, tuid, job })),
+        requests.map(({ isWrite, job, operation, tuid }) => ({ operation, isWrite, tuid, job })),
         [
           { operation: "page", isWrite: false, tuid: undefined, job: undefined },
           { operation: "page", isWrite: false, tuid: undefined, job: undefined },

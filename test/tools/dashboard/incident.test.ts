@@ -1,9 +1,9 @@
 /** Tests who may read and change what the pages for incidents show. */
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
-import type { Dashboard } from "effect-dgen"
-import { mailer, orderDetail, orderRoute, seedIncident } from "./incident.ts"
-import { mountDashboard, MUTATION_HEADERS, seedJobs, test, tuidParam, until } from "./support.ts"
+import { type Dashboard, Tenant } from "effect-dgen"
+import { mailer, Order, orderDetail, orderRoute, seedIncident } from "./incident.ts"
+import { mountDashboard, MUTATION_HEADERS, seedJobs, seedStuckCarts, test, tuidParam, until } from "./support.ts"
 
 const mount = (allows: (access: Dashboard.Access) => boolean) =>
   Effect.map(mountDashboard({ authorize: (access) => Effect.succeed(allows(access)) }), (fetchApp) => {
@@ -64,11 +64,48 @@ describe("the dashboard's API during an incident", () => {
   )
 
   test(
+    "the page and the details of a server omit each part whose operation is denied",
+    Effect.gen(function*() {
+      yield* seedIncident
+      yield* seedStuckCarts()
+      yield* Tenant.transact(Order.castLaterTx("Charge", { cents: 1 }, { tuid: ["poisoned"], delay: "1 day" }))
+      let denied = ""
+      const { query } = yield* mount(({ operation }) => operation !== denied)
+      const { items: servers } = JSON.parse((yield* query("servers.list")).text)
+      const parts: ReadonlyArray<readonly [Dashboard.Operation, path: string, select: (json: any) => unknown]> = [
+        ["servers.timers", "server", ({ timers }) => timers.items[0]],
+        ["servers.events", "server", ({ events }) => events.items[0]],
+        ["servers.history", "server", ({ history }) => history.items[0]],
+        ["servers.durableActions", "server", ({ actions }) => actions.items[0]],
+        ["deadLetters.list", "server", ({ dead }) => dead.items[0]],
+        ["servers.queue", "server", ({ queue, server }) => queue.items[0] ?? server.failingMessage],
+        ["servers.queue", "servers.get", (server) => server.failingMessage ?? server.lockedMessage],
+        ["servers.state", "server", ({ server }) => server.state],
+        ["servers.state", "servers.get", ({ state }) => state],
+        ["servers.state", "state", ({ entries }) => entries]
+      ]
+      for (const [operation, path, select] of parts) {
+        for (denied of ["", operation]) {
+          const responses = yield* Effect.forEach(
+            servers as Array<any>,
+            ({ definition, tuid }) => query(`${path}?definition=${definition}&tuid=${tuid.text}`)
+          )
+          assert.strictEqual(
+            responses.some(({ text }) => select(JSON.parse(text)) !== undefined),
+            denied === "",
+            operation
+          )
+        }
+      }
+    })
+  )
+
+  test(
     "a part of a state is authorized as its server, and is redacted",
     Effect.gen(function*() {
       yield* seedIncident
       const { query } = yield* mount(({ operation, tuid }) =>
-        operation === "page" || operation === "servers.get" && tuid?.[0] === "poisoned"
+        operation === "page" || operation === "servers.state" && tuid?.[0] === "poisoned"
       )
       const part = (name: string, path: string) => query(`state?definition=Order&tuid=${tuidParam(name)}&path=${path}`)
       assert.strictEqual((yield* part("blocked", "[]")).status, 401)

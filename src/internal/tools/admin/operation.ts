@@ -53,8 +53,14 @@ export interface NamedJob extends Omit<Extract<Subject, { readonly _tag: "Job" }
   readonly _tag: "NamedJob"
 }
 
+/** A part of a server that has an operation of its own, which the viewer can be denied. */
+export interface ServerPart extends Input.Server {
+  readonly _tag: "ServerPart"
+  readonly operation: "servers.state" | "servers.queue"
+}
+
 /** Returns whether the viewer may read an object. It runs the application's code, so never call it in a transaction. */
-export type MayRead = (subject: Subject | NamedJob) => Effect.Effect<boolean>
+export type MayRead = (subject: Subject | NamedJob | ServerPart) => Effect.Effect<boolean>
 
 /** The viewer of `Admin` and of the CLI, who has access to the store. */
 export const mayReadAll: MayRead = () => Effect.succeed(true)

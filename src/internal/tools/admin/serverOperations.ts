@@ -23,7 +23,7 @@ const nameOf = ({ definition, tuid }: Input.Server) => formatAddress(definition,
 
 const onServer = { arguments: Input.server, target: ({ definition, tuid }: Input.Server) => ({ definition, tuid }) }
 
-export const redactServer = <Row extends { readonly problems: ReadonlyArray<Problem> }>(
+const redactServer = <Row extends { readonly problems: ReadonlyArray<Problem> }>(
   row: Row,
   mayRead: Operation.MayRead
 ): Effect.Effect<Row> =>
@@ -31,6 +31,22 @@ export const redactServer = <Row extends { readonly problems: ReadonlyArray<Prob
     Effect.forEach(row.problems, (problem) => withoutDeniedJob(problem, mayRead)),
     (problems) => ({ ...row, problems })
   )
+
+/** The details repeat the state and the messages at the head of the queue. */
+export const redactServerDetail = Effect.fnUntraced(function*(
+  detail: ServerDetail.ServerDetail,
+  mayRead: Operation.MayRead,
+  { definition, tuid }: Input.Server
+): Effect.fn.Return<ServerDetail.ServerDetail> {
+  const showsState = yield* mayRead({ _tag: "ServerPart", operation: "servers.state", definition, tuid })
+  const showsQueue = yield* mayRead({ _tag: "ServerPart", operation: "servers.queue", definition, tuid })
+  return {
+    ...yield* redactServer(detail, mayRead),
+    state: showsState ? detail.state : undefined,
+    failingMessage: showsQueue ? detail.failingMessage : undefined,
+    lockedMessage: showsQueue ? detail.lockedMessage : undefined
+  }
+})
 
 /** The pages are small, because each message can be large. */
 const serverList = {
@@ -107,7 +123,7 @@ export const serverOperations = {
     options: { values: Input.values },
     run: ServerDetail.getServer,
     reveals: Operation.onlyTarget,
-    redact: redactServer
+    redact: redactServerDetail
   }),
   state: Operation.query("servers.state", {
     ...onServer,

@@ -2,11 +2,11 @@
 import * as Effect from "effect/Effect"
 import type * as Admin from "../../../../Admin.ts"
 import { ownerOf } from "../../admin/jobTypes.ts"
-import { mayReadEach, type NamedJob } from "../../admin/operation.ts"
+import { mayReadEach, type NamedJob, type ServerPart } from "../../admin/operation.ts"
 import { parseAddress, parseElementField, type RunContext } from "./endpoint.ts"
 
 /** Returns whether the requester may open the page of a subject. A subject whose name cannot be parsed is denied. */
-export const mayOpen = (context: RunContext, subject: Admin.Subject | NamedJob): Effect.Effect<boolean> =>
+export const mayOpen = (context: RunContext, subject: Admin.Subject | NamedJob | ServerPart): Effect.Effect<boolean> =>
   Effect.gen(function*() {
     const { mayRead } = context
     switch (subject._tag) {
@@ -17,6 +17,8 @@ export const mayOpen = (context: RunContext, subject: Admin.Subject | NamedJob):
           "servers.get",
           yield* parseAddress({ definition: subject.definition, tuid: subject.tuid.text })
         )
+      case "ServerPart":
+        return yield* mayRead(subject.operation, { definition: subject.definition, tuid: subject.tuid })
       case "Definition":
         return yield* mayRead("servers.list", { definition: subject.definition })
       case "Index":

@@ -1,13 +1,15 @@
 /** The page of one server. */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
+import * as Record from "effect/Record"
 import * as Admin from "../../../../Admin.ts"
 import { transact } from "../../../../Tenant.ts"
+import type { Page } from "../../../base/encoding/page.ts"
 import { serverActions } from "../../admin/durableActions.ts"
 import type * as Input from "../../admin/input.ts"
 import { disclose, type MayRead, pages } from "../../admin/operation.ts"
 import { filterPages } from "../../admin/pages.ts"
-import { redactServer } from "../../admin/serverOperations.ts"
+import { redactServerDetail } from "../../admin/serverOperations.ts"
 import { type Endpoint, type Params, parseAddress, query, type RunContext } from "../api/endpoint.ts"
 import { readVisiblePage } from "../api/operations.ts"
 import { mayOpen } from "../api/subjects.ts"
@@ -24,31 +26,48 @@ const MAX_HISTORY = 10
 const MAX_EVENTS = 25
 const MAX_TIMERS = 100
 
+/** The operation that authorizes each part of the page. */
+const PARTS = {
+  state: "servers.state",
+  queue: "servers.queue",
+  dead: "deadLetters.list",
+  timers: "servers.timers",
+  events: "servers.events",
+  history: "servers.history",
+  actions: "servers.durableActions"
+} as const
+
 const readPage = Effect.fnUntraced(function*({ definition, tuid }: Input.Server, cursors: Params, context: RunContext) {
   const display = { values: context.values }
   const mayRead: MayRead = (subject) => mayOpen(context, subject)
   const page = (list: ServerList, limit: number) => ({ ...display, limit, cursor: cursors[list] })
+  const shows = yield* Effect.all(Record.map(PARTS, (operation) => context.mayRead(operation, { definition, tuid })))
+  const ifShown = <Row, E, R>(part: keyof typeof PARTS, read: Effect.Effect<Page<Row>, E, R>): typeof read =>
+    shows[part] ? read : Effect.succeed({ items: [], cursor: undefined })
   // A read without a cursor has none that could expire.
   const events = Admin.servers.events(definition, tuid, { ...display, limit: MAX_EVENTS, reverse: true }).pipe(
     Effect.catchTag("CursorExpired", (error) => Effect.die(error))
   )
   const { server, ...lists } = yield* transact(Effect.all({
     server: Admin.servers.get(definition, tuid, display),
-    queue: Admin.servers.queue(definition, tuid, page("queue", MAX_MESSAGES)),
-    dead: Admin.deadLetters.list(definition, tuid, page("dead", MAX_MESSAGES)),
-    timers: Admin.servers.timers(definition, tuid, page("timers", MAX_TIMERS)),
-    events,
-    history: Admin.servers.history(definition, tuid, page("history", MAX_HISTORY))
+    queue: ifShown("queue", Admin.servers.queue(definition, tuid, page("queue", MAX_MESSAGES))),
+    dead: ifShown("dead", Admin.deadLetters.list(definition, tuid, page("dead", MAX_MESSAGES))),
+    timers: ifShown("timers", Admin.servers.timers(definition, tuid, page("timers", MAX_TIMERS))),
+    events: ifShown("events", events),
+    history: ifShown("history", Admin.servers.history(definition, tuid, page("history", MAX_HISTORY)))
   }))
   // The job of an action can be denied. The rows and cursors of the other lists reveal only the server itself.
   const input = { ...display, definition, tuid }
-  const { cursor, items } = yield* readVisiblePage(
-    filterPages(pages(serverActions, input), disclose(serverActions, input, mayRead)),
-    page("actions", MAX_MESSAGES),
-    context
+  const { cursor, items } = yield* ifShown(
+    "actions",
+    readVisiblePage(
+      filterPages(pages(serverActions, input), disclose(serverActions, input, mayRead)),
+      page("actions", MAX_MESSAGES),
+      context
+    )
   )
   const now = yield* Clock.currentTimeMillis
-  return { ...lists, now, server: yield* redactServer(server, mayRead), actions: { cursor, items } }
+  return { ...lists, now, shows, server: yield* redactServerDetail(server, mayRead, input), actions: { cursor, items } }
 })
 
 export const endpoints: ReadonlyArray<Endpoint> = [

@@ -1,4 +1,4 @@
-/** One part of a server's state, for the tree on the server's page. It is authorized as that page. */
+/** One part of a server's state, for the tree on the server's page. */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import * as Admin from "../../../../Admin.ts"
@@ -33,7 +33,7 @@ const toEntry = (key: string | undefined, value: Admin.Value): StateEntry =>
 export const endpoints: ReadonlyArray<Endpoint> = [
   query(
     "state",
-    "servers.get",
+    "servers.state",
     Effect.fnUntraced(function*(params) {
       const target = yield* parseAddress(params)
       const path = yield* Effect.mapError(
