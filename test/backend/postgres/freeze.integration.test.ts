@@ -3,6 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { afterEach, vi } from "vitest"
 import { get, put, withDriver, write } from "../../support/driver.ts"
+import { NIGHTLY } from "../../support/tier.ts"
 import { untilTrue } from "../../support/until.ts"
 import { scopedProxy } from "./proxy.ts"
 import { backends, COMMIT_QUERY, freshSchema, server } from "./support.ts"
@@ -40,20 +41,24 @@ it.live("a connection that has survived a freeze is used again", () =>
     assert.strictEqual(opened, 0)
   }))
 
-it.live("a commit that was in flight during a freeze gets a short time limit, and its result is unknown", () =>
-  Effect.gen(function*() {
-    const { commit, proxy, read } = yield* open
-    yield* read
-    for (const connection of proxy.connections()) {
-      connection.onData("requests", (chunk) => {
-        if (!COMMIT_QUERY.test(String(chunk))) return
-        proxy.silence("existing")
-        freeze()
-      })
-    }
-    assert.match((yield* Effect.flip(commit)).message, /CommitUnknown.*within 1 second/)
-    yield* commit
-  }))
+it.live(
+  "a commit that was in flight during a freeze gets a short time limit, and its result is unknown",
+  () =>
+    Effect.gen(function*() {
+      const { commit, proxy, read } = yield* open
+      yield* read
+      for (const connection of proxy.connections()) {
+        connection.onData("requests", (chunk) => {
+          if (!COMMIT_QUERY.test(String(chunk))) return
+          proxy.silence("existing")
+          freeze()
+        })
+      }
+      assert.match((yield* Effect.flip(commit)).message, /CommitUnknown.*within 1 second/)
+      yield* commit
+    }),
+  NIGHTLY
+)
 
 it.live("a connection that was being opened during a freeze is opened again", () =>
   Effect.gen(function*() {
