@@ -519,7 +519,7 @@ export const deadLetters: {
 export const jobs: {
   /**
    * Returns a page of job types, each with its number of jobs per state. `limit` is from 1 to 1,000 and defaults to
-   * 100. With `type`, the page has only that job type.
+   * 100. With `type`, the page has only that job type. Workflows are listed by `workflows.types` instead.
    */
   readonly types: (
     options?: ListOptions & { readonly type?: Tuple.Element | undefined }

@@ -70,11 +70,11 @@ const EDITS_OF_STEPS: Record<string, Edit> = {
     (isNew, log, rest) => inOrder(...(isNew ? ["b", "a"] : ["a", "b"]).map((name) => step(log, name)), rest)
   ],
   "the sleep of a loop changes": [
-    /30 ms #1.*28 ms #1/,
+    /"30 ms".*"28 ms"/,
     (isNew, log, rest) => inOrder(...[1, 2].flatMap((n) => [step(log, `bill ${n}`), sleep(isNew ? 28 : 30)]), rest)
   ],
   "an earlier timeout takes the identity of a timer": [
-    /ms #1/,
+    /timer "\d+ \w+/,
     (isNew, log, rest) => inOrder(isNew ? limited(step(log, "a")) : step(log, "a"), limited(inOrder(sleep(10), rest)))
   ],
   "a function that is compensating no longer fails": [
@@ -105,7 +105,10 @@ const EDITS_OF_WAITS: Record<string, Edit> = {
     /cancelled the timer/,
     (isNew, log, rest) => isNew ? limited(inOrder(step(log, "a"), rest)) : inOrder(limited(step(log, "a")), rest)
   ],
-  "the open timeout changes": [/9000000 ms.*8000000 ms/, (isNew, _, rest) => limited(rest, isNew ? 8e6 : 9e6)],
+  "the open timeout changes": [
+    /2 hours 30 minutes.*2 hours 13 minutes 20 seconds/,
+    (isNew, _, rest) => limited(rest, isNew ? 8e6 : 9e6)
+  ],
   "a signal that has arrived no longer decodes": [
     /"gate" cannot be decoded/,
     (isNew, _, rest) =>

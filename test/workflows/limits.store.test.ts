@@ -412,7 +412,7 @@ workflowSuite("limits", (test) => {
       yield* Effect.sleep("11 seconds")
       const { problem, queued } = yield* detailOf(2)
       assert.deepStrictEqual([problem, queued?.kind], [undefined, "slot"])
-      const [type] = (yield* Tenant.transact(Admin.jobs.types())).items
+      const [type] = (yield* Tenant.transact(Admin.workflows.types())).items
       assert.isBelow(type!.oldestDueAt!.epochMilliseconds, yield* Clock.currentTimeMillis)
     })
   )

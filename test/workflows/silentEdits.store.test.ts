@@ -21,7 +21,7 @@ workflowSuite("edits that fit the history", (test) => {
       const billing = concurrently(inOrder(step([], "sign up"), month), awaitGate)
       yield* replayAtGate(billing, Effect.sleep(50), concurrently(month, billing))
       yield* openGate(Flow, 1)
-      const { waits } = yield* until(detailOf(), ({ waits }) => waits.some(({ name }) => name.endsWith("#2")))
+      const { waits } = yield* until(detailOf(), ({ waits }) => waits.some(({ name }) => name.endsWith("(2)")))
       const [first, second] = waits.map((wait) => ({ ...wait, name: "" }))
       assert.deepStrictEqual(second, first)
     })

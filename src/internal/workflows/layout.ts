@@ -17,6 +17,7 @@ import * as Value from "../store/table/value.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import * as Chunks from "../store/transaction/chunks.ts"
 import { speculate } from "../store/transaction/speculation.ts"
+import { toStepName } from "./stepNames.ts"
 
 /** Identifies an execution within a tenant. */
 export interface Address {
@@ -98,7 +99,8 @@ export const UNDONE = "undone"
 export const formatEvent = (key: string): string => {
   const [kind, name] = fromEventKey(key)
   const what = kind === "step" ? "activity" : kind === "value" ? "operation" : kind
-  return name === undefined ? `the ${what}` : `the ${String(name).startsWith(SLEEP_PREFIX) ? "timer" : what} "${name}"`
+  if (name === undefined) return `the ${what}`
+  return `the ${String(name).startsWith(SLEEP_PREFIX) ? "timer" : what} "${toStepName(String(name))}"`
 }
 
 /** A `"running"` execution has a job that is due or leased. A `"stopped"` one has none, and no signal wakes it. */

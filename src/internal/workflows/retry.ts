@@ -24,6 +24,7 @@ import * as Layout from "./layout.ts"
 import type { Lease } from "./lease.ts"
 import { CUT, keyOfId, type Mark } from "./marks.ts"
 import { toQueueJob } from "./removal.ts"
+import { toStepName } from "./stepNames.ts"
 import type { StoredExit } from "./values.ts"
 
 /** The operations of a function that have an effect outside the execution when they are repeated. */
@@ -90,7 +91,7 @@ const kindOf = (key: string): string => Layout.fromEventKey(key)[0]
 const nameOf = (key: string): string | undefined => {
   const [kind, name] = Layout.fromEventKey(key)
   const isStep = kind === "step" || kind === "deferred" || kind === "clock" || kind === "child"
-  return isStep ? name.replace(new RegExp(`^${SLEEP_PREFIX}`), "") : undefined
+  return isStep ? toStepName(name) : undefined
 }
 
 const isTimer = (key: string): boolean => key.startsWith(`["deferred","${SLEEP_PREFIX}`)

@@ -170,6 +170,9 @@ describe("the SQL views", () => {
 
   test("the views jobs, job_counts and workflow_executions agree with Admin", () =>
     Effect.gen(function*() {
+      assert.deepStrictEqual(yield* run("SELECT workflow, oldest_due_at FROM effect_dgen.workflows"), [
+        { workflow: "Flow", oldest_due_at: null }
+      ])
       const types = (yield* Tenant.transact(Admin.jobs.types())).items
       assert.isTrue(types.some(({ action }) => action?.waiting === 2))
       yield* assertView(

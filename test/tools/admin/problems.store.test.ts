@@ -436,7 +436,7 @@ storeSuite((store, backend) => {
         )
         assert.deepInclude(problem, {
           _tag: "failingExecution",
-          subject: { _tag: "Execution", workflow: "Refund", id }
+          subject: { _tag: "Execution", workflow: "Refund", id, idempotencyKey: "r" }
         })
         assert.include(problem!.error, "the payload cannot be decoded")
         yield* stop

@@ -279,7 +279,7 @@ describe("dashboard lists of jobs and executions with denied rows", () => {
       ])
       yield* assertHidden(({ workflow }) => workflow?.name === "Shipment", "Shipment", [
         "workflows.types",
-        "jobs.types"
+        "overview"
       ])
     })
   )

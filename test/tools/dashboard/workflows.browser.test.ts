@@ -11,6 +11,7 @@ browserTest(
   Effect.gen(function*() {
     const { id } = yield* seedOrder
     const { consoleMessages, navigate, page } = yield* openPage()
+    yield* browse(() => page.getByRole("row", { name: "Order" }).getByRole("link", { name: "Order" }).click())
     yield* navigate("workflows")
     yield* browse(async () => {
       const confirm = async (name: string) => {
@@ -41,7 +42,9 @@ browserTest(
     const { consoleMessages, navigate, page } = yield* openPage()
     yield* navigate("search?text=order-1042")
     yield* browse(async () => {
-      await page.getByRole("link", { name: hanging }).click()
+      await page.getByRole("link", { name: "Payment order-1042" }).click()
+      await page.getByRole("heading", { name: "Payment order-1042" }).waitFor()
+      await page.locator("dd").getByText(hanging).waitFor()
       await page.getByRole("list", { name: "Activities in progress" }).getByText("capture").waitFor()
       await page.getByRole("link", { name: "till-7" }).click()
       await page.getByRole("row", { name: "order-1043" }).getByRole("link", { name: failed }).click()

@@ -83,6 +83,13 @@ const defineViews = (s: string): Record<string, readonly [comment: string, query
     `(SELECT min(${toNumber(`(${s}.decode_element(p.key, ${offset})).element`)}) FROM ${
       children(key("n.prefix", index))
     } l, ${children("l.prefix")} p)`
+  const oldestDue = time(
+    `LEAST(${firstDue("pending", "length(p.prefix)")}, ${
+      firstDue("now", `(${s}.decode_element(p.key, length(p.prefix))).next`)
+    })`
+  )
+  const workflow = Tuple.pack([["effect-dgen/workflow"]]).subarray(0, -1)
+  const isWorkflow = `substr(n.packed, 1, ${workflow.length}) = ${bytesSql(workflow)}`
   const action = Tuple.pack([["effect-dgen/durable"]]).subarray(0, -1)
   return {
     tenants: [
@@ -126,7 +133,7 @@ const defineViews = (s: string): Record<string, readonly [comment: string, query
       FROM ${names("j")}, ${children(key("n.prefix", "job"))} c, LATERAL (SELECT g.numbers AS n,
         CASE g.numbers[2] ${JOB_STATES.map((state, n) => `WHEN ${n} THEN '${state}'`).join(" ")} END AS state FROM ${
         fields("c.value", 14)
-      } g) f`
+      } g) f WHERE NOT ${isWorkflow}`
     ],
     job_counts: [
       "One row for each job type, with its numbers of jobs by state. It reads counters, not jobs.",
@@ -138,20 +145,21 @@ const defineViews = (s: string): Record<string, readonly [comment: string, query
       }, e.next - ${action.length}) AS name,
             substr(n.packed, e.next + 1, GREATEST(0, length(n.packed) - e.next - 1)) AS tag) a
           WHERE substr(n.packed, 1, ${action.length}) = ${bytesSql(action)})) AS pending, c.running, c.finished, c.dead,
-        ${
-        time(
-          `LEAST(${firstDue("pending", "length(p.prefix)")}, ${
-            firstDue("now", `(${s}.decode_element(p.key, length(p.prefix))).next`)
-          })`
-        )
-      } AS oldest_due_at
+        ${oldestDue} AS oldest_due_at
       FROM ${names("j")}, LATERAL (SELECT ${
         JOB_STATES.map((state) => `${net(state)} AS ${state}`).join(", ")
       } FROM (SELECT c.value,
           substring(${s}.decode_tuple(substr(c.key, length(${
         key("n.prefix", "count")
       }) + 1)) FROM '^[[](?:"[a-z]+",){2}"[a-z]+"]$')::json AS path
-        FROM ${children(key("n.prefix", "count"), `(w.key || ${ZERO})`)} c OFFSET 0) r) c`
+        FROM ${children(key("n.prefix", "count"), `(w.key || ${ZERO})`)} c OFFSET 0) r) c
+      WHERE NOT ${isWorkflow}`
+    ],
+    workflows: [
+      "One row for each workflow, with the time at which its next execution is due for a run.",
+      `SELECT t.tenant, ${s}.to_name((${s}.decode_element(n.packed, ${workflow.length})).element) AS workflow,
+        ${oldestDue} AS oldest_due_at
+      FROM ${names("j")} WHERE ${isWorkflow}`
     ],
     workflow_executions: [
       "One row for each execution of a workflow, without its payload, its idempotency key and its result.",
@@ -180,7 +188,15 @@ const TABLE_COMMENTS = {
   pending_commits: "Committed writes of transactWith that the next commit of their tenant applies."
 }
 
-export const VIEW_NAMES = ["tenants", "servers", "dead_letters", "jobs", "job_counts", "workflow_executions"]
+export const VIEW_NAMES = [
+  "tenants",
+  "servers",
+  "dead_letters",
+  "jobs",
+  "job_counts",
+  "workflows",
+  "workflow_executions"
+]
 
 /** Returns the statements that create or replace the views, their functions and all comments. */
 export const viewStatements = (s: string): ReadonlyArray<string> => [

@@ -52,13 +52,17 @@ export const sampleQueue = (
       runtime.tenant.backend,
       Bytes.toLatin1(runtime.tenant.prefix) + elementToMapKey(model.type)
     ] as const
-    const reset = Effect.sync(() => [pendingGauge, ageGauge].forEach((gauge) => gauge.set(source, labels, 0)))
+    // The job of a sleeping execution is pending, so only the age shows whether a workflow has a backlog.
+    const hasLength = model.isResumable !== true
+    const gauges = hasLength ? [pendingGauge, ageGauge] : [ageGauge]
+    const reset = Effect.sync(() => gauges.forEach((gauge) => gauge.set(source, labels, 0)))
     let lastDueMillis = Infinity
-    const read = withAttempt((tx) => Effect.zip(counts(model), earliestDueTime({ model, tx, keys: runtime.keys })))
+    const length = hasLength ? counts(model) : Effect.succeed({ pending: 0 })
+    const read = withAttempt((tx) => Effect.zip(length, earliestDueTime({ model, tx, keys: runtime.keys })))
     const sample = Effect.gen(function*() {
       const [{ pending }, oldest] = yield* transact(runtime.tenant, read)
       lastDueMillis = oldest
-      pendingGauge.set(source, labels, pending, subject)
+      if (hasLength) pendingGauge.set(source, labels, pending, subject)
       const ageMillis = Math.max(0, (yield* Clock.currentTimeMillis) - oldest)
       ageGauge.set(source, labels, ageMillis, subject)
       // Jobs that are not due yet are no activity.

@@ -71,9 +71,9 @@ export interface ActivityBucket {
   readonly jobsFailed: number
   /** Jobs that were marked dead. */
   readonly jobsDead: number
-  /** The greatest number of pending jobs of one type, while at least one of them was overdue. */
+  /** The greatest number of pending jobs of one type, while at least one of them was overdue. Executions do not count. */
   readonly maxPendingJobs: number
-  /** The longest time for which a due job had not started. */
+  /** The longest time for which a due job or execution had not started. */
   readonly maxJobWaitMillis: number
   /** Workflow executions that succeeded. */
   readonly workflowsSucceeded: number

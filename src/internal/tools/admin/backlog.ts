@@ -10,7 +10,7 @@ import { readTypes } from "../../jobs/storage/typeFamilies.ts"
 import { accumulate, type ActivitySubject, type Values } from "../../store/tenant/activityRows.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
-import { readJobTypeRow } from "./jobTypes.ts"
+import { readJobTypeRow, workflowOf } from "./jobTypes.ts"
 import { readRegistry, serverRoles } from "./liveness.ts"
 import { serverOperations } from "./serverOperations.ts"
 import { readDefinitionNames } from "./serverScan.ts"
@@ -42,7 +42,9 @@ const readQueues = (server: string): Read =>
 const readJobs = (tx: Attempt, type: Tuple.Element): Read =>
   Effect.map(
     readJobTypeRow(tx, type),
-    ({ counts, oldestDueAt }) => [{ kind: "job", length: counts.pending, since: oldestDueAt }]
+    (
+      { counts, oldestDueAt }
+    ) => [{ kind: "job", length: workflowOf(type) === undefined ? counts.pending : 0, since: oldestDueAt }]
   )
 
 const readUnattended = Effect.fnUntraced(function*(tx: Attempt, [kind, name]: ActivitySubject) {

@@ -12,6 +12,10 @@ export const formatTime = (time: DateTime.Utc | undefined): string =>
 export const formatAge = (time: DateTime.Utc | undefined, now: number): string =>
   time === undefined ? "" : formatDuration(now - time.epochMilliseconds)
 
+/** Formats for how long something has been due. It is empty before that. */
+export const formatOverdue = (dueAt: DateTime.Utc | undefined, now: number): string =>
+  dueAt === undefined || dueAt.epochMilliseconds > now ? "" : formatAge(dueAt, now)
+
 /** Formats a duration in its two largest units. */
 export const formatDuration = (millis: number): string => {
   const seconds = Math.max(0, Math.round(millis / 1_000))

@@ -6,7 +6,11 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { NameNotFound } from "../../base/diagnostics/nameNotFound.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
+import * as Cursor from "../../base/encoding/cursor.ts"
+import type { Page } from "../../base/encoding/page.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { JobNotFound } from "../../jobs/definition/errors.ts"
+import { JobType } from "../../jobs/definition/layout.ts"
 import {
   genericModel,
   getJobKeys,
@@ -27,8 +31,8 @@ import { advanceOutbox, parseActionJobType } from "../../server/outbox/storage.t
 import { isIntact } from "../../store/table/table.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
-import { jobTypeOf } from "../../workflows/executions.ts"
-import { formatAge } from "./format.ts"
+import { JOB_TYPE_PREFIX, jobTypeOf } from "../../workflows/executions.ts"
+import { formatOverdue } from "./format.ts"
 import * as Input from "./input.ts"
 import { requireJobType, suggestNames } from "./lookup.ts"
 import * as Operation from "./operation.ts"
@@ -167,12 +171,27 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
   }
 })
 
+/** Skips the types of workflows, because the job of a sleeping execution is pending without being a backlog. */
+const readOwnTypes = Effect.fnUntraced(function*(tx: Attempt, cursor: string | undefined, limit: number) {
+  const items: Array<Tuple.Element> = []
+  do {
+    const page: Page<Tuple.Element> = yield* readTypes(tx, { cursor, limit: limit - items.length })
+    items.push(...page.items.filter((type) => workflowOf(type) === undefined))
+    cursor = page.cursor
+    if (workflowOf(page.items.at(-1) ?? null) !== undefined && cursor !== undefined) {
+      const prefix = JobType.prefix(tx.prefix, [])
+      cursor = Cursor.encode(Ranges.nestedSubtree([JOB_TYPE_PREFIX], prefix).end, prefix)
+    }
+  } while (cursor !== undefined && items.length < limit)
+  return { items, cursor }
+})
+
 const listJobTypes = Effect.fnUntraced(function*(
   { cursor, limit, type }: ListOptions & { readonly limit: number; readonly type: Tuple.Element | undefined }
 ) {
   const tx = yield* CurrentAttempt
   const page = type === undefined
-    ? yield* readTypes(tx, { cursor, limit })
+    ? yield* readOwnTypes(tx, cursor, limit)
     : yield* Effect.as(requireJobType(tx, type), { items: [type], cursor: undefined })
   const items = yield* Effect.forEach(page.items, (type) => readJobTypeRow(tx, type), { concurrency: 8 })
   return { items, cursor: page.cursor }
@@ -192,7 +211,7 @@ export const jobTypeOperations = {
       RUNNING: counts.running,
       FINISHED: counts.finished,
       DEAD: counts.dead,
-      OVERDUE: oldestDueAt === undefined || oldestDueAt.epochMilliseconds > now ? "" : formatAge(oldestDueAt, now),
+      OVERDUE: formatOverdue(oldestDueAt, now),
       SCHEDULES: schedules,
       STATUS: isPaused ? "paused" : "active"
     })

@@ -102,7 +102,7 @@ export type Subject =
     readonly _tag: "Execution"
     readonly workflow: string
     readonly id: string
-    /** Present if a search has found the execution by its idempotency key. */
+    /** Present in a problem, and if a search has found the execution by this key. A redacted payload hides it. */
     readonly idempotencyKey?: string
   }
 

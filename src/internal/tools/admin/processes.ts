@@ -25,7 +25,7 @@ import type * as Pagination from "./pagination.ts"
 import { type ElementRow, serverSubject, type Subject, toElementRow } from "./problem.ts"
 import { runTransaction } from "./scan.ts"
 import { serverPageReader, type ServerRow } from "./serverList.ts"
-import { formatElement, type Tuid } from "./tupleSyntax.ts"
+import { formatElement, parseElementArgument, type Tuid } from "./tupleSyntax.ts"
 
 /**
  * A process, as returned by `Admin.processes.list`.
@@ -212,7 +212,10 @@ export const processOperations = {
         .map((lock) => `${lock.definition} ${lock.tuid.text}: ${lock.tag}, for ${formatAge(lock.acquiredAt, now)}`)
         .join("\n"),
       leases: Array.from(
-        Map.groupBy(row.leases, ({ type }) => type.text),
+        Map.groupBy(row.leases, ({ type }) => {
+          const workflow = workflowOf(parseElementArgument(type.text))
+          return workflow === undefined ? type.text : `workflow ${workflow}`
+        }),
         ([type, leases]) => `${type}: ${leases.map(({ id }) => id.text).join(", ")}`
       ).join("\n")
     })

@@ -13,15 +13,16 @@ import { allReads } from "../../base/runtime/eager.ts"
 import { genericModel, toDateTime } from "../../jobs/definition/model.ts"
 import * as Listing from "../../jobs/operations/list.ts"
 import { JobRows } from "../../jobs/storage/row.ts"
+import { readTypes } from "../../jobs/storage/typeFamilies.ts"
 import { Alarms } from "../../server/storage/alarmIndex.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
-import { CurrentAttempt } from "../../store/transaction/service.ts"
+import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
 import { jobTypeOf } from "../../workflows/executions.ts"
 import { type Address, peekState, type State, Statuses } from "../../workflows/layout.ts"
 import { indexAdmin, type IndexRow } from "./indexes.ts"
 import { jobSubjects, toJobServers } from "./jobs.ts"
-import { jobTypeOperations, type JobTypeRow, workflowOf } from "./jobTypes.ts"
+import { type JobTypeRow, readJobTypeRow, workflowOf } from "./jobTypes.ts"
 import { readRegistry, type Registry, serverRoles } from "./liveness.ts"
 import { readManifest } from "./lookup.ts"
 import type { MayRead } from "./operation.ts"
@@ -33,8 +34,8 @@ import { projectionOperations, type ProjectionRow } from "./projections.ts"
 import { type PageReader, runTransaction } from "./scan.ts"
 import { serverPageReader } from "./serverList.ts"
 import { readDefinitionNames } from "./serverScan.ts"
-import { parseElementArgument } from "./tupleSyntax.ts"
 import { readStopCause, STOP_REMEDIES } from "./workflowDetail.ts"
+import { readExecutionRows } from "./workflowList.ts"
 
 /**
  * A problem anywhere in a tenant. A server has the tags of `StuckReason`. The other subjects have these:
@@ -205,15 +206,21 @@ const projectionProblems = (row: ProjectionRow, context: Context): ReadonlyArray
   }]
 }
 
-const overdueProblem = ({ counts, isPaused }: JobTypeRow, hasNoWorker: boolean) =>
+const overdueProblem = ({ counts, isPaused, type }: JobTypeRow, hasNoWorker: boolean, isWorkflow: boolean) =>
   isPaused
-    ? { _tag: "pausedJobs", reason: "the job type is paused", remedy: "Run `jobs resume`." } as const
+    ? {
+      _tag: "pausedJobs",
+      reason: `the ${isWorkflow ? "workflow" : "job type"} is paused`,
+      remedy: `Run \`jobs resume\`${isWorkflow ? ` for the type ${type.text}` : ""}.`
+    } as const
     : hasNoWorker && counts.running === 0
     ? { _tag: "noWorker", reason: "no live process has a worker for it", remedy: START_WORKER } as const
     : {
       _tag: "overdueJobs",
       reason: "the workers have not claimed it",
-      remedy: "Add workers, or raise their concurrency or the limits of the type. `jobs types` shows the backlog."
+      remedy: isWorkflow
+        ? "Add processes, or raise their concurrency or the limits of the workflow. `workflows types` shows the backlog."
+        : "Add workers, or raise their concurrency or the limits of the type. `jobs types` shows the backlog."
     } as const
 
 /** Looks for a problem in each execution that has a status, oldest first. */
@@ -227,10 +234,14 @@ const executionReader = (
     const statuses = Statuses.in(tx.prefix, [workflow])
     const page = yield* statuses.page(tx, { within: [status], cursor, limit: Math.min(limit, scanLimit) })
     const ids = page.items.flatMap(({ key }) => key?.[2] ?? [])
-    const found = yield* Effect.forEach(ids, (id) => find(tx, { workflow, id }), { concurrency: 16 })
-    const items = found.flatMap((problem, index): Array<TenantProblem> =>
-      problem ? [{ ...problem, subject: { _tag: "Execution", workflow, id: ids[index]! } }] : []
-    )
+    const examine = Effect.fnUntraced(function*(id: string): Effect.fn.Return<ReadonlyArray<TenantProblem>> {
+      const problem = yield* find(tx, { workflow, id })
+      if (problem === undefined) return []
+      const [row] = yield* readExecutionRows(tx, [{ workflow, id }])
+      const key = row?.idempotencyKey === undefined ? {} : { idempotencyKey: row.idempotencyKey }
+      return [{ ...problem, subject: { _tag: "Execution", workflow, id, ...key } }]
+    })
+    const items = (yield* Effect.forEach(ids, examine, { concurrency: 16 })).flat()
     return { items, scanned: page.items.length, cursor: page.cursor }
   })
 
@@ -286,18 +297,18 @@ const abandonedJobs = Effect.fnUntraced(function*(type: Tuple.Element, subject: 
   }] satisfies Array<TenantProblem>
 })
 
-const jobTypeProblems = Effect.fnUntraced(function*(row: JobTypeRow, context: Context) {
-  const type = parseElementArgument(row.type.text)
+const jobTypeProblems = Effect.fnUntraced(function*(type: Tuple.Element, context: Context) {
+  const tx = yield* CurrentAttempt
+  const row = yield* readJobTypeRow(tx, type)
   const workflow = workflowOf(type)
   const subject: Subject = workflow === undefined ? { _tag: "JobType", type: row.type } : { _tag: "Workflow", workflow }
   const problems: Array<TenantProblem> = []
-  const tx = yield* CurrentAttempt
   // The registry of the context is older than the row, so it can lack a worker that has just claimed a job.
   const registry = yield* readRegistry(tx)
   const hasNoWorker = registry.lacks(["worker", type])
   if (hasNoWorker && row.counts.running > 0) problems.push(...yield* abandonedJobs(type, subject, registry))
   if (isOld(row.oldestDueAt, context) && (row.isPaused || problems.length === 0)) {
-    const { _tag, reason, remedy } = overdueProblem(row, hasNoWorker)
+    const { _tag, reason, remedy } = overdueProblem(row, hasNoWorker, workflow !== undefined)
     problems.push({ _tag, subject, description: `Work is overdue: ${reason}.`, startedAt: row.oldestDueAt, remedy })
   }
   if (row.counts.dead > 0) {
@@ -330,7 +341,7 @@ const storeProblems = ({ backend }: TenantRuntime, olderThanMillis: number, nowM
 
 /** Adapts a list, so that a scan counts the problems that `find` derives from its rows. */
 const problemReader = <Row, E>(
-  list: (options: Pagination.ListOptions) => Effect.Effect<Page<Row>, E, Transaction>,
+  list: (options: Pagination.ListOptions & { readonly limit: number }) => Effect.Effect<Page<Row>, E, Transaction>,
   find: (row: Row) => Effect.Effect<ReadonlyArray<TenantProblem>, never, Transaction>
 ): PageReader<TenantProblem, never> =>
   Effect.fnUntraced(function*(_, cursor, limit) {
@@ -372,12 +383,16 @@ const searchDefinition = Effect.fnUntraced(function*(definition: string, context
 const searchJobTypes = Effect.fnUntraced(function*(context: Context) {
   const { limit } = context
   const workflows = new Set<string>()
-  const find = (row: JobTypeRow) => {
-    const workflow = workflowOf(parseElementArgument(row.type.text))
+  const find = (type: Tuple.Element) => {
+    const workflow = workflowOf(type)
     if (workflow !== undefined) workflows.add(workflow)
-    return jobTypeProblems(row, context)
+    return jobTypeProblems(type, context)
   }
-  const problems = yield* collectVisible(context, problemReader(jobTypeOperations.types.call, find), subjectOf)
+  const problems = yield* collectVisible(
+    context,
+    problemReader((page) => withAttempt((tx) => readTypes(tx, page)), find),
+    subjectOf
+  )
   for (const workflow of workflows) {
     if (problems.length > limit) break
     problems.push(

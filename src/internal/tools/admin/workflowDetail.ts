@@ -37,6 +37,7 @@ import {
   type State
 } from "../../workflows/layout.ts"
 import { toQueueJob } from "../../workflows/removal.ts"
+import { toStepName } from "../../workflows/stepNames.ts"
 import type { StoredExit } from "../../workflows/values.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
 import { readRegistry } from "./liveness.ts"
@@ -81,7 +82,8 @@ export interface ExitRow {
 
 /**
  * An entry in the history of an execution. An activity appears once an attempt has ended. A sleep without a name, such as
- * that of a timeout, is named by its duration and its ordinal. One that was cancelled has the outcome `interrupted`. A
+ * that of a timeout, is named by its duration: `30 minutes`, and then `30 minutes (2)`.
+ * One that was cancelled has the outcome `interrupted`. A
  * `patch` is the marker of an execution for which `DgenWorkflow.patched` is true.
  *
  * @stability unstable
@@ -229,7 +231,7 @@ const MARKER_EXIT: ExitRow = { outcome: "succeeded", value: undefined, defect: u
 
 const makeStep = (kind: StepRow["kind"], name: string, at: number, rest?: Partial<StepRow>): StepRow => ({
   kind,
-  name: kind === "sleep" && name.startsWith(SLEEP_PREFIX) ? name.slice(SLEEP_PREFIX.length) : name,
+  name: kind === "sleep" ? toStepName(name) : name,
   attempt: undefined,
   childId: undefined,
   startedAt: toDateTime(at),

@@ -24,6 +24,7 @@ import * as Layout from "../../workflows/layout.ts"
 import { packStarter } from "../../workflows/starter.ts"
 import { type InvalidOption, NameNotFound } from "./errors.ts"
 import * as Input from "./input.ts"
+import { readJobTypeRow } from "./jobTypes.ts"
 import { failNotAmong, suggestNames } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
 import { type Count, countKeys } from "./stats.ts"
@@ -59,6 +60,10 @@ export type ExecutionStatus = "running" | "suspended" | "stopped" | "succeeded" 
 export interface WorkflowRow {
   readonly name: string
   readonly counts: Readonly<Record<ExecutionStatus, Count>>
+  /** When the next execution is due for a run. A time in the past means that it waits for a process or a slot. */
+  readonly oldestDueAt: DateTime.Utc | undefined
+  /** Whether `jobs.pause` was called for the type `["effect-dgen/workflow", name]`, so that no run starts. */
+  readonly isPaused: boolean
 }
 
 /**
@@ -179,12 +184,17 @@ export const requireIntact = (state: Layout.State | undefined): Effect.Effect<La
 
 // --- workflows ---
 
-const readWorkflowRow = (tx: Attempt, name: string): Effect.Effect<WorkflowRow> => {
+const readWorkflowRow = (tx: Attempt, name: string): Effect.Effect<WorkflowRow, never, Transaction> => {
   const counts = Record.fromIterableWith(
     Layout.STATUSES,
     (status) => [status, countKeys(tx, Layout.statusPrefix(tx, name, status))]
   )
-  return Effect.map(Effect.all(counts, { concurrency: "unbounded" }), (counts) => ({ name, counts } as WorkflowRow))
+  return Effect.zipWith(
+    Effect.all(counts, { concurrency: "unbounded" }),
+    readJobTypeRow(tx, jobTypeOf(name)),
+    (counts, { isPaused, oldestDueAt }) => ({ name, counts, oldestDueAt, isPaused } as WorkflowRow),
+    { concurrent: true }
+  )
 }
 
 export const listWorkflows = Effect.fnUntraced(function*(

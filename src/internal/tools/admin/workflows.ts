@@ -17,7 +17,7 @@ import * as Layout from "../../workflows/layout.ts"
 import { erase, eraseEarlySignals, readParentLinks, removalRefused } from "../../workflows/removal.ts"
 import { defectExit } from "../../workflows/values.ts"
 import type { InvalidOption, LookupError } from "./errors.ts"
-import { formatDuration, formatTime } from "./format.ts"
+import { formatDuration, formatOverdue, formatTime } from "./format.ts"
 import * as Input from "./input.ts"
 import * as Operation from "./operation.ts"
 import type { ListOptions } from "./pagination.ts"
@@ -241,7 +241,12 @@ export const workflowOperations = {
     target: () => ({}),
     run: List.listWorkflows,
     reveals: ({ name }) => [{ _tag: "Workflow", workflow: name }],
-    columns: ({ counts, name }) => ({ WORKFLOW: name, ...Record.mapKeys(counts, (status) => status.toUpperCase()) })
+    columns: ({ counts, isPaused, name, oldestDueAt }, now) => ({
+      WORKFLOW: name,
+      ...Record.mapKeys(counts, (status) => status.toUpperCase()),
+      OVERDUE: formatOverdue(oldestDueAt, now),
+      STATUS: isPaused ? "paused" : "active"
+    })
   }),
   list: Operation.list("workflows.list", {
     description: "List executions, newest first",

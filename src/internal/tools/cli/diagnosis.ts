@@ -12,12 +12,16 @@ import { view } from "./operations.ts"
 import { write, writeJson, writeJsonLines, writeLine, writeNote } from "./output.ts"
 import { writeProblem } from "./problemOutput.ts"
 
+/** Commands take the id of an execution, but people know its key. */
+const formatTitle = (subject: Admin.Subject): string =>
+  Admin.formatSubject(subject) + ("idempotencyKey" in subject ? `, key ${formatElement(subject.idempotencyKey)}` : "")
+
 const problems = view(
   tenantOperations.problems,
   Effect.fnUntraced(function*(input, { json }) {
     const { at, isTruncated, items } = yield* execute(tenantOperations.problems, input)
     if (json) return yield* writeJsonLines([...items, { problems: items.length, isTruncated }])
-    for (const [subject, found] of Map.groupBy(items, (problem) => Admin.formatSubject(problem.subject))) {
+    for (const [subject, found] of Map.groupBy(items, (problem) => formatTitle(problem.subject))) {
       yield* writeLine(subject)
       for (const problem of found) yield* writeProblem(problem, at.epochMilliseconds, 1)
       yield* write("\n")
@@ -59,8 +63,7 @@ const search = view(
       })
     }
     for (const item of items) {
-      const key = "idempotencyKey" in item ? `, key ${formatElement(item.idempotencyKey)}` : ""
-      yield* json ? writeJson(item) : writeLine(Admin.formatSubject(item) + key)
+      yield* json ? writeJson(item) : writeLine(formatTitle(item))
     }
     if (isTruncated) yield* writeNote("There may be more: raise --limit, or give more of the id, from its start.")
   })

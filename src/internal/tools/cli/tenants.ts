@@ -7,6 +7,9 @@ import * as Stream from "effect/Stream"
 import * as Admin from "../../../Admin.ts"
 import * as Tenant from "../../../Tenant.ts"
 import { formatCount, formatTime } from "../admin/format.ts"
+import { pages } from "../admin/operation.ts"
+import { collect } from "../admin/pages.ts"
+import { workflowOperations } from "../admin/workflows.ts"
 import * as Arguments from "./arguments.ts"
 import { CheckFailed } from "./errors.ts"
 import { CurrentOutput, progress, write, writeJson, writeLine, writeNote } from "./output.ts"
@@ -50,6 +53,7 @@ const stats = Command.make(
   Arguments.tenantFlags,
   Effect.fnUntraced(function*(options) {
     const { items: types } = yield* Tenant.transact(Admin.jobs.types({ limit: 1_000 }))
+    const { items: workflows } = yield* collect(pages(workflowOperations.types, {}), {})
     let { at, cursor, definitions, sizeBytes } = yield* Tenant.transact(Admin.tenants.stats())
     while (cursor !== undefined) {
       const nextPage: Admin.Stats = yield* Tenant.transact(Admin.tenants.stats({ cursor }))
@@ -58,13 +62,15 @@ const stats = Command.make(
     }
     const report = yield* Admin.tenants.problems()
     const problems = { count: report.items.length, isAtLeast: report.isTruncated }
-    if (options.json) return yield* writeJson({ at, sizeBytes, definitions, types, problems })
+    if (options.json) return yield* writeJson({ at, sizeBytes, definitions, types, workflows, problems })
     yield* writeLine(formatTime(at))
     if (sizeBytes !== undefined) yield* writeLine(`size: ${sizeBytes.toLocaleString("en")} bytes`)
     if (definitions.length > 0) yield* write("\n")
     yield* writeTable(definitions, definitionColumns, false)
     if (types.length > 0) yield* write("\n")
     yield* writeTable(types, typeColumns, false)
+    if (workflows.length > 0) yield* write("\n")
+    yield* writeTable(workflows, workflowOperations.types.columns, false)
     if (problems.count > 0) yield* write(`\nproblems: ${formatCount(problems)}. Run \`effect-dgen tenants problems\`\n`)
   }, (print, options) => inTenant(options, print))
 ).pipe(Command.withDescription("Show summary statistics for a tenant"))

@@ -19,7 +19,7 @@ import { withCleanContext } from "../../../base/runtime/asyncContext.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import type { Failure } from "../../admin/operation.ts"
 import { readDefinitionNames } from "../../admin/serverScan.ts"
-import { readDefinitionTotals, readJobTypes } from "./totals.ts"
+import { readDefinitionTotals, readJobTypes, readWorkflows } from "./totals.ts"
 
 const MIN_PAUSE_MILLIS = 2_000
 const MAX_PAUSE_MILLIS = 30_000
@@ -57,6 +57,7 @@ export const make = Effect.map(Effect.scope, (scope) => {
   return {
     problems: share(Admin.tenants.problems({ limit: MAX_SUBJECTS })),
     jobTypes: share(readJobTypes()),
+    workflows: share(readWorkflows()),
     definitions: share(readDefinitionTotals(undefined, new Map())),
     names: share(transact(withAttempt((tx) => readDefinitionNames(tx, MAX_NAMES)))),
     invalidate: Effect.sync(() => {

@@ -33,6 +33,8 @@ type Readings = Map<string, readonly [count: number, millis: number]>
 
 export const readJobTypes = (cursor?: string) => transact(Admin.jobs.types({ limit: MAX_JOB_TYPES, cursor }))
 
+export const readWorkflows = (cursor?: string) => transact(Admin.workflows.types({ cursor }))
+
 const keyCounter = (prefixOf: (tenantPrefix: Uint8Array) => Uint8Array): PageReader<never, never> => (limit, cursor) =>
   withAttempt((tx) => {
     const prefix = prefixOf(tx.prefix)

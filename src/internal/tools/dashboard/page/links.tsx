@@ -13,6 +13,19 @@ export const ServerLink = (props: { readonly definition: string; readonly tuid: 
 export const jobTypeName = (type: string): string =>
   type.replace(/^\["effect-dgen\/durable","([^"]*)","([^"]*)"\]$/, "$1.$2")
 
+/** The executions of a workflow run as jobs of the type `[WORKFLOW_FAMILY, name]`. */
+export const WORKFLOW_FAMILY = "effect-dgen/workflow"
+
+const MAX_NAME_LENGTH = 80
+
+/** Names an execution by its idempotency key, or by its id if the key is empty or hidden. */
+export const executionName = (
+  execution: { readonly id: string; readonly idempotencyKey?: string | undefined }
+): string => {
+  const name = execution.idempotencyKey || execution.id
+  return name.length > MAX_NAME_LENGTH ? `${name.slice(0, MAX_NAME_LENGTH)}…` : name
+}
+
 /** A job's type and id, in the syntax of `Admin.parseElement`. */
 export type JobRef = Readonly<Record<"type" | "id", string>>
 
@@ -65,7 +78,12 @@ export const describeSubject = (subject: Subject): { kind: string; name: string;
       return { kind: "workflow", name: subject.workflow, url: routeUrl("workflows", { workflow: subject.workflow }) }
     case "Execution": {
       const { id, workflow } = subject
-      return { kind: "execution", owner: workflow, name: id, url: routeUrl("execution", { workflow, id }) }
+      return {
+        kind: "execution",
+        owner: workflow,
+        name: executionName(subject),
+        url: routeUrl("execution", { workflow, id })
+      }
     }
   }
 }

@@ -11,7 +11,7 @@ import { findProblems } from "../../admin/tenantProblems.ts"
 import { type Endpoint, query, type RunContext } from "../api/endpoint.ts"
 import { MAX_SUBJECTS } from "../api/samples.ts"
 import { mayOpen } from "../api/subjects.ts"
-import { readDefinitionTotals, readJobTypes } from "../api/totals.ts"
+import { readDefinitionTotals, readJobTypes, readWorkflows } from "../api/totals.ts"
 import type { Json } from "../api/types.ts"
 
 export type ProblemsPage = Json<Effect.Success<ReturnType<typeof readProblems>>>
@@ -49,13 +49,19 @@ const visibleRows = <Row, E>(
   )
 
 const readOverview = Effect.fnUntraced(function*(context: RunContext) {
-  const shared = yield* Effect.all([context.samples.definitions, context.samples.jobTypes], { concurrency: 2 })
+  const { samples } = context
+  const shared = yield* Effect.all([samples.definitions, samples.jobTypes, samples.workflows], { concurrency: 3 })
   const definitions = yield* visibleRows(
     shared[0],
     (cursor) => readDefinitionTotals(cursor, new Map()),
     ({ name }) => mayOpen(context, { _tag: "Definition", definition: name })
   )
   const jobs = yield* visibleRows(shared[1], readJobTypes, ({ type }) => mayOpen(context, { _tag: "JobType", type }))
+  const workflows = yield* visibleRows(
+    shared[2],
+    readWorkflows,
+    ({ name }) => mayOpen(context, { _tag: "Workflow", workflow: name })
+  )
   return {
     now: yield* Clock.currentTimeMillis,
     definitions: definitions.items,
@@ -63,7 +69,10 @@ const readOverview = Effect.fnUntraced(function*(context: RunContext) {
     hasMoreDefinitions: definitions.cursor !== undefined,
     jobs: jobs.items,
     jobsAt: shared[1].sampledAt,
-    hasMoreJobs: jobs.cursor !== undefined
+    hasMoreJobs: jobs.cursor !== undefined,
+    workflows: workflows.items,
+    workflowsAt: shared[2].sampledAt,
+    hasMoreWorkflows: workflows.cursor !== undefined
   }
 })
 

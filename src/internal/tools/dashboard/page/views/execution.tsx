@@ -16,7 +16,7 @@ import {
   type Tone
 } from "../components.tsx"
 import { absoluteTime, duration, relative, storedValue } from "../format.ts"
-import { SubjectLink } from "../links.tsx"
+import { executionName, SubjectLink } from "../links.tsx"
 import { MutationButton } from "../mutationButton.tsx"
 import { RetryButton } from "../retryButton.tsx"
 import { navigate, routeUrl, type ViewProps } from "../route.ts"
@@ -49,7 +49,7 @@ export const Execution = ({ route: { params: { cursor, id = "", workflow = "" } 
   return (
     <Page
       mono
-      title={id}
+      title={`${workflow} ${executionName(data ?? { id })}`}
       subtitle={
         <>
           An execution of <a class="mono" href={routeUrl("workflows", { workflow })}>{workflow}</a>
@@ -142,6 +142,9 @@ const Summary = ({ data }: { readonly data: ExecutionPage }) => (
         {data.idempotencyKey === undefined
           ? <span class="muted">Not shown, because the payload has redacted fields or the key is random</span>
           : <span class="mono">{data.idempotencyKey}</span>}
+      </Fact>
+      <Fact name="Execution id" wide>
+        <span class="mono">{data.id}</span>
       </Fact>
       {data.startedBy && (
         <Fact name="Started by" wide>

@@ -1,4 +1,4 @@
-// The overview: the tenant's problems, then its totals, charts, definitions and job types.
+// The overview: the tenant's problems, then its totals, charts, definitions, job types and workflows.
 import type { Overview as Data } from "../../queries/overview.ts"
 import { usePolled } from "../api.ts"
 import { Age, Card, Count, Loaded, None, Page, ReadAt, Table, Tile } from "../components.tsx"
@@ -7,6 +7,7 @@ import { routeUrl } from "../route.ts"
 import { Charts } from "./charts.tsx"
 import { JobTypes } from "./jobTypes.tsx"
 import { TenantProblems } from "./tenantProblems.tsx"
+import { WorkflowTable } from "./workflows.tsx"
 
 const sum = (values: ReadonlyArray<number>) => values.reduce((total, value) => total + value, 0)
 
@@ -29,6 +30,13 @@ export const Overview = () => {
                 <JobTypes types={data.jobs} />
               </Card>
             )}
+            {data.workflows.length === 0 ?
+              null :
+              (
+                <Card title="Workflows" note={<ReadAt at={data.workflowsAt} now={data.now} />}>
+                  <WorkflowTable rows={data.workflows} now={data.workflowsAt} />
+                </Card>
+              )}
           </>
         )}
       </Loaded>
@@ -98,7 +106,29 @@ const Tiles = ({ data }: { readonly data: Data }) => {
         note={deadJobs > 0 ? `and ${number(deadJobs)} dead` : "pending or running"}
         href={routeUrl("jobs")}
       />
+      {data.workflows.length === 0 ? null : <WorkflowTile data={data} />}
     </ul>
+  )
+}
+
+const WorkflowTile = ({ data }: { readonly data: Data }) => {
+  const total = (...statuses: ReadonlyArray<"running" | "suspended" | "stopped">) => {
+    const counts = data.workflows.flatMap((row) => statuses.map((status) => row.counts[status]))
+    return {
+      count: sum(counts.map(({ count }) => count)),
+      isAtLeast: data.hasMoreWorkflows || counts.some(({ isAtLeast }) => isAtLeast)
+    }
+  }
+  const stopped = total("stopped")
+  return (
+    <Tile
+      label="Workflows"
+      age={<ReadAt at={data.workflowsAt} now={data.now} />}
+      value={boundedCount(total("running", "suspended"))}
+      tone={stopped.count > 0 ? "bad" : "plain"}
+      note={stopped.count > 0 ? `and ${boundedCount(stopped)} stopped` : "in progress"}
+      href={routeUrl("workflows")}
+    />
   )
 }
 

@@ -2,7 +2,7 @@
 import type { ComponentChildren } from "preact"
 import { type Row, useOperation } from "../api.ts"
 import { Age, Badge, Card, Loaded, Page, Pager, RelativeTime } from "../components.tsx"
-import { jobTypeName, jobUrl, ServerLink, toJobRef } from "../links.tsx"
+import { jobTypeName, jobUrl, ServerLink, SubjectLink, toJobRef, WORKFLOW_FAMILY } from "../links.tsx"
 import { routeUrl, type ViewProps } from "../route.ts"
 
 const MAX_PROCESSES = 25
@@ -24,6 +24,9 @@ export const Processes = ({ route: { params } }: ViewProps) => (
     </Loaded>
   </Page>
 )
+
+const workflowOf = ({ type: { json } }: Row<"processes.list">["leases"][number]): string | undefined =>
+  Array.isArray(json) && json[0] === WORKFLOW_FAMILY ? String(json[1]) : undefined
 
 const Process = ({ now, row }: { readonly row: Row<"processes.list">; readonly now: number }) => {
   const definitions = (names: ReadonlyArray<string>) =>
@@ -74,9 +77,18 @@ const Process = ({ now, row }: { readonly row: Row<"processes.list">; readonly n
         />
         <Role
           name="Running jobs"
-          items={row.leases.map(toJobRef).map((job) => (
+          items={row.leases.filter((lease) => workflowOf(lease) === undefined).map(toJobRef).map((job) => (
             <a key={jobUrl(job)} class="mono" href={jobUrl(job)}>{jobTypeName(job.type)} {job.id}</a>
           ))}
+        />
+        <Role
+          name="Running executions"
+          items={row.leases.flatMap((lease) => {
+            const [workflow, id] = [workflowOf(lease), String(lease.id.json)]
+            return workflow === undefined
+              ? []
+              : [<SubjectLink key={id} subject={{ _tag: "Execution", workflow, id }} />]
+          })}
         />
       </dl>
       {row.isTruncated ? <p class="pager muted">The process holds more than this page lists.</p> : null}

@@ -1,11 +1,10 @@
 // The search box on every page, and its results.
 import { useEffect, useRef } from "preact/hooks"
 import { useOperation } from "../api.ts"
-import { Card, Loaded, Page, Table } from "../components.tsx"
+import { Card, Loaded, None, Page, Table } from "../components.tsx"
 import { plural } from "../format.ts"
 import { describeSubject, SubjectLink } from "../links.tsx"
 import { navigate, type ViewProps } from "../route.ts"
-import { IdempotencyKey } from "./workflows.tsx"
 
 /** Polling interval of the results, in milliseconds. */
 const POLL_MILLIS = 30_000
@@ -68,13 +67,15 @@ export const Search = ({ route: { params } }: ViewProps) => (
           <Table
             label="Results"
             empty={`Nothing was found. Type a job id, the id or idempotency key of an execution, or an element or the start of a tuid, such as ada or ["cart",7].`}
-            columns={[{ title: "Name" }, { title: "Kind" }, { title: "Idempotency key" }]}
+            columns={[{ title: "Name" }, { title: "Kind" }, { title: "Execution id" }]}
             rows={results.map((subject) => {
               const { kind, url } = describeSubject(subject)
-              const key = "idempotencyKey" in subject ? subject.idempotencyKey : undefined
+              const id = "idempotencyKey" in subject
+                ? <a key="id" class="mono" href={url}>{subject.id}</a>
+                : <None key="id" />
               return {
                 key: url,
-                cells: [<SubjectLink key="name" subject={subject} />, kind, <IdempotencyKey key="key" text={key} />]
+                cells: [<SubjectLink key="name" subject={subject} />, kind, id]
               }
             })}
           />

@@ -1,11 +1,14 @@
 // The workflows view: the numbers of executions by workflow and status, and a list of executions.
 import { type Row, useOperation } from "../api.ts"
-import { Badge, Card, Loaded, None, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
+import { Age, Badge, Card, Loaded, None, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
 import { boundedCount } from "../format.ts"
+import { WORKFLOW_FAMILY } from "../links.tsx"
+import { MutationButton } from "../mutationButton.tsx"
 import { RetryButton } from "../retryButton.tsx"
 import { navigate, type Route, routeUrl, type ViewProps } from "../route.ts"
 
 type ExecutionRow = Row<"workflows.list">
+type WorkflowRow = Row<"workflows.types">
 type Status = ExecutionRow["status"]
 
 const MAX_EXECUTIONS = 50
@@ -28,8 +31,8 @@ export const StatusBadges = ({ row }: { readonly row: ExecutionRow }) => (
   </span>
 )
 
-export const IdempotencyKey = ({ text }: { readonly text: string | undefined }) =>
-  text === undefined ? <None /> : <span class="mono idempotency-key" title={text}>{text}</span>
+const IdempotencyKey = ({ row: { id, idempotencyKey: key, workflow } }: { readonly row: ExecutionRow }) =>
+  key ? <a class="mono idempotency-key" title={key} href={routeUrl("execution", { workflow, id })}>{key}</a> : <None />
 
 export const ExecutionTable = ({ label, now, rows }: {
   readonly label: string
@@ -40,8 +43,8 @@ export const ExecutionTable = ({ label, now, rows }: {
     label={label}
     empty="No executions."
     columns={[
-      { title: "Execution" },
       { title: "Idempotency key" },
+      { title: "Execution" },
       { title: "Workflow" },
       { title: "Status" },
       { title: "Started", alignEnd: true },
@@ -50,8 +53,8 @@ export const ExecutionTable = ({ label, now, rows }: {
     rows={rows.map((row) => ({
       key: `${row.id} ${row.workflow}`,
       cells: [
+        <IdempotencyKey key="key" row={row} />,
         <a key="id" class="mono" href={routeUrl("execution", { workflow: row.workflow, id: row.id })}>{row.id}</a>,
-        <IdempotencyKey key="key" text={row.idempotencyKey} />,
         <span key="workflow" class="mono">{row.workflow}</span>,
         <StatusBadges key="status" row={row} />,
         <RelativeTime key="started" at={row.startedAt} now={now} />,
@@ -71,7 +74,7 @@ export const Workflows = ({ route: { params } }: ViewProps) => {
       subtitle="Executions by workflow and status, newest first"
       actions={<RetryAll params={params} />}
     >
-      <Counts cursor={params["workflowsCursor"]} />
+      <Counts cursor={params["workflowsCursor"]} workflow={workflow} />
       <TimeFilter filter={filter} />
       <Loaded polled={polled}>
         {(data) => (
@@ -146,34 +149,54 @@ export const StartedExecutions = ({ params }: { readonly params: Route["params"]
     )
 }
 
-/** Lists the workflows with a separate request, which is denied to a user who is authorized for only one workflow. */
-const Counts = ({ cursor }: { readonly cursor: string | undefined }) => {
-  const { data } = useOperation("workflows.types", { cursor })
-  return data === undefined ? null : (
-    <Card title="Workflows">
-      <Table
-        label="Workflows"
-        empty="No process has registered or started a workflow."
-        columns={[
-          { title: "Workflow" },
-          ...STATUSES.map((status) => ({ title: status[0]!.toUpperCase() + status.slice(1), alignEnd: true }))
-        ]}
-        rows={data.items.map(({ counts, name }) => ({
-          key: name,
-          cells: [
-            <a key="name" class="mono" href={routeUrl("workflows", { workflow: name })}>{name}</a>,
-            ...STATUSES.map((status) =>
-              counts[status].count === 0
-                ? <span key={status} class="zero">0</span>
-                : (
-                  <a key={status} href={routeUrl("workflows", { workflow: name, status })}>
-                    <Badge tone={TONES[status]}>{boundedCount(counts[status])}</Badge>
-                  </a>
-                )
+export const WorkflowTable = ({ now, rows }: { readonly rows: ReadonlyArray<WorkflowRow>; readonly now: number }) => (
+  <Table
+    label="Workflows"
+    empty="No process has registered or started a workflow."
+    columns={[
+      { title: "Workflow" },
+      ...STATUSES.map((status) => ({ title: status[0]!.toUpperCase() + status.slice(1), alignEnd: true })),
+      { title: "Overdue", alignEnd: true },
+      { title: "Status" }
+    ]}
+    rows={rows.map(({ counts, isPaused, name, oldestDueAt = Infinity }) => ({
+      key: name,
+      cells: [
+        <a key="name" class="mono" href={routeUrl("workflows", { workflow: name })}>{name}</a>,
+        ...STATUSES.map((status) =>
+          counts[status].count === 0
+            ? <span key={status} class="zero">0</span>
+            : (
+              <a key={status} href={routeUrl("workflows", { workflow: name, status })}>
+                <Badge tone={TONES[status]}>{boundedCount(counts[status])}</Badge>
+              </a>
             )
-          ]
-        }))}
-      />
+        ),
+        <Age key="overdue" at={oldestDueAt < now ? oldestDueAt : undefined} now={now} />,
+        <Badge key="status" tone={isPaused ? "warn" : "good"}>{isPaused ? "paused" : "active"}</Badge>
+      ]
+    }))}
+  />
+)
+
+const PauseButton = ({ row: { isPaused, name } }: { readonly row: WorkflowRow }) => (
+  <MutationButton
+    verb={`${isPaused ? "Resume" : "Pause"} ${name}`}
+    question={`${isPaused ? "Resume" : "Pause"} this workflow?`}
+    body={{ operation: isPaused ? "jobs.resume" : "jobs.pause", type: JSON.stringify([WORKFLOW_FAMILY, name]) }}
+  >
+    Executions of <code>{name}</code>{" "}
+    {isPaused ? "will start and wake again." : "will not start or wake. Runs in progress continue."}
+  </MutationButton>
+)
+
+/** Lists the workflows with a separate request, which is denied to a user who is authorized for only one workflow. */
+const Counts = ({ cursor, workflow }: Readonly<Record<"cursor" | "workflow", string | undefined>>) => {
+  const { data } = useOperation("workflows.types", { cursor })
+  const selected = data?.items.find(({ name }) => name === workflow)
+  return data === undefined ? null : (
+    <Card title="Workflows" actions={selected && <PauseButton row={selected} />}>
+      <WorkflowTable rows={data.items} now={data.now} />
       <Pager
         listName="workflows"
         first={cursor && routeUrl("workflows")}
