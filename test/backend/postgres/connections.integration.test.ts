@@ -164,6 +164,17 @@ describe.concurrent("the connections of a PostgreSQL layer", () => {
     yield* write(backend, put("a", "1"))
   })
 
+  testWithPooler("a pooler answers the ping after a long rest, so the connection is used again", function*() {
+    const role = yield* createRole()
+    const proxy = yield* scopedProxy({ ...server, port: yield* startPooler(role, 2) })
+    const { backend } = yield* open(role, proxy.port)
+    yield* read(backend)
+    yield* untilRows(`SELECT ${sessionsOf(role)} HAVING now() - max(state_change) > '18 s'`)
+    const [before] = proxy.connections()
+    yield* read(backend)
+    assert.include(proxy.connections(), before)
+  })
+
   const assertIdleTransactionsEnd = Effect.fnUntraced(function*(role: string, port: number) {
     const proxy = yield* scopedProxy({ ...server, port })
     const { backend } = yield* open(role, proxy.port)
