@@ -743,9 +743,13 @@ export const versions = <S extends ProtocolTypes.PureSchema>(schema: S): StateVe
  * @category definitions
  */
 export const index = <State, Tuid = unknown>(
-  keysOf: (state: State, context: { readonly tuid: Tuid }) => ReadonlyArray<Tuple.Tuple>,
+  // Nothing is inferred for `Tuid` in a definition without a tuid schema.
+  keysOf: (
+    state: State,
+    context: { readonly tuid: unknown extends Tuid ? Tuple.Tuple : Tuid }
+  ) => ReadonlyArray<Tuple.Tuple>,
   options?: Indexes.IndexOptions
-): Indexes.Index<State, Tuid> => Indexes.makeIndex(keysOf, options)
+): Indexes.Index<State, Tuid> => Indexes.makeIndex(keysOf as Indexes.Index<State, any>, options)
 
 /**
  * Defines a server. Pass a name or a `Protocol`, and extend the returned class.

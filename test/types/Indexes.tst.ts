@@ -18,7 +18,7 @@ class Chat extends DgenServer.Service<Chat>()("Chat", {
   messages,
   indexes: {
     waiting: DgenServer.index((state) => state.phase === "waiting" ? [[state.customer, state.since]] : []),
-    email: DgenServer.index((state) => [[state.email]], { unique: true, version: 1 })
+    email: DgenServer.index((state, { tuid }) => [[...tuid.slice(0, 1), state.email]], { unique: true, version: 1 })
   }
 }) {}
 
