@@ -199,7 +199,7 @@ export class Calls {
     let value: unknown
     const isActivity = path[0] === "step" && !path[1].startsWith(BACKOFF_PREFIX)
     this.open.add(call)
-    wait.onRecord = ({ at }) => {
+    const onRecord: typeof wait.onRecord = ({ at }) => {
       this.open.delete(call)
       if (isActivity) this.hasLastActivityFailed = Predicate.isTagged(value, "Failure")
       // An `activityTx` has recorded its step, and the first value of a name stays.
@@ -207,8 +207,9 @@ export class Calls {
       run.history.put(path, { at, startedAt, value })
       if (path[0] === "step") run.history.stageUpdate((tx, lease) => this.#countStep(tx, lease))
     }
+    wait.onRecord = onRecord
     const fiber = runForkClean(run.contextOf(call, outer))(body)
-    wait.onCancel = () => {
+    const onCancel = () => {
       this.open.delete(call)
       if (call.hasEnded) return
       if (isActivity) this.hasLastActivityFailed = true
@@ -216,6 +217,7 @@ export class Calls {
       this.cancelledAt = run.now
       fiber.interruptUnsafe()
     }
+    wait.onCancel = onCancel
     fiber.addObserver((exit) => {
       call.hasEnded = true
       this.cancelled.delete(fiber)

@@ -124,7 +124,7 @@ export class Run {
     const seed = JSON.stringify([this.salt, address.workflow, address.id])
     this.services = new FunctionContext(real, this.loop, seed, (duration) => this.#sleep(duration))
     this.patches = new Patches(this)
-    history.onEntry = (key, entry) => this.#onEntry(key, entry)
+    history.onEntry = this.#onEntry.bind(this)
     for (const [key, entry] of history.entries) this.#onEntry(key, entry)
   }
 

@@ -194,10 +194,11 @@ const commitSuspension = Effect.fnUntraced(function*<E>({ cache, tenant }: Runne
     if (state?.status === "suspended") yield* Executions.wake(tx, address, state)
   })
   const fork = runForkClean(yield* Effect.context<never>())
-  run.onWake = () => {
+  const onWake = () => {
     run.onWake = undefined
     fork(persist(tenant, address, wakeIfSuspended))
   }
+  run.onWake = onWake
   cache.add({ run, token: suspension.cachedRun!, epoch: lease.epoch })
   if (run.isChanged) run.onWake?.()
   return true

@@ -63,7 +63,8 @@ export class WatchRegistry {
       this.#sortedKeys.set(key, true)
     } else entries.push(entry)
     watch.isReliable = true
-    watch.onCancel = () => this.#remove(key, entry)
+    const onCancel = () => this.#remove(key, entry)
+    watch.onCancel = onCancel
     this.#recheck(key)
   }
 

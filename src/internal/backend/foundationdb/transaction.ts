@@ -107,10 +107,11 @@ const arm = (session: FoundationDbSession, transaction: FdbTransaction, request:
     () => settle(request.fire),
     (error) => settle(() => request.fail(error))
   )
-  const drop = request.onCancel = () => {
+  const drop = () => {
     phase = "finished"
     cancel()
   }
+  request.onCancel = drop
   return {
     activate: () => {
       if (phase !== "committing") return

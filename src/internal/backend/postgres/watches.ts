@@ -161,7 +161,8 @@ export class PartitionWatches {
     this.#byHash.set(watch.hash, (this.#byHash.get(watch.hash) ?? new Set<ArmedWatch>()).add(watch))
     this.#byKey.set(key, (this.#byKey.get(key) ?? new Set<ArmedWatch>()).add(watch))
     request.isReliable = true
-    request.onCancel = () => this.#remove(watch)
+    const onCancel = () => this.#remove(watch)
+    request.onCancel = onCancel
     if (!this.#isListening) this.#startPolling()
     else if (this.#needsPoll) this.poll()
   }

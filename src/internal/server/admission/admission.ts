@@ -244,10 +244,11 @@ const awaitTicket = <E>(
       cancelTimer()
       unsubscribe?.()
     }
-    call.wake = () => {
+    const wake = () => {
       stopWaiting()
       resume(Effect.void)
     }
+    call.wake = wake
     const resolutionMillis = Math.floor(millis * TIMER_RESOLUTION_FRACTION)
     const cancelTimer = setSharedTimeout(fiber.getRef(Clock.Clock), fiber.context, millis, resolutionMillis, call.wake)
     const wait = admission.beginWait()

@@ -93,7 +93,7 @@ export const lookAheadOnMiss = (tx: Attempt, kind: object, plan: () => Work | un
   if (!tx.keyspace.backend.isRemote || (tx.history?.timeouts ?? 0) > 0) return
   let remaining = MAX_LOOK_AHEADS
   let fiber: Fiber.Fiber<unknown> | undefined
-  tx.onMiss = () => {
+  const onMiss = () => {
     if (fiber !== undefined && fiber.pollUnsafe() === undefined) return Fiber.await(fiber)
     const work = remaining > 0 ? plan() : undefined
     if (work === undefined) return undefined
@@ -109,4 +109,6 @@ export const lookAheadOnMiss = (tx: Attempt, kind: object, plan: () => Work | un
     tx.onEnd.push(() => fiber!.interruptUnsafe())
     return Fiber.await(fiber)
   }
+  // A function literal here would be allocated in V8's old generation, and keep each attempt until a full collection.
+  tx.onMiss = onMiss
 }

@@ -353,10 +353,11 @@ export class Reservation implements Candidate {
   #turn(): Effect.Effect<void> {
     const woken = Effect.callback<void>((resume) => {
       if (this.#tryTurn()) return resume(Effect.void)
-      this.#wake = () => {
+      const wake = () => {
         this.#wake = undefined
         resume(Effect.void)
       }
+      this.#wake = wake
       return Effect.sync(() => this.#wake = undefined)
     })
     const endLongTurns = () => {

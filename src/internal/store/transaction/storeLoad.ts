@@ -119,11 +119,12 @@ export class StoreSlot {
     load.checkBodies(context)
     return Effect.callback((resume) => {
       if (!this.isWaiting) return resume(Effect.void)
-      this.#resume = () => {
+      const onGranted = () => {
         const { outage } = load
         const outageMillis = outage === undefined ? 0 : load.failureMillis - Math.max(startMillis, outage.sinceMillis)
         resume(outageMillis >= maxOutageMillis ? Effect.fail(outage!.error) : Effect.void)
       }
+      this.#resume = onGranted
     })
   }
 

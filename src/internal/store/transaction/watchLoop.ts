@@ -280,10 +280,11 @@ export class WatchLoop {
         this.#cancelTimer?.()
         this.#cancelTimer = undefined
       }
-      this.#resume = () => {
+      const endWait = () => {
         stopWaiting()
         finish()
       }
+      this.#resume = endWait
       return Effect.sync(stopWaiting)
     })
   }

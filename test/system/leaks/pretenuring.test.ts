@@ -1,0 +1,21 @@
+/**
+ * V8 takes a function literal that is assigned to a property for a method, and allocates it in the old generation. All that
+ * such a closure refers to then survives until a full collection. Name the function first, and assign the name.
+ */
+import { expect, it } from "@effect/vitest"
+import { globSync, readFileSync } from "node:fs"
+
+const ASSIGNED_LITERAL = /\w\.#?\w+ = (async )?(function|\([^()]*\)(: [^=]+)? =>)/
+
+/** The code that runs for every call, transaction, job or step. */
+const HOT_PATHS = [
+  "src/internal/{store,queue,jobs,workflows}/**/*.ts",
+  "src/internal/backend/{embedded,sqlite,postgres,foundationdb}/*.ts",
+  "src/internal/server/{admission,client,dispatch,pipeline,transactional}/*.ts"
+]
+
+it("the hot paths assign no function literal to a property", () => {
+  const files = globSync(HOT_PATHS)
+  expect(files.length).toBeGreaterThan(100)
+  expect(files.filter((file) => ASSIGNED_LITERAL.test(readFileSync(file, "utf8")))).toEqual([])
+})
