@@ -207,7 +207,7 @@ describe("timers of hosted servers", () => {
     return Effect.gen(function*() {
       yield* Effect.andThen(setTimers(500, 1_000_000), setTimers(1, 100))
       yield* (yield* startHost(1)).allFired
-      assert.isBelow([...read].filter((key) => key.includes("alarm")).length, 50)
+      assert.isBelow([...read].filter((key) => /alarm|agenda/.test(key)).length, 50)
     }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer, (key) => read.add(key))))
   })
 

@@ -9,36 +9,29 @@ import * as DeadLetters from "./deadLetters.ts"
 import * as Envelopes from "./envelope.ts"
 import { DeadLetterCount, type QueueKeys } from "./layout.ts"
 import * as Queue from "./queue.ts"
-import { acceptTimerMessage, TimerIds } from "./timerIds.ts"
 
 const PAGE_LETTERS = 100
 
 /** Deletes the id record of the message's timer, if that timer fires no more. A repeating timer continues. */
 export const releaseTimer = (tx: Attempt, keys: QueueKeys, message: Uint8Array): Effect.Effect<unknown> => {
   const timer = Envelopes.tryDecode(message)?.timer
-  return timer === undefined ? Effect.void : acceptTimerMessage(tx, keys, timer)
+  return timer === undefined ? Effect.void : keys.timers.release(tx, timer)
 }
 
-/** Deletes a dead letter, and returns whether it existed. */
-export const discardDeadLetter = (tx: Attempt, keys: QueueKeys, id: string): Effect.Effect<boolean> =>
+const removeDeadLetter = (tx: Attempt, keys: QueueKeys, id: string): Effect.Effect<boolean> =>
   Effect.flatMap(
     DeadLetters.remove(tx, keys, id),
     (row) => row === undefined ? Effect.succeed(false) : Effect.as(releaseTimer(tx, keys, row.message), true)
   )
 
+/** Deletes a dead letter, and returns whether it existed. */
+export const discardDeadLetter = (tx: Attempt, keys: QueueKeys, id: string): Effect.Effect<boolean> =>
+  Effect.tap(removeDeadLetter(tx, keys, id), () => keys.timers.afterRelease(tx))
+
 /** Deletes all items and dead letters, and the id records of all timers that fire no more. */
 export const discardQueue = Effect.fnUntraced(function*(tx: Attempt, keys: QueueKeys) {
-  const rows = yield* TimerIds.of(keys).range(tx)
-  // Adjacent records are cleared as one range, so that a long backlog fits in the transaction.
-  let begin: Uint8Array | undefined
-  for (const { rawKey, value } of rows) {
-    if (value?.position === undefined) begin ??= rawKey
-    else if (begin !== undefined) {
-      tx.clearRange(begin, rawKey)
-      begin = undefined
-    }
-  }
-  if (begin !== undefined) tx.clearRange(begin, TimerIds.of(keys).bounds().end)
+  yield* keys.timers.releaseAll(tx)
+  yield* keys.timers.afterRelease(tx)
   Queue.remove(tx, keys)
   if (tx.failure !== undefined) return yield* Effect.die(tx.failure)
 })
@@ -51,16 +44,17 @@ interface Progress {
 /** Deletes the dead letters of timers in one page. The last page deletes all dead letters. */
 const discardPage = Effect.fnUntraced(function*(tx: Attempt, keys: QueueKeys, from: string | undefined) {
   const counter = DeadLetterCount.prefixOf(keys)
-  if (yield* TimerIds.of(keys).has(tx, [], true)) {
+  if (yield* keys.timers.mayHaveFired(tx)) {
     const { cursor, items } = yield* DeadLetters.page(tx, keys, { limit: PAGE_LETTERS, cursor: from })
     if (cursor !== undefined) {
       const fired = items.filter(({ message }) => Envelopes.tryDecode(message)?.timer !== undefined)
-      return { count: (yield* Effect.filter(fired, ({ id }) => discardDeadLetter(tx, keys, id))).length, cursor }
+      return { count: (yield* Effect.filter(fired, ({ id }) => removeDeadLetter(tx, keys, id))).length, cursor }
     }
     // The page is a snapshot read, and no dead letter may be added or requeued unseen.
     tx.addReadConflict(Bytes.singleKeyRange(counter))
     for (const { message } of items) yield* releaseTimer(tx, keys, message)
-  } else tx.addReadConflict(TimerIds.of(keys).bounds())
+  }
+  yield* keys.timers.afterRelease(tx)
   const count = yield* Queue.count(tx, counter)
   DeadLetters.purge(tx, keys)
   return { count, cursor: undefined }

@@ -9,6 +9,7 @@ import { isCount } from "../store/table/limits.ts"
 import * as Table from "../store/table/table.ts"
 import * as Value from "../store/table/value.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
+import type { Envelope } from "./envelope.ts"
 import * as Envelopes from "./envelope.ts"
 import { decodeHeader } from "./itemHeader.ts"
 import { ServerSpace } from "./spaces.ts"
@@ -61,6 +62,17 @@ export const DeadLetterCount = Table.make(ServerSpace, "deadCount", {
   about: "The number of dead letters."
 })
 
+/** What a queue tells its server's timers when it deletes their messages (`discard.ts`). */
+export interface QueueTimers {
+  /** Deletes the id record of a timer, if that timer fires no more. */
+  readonly release: (tx: Attempt, timer: NonNullable<Envelope["timer"]>) => Effect.Effect<unknown>
+  readonly releaseAll: (tx: Attempt) => Effect.Effect<void>
+  /** Returns `false`, with a read conflict, only if there is nothing to release. */
+  readonly mayHaveFired: (tx: Attempt) => Effect.Effect<boolean>
+  /** Runs after the last release of a transaction. `afterConsume` includes it. */
+  readonly afterRelease: (tx: Attempt) => Effect.Effect<void>
+}
+
 export interface QueueKeys extends Table.Instance<typeof ServerSpace> {
   /** The prefix and the range of `QueueItems`. */
   readonly items: Uint8Array
@@ -70,6 +82,7 @@ export interface QueueKeys extends Table.Instance<typeof ServerSpace> {
   readonly pop: Uint8Array
   /** The server's key in `DeadIndex`. */
   readonly deadIndexKey: Uint8Array
+  readonly timers: QueueTimers
   /**
    * Counts the dequeued messages that the queue length still includes, such as the message of a running locked
    * handler. Uses a snapshot read.

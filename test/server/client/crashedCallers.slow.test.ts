@@ -31,7 +31,7 @@ const leavesNoMarker = Effect.fnUntraced(function*(hosted: boolean) {
   assert.lengthOf(yield* waitingCalls([1]), 1)
   yield* Effect.sleep("15 minutes")
   assert.deepStrictEqual(yield* waitingCalls([1]), [])
-  assert.deepStrictEqual((yield* serverRows).filter((key) => String(key).includes("alarm")), [])
+  assert.deepStrictEqual((yield* serverRows).filter((key) => /alarm|agenda/.test(String(key))), [])
 })
 
 for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {

@@ -231,7 +231,7 @@ storeSuite((name, backend) => {
               const clear = mutations.filter((write) => write.op === "clearRange")
                 .find(({ begin }) => Buffer.compare(begin, keys.prefix) === 0)
               if (clear === undefined) return Effect.void
-              isSplit ||= Buffer.compare(clear.end, keys.alarm) === 0
+              isSplit ||= Buffer.compare(clear.end, keys.agenda) === 0
               const error = !isSplit && fault(++commits)
               return error ? Effect.fail(error) : Effect.void
             }

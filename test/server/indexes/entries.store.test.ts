@@ -163,7 +163,7 @@ storeSuite((name, backend) => {
         const second = yield* Deferred.make<void>()
         const tenant = yield* interceptedTenant({
           before: ({ readConflicts }) => {
-            if (!readConflicts.some(({ begin }) => Buffer.from(begin).includes("alarm"))) return Effect.void
+            if (!readConflicts.some(({ begin }) => Buffer.from(begin).includes("agenda"))) return Effect.void
             return conflicts++ < 16 ? Effect.fail(conflict) : Deferred.await(second)
           }
         })

@@ -2,6 +2,9 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Schedule, Schema } from "effect"
 import { Admin, DgenQueue, DgenServer, Tenant } from "effect-dgen"
+import { toRow } from "../../../src/internal/server/agenda/row.ts"
+import { serversPrefix } from "../../../src/internal/server/storage/layout.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { idle } from "../../support/idle.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import {
@@ -16,7 +19,7 @@ import {
   startDesk,
   TUID
 } from "../desk.ts"
-import { inTenant, interceptedTenant, makeTests, otherTenantLayer, scan, until } from "../support.ts"
+import { inTenant, interceptedTenant, makeTests, otherTenantLayer, rowsUnder, scan, until } from "../support.ts"
 
 class Alarm
   extends DgenServer.Service<Alarm>()("Alarm", { state: Schema.Null, messages: { Ring: DgenServer.cast() } })
@@ -27,6 +30,16 @@ const WAIT = { timeout: "1 minute" } as const
 /** Starts the server in another tenant layer, so that only the store connects it with the operator. */
 const startElsewhere = (options?: Parameters<typeof startDesk>[0]) =>
   Effect.flatMap(otherTenantLayer, (tenant) => inTenant(tenant)(startDesk(options)))
+
+/** The ids of the server's timers, including the fired ones, in either form of its agenda. */
+const timerIds = Effect.map(
+  Effect.flatMap(CurrentTenant, ({ prefix }) => rowsUnder(serversPrefix(prefix))),
+  (rows) =>
+    rows.flatMap(({ key, value }): ReadonlyArray<unknown> => {
+      if (Buffer.from(key).includes("timerId")) return [key]
+      return Buffer.from(key).includes("agenda") ? [...toRow(value).timers, ...toRow(value).fired] : []
+    })
+)
 
 storeSuite((name, backend) => {
   const test = makeTests(backend, "repairs")
@@ -168,7 +181,7 @@ storeSuite((name, backend) => {
         const { control, server } = yield* startElsewhere()
         yield* server.castLater("Put", "crash once", { delay: 1 })
         yield* operate("remove", (yield* failing()).id)
-        assert.deepStrictEqual((yield* scan(TUID)).filter(([kind]) => kind === "timerId"), [])
+        assert.deepStrictEqual(yield* timerIds, [])
         yield* server.castLater("Put", "crash", { every: "10 seconds" })
         const { id } = yield* failing()
         control.isFixed = true
@@ -190,7 +203,7 @@ storeSuite((name, backend) => {
           if (operation === "removeAll") assert.strictEqual(yield* Admin.deadLetters.removeAll("Desk", TUID), 1)
           else if (operation === "delete") yield* Tenant.transact(DgenQueue.deleteQueue(Desk.queue({ tuid: TUID })))
           else yield* Tenant.transact(Admin.deadLetters.remove("Desk", TUID, letter!.id))
-          assert.lengthOf((yield* scan(TUID)).filter(([kind]) => kind === "timerId"), 1)
+          assert.lengthOf(yield* timerIds, 1)
           yield* setTimer("next")
           yield* until(server.state, (state) => state?.items.length === 1)
           yield* assertConsistent
@@ -203,7 +216,7 @@ storeSuite((name, backend) => {
         const { server } = yield* startElsewhere()
         yield* Effect.andThen(server.castLater("Put", "crash", { delay: 1 }), failing())
         yield* Tenant.transact(DgenQueue.deleteQueue(Desk.queue({ tuid: TUID })))
-        assert.deepStrictEqual((yield* scan(TUID)).filter(([kind]) => kind === "timerId"), [])
+        assert.deepStrictEqual(yield* timerIds, [])
       })
     )
     test(
@@ -222,7 +235,7 @@ storeSuite((name, backend) => {
               : Effect.void
         })
         const count = yield* inTenant(tenant)(Admin.deadLetters.removeAll("Desk", TUID))
-        assert.deepStrictEqual([count, (yield* scan(TUID)).filter(([kind]) => kind === "timerId")], [1, []])
+        assert.deepStrictEqual([count, yield* timerIds], [1, []])
       })
     )
     test(
@@ -245,7 +258,7 @@ storeSuite((name, backend) => {
         yield* Tenant.transact(DgenQueue.requeue(queue, items[0]!.id))
         yield* Tenant.transact(DgenQueue.consume(queue, 1))
         assert.strictEqual(yield* DgenQueue.removeAllDeadLetters(queue), 101)
-        assert.deepStrictEqual((yield* scan(TUID)).filter(([kind]) => kind === "timerId"), [])
+        assert.deepStrictEqual(yield* timerIds, [])
         yield* assertConsistent
       })
     )

@@ -4,10 +4,9 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, DateTime, Effect, Layer, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
-import { TimerIds } from "../../../src/internal/queue/timerIds.ts"
 import { Alarms } from "../../../src/internal/server/storage/alarmIndex.ts"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
-import { Timers } from "../../../src/internal/server/timers/storage.ts"
+import { TimerIds, Timers } from "../../../src/internal/server/timers/storage.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, rowsUnder, until } from "../support.ts"
@@ -75,6 +74,7 @@ const timerRows = (hosted: boolean) =>
   Effect.flatMap(CurrentTenant, ({ prefix }) => {
     const keys = new ServerKeys(prefix, tuid, { name: hosted ? "Hosted" : "Started", hosted })
     return Effect.all([
+      rowsUnder(keys.agenda),
       rowsUnder(Timers.prefixOf(keys)),
       rowsUnder(TimerIds.prefixOf(keys)),
       rowsUnder(Alarms.prefixOf(keys.ref.indexes))
@@ -296,7 +296,7 @@ storeSuite((name, backend) => {
           assert.strictEqual((yield* Effect.flip(reminder.cancelTimer("x".repeat(20_000))))._tag, "InvalidOption")
           const call = yield* Effect.flip(reminder.castLater("GetLog" as never, { delay: 1 } as never))
           assert.deepInclude(call, { _tag: "InvalidOption", option: "tag" })
-          assert.deepStrictEqual((yield* timerRows(hosted)).map((rows) => rows.length), [0, 0, 0])
+          assert.deepStrictEqual((yield* timerRows(hosted)).map((rows) => rows.length), [0, 0, 0, 0])
         })
       )
 
@@ -305,8 +305,8 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const reminder = yield* client
           const at = (yield* Clock.currentTimeMillis) - 1_000
-          // With an earlier timer in place, the two concurrent transactions write no shared key.
-          yield* reminder.castLater("Tick", { at: at - 1 })
+          // With an earlier timer that splits the agenda, the two concurrent transactions write no shared key.
+          yield* reminder.castLater("Append", { word: "x".repeat(2_000) }, { at: at - 1 })
           let isFirst = true
           const intercepted = yield* interceptedTenant({
             before: () => {

@@ -9,7 +9,8 @@ import { DateTime, Effect, Exit, Layer, Option, Random, Result, Schema } from "e
 import { BackendError, DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
 import * as Ranges from "../../../src/internal/base/encoding/tuple/ranges.ts"
 import { IndexKeys, ReadyMarkers } from "../../../src/internal/queue/readyIndex.ts"
-import { Alarms, decodeAlarm } from "../../../src/internal/server/storage/alarmIndex.ts"
+import { decodeAlarm, toRow } from "../../../src/internal/server/agenda/row.ts"
+import { Alarms } from "../../../src/internal/server/storage/alarmIndex.ts"
 import * as Header from "../../../src/internal/server/storage/header.ts"
 import { ServerKeys, serversPrefix } from "../../../src/internal/server/storage/layout.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
@@ -260,8 +261,11 @@ const readSnapshot = Effect.gen(function*() {
       const header = Result.getOrThrow(Header.decode(value))
       status.hasWork ||= header.lock !== undefined
     }
-    if (part === "timer") status.firstTimer ??= due
-    if (part === "alarm") status.alarm = decodeAlarm(value)
+    if (part === "timer") status.firstTimer = Math.min(status.firstTimer ?? Infinity, due)
+    if (part === "agenda") {
+      status.alarm = decodeAlarm(value)
+      status.firstTimer = toRow(value).timers[0]?.due
+    }
   }
   const entries = new Set(readyRows.map(({ key }) => Buffer.from(key).toString("hex")))
   const due = new Set(alarmRows.map(({ key }) => Buffer.from(key).toString("hex")))

@@ -2,10 +2,10 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
 import { Tenant } from "effect-dgen"
-import { TimerIds } from "../../../src/internal/queue/timerIds.ts"
-import { alarmKey, moveAlarm } from "../../../src/internal/server/storage/alarmIndex.ts"
+import { openAgenda } from "../../../src/internal/server/agenda/access.ts"
+import { alarmKey } from "../../../src/internal/server/storage/alarmIndex.ts"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
-import * as Rows from "../../../src/internal/server/timers/storage.ts"
+import { readTimerPage } from "../../../src/internal/server/timers/read.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { Counter, host, makeTuid, test } from "./counters.ts"
@@ -63,17 +63,9 @@ const moveTimerAhead = (millis: number) =>
     const keys = yield* serverKeys(makeTuid(1))
     yield* Tenant.transact(Effect.gen(function*() {
       const tx = yield* CurrentAttempt
-      const ids = TimerIds.of(keys)
-      const record = (yield* ids.get(tx, ["often"]))!
-      const rows = yield* tx.getRange(
-        Rows.Timers.prefixOf(keys),
-        new ServerKeys(tx.prefix, makeTuid(2), { name: "Counter", hosted: true }).prefix
-      )
-      const [row] = Rows.Timers.of(keys).decode(rows.slice(0, 1)).map(Rows.toTimerRow)
-      const position = { ...record.position!, due: record.position!.due + millis }
-      Rows.clear(tx, keys, record.position!, record.generation)
-      Rows.write(tx, keys, { ...row!.timer!, ...position })
-      ids.set(tx, ["often"], { generation: record.generation, position })
-      moveAlarm(tx, keys, record.position!.due, position.due)
+      const agenda = yield* openAgenda(tx, keys)
+      const timer = (yield* readTimerPage(tx, keys, { limit: 1 })).items[0]!.timer!
+      agenda.putTimer({ ...timer, due: timer.due + millis }, yield* agenda.findTimer("often"))
+      agenda.setAlarm(timer.due + millis)
     }))
   })

@@ -154,7 +154,7 @@ storeSuite((store, backend) => {
             yield* journal.call("Echo", { text: "long" }, { idempotencyKey: "echo" })
             yield* Effect.forkChild(Effect.ignore(journal.call("Later", { text: "" }, { idempotencyKey: "later" })))
             yield* until(journal.state, (state) => state?.from.length === 1)
-            yield* journal.castLater("Write", { text: "t" }, { delay: "1 hour", id: "timer" })
+            yield* journal.castLater("Write", { text: "t".repeat(2_000) }, { delay: "1 hour", id: "timer" })
             yield* journal.cast("Fail", { text: long })
             yield* journal.cast("Fail", { text: "short" })
             const row = Effect.map(Tenant.transact(Admin.servers.list()), ({ items }) => items[0])
@@ -207,6 +207,8 @@ storeSuite((store, backend) => {
             ["has no matching id record", cleared(first("timerId"))],
             ["timer \"timer\" has an id record but does not exist", cleared(first("timer"))],
             [`unreadable: the row ["timer",`, corrupted(first("timer"))],
+            ["but its agenda is not split", cleared(first("agenda"))],
+            [`unreadable: the row ["agenda"]`, corrupted(first("agenda"))],
             ["timers, but found 1", cleared(first("timerCount"))],
             ["is missing from its definition's server list", Effect.succeed(clear(listKey(base, kind)))],
             ["which has no state", Effect.succeed(set(listKey(base, kind, ["gone"]), new Uint8Array(0)))],

@@ -76,6 +76,8 @@ const defineViews = (s: string): Record<string, readonly [comment: string, query
   const count = (number: string) => `${s}.to_count(${number})`
   const head = `(SELECT ${s}.decode_message((SELECT string_agg(r.value, '' ORDER BY r.key) FROM ${subtree("i.prefix")}))
     FROM ${children(key("c.prefix", "item"))} i LIMIT 1)`
+  // One byte of the agenda counts its packed timers (`server/agenda/row.ts`).
+  const packedTimers = `COALESCE(get_byte(substr(${get(key("c.prefix", "agenda"))}, 34, 1) || ${ZERO}, 0), 0)`
   const net = (state: string) =>
     `COALESCE(sum(${s}.decode_counter(r.value) * ((r.path->>2 = '${state}')::int - (r.path->>1 = '${state}')::int)), 0)::bigint`
   // The due time is the element after the lane and the priority, or after the read version that follows them.
@@ -103,7 +105,9 @@ const defineViews = (s: string): Record<string, readonly [comment: string, query
         counter(key("c.prefix", "pop"))
       } + (l.v[5] IS NOT NULL)::int AS queue_length,
         ${time("m.v[2]")} AS oldest_at, COALESCE(m.v[1], 0)::bigint AS attempts, ${time("l.v[2]")} AS locked_at,
-        ${counter(key("c.prefix", "deadCount"))} AS dead_letters, ${counter(key("c.prefix", "timerCount"))} AS timers,
+        ${counter(key("c.prefix", "deadCount"))} AS dead_letters, ${
+        counter(key("c.prefix", "timerCount"))
+      } + ${packedTimers} AS timers,
         ${count(`(${fields("h.v", 4)}).numbers[4]`)} AS state_bytes, (SELECT sum(${ROW_BYTES}) FROM ${
         subtree("c.prefix")
       }) AS size_bytes

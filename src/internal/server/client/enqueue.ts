@@ -314,8 +314,8 @@ export const castAllTx = Effect.fnUntraced(
 const CURRENT_SERVER = Symbol.for("effect-dgen/server/self")
 
 /** Records which server's handlers run in this transaction from now on. */
-export const setCurrentServer = (tx: Attempt, definition: Definition, tuid: Tuple.Tuple): void =>
-  tx.setLocal(CURRENT_SERVER, { definition, tuid, caller: tx.getLocal(CURRENT_SERVER) } satisfies CurrentServer)
+export const setCurrentServer = (tx: Attempt, { definition, keys }: Recipient): void =>
+  tx.setLocal(CURRENT_SERVER, { definition, keys, caller: tx.getLocal(CURRENT_SERVER) } satisfies CurrentServer)
 
 /** Returns a function that makes the current server current again, after a `callTx`. */
 export const restoreCurrentServer = (tx: Attempt): () => void => {
@@ -325,20 +325,29 @@ export const restoreCurrentServer = (tx: Attempt): () => void => {
 
 interface CurrentServer {
   readonly definition: Definition
-  readonly tuid: Tuple.Tuple
+  readonly keys: ServerKeys
   /** The server whose handler called this one with `callTx`. */
   readonly caller: CurrentServer | undefined
 }
 
 /** Returns whether a handler of the recipient is running in this transaction. */
-const isCurrentServer = (tx: Attempt, { definition, keys }: Recipient): boolean => {
+const isCurrentServer = (tx: Attempt, { keys }: Recipient): boolean => {
   for (let server = tx.getLocal<CurrentServer>(CURRENT_SERVER); server !== undefined; server = server.caller) {
-    if (server.definition.name === definition.name && Tuple.equalsBytes(Tuple.pack(server.tuid), keys.ref.packed)) {
-      return true
-    }
+    if (Tuple.equalsBytes(server.keys.prefix, keys.prefix)) return true
   }
   return false
 }
+
+/** Returns the keys of a server. A handler that addresses its own server gets the keys that are in use already. */
+export const keysInTransaction = (tx: Attempt, definition: Definition, tuid: Tuple.Tuple): ServerKeys => {
+  const current = tx.getLocal<CurrentServer>(CURRENT_SERVER)
+  const isCurrent = current?.definition === definition && current.keys.tuid === tuid
+  return isCurrent ? current.keys : new ServerKeys(tx.prefix, tuid, definition)
+}
+
+/** Returns whether these are the keys of the server whose handler is running. */
+export const areCurrentKeys = (tx: Attempt, keys: ServerKeys): boolean =>
+  tx.getLocal<CurrentServer>(CURRENT_SERVER)?.keys.prefixString === keys.prefixString
 
 /** Returns the tuid of the server whose handler is running. Dies outside a handler of `definition`. */
 export const currentServerTuid = (
@@ -348,7 +357,7 @@ export const currentServerTuid = (
   withAttempt((tx) => {
     const current = tx.getLocal<CurrentServer>(CURRENT_SERVER)
     return current?.definition.name === definition.name
-      ? Effect.succeed(current.tuid)
+      ? Effect.succeed(current.keys.tuid)
       : Effect.die(
         new TypeError(`${definition.name}.${operation} can only be used inside a handler of ${definition.name}`)
       )

@@ -22,7 +22,6 @@ import type { Transaction } from "../../../Transaction.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { acceptTimerMessage } from "../../queue/timerIds.ts"
 import { recordActivity } from "../../store/tenant/activityRecorder.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
@@ -46,6 +45,7 @@ import { finishTransaction } from "../pipeline/finish.ts"
 import type { Delivery } from "../pipeline/model.ts"
 import { deadLetterItem } from "../recovery/attempts.ts"
 import type { ServerHeader } from "../storage/header.ts"
+import { acceptTimerMessage } from "../timers/validity.ts"
 import type { BatchResult, ConsumerState } from "./consumerState.ts"
 import { turnGuestsAway } from "./guest.ts"
 import { awaitOrBreakLock } from "./lockWait.ts"
@@ -107,7 +107,7 @@ const readHeaderAndQueue = (server: ServerInstance, tx: Attempt, consumer: Consu
     prefetchHistory(tx, server),
     prefetchWaitingMarkers(tx, server.keys, consumer.batchLimit),
     server.isHosted && (isTimerCheckDue || consumer.mayClearMarker)
-      ? tx.prefetch(() => [server.keys.alarm])
+      ? tx.prefetch(() => [server.keys.agenda])
       : Effect.void
   ])
 

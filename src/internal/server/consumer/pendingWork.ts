@@ -9,7 +9,7 @@ import { runTransaction } from "../../store/transaction/retryLoop.ts"
 import { isEnded, type ServerInstance } from "../dispatch/instance.ts"
 import { tryDecode } from "../storage/header.ts"
 import type { ServerKeys } from "../storage/layout.ts"
-import { readFirstTimer } from "../timers/fire.ts"
+import { readFirstDue } from "../timers/read.ts"
 
 export const RUNNING_WORK = "a handler or an action is running"
 
@@ -23,7 +23,7 @@ export const describeStoredWork = Effect.fnUntraced(function*(tx: Attempt, keys:
     const failures = head.attempts > 0 ? `; failed delivery attempts of the first: ${head.attempts}` : ""
     lines.push(`${name}: messages in the queue: ${yield* Queue.length(tx, keys)}${failures}`)
   }
-  if (((yield* readFirstTimer(tx, keys))?.due ?? Infinity) <= tx.timeMillis) lines.push(`${name}: a timer is due`)
+  if ((yield* readFirstDue(tx, keys)) <= tx.timeMillis) lines.push(`${name}: a timer is due`)
   return lines
 })
 
@@ -52,11 +52,11 @@ export const isRunning = (server: ServerInstance, nowMillis: number): boolean =>
 /** Returns the time at which a server next has stored work. Messages that wait for a lock are due when it expires. */
 export const readDueMillis = (tx: Attempt, keys: ServerKeys, lockTimeoutMillis: number, server?: ServerInstance) =>
   Effect.map(
-    allReads([tx.get(keys.header, true), Queue.peek(tx, keys, 1), readFirstTimer(tx, keys)]),
-    ([header, [head], timer]) => {
+    allReads([tx.get(keys.header, true), Queue.peek(tx, keys, 1), readFirstDue(tx, keys)]),
+    ([header, [head], timerMillis]) => {
       const lock = tryDecode(header)?.lock
       const queueMillis = lock !== undefined ? lock.millis + lockTimeoutMillis : head === undefined ? Infinity : NOW
-      return Math.max(Math.min(queueMillis, timer?.due ?? Infinity), (server && retryTimes.get(server)) ?? NOW)
+      return Math.max(Math.min(queueMillis, timerMillis), (server && retryTimes.get(server)) ?? NOW)
     }
   )
 

@@ -3,13 +3,14 @@ import * as Effect from "effect/Effect"
 import type * as Queue from "../../queue/queue.ts"
 import { clearReady } from "../../queue/readyIndex.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import { openAgenda } from "../agenda/access.ts"
+import { decodeAlarm } from "../agenda/row.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
-import { decodeAlarm } from "../storage/alarmIndex.ts"
 import type { ConsumerState } from "./consumerState.ts"
 
 /** Returns the time of a hosted server's next timer or idempotency record expiry, or `Infinity`. */
-export const readAlarmMillis = ({ keys }: ServerInstance, tx: Attempt, snapshot = false): Effect.Effect<number> =>
-  Effect.mapEager(tx.get(keys.alarm, snapshot), (alarm) => decodeAlarm(alarm) ?? Infinity)
+export const readAlarmMillis = ({ keys }: ServerInstance, tx: Attempt): Effect.Effect<number> =>
+  Effect.mapEager(tx.get(keys.agenda, true), (alarm) => decodeAlarm(alarm) ?? Infinity)
 
 /**
  * Clears the ready marker and the queue counters of a hosted server whose queue is empty after `last`, the batch's last
@@ -31,13 +32,16 @@ export const tryClearReadyMarker = (
     tx.clear(keys.pop)
     return true
   }
-  return Effect.flatMapEager(readAlarmMillis(server, tx), (alarmMillis) => {
-    // While the alarm is due, the ready marker must stay, so that a later turn fires the timers. A concurrent change of
-    // the alarm conflicts with this read.
-    if (alarmMillis <= tx.timeMillis) return Effect.succeed(false)
-    // A turn that finds neither messages nor a marker writes nothing.
-    return last === undefined
+  // A turn that finds neither messages nor a marker writes nothing.
+  const clearIfMarked = () =>
+    last === undefined
       ? Effect.mapEager(tx.get(keys.ref.readyKey), (marker) => marker === undefined ? true : clear())
       : Effect.succeed(clear())
+  return Effect.flatMapEager(openAgenda(tx, keys), (agenda) => {
+    // While the alarm is due, the ready marker must stay, so that a later turn fires the timers.
+    agenda.addReadConflict()
+    if ((agenda.alarmMillis ?? Infinity) <= tx.timeMillis) return Effect.succeed(false)
+    // The batch may have handled the last message of a split agenda's timers.
+    return Effect.flatMapEager(agenda.packIfUnused(), clearIfMarked)
   })
 }

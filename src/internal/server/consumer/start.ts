@@ -25,6 +25,7 @@ import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt, type Transaction, withAttempt } from "../../store/transaction/service.ts"
+import { openAgenda } from "../agenda/access.ts"
 import * as Clients from "../client/client.ts"
 import { type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import type { InvalidOption } from "../definition/errors.ts"
@@ -38,7 +39,6 @@ import { startEventMaintenance } from "../events/maintenance.ts"
 import { IndexWriter } from "../indexes/writer.ts"
 import { startExpiry } from "../lifecycle/expiry.ts"
 import { acquireOutboxWorker } from "../outbox/worker.ts"
-import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
 import { initialHeader, latestStateVersion, type ServerHeader } from "../storage/header.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../storage/loadFailure.ts"
@@ -120,9 +120,10 @@ const writeInitialState = Effect.fnUntraced(
  * From now on, the server's consumer deletes expired records. Returns whether such an alarm existed.
  */
 const adoptIdempotencyRecords = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
-  keys.isHosted ? Effect.succeed(false) : Effect.map(tx.get(keys.alarm), (bytes) => {
-    if (bytes !== undefined) moveAlarm(tx, keys, decodeAlarm(bytes), undefined)
-    return bytes !== undefined
+  keys.isHosted ? Effect.succeed(false) : Effect.map(openAgenda(tx, keys), (agenda) => {
+    const hasAlarm = agenda.alarmMillis !== undefined
+    agenda.setAlarm(Infinity)
+    return hasAlarm
   })
 
 /** Claims a definition's name. Two definitions with one name would read each other's messages. */

@@ -34,7 +34,7 @@ export const checkTimers = (
 ): Effect.Effect<boolean> => {
   if (!server.isHosted) return fireTimers(server, tx, consumer, header)
   // A hosted server's alarm covers all its timers, and was read together with the queue.
-  return Effect.flatMapEager(readAlarmMillis(server, tx, true), (alarmMillis) => {
+  return Effect.flatMapEager(readAlarmMillis(server, tx), (alarmMillis) => {
     const canSkip = alarmMillis === Infinity || (alarmMillis > tx.timeMillis && isBusy)
     if (!canSkip) return fireTimers(server, tx, consumer, header)
     consumer.timers = { dueMillis: Infinity, checkedMillis: tx.timeMillis }

@@ -10,9 +10,10 @@ import { type IndexKeys } from "../../queue/readyIndex.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { lookAheadOnMiss } from "../../store/transaction/lookAhead.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
+import { openAgenda } from "../agenda/access.ts"
 import { turnGuestsAway } from "../consumer/guest.ts"
 import type { Behaviour } from "../definition/model.ts"
-import { alarmKey, Alarms, fireAlarm } from "../storage/alarmIndex.ts"
+import { alarmKey, Alarms } from "../storage/alarmIndex.ts"
 import * as Header from "../storage/header.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { fireDueTimers } from "../timers/fire.ts"
@@ -34,7 +35,7 @@ export const fireDueAlarms = Effect.fnUntraced(function*(
   })
   const [entries] = yield* allReads([
     allReads(alarmKeys.map((entryKey) => tx.get(entryKey))),
-    tx.prefetch(() => candidates.flatMap(({ keys }) => keys ? [keys.header, keys.alarm] : []))
+    tx.prefetch(() => candidates.flatMap(({ keys }) => keys ? [keys.header, keys.agenda] : []))
   ])
   // A missing alarm was moved, or another host has fired it.
   const alarms = candidates.filter((_, index) => entries[index] !== undefined)
@@ -51,24 +52,21 @@ const fireEach = Effect.fnUntraced(function*(
   const tx = yield* CurrentAttempt
   let bytes = 0
   for (const { keys, entryKey } of alarms) {
-    if (keys === undefined) {
-      tx.clear(entryKey)
-      continue
-    }
+    tx.clear(entryKey)
+    if (keys === undefined) continue
+    const agenda = yield* openAgenda(tx, keys)
     // Every call writes the header. A snapshot read suffices, because deleting a server also deletes its timers.
     const headerBytes = yield* tx.get(keys.header, true)
     const isReadable = headerBytes === undefined || Result.isSuccess(Header.decode(headerBytes))
-    if (!isReadable || bytes > MAX_FIRED_BYTES) fireAlarm(tx, keys, entryKey)
-    else {
-      tx.clear(entryKey)
-      const fired = yield* fireDueTimers({ definition, keys, name: definition.name }, tx, false)
-      bytes += fired.bytes
-      // Either more timers are due than were fired, or nothing fired because the clock was set back. Mark the server
-      // ready and make its alarm overdue, so that its next turn checks the timers and writes the next alarm.
-      const dueMillis = Math.min(fired.dueMillis, fired.keysDueMillis)
-      if (dueMillis <= tx.timeMillis || (fired.processedCount === 0 && dueMillis < Infinity)) {
-        fireAlarm(tx, keys, alarmKey(keys.ref, dueMillis))
-      }
+    if (!isReadable || bytes > MAX_FIRED_BYTES) {
+      agenda.fireAlarm()
+      continue
     }
+    const fired = yield* fireDueTimers({ definition, keys, name: definition.name }, tx, false)
+    bytes += fired.bytes
+    const hasMoreWork = Math.min(fired.dueMillis, fired.keysDueMillis) <= tx.timeMillis
+    // The alarm has not moved if the clock was set back.
+    const lacksEntry = agenda.alarmMillis !== undefined && !tx.hasSet(alarmKey(keys.ref, agenda.alarmMillis))
+    if (hasMoreWork || lacksEntry) agenda.fireAlarm()
   }
 })

@@ -20,7 +20,6 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { MAX_CLOCK_SKEW_MILLIS } from "../../base/recurrence/missed.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import * as Queue from "../../queue/queue.ts"
@@ -34,12 +33,13 @@ import { requestTask } from "../../store/tenant/tasks.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
+import { ensureAlarmDueBy, openAgenda, readAgenda } from "../agenda/access.ts"
 import { nextMarkerExpiry } from "../client/markerExpiry.ts"
-import { alarmKey, Alarms, decodeAlarm, ensureAlarmDueBy, fireAlarm } from "../storage/alarmIndex.ts"
+import { alarmKey, Alarms } from "../storage/alarmIndex.ts"
 import * as Header from "../storage/header.ts"
 import { type Address, firstServer, ServerKeys, serversPrefix } from "../storage/layout.ts"
-import { findSkewedTimers, readFirstTimer } from "../timers/fire.ts"
-import { Timers } from "../timers/storage.ts"
+import { findSkewedTimers } from "../timers/fire.ts"
+import { readFirstDue } from "../timers/read.ts"
 
 /** Average interval between a process's passes, and so the time to find a skewed alarm (rule T2). */
 const PASS_INTERVAL_MILLIS = 60_000
@@ -129,28 +129,24 @@ const reconcileServers = Effect.fnUntraced(
 /** Marks a server ready if it has pending work but no ready marker, or a timer but no alarm. */
 const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
   const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
-  const [readyMarker, header, [item], [timerOrMarker]] = yield* Effect.all([
+  const [readyMarker, header, [item], expiryMillis, dueMillis] = yield* Effect.all([
     tx.get(keys.ref.readyKey, true),
     tx.get(keys.header, true),
     Queue.peek(tx, keys, 1),
-    // Timers and waiting markers are the last keys of a server, so one read shows that it has neither.
-    tx.getRange(Timers.prefixOf(keys), Ranges.endOf(keys.prefix), { limit: 1, reverse: true, snapshot: true })
+    nextMarkerExpiry(tx, keys),
+    readFirstDue(tx, keys)
   ], { concurrency: "unbounded" })
-  if (timerOrMarker !== undefined && Ranges.inSubtree(timerOrMarker.key, keys.waiting)) {
-    const expiryMillis = yield* nextMarkerExpiry(tx, keys)
-    // The markers of a ready server are normally about to be cleared by their replies.
-    if (readyMarker === undefined || expiryMillis <= tx.timeMillis) yield* ensureAlarmDueBy(tx, keys, expiryMillis)
-  }
+  // The markers of a ready server are normally about to be cleared by their replies.
+  if (readyMarker === undefined || expiryMillis <= tx.timeMillis) yield* ensureAlarmDueBy(tx, keys, expiryMillis)
   if (readyMarker !== undefined) return
   if (item !== undefined || Header.countLockedMessages(Header.tryDecode(header)) > 0) return markReady(tx, keys.ref)
-  const timer = timerOrMarker && (yield* readFirstTimer(tx, keys))
-  if (timer === undefined) return
-  const alarmMillis = decodeAlarm(yield* tx.get(keys.alarm, true))
-  const entryKey = alarmKey(keys.ref, alarmMillis ?? 0)
-  const hasAlarm = alarmMillis !== undefined && alarmMillis <= timer.due &&
-    (yield* tx.get(entryKey, true)) !== undefined
-  if (!hasAlarm) fireAlarm(tx, keys, entryKey)
+  if (dueMillis === Infinity) return
+  const { alarmMillis = Infinity } = yield* readAgenda(tx, keys)
+  const hasAlarm = alarmMillis <= dueMillis && (yield* tx.get(alarmKey(keys.ref, alarmMillis), true)) !== undefined
+  if (!hasAlarm) yield* fireAlarm(tx, keys)
 })
+
+const fireAlarm = (tx: Attempt, keys: ServerKeys) => Effect.map(openAgenda(tx, keys), (agenda) => agenda.fireAlarm())
 
 /**
  * Finds skewed alarms and marks their servers ready. It runs two backward scans of the alarm index. The first starts at
@@ -187,7 +183,7 @@ const reconcileAlarmPage = Effect.fnUntraced(function*(name: string, until: Uint
     if ((yield* findSkewedTimers(tx, keys)).length === 0) continue
     foundSkewed = true
     // Read the alarm with a read conflict. It no longer exists if the server was killed or another process fired it.
-    if ((yield* tx.get(rawKey)) !== undefined) fireAlarm(tx, keys, rawKey)
+    if ((yield* tx.get(rawKey)) !== undefined) yield* fireAlarm(tx, keys)
   }
   return { foundSkewed, next: rows.length < ALARMS_PER_PAGE ? undefined : rows.at(-1)!.rawKey }
 })

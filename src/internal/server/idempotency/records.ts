@@ -25,7 +25,9 @@ import * as Value from "../../store/table/value.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { signalKey } from "../../store/transaction/watch.ts"
-import { decodeAlarm, ensureAlarmDueBy, moveAlarm } from "../storage/alarmIndex.ts"
+import { openAgenda } from "../agenda/access.ts"
+import type { Agenda } from "../agenda/agenda.ts"
+import { RecordCount } from "../agenda/row.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
 const FORMAT = 1
@@ -126,12 +128,6 @@ export const OpenRecords = Table.make(ServerSpace, "idemOpen", {
   about: "The idempotency records whose message awaits a deferred reply or holds the lock."
 })
 
-export const RecordCount = Table.make(ServerSpace, "idemCount", {
-  key: [],
-  value: Value.counter,
-  about: "The number of open and done idempotency records."
-})
-
 export const recordKey = (keys: ServerKeys, key: string): Uint8Array => Records.of(keys).pack([key])
 
 /** Returns whether a record makes another message with its key a duplicate (invariant 1). */
@@ -150,15 +146,16 @@ export const readReply = (tx: Attempt, keys: ServerKeys, key: string, record: Fi
 
 /** Opens a record for a message. `previous` is the expired or free record that it replaces, if any. */
 export const open = (
-  tx: Attempt,
+  agenda: Agenda,
   keys: ServerKeys,
   key: string,
   messageId: string,
   fingerprint: Uint8Array,
   previous: IdempotencyRecord | undefined
 ): void => {
+  const { tx } = agenda
   if (previous !== undefined && previous._tag !== "Open") clearExpiryAndChunks(tx, keys, key, previous)
-  if (previous?._tag !== "Done") RecordCount.of(keys).add(tx, [], 1)
+  if (previous?._tag !== "Done") agenda.addRecords(1)
   Records.of(keys).set(tx, [key], { _tag: "Open", fingerprint, messageId, isIndexed: false })
 }
 
@@ -218,8 +215,11 @@ const finish = Effect.fnUntraced(function*(
   if (isChunked) LongReplies.of(keys).set(tx, [key], reply)
   if (record.isIndexed) OpenRecords.of(keys).clear(tx, [key])
   RecordExpiries.of(keys).set(tx, [expiryMillis, key], null)
-  if (_tag === "Free") RecordCount.of(keys).add(tx, [], -1)
-  if (keys.isHosted) yield* ensureAlarmDueBy(tx, keys, expiryMillis)
+  if (_tag === "Free" || keys.isHosted) {
+    const agenda = yield* openAgenda(tx, keys)
+    if (_tag === "Free") agenda.addRecords(-1)
+    if (keys.isHosted) agenda.ensureAlarmDueBy(expiryMillis)
+  }
   return expiryMillis
 })
 
@@ -252,11 +252,9 @@ export const nextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number>
  * expiry.
  */
 export const setAlarmToNextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
-  Effect.map(allReads([tx.get(keys.alarm), nextExpiry(tx, keys)]), ([bytes, expiry]) => {
-    const alarmMillis = decodeAlarm(bytes)
-    const next = expiry === Infinity ? undefined : Math.max(0, expiry)
-    if (alarmMillis !== next) moveAlarm(tx, keys, alarmMillis, next)
-    return next !== undefined
+  Effect.flatMap(allReads([openAgenda(tx, keys), nextExpiry(tx, keys)]), ([agenda, expiry]) => {
+    agenda.setAlarm(Math.max(0, expiry))
+    return Effect.as(agenda.packIfUnused(), expiry < Infinity)
   })
 
 export interface SweepResult {
@@ -291,10 +289,11 @@ export const sweep = Effect.fnUntraced(function*(
     if (record._tag === "Done") deletedCount++
   }
   const count = RecordCount.of(keys)
-  if (deletedCount > 0) count.add(tx, [], -deletedCount)
+  const agenda = yield* openAgenda(tx, keys)
+  if (deletedCount > 0) agenda.addRecords(-deletedCount)
   const dueMillis = yield* nextExpiry(tx, keys)
   // Delete the counter together with the last record. The counter is read with a read conflict, so the deletion cannot
   // overwrite a concurrent increment.
-  if (dueMillis === Infinity && !(yield* count.get(tx, []))) count.clear(tx, [])
+  if (dueMillis === Infinity && agenda.isSplit && !(yield* count.get(tx, []))) count.clear(tx, [])
   return { sweptCount: due.length, dueMillis }
 })

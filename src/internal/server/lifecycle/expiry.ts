@@ -20,9 +20,10 @@ import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { runSweeper } from "../../store/tenant/sweeper.ts"
 import { requestTask } from "../../store/tenant/tasks.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import { ensureAlarmDueBy, openAgenda } from "../agenda/access.ts"
 import { nextMarkerExpiry, sweepExpired } from "../client/markerExpiry.ts"
 import { nextExpiry } from "../idempotency/records.ts"
-import { Alarms, decodeAlarm, dueMillisOf, ensureAlarmDueBy, moveAlarm } from "../storage/alarmIndex.ts"
+import { Alarms, dueMillisOf } from "../storage/alarmIndex.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { Manifests } from "../storage/manifest.ts"
 
@@ -100,8 +101,9 @@ const processDueAlarms = Effect.fnUntraced(function*(tx: Attempt, name: string, 
 
 /** Deletes expired rows of one server, and moves its alarm to the next expiry (invariant 1). */
 const expireServerRows = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
-  const alarmMillis = decodeAlarm(yield* tx.get(keys.alarm))
-  if (alarmMillis === undefined) return
+  const agenda = yield* openAgenda(tx, keys)
+  if (agenda.alarmMillis === undefined) return
+  agenda.setAlarm(Infinity)
   const [swept, header] = yield* allReads([sweepExpired(tx, keys), tx.get(keys.header, true)])
   const { markersMillis, sweptCount } = swept
   // A server with a state may have a consumer, with which a sweep at every expiry of a record would conflict.
@@ -111,5 +113,6 @@ const expireServerRows = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKe
   // A damaged entry in the expiry index can stay overdue forever. If nothing was deleted, delay the next alarm to avoid
   // a busy loop.
   const earliest = tx.timeMillis + (sweptCount === 0 ? POLL_INTERVAL_MILLIS : 0)
-  moveAlarm(tx, keys, alarmMillis, dueMillis === Infinity ? undefined : Math.max(dueMillis, earliest))
+  agenda.setAlarm(Math.max(dueMillis, earliest))
+  yield* agenda.packIfUnused()
 })

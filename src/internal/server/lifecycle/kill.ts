@@ -32,6 +32,8 @@ import { isConflict } from "../../store/transaction/failures.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
 import { signalKey } from "../../store/transaction/watch.ts"
+import { openAgenda } from "../agenda/access.ts"
+import { KEEP_ONLY_ALARM } from "../agenda/row.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { CallerSet } from "../client/replyDelivery.ts"
 import { type ServerInstance, stopKilled } from "../dispatch/instance.ts"
@@ -106,7 +108,7 @@ export const removeAll = <A>(
 
 /**
  * Deletes all keys of a server except its alarm and its waiting markers, which `deleteServer` must read. Only a change of
- * the server's index keys conflicts with it (invariant 4). The cleared ranges assume that the alarm key sorts before the waiting
+ * the server's index keys conflicts with it (invariant 4). The cleared ranges assume that the agenda sorts before the waiting
  * markers.
  */
 const blindDelete = Effect.fnUntraced(function*(server: KillTarget) {
@@ -114,8 +116,9 @@ const blindDelete = Effect.fnUntraced(function*(server: KillTarget) {
   const tx = yield* CurrentAttempt
   yield* deleteIndexRows(tx, keys)
   for (const key of [loadFailureKey(keys), keys.deadIndexKey]) tx.clear(key)
-  tx.clearRange(keys.prefix, keys.alarm)
-  tx.clearRange(Bytes.keyAfter(keys.alarm), keys.waiting)
+  tx.clearRange(keys.prefix, keys.agenda)
+  tx.add(keys.agenda, KEEP_ONLY_ALARM)
+  tx.clearRange(Bytes.keyAfter(keys.agenda), keys.waiting)
   tx.clearRange(Ranges.endOf(keys.waiting), Ranges.endOf(keys.prefix))
   notifyDeleted(server, tx)
 })
@@ -134,7 +137,7 @@ const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.
   const [events, receivers] = yield* allReads([
     killLog(tx, log),
     readReceivers(tx, log.shared),
-    keys.clearAlarm(tx),
+    Effect.map(openAgenda(tx, keys), (agenda) => agenda.setAlarm(Infinity)),
     deleteIndexRows(tx, keys)
   ])
   const list = ServerList.of(keys.ref.indexes)

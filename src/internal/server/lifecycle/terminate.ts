@@ -11,8 +11,8 @@ import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import { clearCountersIfEmpty } from "../../queue/queue.ts"
 import { ServerList } from "../../queue/readyIndex.ts"
-import { TimerIds } from "../../queue/timerIds.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import { openAgenda } from "../agenda/access.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { CallerSet, readDeferredCalls } from "../client/replyDelivery.ts"
 import type { SavedState, ServerInstance } from "../dispatch/instance.ts"
@@ -22,8 +22,6 @@ import { freeOpen, setAlarmToNextExpiry } from "../idempotency/records.ts"
 import { States, SubscriptionsEnded } from "../storage/layout.ts"
 import { loadFailureKey } from "../storage/loadFailure.ts"
 import { hasStateRows, type PreviousState } from "../storage/stateWrite.ts"
-import { TimerMessageKeys } from "../timers/messages.ts"
-import { TimerCount, Timers } from "../timers/storage.ts"
 import { notifyExpiry } from "./expiry.ts"
 import { notifyDeleted } from "./kill.ts"
 
@@ -47,9 +45,9 @@ export const terminate = Effect.fnUntraced(function*(
   callers.send(tx, Replies.killed)
   yield* freeOpen(tx, keys, Replies.killed)
   tx.clear(keys.header)
-  for (const table of [Timers, TimerIds, TimerMessageKeys, TimerCount, SubscriptionsEnded]) {
-    table.of(keys).clear(tx, [])
-  }
+  SubscriptionsEnded.of(keys).clear(tx, [])
+  const agenda = yield* openAgenda(tx, keys)
+  agenda.removeAllTimers()
   ServerList.of(keys.ref.indexes).clear(tx, [keys.tuid])
   tx.clear(loadFailureKey(keys))
   const { events, name } = server.definition

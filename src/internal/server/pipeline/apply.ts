@@ -27,7 +27,6 @@ import { preciseMonotonicMillis } from "../../base/runtime/clock.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
 import { waitToContinue } from "../../base/runtime/scheduler.ts"
 import { type Caller, isExpired } from "../../queue/envelope.ts"
-import { acceptTimerMessage } from "../../queue/timerIds.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { exceedsStoreLimits, isCausedByTransaction } from "../../store/transaction/failures.ts"
 import { lookAheadOnMiss, type Work } from "../../store/transaction/lookAhead.ts"
@@ -56,6 +55,7 @@ import { PureRunner } from "../dispatch/purity.ts"
 import { NO_ACTIONS, prepareActions } from "../outbox/enqueue.ts"
 import type { ServerHeader } from "../storage/header.ts"
 import { STATE_LIMIT_BYTES } from "../storage/stateSize.ts"
+import { acceptTimerMessage } from "../timers/validity.ts"
 import { copyData } from "./copyData.ts"
 import { deduplicate, EXPIRED, updateIdempotencyRecord } from "./deduplicate.ts"
 import { updateIndexes } from "./indexes.ts"
@@ -120,7 +120,7 @@ export const applyMessages = (
   progress.isFinishing = false
   progress.isInStateTransfer = stored !== undefined
   progress.runner = runner
-  setCurrentServer(tx, server.definition, server.keys.tuid)
+  setCurrentServer(tx, server)
   const mayUndoInit = stored === undefined &&
     (server.definition.indexes.length > 0 || first.input.key !== undefined || first.input.expiresMillis !== undefined)
   const undoInit = mayUndoInit ? tx.savepoint() : undefined

@@ -13,14 +13,14 @@
 import * as Effect from "effect/Effect"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { type Envelope, isExpired } from "../../queue/envelope.ts"
-import * as Queue from "../../queue/queue.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import { openAgenda } from "../agenda/access.ts"
+import { RecordCount } from "../agenda/row.ts"
 import * as Replies from "../client/replyCodec.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import type { HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
 import { computeFingerprint, isSameMessage } from "../idempotency/fingerprint.ts"
 import * as IdempotencyRecords from "../idempotency/records.ts"
-import { RecordCount } from "../idempotency/records.ts"
 
 /** A message that has an idempotency key. */
 type IdempotentMessage = IncomingMessage & { readonly key: string }
@@ -70,11 +70,12 @@ export const deduplicate = Effect.fnUntraced(function*(
     return { _tag: "Duplicate", reply: reply ?? Replies.keyReused(key) }
   }
   if (isExpired(input, tx.timeMillis)) return EXPIRED
+  const agenda = yield* openAgenda(tx, keys)
   const addsRecord = record?._tag !== "Done"
-  if (addsRecord && (yield* Queue.count(tx, RecordCount.prefixOf(keys))) >= definition.maxIdempotencyKeys) {
+  if (addsRecord && (yield* agenda.countRecords()) >= definition.maxIdempotencyKeys) {
     return { _tag: "TooManyKeys" }
   }
-  IdempotencyRecords.open(tx, keys, key, id, fingerprint, record)
+  IdempotencyRecords.open(agenda, keys, key, id, fingerprint, record)
   return FRESH
 })
 
@@ -122,5 +123,5 @@ export const idempotencyPrefetchKeys = (
   const recordKeys = envelopes.flatMap(({ key }) => key === undefined ? [] : [IdempotencyRecords.recordKey(keys, key)])
   return recordKeys.length === 0
     ? recordKeys
-    : [...recordKeys, RecordCount.prefixOf(keys), ...(keys.isHosted ? [keys.alarm] : [])]
+    : [...recordKeys, keys.agenda, ...(keys.wasSplit ? [RecordCount.prefixOf(keys)] : [])]
 }

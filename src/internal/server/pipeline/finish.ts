@@ -16,6 +16,7 @@ import { detachFromTimer, withId, withoutExpiry } from "../../queue/envelope.ts"
 import { markReady } from "../../queue/readyIndex.ts"
 import { TRANSACTION_ID_BYTES } from "../../store/transaction/attempt.ts"
 import { hasWaitList } from "../../store/transaction/reservation.ts"
+import { pauseIfRequested } from "../agenda/access.ts"
 import { type HeaderChange, save, stop, stopKilled, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
 import { clearHistory } from "../history/storage.ts"
@@ -75,7 +76,10 @@ const writeResult = Effect.fnUntracedEager(function*(
     { lock, input, data, span: handled!.span, state: saved.state, version: saved.version, expiryMillis: 0 }
   // A rollback removes only the hooks at the end.
   tx.onCommit.splice(source.kind === "transaction" ? tx.onCommit.length : 0, 0, () => afterCommit(batch, acquired))
-  if (source.kind !== "transaction") takeTurns(batch)
+  if (source.kind !== "transaction") {
+    takeTurns(batch)
+    yield* pauseIfRequested(tx, batch.runner.clock)
+  }
   return { applied, acquired, saved }
 })
 

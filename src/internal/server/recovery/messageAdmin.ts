@@ -117,6 +117,7 @@ export const deadLetterMessage = Effect.fnUntraced(function*(tx: Attempt, keys: 
 export const removeMessage = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, found: FoundMessage) {
   const id = yield* detach(tx, keys, found)
   yield* releaseTimer(tx, keys, found.message)
+  yield* keys.timers.afterRelease(tx)
   yield* abandonMessage(tx, keys, { id, message: found.message }, Replies.removed)
   yield* recordUnhandled(tx, keys, { ...found, id }, "removed")
 })

@@ -11,15 +11,24 @@ import { getMask } from "../../base/encoding/redaction.ts"
 import { redact } from "../../base/encoding/redactionMask.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { type DefinitionInfo, InboxKeys } from "../../queue/inbox.ts"
-import { Dequeued, makeQueueRef, QueueItems, type QueueKeys, type QueueRef } from "../../queue/layout.ts"
+import {
+  Dequeued,
+  makeQueueRef,
+  QueueItems,
+  type QueueKeys,
+  type QueueRef,
+  type QueueTimers
+} from "../../queue/layout.ts"
 import { clearCountersIfEmpty } from "../../queue/queue.ts"
 import { DeadIndex, DefinitionSpace, ServerSpace } from "../../queue/spaces.ts"
 import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import { clearUnusedAgenda } from "../agenda/access.ts"
+import { Agendas } from "../agenda/row.ts"
 import { clearQueuedMessage } from "../idempotency/queuedKeys.ts"
-import { decodeAlarm, moveAlarm, ServerAlarm } from "./alarmIndex.ts"
+import { makeQueueTimers } from "../timers/validity.ts"
 import * as Header from "./header.ts"
 import * as Manifest from "./manifest.ts"
 import { encodeTuid } from "./tuid.ts"
@@ -113,6 +122,7 @@ const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
 
 /** The keys of one server. They are computed lazily, because a process can hold many servers that each use few keys. */
 export class ServerKeys extends InboxKeys implements QueueKeys {
+  wasSplit = false
   #allItems: Tuple.KeyRange | undefined
   #backoff: Uint8Array | undefined
   #prefixString: string | undefined
@@ -138,8 +148,12 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     return WaitingMarkers.prefixOf(this)
   }
 
-  get alarm(): Uint8Array {
-    return ServerAlarm.prefixOf(this)
+  get agenda(): Uint8Array {
+    return Agendas.prefixOf(this)
+  }
+
+  get timers(): QueueTimers {
+    return makeQueueTimers(this)
   }
 
   get backoff(): Uint8Array {
@@ -155,13 +169,14 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   }
 
   /**
-   * Deletes the counters of an empty queue if the server has no state. Such a server has no consumer that would delete
+   * Deletes the counters of an empty queue, and an unused agenda, if the server has no state. Such a server has no consumer that would delete
    * them later.
    */
   afterConsume(tx: Attempt): Effect.Effect<void> {
     return Effect.flatMap(
       tx.get(this.header),
-      (header) => header === undefined ? clearCountersIfEmpty(tx, this) : Effect.void
+      (header) =>
+        header === undefined ? Effect.andThen(clearCountersIfEmpty(tx, this), clearUnusedAgenda(tx, this)) : Effect.void
     )
   }
 
@@ -180,11 +195,6 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     let count = 0
     for (const prefix of this.tablePrefixes ?? []) if (prefix !== undefined) count++
     if (count > INLINE_CALL_TABLES) this.tablePrefixes = this.cachedRef = this.#backoff = undefined
-  }
-
-  /** Deletes the server's alarm, if it has one. */
-  clearAlarm(tx: Attempt): Effect.Effect<void> {
-    return Effect.map(tx.get(this.alarm), (bytes) => moveAlarm(tx, this, decodeAlarm(bytes), undefined))
   }
 
   waitingKey(millis: number, caller: Uint8Array, id: number): Uint8Array {

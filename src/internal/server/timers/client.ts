@@ -10,7 +10,7 @@ import { readAllPages } from "../../base/encoding/page.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { runTransaction, transact } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
-import { checkMessage, encodeMessage, transactionSendMetadata } from "../client/enqueue.ts"
+import { checkMessage, encodeMessage, keysInTransaction, transactionSendMetadata } from "../client/enqueue.ts"
 import { checkSendOptions } from "../client/sendOptions.ts"
 import { inSendSpan } from "../client/sendSpan.ts"
 import type { ClientTarget } from "../client/target.ts"
@@ -19,11 +19,11 @@ import type * as Erased from "../definition/erased.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
-import { ServerKeys } from "../storage/layout.ts"
 import { declarePayloadSecrets } from "../storage/manifest.ts"
 import { isTimerId, parseTimerOptions } from "./options.ts"
+import { readTimerPage } from "./read.ts"
 import { cancelTimer, setTimer } from "./set.ts"
-import { type TimerRow, Timers, toTimerRow } from "./storage.ts"
+import type { TimerRow } from "./storage.ts"
 
 /**
  * Sets a timer that casts a message, and returns the timer's id. The payload can be omitted if the message has none.
@@ -31,7 +31,7 @@ import { type TimerRow, Timers, toTimerRow } from "./storage.ts"
 export const castLaterTx = Effect.fnUntraced(
   function*(definition: Definition, tuid: Tuple.Tuple, operation: string, tag: string, args: ReadonlyArray<unknown>) {
     const tx = yield* CurrentAttempt
-    const server = { definition, keys: new ServerKeys(tx.prefix, tuid, definition) }
+    const server = { definition, keys: keysInTransaction(tx, definition, tuid) }
     const [payload, options] = splitCastArguments(definition, tag, args)
     const validated = yield* Effect.fromResult(checkMessage(server, ["cast"], operation, tag, payload))
     const timing = yield* Effect.fromResult(parseTimerOptions(definition.name, options))
@@ -62,7 +62,7 @@ export const cancelTimerTx = (
 ): Effect.Effect<boolean, InvalidOption, Transaction> =>
   withAttempt((tx) =>
     isTimerId(id)
-      ? cancelTimer(new ServerKeys(tx.prefix, tuid, definition), id)
+      ? cancelTimer(keysInTransaction(tx, definition, tuid), id)
       : invalidOption(definition.name, "id", `must be a timer's id, not ${formatValue(id)}`)
   )
 
@@ -89,8 +89,8 @@ const PAGE_ROWS = 500
 const listTimers = ({ keys, tenant }: ClientTarget): Effect.Effect<ReadonlyArray<TimerInfo>, BackendError> =>
   readAllPages((cursor) =>
     Effect.map(
-      runTransaction(tenant, (tx) => Timers.of(keys).page(tx, { cursor, limit: PAGE_ROWS })),
-      (page) => ({ items: page.items.map(toTimerRow).flatMap(toTimerInfo), cursor: page.cursor })
+      runTransaction(tenant, (tx) => readTimerPage(tx, keys, { cursor, limit: PAGE_ROWS })),
+      (page) => ({ items: page.items.flatMap(toTimerInfo), cursor: page.cursor })
     )
   )
 

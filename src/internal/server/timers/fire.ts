@@ -10,6 +10,9 @@
  *    reschedules at most once a minute. The process whose clock is ahead sees a rescheduled timer as due, fires it and
  *    sets it too far ahead again. Without the limit, the two processes would repeat this in a busy loop.
  * 4. A repeating timer whose previous message is unhandled moves to its next due time without a message (rule T6).
+ * 5. In a split agenda, firing conflicts only with timers that are due before the next alarm, so a server that keeps
+ *    postponing a timer does not starve the others. After `MAX_CONFLICTS` it drops that conflict too, and leaves the alarm
+ *    due instead.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -21,17 +24,17 @@ import { allReads } from "../../base/runtime/eager.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { TimerIds } from "../../queue/timerIds.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import { findTimerFromOutside, openAgenda, readAgenda } from "../agenda/access.ts"
+import type { Agenda } from "../agenda/agenda.ts"
 import { sweepExpired } from "../client/markerExpiry.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { sweep } from "../idempotency/records.ts"
-import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import * as TimerMessages from "./messages.ts"
 import { toOccurrences } from "./options.ts"
-import * as TimerStorage from "./storage.ts"
-import { type StoredTimer, TimerCount, Timers } from "./storage.ts"
+import { readFirstDue, readSomeTimers, type SomeTimers } from "./read.ts"
+import { type StoredTimer, TimerCount, type TimerIdRecord, TimerIds, Timers, toTimerRow } from "./storage.ts"
 
 /** Maximum number of timers, and of message bytes, per transaction. The limits leave space for the batch's state. */
 const MAX_TIMERS_PER_TRANSACTION = 500
@@ -52,6 +55,8 @@ const SKEW_SCAN_ROWS = 20
 /** Minimum time in milliseconds between two reschedulings by one consumer or host (invariant 3). */
 const RESCHEDULE_INTERVAL_MILLIS = 60_000
 
+const MAX_CONFLICTS = 3
+
 /** State that a consumer or host retains between calls of `fireDueTimers`. */
 interface RescheduleState {
   rescheduledMillis: number
@@ -66,25 +71,6 @@ export interface TimerFireResult {
   readonly dueMillis: number
   /** Time at which the next idempotency record expires. */
   readonly keysDueMillis: number
-}
-
-/** Reads the first row of a server's earliest timer. A timer with several chunks is not read completely. */
-export const readFirstTimer = (tx: Attempt, keys: ServerKeys): Effect.Effect<TimerStorage.TimerRow | undefined> =>
-  Effect.map(readEarliestTimers(tx, keys, 1), ({ rows }) => rows[0])
-
-/** The earliest timers of a server. `isComplete` is true if the server has no other timers. */
-interface EarliestTimers {
-  readonly rows: ReadonlyArray<TimerStorage.TimerRow>
-  readonly isComplete: boolean
-}
-
-const readEarliestTimers = (tx: Attempt, keys: ServerKeys, limit: number): Effect.Effect<EarliestTimers> => {
-  const timers = Timers.of(keys)
-  const { begin, end } = timers.bounds()
-  return Effect.mapEager(
-    tx.getRange(begin, end, { limit }),
-    (rows) => ({ rows: timers.decode(rows).map(TimerStorage.toTimerRow), isComplete: rows.length < limit })
-  )
 }
 
 /**
@@ -102,24 +88,34 @@ export const fireDueTimers = Effect.fnUntraced(function*(
 ): Effect.fn.Return<TimerFireResult> {
   const { keys } = server
   const warnings: Array<string> = []
-  const earliest = yield* readEarliestTimers(tx, keys, INITIAL_READ_ROWS)
+  if (keys.wasSplit) {
+    yield* tx.prefetch(() => [keys.agenda, { ...Timers.of(keys).bounds(), limit: INITIAL_READ_ROWS, reverse: false }])
+  }
+  const agenda = yield* openAgenda(tx, keys)
+  const earliest = yield* readSomeTimers(agenda, INITIAL_READ_ROWS)
   const earliestDueMillis = earliest.rows[0]?.due ?? Infinity
   const { bytes, processedCount, dueMillis: nextDueMillis } = earliestDueMillis <= tx.timeMillis
-    ? yield* enqueueDueTimers(tx, keys, earliest, warnings)
+    ? yield* enqueueDueTimers(agenda, keys, earliest, warnings)
     : { bytes: 0, processedCount: 0, dueMillis: earliestDueMillis }
   const wasRescheduled = processedCount === 0 && earliestDueMillis < Infinity &&
-    (yield* rescheduleSkewedTimers(tx, keys, rescheduleState, warnings))
+    (yield* rescheduleSkewedTimers(agenda, keys, rescheduleState, warnings))
   const dueMillis = wasRescheduled || nextDueMillis === undefined
-    ? (yield* readFirstTimer(tx, keys))?.due ?? Infinity
+    ? yield* readFirstDue(tx, keys)
     : nextDueMillis
-  if (processedCount > 0 && dueMillis === Infinity) TimerCount.of(keys).clear(tx, [])
+  const isStarving = agenda.isSplit && processedCount > 0 && tx.attemptNumber > MAX_CONFLICTS
+  if (agenda.isSplit && !isStarving) {
+    tx.addReadConflict(Timers.of(keys).bounds(Number.isFinite(dueMillis) ? { before: [dueMillis] } : {}))
+    if (processedCount > 0 && dueMillis === Infinity) TimerCount.of(keys).clear(tx, [])
+  }
   const { hosted } = server.definition
-  const alarmMillis = hosted ? decodeAlarm(yield* tx.get(keys.alarm)) : undefined
+  const { alarmMillis } = agenda
   const shouldSweep = hosted
     ? alarmMillis !== undefined && (alarmMillis !== dueMillis || processedCount > 0)
     : hasIdempotencyRecords
   const swept = shouldSweep ? yield* (hosted ? sweepExpired : sweep)(tx, keys) : { sweptCount: 0, dueMillis: Infinity }
-  if (hosted) updateAlarm(tx, keys, alarmMillis, Math.min(dueMillis, swept.dueMillis))
+  const nextMillis = Math.min(dueMillis, swept.dueMillis, isStarving ? tx.timeMillis : Infinity)
+  if (hosted) agenda.setAlarm(nextMillis)
+  if (nextMillis === Infinity) yield* agenda.packIfUnused()
   for (const warning of warnings) yield* logWarning(`${server.name}: ${warning}`)
   return {
     bytes: bytes + swept.sweptCount * BYTES_PER_SWEPT_RECORD,
@@ -130,11 +126,11 @@ export const fireDueTimers = Effect.fnUntraced(function*(
 })
 
 /** Reads up to one page of due timers. */
-const readDueTimers = (tx: Attempt, keys: ServerKeys, { isComplete, rows }: EarliestTimers) => {
+const readDueTimers = (tx: Attempt, keys: ServerKeys, { isComplete, rows }: SomeTimers) => {
   const now = tx.timeMillis
   if (isComplete) return Effect.succeed(rows.filter(({ due }) => due <= now))
-  const due = Timers.of(keys).range(tx, { before: [Math.floor(now) + 1], limit: PAGE_ROWS })
-  return Effect.map(due, (rows) => rows.map(TimerStorage.toTimerRow))
+  const due = Timers.of(keys).range(tx, { before: [Math.floor(now) + 1], limit: PAGE_ROWS, snapshot: true })
+  return Effect.map(due, (rows) => rows.map(toTimerRow))
 }
 
 /** The result of `enqueueDueTimers`. `dueMillis` is `undefined` if the next due time is unknown and must be read. */
@@ -142,11 +138,12 @@ type EnqueueResult = Pick<TimerFireResult, "bytes" | "processedCount"> & { reado
 
 /** Enqueues the messages of the earliest due timers, up to the limits of one transaction. */
 const enqueueDueTimers = Effect.fnUntraced(function*(
-  tx: Attempt,
+  agenda: Agenda,
   keys: ServerKeys,
-  earliest: EarliestTimers,
+  earliest: SomeTimers,
   warnings: Array<string>
 ): Effect.fn.Return<EnqueueResult> {
+  const { tx } = agenda
   const now = tx.timeMillis
   let bytes = 0
   let enqueuedCount = 0
@@ -157,7 +154,7 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
   const timers = rows.flatMap(({ timer }) => timer ?? [])
   const [unhandled] = yield* allReads([
     TimerMessages.filterUnhandled(tx, keys, timers.filter(({ recurrence }) => recurrence !== undefined)),
-    tx.prefetch(() => timers.map(({ id }) => TimerIds.of(keys).pack([id])))
+    tx.prefetch(() => agenda.isSplit ? timers.map(({ id }) => TimerIds.of(keys).pack([id])) : [])
   ])
   for (const { keys: chunkKeys, timer } of rows) {
     if (processedCount >= MAX_TIMERS_PER_TRANSACTION || bytes > MAX_BYTES_PER_TRANSACTION) {
@@ -166,12 +163,11 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
     }
     processedCount++
     for (const key of chunkKeys) tx.clear(key)
-    if (timer === undefined) {
-      warnings.push("a timer could not be decoded and was deleted")
+    const record = timer && (yield* findTimerFromOutside(agenda, timer.id))
+    if (timer === undefined || !isRecordOf(timer, record)) {
+      if (timer === undefined) warnings.push("a timer could not be decoded and was deleted")
       continue
     }
-    const idRecord = yield* TimerIds.of(keys).get(tx, [timer.id])
-    if (idRecord?.position === undefined || !Tuple.equalsBytes(idRecord.generation, timer.generation)) continue
     bytes += timer.message.length
     const occurrences = timer.recurrence && toOccurrences(timer.recurrence)
     if (timer.recurrence !== undefined && occurrences === undefined) {
@@ -184,10 +180,10 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
     }
     const next = occurrences?.next(now)
     if (next === undefined) {
-      retireTimer(tx, keys, timer, occurrence !== undefined || unhandled.includes(timer))
+      agenda.removeTimer(timer.id, record, { keepsMessage: occurrence !== undefined || unhandled.includes(timer) })
       continue
     }
-    yield* reschedule(tx, keys, timer, next, processedCount)
+    yield* reschedule(agenda, timer, record, next, processedCount)
     dueMillis = Math.min(dueMillis, next)
   }
   if (enqueuedCount > 0) keys.notify(tx)
@@ -213,22 +209,12 @@ const enqueueTimerMessage = (tx: Attempt, keys: ServerKeys, timer: StoredTimer, 
   if (timer.recurrence !== undefined) TimerMessages.track(tx, keys, timer.generation, item)
 }
 
-/** Ends a timer after its last firing. If it has a message, the id record stays until that message is handled. */
-const retireTimer = (tx: Attempt, keys: ServerKeys, timer: StoredTimer, hasMessage: boolean): void => {
-  const { generation, id, recurrence } = timer
-  if (recurrence !== undefined) TimerMessages.clear(tx, keys, generation)
-  TimerCount.of(keys).add(tx, [], -1)
-  if (hasMessage) TimerIds.of(keys).set(tx, [id], { generation, position: undefined })
-  else TimerIds.of(keys).clear(tx, [id])
-}
+const isRecordOf = (timer: StoredTimer, record: TimerIdRecord | undefined): record is TimerIdRecord =>
+  record?.position !== undefined && Tuple.equalsBytes(record.generation, timer.generation)
 
 /** Stores the next due time of a repeating timer. Its generation does not change. */
-const reschedule = (tx: Attempt, keys: ServerKeys, timer: StoredTimer, due: number, index: number) =>
-  Effect.map(tx.readVersion, (version) => {
-    const position = { due, version, index }
-    TimerStorage.write(tx, keys, { ...timer, ...position })
-    TimerIds.of(keys).set(tx, [timer.id], { generation: timer.generation, position })
-  })
+const reschedule = (agenda: Agenda, timer: StoredTimer, record: TimerIdRecord, due: number, index: number) =>
+  Effect.map(agenda.tx.readVersion, (version) => agenda.putTimer({ ...timer, due, version, index }, record))
 
 /**
  * Finds repeating timers that a skewed clock has set further ahead than their schedules allow (invariant 3).
@@ -237,9 +223,9 @@ const reschedule = (tx: Attempt, keys: ServerKeys, timer: StoredTimer, due: numb
  * than its snapshot, and a correct timer would seem too far ahead.
  */
 export const findSkewedTimers = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
-  const rows = yield* Timers.of(keys).range(tx, { limit: tx.pageSize(SKEW_SCAN_ROWS), reverse: true, snapshot: true })
+  const { rows } = yield* readSomeTimers(yield* readAgenda(tx, keys), tx.pageSize(SKEW_SCAN_ROWS), true)
   const nowMillis = yield* Clock.currentTimeMillis
-  return rows.toReversed().map(TimerStorage.toTimerRow).flatMap(({ timer }) => {
+  return rows.flatMap(({ timer }) => {
     const occurrences = timer?.recurrence && toOccurrences(timer.recurrence)
     return timer && occurrences && exceedsClockSkew(occurrences, timer.due, nowMillis) ? [{ timer, occurrences }] : []
   })
@@ -247,11 +233,12 @@ export const findSkewedTimers = Effect.fnUntraced(function*(tx: Attempt, keys: S
 
 /** Reschedules timers that a skewed clock has set too far ahead (invariant 3). Returns whether there were any. */
 const rescheduleSkewedTimers = Effect.fnUntraced(function*(
-  tx: Attempt,
+  agenda: Agenda,
   keys: ServerKeys,
   rescheduleState: RescheduleState,
   warnings: Array<string>
 ): Effect.fn.Return<boolean> {
+  const { tx } = agenda
   const now = tx.timeMillis
   if (Math.abs(now - rescheduleState.rescheduledMillis) < RESCHEDULE_INTERVAL_MILLIS) return false
   let count = 0
@@ -265,12 +252,9 @@ const rescheduleSkewedTimers = Effect.fnUntraced(function*(
     previousCount = count
     for (const { occurrences, timer } of yield* findSkewedTimers(tx, keys)) {
       const next = occurrences.next(now)
-      const idRecord = yield* TimerIds.of(keys).get(tx, [timer.id])
-      if (next === undefined || idRecord === undefined || !Tuple.equalsBytes(idRecord.generation, timer.generation)) {
-        continue
-      }
-      TimerStorage.clear(tx, keys, timer, timer.generation)
-      yield* reschedule(tx, keys, timer, next, MAX_TIMERS_PER_TRANSACTION + count++)
+      const record = yield* agenda.findTimer(timer.id)
+      if (next === undefined || !isRecordOf(timer, record)) continue
+      yield* reschedule(agenda, timer, record, next, MAX_TIMERS_PER_TRANSACTION + count++)
       bytes += timer.message.length
       warnings.push(`timer "${timer.id}" was set by a skewed clock and has been rescheduled`)
     }
@@ -282,9 +266,3 @@ const rescheduleSkewedTimers = Effect.fnUntraced(function*(
   }
   return count > 0
 })
-
-/** Moves a hosted server's alarm to its earliest timer or idempotency record expiry. */
-const updateAlarm = (tx: Attempt, keys: ServerKeys, alarmMillis: number | undefined, dueMillis: number): void => {
-  const due = dueMillis === Infinity ? undefined : dueMillis
-  if (alarmMillis !== due) moveAlarm(tx, keys, alarmMillis, due)
-}

@@ -11,22 +11,13 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import * as Envelopes from "../../queue/envelope.ts"
-import { ServerSpace } from "../../queue/spaces.ts"
-import * as Key from "../../store/table/key.ts"
-import * as Table from "../../store/table/table.ts"
-import * as Value from "../../store/table/value.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { LockedMessages, type ServerKeys } from "../storage/layout.ts"
+import { TimerMessageKeys } from "./storage.ts"
 
 /** Size of a packed versionstamp and a chunk suffix. A record of another size is damaged and is ignored. */
 const RECORD_BYTES = 17
-
-export const TimerMessageKeys = Table.make(ServerSpace, "timerMessage", {
-  key: [Key.bytes("generation")],
-  value: Value.bytes,
-  about: "The key of a repeating timer's latest message, without the queue's prefix."
-})
 
 const recordKey = (keys: ServerKeys, generation: Uint8Array): Uint8Array => TimerMessageKeys.of(keys).pack([generation])
 
@@ -48,9 +39,6 @@ export const trackRequeued = (
   Effect.map(tx.get(recordKey(keys, generation)), (record) => {
     if (record) track(tx, keys, generation, item)
   })
-
-export const clear = (tx: Attempt, keys: ServerKeys, generation: Uint8Array): void =>
-  tx.clear(recordKey(keys, generation))
 
 const isQueued = (tx: Attempt, keys: ServerKeys, generation: Uint8Array): Effect.Effect<boolean> =>
   Effect.flatMap(tx.getCommitted(recordKey(keys, generation)), (record) =>

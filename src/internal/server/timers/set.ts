@@ -10,23 +10,30 @@ import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
-import { allReads } from "../../base/runtime/eager.ts"
 import * as Queue from "../../queue/queue.ts"
-import { TimerIds } from "../../queue/timerIds.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import { signalKey } from "../../store/transaction/watch.ts"
+import {
+  findOwnTimer,
+  findTimerFromOutside,
+  open,
+  openAgenda,
+  readAgenda,
+  tryPrepareBlindly
+} from "../agenda/access.ts"
+import type { Agenda } from "../agenda/agenda.ts"
+import { MAX_VALUE_BYTES } from "../agenda/row.ts"
+import { areCurrentKeys } from "../client/enqueue.ts"
 import { checkPayloadSize } from "../client/payloadErrors.ts"
 import type { PayloadTooLarge } from "../definition/errors.ts"
 import { TooManyTimers } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import { setAlarmToNextExpiry } from "../idempotency/records.ts"
-import { ensureAlarmDueBy } from "../storage/alarmIndex.ts"
 import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
-import { readFirstTimer } from "./fire.ts"
 import type { TimerSpec } from "./options.ts"
-import * as TimerStorage from "./storage.ts"
-import { TimerCount } from "./storage.ts"
+import { readFirstDue } from "./read.ts"
+import { type StoredTimer, TimerCount, TimerIds, Timers } from "./storage.ts"
 
 /**
  * Maximum size of the message of a repeating timer. The transaction that fires it writes the message twice, after the
@@ -50,35 +57,47 @@ export const setTimer = Effect.fnUntraced(function*(
   const index = tx.nextUserVersion()
   const generation = Bytes.concat(tx.attemptId, Uint8Array.of(index >>> 24, index >>> 16, index >>> 8, index))
   const id = spec.id ?? Bytes.toHex(generation)
-  const [ids, count] = [TimerIds.of(keys), TimerCount.of(keys)]
-  const [idRecord, stored = 0] = yield* allReads([
-    spec.id === undefined ? Effect.undefined : ids.get(tx, [id]),
-    count.get(tx, [], true),
-    tx.prefetch(() => definition.hosted ? [keys.alarm] : [])
-  ])
-  if (idRecord !== undefined && spec.ifExists === "ignore") return id
-  if (idRecord?.position !== undefined) TimerStorage.remove(tx, keys, idRecord.position, idRecord.generation)
-  else {
-    if (stored >= definition.maxTimers) {
-      return yield* new TooManyTimers({ ...serverIdentity({ definition, keys }), limit: definition.maxTimers })
-    }
-    count.add(tx, [], 1)
+  const isOwn = areCurrentKeys(tx, keys)
+  if (!isOwn || keys.wasSplit) {
+    const idKeys = spec.id === undefined ? [] : [TimerIds.of(keys).pack([id])]
+    yield* tx.prefetch(() => [keys.agenda, TimerCount.prefixOf(keys), ...idKeys])
   }
-  const position = { due, version: yield* tx.readVersion, index }
-  TimerStorage.write(tx, keys, { ...position, id, generation, recurrence, message })
-  ids.set(tx, [id], { generation, position })
-  yield* notifyTimerDue(tx, keys, due)
+  const agenda = yield* readAgenda(tx, keys)
+  const count = yield* agenda.countTimers()
+  const isFull = count >= definition.maxTimers
+  const isBlind = !isOwn && !isFull && spec.ifExists !== "ignore" && tryPrepareBlindly(agenda, due)
+  if (!isBlind) yield* open(agenda)
+  let previous = spec.id === undefined ? undefined : yield* (isOwn ? findOwnTimer : findTimerFromOutside)(agenda, id)
+  if (previous !== undefined && spec.ifExists === "ignore") return id
+  const otherCount = previous?.position === undefined ? count : count - 1
+  if (isFull && otherCount === count) {
+    return yield* new TooManyTimers({ ...serverIdentity({ definition, keys }), limit: definition.maxTimers })
+  }
+  const timer = { due, version: yield* tx.readVersion, index, id, generation, recurrence, message }
+  if (isOwn && otherCount === 0 && shouldPackFor(agenda, timer)) {
+    if (previous !== undefined) agenda.removeTimer(id, previous)
+    previous = undefined
+    yield* agenda.tryPack()
+    agenda.staySplit()
+  }
+  agenda.putTimer(timer, previous)
+  if (!keys.isHosted) wakeConsumers(tx, keys)
+  else if (!isBlind) agenda.ensureAlarmDueBy(due)
   return id
 })
 
-/** Notifies the server's consumers or hosts that a timer is due at `due` (invariant 2). */
-const notifyTimerDue = (tx: Attempt, keys: ServerKeys, due: number): Effect.Effect<void> => {
-  if (keys.isHosted) return ensureAlarmDueBy(tx, keys, due)
+/** Returns whether a split agenda is worth packing for its only timer. Packing can conflict, so a retry does not try. */
+const shouldPackFor = ({ isSplit, keys, row, tx }: Agenda, { id, message }: StoredTimer): boolean => {
+  if (!isSplit || tx.attemptNumber > 1 || tx.isCallerManaged) return false
+  const isSmall = keys.agenda.length + id.length + message.length < MAX_VALUE_BYTES / 2
+  return isSmall && tx.timeMillis >= row.splitUntilMillis
+}
+
+const wakeConsumers = (tx: Attempt, keys: ServerKeys): void => {
   // Consumers watch the push counter. Incrementing both counters wakes them without changing the queue length.
   tx.add(keys.push, Counters.PLUS_ONE)
   tx.add(keys.pop, Counters.PLUS_ONE)
   signalKey(tx.keyspace, tx, keys.push)
-  return Effect.void
 }
 
 /** Cancels a timer. Returns `true` if that prevented a message from being handled. */
@@ -87,18 +106,18 @@ export const cancelTimer = Effect.fnUntraced(function*(
   id: string
 ): Effect.fn.Return<boolean, never, Transaction> {
   const tx = yield* CurrentAttempt
-  const [ids, count] = [TimerIds.of(keys), TimerCount.of(keys)]
-  // A snapshot read of the header suffices: a concurrent termination conflicts on the timer's id record.
-  const [idRecord, header] = yield* allReads([ids.get(tx, [id]), tx.get(keys.header, true)])
-  if (idRecord === undefined) return false
-  ids.clear(tx, [id])
-  if (idRecord.position === undefined) return true
-  TimerStorage.remove(tx, keys, idRecord.position, idRecord.generation)
-  count.add(tx, [], -1)
+  const isOwn = areCurrentKeys(tx, keys)
+  if (!isOwn || keys.wasSplit) yield* tx.prefetch(() => [keys.agenda, keys.header, TimerIds.of(keys).pack([id])])
+  const agenda = yield* openAgenda(tx, keys)
+  const record = yield* (isOwn ? findOwnTimer : findTimerFromOutside)(agenda, id)
+  if (record === undefined) return false
+  agenda.removeTimer(id, record)
+  // A snapshot read of the header suffices: a concurrent termination conflicts on the timer.
+  const header = yield* tx.get(keys.header, true)
   // A server without a state may never run, so nothing else would clean up after its last timer. Delete the counters
   // and the alarm that `setTimer` wrote, unless they are still needed.
-  if (header === undefined && (yield* readFirstTimer(tx, keys)) === undefined) {
-    count.clear(tx, [])
+  if (header === undefined && (yield* readFirstDue(tx, keys)) === Infinity) {
+    if (agenda.isSplit) tx.addReadConflict(Timers.of(keys).bounds())
     yield* Queue.clearCountersIfEmpty(tx, keys)
     yield* setAlarmToNextExpiry(tx, keys)
   }

@@ -82,6 +82,8 @@ export interface Keyspace {
   readonly userPrefix: Uint8Array
   /** Services of the tenant layer, for use by higher-level modules inside a transaction. */
   readonly services: Context.Context<never>
+  /** Whether the application commits the writes, as part of its own SQL transaction. */
+  readonly isCallerManaged?: true
 }
 
 /** Something that many transactions may change at the same time, such as a server (`reservation.ts`). */
@@ -220,6 +222,10 @@ export class Attempt {
     return Bytes.toHex(this.attemptId, TRANSACTION_ID_BYTES)
   }
 
+  get isCallerManaged(): boolean {
+    return this.keyspace.isCallerManaged === true
+  }
+
   /** Records a failure unless one is already recorded. The attempt can no longer commit (invariant 1). */
   fail(reason: BackendError.Reason): void {
     this.failure ??= rejection(reason)
@@ -300,6 +306,15 @@ export class Attempt {
   /** Reads a key from the snapshot, without a read conflict and regardless of this attempt's writes. */
   getCommitted(key: Uint8Array): Effect.Effect<Uint8Array | undefined> {
     return this.isAborted() || !this.#checkKey(key) ? this.#die() : this.#read(() => this.reads.get(key))
+  }
+
+  /** Returns the current value of a key without a versionstamp, given the result of `getCommitted`. */
+  applyWrites(key: Uint8Array, committed: Uint8Array | undefined): Uint8Array | undefined {
+    const keyString = Bytes.toLatin1(key)
+    const entry = this.#overlay.entries.get(keyString)
+    if (entry === undefined) return this.#overlay.isCleared(keyString) ? undefined : committed
+    if (entry.op === "add") return addBytes(committed, entry.operand)
+    return entry.op === "clear" ? undefined : entry.value
   }
 
   /**

@@ -169,5 +169,5 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
         ),
     close: () => {}
   }
-  return yield* runOnce(withoutLocalNotifications(tenant), driver, body)
+  return yield* runOnce({ ...withoutLocalNotifications(tenant), isCallerManaged: true }, driver, body)
 })

@@ -20,7 +20,7 @@ import { discardDeadLetter, discardDeadLetters } from "../../queue/discard.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { push } from "../../queue/inbox.ts"
 import * as Queue from "../../queue/queue.ts"
-import { TimerIds } from "../../queue/timerIds.ts"
+import { readAgenda } from "../../server/agenda/access.ts"
 import { MAX_MESSAGE_BYTES, transactionSendMetadata } from "../../server/client/enqueue.ts"
 import { checkSendOptions } from "../../server/client/sendOptions.ts"
 import type { PurgeOptions } from "../../server/definition/purge.ts"
@@ -29,12 +29,13 @@ import * as Purge from "../../server/lifecycle/purge.ts"
 import * as LockAdmin from "../../server/recovery/lockAdmin.ts"
 import { ServerKeys } from "../../server/storage/layout.ts"
 import { cancelTimer as cancelStoredTimer } from "../../server/timers/set.ts"
+import { TimerIds } from "../../server/timers/storage.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import * as Input from "./input.ts"
-import { readManifest, requireDefinition, requireName, requireServer } from "./lookup.ts"
+import { failNotAmong, readManifest, requireDefinition, requireName, requireServer } from "./lookup.ts"
 import { explainInvalidTag, formatMismatch, validatePayload } from "./messageCheck.ts"
 import { runTransaction } from "./scan.ts"
 import { findServer } from "./serverList.ts"
@@ -175,6 +176,9 @@ export const cast = Effect.fnUntraced(function*(
 
 export const cancelTimer = Effect.fnUntraced(function*(input: ServerItem) {
   const { keys, tx } = yield* findServer(input)
-  yield* requireName(tx, "timer", input.id, TimerIds.prefixOf(keys))
-  yield* cancelStoredTimer(keys, input.id)
+  if (yield* cancelStoredTimer(keys, input.id)) return
+  const { isSplit, row } = yield* readAgenda(tx, keys)
+  yield* isSplit
+    ? requireName(tx, "timer", input.id, TimerIds.prefixOf(keys))
+    : failNotAmong("timer", input.id, row.timers.map(({ id }) => id))
 })

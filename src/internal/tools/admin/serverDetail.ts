@@ -17,13 +17,13 @@ import * as Envelopes from "../../queue/envelope.ts"
 import { formatId } from "../../queue/ids.ts"
 import { isFailing } from "../../queue/itemHeader.ts"
 import * as Queue from "../../queue/queue.ts"
+import { decodeAlarm } from "../../server/agenda/row.ts"
 import { Records } from "../../server/idempotency/records.ts"
-import { decodeAlarm } from "../../server/storage/alarmIndex.ts"
 import * as Header from "../../server/storage/header.ts"
 import type { ServerManifest } from "../../server/storage/manifest.ts"
 import { STATE_LIMIT_BYTES } from "../../server/storage/stateSize.ts"
-import * as TimerRows from "../../server/timers/storage.ts"
-import { type TimerRecurrence, Timers } from "../../server/timers/storage.ts"
+import { readTimerPage } from "../../server/timers/read.ts"
+import type { TimerRecurrence } from "../../server/timers/storage.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import type { LookupError } from "./errors.ts"
 import type * as Input from "./input.ts"
@@ -278,9 +278,8 @@ const toRecurrenceRow = (recurrence: TimerRecurrence): TimerRow["recurrence"] =>
 
 export const listTimers = Effect.fnUntraced(function*(input: Input.ServerPage) {
   const context = yield* makeReadContext(input)
-  const page = yield* Timers.of(context.keys).page(context.tx, { cursor: input.cursor, limit: input.limit })
-  return mapPage(page, (row): TimerRow => {
-    const { due, timer } = TimerRows.toTimerRow(row)
+  const page = yield* readTimerPage(context.tx, context.keys, { cursor: input.cursor, limit: input.limit })
+  return mapPage(page, ({ due, timer }): TimerRow => {
     const dueAt = toDateTime(due)
     if (timer === undefined) {
       const problem = "the stored timer cannot be decoded"
@@ -337,7 +336,7 @@ export const getServer = Effect.fnUntraced(function*(
     stateVersion: header?.stateVersion,
     lockedMessage: header?.lock && (yield* readLockedMessage(context, header.lock)),
     waitingCalls: calls.length,
-    alarmAt: toOptionalDateTime(decodeAlarm(yield* tx.get(keys.alarm, true))),
+    alarmAt: toOptionalDateTime(decodeAlarm(yield* tx.get(keys.agenda, true))),
     manifest: manifest && toDefinitionInfo(input.definition, manifest)
   }
 })

@@ -17,11 +17,10 @@ import * as Envelopes from "../../queue/envelope.ts"
 import { formatId } from "../../queue/ids.ts"
 import { DeadLetterCount } from "../../queue/layout.ts"
 import * as Queue from "../../queue/queue.ts"
-import { RecordCount } from "../../server/idempotency/records.ts"
+import { readAgenda } from "../../server/agenda/access.ts"
 import * as Header from "../../server/storage/header.ts"
 import { type Address, ServerKeys, serversPrefix } from "../../server/storage/layout.ts"
 import { LoadFailures } from "../../server/storage/loadFailure.ts"
-import { TimerCount } from "../../server/timers/storage.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
@@ -166,8 +165,8 @@ export const readServerSummary = Effect.fnUntraced(function*(
     counter(keys.push),
     counter(keys.pop),
     counter(DeadLetterCount.prefixOf(keys)),
-    counter(TimerCount.prefixOf(keys)),
-    counter(RecordCount.prefixOf(keys)),
+    Effect.flatMap(readAgenda(tx, keys), (agenda) => agenda.countTimers()),
+    Effect.flatMap(readAgenda(tx, keys), (agenda) => agenda.countRecords()),
     readOutbox(tx, address),
     LoadFailures.of(keys.ref.indexes).get(tx, [keys.tuid], true),
     readDeadAction(tx, address),

@@ -10,6 +10,7 @@ import * as Envelopes from "../../queue/envelope.ts"
 import { decodeHeader } from "../../queue/itemHeader.ts"
 import { DeadLetterRows, QueueItems } from "../../queue/layout.ts"
 import { ServerSpace } from "../../queue/spaces.ts"
+import { Agendas } from "../../server/agenda/row.ts"
 import { LockedMessages, serversPrefix } from "../../server/storage/layout.ts"
 import { Timers } from "../../server/timers/storage.ts"
 import * as Key from "../../store/table/key.ts"
@@ -30,21 +31,22 @@ export type InspectMessage = (message: StoredMessage) => ReadonlyArray<Problem>
 const source = <V>(
   kind: StoredMessage["kind"],
   table: Table.Table<typeof ServerSpace, any, V>,
-  toEnvelope: (value: V) => Envelopes.Envelope | undefined
+  toEnvelopes: (value: V) => ReadonlyArray<Envelopes.Envelope | undefined>
 ) => {
-  const decode = (bytes: Uint8Array) => {
-    const value = table.value.decode(bytes)
-    return value === undefined ? undefined : toEnvelope(value)
+  const decode = (stored: Chunks.ChunkedValue) => {
+    const value = table.value.decode(table.value.isChunked ? Chunks.bytesIfIntact(stored) : stored.bytes)
+    return value === undefined ? [] : toEnvelopes(value).filter((envelope) => envelope !== undefined)
   }
   return [table.name[0], { kind, decode }] as const
 }
 
 /** The tables that hold messages, by name. */
 const SOURCES = new Map([
-  source("message", QueueItems, (item) => Envelopes.tryDecode(item.subarray(decodeHeader(item).length))),
-  source("message", LockedMessages, (envelope) => envelope),
-  source("timer", Timers, ({ message }) => Envelopes.tryDecode(message)),
-  source("deadLetter", DeadLetterRows, ({ message }) => Envelopes.tryDecode(message))
+  source("message", QueueItems, (item) => [Envelopes.tryDecode(item.subarray(decodeHeader(item).length))]),
+  source("message", LockedMessages, (envelope) => [envelope]),
+  source("timer", Timers, ({ message }) => [Envelopes.tryDecode(message)]),
+  source("timer", Agendas, ({ timers }) => timers.map(({ message }) => Envelopes.tryDecode(message))),
+  source("deadLetter", DeadLetterRows, ({ message }) => [Envelopes.tryDecode(message)])
 ])
 
 const COLUMNS = [...ServerSpace.columns, Key.string("table")]
@@ -69,11 +71,12 @@ export const checkMessages = (
       const from = SOURCES.get(table as string)
       const skipsTable = found !== undefined && from === undefined
       next = skipsTable ? Ranges.endOf(key.subarray(0, found.offset)) : Bytes.keyAfter(key)
-      const envelope = from?.decode(Chunks.bytesIfIntact(value))
-      if (from === undefined || envelope === undefined) continue
-      if (from.kind === "message" && Envelopes.isExpired(envelope, tx.timeMillis)) continue
-      messages++
-      problems.push(...inspect({ kind: from.kind, tuid: tuid as Tuple.Tuple, envelope }))
+      if (from === undefined) continue
+      for (const envelope of from.decode(value)) {
+        if (from.kind === "message" && Envelopes.isExpired(envelope, tx.timeMillis)) continue
+        messages++
+        problems.push(...inspect({ kind: from.kind, tuid: tuid as Tuple.Tuple, envelope }))
+      }
     }
     return { counts: { messages }, problems, next: isEnd || Tuple.compareBytes(next, end) >= 0 ? undefined : next }
   })

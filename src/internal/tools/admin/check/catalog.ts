@@ -10,7 +10,7 @@ import * as Queue from "../../../queue/layout.ts"
 import * as NotificationLog from "../../../queue/notificationLog.ts"
 import * as ReadyIndex from "../../../queue/readyIndex.ts"
 import * as Spaces from "../../../queue/spaces.ts"
-import * as TimerIds from "../../../queue/timerIds.ts"
+import * as Agendas from "../../../server/agenda/row.ts"
 import * as Events from "../../../server/events/layout.ts"
 import * as History from "../../../server/history/storage.ts"
 import * as Membership from "../../../server/host/membership.ts"
@@ -24,7 +24,6 @@ import * as Alarms from "../../../server/storage/alarmIndex.ts"
 import * as Server from "../../../server/storage/layout.ts"
 import * as LoadFailures from "../../../server/storage/loadFailure.ts"
 import * as Manifest from "../../../server/storage/manifest.ts"
-import * as TimerMessages from "../../../server/timers/messages.ts"
 import * as Timers from "../../../server/timers/storage.ts"
 import { tablesOf } from "../../../store/table/catalog.ts"
 import * as Activity from "../../../store/tenant/activityRows.ts"
@@ -52,12 +51,11 @@ export const TABLES = tablesOf([
   Queue,
   Server,
   Alarms,
+  Agendas,
   History,
   Idempotency,
   QueuedKeys,
   Timers,
-  TimerIds,
-  TimerMessages,
   ReadyIndex,
   NotificationLog,
   LoadFailures,

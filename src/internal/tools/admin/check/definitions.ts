@@ -4,7 +4,8 @@ import type * as Tuple from "../../../../Tuple.ts"
 import { DeadLetterCount } from "../../../queue/layout.ts"
 import { ServerList } from "../../../queue/readyIndex.ts"
 import { DeadIndex, type DefinitionSpace, type ServerSpace } from "../../../queue/spaces.ts"
-import { Alarms, ServerAlarm } from "../../../server/storage/alarmIndex.ts"
+import { Agendas } from "../../../server/agenda/row.ts"
+import { Alarms } from "../../../server/storage/alarmIndex.ts"
 import { Headers } from "../../../server/storage/layout.ts"
 import { LoadFailures } from "../../../server/storage/loadFailure.ts"
 import type * as Table from "../../../store/table/table.ts"
@@ -34,7 +35,8 @@ export const DEFINITION_RULES = [
   requires(DeadIndex, DeadLetterCount, "the index of stuck servers", "dead letters"),
   rule(Alarms, (tx, { expect, key: [millis, tuid], path: [name] }) =>
     expect(
-      Effect.map(ServerAlarm.in(tx.prefix, [name, tuid]).get(tx, [], true), (due = NaN) => Math.floor(due) === millis),
+      Effect.map(Agendas.in(tx.prefix, [name, tuid]).get(tx, [], true), (row) =>
+        Math.floor(row?.indexedMillis ?? NaN) === millis),
       "orphan",
       `the alarm index entry of ${formatElement(tuid)} does not match the server's alarm`
     ))

@@ -1,11 +1,12 @@
 /** Checks that a server's idempotency records, expiry entries, reply chunks and counter are consistent. */
+import { RecordCount } from "../../../server/agenda/row.ts"
 import { QueuedKeys } from "../../../server/idempotency/queuedKeys.ts"
-import { LongReplies, OpenRecords, RecordCount, RecordExpiries, Records } from "../../../server/idempotency/records.ts"
+import { LongReplies, OpenRecords, RecordExpiries, Records } from "../../../server/idempotency/records.ts"
 import * as Table from "../../../store/table/table.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
 
 /** Checks the layout described in `server/idempotency/records.ts`. */
-export const checkIdempotencyRecords = ({ findings, messages, rowsOf }: ServerSnapshot): void => {
+export const checkIdempotencyRecords = ({ agenda, findings, messages, rowsOf }: ServerSnapshot): void => {
   const keysOf = (rows: ReadonlyArray<Table.Row<readonly [string], unknown>>) =>
     new Set(rows.flatMap(({ key }) => key ?? []))
   const records = new Map(rowsOf(Records).filter(Table.isIntact).map(({ key: [key], value }) => [key, value]))
@@ -44,5 +45,6 @@ export const checkIdempotencyRecords = ({ findings, messages, rowsOf }: ServerSn
     if (!messageKeys.has(key)) findings.add("orphan", `${label(key)} is listed as queued, but its message is missing`)
   }
   const actualCount = [...records.values()].filter(({ _tag }) => _tag !== "Free").length
-  findings.compareCount("idempotency keys", rowsOf(RecordCount)[0]?.value, actualCount)
+  const splitCount = agenda.splits > 0 ? rowsOf(RecordCount)[0]?.value ?? 0 : 0
+  findings.compareCount("idempotency keys", agenda.recordCount + splitCount, actualCount)
 }

@@ -14,9 +14,10 @@ import { formatStamp } from "../../../queue/ids.ts"
 import { DeadLetterCount, DeadLetterRows, Dequeued, Enqueued, QueueItems } from "../../../queue/layout.ts"
 import * as Queue from "../../../queue/queue.ts"
 import { ServerList } from "../../../queue/readyIndex.ts"
+import { Agendas, alarmOf, DAMAGED, EMPTY } from "../../../server/agenda/row.ts"
 import { History } from "../../../server/history/storage.ts"
 import { parseRows, rowSize, toJson } from "../../../server/state/read.ts"
-import { alarmKey, ServerAlarm } from "../../../server/storage/alarmIndex.ts"
+import { alarmKey } from "../../../server/storage/alarmIndex.ts"
 import * as Header from "../../../server/storage/header.ts"
 import { type Address, Headers, LockedMessages } from "../../../server/storage/layout.ts"
 import { loadResumably } from "../../../server/storage/state.ts"
@@ -60,7 +61,8 @@ export const checkServer = Effect.fnUntraced(function*(
     }),
     ...rowsOf(LockedMessages).flatMap(({ value }) => value ?? [])
   ]
-  const snapshot: ServerSnapshot = { keys, rowsOf, findings, header, messages }
+  const agenda = rowsOf(Agendas).map(({ value }) => value ?? DAMAGED)[0] ?? EMPTY
+  const snapshot: ServerSnapshot = { agenda, keys, rowsOf, findings, header, messages }
   const [enqueued = 0, dequeued = 0] = [rowsOf(Enqueued)[0]?.value, rowsOf(Dequeued)[0]?.value]
   findings.compareCount("messages", enqueued - dequeued, items.length)
   findings.compareCount("dead letters", rowsOf(DeadLetterCount)[0]?.value, deadLetters.length)
@@ -131,7 +133,7 @@ const checkState = Effect.fnUntraced(
 /** Checks the server's entries in the indexes of its definition. */
 const checkIndexes = Effect.fnUntraced(function*(
   tx: Attempt,
-  { findings, header, keys, rowsOf }: ServerSnapshot
+  { agenda, findings, header, keys, rowsOf }: ServerSnapshot
 ): Effect.fn.Return<void> {
   const { indexes, name, tuid } = keys.ref
   if (rowsOf(Headers).length > 0 && !(yield* ServerList.of(indexes).has(tx, [tuid], true))) {
@@ -143,10 +145,10 @@ const checkIndexes = Effect.fnUntraced(function*(
   if (hasMessages && !hasReadyMarker) {
     findings.add("missing", "the server has messages but no ready marker, so hosts cannot find it")
   }
-  const millis = rowsOf(ServerAlarm)[0]?.value
+  const millis = alarmOf(agenda)
   if (hasReadyMarker) return
-  const due = rowsOf(Timers)[0]?.key?.[0]
-  if (typeof due === "number" && (millis === undefined || millis > due)) {
+  const due = Math.min(agenda.timers[0]?.due ?? Infinity, rowsOf(Timers)[0]?.key?.[0] ?? Infinity)
+  if (due < Infinity && (millis === undefined || millis > due)) {
     findings.add("missing", "the server has timers but no alarm for the earliest one")
   } else if (millis !== undefined && !(yield* hasKey(tx, alarmKey(keys.ref, millis)))) {
     findings.add("missing", "the server's alarm is missing from the alarm index")

@@ -2,6 +2,7 @@
 import type * as Tuple from "../../../../Tuple.ts"
 import type * as Envelopes from "../../../queue/envelope.ts"
 import type { ServerSpace } from "../../../queue/spaces.ts"
+import type { AgendaRow } from "../../../server/agenda/row.ts"
 import type * as Header from "../../../server/storage/header.ts"
 import type { ServerKeys } from "../../../server/storage/layout.ts"
 import type * as Table from "../../../store/table/table.ts"
@@ -14,6 +15,7 @@ export interface ServerSnapshot {
   readonly rowsOf: <K extends Tuple.Tuple, V>(
     table: Table.Table<typeof ServerSpace, K, V>
   ) => ReadonlyArray<Table.Row<K, V>>
+  readonly agenda: AgendaRow
   readonly findings: Findings
   readonly header: Header.ServerHeader | undefined
   /** All stored messages of the server: queued, locked and dead-lettered. */

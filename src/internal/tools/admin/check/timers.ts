@@ -1,16 +1,17 @@
 /** Checks that a server's timers, their id records and the timer counter are consistent. */
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
-import { TimerIds } from "../../../queue/timerIds.ts"
-import { TimerMessageKeys } from "../../../server/timers/messages.ts"
-import { TimerCount, Timers, toTimerRow } from "../../../server/timers/storage.ts"
+import { TimerCount, TimerIds, TimerMessageKeys, Timers, toTimerRow } from "../../../server/timers/storage.ts"
 import * as Table from "../../../store/table/table.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
 
 /** Checks the layout described in `server/timers/storage.ts`. */
-export const checkTimers = ({ findings, rowsOf }: ServerSnapshot): void => {
+export const checkTimers = ({ agenda, findings, rowsOf }: ServerSnapshot): void => {
   const ids = new Map(rowsOf(TimerIds).filter(Table.isIntact).map(({ key: [id], value }) => [id, value]))
   const rows = rowsOf(Timers)
+  if (agenda.splits === 0 && rows.length + ids.size > 0) {
+    findings.add("orphan", "the server has rows of timers, but its agenda is not split")
+  }
   const timers = rows.filter(Table.isIntact).map((row) => toTimerRow(row).timer)
   for (const timer of timers) {
     if (timer === undefined) {
@@ -28,7 +29,7 @@ export const checkTimers = ({ findings, rowsOf }: ServerSnapshot): void => {
   for (const [id, { position }] of ids) {
     if (position) findings.add("missing", `timer ${JSON.stringify(id)} has an id record but does not exist`)
   }
-  const generations = new Set(timers.map((timer) => timer && Bytes.toLatin1(timer.generation)))
+  const generations = new Set([...agenda.timers, ...timers].map((timer) => timer && Bytes.toLatin1(timer.generation)))
   for (const { key: [generation] } of rowsOf(TimerMessageKeys).filter(Table.isIntact)) {
     if (generations.has(Bytes.toLatin1(generation))) continue
     findings.add("orphan", "a message is tracked for a timer that does not exist")

@@ -1,0 +1,274 @@
+/**
+ * A server's agenda: its timers, its alarm and the number of its idempotency records. This class hides its two forms. A
+ * *packed* agenda is one row (`row.ts`). In a *split* one, that row keeps only the alarm, and each timer and each count has
+ * rows of its own (`timers/storage.ts`), so that their writers do not conflict.
+ *
+ * Owner: one operation of a transaction attempt. All changes go to the attempt's buffer, so several operations can
+ * interleave, and the commit writes the row once.
+ *
+ * 1. The stored row decides the form. A missing row is an empty packed agenda.
+ * 2. An agenda is split when its timers do not fit, or when transactions contend for its row (`access.ts`). It is packed
+ *    again only while it has no timers.
+ * 3. A request to split is a blind write, which leaves the packed timers in the row. The next writer moves them out before
+ *    it changes anything. Until then, an id record is newer than a packed timer with that id, and replaces it.
+ * 4. Every other write of the row has a read conflict on it, and takes place only if something changes.
+ * 5. The writers of a split agenda have a read conflict on its fence, which packing and deleting it clear.
+ */
+import * as Effect from "effect/Effect"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { notifyAlarm } from "../../queue/notificationLog.ts"
+import { markReady, type ServerRef } from "../../queue/readyIndex.ts"
+import type { ServerSpace } from "../../queue/spaces.ts"
+import * as Table from "../../store/table/table.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { alarmKey } from "../storage/alarmIndex.ts"
+import * as TimerStorage from "../timers/storage.ts"
+import {
+  type StoredTimer,
+  TimerCount,
+  type TimerIdRecord,
+  TimerIds,
+  TimerMessageKeys,
+  Timers
+} from "../timers/storage.ts"
+import * as Row from "./row.ts"
+import { type AgendaRow, type FiredTimer, RecordCount } from "./row.ts"
+
+export interface AgendaKeys extends Table.Instance<typeof ServerSpace> {
+  readonly agenda: Uint8Array
+  readonly header: Uint8Array
+  readonly ref: ServerRef
+  readonly isHosted: boolean
+  /** Whether the agenda was split when these keys last read it. It only decides what is prefetched. */
+  wasSplit: boolean
+}
+
+/** The time for which an agenda in use stays split, so that it does not change its form with every message. */
+const MIN_SPLIT_MILLIS = 60_000
+
+/** Returns a key that never has a value (invariant 5). */
+export const fenceKey = (keys: AgendaKeys): Uint8Array => Bytes.keyAfter(keys.agenda)
+
+const without = <Timer extends FiredTimer>(timers: ReadonlyArray<Timer>, id: string): Array<Timer> =>
+  timers.filter((timer) => timer.id !== id)
+
+export class Agenda {
+  readonly tx: Attempt
+  readonly keys: AgendaKeys
+  /** The row in the attempt's snapshot. */
+  readonly stored: Uint8Array | undefined
+
+  constructor(tx: Attempt, keys: AgendaKeys, stored: Uint8Array | undefined) {
+    this.tx = tx
+    this.keys = keys
+    this.stored = stored
+  }
+
+  get row(): AgendaRow {
+    return Row.toRow(this.tx.applyWrites(this.keys.agenda, this.stored))
+  }
+
+  addReadConflict(): void {
+    this.tx.addReadConflict(Bytes.singleKeyRange(this.keys.agenda))
+  }
+
+  #update(change: Partial<AgendaRow>): void {
+    const row = { ...this.row, ...change }
+    const bytes = Row.encode(row)
+    this.addReadConflict()
+    if (!Row.fits(row, this.keys.agenda, bytes)) this.#moveOut(row)
+    else if (Row.isEmpty(bytes)) this.tx.clear(this.keys.agenda)
+    else this.tx.set(this.keys.agenda, bytes)
+  }
+
+  // --- The alarm ---
+
+  get alarmMillis(): number | undefined {
+    return Row.alarmOf(this.row)
+  }
+
+  /** Moves the alarm, or deletes it if `dueMillis` is `Infinity`. */
+  setAlarm(dueMillis: number): void {
+    const { keys, row, tx } = this
+    const indexedMillis = dueMillis === Infinity ? undefined : dueMillis
+    this.addReadConflict()
+    if (indexedMillis === row.indexedMillis && row.rechecks === 0) return
+    if (row.indexedMillis !== undefined) tx.clear(alarmKey(keys.ref, row.indexedMillis))
+    this.#update({ indexedMillis, rechecks: 0 })
+    if (indexedMillis === undefined) return
+    tx.set(alarmKey(keys.ref, indexedMillis), tx.attemptId)
+    if (keys.isHosted) notifyAlarm(tx, keys.ref, indexedMillis)
+  }
+
+  ensureAlarmDueBy(dueMillis: number): void {
+    if (dueMillis < (this.alarmMillis ?? Infinity)) this.setAlarm(dueMillis)
+    else this.addReadConflict()
+  }
+
+  /** Replaces a hosted server's entry in the alarm index with a ready marker, so that its next turn checks its timers. */
+  fireAlarm(): void {
+    this.setAlarm(Infinity)
+    this.#update({ rechecks: 1 })
+    markReady(this.tx, this.keys.ref)
+  }
+
+  /** Removes the request for a pause, and returns its length in milliseconds. */
+  takePause(): number {
+    const { pauseMillis } = this.row
+    if (pauseMillis > 0) this.#update({ pauseMillis: 0 })
+    return pauseMillis
+  }
+
+  // --- Counts, which are read without a read conflict ---
+
+  countRecords(): Effect.Effect<number> {
+    return this.#count(this.row.recordCount, RecordCount)
+  }
+
+  countTimers(): Effect.Effect<number> {
+    return Effect.flatMapEager(this.#validRow(), ({ timers }) => this.#count(timers.length, TimerCount))
+  }
+
+  #count(packed: number, counter: typeof TimerCount): Effect.Effect<number> {
+    if (!this.isSplit) return Effect.succeed(packed)
+    return Effect.mapEager(counter.of(this.keys).get(this.tx, [], true), (count = 0) => packed + count)
+  }
+
+  addRecords(amount: number): void {
+    if (this.isSplit) RecordCount.of(this.keys).add(this.tx, [], amount)
+    else this.#update({ recordCount: Math.max(0, this.row.recordCount + amount) })
+  }
+
+  // --- Timers ---
+
+  findTimer(id: string): Effect.Effect<TimerIdRecord | undefined> {
+    if (this.isSplit) return TimerIds.of(this.keys).get(this.tx, [id])
+    const timer = this.row.timers.find((timer) => timer.id === id)
+    if (timer !== undefined) return Effect.succeed(TimerStorage.toIdRecord(timer, 1))
+    const fired = this.row.fired.find((timer) => timer.id === id)
+    return Effect.succeed(fired && { generation: fired.generation, position: undefined })
+  }
+
+  /** Stores a timer in place of `previous`, which `findTimer` has returned for its id. */
+  putTimer(timer: StoredTimer, previous: TimerIdRecord | undefined): void {
+    const { keys, row, tx } = this
+    TimerStorage.untrackMessage(tx, keys, previous, timer.generation)
+    if (!this.isSplit && timer.message.length > Row.MAX_VALUE_BYTES) this.#moveOut(row)
+    if (this.isSplit) return TimerStorage.write(tx, keys, timer, previous)
+    const timers = [...without(row.timers, timer.id), timer].sort(TimerStorage.compare)
+    this.#update({ timers, fired: without(row.fired, timer.id) })
+  }
+
+  /** Deletes a timer. With `keepsMessage`, a message that it has sent stays valid. */
+  removeTimer(id: string, record: TimerIdRecord, { keepsMessage = false } = {}): void {
+    const { keys, row, tx } = this
+    TimerStorage.untrackMessage(tx, keys, record)
+    if (this.isSplit) return TimerStorage.remove(tx, keys, id, record, keepsMessage)
+    const fired = without(row.fired, id)
+    if (keepsMessage) fired.push({ id, generation: record.generation })
+    this.#update({ timers: without(row.timers, id), fired })
+  }
+
+  removeAllTimers(): void {
+    const { keys, row, tx } = this
+    if (this.isSplit) {
+      for (const table of [Timers, TimerIds, TimerMessageKeys, TimerCount]) table.of(keys).clear(tx, [])
+    }
+    for (const timer of row.timers) TimerStorage.untrackMessage(tx, keys, TimerStorage.toIdRecord(timer, 1))
+    if (row.timers.length + row.fired.length > 0) this.#update({ timers: [], fired: [] })
+  }
+
+  /** Invalidates the messages of all timers that fire no more. */
+  removeFiredTimers(): Effect.Effect<void> {
+    if (this.isSplit) return TimerStorage.removeFired(this.tx, this.keys)
+    if (this.row.fired.length > 0) this.#update({ fired: [] })
+    return Effect.void
+  }
+
+  /** Returns the packed timers. If the agenda is split, `Timers` has the others. */
+  packedTimers(): Effect.Effect<ReadonlyArray<StoredTimer>> {
+    return Effect.mapEager(this.#validRow(), ({ timers }) => timers)
+  }
+
+  // --- Changing the form ---
+
+  get isSplit(): boolean {
+    return this.row.splits > 0
+  }
+
+  /** Whether the agenda is split, and nothing has to move out of its row (invariant 3). */
+  get isSplitComplete(): boolean {
+    return this.isSplit && this.row.splitUntilMillis !== 0
+  }
+
+  /** Returns the row without the timers that id records have replaced (invariant 3). */
+  #validRow(): Effect.Effect<AgendaRow> {
+    const { keys, row, tx } = this
+    if (!this.isSplit || this.isSplitComplete) return Effect.succeed(row)
+    const all = [...row.timers, ...row.fired]
+    return Effect.mapEager(allReads(all.map(({ id }) => TimerIds.of(keys).has(tx, [id], true))), (isReplaced) => {
+      const isValid = (timer: FiredTimer) => !isReplaced[all.indexOf(timer)]
+      return { ...row, timers: row.timers.filter(isValid), fired: row.fired.filter(isValid) }
+    })
+  }
+
+  split(): Effect.Effect<void> {
+    const { timers } = this.row
+    return Effect.mapEager(this.#validRow(), (valid) => {
+      // Another fiber of the transaction can have split the agenda during the reads.
+      if (this.isSplitComplete) return
+      for (const replaced of timers.filter(({ id }) => valid.timers.every((timer) => timer.id !== id))) {
+        TimerStorage.untrackMessage(this.tx, this.keys, TimerStorage.toIdRecord(replaced, 1))
+      }
+      this.#moveOut(valid)
+    })
+  }
+
+  #moveOut({ fired, recordCount, timers }: AgendaRow): void {
+    const { keys, tx } = this
+    for (const timer of timers) TimerStorage.write(tx, keys, timer, undefined)
+    for (const { generation, id } of fired) TimerIds.of(keys).set(tx, [id], { generation, position: undefined })
+    if (recordCount > 0) RecordCount.of(keys).add(tx, [], recordCount)
+    this.#update({
+      splits: 1,
+      splitUntilMillis: tx.timeMillis + MIN_SPLIT_MILLIS,
+      recordCount: 0,
+      timers: [],
+      fired: []
+    })
+  }
+
+  /** Packs a split agenda, unless it has a timer or too many fired ones. An empty agenda leaves no row. */
+  tryPack(): Effect.Effect<void> {
+    if (!this.isSplitComplete) return Effect.void
+    const { keys, tx } = this
+    const { writeCount } = tx
+    const ids = TimerIds.of(keys)
+    const reads = allReads([ids.range(tx, { limit: Row.MAX_PACKED_TIMERS, snapshot: true }), this.countRecords()])
+    return Effect.mapEager(reads, ([rows, recordCount]) => {
+      const hasChangedMeanwhile = tx.writeCount !== writeCount
+      const hasTimer = rows.some(({ value }) => value?.position !== undefined)
+      if (hasChangedMeanwhile || hasTimer || rows.length === Row.MAX_PACKED_TIMERS) return
+      tx.addReadConflict(ids.bounds())
+      tx.addReadConflict(Bytes.singleKeyRange(RecordCount.prefixOf(keys)))
+      // The tables of the timers are adjacent.
+      tx.clearRange(Timers.prefixOf(keys), Ranges.endOf(TimerMessageKeys.prefixOf(keys)))
+      tx.clear(RecordCount.prefixOf(keys))
+      tx.clear(fenceKey(keys))
+      const fired = rows.filter(Table.isIntact).map(({ key: [id], value: { generation } }) => ({ id, generation }))
+      this.#update({ splits: 0, splitUntilMillis: 0, pauseMillis: 0, recordCount: Math.max(0, recordCount), fired })
+    })
+  }
+
+  /** Postpones the next try to pack an agenda that is in use. */
+  staySplit(): void {
+    if (this.isSplitComplete) this.#update({ splitUntilMillis: this.tx.timeMillis + MIN_SPLIT_MILLIS })
+  }
+
+  /** Like `tryPack`, for an agenda without an alarm, which no background work would visit again. */
+  packIfUnused(): Effect.Effect<void> {
+    return this.alarmMillis === undefined ? this.tryPack() : Effect.void
+  }
+}

@@ -1,0 +1,68 @@
+/** Reads a server's timers in the order in which they fire, in either form of its agenda. All reads are snapshot reads. */
+import * as Effect from "effect/Effect"
+import * as Tuple from "../../../Tuple.ts"
+import * as Cursor from "../../base/encoding/cursor.ts"
+import type { Page } from "../../base/encoding/page.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import * as Chunks from "../../store/transaction/chunks.ts"
+import { readAgenda } from "../agenda/access.ts"
+import type { Agenda, AgendaKeys } from "../agenda/agenda.ts"
+import { type StoredTimer, type TimerRow, Timers, toKey, toTimerRow } from "./storage.ts"
+
+const fromPacked = (timer: StoredTimer): TimerRow => ({ timer, due: timer.due, keys: [] })
+
+/** Some timers of a server. `isComplete` is true if the server has no other timers. */
+export interface SomeTimers {
+  readonly rows: ReadonlyArray<TimerRow>
+  readonly isComplete: boolean
+}
+
+/**
+ * Returns the packed timers, and those in the first or the last `limit` rows. A timer whose chunks are not all among
+ * those rows appears as damaged.
+ */
+export const readSomeTimers = (agenda: Agenda, limit: number, reverse = false): Effect.Effect<SomeTimers> => {
+  if (!agenda.isSplit) return Effect.succeed({ rows: agenda.row.timers.map(fromPacked), isComplete: true })
+  const timers = Timers.of(agenda.keys)
+  const { begin, end } = timers.bounds()
+  const reads = allReads([agenda.packedTimers(), agenda.tx.getRange(begin, end, { limit, reverse, snapshot: true })])
+  return Effect.mapEager(reads, ([packed, stored]) => {
+    const rows = timers.decode(reverse ? stored.toReversed() : stored).map(toTimerRow)
+    return {
+      rows: packed.length === 0 ? rows : [...packed.map(fromPacked), ...rows].sort((a, b) => a.due - b.due),
+      isComplete: stored.length < limit
+    }
+  })
+}
+
+/** Returns the due time of a server's earliest timer, or `Infinity`. */
+export const readFirstDue = (tx: Attempt, keys: AgendaKeys): Effect.Effect<number> =>
+  Effect.map(
+    Effect.flatMap(readAgenda(tx, keys), (agenda) => readSomeTimers(agenda, 1)),
+    ({ rows }) => rows[0]?.due ?? Infinity
+  )
+
+/** Reads one page of timers. A packed timer gets the key that a split would give it, so a cursor is valid in both forms. */
+export const readTimerPage = Effect.fnUntraced(function*(
+  tx: Attempt,
+  keys: AgendaKeys,
+  { cursor, limit }: { readonly cursor?: string | undefined; readonly limit: number }
+): Effect.fn.Return<Page<TimerRow>> {
+  const timers = Timers.of(keys)
+  const [packed, page] = yield* allReads([
+    Effect.flatMap(readAgenda(tx, keys), (agenda) => agenda.packedTimers()),
+    timers.page(tx, { cursor, limit })
+  ])
+  const { begin } = Cursor.narrow(timers.bounds(), timers.prefix, cursor)
+  const { end } = Cursor.narrow(timers.bounds(), timers.prefix, page.cursor, true)
+  const rows = page.items.map(toTimerRow)
+  for (const timer of packed) {
+    const key = Chunks.chunkKey(timers.pack(toKey(timer)), 1, 1)
+    const isInPage = Tuple.compareBytes(begin, key) <= 0 && Tuple.compareBytes(key, end) < 0
+    if (isInPage) rows.push({ timer, due: timer.due, keys: [key] })
+  }
+  rows.sort((a, b) => Tuple.compareBytes(a.keys[0]!, b.keys[0]!))
+  const next = rows[limit]?.keys[0]
+  return { items: rows.slice(0, limit), cursor: next === undefined ? page.cursor : Cursor.encode(next, timers.prefix) }
+})
