@@ -170,11 +170,11 @@ export const observeWaiter = (key: string) =>
     return { context, waiting: Deferred.await(waiting) }
   })
 
-/** Returns the number of stored rows in each of the five idempotency keyspaces. */
+/** Returns the number of stored rows in the four idempotency keyspaces, and in the agenda, which counts the records. */
 export const keyRows = Effect.map(
   scan(tuid),
   (rows) =>
-    ["idem", "idemChunk", "idemExpiry", "idemOpen", "idemCount"].map((part) =>
+    ["idem", "idemChunk", "idemExpiry", "idemOpen", "agenda"].map((part) =>
       rows.filter(([area]) => area === part).length
     )
 )

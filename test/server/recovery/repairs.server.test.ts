@@ -19,7 +19,7 @@ import {
   startDesk,
   TUID
 } from "../desk.ts"
-import { inTenant, interceptedTenant, makeTests, otherTenantLayer, rowsUnder, scan, until } from "../support.ts"
+import { inTenant, interceptedTenant, makeTests, otherTenantLayer, rowsUnder, until } from "../support.ts"
 
 class Alarm
   extends DgenServer.Service<Alarm>()("Alarm", { state: Schema.Null, messages: { Ring: DgenServer.cast() } })

@@ -9,6 +9,7 @@ import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { trackListeners, untilWatching } from "../../backend/postgres/listening.ts"
 import { server, session } from "../../backend/postgres/support.ts"
 import { Ledger } from "../../server/ledger.ts"
+import { address, HOUR, makeReminders, storedAgenda } from "../../server/timers/reminders.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { client, get, live, record, set, start, stored, tenantLayer, untilItems } from "./userClient.ts"
@@ -318,6 +319,47 @@ describe("PostgresBackend.transactWith", () => {
           assert.strictEqual(yield* code("COMMIT"), expected)
         }
         assert.deepStrictEqual(yield* untilItems(yield* start, 1), ["late"])
+      })
+  )
+
+  for (const hosted of [true, false]) {
+    live(
+      `a caller-managed transaction replaces a packed timer beside a call of its server (hosted: ${hosted})`,
+      () =>
+        Effect.gen(function*() {
+          const { code, pg, run } = yield* client
+          const reminders = makeReminders({ hosted })
+          const server = yield* reminders.run
+          yield* server.call("Postpone", { id: "a", delay: HOUR })
+          for (const [id, delay] of [["a", 2 * HOUR], ["b", 0]] as const) {
+            yield* run("BEGIN")
+            yield* transactWith(pg, reminders.Reminders.castLaterTx("Ring", { text: id }, { ...address, id, delay }))
+            yield* server.call("Postpone", { id: "own", delay: 3 * HOUR }, { idempotencyKey: id })
+            assert.strictEqual(yield* code("COMMIT"), "none")
+            const timers = (yield* server.timers).filter(({ id }) => id !== "b")
+            assert.deepStrictEqual(timers.map(({ id, tag }) => `${id} ${tag}`), ["a Ring", "own Tick"])
+          }
+          yield* until(server.state, (state) => state?.rung.join() === "b")
+        })
+    )
+  }
+
+  live(
+    "a server that overtakes a caller-managed cancellation of a timer does not overtake all its retries",
+    () =>
+      Effect.gen(function*() {
+        const { code, pg, run } = yield* client
+        const reminders = makeReminders()
+        const server = yield* reminders.run
+        yield* server.call("Postpone", { id: "a", delay: HOUR })
+        const cancel = Effect.gen(function*() {
+          yield* run("BEGIN")
+          assert.isTrue(yield* transactWith(pg, reminders.Reminders.cancelTimerTx("a", address)))
+          yield* server.call("Postpone", { id: "own", delay: HOUR })
+          return yield* code("COMMIT")
+        })
+        yield* until(cancel, (result) => result === "none")
+        assert.strictEqual((yield* storedAgenda).form, "split")
       })
   )
 

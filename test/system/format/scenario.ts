@@ -82,6 +82,8 @@ const hostedServers = Effect.gen(function*() {
   yield* Effect.forkScoped(ada.call("Defer", undefined, { idempotencyKey: "open", timeout: "1 hour" }))
   yield* ada.castLater("Add", "reminder", { delay: "1 hour", id: "once" })
   yield* ada.castLater("Add", "daily", { cron: "0 3 * * *", id: "daily" })
+  // These split the agenda. That of the locked server stays packed.
+  for (const id of ["a", "b", "c"]) yield* ada.castLater("Add", id, { delay: "300 days", id })
   yield* Effect.all([ada.emit("placed"), settle, ada.emit(LARGE)])
   yield* (yield* order("blocked")).cast("Confirm", ["sent", "receipt", "survey", LARGE])
   const closed = yield* order("closed")

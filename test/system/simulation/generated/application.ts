@@ -154,6 +154,13 @@ export class Application {
     return this.classOf(server.definition).castTx(this.castTagOf(id), id, { tuid: [server.id] })
   }
 
+  /** Sets and cancels a timer that is too large to be packed. */
+  #splitAgenda(server: Server, message: string) {
+    const Self = this.classOf(server.definition)
+    const set = Self.castLaterSelfTx(this.castTagOf(message), message.padEnd(2_000), { delay: "1 day" })
+    return Effect.flatMap(set, (id) => Self.cancelTimerSelfTx(id))
+  }
+
   #runStep(server: Server, step: Step): Effect.Effect<unknown, DgenServer.TransactionError, Transaction.Transaction> {
     const [{ run }, Self] = [this, this.classOf(server.definition)]
     switch (step.kind) {
@@ -168,6 +175,7 @@ export class Application {
           delay: step.millis,
           ...step.isNamed && { id: "named" }
         }).pipe(
+          Effect.andThen(Math.floor(step.millis) % 3 === 0 ? this.#splitAgenda(server, step.next) : Effect.void),
           Effect.andThen(Clock.currentTimeMillis),
           Effect.flatMap((now) =>
             run.record({ kind: "timer set", id: step.next, dueMillis: now + step.millis, isNamed: step.isNamed })

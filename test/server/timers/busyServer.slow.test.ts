@@ -1,0 +1,122 @@
+/** Tests that a server that changes its agenda with every call starves no slower transaction, and is starved by none. */
+import { assert, describe } from "@effect/vitest"
+import { Effect, Fiber, Stream } from "effect"
+import { Admin, MemoryBackend, Tenant } from "effect-dgen"
+import { inTenant, interceptedTenant, makeTests, until } from "../support.ts"
+import { address, HOUR, makeReminders } from "./reminders.ts"
+
+const test = makeTests(MemoryBackend.layer, "busy")
+
+const FAST_MILLIS = 20
+const SLOW_MILLIS = 100
+
+type Reminders = ReturnType<typeof makeReminders>
+type Client = Effect.Success<Reminders["client"]>
+
+const slowClient = ({ client }: Reminders, millis = SLOW_MILLIS) =>
+  Effect.flatMap(interceptedTenant({ before: () => Effect.sleep(millis) }), (tenant) => inTenant(tenant)(client))
+
+/** Calls a server without a pause while `work` runs. Only the commits of messages are fast, also in its own process. */
+const whileBusy = Effect.fnUntraced(function*<E, R>(
+  { run }: Reminders,
+  timerOf: (call: number) => { id: string; delay: number },
+  work: (server: Client) => Effect.Effect<unknown, E, R>
+) {
+  const tenant = yield* interceptedTenant({
+    before: ({ mutations }) => {
+      const isMessage = mutations.some((write) => "key" in write && Buffer.from(write.key).includes("header"))
+      return Effect.sleep(isMessage ? FAST_MILLIS : SLOW_MILLIS)
+    }
+  })
+  const server = yield* inTenant(tenant)(run)
+  let calls = 0
+  const call = Effect.suspend(() => server.call("Postpone", timerOf(++calls), { idempotencyKey: `${calls}` }))
+  yield* call
+  const caller = yield* Effect.forkScoped(Effect.forever(call))
+  yield* Effect.timeout(work(server), "8 seconds")
+  assert.isUndefined(caller.pollUnsafe())
+  yield* Fiber.interrupt(caller)
+  assert.deepStrictEqual(yield* Stream.runCollect(Admin.tenants.check()), [])
+})
+
+const postponed = () => ({ id: "own", delay: HOUR })
+
+const untilRung = (server: Client, count: number) => until(server.state, (state) => state?.rung.length === count)
+
+const WORK: Record<string, (outside: Client, server: Client) => Effect.Effect<unknown, unknown>> = {
+  "setting and firing a timer": (outside, server) =>
+    Effect.andThen(outside.castLater("Ring", { text: "a" }, { delay: 500 }), untilRung(server, 1)),
+  "setting a timer unless it exists": (outside) =>
+    outside.castLater("Tick", { delay: HOUR, id: "a", ifExists: "ignore" }),
+  "the firing of a timer that it has set itself": (_, server) =>
+    Effect.andThen(server.call("Set", { id: "a", text: "a", at: 0 }), untilRung(server, 1)),
+  "cancelling a timer": (outside, server) =>
+    Effect.andThen(
+      server.call("Postpone", { id: "a", delay: HOUR }),
+      Effect.map(outside.cancelTimer("a"), assert.isTrue)
+    ),
+  "replacing the timer that it keeps setting": (outside) => outside.castLater("Tick", postponed()),
+  "cancelling the timer that it keeps setting": (outside) => Effect.map(outside.cancelTimer("own"), assert.isTrue),
+  "a cast with an idempotency key": (outside, server) =>
+    Effect.andThen(outside.cast("Ring", { text: "a" }, { idempotencyKey: "a" }), untilRung(server, 1)),
+  "50 concurrent setters": (outside, server) =>
+    Effect.andThen(
+      Effect.replicateEffect(outside.castLater("Ring", { text: "a" }, { delay: 500 }), 50, {
+        concurrency: "unbounded"
+      }),
+      untilRung(server, 50)
+    )
+}
+
+describe.each([true, false])("a busy server (hosted: %s)", (hosted) => {
+  const reminders = makeReminders({ hosted })
+
+  for (const [name, work] of Object.entries(WORK)) {
+    for (const [form, ids] of [["packed", ""], ["split", "vwxyz"]] as const) {
+      test(
+        `a busy server with a ${form} agenda does not starve ${name}`,
+        whileBusy(
+          reminders,
+          postponed,
+          Effect.fnUntraced(function*(server) {
+            for (const id of ids) yield* server.call("Postpone", { id, delay: 2 * HOUR })
+            yield* work(yield* slowClient(reminders), server)
+          })
+        )
+      )
+    }
+  }
+
+  for (const [name, idOf] of [["new timers", String], ["one timer", () => "own"]] as const) {
+    test(
+      `a server that keeps setting ${name} without a delay starves neither the setting nor the firing of another`,
+      whileBusy(
+        reminders,
+        (call) => ({ id: idOf(call), delay: 0 }),
+        (server) =>
+          Effect.flatMap(slowClient(reminders, 300), (outside) => WORK["setting and firing a timer"]!(outside, server))
+      )
+    )
+  }
+
+  test(
+    "a busy server does not starve the deletion of its expired idempotency records",
+    whileBusy(makeReminders({ hosted, retention: 1_000 }), postponed, () =>
+      until(
+        Tenant.transact(Admin.servers.idempotencyKeys("Reminders", address.tuid, { limit: 1 })),
+        ({ items }) => items[0]?.key !== "1"
+      ))
+  )
+
+  test(
+    "a process that sets a timer without a pause does not starve the calls of a slower server",
+    Effect.gen(function*() {
+      const server = yield* inTenant(yield* interceptedTenant({ before: () => Effect.sleep(SLOW_MILLIS) }))(
+        reminders.run
+      )
+      const outside = yield* slowClient(reminders, FAST_MILLIS)
+      yield* Effect.forkScoped(Effect.forever(outside.castLater("Tick", { delay: HOUR, id: "outside" })))
+      for (const key of "abc") yield* server.call("Postpone", postponed(), { idempotencyKey: key })
+    })
+  )
+})
