@@ -132,7 +132,7 @@ const CAST = splitList("add push, clear item, get header, range item, set header
 /**
  * Additional cost for a hosted server: the ready marker is set, then cleared with the counters when the queue is empty.
  */
-const HOSTED = splitList("add watch, clear ready, clear pop, clear push, get alarm, set ready")
+const HOSTED = splitList("add watch, clear ready, clear pop, clear push, get agenda, set ready")
 
 describe("the store cost of a definition without optional features", () => {
   itVirtual(
@@ -155,7 +155,7 @@ describe("the store cost of a definition without optional features", () => {
           "set state"
         ])
         // The consumer handles the cast and polls once more before it waits.
-        const waiting = splitList("get header, range item, range timer")
+        const waiting = splitList("get agenda, get header, range item")
         assert.deepStrictEqual(
           yield* costsUntilIdle(plain.cast("Add")),
           [...CAST, "set state", "add pop", ...waiting].sort()
@@ -165,7 +165,7 @@ describe("the store cost of a definition without optional features", () => {
         // The start, the consumer's first poll, and a call that loads the state.
         assert.deepStrictEqual(
           yield* costsUntilIdle(Effect.scoped(opened)),
-          splitList("get header, get header, get header, range item, range item, range state, range state, range timer")
+          splitList("get agenda, get header, get header, get header, range item, range item, range state, range state")
         )
       }))
   )

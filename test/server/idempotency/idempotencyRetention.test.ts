@@ -129,11 +129,14 @@ describe("the cost of idempotency keys", () => {
         yield* server.cast("Count")
         yield* until(server.queueLength, (length) => length === 0)
         assert.deepStrictEqual([idempotencyNames(seen.read), idempotencyNames(seen.written)], [[], []])
+        assert.notInclude(seen.written.join(), "agenda")
         assert.isAbove(seen.written.length, 0)
         seen.read.length = seen.written.length = 0
         yield* server.call("Add", { idempotencyKey: "a" })
-        const written = idempotencyNames(seen.written).map((name) => name.slice(0, name.indexOf("\u0000")))
-        assert.deepStrictEqual(written.sort(), ["\u0002idem", "\u0002idemCount", "\u0002idemExpiry"])
+        const written = seen.written.filter((name) => /idem|agenda/.test(name)).map((name) =>
+          name.slice(0, name.indexOf("\u0000"))
+        )
+        assert.deepStrictEqual(written.sort(), ["\u0002agenda", "\u0002idem", "\u0002idemExpiry"])
         seen.written.length = 0
         assert.strictEqual(yield* server.call("Add", { idempotencyKey: "a" }), 3)
         assert.deepStrictEqual(idempotencyNames(seen.written), [])

@@ -1,4 +1,4 @@
-/** Tests that a server that changes its agenda with every call starves no slower transaction, and is starved by none. */
+/** Tests that a server that changes its agenda with every call starves no slower transaction, and is starved by none (rule T7). */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Stream } from "effect"
 import { Admin, MemoryBackend, Tenant } from "effect-dgen"

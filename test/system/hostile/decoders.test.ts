@@ -6,6 +6,7 @@ import type { SeededRandom } from "../../../src/internal/backend/memory/simulati
 import { packValue, unpackValue } from "../../../src/internal/base/encoding/codec.ts"
 import { packStampedTuple } from "../../../src/internal/base/encoding/tuple/writer.ts"
 import * as Envelopes from "../../../src/internal/queue/envelope.ts"
+import { Agendas, EMPTY } from "../../../src/internal/server/agenda/row.ts"
 import * as Replies from "../../../src/internal/server/client/replyCodec.ts"
 import type { Definition, Message } from "../../../src/internal/server/definition/model.ts"
 import * as Header from "../../../src/internal/server/storage/header.ts"
@@ -168,6 +169,15 @@ describe("decoder fuzzing", () => {
     [packValue(headerShapes[0])],
     headerShapes,
     (bytes) => checkHeader(Buffer.concat([Buffer.from(version), bytes]))
+  )
+
+  const timer = { id: "a", generation: token, due: 5, version: 7n, index: 0, recurrence: undefined, message: token }
+  fuzzDecoder(
+    "fuzzed bytes either decode to an agenda or are rejected",
+    41,
+    [Agendas.value.encode({ ...EMPTY, indexedMillis: 5, timers: [timer], fired: [timer] })],
+    [],
+    (bytes) => Agendas.value.decode(bytes) !== undefined
   )
 
   const definition: Definition = {

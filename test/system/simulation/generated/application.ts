@@ -2,6 +2,9 @@
 import { Clock, Effect, Exit, Layer, Random, Schedule, Schema, SchemaGetter } from "effect"
 import { DgenServer, DgenWorkflow, Jobs, Tenant, type Transaction } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
+import { readAgenda } from "../../../../src/internal/server/agenda/access.ts"
+import { ServerKeys } from "../../../../src/internal/server/storage/layout.ts"
+import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
 import { computeExecutionId } from "../../../../src/internal/workflows/values.ts"
 import { deathNotice, type Handled, isRepaired, type Run, type State } from "./journal.ts"
 import { type Definition, has, type Host, type Sender, type Server, type Step, type Version } from "./plan.ts"
@@ -154,6 +157,14 @@ export class Application {
     return this.classOf(server.definition).castTx(this.castTagOf(id), id, { tuid: [server.id] })
   }
 
+  #noteAgendaForm({ definition: { name }, id }: Server) {
+    return withAttempt((tx) =>
+      Effect.map(readAgenda(tx, new ServerKeys(tx.prefix, [id], { name, hosted: true })), ({ isSplit }) => {
+        tx.onCommit.push(() => this.run.reached.add(isSplit ? "split agenda" : "packed agenda"))
+      })
+    )
+  }
+
   /** Sets and cancels a timer that is too large to be packed. */
   #splitAgenda(server: Server, message: string) {
     const Self = this.classOf(server.definition)
@@ -176,6 +187,7 @@ export class Application {
           ...step.isNamed && { id: "named" }
         }).pipe(
           Effect.andThen(Math.floor(step.millis) % 3 === 0 ? this.#splitAgenda(server, step.next) : Effect.void),
+          Effect.andThen(this.#noteAgendaForm(server)),
           Effect.andThen(Clock.currentTimeMillis),
           Effect.flatMap((now) =>
             run.record({ kind: "timer set", id: step.next, dueMillis: now + step.millis, isNamed: step.isNamed })

@@ -52,6 +52,8 @@ const GOALS: Record<string, Goal> = {
   ...FEATURES,
   "a state stays in its header": ({ run }) => run.reached.has("packed state"),
   "a state outgrows its header": ({ run }) => run.reached.has("split state"),
+  "a timer is packed": ({ run }) => run.reached.has("packed agenda"),
+  "a timer has rows of its own": ({ run }) => run.reached.has("split agenda"),
   "a lock ends without an outcome": leadsTo("locked", "locked"),
   "dead work sends a continuation": handles(({ id }) => isDeathNotice(id)),
   "a unique index refuses a key": ({ run }) => run.reached.has("UniqueViolation"),

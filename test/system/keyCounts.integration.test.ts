@@ -1,0 +1,94 @@
+/** Counts the keys that a call reads and writes on PostgreSQL. */
+import { assert, describe } from "@effect/vitest"
+import { Effect, Layer, Schema } from "effect"
+import { Backend, DgenServer, PostgresBackend } from "effect-dgen"
+import { temporaryDatabase } from "../backend/postgres/sharedServer.ts"
+import { harness, openLayer } from "../jobs/support.ts"
+import { inTenant, otherTenantLayer } from "../server/support.ts"
+import { idle } from "../support/idle.ts"
+
+const counts = { reads: 0, writes: 0 }
+
+const counted = (driver: Backend.DriverTransaction): Backend.DriverTransaction => {
+  const [get, getRange, commit] = [driver.get.bind(driver), driver.getRange.bind(driver), driver.commit.bind(driver)]
+  const methods: Partial<Backend.DriverTransaction> = {
+    get: (key) => {
+      counts.reads++
+      return get(key)
+    },
+    getRange: (begin, end, options) => {
+      counts.reads++
+      return getRange(begin, end, options)
+    },
+    commit: (request, onPreCommit) => {
+      counts.writes += request.mutations.length
+      return commit(request, onPreCommit)
+    }
+  }
+  return Object.assign(driver, methods)
+}
+
+const counting = Layer.effect(
+  Backend.Backend,
+  Backend.Backend.useSync((backend) => ({ ...backend, begin: Effect.map(backend.begin, counted) }))
+)
+
+const { timed } = harness(Layer.provide(counting, PostgresBackend.layer({ url: temporaryDatabase().url })))
+
+/** Returns the medians of some operations, because the first ones also create commit markers and start watches. */
+const measure = Effect.fnUntraced(function*<E, R>(operation: (n: number) => Effect.Effect<unknown, E, R>) {
+  const samples: Array<typeof counts> = []
+  for (let n = 0; n < 9; n++) {
+    Object.assign(counts, { reads: 0, writes: 0 })
+    yield* operation(n)
+    yield* idle
+    samples.push({ ...counts })
+  }
+  const median = (kind: keyof typeof counts) => samples.map((sample) => sample[kind]).sort((a, b) => a - b)[4]
+  return { reads: median("reads"), writes: median("writes") }
+})
+
+class Cart extends DgenServer.Service<Cart>()("Cart", {
+  hosted: true,
+  state: Schema.Array(Schema.Struct({ id: Schema.String, cents: Schema.Int })),
+  events: Schema.String,
+  messages: { Add: DgenServer.call({ payload: Schema.String }), Abandon: DgenServer.cast() }
+}) {}
+
+const cart = Cart.behaviour({
+  init: Effect.succeed(Array.from({ length: 10 }, (_, n) => ({ id: `${n}`, cents: 100 }))),
+  handlers: {
+    Add: Effect.fnUntraced(function*(id, items) {
+      yield* Cart.castLaterSelfTx("Abandon", { delay: "1 hour", id: "abandon" })
+      yield* Cart.emitSelfTx(id)
+      return DgenServer.reply(undefined, [...items.slice(1), { id, cents: 100 }])
+    }),
+    Abandon: () => DgenServer.noReply([])
+  }
+})
+
+describe("keys of calls on PostgreSQL", () => {
+  const measureCalls = (id: string) =>
+    measure((n) =>
+      Effect.flatMap(Cart.client({ tuid: [n] }), (client) => client.call("Add", id, { idempotencyKey: id }))
+    )
+
+  timed(
+    "a call to a small server with an idempotency key, a timer and an event stays within the keys of its route",
+    1_000_000,
+    Effect.gen(function*() {
+      yield* openLayer(Cart.layerHost(cart))
+      const elsewhere = inTenant(yield* otherTenantLayer)
+      const routes = [
+        ["new", yield* measureCalls("a"), 5, 12],
+        ["cached", yield* measureCalls("b"), 4, 9],
+        ["queued", yield* elsewhere(measureCalls("c")), 9, 24],
+        ["not cached", yield* elsewhere(Effect.provide(measureCalls("d"), Cart.layerInline(cart))), 5, 9]
+      ] as const
+      for (const [route, measured, reads, writes] of routes) {
+        assert.isAtMost(measured.reads!, reads, route)
+        assert.isAtMost(measured.writes!, writes, route)
+      }
+    })
+  )
+})
