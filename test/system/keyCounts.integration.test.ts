@@ -1,11 +1,13 @@
-/** Counts the keys that a call reads and writes on PostgreSQL. */
+/** Counts the keys that a call, a job and a workflow execution read and write on PostgreSQL. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
-import { Backend, DgenServer, PostgresBackend } from "effect-dgen"
+import { Backend, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant } from "effect-dgen"
 import { temporaryDatabase } from "../backend/postgres/sharedServer.ts"
 import { harness, openLayer } from "../jobs/support.ts"
 import { inTenant, otherTenantLayer } from "../server/support.ts"
 import { idle } from "../support/idle.ts"
+import { withLocalDigest } from "../support/virtualTime.ts"
+import { define, step } from "../workflows/support.ts"
 
 const counts = { reads: 0, writes: 0 }
 
@@ -46,6 +48,35 @@ const measure = Effect.fnUntraced(function*<E, R>(operation: (n: number) => Effe
   }
   const median = (kind: keyof typeof counts) => samples.map((sample) => sample[kind]).sort((a, b) => a - b)[4]
   return { reads: median("reads"), writes: median("writes") }
+})
+
+describe("keys of jobs and workflows on PostgreSQL", () => {
+  for (const [concurrency, result] of [[1, undefined], [10, "x".repeat(900)]] as const) {
+    timed(
+      `a job takes 11 reads and 17 writes from its addition to its end, at a concurrency of ${concurrency}`,
+      1_000_000,
+      Effect.gen(function*() {
+        const Mail = Jobs.make("mail", { data: Schema.String })
+        yield* openLayer(Mail.layerWorker(() => Effect.succeed(result), { concurrency }))
+        assert.deepStrictEqual(yield* measure((n) => Tenant.transact(Mail.add(n, "hello"))), { reads: 11, writes: 17 })
+      })
+    )
+  }
+
+  for (const [steps, reads, writes] of [[0, 6, 19], [3, 12, 25], [10, 26, 39]] as const) {
+    const Flow = define("Flow")
+    const activities = Array.from({ length: steps }, (_, index) => step([], `step ${index}`))
+    const worker = Flow.toLayer(() => Effect.as(Effect.forEach(activities, (each) => each), "x".repeat(20_000)))
+    timed(
+      `an execution with ${steps} steps takes ${reads} reads and ${writes} writes`,
+      1_000_000,
+      measure((n) => Flow.execute({ n })).pipe(
+        Effect.map((measured) => assert.deepStrictEqual(measured, { reads, writes })),
+        Effect.provide(Layer.provideMerge(worker, DgenWorkflow.layer())),
+        withLocalDigest
+      )
+    )
+  }
 })
 
 class Cart extends DgenServer.Service<Cart>()("Cart", {

@@ -90,6 +90,8 @@ describe("large numbers of idempotency records", () => {
         assert.deepStrictEqual(yield* keyRows, [1_800, 0, 1_800, 0, 1])
         yield* pass("61 minutes")
         yield* until(keyRows, ([rows]) => rows === 0)
+        // The scan for expired rows has given the started server an alarm, which keeps its agenda for half an hour.
+        yield* pass("31 minutes")
         assert.deepStrictEqual(yield* keyRows, [0, 0, 0, 0, 0])
         assert.strictEqual(yield* server.state, 1_800)
       })))

@@ -1,11 +1,23 @@
 /** Tests that a server that changes its agenda with every call starves no slower transaction, and is starved by none (rule T7). */
-import { assert, describe } from "@effect/vitest"
-import { Effect, Fiber, Stream } from "effect"
-import { Admin, MemoryBackend, Tenant } from "effect-dgen"
-import { inTenant, interceptedTenant, makeTests, until } from "../support.ts"
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Fiber, Logger, type Scope, Stream } from "effect"
+import { Admin, type Backend, Tenant } from "effect-dgen"
+import { Simulation } from "effect-dgen/testing"
+import { seed } from "../../support/seed.ts"
+import { inTenant, interceptedTenant } from "../support.ts"
 import { address, HOUR, makeReminders } from "./reminders.ts"
 
-const test = makeTests(MemoryBackend.layer, "busy")
+const test = (title: string, body: Effect.Effect<unknown, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>) => {
+  const program = Effect.provide(Effect.scoped(body), Tenant.layer(["busy"]))
+  const simulation = Simulation.run(
+    { seed, faults: { latencyMillis: 1 } },
+    (world) => Effect.flatMap(world.spawn("test", program), ({ exit }) => Effect.flatten(exit))
+  )
+  it.live(title, () => Effect.provide(simulation, Logger.layer([])))
+}
+
+const until = <A, E, R>(read: Effect.Effect<A, E, R>, isDone: (value: A) => boolean) =>
+  Effect.repeat(Effect.delay(read, 100), { until: isDone })
 
 const FAST_MILLIS = 20
 const SLOW_MILLIS = 100

@@ -3,10 +3,11 @@ import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Stream } from "effect"
 import { Admin, MemoryBackend, Tenant } from "effect-dgen"
 import { makeRandom } from "../../support/seed.ts"
+import { withVirtualTime } from "../../support/virtualTime.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../support.ts"
 import { address, HOUR, makeReminders, storedAgenda } from "./reminders.ts"
 
-const test = makeTests(MemoryBackend.layer, "forms")
+const test = makeTests(MemoryBackend.layer, "forms", (test) => withVirtualTime(test, "10 minutes"))
 
 const assertConsistent = Effect.map(
   Stream.runCollect(Admin.tenants.check()),

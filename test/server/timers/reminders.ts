@@ -39,7 +39,7 @@ export const makeReminders = ({ hosted = true, retention = 24 * HOUR, version = 
           DgenServer.reply(undefined, { ...state, calls: state.calls + 1 })
         ),
       Cancel: (id, state) => Effect.map(Reminders.cancelTimerSelfTx(id), (found) => DgenServer.reply(found, state)),
-      End: () => DgenServer.terminate()
+      End: () => DgenServer.noReply(DgenServer.terminate)
     }
   })
   const client = Reminders.client(address)

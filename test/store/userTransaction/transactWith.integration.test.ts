@@ -9,7 +9,7 @@ import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { trackListeners, untilWatching } from "../../backend/postgres/listening.ts"
 import { server, session } from "../../backend/postgres/support.ts"
 import { Ledger } from "../../server/ledger.ts"
-import { address, HOUR, makeReminders, storedAgenda } from "../../server/timers/reminders.ts"
+import { address, HOUR, makeReminders } from "../../server/timers/reminders.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { client, get, live, record, set, start, stored, tenantLayer, untilItems } from "./userClient.ts"
@@ -359,7 +359,7 @@ describe("PostgresBackend.transactWith", () => {
           return yield* code("COMMIT")
         })
         yield* until(cancel, (result) => result === "none")
-        assert.strictEqual((yield* storedAgenda).form, "split")
+        assert.deepStrictEqual((yield* server.timers).map(({ id }) => id), ["own"])
       })
   )
 

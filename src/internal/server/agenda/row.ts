@@ -5,10 +5,10 @@
  * conflict. An addition pads or cuts the row to the length of its operand, and makes zeros of a missing row. Zeros are
  * therefore an empty agenda, and bytes after the timers are ignored.
  */
-import { isBytes } from "../../base/runtime/realms.ts"
 import * as Result from "effect/Result"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import { ServerSpace } from "../../queue/spaces.ts"
 import { isTime } from "../../store/table/limits.ts"
 import * as Table from "../../store/table/table.ts"

@@ -8,7 +8,6 @@
  *    is valid only while the id record still has it (rule T3). After a timer's last firing, the id record stays until
  *    the message is handled.
  */
-import { isBytes } from "../../base/runtime/realms.ts"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
@@ -17,6 +16,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
 import type { CronSource } from "../../base/recurrence/cronExpression.ts"
 import type { MissedPolicy } from "../../base/recurrence/missed.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import { ServerSpace } from "../../queue/spaces.ts"
 import * as Key from "../../store/table/key.ts"
 import { isTime } from "../../store/table/limits.ts"
