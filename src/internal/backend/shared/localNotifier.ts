@@ -40,7 +40,7 @@ export class LocalNotifier {
 /** The local notifiers of this process by store, with their reference counts. */
 const localNotifiers = sharedValue(
   "localNotifiers",
-  () => (new Map<string, { readonly notifier: LocalNotifier; layers: number }>())
+  () => new Map<string, { readonly notifier: LocalNotifier; layers: number }>()
 )
 
 /** Returns the notifier that all open backend layers of a store share. */

@@ -59,7 +59,7 @@ const makePause = (schedule: Schedule.Schedule<unknown, unknown>): Effect.Effect
   )
 
 /** The errors whose source logs them and then interrupts every loop that they can reach (invariant 1). */
-export const finalErrors = sharedValue("finalErrors", () => (new WeakSet<object>()))
+export const finalErrors = sharedValue("finalErrors", () => new WeakSet<object>())
 
 const report = ({ component, name }: RetryOptions, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
   finalErrors.has(Cause.squash(cause) as object) && !Cause.hasDies(cause)

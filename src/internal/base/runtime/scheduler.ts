@@ -165,7 +165,7 @@ const processScheduler = sharedValue("processScheduler", () =>
 /** The scheduler of each clock that has been used, or `undefined` for a manual clock. */
 const schedulers = sharedValue(
   "schedulers",
-  () => (new WeakMap<Clock.Clock, WorkScheduler | undefined>([[systemClock, processScheduler]]))
+  () => new WeakMap<Clock.Clock, WorkScheduler | undefined>([[systemClock, processScheduler]])
 )
 
 /** Returns whether a clock advances while no other code runs. */

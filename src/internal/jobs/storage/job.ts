@@ -55,7 +55,7 @@ export const makeJob = <A>(
  * Fencing tokens of the job attempts that were completed in this process. Their leases ended normally and must not be
  * treated as lost.
  */
-const locallyCompleted = sharedValue("locallyCompletedJobs", () => (new WeakSet<Uint8Array>()))
+const locallyCompleted = sharedValue("locallyCompletedJobs", () => new WeakSet<Uint8Array>())
 
 /**
  * Records that this transaction completes the job attempt identified by `token`. The record is added as soon as the

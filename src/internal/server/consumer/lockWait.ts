@@ -52,7 +52,7 @@ export const awaitOrBreakLock = (
   })
 
 /** The tokens of the locks whose sections are running in this process. */
-const runningSections = sharedValue("runningSections", () => (new Set<string>()))
+const runningSections = sharedValue("runningSections", () => new Set<string>())
 
 /** Runs a part of a locked section. */
 export const inSection = <A, E>({ lock }: AcquiredLock, effect: Effect.Effect<A, E>): Effect.Effect<A, E> =>

@@ -20,7 +20,7 @@ import type { Message } from "../definition/model.ts"
 import { isTransactionError } from "../definition/transactionError.ts"
 
 /** The errors for the unreadable states of servers that were called with `callTx`, or read with `stateTx`. */
-export const calleeStateErrors = sharedValue("calleeStateErrors", () => (new WeakSet<object>()))
+export const calleeStateErrors = sharedValue("calleeStateErrors", () => new WeakSet<object>())
 
 /** The errors that pause a message. `blockedBy` completes the log line "the handler is blocked by". */
 const PAUSING_ERRORS: ReadonlyArray<{ readonly matches: (error: unknown) => boolean; readonly blockedBy: string }> = [

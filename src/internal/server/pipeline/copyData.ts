@@ -26,6 +26,7 @@ const copyObject = (value: object): object => {
   if (isMap(value)) return new Map(copyData([...value]) as Array<[unknown, unknown]>)
   if (isSet(value)) return new Set([...value].map(copyData))
   // In a `vm` context, `structuredClone` returns a value of the outer realm, which a schema would refuse.
+  // @effect-diagnostics-next-line globalDate:off
   if (isDate(value)) return new Date(value)
   if (isBytes(value)) return new Uint8Array(value)
   if (ArrayBuffer.isView(value)) return structuredClone(value)

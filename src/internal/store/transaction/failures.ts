@@ -17,7 +17,7 @@ const LIMIT_REASONS: ReadonlySet<Reason["_tag"]> = new Set([
  * The errors of the library's own checks. Their reason does not identify them: a driver also reports `InvalidArgument`,
  * for example for a missing privilege.
  */
-const rejections = sharedValue("rejectedCommits", () => (new WeakSet<BackendError>()))
+const rejections = sharedValue("rejectedCommits", () => new WeakSet<BackendError>())
 
 /** Creates the error for an operation that the library rejects before it reaches the store. */
 export const rejection = (reason: Reason): BackendError => {
