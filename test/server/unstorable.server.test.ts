@@ -109,9 +109,9 @@ storeSuite((name, backend) => {
     test(
       "a message that only the backend refuses at the commit is dead-lettered at once",
       Effect.gen(function*() {
-        const { state } = yield* serverKeys(TUID)
+        const { header, state } = yield* serverKeys(TUID)
         const isRefused = (write: Backend.Mutation) =>
-          touches(state)(write) && "key" in write && includes(write.key, "bad")
+          write.op === "set" && (touches(state)(write) || touches(header)(write)) && includes(write.value, "bad")
         const tenant = yield* interceptedTenant({
           before: ({ mutations }) => mutations.some(isRefused) ? Effect.fail(tooLarge) : Effect.void
         })

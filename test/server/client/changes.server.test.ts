@@ -14,7 +14,8 @@ type Items = ReadonlyArray<typeof Item.Type>
 const items = (...ids: ReadonlyArray<string>): Items => ids.map((id, n) => ({ id, n }))
 
 class Shelf extends DgenServer.Service<Shelf>()("Shelf", {
-  state: Schema.Struct({ list: Schema.Array(Item), count: Schema.Int, text: Schema.String }),
+  // Without the annotation, a hosted server would keep a small state in its header.
+  state: Schema.Struct({ list: StateCodec.components(Schema.Array(Item)), count: Schema.Int, text: Schema.String }),
   messages: {
     /** Replaces the list with the given ids. Existing items keep their object identity. */
     Order: DgenServer.call({ payload: Schema.Array(Schema.String) }),

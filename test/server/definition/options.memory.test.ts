@@ -1,6 +1,7 @@
 /** Tests each server option: its default, its effect and its validation. */
 import { assert, describe } from "@effect/vitest"
 import { Duration, Effect, Exit, Layer, Schedule, Schema } from "effect"
+import { StateCodec } from "effect-dgen"
 import { CONSUME_K_LIMIT } from "../../../src/internal/server/definition/optionRules.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../../../src/internal/store/table/limits.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
@@ -8,7 +9,8 @@ import * as DgenServer from "../hostable.ts"
 import { captureLogs, inTenant, interceptedTenant, makeTests, scan, serverKeys, touches, until } from "../support.ts"
 
 class Plain extends DgenServer.Service<Plain>()("Plain", {
-  state: Schema.Struct({ items: Schema.Array(Schema.String) }),
+  // The annotation keeps the state out of the header, so that each load shows as a range read.
+  state: StateCodec.assigns(Schema.Struct({ items: Schema.Array(Schema.String) })),
   messages: {
     Add: DgenServer.call({ payload: { item: Schema.String }, success: Schema.Int }),
     AddCast: DgenServer.cast({ payload: { item: Schema.String } })

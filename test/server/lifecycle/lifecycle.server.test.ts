@@ -175,11 +175,11 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
-        const { state } = yield* serverKeys(["FailureServer"])
+        const { header } = yield* serverKeys(["FailureServer"])
         let hold = false
         const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
-            hold && mutations.some(touches(state))
+            hold && mutations.some(touches(header))
               ? Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go))
               : Effect.void
         })

@@ -268,7 +268,7 @@ storeSuite((name, backend) => {
         let remove: Effect.Effect<void> | undefined
         const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
-            mutations.some((write) => "key" in write && Buffer.from(write.key).includes("raced"))
+            mutations.some((write) => write.op === "set" && Buffer.from(write.value).includes("raced"))
               ? remove!
               : Effect.void
         })

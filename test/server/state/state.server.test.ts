@@ -1,6 +1,7 @@
 /** Tests stored states that do not match their schema, at start and while a server runs (rule R16). */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Schema } from "effect"
+import { StateCodec } from "effect-dgen"
 import { packValue } from "../../../src/internal/base/encoding/codec.ts"
 import * as Header from "../../../src/internal/server/storage/header.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
@@ -23,7 +24,8 @@ const messages = {
 }
 
 class Count extends DgenServer.Service<Count>()("Count", {
-  state: Schema.Struct({ inner: Schema.Struct({ count: Schema.Int }) }),
+  // The annotation gives the state of a hosted server rows that a test can corrupt.
+  state: StateCodec.assigns(Schema.Struct({ inner: Schema.Struct({ count: Schema.Int }) })),
   messages
 }) {}
 

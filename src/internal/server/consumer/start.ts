@@ -12,7 +12,7 @@
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
-import * as StateCodec from "../../../StateCodec.ts"
+import type * as StateCodec from "../../../StateCodec.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
 import { withCleanContext } from "../../base/runtime/asyncContext.ts"
@@ -40,12 +40,12 @@ import { IndexWriter } from "../indexes/writer.ts"
 import { startExpiry } from "../lifecycle/expiry.ts"
 import { acquireOutboxWorker } from "../outbox/worker.ts"
 import { initialHeader, latestStateVersion, type ServerHeader } from "../storage/header.ts"
-import type { ServerKeys } from "../storage/layout.ts"
+import { type ServerKeys, States } from "../storage/layout.ts"
 import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../storage/loadFailure.ts"
 import { writeManifest } from "../storage/manifest.ts"
 import { addToList, decodeHeader, readState, withServerIdentity } from "../storage/state.ts"
-import { checkGrowth, rejectedState } from "../storage/stateSize.ts"
-import { writeHeader } from "../storage/stateWrite.ts"
+import { rejectedState } from "../storage/stateSize.ts"
+import { writeHeader, writeState } from "../storage/stateWrite.ts"
 import { consume } from "./consumer.ts"
 import * as ServerHandle from "./handle.ts"
 import { checkStartedServer, dueOfStartedServer } from "./pendingWork.ts"
@@ -87,13 +87,9 @@ const initialise = Effect.fnUntraced(function*(
 /** Writes the initial state. An existing lock is preserved. */
 const writeInitialState = Effect.fnUntraced(
   function*(definition: Definition, tx: Attempt, keys: ServerKeys, header: ServerHeader | undefined, initial: unknown) {
-    const stored = yield* StateCodec.make(definition.state).writeIn(
-      tx,
-      keys.state,
-      undefined,
-      initial,
-      (size) => checkGrowth(size, 0)
-    )
+    if (header !== undefined) States.of(keys).clear(tx, [])
+    const nothing = { header: initialHeader(definition), state: undefined, stored: undefined }
+    const { packedState, stored } = yield* writeState({ definition, keys }, tx, nothing, initial)
     const version = Bytes.toLatin1(tx.attemptId)
     // A reset also moves the server to the latest state version.
     const baseHeader = header ??
@@ -106,7 +102,7 @@ const writeInitialState = Effect.fnUntraced(
       ...baseHeader,
       indexes: writer.indexes,
       version,
-      packedState: undefined,
+      packedState,
       stateSize: stored.size,
       stateVersion: latestStateVersion(definition)
     })
