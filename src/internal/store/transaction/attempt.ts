@@ -18,6 +18,7 @@
 import type * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import { constVoid } from "effect/Function"
 import {
   type Backend,
   type CommitRequest,
@@ -35,7 +36,7 @@ import * as BackendError from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { addBytes } from "../../base/encoding/counters.ts"
 import type { CountingScheduler } from "../../base/runtime/countingScheduler.ts"
-import { allReads, isResolved } from "../../base/runtime/eager.ts"
+import { isResolved } from "../../base/runtime/eager.ts"
 import type { WorkClass } from "../../base/runtime/workClass.ts"
 import { AttemptCommitRequest } from "./commitRequest.ts"
 import { rejection } from "./failures.ts"
@@ -332,13 +333,10 @@ export class Attempt {
   prefetch(reads: () => ReadonlyArray<Read>): Effect.Effect<void> {
     if (!this.keyspace.backend.isRemote) return Effect.void
     if (this.isAborted()) return this.#die()
-    return Effect.asVoid(allReads(
-      reads().map((read) =>
-        "limit" in read
-          ? this.#read(() => this.reads.getRange({ ...read, limit: this.pageSize(read.limit) }))
-          : this.getCommitted(read)
-      )
-    ))
+    const paged = reads().map((read) => "limit" in read ? { ...read, limit: this.pageSize(read.limit) } : read)
+    const areKeysValid = paged.every((read) => "limit" in read || this.#checkKey(read))
+    if (!areKeysValid) return this.#die()
+    return Effect.mapEager(this.#read(() => this.reads.fetchAll(paged)), constVoid)
   }
 
   getRange(

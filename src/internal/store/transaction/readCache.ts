@@ -14,6 +14,7 @@
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import * as Effectable from "effect/Effectable"
 import * as Fiber from "effect/Fiber"
 import { type DriverTransaction, type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
@@ -47,11 +48,29 @@ interface Span {
   readonly rows: Rows
 }
 
-/** A read in flight. Its fiber starts when the first reader runs `result`. */
-interface Flight {
-  readonly result: Effect.Effect<any, BackendError>
-  fiber?: Fiber.Fiber<unknown, BackendError>
+/** A read in flight. Its fiber starts when the first reader runs it. */
+class Flight<A> extends Effectable.Class<A, BackendError> {
+  fiber: Fiber.Fiber<A, BackendError> | undefined
+  readonly #cache: ReadCache
+  readonly #read: Effect.Effect<A, BackendError>
+
+  constructor(cache: ReadCache, read: Effect.Effect<A, BackendError>) {
+    super()
+    this.#cache = cache
+    this.#read = read
+  }
+
+  start(context: Context.Context<never>): Fiber.Fiber<A, BackendError> {
+    this.fiber ??= Effect.runForkWith(this.#cache.context ?? context)(this.#read)
+    return this.fiber
+  }
+
+  asEffect(): Effect.Effect<A, BackendError> {
+    return Effect.withFiber(({ context }) => Fiber.join(this.start(context)))
+  }
 }
+
+const isFlight = (read: unknown): read is Flight<unknown> => read instanceof Flight
 
 const rowsBefore = ({ rows }: Span, key: string): number => countBefore(rows, (row) => toLatin1(row.key) < key)
 
@@ -70,7 +89,7 @@ export class ReadCache {
   #spans: Array<Span> = []
   #bytes = 0
   #version: bigint | undefined
-  #inFlight: Map<string, Flight> | undefined
+  #inFlight: Map<string, Flight<any>> | undefined
 
   constructor(driver: DriverTransaction, startMillis: number) {
     this.#driver = driver
@@ -113,6 +132,22 @@ export class ReadCache {
     const rest = reverse ? { end: fromLatin1(span.low) } : { begin: fromLatin1(span.high) }
     const more = this.getRange({ ...read, ...rest, limit: limit - rows.length })
     return Effect.mapEager(more, (more) => rows.concat(more))
+  }
+
+  /** Fills the cache with several reads at once. Each flight has its own fiber, so waiting for them needs no further ones. */
+  fetchAll(reads: ReadonlyArray<Read>): Effect.Effect<unknown, BackendError> {
+    const results = reads.map((read): Effect.Effect<unknown, BackendError> =>
+      "limit" in read ? this.getRange(read) : this.get(read)
+    )
+    const pending = results.filter((result) => !isResolved(result))
+    if (pending.length <= 1) return pending[0] ?? Effect.void
+    // The remainder of a range that is partly cached starts only when it runs.
+    if (!pending.every(isFlight)) return Effect.all(pending, { concurrency: "unbounded", discard: true })
+    return Effect.withFiber(({ context }) => {
+      const fibers = pending.map((flight) => flight.start(context))
+      // The last read usually ends last, so this fiber is suspended only once.
+      return Effect.forEach(fibers.reverse(), Fiber.join, { discard: true })
+    })
   }
 
   close(): void {
@@ -172,7 +207,7 @@ export class ReadCache {
     keep: (result: A) => void
   ): Effect.Effect<A, BackendError> {
     const shared = this.#inFlight?.get(id)
-    if (shared !== undefined) return shared.result
+    if (shared !== undefined) return shared
     const read = evaluateEager(request())
     if (isResolved(read)) {
       keep(read.value)
@@ -184,10 +219,8 @@ export class ReadCache {
       keep(result)
       return result
     })
-    const flight: Flight = {
-      result: Effect.withFiber(({ context }) => Fiber.join(flight.fiber ??= runForkClean(this.context ?? context)(run)))
-    }
+    const flight = new Flight(this, run)
     inFlight.set(id, flight)
-    return flight.result
+    return flight
   }
 }
