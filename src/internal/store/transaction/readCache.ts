@@ -61,7 +61,7 @@ class Flight<A> extends Effectable.Class<A, BackendError> {
   }
 
   start(context: Context.Context<never>): Fiber.Fiber<A, BackendError> {
-    this.fiber ??= Effect.runForkWith(this.#cache.context ?? context)(this.#read)
+    this.fiber ??= runForkClean(this.#cache.context ?? context)(this.#read)
     return this.fiber
   }
 

@@ -141,7 +141,7 @@ const retryLoop = Effect.fnUntraced(function*<A, E>(
     const decision = decideRetry(state, outcome)
     switch (decision._tag) {
       case "GiveUp":
-        return yield* Effect.fail(decision.error)
+        return yield* decision.error
       case "RetryAfter":
         yield* decision.delay
         break
