@@ -38,7 +38,7 @@ import { CurrentTenant } from "./internal/store/tenant/service.ts"
 import { withAttempt } from "./internal/store/transaction/service.ts"
 import { traceToStore } from "./internal/store/transaction/strictMode.ts"
 import { checkLease, transactionalActivity, withPatches } from "./internal/workflows/activities.ts"
-import { type ExecutionEnd, executionEndSchema, resolveRecipient } from "./internal/workflows/continuation.ts"
+import { executionEndSchema, resolveRecipient } from "./internal/workflows/continuation.ts"
 import { makeEngine } from "./internal/workflows/engine.ts"
 import * as Executions from "./internal/workflows/executions.ts"
 import { isUnfinished, readState } from "./internal/workflows/layout.ts"
@@ -46,15 +46,22 @@ import * as FlowControl from "./internal/workflows/limits.ts"
 import { deriveKey } from "./internal/workflows/providerKeys.ts"
 import { removeWithChildren } from "./internal/workflows/removal.ts"
 import { commitSqlStep } from "./internal/workflows/sqlSteps.ts"
+import {
+  CurrentStartTx,
+  type ExecutionEnd,
+  type StartOptions,
+  type StartResult,
+  type StartTx
+} from "./internal/workflows/startTypes.ts"
 import { parseToken } from "./internal/workflows/tokens.ts"
 import * as Values from "./internal/workflows/values.ts"
-import type { Continuation, Halt, RateLimit } from "./Jobs.ts"
+import type { Halt, RateLimit } from "./Jobs.ts"
 import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
 export { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
-export type { ExecutionEnd } from "./internal/workflows/continuation.ts"
+export type { ExecutionEnd, StartOptions, StartResult } from "./internal/workflows/startTypes.ts"
 
 /**
  * The options of `layer`. They apply to the workflows that are registered with that layer.
@@ -149,7 +156,10 @@ export const layer = (options?: LayerOptions): Layer.Layer<WorkflowEngine, Backe
         onFailure: (problem) => Effect.die(new InvalidOption(problem)),
         onSuccess: (settings) => makeEngine(tenant, settings)
       }))
-  ).pipe(Layer.provideMerge(Layer.effectContext(testClockCrypto)))
+  ).pipe(
+    Layer.provideMerge(Layer.effectContext(testClockCrypto)),
+    Layer.merge(Layer.succeed(CurrentStartTx, startTx as StartTx))
+  )
 
 /**
  * The value of the annotation `Limits`. The limits apply across all processes, and have the names and ranges of the options of
@@ -276,39 +286,6 @@ export const Ended = <A, E>(
     throw new TypeError("DgenWorkflow.Ended: the argument must be a workflow")
   }
   return executionEndSchema(workflow.successSchema, workflow.errorSchema)
-}
-
-/**
- * The options of `startTx`.
- *
- * @stability unstable
- * @since 0.1.0
- * @category models
- */
-export interface StartOptions<A = unknown, E = unknown> {
-  /** The time from now until the execution may begin. An interrupt or a `resume` ends the delay, and a signal does not. */
-  readonly delay?: Duration.Input | undefined
-  /** An integer from -100 to 100, which replaces the priority of the workflow's `Limits`. */
-  readonly priority?: number | undefined
-  /**
-   * The cast that a server receives when the execution ends, from the `continuation` method of its definition. The payload
-   * must be `Ended` of this workflow. A stopped execution has not ended, and one that is retried ends again.
-   */
-  readonly onEnd?: Continuation<ExecutionEnd<A, E>> | undefined
-}
-
-/**
- * The result of `startTx`.
- *
- * @stability unstable
- * @since 0.1.0
- * @category models
- */
-export interface StartResult {
-  /** The id that `workflow.executionId` returns, from which tokens can be derived. */
-  readonly executionId: string
-  /** `false` if the execution already existed, finished or not. The options, including `onEnd`, then had no effect. */
-  readonly started: boolean
 }
 
 /**

@@ -14,26 +14,8 @@ import { truncateError } from "../jobs/storage/row.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import type { Address, State } from "./layout.ts"
 import { invalidOption } from "./limits.ts"
+import type { ExecutionEnd } from "./startTypes.ts"
 import { decodeDefect, type StoredExit } from "./values.ts"
-
-/**
- * The end of the execution `id`, whose workflow returns `A` or fails with `E`. `Died` has the messages of the defects, and takes
- * precedence over an error, so that a compensation that has died is not hidden. `Removed` means that an operator has deleted
- * the unfinished execution, and no compensation has run.
- *
- * @stability unstable
- * @since 0.1.0
- * @category models
- */
-export interface ExecutionEnd<out A, out E> {
-  readonly id: string
-  readonly outcome:
-    | { readonly _tag: "Succeeded"; readonly value: A }
-    | { readonly _tag: "Failed"; readonly error: E }
-    | { readonly _tag: "Died"; readonly message: string }
-    | { readonly _tag: "Interrupted" }
-    | { readonly _tag: "Removed" }
-}
 
 type Outcome = ExecutionEnd<unknown, unknown>["outcome"]
 

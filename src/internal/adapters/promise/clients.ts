@@ -12,12 +12,11 @@ import * as Stream from "effect/Stream"
 import * as DurableDeferred from "effect/workflow/DurableDeferred"
 import type * as Workflow from "effect/workflow/Workflow"
 import { WorkflowEngine } from "effect/workflow/WorkflowEngine"
-import { type StartResult, startTx } from "../../../DgenWorkflow.ts"
 import * as Tenant from "../../../Tenant.ts"
-import type { Transaction } from "../../../Transaction.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import type * as Erased from "../../server/definition/erased.ts"
 import { type HasServerTypes, ProtocolTypeId } from "../../server/definition/protocol.ts"
+import { CurrentStartTx } from "../../workflows/startTypes.ts"
 import { parseToken } from "../../workflows/tokens.ts"
 import type { Runner } from "./runner.ts"
 import { declaredStatus, withStatus } from "./statuses.ts"
@@ -129,13 +128,14 @@ export const makeWorkflowClient = (
     execute: withPayload((payload) =>
       withStatus(workflow.execute(payload), declaredStatus({ error: workflow.errorSchema }))
     ),
-    start: withPayload((payload, options) => {
+    start: withPayload(Effect.fnUntraced(function*(payload, options) {
       const { signal: _, ...startOptions } = options ?? {}
       // Effect's `execute` has none of these options, but it can begin the run in the starting transaction.
-      if (Record.isEmptyRecord(startOptions)) return workflow.execute(payload, { discard: true })
-      const start = startTx(workflow, payload, startOptions) as Effect.Effect<StartResult, never, Transaction>
-      return Effect.map(Tenant.transact(start), ({ executionId }) => executionId)
-    }),
+      if (Record.isEmptyRecord(startOptions)) return yield* workflow.execute(payload, { discard: true })
+      const startTx = yield* CurrentStartTx
+      check(startTx !== undefined, "workflow().start", "DgenWorkflow.layer for its options", "another engine")
+      return (yield* Tenant.transact(startTx!(workflow, payload, startOptions))).executionId
+    })),
     executionId: withPayload((payload) => workflow.executionId(payload)),
     poll: withId((id) => Effect.map(workflow.poll(id), Option.getOrUndefined)),
     interrupt: withId((id) => workflow.interrupt(id)),

@@ -4,11 +4,11 @@ import type * as Schema from "effect/Schema"
 import type * as Stream from "effect/Stream"
 import type * as DurableDeferred from "effect/workflow/DurableDeferred"
 import type * as Workflow from "effect/workflow/Workflow"
-import type { StartOptions } from "../../../DgenWorkflow.ts"
 import type { JobType } from "../../../Jobs.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { TimerOptions } from "../../server/definition/options.ts"
 import type * as Protocol from "../../server/definition/protocol.ts"
+import type { StartOptions } from "../../workflows/startTypes.ts"
 
 /**
  * The option of every operation. An abort rejects the promise, or ends the iterator, with the signal's `reason`. It does
