@@ -15,6 +15,10 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       if (statuses !== "200,409,400") throw new Error(statuses)`
   },
   "docs/guides/rpc-and-http.md": { RoomsLive: "await $start(Layer.provide(RoomsLive, LoginLive))" },
+  "docs/guides/live-state.md": {
+    tallyAtom: `const first = Stream.runHead(Stream.filter(tallies, ({ status }) => status === "connected"))
+      await Effect.runPromise(Effect.provide(first, AppLive))`
+  },
   "docs/guides/timers.md": { setTimers: "await $run(Effect.andThen(setTimers, setTimersInTransaction))" },
   "docs/guides/messages.md": {
     gate: `await $run(Effect.gen(function*() {

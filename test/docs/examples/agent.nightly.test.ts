@@ -80,10 +80,15 @@ browserTest(
       await untilReported("serves", 3)
 
       await ask(page, "pause")
-      const [paused, pid] = [await untilDraft(page), pids("answering").at(-1)!]
-      process.kill(pid, "SIGSTOP")
-      starts.push(await untilDraft(page, paused, { timeout: TAKEOVER_MILLIS }))
-      process.kill(pid, "SIGCONT")
+      // Each process is paused once, so one of them is the one that serves the page.
+      let draft = await untilDraft(page)
+      for (let pauses = 0; pauses < 2; pauses++) {
+        const pid = pids("answering").at(-1)!
+        process.kill(pid, "SIGSTOP")
+        draft = await untilDraft(page, draft, { timeout: TAKEOVER_MILLIS })
+        process.kill(pid, "SIGCONT")
+      }
+      starts.push(draft)
 
       const transcript = await finalTranscript(page, 6)
       for (const [index, question] of ["reload", "kill", "pause"].entries()) {
@@ -113,7 +118,7 @@ browserTest(
     })
     assert.lengthOf(pids("paying"), 1)
     assert.deepStrictEqual(consoleMessages, [])
-    const compiler = spawnSync(process.execPath, ["node_modules/typescript/bin/tsc", "-p", "examples/agent/page"], {
+    const compiler = spawnSync(process.execPath, ["node_modules/typescript/bin/tsc", "-b", "examples/agent/page"], {
       cwd: root
     })
     assert.strictEqual(compiler.status, 0, String(compiler.stdout))
