@@ -3,7 +3,7 @@ import { spawnSync } from "node:child_process"
 import { join } from "node:path"
 import { installIfNeeded } from "../scripts/install.mjs"
 import { storeResults, writePage } from "./report/page.ts"
-import { TABLES } from "./report/tables.ts"
+import { rateTables, TABLES } from "./report/tables.ts"
 import { BENCHMARKS, helpFor, parseRun } from "./support/commandLine.ts"
 import { openPostgres } from "./support/postgres.ts"
 import { runBenchmark } from "./support/run.ts"
@@ -33,7 +33,7 @@ const measure = async (names) => {
   for (const benchmark of benchmarks) {
     const results = await runBenchmark(benchmark, postgres, options)
     if (options.shouldPublish) storeResults(benchmark.name, results)
-    console.log(`\n${TABLES[benchmark.name](results)}\n`)
+    console.log(`\n${(TABLES[benchmark.name] ?? rateTables)(results)}\n`)
     if (results.cases.some(({ rows }) => rows.some((row) => row.error !== undefined))) failed.push(benchmark.name)
   }
   if (options.shouldPublish) writePage()
@@ -55,7 +55,7 @@ const COMMANDS = {
   ...Object.fromEntries(
     Object.entries(BENCHMARKS).map(([name, { about }]) => [name, { about, run: () => measure([name]) }])
   ),
-  all: { about: "All of the above, in about 20 minutes", run: () => measure(Object.keys(BENCHMARKS)) },
+  all: { about: "All benchmarks of the page, in about 20 minutes", run: () => measure(Object.keys(TABLES)) },
   page: withoutOptions("Renews the benchmarks page and the charts from the stored results", writePage),
   check: withoutOptions("Type-checks bench/, including the files that use competing libraries", checkTypes)
 }

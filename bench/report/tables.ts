@@ -24,7 +24,7 @@ const withProblems = (label: string, { error, rounds }: Row): string => {
   return failures === 0 ? label : `${label} (failed calls: ${failures})`
 }
 
-const rateTables = ({ cases }: Results): string =>
+export const rateTables = ({ cases }: Results): string =>
   cases.map((result) => {
     const hasLatency = result.rows.every((row) => row.rounds.every((round) => round.p99Millis !== undefined))
     const lines = result.rows.map((row) => {
@@ -64,7 +64,7 @@ const overloadTable = ({ cases }: Results<OverloadRound>): string => {
   ])
 }
 
-/** The formatter of each benchmark. */
+/** The formatter of each benchmark of the page. */
 export const TABLES = {
   carts: rateTables,
   overload: overloadTable,

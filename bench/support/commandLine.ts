@@ -1,14 +1,15 @@
-/** The published benchmarks, and the options and the help that they share. */
+/** The benchmarks, and the options and the help that they share. */
 import { parseArgs } from "node:util"
 import { carts } from "../carts/benchmark.ts"
 import { commitLock } from "../commitLock/benchmark.ts"
+import { fastPaths } from "../fastPaths/benchmark.ts"
 import { jobs } from "../jobs/benchmark.ts"
 import { overload } from "../overload/benchmark.ts"
 import { tpcb } from "../tpcb/benchmark.ts"
 import { workflows } from "../workflows/benchmark.ts"
 import type { Benchmark } from "./benchmark.ts"
 
-export const BENCHMARKS: Record<string, Benchmark> = { carts, overload, commitLock, jobs, workflows, tpcb }
+export const BENCHMARKS: Record<string, Benchmark> = { carts, overload, commitLock, jobs, workflows, tpcb, fastPaths }
 
 const OPTIONS_HELP = `Options:
   --rounds N        Measurements of each contender. Default: 3
@@ -72,6 +73,9 @@ export const parseRun = (names: ReadonlyArray<string>, args: Array<string>) => {
   }
   if (values.publish && (values.case ?? values.only) !== undefined) {
     throw new Error("--publish needs every row of a benchmark, so leave out --case and --only")
+  }
+  if (values.publish && names.includes("fastPaths")) {
+    throw new Error("The figures of fastPaths belong in its decision record, so leave out --publish")
   }
   const benchmarks = names.map((name) => {
     const cases = BENCHMARKS[name]!.cases

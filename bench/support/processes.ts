@@ -33,12 +33,13 @@ const ask = <A>(child: ChildProcess, method: string, argument?: unknown, seconds
 
 const busyMillis = () => sum(os.cpus().map(({ times }) => times.user + times.nice + times.sys + times.irq))
 
-/** Starts `count` processes with the participant of `module`, which receives `settings` and the database's `url`. */
+/** Starts `count` processes with the participant of `module`, which gets `settings`, `url` and `processIndex`. */
 export const startProcesses = async ({ cleanUp, url }: Environment, module: string, settings: object, count = 1) => {
   const children: Array<ChildProcess> = []
   // One at a time, so that the first creates the tables.
   while (children.length < count) {
-    const child = fork(new URL("child.ts", import.meta.url), [module, JSON.stringify({ ...settings, url })])
+    const childSettings = JSON.stringify({ ...settings, url, processIndex: children.length })
+    const child = fork(new URL("child.ts", import.meta.url), [module, childSettings])
     children.push(cleanUp.adopt(child, kill))
     await nextAnswer(child, 0)
   }

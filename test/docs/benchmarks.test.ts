@@ -1,8 +1,11 @@
 import { assert, it } from "@effect/vitest"
 import { spawnSync } from "node:child_process"
+import { FAST_PATHS } from "../../bench/fastPaths/benchmark.ts"
+import { applyPatch } from "../../bench/fastPaths/patch.ts"
 import { compare } from "../../bench/report/comparison.ts"
 import { renderFiles } from "../../bench/report/page.ts"
-import { BENCHMARKS, parseRun } from "../../bench/support/commandLine.ts"
+import { TABLES } from "../../bench/report/tables.ts"
+import { parseRun } from "../../bench/support/commandLine.ts"
 import { read, root } from "./documents.ts"
 
 it("the benchmarks page and the charts show the stored results", () => {
@@ -11,15 +14,22 @@ it("the benchmarks page and the charts show the stored results", () => {
   }
 })
 
-it("--help describes every benchmark, and starts none", () => {
+it("--help describes every benchmark of the page, and starts none", () => {
   const help = spawnSync(process.execPath, ["bench/main.mjs", "all", "--help"], { cwd: root, encoding: "utf8" })
   assert.strictEqual(help.status, 0, help.stderr)
   assert.notInclude(help.stderr, "PostgreSQL")
-  for (const name of Object.keys(BENCHMARKS)) assert.include(help.stdout, `npm run bench -- ${name} [options]`)
+  for (const name of Object.keys(TABLES)) assert.include(help.stdout, `npm run bench -- ${name} [options]`)
 })
 
 it("a benchmark refuses to publish only some of its contenders", () => {
   assert.throws(() => parseRun(["jobs"], ["--publish", "--only", "dgen"]), /every row/)
+})
+
+it("the patch that switches a fast path off still applies to the source", () => {
+  for (const { patch } of Object.values(FAST_PATHS)) {
+    const source = read(`src/internal/${patch.file}`)
+    assert.notStrictEqual(applyPatch(patch, source), source)
+  }
 })
 
 it("a comparison begins with the fastest rival, and claims no win over an overlapping range or a failed run", () => {

@@ -1,0 +1,104 @@
+/** Each fast path on and off, in the situation that it exists for (`docs/decisions/0077-fast-paths.md`). */
+import { Client } from "pg"
+import { type Benchmark, type Case, type Contender, EFFECT_DGEN, type Environment } from "../support/benchmark.ts"
+import { startProcesses } from "../support/processes.ts"
+import type { Patch } from "./patch.ts"
+import type { Settings } from "./servers.ts"
+
+interface FastPath {
+  readonly title: string
+  /** Switches it off. */
+  readonly patch: Patch
+  /** The module of the participant, and its settings. */
+  readonly load: { readonly module: string; readonly processes: number; readonly [setting: string]: unknown }
+  readonly holdsSnapshot?: boolean
+  readonly warmUpSeconds?: number
+}
+
+const servers = (operation: Settings["operation"], { callers = 1, processes = 2 } = {}) => ({
+  module: import.meta.resolve("./servers.ts"),
+  operation,
+  callers,
+  processes
+})
+
+export const FAST_PATHS: Record<string, FastPath> = {
+  speculate: {
+    title: "Speculative reads",
+    patch: { file: "store/transaction/speculation.ts", replacements: { "tx.maySpeculate": "false" } },
+    load: servers("counter")
+  },
+  lookAhead: {
+    title: "Look-ahead",
+    patch: { file: "store/transaction/lookAhead.ts", replacements: { "tx.keyspace.backend.isRemote": "false" } },
+    load: servers("addJob", { callers: 32 })
+  },
+  drain: {
+    title: "Wait for a draining queue",
+    patch: { file: "server/consumer/inlineCalls.ts", replacements: { ">= MANY_CALLS": ">= Infinity" } },
+    load: servers("started", { callers: 32 })
+  },
+  scanHints: {
+    title: "Scan hints",
+    patch: { file: "backend/postgres/scanHints.ts", replacements: { "usedHint || isSlow": "false" } },
+    load: servers("queue"),
+    holdsSnapshot: true,
+    warmUpSeconds: 15
+  },
+  hotKeys: {
+    title: "Hot keys",
+    patch: {
+      file: "backend/postgres/hotValues.ts",
+      // The second replacement saves the lookup in `hot_values` that every write pays for.
+      replacements: {
+        "const HOT_INDEX_ENTRIES =": "const HOT_INDEX_ENTRIES = 1e15 +",
+        "h.generation >=": "false AND 0 >="
+      }
+    },
+    load: servers("counter"),
+    holdsSnapshot: true,
+    warmUpSeconds: 30
+  },
+  release: {
+    title: "Early release of the lock",
+    patch: { file: "backend/postgres/groupCommit.ts", replacements: { ">= MIN_SLOW_FLUSHES": ">= Infinity" } },
+    load: servers("counter", { processes: 4 })
+  },
+  prefetch: {
+    title: "Prefetching of jobs",
+    patch: { file: "jobs/worker/handlerPool.ts", replacements: { "prefetchLimit(model, capacity.jobs())": "0" } },
+    load: { module: import.meta.resolve("./backlog.ts"), processes: 1 }
+  },
+  eager: {
+    title: "Eager starts",
+    patch: { file: "workflows/runner.ts", replacements: { "startsEagerly:": "startsEagerly: false &&" } },
+    load: { module: import.meta.resolve("../workflows/effectDgen.ts"), callers: 1, processes: 2 }
+  },
+  hashMap: {
+    title: "Walk of a HashMap's nodes",
+    patch: { file: "server/state/hashMapDiff.ts", replacements: { "unsharedEntries(old, next)": "undefined" } },
+    load: servers("map")
+  }
+}
+
+/** Keeps PostgreSQL from removing dead rows, as a backup does. */
+const holdSnapshot = async ({ cleanUp, url }: Environment) => {
+  const client = cleanUp.adopt(new Client(url), (opened) => opened.end())
+  await client.connect()
+  await client.query("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+}
+
+const toCase = ([id, { holdsSnapshot, load, patch, title, warmUpSeconds = 4 }]: [string, FastPath]): Case => {
+  const start = (module: string): Contender["start"] => async (environment) => {
+    if (holdsSnapshot) await holdSnapshot(environment)
+    return startProcesses(environment, module, { ...load, patch }, load.processes)
+  }
+  const off = { id: "off", title: "Switched off", start: start(import.meta.resolve("./patch.ts")) }
+  return { id, title, warmUpSeconds, contenders: [{ ...EFFECT_DGEN, start: start(load.module) }, off] }
+}
+
+export const fastPaths: Benchmark = {
+  about: "Each fast path, switched on and off",
+  packages: [],
+  cases: Object.entries(FAST_PATHS).map(toCase)
+}
