@@ -81,61 +81,57 @@ const WORK: Record<string, (outside: Client, server: Client) => Effect.Effect<un
     )
 }
 
-describe.each(byTier<Array<boolean>>({ quick: [true], full: [true, false] }))(
-  "a busy server (hosted: %s)",
-  (hosted) => {
-    const reminders = makeReminders({ hosted })
+const HOSTED: ReadonlyArray<boolean> = byTier({ quick: [true], full: [true, false] })
 
-    for (const [name, work] of Object.entries(WORK)) {
-      for (const [form, ids] of [["packed", ""], ["split", "vwxyz"]] as const) {
-        test(
-          `a busy server with a ${form} agenda does not starve ${name}`,
-          whileBusy(
-            reminders,
-            postponed,
-            Effect.fnUntraced(function*(server) {
-              for (const id of ids) yield* server.call("Postpone", { id, delay: 2 * HOUR })
-              yield* work(yield* slowClient(reminders), server)
-            })
-          )
-        )
-      }
-    }
+describe.each(HOSTED)("a busy server (hosted: %s)", (hosted) => {
+  const reminders = makeReminders({ hosted })
 
-    for (const [name, idOf] of [["new timers", String], ["one timer", () => "own"]] as const) {
+  for (const [name, work] of Object.entries(WORK)) {
+    for (const [form, ids] of [["packed", ""], ["split", "vwxyz"]] as const) {
       test(
-        `a server that keeps setting ${name} without a delay starves neither the setting nor the firing of another`,
+        `a busy server with a ${form} agenda does not starve ${name}`,
         whileBusy(
           reminders,
-          (call) => ({ id: idOf(call), delay: 0 }),
-          (server) =>
-            Effect.flatMap(
-              slowClient(reminders, 300),
-              (outside) => WORK["setting and firing a timer"]!(outside, server)
-            )
+          postponed,
+          Effect.fnUntraced(function*(server) {
+            for (const id of ids) yield* server.call("Postpone", { id, delay: 2 * HOUR })
+            yield* work(yield* slowClient(reminders), server)
+          })
         )
       )
     }
+  }
 
+  for (const [name, idOf] of [["new timers", String], ["one timer", () => "own"]] as const) {
     test(
-      "a busy server does not starve the deletion of its expired idempotency records",
-      whileBusy(makeReminders({ hosted, retention: 1_000 }), postponed, () =>
-        until(
-          Tenant.transact(Admin.servers.idempotencyKeys("Reminders", address.tuid, { limit: 1 })),
-          ({ items }) => items[0]?.idempotencyKey !== "1"
-        ))
-    )
-
-    test(
-      "a process that sets a timer without a pause does not starve the calls of a slower server",
-      Effect.gen(function*() {
-        const server = yield* inTenant(yield* interceptedTenant({ before: () => Effect.sleep(SLOW_MILLIS) }))(
-          reminders.run
-        )
-        const outside = yield* slowClient(reminders, FAST_MILLIS)
-        yield* Effect.forkScoped(Effect.forever(outside.castLater("Tick", { delay: HOUR, id: "outside" })))
-        for (const key of "abc") yield* server.call("Postpone", postponed(), { idempotencyKey: key })
-      })
+      `a server that keeps setting ${name} without a delay starves neither the setting nor the firing of another`,
+      whileBusy(
+        reminders,
+        (call) => ({ id: idOf(call), delay: 0 }),
+        (server) =>
+          Effect.flatMap(slowClient(reminders, 300), (outside) => WORK["setting and firing a timer"]!(outside, server))
+      )
     )
   }
-)
+
+  test(
+    "a busy server does not starve the deletion of its expired idempotency records",
+    whileBusy(makeReminders({ hosted, retention: 1_000 }), postponed, () =>
+      until(
+        Tenant.transact(Admin.servers.idempotencyKeys("Reminders", address.tuid, { limit: 1 })),
+        ({ items }) => items[0]?.idempotencyKey !== "1"
+      ))
+  )
+
+  test(
+    "a process that sets a timer without a pause does not starve the calls of a slower server",
+    Effect.gen(function*() {
+      const server = yield* inTenant(yield* interceptedTenant({ before: () => Effect.sleep(SLOW_MILLIS) }))(
+        reminders.run
+      )
+      const outside = yield* slowClient(reminders, FAST_MILLIS)
+      yield* Effect.forkScoped(Effect.forever(outside.castLater("Tick", { delay: HOUR, id: "outside" })))
+      for (const key of "abc") yield* server.call("Postpone", postponed(), { idempotencyKey: key })
+    })
+  )
+})
