@@ -69,8 +69,12 @@ export class WorkScheduler {
   #sliceStartMillis: number | undefined
   #restEndMillis: number | undefined
   #foregroundTransactions = 0
-  #isScheduled = false
-  #isPausing = false
+  /**
+   * The global functions with which the pending tasks were scheduled. A test can discard fake timers with their tasks, and
+   * a flag would then stay set and block every later transaction of the process.
+   */
+  #scheduledWith: unknown = null
+  #pausingWith: unknown = null
 
   constructor(eventLoop: EventLoop) {
     this.#eventLoop = eventLoop
@@ -102,10 +106,8 @@ export class WorkScheduler {
   /** Like `mustWaitToStart`, for work that has started and may use the rest of the slice ahead of the waiters. */
   mustWaitToContinue(workClass: SharedClass): boolean {
     const now = this.#eventLoop.computeMillis()
-    if (this.#sliceStartMillis === undefined) {
-      this.#sliceStartMillis = now
-      this.#schedule()
-    }
+    this.#sliceStartMillis ??= now
+    this.#schedule()
     return now - this.#sliceStartMillis > TIME_SLICE_MILLIS || !this.#mayRun(workClass)
   }
 
@@ -117,14 +119,14 @@ export class WorkScheduler {
   readonly #mayRun = (workClass: SharedClass): boolean => this.#restEndMillis === undefined || isForeground(workClass)
 
   #schedule(): void {
-    if (this.#isScheduled) return
-    this.#isScheduled = true
+    if (this.#scheduledWith === globalThis.setImmediate) return
+    this.#scheduledWith = globalThis.setImmediate
     this.#eventLoop.schedule(() => this.#onLoopIteration())
   }
 
   #onLoopIteration(): void {
     const startMillis = this.#eventLoop.computeMillis()
-    this.#isScheduled = false
+    this.#scheduledWith = null
     this.#sliceStartMillis = undefined
     if (this.#foregroundTransactions === 0 || startMillis >= (this.#restEndMillis ?? 0)) this.#restEndMillis = undefined
     for (let now = startMillis; now - startMillis <= TIME_SLICE_MILLIS;) {
@@ -142,10 +144,10 @@ export class WorkScheduler {
   }
 
   #pauseIfResting(): void {
-    if (this.#waiters.size === 0 || this.#isPausing) return
-    this.#isPausing = true
+    if (this.#waiters.size === 0 || this.#pausingWith === globalThis.setTimeout) return
+    this.#pausingWith = globalThis.setTimeout
     this.#eventLoop.scheduleAfterPause(() => {
-      this.#isPausing = false
+      this.#pausingWith = null
       this.#schedule()
     })
   }
