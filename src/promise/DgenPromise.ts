@@ -8,7 +8,7 @@
 // @effect-diagnostics asyncFunction:off anyUnknownInErrorContext:off
 import * as Context from "effect/Context"
 import * as DateTime from "effect/DateTime"
-import type * as Effect from "effect/Effect"
+import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import * as ManagedRuntime from "effect/ManagedRuntime"
 import * as Option from "effect/Option"
@@ -154,7 +154,10 @@ export const shared = <R, E>(
 ): Runtime<R> => {
   Clients.check(typeof name === "string", "shared", "a name", name)
   Clients.check(Layer.isLayer(layer), "shared", "a Layer", layer)
-  return toRuntime(makeSharedRunner(name, () => make<R, E>(layer) as Promise<Runner>))
+  return toRuntime(makeSharedRunner(name, (abandoned) => {
+    const build = Effect.raceFirst(Effect.andThen(abandoned, Effect.interrupt), Layer.build<never, E, R>(layer))
+    return make<R, E>(Layer.effectContext(build) as typeof layer) as Promise<Runner>
+  }))
 }
 
 const toRuntime = <R>(runner: Runner, context?: Context.Context<any>): Runtime<R> => ({

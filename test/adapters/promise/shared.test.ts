@@ -1,4 +1,4 @@
-import { Context, Effect, Latch, Layer, Stream } from "effect"
+import { Context, Effect, Latch, Layer, type Scope, Stream } from "effect"
 import { DgenPromise } from "effect-dgen/promise"
 import { DgenTest } from "effect-dgen/testing"
 import { AsyncLocalStorage } from "node:async_hooks"
@@ -7,7 +7,7 @@ import { expect, it, onTestFinished, vi } from "vitest"
 const Version = Context.Service<string>("Version")
 
 /** Stands for one evaluation of the application's module. */
-const evaluate = (version: string, log: Array<string> = [], before: Effect.Effect<unknown, string> = Effect.void) => {
+const evaluate = (version: string, log: Array<string> = [], before: Effect.Effect<unknown, string, Scope.Scope> = Effect.void) => {
   const record = (event: string) => Effect.sync(() => log.push(`${event} ${version}`))
   const open = Effect.acquireRelease(Effect.as(record("open"), version), () => record("close"))
   const dgen = DgenPromise.shared(
@@ -65,4 +65,28 @@ it("a reload ends an open iterator with Interrupted", async () => {
   expect((await iterator.next()).value).toBe("1")
   await evaluate("2").run(Version)
   await expect(iterator.next()).rejects.toMatchObject({ _tag: "Interrupted" })
+})
+
+it("a module that is evaluated during a disposal gets a new runtime, which opens after the old one has closed", async () => {
+  const log: Array<string> = []
+  const old = evaluate("1", log, Effect.addFinalizer(() => Effect.map(Effect.sleep(1), () => log.push("closed"))))
+  await old.run(Version)
+  void old.dispose()
+  void evaluate("unused", log).dispose()
+  expect([await evaluate("2", log).run(Version), await evaluate("3", log).run(Version)]).toEqual(["2", "3"])
+  expect(log).toEqual(["open 1", "close 1", "closed", "open 2", "close 2", "open 3"])
+})
+
+it("a reload interrupts a build that never ends, whose waiting operations then run the new code", async () => {
+  const waiting = evaluate("1", [], Effect.never).run(Version)
+  expect(await Promise.all([waiting, evaluate("2").run(Version)])).toEqual(["2", "2"])
+})
+
+it("a disposal interrupts a build that never ends", async () => {
+  const started = Latch.makeUnsafe()
+  const dgen = evaluate("1", [], Effect.andThen(started.open, Effect.never))
+  const waiting = dgen.run(Version).catch((error) => error)
+  await Effect.runPromise(started.await)
+  await dgen.dispose()
+  expect(await waiting).toMatchObject({ _tag: "Interrupted", disposed: true })
 })

@@ -5,10 +5,12 @@
  *
  * 1. A name has at most one open layer, so old and new handlers never compete for work.
  * 2. A failed build is not remembered.
+ * 3. A build that never ends, such as one that retries a wrong address, blocks neither a reload nor a disposal.
  */
 // @effect-diagnostics asyncFunction:off anyUnknownInErrorContext:off
 import * as Effect from "effect/Effect"
 import { constUndefined } from "effect/Function"
+import * as Latch from "effect/Latch"
 import { sharedValue } from "../../base/runtime/acrossCopies.ts"
 import { runClean } from "../../base/runtime/asyncContext.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
@@ -17,26 +19,36 @@ import { Interrupted, type Runner, signalOf } from "./runner.ts"
 /** The first request to a page evaluates its copy of the module, which must not fail the requests in progress. */
 const RELOAD_GRACE_MILLIS = 2_000
 
-type Build = () => Promise<Runner>
+/** Rejects if `abandoned` completes before the layer is built. */
+type Build = (abandoned: Effect.Effect<void>) => Promise<Runner>
 
 interface Generation {
   readonly build: Build
   readonly runner: Promise<Runner>
   readonly operations: WaitGroup
+  readonly abandoned: Latch.Latch
 }
 
 interface Slot {
   build: Build
   current?: Generation | undefined
   disposal?: Promise<void>
+  /** The disposal of the previous slot with this name, which a reload hook need not await. */
+  readonly previousDisposal: Promise<void> | undefined
 }
 
 const slots = sharedValue("promise/runtimes", () => new Map<string, Slot>())
 
-const close = async (generation: Generation | undefined, graceMillis: number): Promise<void> => {
-  if (generation === undefined) return
-  const runner = await generation.runner.catch(constUndefined)
-  if (graceMillis > 0) await Effect.runPromise(Effect.timeoutOption(generation.operations.idle, graceMillis))
+const close = async ({ current, previousDisposal }: Slot, graceMillis: number): Promise<void> => {
+  if (current === undefined) return previousDisposal
+  const awaitDuringGrace = async (effect: Effect.Effect<unknown>) => {
+    if (graceMillis > 0) await Effect.runPromise(Effect.timeoutOption(effect, graceMillis))
+  }
+  const built = current.runner.catch(constUndefined)
+  await awaitDuringGrace(Effect.promise(() => built))
+  current.abandoned.openUnsafe()
+  const runner = await built
+  await awaitDuringGrace(current.operations.idle)
   await runner?.dispose()
 }
 
@@ -44,11 +56,12 @@ const currentGeneration = (slot: Slot): Generation => {
   const { build, current, disposal } = slot
   if (disposal !== undefined) throw new Interrupted({ disposed: true })
   if (current?.build === build) return current
-  const runner = runClean(() => close(current, RELOAD_GRACE_MILLIS).then(build))
+  const abandoned = Latch.makeUnsafe()
+  const runner = runClean(() => close(slot, RELOAD_GRACE_MILLIS).then(() => build(abandoned.await)))
   runner.catch(() => {
     if (slot.current?.runner === runner) slot.current = undefined
   })
-  return slot.current = { build, runner, operations: new WaitGroup() }
+  return slot.current = { build, runner, operations: new WaitGroup(), abandoned }
 }
 
 /** An abort ends only this wait, because other operations need the build. */
@@ -62,14 +75,22 @@ const withRunner = async <A>(slot: Slot, options: unknown, use: (runner: Runner)
   const generation = currentGeneration(slot)
   generation.operations.enter()
   try {
-    return await use(await awaitRunner(generation, signal))
+    const runner = await awaitRunner(generation, signal).catch((error) => {
+      if (!generation.abandoned.isOpen()) throw error
+    })
+    if (runner !== undefined) return await use(runner)
   } finally {
     generation.operations.leave()
   }
+  // The operation has not begun, so the next generation can run it.
+  return withRunner(slot, options, use)
 }
 
 export const makeSharedRunner = (name: string, build: Build): Runner => {
-  const slot = slots.get(name) ?? { build }
+  const existing = slots.get(name)
+  const slot: Slot = existing !== undefined && existing.disposal === undefined
+    ? existing
+    : { build, previousDisposal: existing?.disposal?.catch(constUndefined) }
   slots.set(name, slot)
   // @effect-diagnostics-next-line processEnv:off
   if (process.env.NODE_ENV !== "production") slot.build = build
@@ -86,6 +107,8 @@ export const makeSharedRunner = (name: string, build: Build): Runner => {
         }
       }
     }),
-    dispose: () => slot.disposal ??= close(slot.current, 0).finally(() => slots.delete(name))
+    dispose: () => slot.disposal ??= close(slot, 0).finally(() => {
+if (slots.get(name) === slot) slots.delete(name)
+})
   }
 }
