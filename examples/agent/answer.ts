@@ -76,8 +76,13 @@ export const AnswerWorker = Answer.toLayer(Effect.fnUntraced(function*({ tuid })
 
     const approved = yield* Effect.timeoutOption(DurableDeferred.await(Approval(id)), APPROVAL_MILLIS)
     if (Option.isNone(approved)) return yield* mark("expired")
+    const begin = DgenWorkflow.activityTx({
+      name: `begin payment ${round}`,
+      success: Schema.Boolean,
+      execute: conversation.callTx("BeginPayment", id, { tuid })
+    })
     // A payment that has begun is completed and recorded, even if the user stops the answer.
-    const payment = Effect.uninterruptible(Effect.all([mark("paying"), pay(`pay ${round}`, transfer), mark("paid")]))
-    yield* approved.value ? payment : mark("declined")
+    const payment = Effect.uninterruptible(Effect.when(Effect.all([pay(`pay ${round}`, transfer), mark("paid")]), begin))
+    if (approved.value) yield* payment
   }
 }))

@@ -22,6 +22,8 @@ export class Conversation extends DgenServer.Service<Conversation>()("Conversati
   messages: {
     ...publicMessages,
     BeginDraft: DgenServer.call({ payload: Schema.String, success: Schema.Array(Entry), transactional: true }),
+    /** Replies whether the payment is still approved. */
+    BeginPayment: DgenServer.call({ payload: Schema.String, success: Schema.Boolean, transactional: true }),
     Save: DgenServer.call({ payload: Entry, transactional: true }),
     Ended: DgenServer.cast({ payload: DgenWorkflow.Ended(Answer) })
   }
@@ -32,8 +34,11 @@ const readDraft = Effect.fnUntraced(function*(tuid: ConversationId, draftId: str
   return items.toReversed().flatMap(({ event }) => event.draftId === draftId ? [event.text] : []).join("")
 })
 
+const setStatus = (entryId: string, status: NonNullable<Entry["payment"]>["status"]) => (entry: Entry): Entry =>
+  entry.id === entryId ? { ...entry, payment: { ...entry.payment!, status } } : entry
+
 const cancelPayment = (entry: Entry): Entry =>
-  entry.payment?.status === "awaiting" ? { ...entry, payment: { ...entry.payment, status: "cancelled" } } : entry
+  entry.payment?.status === "awaiting" || entry.payment?.status === "approved" ? { ...entry, payment: { ...entry.payment, status: "cancelled" } } : entry
 
 const NOTICES = { Interrupted: "Stopped.", Removed: "Stopped by an operator.", Died: "Something went wrong." }
 
@@ -64,17 +69,25 @@ export const conversation = Conversation.behaviour({
         executionId: state.executionId!
       })
       yield* DgenWorkflow.completeTx(approval, { token, exit: Exit.succeed(approved) })
-      return DgenServer.reply(undefined, state)
+      const transcript = state.transcript.map(setStatus(entryId, approved ? "approved" : "declined"))
+      return DgenServer.reply(undefined, { ...state, transcript })
     }),
 
     // A payment in progress may end. Anything else, such as a request to the model, is cut off at once.
     Stop: Effect.fnUntraced(function*({ executionId }, state) {
+      if (executionId !== state.executionId) return DgenServer.reply(undefined, state)
       const unsafe = state.transcript.at(-1)?.payment?.status !== "paying"
-      if (executionId === state.executionId) yield* DgenWorkflow.interruptTx(Answer, executionId, { unsafe })
-      return DgenServer.reply(undefined, state)
+      yield* DgenWorkflow.interruptTx(Answer, executionId, { unsafe })
+      return DgenServer.reply(undefined, { ...state, transcript: state.transcript.map(cancelPayment) })
     }),
 
     BeginDraft: (draftId, state) => DgenServer.reply(state.transcript, { ...state, draftId }),
+
+    // The workflow receives an approval before a later stop, so only the transcript knows whether it still holds.
+    BeginPayment: (entryId, state) =>
+      state.transcript.find(({ id }) => id === entryId)?.payment?.status === "approved"
+        ? DgenServer.reply(true, { ...state, transcript: state.transcript.map(setStatus(entryId, "paying")) })
+        : DgenServer.reply(false, state),
 
     Save: (entry, state) => {
       const transcript = [...state.transcript.filter(({ id }) => id !== entry.id), entry]

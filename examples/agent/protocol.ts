@@ -18,7 +18,7 @@ export const Entry = Schema.Struct({
   payment: Schema.optionalKey(Schema.Struct({
     transfer: Transfer,
     deadline: Schema.Finite,
-    status: Schema.Literals(["awaiting", "declined", "expired", "cancelled", "paying", "paid"])
+    status: Schema.Literals(["awaiting", "approved", "declined", "expired", "cancelled", "paying", "paid"])
   }))
 })
 export type Entry = typeof Entry.Type

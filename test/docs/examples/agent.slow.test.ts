@@ -115,6 +115,21 @@ test(
 )
 
 test(
+  "the agent refuses a second decision, and a stop cancels an approved payment that has not begun",
+  Effect.gen(function*() {
+    const { ask, decide, payments, startWorker, stop, transcript, worker } = yield* start()
+    yield* ask("pay 5 to Ada")
+    worker.store.isDown = true
+    yield* decide(true)
+    const otherTab = yield* Conversation.client({ tuid })
+    const entryId = (yield* otherTab.state)!.transcript.at(-1)!.id
+    assert.strictEqual((yield* Effect.flip(otherTab.call("Decide", { entryId, approved: false })))._tag, "Refused")
+    yield* Effect.andThen(stop, startWorker)
+    assert.deepStrictEqual([yield* transcript, payments], [["pay 5 to Ada", "cancelled", "Stopped."], []])
+  })
+)
+
+test(
   "the agent completes a payment with the same key if it is stopped and its process is then lost",
   Effect.gen(function*() {
     const { ask, decide, payments, startWorker, stop, transcript, worker } = yield* start()
