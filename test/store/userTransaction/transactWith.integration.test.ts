@@ -363,6 +363,45 @@ describe("PostgresBackend.transactWith", () => {
       })
   )
 
+  live(
+    "a caller-managed transaction sets a timer while the host takes note of the previous one",
+    () =>
+      Effect.gen(function*() {
+        const { code, pg, run } = yield* client
+        const reminders = makeReminders()
+        const outside = yield* reminders.client
+        const setTimer = (id: string, delay: number) =>
+          transactWith(pg, reminders.Reminders.castLaterTx("Ring", { text: id }, { ...address, id, delay }))
+        yield* outside.castLater("Tick", { id: "a", delay: HOUR })
+        yield* Effect.all([run("BEGIN"), setTimer("b", 0), run("COMMIT")])
+        yield* Effect.all([run("BEGIN"), setTimer("c", 2 * HOUR)])
+        yield* reminders.run
+        yield* until(outside.state, (state) => state?.rung.join() === "b")
+        assert.strictEqual(yield* code("COMMIT"), "none")
+        assert.deepStrictEqual((yield* outside.timers).map(({ id }) => id), ["a", "c"])
+      })
+  )
+
+  for (const [changed, expected, remaining] of [["f", "none", "fbcde"], ["a", "40001", "abcde"]] as const) {
+    live(
+      `caller-managed changes of existing timers in a split agenda depend only on those (the server sets ${changed})`,
+      () =>
+        Effect.gen(function*() {
+          const { code, pg, run } = yield* client
+          const { Reminders, run: runServer } = makeReminders()
+          const server = yield* runServer
+          for (const id of "abcde") yield* server.call("Postpone", { id, delay: 2 * HOUR })
+          yield* run("BEGIN")
+          assert.isTrue(yield* transactWith(pg, Reminders.cancelTimerTx("a", address)))
+          yield* transactWith(pg, Reminders.castLaterTx("Tick", { ...address, id: "b", delay: 0, ifExists: "ignore" }))
+          // This moves the alarm, which is in the agenda's row.
+          yield* server.call("Postpone", { id: changed, delay: HOUR })
+          assert.strictEqual(yield* code("COMMIT"), expected)
+          assert.strictEqual((yield* server.timers).map(({ id }) => id).join(""), remaining)
+        })
+    )
+  }
+
   describe("invalid uses", () => {
     const testRejection = (
       title: string,

@@ -37,7 +37,7 @@ export const openAgenda = (tx: Attempt, keys: AgendaKeys): Effect.Effect<Agenda>
   Effect.flatMapEager(readAgenda(tx, keys), open)
 
 /** Like `openAgenda`, for an agenda that has been read. */
-export const open = (agenda: Agenda): Effect.Effect<Agenda> => {
+const open = (agenda: Agenda): Effect.Effect<Agenda> => {
   const { keys, tx } = agenda
   if (!tx.isLookAhead) keys.wasSplit = agenda.isSplit
   // A caller-managed transaction is validated by comparing values, and the fence has none.
@@ -53,6 +53,16 @@ export const open = (agenda: Agenda): Effect.Effect<Agenda> => {
   else if (tx.isCallerManaged && agenda.stored !== undefined) splitIfOvertaken(agenda)
   return Effect.succeed(agenda)
 }
+
+/**
+ * Like `open`, for a change of one timer. An existing id record serves a caller-managed transaction as the fence, because
+ * packing and deleting the agenda clear it. The transaction then does not depend on the row, which changes with the alarm.
+ * While a recheck is pending, the record can be a blind write of this transaction, which proves nothing.
+ */
+export const openForTimer = (agenda: Agenda, id: string): Effect.Effect<Agenda> =>
+  agenda.tx.isCallerManaged && agenda.isSplitComplete && agenda.row.rechecks === 0
+    ? Effect.flatMap(agenda.findTimer(id), (record) => record === undefined ? open(agenda) : Effect.succeed(agenda))
+    : open(agenda)
 
 /** Ensures that a server's alarm is due no later than `dueMillis`. */
 export const ensureAlarmDueBy = (tx: Attempt, keys: AgendaKeys, dueMillis: number): Effect.Effect<void> =>
@@ -180,8 +190,10 @@ export const tryPrepareBlindly = (agenda: Agenda, dueMillis: number): boolean =>
   if (!isNeeded || pendingCount >= MAX_PENDING_REQUESTS || tx.size > MAX_SIZE_FOR_REQUESTS) return false
   if (row === DAMAGED || tx.hasSet(keys.agenda)) return false
   let requests: Partial<Requests> = { splits: 1 }
-  if (keys.isHosted && tx.isCallerManaged && row.indexedMillis !== undefined && row.indexedMillis <= dueMillis) {
-    tx.addReadConflict(Bytes.singleKeyRange(alarmKey(keys.ref, row.indexedMillis)))
+  // A pending recheck is about to rewrite the alarm's entry.
+  const alarmMillis = row.rechecks === 0 ? row.indexedMillis : undefined
+  if (keys.isHosted && tx.isCallerManaged && alarmMillis !== undefined && alarmMillis <= dueMillis) {
+    tx.addReadConflict(Bytes.singleKeyRange(alarmKey(keys.ref, alarmMillis)))
   } else if (keys.isHosted) {
     requests = { splits: 1, rechecks: 1 }
     markReady(tx, keys.ref)

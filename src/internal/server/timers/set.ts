@@ -14,14 +14,7 @@ import * as Queue from "../../queue/queue.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import { signalKey } from "../../store/transaction/watch.ts"
-import {
-  findOwnTimer,
-  findTimerFromOutside,
-  open,
-  openAgenda,
-  readAgenda,
-  tryPrepareBlindly
-} from "../agenda/access.ts"
+import { findOwnTimer, findTimerFromOutside, openForTimer, readAgenda, tryPrepareBlindly } from "../agenda/access.ts"
 import type { Agenda } from "../agenda/agenda.ts"
 import { MAX_VALUE_BYTES } from "../agenda/row.ts"
 import { areCurrentKeys } from "../client/enqueue.ts"
@@ -66,7 +59,7 @@ export const setTimer = Effect.fnUntraced(function*(
   const count = yield* agenda.countTimers()
   const isFull = count >= definition.maxTimers
   const isBlind = !isOwn && !isFull && spec.ifExists !== "ignore" && tryPrepareBlindly(agenda, due)
-  if (!isBlind) yield* open(agenda)
+  if (!isBlind) yield* openForTimer(agenda, id)
   let previous = spec.id === undefined ? undefined : yield* (isOwn ? findOwnTimer : findTimerFromOutside)(agenda, id)
   if (previous !== undefined && spec.ifExists === "ignore") return id
   const otherCount = previous?.position === undefined ? count : count - 1
@@ -108,7 +101,7 @@ export const cancelTimer = Effect.fnUntraced(function*(
   const tx = yield* CurrentAttempt
   const isOwn = areCurrentKeys(tx, keys)
   if (!isOwn || keys.wasSplit) yield* tx.prefetch(() => [keys.agenda, keys.header, TimerIds.of(keys).pack([id])])
-  const agenda = yield* openAgenda(tx, keys)
+  const agenda = yield* openForTimer(yield* readAgenda(tx, keys), id)
   const record = yield* (isOwn ? findOwnTimer : findTimerFromOutside)(agenda, id)
   if (record === undefined) return false
   agenda.removeTimer(id, record)
