@@ -185,8 +185,7 @@ export class Calls {
   // --- internal ---
 
   #countStep(tx: Attempt, lease: Lease): Effect.Effect<void> {
-    lease.recordProgress(tx)
-    return recordMetric(tx, this.#run.address.workflow, "steps")
+    return Effect.andThen(lease.recordProgress(tx), recordMetric(tx, this.#run.address.workflow, "steps"))
   }
 
   #fork(wait: Wait, path: Path, outer: Context.Context<never>, body: Effect.Effect<unknown>): void {

@@ -84,13 +84,14 @@ export class Lease {
   /** The revision of the state row, if the run has loaded its history and has made every later write itself. */
   revision = 0
   isLost = false
+  /** Number of runs whose lease has expired since the latest step (rule W13). */
+  lostRuns = 0
   readonly #tenant: TenantRuntime
   readonly #address: Address
   readonly #jobKey: Tuple.KeyRange
   readonly #stateKey: Uint8Array
   /** The rows as the run last saw them. The commit validates them, which saves a step the round trip of a read. */
   #rows: LeasedRows | undefined
-  #job: StoredJobRow | undefined
 
   constructor(tenant: TenantRuntime, address: Address, token: Uint8Array, rows: LeasedRows | undefined) {
     this.token = token
@@ -102,7 +103,6 @@ export class Lease {
     this.#jobKey = { begin: jobKey, end: Bytes.keyAfter(jobKey) }
     this.#stateKey = Bytes.intern(keyOf(tenant, address, "state"))
     this.#rows = rows
-    this.#job = rows && decodeRow(rows.jobRow)
   }
 
   /** Makes the next transaction read the state row. */
@@ -110,19 +110,14 @@ export class Lease {
     this.#rows = undefined
   }
 
-  /** Number of runs whose lease has expired since the latest step (rule W13). */
-  get lostRuns(): number {
-    return this.#job?.expiredLeases ?? 0
-  }
-
   /** Resets `lostRuns`, in the transaction that records a step. */
-  recordProgress(tx: Attempt): void {
-    if (this.lostRuns > 0) this.#updateJob(tx, { expiredLeases: 0 })
+  recordProgress(tx: Attempt): Effect.Effect<void> {
+    return this.lostRuns > 0 ? this.#updateJob(tx, () => ({ expiredLeases: 0 })) : Effect.void
   }
 
   /** Changes the job row, so that the commit of an interrupted transaction has been applied or never will be. */
   get fence(): Effect.Effect<void> {
-    const write = (tx: Attempt) => Effect.sync(() => this.#updateJob(tx, { revision: this.#job!.revision + 1 }))
+    const write = (tx: Attempt) => this.#updateJob(tx, ({ revision }) => ({ revision: revision + 1 }))
     return this.commit(() => Effect.void, write)
   }
 
@@ -138,8 +133,13 @@ export class Lease {
     )
   }
 
-  #updateJob(tx: Attempt, change: Partial<StoredJobRow>): void {
-    writeRow(tx, jobScopeOf(tx, this.#address).keys, this.#address.id, this.#job, { ...this.#job!, ...change })
+  /** Reads the job row again, because user code in `tx` may have changed it, as by interrupting this execution. */
+  #updateJob(tx: Attempt, change: (job: StoredJobRow) => Partial<StoredJobRow>): Effect.Effect<void> {
+    const { keys } = jobScopeOf(tx, this.#address)
+    return Effect.map(tx.get(this.#jobKey.begin), (row) => {
+      const job = row && decodeRow(row)
+      if (job !== undefined) writeRow(tx, keys, this.#address.id, job, { ...job, ...change(job) })
+    })
   }
 
   /** Runs a transaction under the lease (invariant 1). `read` shares the round trip that checks the lease. */
@@ -159,8 +159,11 @@ export class Lease {
         ([jobRow, value]): Effect.Effect<A, E | typeof LEASE_LOST, Transaction> => {
           if (this.isLost || tx.epoch !== this.epoch || jobRow === undefined) return Effect.fail(LEASE_LOST)
           const isKnown = known !== undefined && Tuple.equalsBytes(jobRow, known.jobRow)
-          if (!isKnown) this.#job = decodeRow(jobRow)
-          if (!isKnown && !isLeasedWith(this.#job, this.token)) return Effect.fail(LEASE_LOST)
+          if (!isKnown) {
+            const job = decodeRow(jobRow)
+            if (!isLeasedWith(job, this.token)) return Effect.fail(LEASE_LOST)
+            this.lostRuns = job.expiredLeases
+          }
           return Effect.flatMapEager(isKnown ? Effect.succeed(known.state) : this.#readState(tx), (state) => {
             tx.onCommit.push(() => {
               this.state = state
