@@ -1,12 +1,14 @@
 /** Signals store no row on PostgreSQL, so their waiters compare read versions (rule G5). */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Scope } from "effect"
+import { PostgresBackend, Tenant } from "effect-dgen"
+import { PLUS_ONE } from "../../../src/internal/base/encoding/counters.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { transact } from "../../../src/internal/store/transaction/retryLoop.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { SharedWatch } from "../../../src/internal/store/transaction/sharedWatch.ts"
 import { sendSignal } from "../../../src/internal/store/transaction/watch.ts"
-import { tenantLayer } from "../../store/userTransaction/userClient.ts"
+import { client, tenantLayer } from "../../store/userTransaction/userClient.ts"
 import { bytes } from "../../support/driver.ts"
 import { freshSchema, run } from "./support.ts"
 
@@ -27,6 +29,7 @@ const setUp = Effect.gen(function*() {
     watch,
     observe: Effect.suspend(() => transact(waiter, withAttempt(watch.beginRead()))),
     send: (name: string) => transact(sender, withAttempt((tx) => Effect.sync(() => sendSignal(tx, keyOf(name))))),
+    count: withAttempt((tx) => Effect.sync(() => tx.add(keyOf("counter"), PLUS_ONE))),
     forgetCommits: run(`UPDATE ${schema}.conflict_log SET committed_at = committed_at - interval '1 minute'`)
   }
 })
@@ -41,15 +44,23 @@ describe("signals on PostgreSQL", () => {
       assert.isEmpty(yield* run(`SELECT FROM ${schema}.data WHERE position('signal'::bytea IN key) > 0`))
     }))
 
-  it.live("a write of one of a watch's counters wakes a waiter of another process", () =>
-    Effect.gen(function*() {
-      const { observe, send, watch } = yield* setUp
-      const observed = yield* observe
-      const waiting = yield* Effect.forkChild(watch.awaitChange(observed), { startImmediately: true })
-      yield* send("counter")
-      yield* Fiber.join(waiting)
-      assert.isFalse(yield* watch.isUnchanged(observed))
-    }))
+  it.live.each(["its own", "a caller-managed"])(
+    "a process wakes another by adding to a counter in %s transaction",
+    (kind) =>
+      Effect.gen(function*() {
+        const { count, observe, schema, watch } = yield* setUp
+        const sender = yield* Layer.build(Layer.fresh(tenantLayer(schema)))
+        const { pg, run } = yield* client
+        const managed = Effect.all([run("BEGIN"), PostgresBackend.transactWith(pg, count), run("COMMIT")], {
+          discard: true
+        })
+        const observed = yield* observe
+        const waiting = yield* Effect.forkChild(watch.awaitChange(observed), { startImmediately: true })
+        yield* Effect.provide(kind === "its own" ? Tenant.transact(count) : managed, sender)
+        yield* Fiber.join(waiting)
+        assert.isFalse(yield* watch.isUnchanged(observed))
+      })
+  )
 
   it.live.each([0, 300])(
     "a signal between a read and its wait is not lost after %d further commits",

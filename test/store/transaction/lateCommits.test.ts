@@ -262,6 +262,28 @@ describe("late commits", () => {
     )
   }
 
+  for (const retry of ["acknowledged", "full"] as const) {
+    itVirtual(
+      `a late idempotent commit does not overwrite a later write, if its retry is ${retry}`,
+      () =>
+        Effect.gen(function*() {
+          const late = yield* makeLateBackend
+          const payIdempotently = withAttempt((tx) => {
+            tx.isIdempotent = true
+            return Transaction.set(["paid"], Uint8Array.of(1))
+          })
+          yield* Effect.gen(function*() {
+            deliverAt(late, "paid", "late", retry)
+            yield* Effect.andThen(Effect.ignore(Tenant.transact(payIdempotently)), check)
+            // Another layer makes the later write, because this one would write the same commit marker.
+            yield* onTenant(late.backend, "idempotent")(Tenant.transact(Transaction.set(["paid"], Uint8Array.of(2))))
+            yield* late.arrive
+            assert.deepStrictEqual(yield* check, Uint8Array.of(2))
+          }).pipe(onTenant(late.backend, "idempotent"))
+        })
+    )
+  }
+
   itVirtual("an interrupted transaction that only read does not delay the next one", () =>
     Effect.gen(function*() {
       const { backend } = yield* makeLateBackend
@@ -430,30 +452,53 @@ describe("a workflow's late commit", () => {
       }).pipe(withFlow(Effect.as(charge, "charged")), onTenant(late.backend, "charge"))
     }))
 
-  itVirtual(
-    "does not apply an activityTx that an activity has cancelled, and that is then recorded as failed",
-    () =>
-      Effect.gen(function*() {
-        const late = yield* makeLateBackend
-        // With commit markers, the second charge would wait for the first.
-        const backend = { ...late.backend, commitCanBeUnknown: false }
-        const deliveries = deliverAt(late, "charged", "slow")
-        const charge = DgenWorkflow.activityTx({
-          name: "charge",
-          error: Schema.String,
-          execute: Effect.suspend(() =>
-            deliveries.length > 0
-              ? Transaction.set(["charged"], Uint8Array.of(1))
-              : Effect.andThen(late.arrive, Effect.fail("the offer has expired"))
-          )
+  for (const start of ["queued", "eager"]) {
+    itVirtual(
+      `does not apply an activityTx that an activity has cancelled, and that is then recorded as failed (${start} start)`,
+      () =>
+        Effect.gen(function*() {
+          const late = yield* makeLateBackend
+          // With commit markers, the second charge would wait for the first.
+          const backend = { ...late.backend, commitCanBeUnknown: false }
+          const deliveries = deliverAt(late, "charged", "slow")
+          const charge = DgenWorkflow.activityTx({
+            name: "charge",
+            error: Schema.String,
+            execute: Effect.suspend(() =>
+              deliveries.length > 0
+                ? Transaction.set(["charged"], Uint8Array.of(1))
+                : Effect.andThen(late.arrive, Effect.fail("the offer has expired"))
+            )
+          })
+          const pay = step([], "pay", Effect.timeoutOrElse(charge, { duration: "1 second", orElse: () => charge }))
+          yield* Effect.gen(function*() {
+            // A worker starts executions eagerly once it has found its queue empty.
+            yield* start === "eager" ? Effect.sleep("1 second") : Tenant.transact(DgenWorkflow.startTx(Flow, { n: 1 }))
+            assert.strictEqual(yield* Effect.flip(Flow.execute({ n: 1 })), "the offer has expired")
+            assert.strictEqual(yield* Tenant.transact(readCounter("charged")), 0)
+          }).pipe(withFlow(pay), onTenant(backend, "cancelled"))
         })
-        const pay = step([], "pay", Effect.timeoutOrElse(charge, { duration: "1 second", orElse: () => charge }))
-        yield* Effect.gen(function*() {
-          assert.strictEqual(yield* Effect.flip(Flow.execute({ n: 1 })), "the offer has expired")
-          assert.strictEqual(yield* Tenant.transact(readCounter("charged")), 0)
-        }).pipe(withFlow(pay), onTenant(backend, "cancelled"))
-      })
-  )
+    )
+  }
+
+  for (const list of [["unacknowledged"], ["late"], ["late", "unacknowledged"], ["unacknowledged", "full"]] as const) {
+    itVirtual(
+      `loses neither a step nor a signal, if the step's commits are ${list.join(" and ")}`,
+      () =>
+        Effect.gen(function*() {
+          const late = yield* makeLateBackend
+          const deliveries = deliverAt(late, "charge", ...list)
+          const log: Array<string> = []
+          const body = step(log, "charge", openGate(Flow, 1)).pipe(
+            Effect.andThen(step(log, "ship", late.arrive)),
+            Effect.andThen(DurableClock.sleep({ name: "replay", duration: "1 minute", inMemoryThreshold: 0 })),
+            Effect.andThen(DurableDeferred.await(Gate))
+          )
+          const result = yield* Flow.execute({ n: 1 }).pipe(withFlow(body), onTenant(late.backend, "step"))
+          assert.deepStrictEqual([result, log, deliveries], ["open", ["charge", "ship"], []])
+        })
+    )
+  }
 
   itVirtual("does not drop the clock that an activity has started in the meantime", () =>
     Effect.gen(function*() {
