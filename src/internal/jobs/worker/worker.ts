@@ -54,7 +54,7 @@ const INTERRUPT_TIMEOUT_MILLIS = 1_000
 /** Why an iteration claims no jobs. */
 type Obstacle = "stopping" | "retryingCompletions" | "full" | "shortOfCpu" | "backingOff"
 
-/** How an iteration has ended. With `"drained"`, it has claimed all the jobs that it may. */
+/** How an iteration has ended. After `"busy"` the next one starts at once. With `"drained"`, it has claimed all that it may. */
 type Status = "busy" | "drained" | Obstacle
 
 export class Worker<E> {

@@ -29,12 +29,13 @@ export interface CallRunner {
   readonly definition: Recipient["definition"]
   /** Returns whether the server runs here, and not on another host. */
   owns(server: ServerRef): boolean
+  /** Returns whether calls may bypass the queue. They may not without a consumer, or with a `consumeK` above 1. */
   mayRunInline(): boolean
   /** Sends a call, and returns its decoded reply. */
   send(server: ServerRef, route: Route, call: OutgoingCall): Effect.Effect<unknown, unknown>
 }
 
-/** Returns the route of a call, and the runner that sends it. A queued call needs no runner. */
+/** Returns the route of a call, and the runner that sends it. Without a runner, the client enqueues the call itself. */
 export const chooseRoute = (
   { keys }: Recipient,
   operation: CallOperation,
@@ -45,6 +46,7 @@ export const chooseRoute = (
     if (operation === "priorityCall") return { route: "priority", runner: owner }
     return { route: owner.mayRunInline() ? "inline" : "queued", runner: owner }
   }
+  // A host is a guest for the servers of other hosts.
   const guest = runners.find((runner) => runner.mayRunInline())
   if (guest?.definition.allowsGuests === true) return { route: "guest", runner: guest }
   return { route: "queued", runner: undefined }

@@ -5,7 +5,7 @@
  * | Policy              | Messages                       | If the server is busy | After a conflict  |
  * | ------------------- | ------------------------------ | --------------------- | ----------------- |
  * | `InlineCalls`       | calls of the server's process  | enqueue               | retry, or enqueue |
- * | `GuestCalls`        | calls of another process       | enqueue               | enqueue           |
+ * | `GuestCalls`        | calls to another host's server | enqueue               | enqueue           |
  * | `OutOfBandMessages` | priority and info messages     | run                   | retry             |
  *
  * Owner: one fiber per batch, which shutdown waits for. A sender only awaits its result, so its timeout or interruption
@@ -100,7 +100,7 @@ export abstract class DirectBatcher {
   // --- What a policy decides ---
 
   /** Whether the messages keep the order of the queue, and can therefore fall back to it. */
-  protected abstract readonly isInline: boolean
+  protected abstract readonly keepsQueueOrder: boolean
   /** Returns whether a new call goes to the queue at once, because an attempt would be wasted. */
   abstract skipsAttempt(idempotencyKey: string | undefined): boolean
   /** Waits for the reply to a call that went to the queue instead. */
@@ -111,7 +111,7 @@ export abstract class DirectBatcher {
   protected abstract runBatch(): Effect.Effect<void>
   /** Makes the first reads of the transaction, in one round trip with `prefetch`. */
   protected abstract precheck(tx: Attempt, prefetch: () => Effect.Effect<unknown>): Precheck
-  /** Reacts to a commit, before the senders get their results. */
+  /** Reacts to a commit, before the senders get their results. Blocked messages run again unless this settles them. */
   protected abstract onCommitted(result: FinishedBatch | Blocked): void
   /** Reacts to a failure. Messages that are not settled run in the next batch. */
   protected abstract onFailed(batch: ReadonlyArray<Sender>, diagnosis: Diagnosis): void
@@ -121,21 +121,21 @@ export abstract class DirectBatcher {
   /** Sends a message, and returns its progress as soon as that is known. */
   send({ data, input }: DirectMessage, ticket?: Ticket): Effect.Effect<MessageProgress, DirectFailure | QueueFull> {
     return withFinalizer((setFinalizer, { context }): Effect.Effect<MessageProgress, DirectFailure | QueueFull> => {
-      const { isInline, server } = this
+      const { keepsQueueOrder, server } = this
       const { definition: { maxQueueLength: limit }, occupancy } = server
-      const length = (isInline ? occupancy?.waiting : occupancy?.outOfBand) ?? 0
+      const length = (keepsQueueOrder ? occupancy?.waiting : occupancy?.outOfBand) ?? 0
       if (length >= limit) return Effect.fail(new QueueFull({ ...serverIdentity(server), length, limit }))
       const sender: Sender = {
         input,
         data,
         seed: 0,
         context: withDefaultTelemetry(context, server.context),
-        toEnvelope: isInline ? (tx) => encodeAsQueued(sender, tx.timeMillis) : undefined,
+        toEnvelope: keepsQueueOrder ? (tx) => encodeAsQueued(sender, tx.timeMillis) : undefined,
         wasAttempted: false,
         permit: undefined,
         ticket,
         holders: 1,
-        leave: occupancy?.enter(isInline, input.key),
+        leave: occupancy?.enter(keepsQueueOrder, input.key),
         result: Deferred.makeUnsafe()
       }
       setFinalizer(() => {

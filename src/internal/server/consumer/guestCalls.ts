@@ -29,7 +29,7 @@ const SEVERAL_CALLS = 4
 const RECENT_CONFLICT_MILLIS = 250
 
 class GuestCalls extends DirectBatcher {
-  protected readonly isInline = true
+  protected readonly keepsQueueOrder = true
   /** Number of calls that were enqueued instead and have no reply yet. */
   #queuedCalls = 0
   /** The monotonic time of the latest conflict. */

@@ -31,7 +31,7 @@ const MAX_CHECKS = 512
 const MAX_CHECKS_PER_HEAD = 16
 
 class InlineCalls extends DirectBatcher {
-  protected readonly isInline = true
+  protected readonly keepsQueueOrder = true
   /** Number of conflicts of the waiting calls in a row. */
   #conflicts = 0
   /** Number of calls that were enqueued instead and have no reply yet. */
@@ -85,6 +85,7 @@ class InlineCalls extends DirectBatcher {
   protected onCommitted(result: FinishedBatch | Blocked): void {
     this.#conflicts = 0
     if (result instanceof Blocked) return this.#onBlocked(result)
+    // If the batch has acquired the lock, the next calls would be blocked.
     this.server.hasBacklog = result.acquired !== undefined
     this.#drain = undefined
   }

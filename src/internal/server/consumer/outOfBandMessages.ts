@@ -23,7 +23,7 @@ import { turnGuestsAway } from "./guest.ts"
 import { cancelOnEnd } from "./shutdown.ts"
 
 class OutOfBandMessages extends DirectBatcher {
-  protected readonly isInline = false
+  protected readonly keepsQueueOrder = false
 
   skipsAttempt(): boolean {
     return false

@@ -47,6 +47,7 @@ const beginAndRun = <A, E>(state: TransactionState<A, E>): Outcome<A, E> =>
   Effect.uninterruptibleMask((restore) => {
     state.attempts++
     state.startedMillis = state.clock.currentTimeMillisUnsafe()
+    // The member of a shared commit already has its snapshot.
     const begin = state.member === undefined ? evaluateEager(state.target.backend.begin) : Effect.succeed(state.member)
     if (isResolved(begin)) return runWithDriver(state, begin.value, state.startedMillis, restore)
     return Effect.matchEffect(begin, {
