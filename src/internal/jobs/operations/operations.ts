@@ -194,11 +194,14 @@ export const addInScope = Effect.fnUntracedEager(function*(
       : yield* checkAddOptions(model, id, input, now)
   const bytes = yield* encodeToStore(jobScope, id, data)
   const onEnd = input?.onEnd === undefined ? undefined : yield* resolveContinuation(jobScope, id, input.onEnd, bytes)
-  const row = yield* Indexes.load(jobScope, id)
+  const stored = yield* Indexes.load(jobScope, id)
+  const rows = stored === undefined && parents.length > 0 ? yield* loadParentRows(jobScope, id, parents) : []
+  const isQueuedNow = scheduledAt === undefined && (stored === undefined || ifExists === "resubmit")
+  const order = isQueuedNow ? yield* Indexes.currentOrder(jobScope) : undefined
+  // Another fiber of this transaction may have added the job during the reads.
+  const row = jobScope.tx.hasSet(jobScope.keys.job(id)) ? yield* Indexes.load(jobScope, id) : stored
   if (row === undefined) {
-    const rows = parents.length === 0 ? [] : yield* loadParentRows(jobScope, id, parents)
     const trace = traceToStore(jobScope.tx, currentTraceContext(context))
-    const order = scheduledAt === undefined ? yield* Indexes.currentOrder(jobScope) : undefined
     const newRow = StateMachine.newRow({
       data: bytes,
       priority,
