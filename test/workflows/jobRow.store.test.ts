@@ -1,10 +1,11 @@
-/** Tests the transactions of a run that write its job row, and those that rely on it instead of the state row. */
+/** Tests that the writers of an execution's job row and state row do not overwrite or miss each other. */
 import { assert } from "@effect/vitest"
-import { Effect, Latch, Schema } from "effect"
+import { Effect, Exit, Latch, Schema } from "effect"
 import { DgenWorkflow, Tenant } from "effect-dgen"
+import { transactWithSlowReads } from "../jobs/slowReads.ts"
 import { untilTrue } from "../support/until.ts"
-import { Flow, inOrder, start, startFlow, undoable, untilStatus } from "./observe.ts"
-import { step, workflowSuite } from "./support.ts"
+import { awaitGate, awaitSignal, Flow, inOrder, start, startFlow, undoable, untilStatus } from "./observe.ts"
+import { Gate, step, tokenOf, workflowSuite } from "./support.ts"
 
 const SHORT_LEASE = { leaseTimeout: "1 second", shutdownGrace: 0 } as const
 
@@ -44,4 +45,33 @@ workflowSuite("the job row of a run", (test) => {
       assert.deepStrictEqual(log, ["charge", "undo charge"])
     })
   )
+
+  for (const names of [["interrupt", "complete"], ["complete", "interrupt"], ["interrupt", "interrupt"]] as const) {
+    test(
+      `one transaction can ${names.join(" and ")} a suspended execution concurrently`,
+      Effect.gen(function*() {
+        yield* startFlow(inOrder(awaitGate, awaitSignal("never")))
+        const [id, token] = yield* Effect.all([start(), tokenOf(Flow, 1), untilStatus("suspended")])
+        const operations = {
+          interrupt: Effect.asVoid(DgenWorkflow.interruptTx(Flow, id)),
+          complete: Effect.asVoid(DgenWorkflow.completeTx(Gate, { token, exit: Exit.succeed("open") }))
+        }
+        yield* transactWithSlowReads(Effect.forEach(names, (name) => operations[name], { concurrency: 2 }))
+        yield* untilStatus("interrupted")
+      })
+    )
+  }
+
+  for (const order of ["before", "after"]) {
+    test(
+      `an execution gets a deferred that its starting transaction completes concurrently, just ${order} the start`,
+      Effect.gen(function*() {
+        yield* startFlow(awaitGate)
+        const complete = DgenWorkflow.completeTx(Gate, { token: yield* tokenOf(Flow, 1), exit: Exit.succeed("open") })
+        const both = [complete, Effect.asVoid(DgenWorkflow.startTx(Flow, { n: 1 }))]
+        yield* transactWithSlowReads(Effect.all(order === "before" ? both : both.toReversed(), { concurrency: 2 }))
+        yield* untilStatus("succeeded")
+      })
+    )
+  }
 })

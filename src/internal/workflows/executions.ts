@@ -13,6 +13,8 @@
  * 6. The job leaves the lane `new` once the execution has been claimed or interrupted (rule W15). `retryAll` queues it as a start again.
  * 7. `isResumed` stays set until a run ends its job, so a lost run does not lose it. If a client has written the state row
  *    since that run loaded its history, the request may be newer than the run, and another run follows.
+ * 8. Several fibers of one transaction can change the same execution. After it has waited for the store, a transition therefore
+ *    reads a row again just before it writes that row. The attempt's cache answers the second read.
  */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
@@ -111,12 +113,15 @@ const setJob = Effect.fnUntraced(function*(
   lane: Lane = "woken"
 ) {
   const jobScope = jobScopeOf(tx, address)
+  yield* Indexes.load(jobScope, address.id)
+  const order = target === "due" ? yield* Indexes.currentOrder(jobScope) : undefined
+  // Another fiber of this transaction may have changed the job during the reads.
   const before = yield* Indexes.load(jobScope, address.id)
   const row: StoredJobRow = {
     ...newJobRow(tx, before?.trace ?? decodeTraceContext(state?.trace), state ?? {}, lane),
     scheduledAt: typeof target === "number" ? target : tx.timeMillis,
     addedAt: before?.addedAt ?? tx.timeMillis,
-    order: target === "due" ? yield* Indexes.currentOrder(jobScope) : undefined,
+    order,
     revision: before === undefined ? 0 : before.revision + 1
   }
   const finished = { state: "finished", lane: "new", endedAt: tx.timeMillis, concurrencyKey: undefined } as const
@@ -164,9 +169,7 @@ export const markRunning = (tx: Attempt, address: Address, state: State, change?
 }
 
 export const wake = (tx: Attempt, address: Address, state: State, change?: Partial<State>, isStart = false) =>
-  Effect.map(setJob(tx, address, "due", state, isStart ? "new" : "woken"), () => {
-    markRunning(tx, address, state, change)
-  })
+  setJob(tx, address, "due", markRunning(tx, address, state, change), isStart ? "new" : "woken")
 
 /** Writes the rows of a new execution, whose job the caller adds. */
 export const create = (
@@ -249,27 +252,34 @@ export const writeOnce = Effect.fnUntraced(function*(
   value: unknown,
   isOwn = false
 ) {
-  const [state, existing, ordinal] = yield* allReads([
+  const [storedState, storedEntry, ordinal] = yield* allReads([
     readState(tx, address),
     readEntry(tx, address, "history", path),
     readOrdinal(tx, address)
   ])
+  if (storedState === undefined) yield* Indexes.load(jobScopeOf(tx, address), address.id)
+  // Another fiber of this transaction may have changed the execution during the reads.
+  const existing = storedEntry ?? (yield* readEntry(tx, address, "history", path))
+  const state = yield* readState(tx, address)
   if (existing !== undefined || state?.status === "succeeded" || state?.status === "interrupted") return existing
   // The result of a queue element cannot precede its execution, so that execution was removed.
   if (state === undefined && String(path[1]).startsWith(DURABLE_QUEUE_PREFIX)) return undefined
+  const entry: Entry = { at: tx.timeMillis, ordinal, value, ...isOwn && { isOwn } }
+  writeEntry(tx, keyOf(tx, address, "history", path), entry)
   // The first run reads the whole history.
   if (state === undefined) {
     signal(tx, address, state)
     yield* setJob(tx, address, "finished", state)
   } else if (!isOwn) yield* addToInbox(tx, address, state, path, ordinal)
-  const entry = { at: tx.timeMillis, ordinal, value, ...isOwn && { isOwn } }
-  return writeEntry(tx, keyOf(tx, address, "history", path), entry)
+  return entry
 })
 
 export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Address, mode: "safe" | "unsafe") {
   const { keys } = jobScopeOf(tx, address)
   const jobKey = keys.job(fitToKey(address.id))
-  const [state, ordinal] = yield* allReads([readState(tx, address), readOrdinal(tx, address), tx.get(jobKey)])
+  const [ordinal] = yield* allReads([readOrdinal(tx, address), readState(tx, address), tx.get(jobKey)])
+  // Another fiber of this transaction may have changed the state or the job during the reads.
+  const state = yield* readState(tx, address)
   const interrupt = state?.interrupt === "unsafe" ? "unsafe" : mode
   // The engine can stop an execution before it has delivered an earlier request.
   if (!isUnfinished(state) || (state.interrupt === interrupt && state.status !== "stopped")) return
@@ -279,7 +289,6 @@ export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Addre
   signal(tx, address, state)
   if (state.status !== "running") return yield* wake(tx, address, state, change)
   writeState(tx, address, state, change)
-  // Another fiber of this transaction may have changed the job during the reads.
   const jobRow = yield* tx.get(jobKey)
   const job = jobRow && decodeRow(jobRow)
   const isBehindBacklog = job?.state === "pending" && job.lane !== "woken"
@@ -320,8 +329,8 @@ export const resume = Effect.fnUntraced(function*(tx: Attempt, address: Address)
   if (state === undefined || (isFinished(state) && state.canRunAgain !== true)) return false
   const change = { canRunAgain: false, isResumed: true }
   if (state.status !== "running") return yield* Effect.as(wake(tx, address, state, change), true)
-  const job = yield* Indexes.load(jobScopeOf(tx, address), address.id)
   writeState(tx, address, state, { isResumed: true })
+  const job = yield* Indexes.load(jobScopeOf(tx, address), address.id)
   if (job?.state === "running") return true
   // An operator may have removed the job.
   if (job?.state !== "pending") yield* setJob(tx, address, "due", state)
