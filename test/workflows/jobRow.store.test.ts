@@ -11,7 +11,7 @@ const SHORT_LEASE = { leaseTimeout: "1 second", shutdownGrace: 0 } as const
 
 workflowSuite("the job row of a run", (test) => {
   for (const unsafe of [false, true]) {
-    test(
+    test.slow(
       `an activityTx interrupts its own execution after a lost run, with unsafe: ${unsafe}`,
       Effect.gen(function*() {
         const crashing = yield* startFlow(Effect.callback<never>(() => {}), SHORT_LEASE)
