@@ -1,7 +1,7 @@
 /** Tests that a server that changes its agenda with every call starves no slower transaction, and is starved by none (rule T7). */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Logger, type Scope, Stream } from "effect"
-import { Admin, type Backend, Tenant } from "effect-dgen"
+import { Admin, type Backend, Tenant, type Transaction } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
 import { seed } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
@@ -25,6 +25,12 @@ const SLOW_MILLIS = 100
 
 type Reminders = ReturnType<typeof makeReminders>
 type Client = Effect.Success<Reminders["client"]>
+
+const slowTransact = <A, E>(body: Effect.Effect<A, E, Transaction.Transaction>) =>
+  Effect.flatMap(
+    interceptedTenant({ before: () => Effect.sleep(SLOW_MILLIS) }),
+    (tenant) => inTenant(tenant)(Tenant.transact(body))
+  )
 
 const slowClient = ({ client }: Reminders, millis = SLOW_MILLIS) =>
   Effect.flatMap(interceptedTenant({ before: () => Effect.sleep(millis) }), (tenant) => inTenant(tenant)(client))
@@ -114,6 +120,40 @@ describe.each(HOSTED)("a busy server (hosted: %s)", (hosted) => {
     )
   }
 
+  const set = reminders.Reminders.castLaterTx("Tick", { ...address, delay: HOUR })
+
+  test(
+    "a busy server does not starve a transaction that sets one timer and cancels another",
+    whileBusy(
+      reminders,
+      postponed,
+      () => slowTransact(Effect.andThen(set, reminders.Reminders.cancelTimerTx("a", address)))
+    )
+  )
+
+  test(
+    "a busy server does not starve a transaction that sets ten timers",
+    whileBusy(reminders, postponed, () => slowTransact(Effect.replicateEffect(set, 10)))
+  )
+
+  test(
+    "a transaction with many servers is not starved by a different one each time",
+    Effect.gen(function*() {
+      const servers = Array.from({ length: 40 }, (_, n) => ({ tuid: [`${n}`], delay: HOUR }))
+      const setAll = (id: string, some = servers) =>
+        Effect.forEach(some, (server) => reminders.Reminders.castLaterTx("Tick", { ...server, id }), {
+          concurrency: "unbounded"
+        })
+      yield* Tenant.transact(setAll("own"))
+      yield* Effect.forkScoped(
+        Effect.forEach(servers, (server) => Effect.delay(Tenant.transact(setAll("own", [server])), 80))
+      )
+      let attempts = 0
+      yield* slowTransact(Effect.andThen(Effect.sync(() => attempts++), setAll("outside")))
+      assert.isBelow(attempts, 10)
+    })
+  )
+
   test(
     "a busy server does not starve the deletion of its expired idempotency records",
     whileBusy(makeReminders({ hosted, retention: 1_000 }), postponed, () =>
@@ -135,3 +175,18 @@ describe.each(HOSTED)("a busy server (hosted: %s)", (hosted) => {
     })
   )
 })
+
+test(
+  "a process that sets a timer without a pause does not starve the termination of a slower hosted server",
+  Effect.gen(function*() {
+    const reminders = makeReminders()
+    const server = yield* inTenant(yield* interceptedTenant({ before: () => Effect.sleep(SLOW_MILLIS) }))(
+      reminders.run
+    )
+    for (const id of "abcde") yield* server.call("Postpone", { id, delay: HOUR })
+    const outside = yield* slowClient(reminders, FAST_MILLIS)
+    yield* Effect.forkScoped(Effect.forever(outside.castLater("Tick", { delay: HOUR, id: "outside" })))
+    yield* server.cast("End")
+    yield* Effect.timeout(until(outside.timers, ({ length }) => length <= 1), "3 seconds")
+  })
+)

@@ -402,6 +402,27 @@ describe("PostgresBackend.transactWith", () => {
     )
   }
 
+  for (const [name, text] of [["small", ""], ["large", "x".repeat(150_000)]] as const) {
+    live(
+      `a busy server does not starve a caller-managed transaction that sets a ${name} timer and cancels another`,
+      () =>
+        Effect.gen(function*() {
+          const { code, pg, run } = yield* client
+          const { Reminders, run: runServer } = makeReminders()
+          const server = yield* runServer
+          yield* server.call("Postpone", { id: "a", delay: HOUR })
+          const replace = Effect.gen(function*() {
+            yield* run("BEGIN")
+            yield* transactWith(pg, Reminders.castLaterTx("Ring", { text }, { ...address, delay: HOUR }))
+            yield* transactWith(pg, Reminders.cancelTimerTx("a", address))
+            yield* server.call("Postpone", { id: "own", delay: HOUR })
+            return yield* code("COMMIT")
+          })
+          yield* until(replace, (result) => result === "none")
+        })
+    )
+  }
+
   describe("invalid uses", () => {
     const testRejection = (
       title: string,

@@ -16,6 +16,7 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { allReads } from "../../base/runtime/eager.ts"
 import { isManualClock } from "../../base/runtime/scheduler.ts"
 import { logDebug, logWarning } from "../../base/telemetry/logging.ts"
 import { markReady } from "../../queue/readyIndex.ts"
@@ -26,7 +27,7 @@ import { runTransaction } from "../../store/transaction/retryLoop.ts"
 import { alarmKey } from "../storage/alarmIndex.ts"
 import type { TimerIdRecord } from "../timers/storage.ts"
 import { Agenda, type AgendaKeys, fenceKey } from "./agenda.ts"
-import { DAMAGED, type Requests, toOperand } from "./row.ts"
+import { DAMAGED, type Requests, toOperand, toRow } from "./row.ts"
 
 /** Reads an agenda without a read conflict. The caller must not change it. */
 export const readAgenda = (tx: Attempt, keys: AgendaKeys): Effect.Effect<Agenda> =>
@@ -48,10 +49,10 @@ const open = (agenda: Agenda): Effect.Effect<Agenda> => {
     const warning = `${keys.ref.name}: a server's agenda could not be decoded. Any timers in its row were deleted`
     return Effect.flatMap(agenda.split(), () => Effect.as(logWarning(warning), agenda))
   }
-  if (agenda.isSplit) return Effect.as(agenda.split(), agenda)
+  // A request that this transaction has made in its own commit does not help it, now that it depends on the row.
   if (isRowContended(agenda)) runSeparately(agenda, (tenant) => request(tenant, keys, {}))
   else if (tx.isCallerManaged && agenda.stored !== undefined) splitIfOvertaken(agenda)
-  return Effect.succeed(agenda)
+  return agenda.isSplit ? Effect.as(agenda.split(), agenda) : Effect.succeed(agenda)
 }
 
 /**
@@ -106,7 +107,20 @@ const observe = ({ keys, tx }: Agenda, name: string, bytes: Uint8Array | undefin
   return changeMillis
 }
 
-const isRowContended = (agenda: Agenda): boolean => observe(agenda, "row", agenda.stored) !== undefined
+/** A transaction with many servers can lose to another one each time. After this many attempts it suspects them all. */
+const MAX_SELECTIVE_ATTEMPTS = 4
+
+const HAS_SEEN_CHANGE = "an agenda has changed"
+
+const isRowContended = (agenda: Agenda): boolean => {
+  const { attemptNumber, history } = agenda.tx
+  if (observe(agenda, "row", agenda.stored) !== undefined) {
+    history?.retained?.set(HAS_SEEN_CHANGE, true)
+    return true
+  }
+  const suspectsAll = attemptNumber > MAX_SELECTIVE_ATTEMPTS && history?.retained?.has(HAS_SEEN_CHANGE) === true
+  return suspectsAll && agenda.stored !== undefined && !agenda.isSplitComplete
+}
 
 // --- Requests in a separate commit (invariant 1) ---
 
@@ -138,36 +152,54 @@ const request = Effect.fnUntraced(function*(tenant: TenantRuntime, keys: AgendaK
       tx.add(keys.agenda, toOperand({ splits: 1, pauseMillis }))
     }))
   if (pauseMillis > 0) yield* Effect.sleep(pauseMillis)
-  // The server may have become idle before it saw the request.
+  // The server may be idle. Its next message would then carry out the request, and cause one more conflict.
   yield* runTransaction(tenant, (tx) =>
     Effect.flatMap(readAgenda(tx, keys), (agenda) => {
       agenda.takePause()
-      return clearUnusedAgenda(tx, keys)
+      return agenda.isSplit ? Effect.andThen(open(agenda), clearUnusedAgenda(tx, keys)) : Effect.void
     }))
 })
 
 /** The delays between the checks of a row on which a caller-managed transaction depends, in milliseconds. */
 const CHECK_DELAYS = [10, 40, 150, 600, 2_400]
 
+const WATCHED = Symbol.for("effect-dgen/server/watchedAgendas")
+
+const CONCURRENT_REQUESTS = 16
+
 /**
- * The library does not learn the result of a caller-managed transaction. It requests the split if somebody else changes
- * the row first, so that the application's retry succeeds.
+ * The library does not learn the result of a caller-managed transaction. It splits the agendas of a call if somebody else
+ * changes one of them first, so that the application's retry succeeds.
  */
 const splitIfOvertaken = (agenda: Agenda): void => {
-  const { keys, stored, tx } = agenda
-  if (tx.size > MAX_SIZE_FOR_REQUESTS) return
-  const check = Effect.fnUntraced(function*(tenant: TenantRuntime) {
-    const written = toText(tx.applyWrites(keys.agenda, stored))
-    for (const millis of CHECK_DELAYS) {
-      yield* Effect.sleep(millis)
-      const current = toText(yield* runTransaction(tenant, (other) => other.get(keys.agenda, true)))
-      if (current === toText(stored)) continue
-      if (current !== written) yield* request(tenant, keys, {})
-      return
-    }
-  })
-  tx.onResult.push(() => runSeparately(agenda, check))
+  const { keys, tx } = agenda
+  const watched = tx.getLocal<Map<string, Agenda>>(WATCHED) ?? new Map<string, Agenda>()
+  if (watched.size === 0) {
+    tx.setLocal(WATCHED, watched)
+    tx.onResult.push(() => runSeparately(agenda, (tenant) => watchRows(tenant, [...watched.values()])))
+  }
+  watched.set(Bytes.toLatin1(keys.agenda), agenda)
 }
+
+const watchRows = Effect.fnUntraced(function*(tenant: TenantRuntime, agendas: ReadonlyArray<Agenda>) {
+  const read = Effect.map(
+    runTransaction(tenant, (tx) => allReads(agendas.map(({ keys }) => tx.get(keys.agenda, true)))),
+    (rows) => rows.map(toText)
+  )
+  const written = agendas.map(({ keys, stored, tx }) => toText(tx.applyWrites(keys.agenda, stored)))
+  // A request in a row can come from an earlier call of the same transaction, and is then not in the store.
+  const hasRequest = agendas.some(({ stored }) => toRow(stored).splits > 0)
+  const before = hasRequest ? yield* read : agendas.map(({ stored }) => toText(stored))
+  for (const millis of CHECK_DELAYS) {
+    yield* Effect.sleep(millis)
+    const rows = yield* read
+    if (rows.every((row, index) => row === before[index])) continue
+    const hasCommitted = rows.some((row, index) => row !== before[index] && row === written[index])
+    if (hasCommitted) return
+    yield* Effect.forEach(agendas, ({ keys }) => request(tenant, keys, {}), { concurrency: CONCURRENT_REQUESTS })
+    return
+  }
+})
 
 // --- Requests in the transaction's own commit (invariant 2) ---
 

@@ -13,6 +13,7 @@
  *    it changes anything. Until then, an id record is newer than a packed timer with that id, and replaces it.
  * 4. Every other write of the row has a read conflict on it, and takes place only if something changes.
  * 5. The writers of a split agenda have a read conflict on its fence, which packing and deleting it clear.
+ * 6. An operation writes only on the basis of reads during which no other fiber of the transaction has written.
  */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../base/encoding/bytes.ts"
@@ -53,6 +54,18 @@ export const fenceKey = (keys: AgendaKeys): Uint8Array => Bytes.keyAfter(keys.ag
 
 const without = <Timer extends FiredTimer>(timers: ReadonlyArray<Timer>, id: string): Array<Timer> =>
   timers.filter((timer) => timer.id !== id)
+
+/**
+ * Repeats a read until no write has overtaken it (invariant 6). A repetition finds its rows in the attempt's cache. This is
+ * a generator and not an effect, so that the scheduler cannot run another fiber before the caller continues.
+ */
+export function* readCurrent<A>(tx: Attempt, read: () => Effect.Effect<A>): Effect.fn.Return<A> {
+  while (true) {
+    const { writeCount } = tx
+    const result = yield* read()
+    if (tx.writeCount === writeCount) return result
+  }
+}
 
 export class Agenda {
   readonly tx: Attempt
@@ -215,10 +228,11 @@ export class Agenda {
   }
 
   split(): Effect.Effect<void> {
-    const { timers } = this.row
-    return Effect.mapEager(this.#validRow(), (valid) => {
-      // Another fiber of the transaction can have split the agenda during the reads.
-      if (this.isSplitComplete) return
+    return Effect.gen({ self: this }, function*() {
+      const valid = yield* readCurrent(this.tx, () => this.#validRow())
+      // Another fiber of the transaction can have changed the form during the reads.
+      if (!this.isSplit || this.isSplitComplete) return
+      const { timers } = this.row
       for (const replaced of timers.filter(({ id }) => valid.timers.every((timer) => timer.id !== id))) {
         TimerStorage.untrackMessage(this.tx, this.keys, TimerStorage.toIdRecord(replaced, 1))
       }
@@ -251,7 +265,8 @@ export class Agenda {
       const hasChangedMeanwhile = tx.writeCount !== writeCount
       const hasTimer = rows.some(({ value }) => value?.position !== undefined)
       if (hasChangedMeanwhile || hasTimer || rows.length === Row.MAX_PACKED_TIMERS) return
-      tx.addReadConflict(ids.bounds())
+      // A termination deletes the timers that others set in the meantime too, and must not be starved by them.
+      if (!tx.hasCleared(ids.bounds())) tx.addReadConflict(ids.bounds())
       tx.addReadConflict(Bytes.singleKeyRange(RecordCount.prefixOf(keys)))
       // The tables of the timers are adjacent.
       tx.clearRange(Timers.prefixOf(keys), Ranges.endOf(TimerMessageKeys.prefixOf(keys)))

@@ -15,7 +15,7 @@ import type { Attempt } from "../../store/transaction/attempt.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import { signalKey } from "../../store/transaction/watch.ts"
 import { findOwnTimer, findTimerFromOutside, openForTimer, readAgenda, tryPrepareBlindly } from "../agenda/access.ts"
-import type { Agenda } from "../agenda/agenda.ts"
+import { type Agenda, readCurrent } from "../agenda/agenda.ts"
 import { MAX_VALUE_BYTES } from "../agenda/row.ts"
 import { areCurrentKeys } from "../client/enqueue.ts"
 import { checkPayloadSize } from "../client/payloadErrors.ts"
@@ -56,28 +56,32 @@ export const setTimer = Effect.fnUntraced(function*(
     yield* tx.prefetch(() => [keys.agenda, TimerCount.prefixOf(keys), ...idKeys])
   }
   const agenda = yield* readAgenda(tx, keys)
+  const version = yield* tx.readVersion
   const count = yield* agenda.countTimers()
   const isFull = count >= definition.maxTimers
   const isBlind = !isOwn && !isFull && spec.ifExists !== "ignore" && tryPrepareBlindly(agenda, due)
   if (!isBlind) yield* openForTimer(agenda, id)
-  let previous = spec.id === undefined ? undefined : yield* (isOwn ? findOwnTimer : findTimerFromOutside)(agenda, id)
+  let previous = spec.id === undefined ? undefined : yield* findTimer(agenda, id, isOwn)
   if (previous !== undefined && spec.ifExists === "ignore") return id
   const otherCount = previous?.position === undefined ? count : count - 1
   if (isFull && otherCount === count) {
     return yield* new TooManyTimers({ ...serverIdentity({ definition, keys }), limit: definition.maxTimers })
   }
-  const timer = { due, version: yield* tx.readVersion, index, id, generation, recurrence, message }
+  const timer = { due, version, index, id, generation, recurrence, message }
   if (isOwn && otherCount === 0 && shouldPackFor(agenda, timer)) {
     if (previous !== undefined) agenda.removeTimer(id, previous)
-    previous = undefined
     yield* agenda.tryPack()
     agenda.staySplit()
+    previous = yield* findTimer(agenda, id, isOwn)
   }
   agenda.putTimer(timer, previous)
   if (!keys.isHosted) wakeConsumers(tx, keys)
   else if (!isBlind) agenda.ensureAlarmDueBy(due)
   return id
 })
+
+const findTimer = (agenda: Agenda, id: string, isOwn: boolean) =>
+  readCurrent(agenda.tx, () => (isOwn ? findOwnTimer : findTimerFromOutside)(agenda, id))
 
 /** Returns whether a split agenda is worth packing for its only timer. Packing can conflict, so a retry does not try. */
 const shouldPackFor = ({ isSplit, keys, row, tx }: Agenda, { id, message }: StoredTimer): boolean => {
@@ -102,7 +106,7 @@ export const cancelTimer = Effect.fnUntraced(function*(
   const isOwn = areCurrentKeys(tx, keys)
   if (!isOwn || keys.wasSplit) yield* tx.prefetch(() => [keys.agenda, keys.header, TimerIds.of(keys).pack([id])])
   const agenda = yield* openForTimer(yield* readAgenda(tx, keys), id)
-  const record = yield* (isOwn ? findOwnTimer : findTimerFromOutside)(agenda, id)
+  const record = yield* findTimer(agenda, id, isOwn)
   if (record === undefined) return false
   agenda.removeTimer(id, record)
   // A snapshot read of the header suffices: a concurrent termination conflicts on the timer.
@@ -113,6 +117,8 @@ export const cancelTimer = Effect.fnUntraced(function*(
     if (agenda.isSplit) tx.addReadConflict(Timers.of(keys).bounds())
     yield* Queue.clearCountersIfEmpty(tx, keys)
     yield* setAlarmToNextExpiry(tx, keys)
+    // Another fiber of the transaction can have set a timer during those reads.
+    if (keys.isHosted) agenda.ensureAlarmDueBy(yield* readFirstDue(tx, keys))
   }
   return true
 })

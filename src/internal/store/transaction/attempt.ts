@@ -459,6 +459,11 @@ export class Attempt {
     return this.#overlay.entries.get(Bytes.toLatin1(key))?.op === "set"
   }
 
+  /** Returns whether this attempt has cleared a whole range, so that its stored rows no longer matter. */
+  hasCleared({ begin, end }: KeyRange): boolean {
+    return this.#overlay.uncleared(Bytes.toLatin1(begin), Bytes.toLatin1(end)).length === 0
+  }
+
   get hasWrites(): boolean {
     return !this.#overlay.isEmpty || this.#versionstampedKeys.length > 0
   }
