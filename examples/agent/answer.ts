@@ -82,7 +82,9 @@ export const AnswerWorker = Answer.toLayer(Effect.fnUntraced(function*({ tuid })
       execute: conversation.callTx("BeginPayment", id, { tuid })
     })
     // A payment that has begun is completed and recorded, even if the user stops the answer.
-    const payment = Effect.uninterruptible(Effect.when(Effect.all([pay(`pay ${round}`, transfer), mark("paid")]), begin))
+    const payment = Effect.uninterruptible(
+      Effect.when(Effect.all([pay(`pay ${round}`, transfer), mark("paid")]), begin)
+    )
     if (approved.value) yield* payment
   }
 }))

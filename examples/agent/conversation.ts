@@ -38,7 +38,9 @@ const setStatus = (entryId: string, status: NonNullable<Entry["payment"]>["statu
   entry.id === entryId ? { ...entry, payment: { ...entry.payment!, status } } : entry
 
 const cancelPayment = (entry: Entry): Entry =>
-  entry.payment?.status === "awaiting" || entry.payment?.status === "approved" ? { ...entry, payment: { ...entry.payment, status: "cancelled" } } : entry
+  entry.payment?.status === "awaiting" || entry.payment?.status === "approved"
+    ? { ...entry, payment: { ...entry.payment, status: "cancelled" } }
+    : entry
 
 const NOTICES = { Interrupted: "Stopped.", Removed: "Stopped by an operator.", Died: "Something went wrong." }
 

@@ -7,7 +7,11 @@ import { expect, it, onTestFinished, vi } from "vitest"
 const Version = Context.Service<string>("Version")
 
 /** Stands for one evaluation of the application's module. */
-const evaluate = (version: string, log: Array<string> = [], before: Effect.Effect<unknown, string, Scope.Scope> = Effect.void) => {
+const evaluate = (
+  version: string,
+  log: Array<string> = [],
+  before: Effect.Effect<unknown, string, Scope.Scope> = Effect.void
+) => {
   const record = (event: string) => Effect.sync(() => log.push(`${event} ${version}`))
   const open = Effect.acquireRelease(Effect.as(record("open"), version), () => record("close"))
   const dgen = DgenPromise.shared(

@@ -107,8 +107,9 @@ export const makeSharedRunner = (name: string, build: Build): Runner => {
         }
       }
     }),
-    dispose: () => slot.disposal ??= close(slot, 0).finally(() => {
-if (slots.get(name) === slot) slots.delete(name)
-})
+    dispose: () =>
+      slot.disposal ??= close(slot, 0).finally(() => {
+        if (slots.get(name) === slot) slots.delete(name)
+      })
   }
 }
