@@ -24,6 +24,7 @@ import { Rpc, RpcClient } from "effect/rpc"
 import { SqlClient, type SqlConnection, Statement } from "effect/sql"
 import { TestClock } from "effect/testing"
 import { Activity, DurableClock, DurableDeferred, DurableQueue, Workflow, WorkflowEngine } from "effect/workflow"
+import { execFileSync } from "node:child_process"
 import { IncomingMessage, ServerResponse } from "node:http"
 import { Socket } from "node:net"
 import * as Internals from "../../../src/internal/base/runtime/effectInternals.ts"
@@ -140,6 +141,19 @@ it("Effect's declared types and filters have the expected ids, and an applicatio
   assert.deepStrictEqual(ids.map(Internals.isSchemaModuleId), [true, true, false])
   assert.deepStrictEqual(ids.map(Internals.isEffectId), [true, true, false])
 })
+
+it("a process with frozen intrinsics keeps its own Redacted values", () => {
+  const module = new URL("../../../src/internal/base/runtime/effectInternals.ts", import.meta.url)
+  const program = `
+    import * as Redacted from "effect/Redacted"
+    import { shareRedactedValues } from "${module.href}"
+    shareRedactedValues()
+    process.stdout.write(Redacted.value(Redacted.make("secret")))`
+  const flags = ["--frozen-intrinsics", "--no-warnings", "--input-type=module"]
+  // The preloaded module of the tests replaces `Math.random`, which is frozen here.
+  const env = { ...process.env, NODE_OPTIONS: "" }
+  assert.strictEqual(execFileSync(process.execPath, flags, { input: program, env, encoding: "utf8" }), "secret")
+}, 30_000)
 
 describe("HTTP and RPC", () => {
   it("an HTTP middleware class has the expected type id", () => {

@@ -124,19 +124,23 @@ type RedactedRegistry = WeakMap<object, unknown>
 /** The registry of each copy of Effect, by the prototype of its `Redacted` values. */
 const redactedRegistries = new WeakMap<object, RedactedRegistry | undefined>()
 
-/** Effect does not export the registry, so this function observes which `WeakMap` one synchronous call reads. */
+/**
+ * Effect does not export the registry, so this function observes which `WeakMap` one synchronous call reads. It finds none
+ * under `--frozen-intrinsics`, where an assignment to the prototype would throw.
+ */
 const findRegistry = (redacted: Redacted.Redacted<unknown>): RedactedRegistry | undefined => {
   const { get } = WeakMap.prototype
   const probe: typeof redacted = Object.create(redacted)
   let registry: RedactedRegistry | undefined
-  Reflect.set(WeakMap.prototype, "get", function(this: RedactedRegistry, key: object) {
+  const observe = function(this: RedactedRegistry, key: object) {
     if (key === probe) registry = this
     return get.call(this, key)
-  })
+  }
+  if (!Reflect.defineProperty(WeakMap.prototype, "get", { value: observe })) return undefined
   try {
     probe[Hash.symbol]()
   } finally {
-    Reflect.set(WeakMap.prototype, "get", get)
+    Reflect.defineProperty(WeakMap.prototype, "get", { value: get })
   }
   return registry
 }
