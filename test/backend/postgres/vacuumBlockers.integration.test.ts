@@ -60,7 +60,7 @@ it.live("a problem and a log line name the session, prepared transaction, standb
           yield* run("DO $$ BEGIN FOR n IN 1..6000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$")
           for (const isAllowed of [true, false]) {
             const authorize = ({ operation }: { operation: string }) =>
-              Effect.succeed(isAllowed || operation === "overview")
+              Effect.succeed(isAllowed || operation === "tenants.problems")
             const response = yield* (yield* mountDashboard({ path: "/ops", authorize }))("/ops/api/problems")
             assert.strictEqual((yield* Effect.promise(() => response.text())).includes(`pid ${pid}`), isAllowed)
           }

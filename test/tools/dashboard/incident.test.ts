@@ -51,6 +51,15 @@ describe("the dashboard's API during an incident", () => {
   )
 
   test(
+    "the problems on the overview need the operation tenants.problems",
+    Effect.gen(function*() {
+      const { query } = yield* mount(({ operation }) => operation !== "tenants.problems")
+      assert.strictEqual((yield* query("overview")).status, 200)
+      assert.strictEqual((yield* query("problems")).status, 401)
+    })
+  )
+
+  test(
     "the processes omit the definitions, projections and job types that the requester may not open",
     Effect.gen(function*() {
       yield* seedIncident

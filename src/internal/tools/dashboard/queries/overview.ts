@@ -78,5 +78,5 @@ const readOverview = Effect.fnUntraced(function*(context: RunContext) {
 
 export const endpoints: ReadonlyArray<Endpoint> = [
   query("overview", "overview", () => Effect.succeed({ target: {}, run: readOverview })),
-  query("problems", "overview", () => Effect.succeed({ target: {}, run: readProblems }))
+  query("problems", "tenants.problems", () => Effect.succeed({ target: {}, run: readProblems }))
 ]
