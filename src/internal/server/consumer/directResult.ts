@@ -113,7 +113,7 @@ export const forkInServer = (
  * from the locked section, which has already logged them.
  */
 const logLateFailure = (server: ServerInstance, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
-  cause.reasons.every((reason) => reason._tag === "Fail" && !(reason.error instanceof BackendError))
+  cause.reasons.every((reason) => reason._tag === "Fail" && !isInstanceOf(reason.error, BackendError))
     ? Effect.void
     : reportInternalError(
       "message",
