@@ -120,7 +120,7 @@ export * as DgenPersistence from "./DgenPersistence.ts"
  *
  * A group can also have views: named values that the serving process computes from a server's state. A client can read
  * a view and subscribe to it, while the state itself stays private. In the same way, a group can expose a server's event
- * log, as the events that a function of the serving process returns.
+ * log, as the events that a function of the serving process returns. `follow` keeps either kind of subscription alive.
  *
  * Access is denied by default: a message is exposed only if its tag is in `messages`, and only to requests that pass
  * `authorization`. Internal errors of the server or the store are logged, and the client receives only an error id.
@@ -195,7 +195,7 @@ export * as DgenServer from "./DgenServer.ts"
  * A workflow's function sees its events in one recorded order, so `Effect.all`, `race`, `timeout`, `sleep` and forks are
  * durable. It can be replayed from its start after any suspension or crash, so its side effects belong in
  * activities. An ordinary activity runs at least once and must be idempotent. An `activityTx` or `activitySql` takes effect exactly once.
- * `startTx` and `completeTx` start or signal a workflow in the commit of a handler or of any other transaction.
+ * `startTx`, `completeTx` and `interruptTx` act on a workflow in the commit of a handler or of any other transaction.
  *
  * @stability unstable
  * @since 0.1.0
@@ -318,6 +318,9 @@ export * as SqliteBackend from "./SqliteBackend.ts"
  * item is stored as a term, unless it contains a record or a list. A schema with a top-level transformation is stored
  * as a term, and so are the inner levels of a recursive schema. The annotations `term`, `assigns` and `components`
  * override these defaults.
+ *
+ * A hosted server packs the keys of a small state into one row, unless its schema has one of these annotations. A codec
+ * from `make` always writes separate keys.
  *
  * The storage kind of each part is stored with the part. A state therefore remains readable after its schema changes to
  * another kind, and each part is converted the next time it changes. The checks of a struct or list run on every read

@@ -50,7 +50,7 @@ const open = (agenda: Agenda): Effect.Effect<Agenda> => {
     return Effect.flatMap(agenda.split(), () => Effect.as(logWarning(warning), agenda))
   }
   // A request that this transaction has made in its own commit does not help it, now that it depends on the row.
-  if (isRowContended(agenda)) runSeparately(agenda, (tenant) => request(tenant, keys, {}))
+  if (isRowContended(agenda)) runSeparately(agenda, (tenant) => request(tenant, keys))
   else if (tx.isCallerManaged && agenda.stored !== undefined) splitIfOvertaken(agenda)
   return agenda.isSplit ? Effect.as(agenda.split(), agenda) : Effect.succeed(agenda)
 }
@@ -144,7 +144,7 @@ const runSeparately = (
     ))
 }
 
-const request = Effect.fnUntraced(function*(tenant: TenantRuntime, keys: AgendaKeys, { pauseMillis = 0 }) {
+const request = Effect.fnUntraced(function*(tenant: TenantRuntime, keys: AgendaKeys, pauseMillis: number = 0) {
   yield* runTransaction(tenant, (tx) =>
     Effect.map(readAgenda(tx, keys), (agenda) => {
       if (agenda.stored === undefined || (agenda.isSplit && pauseMillis === 0)) return
@@ -196,7 +196,7 @@ const watchRows = Effect.fnUntraced(function*(tenant: TenantRuntime, agendas: Re
     if (rows.every((row, index) => row === before[index])) continue
     const hasCommitted = rows.some((row, index) => row !== before[index] && row === written[index])
     if (hasCommitted) return
-    yield* Effect.forEach(agendas, ({ keys }) => request(tenant, keys, {}), { concurrency: CONCURRENT_REQUESTS })
+    yield* Effect.forEach(agendas, ({ keys }) => request(tenant, keys), { concurrency: CONCURRENT_REQUESTS })
     return
   }
 })
@@ -250,7 +250,7 @@ export const findTimerFromOutside = (agenda: Agenda, id: string): Effect.Effect<
     const attemptMillis = observe(agenda, `timer ${id}`, record?.generation) ?? 0
     if (attemptMillis <= 0 || !agenda.isSplitComplete) return record
     const pauseMillis = Math.min(MAX_PAUSE_MILLIS, Math.ceil(PAUSE_ATTEMPTS * attemptMillis))
-    runSeparately(agenda, (tenant) => request(tenant, agenda.keys, { pauseMillis }))
+    runSeparately(agenda, (tenant) => request(tenant, agenda.keys, pauseMillis))
     return record
   })
 
