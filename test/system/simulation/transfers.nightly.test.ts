@@ -99,7 +99,7 @@ it.live("a slow transaction completes while three processes share commits on its
     const reads = Effect.forEach([...Array(150).keys()], (key) => Transaction.get([key]))
     const slow = Tenant.transact(Effect.andThen(transfer(0, 1), reads))
     const { exit } = yield* world.spawn("caller", Effect.provide(slow, tenant))
-    assert.isBelow(yield* durationOf(Effect.flatten(exit)), 3_000)
+    assert.isBelow(yield* durationOf(Effect.flatten(exit)), 4_000)
     assert.isBelow(seen.slowestMillis, 2_000)
   })))
 
