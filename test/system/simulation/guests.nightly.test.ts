@@ -55,7 +55,7 @@ for (const tag of ["Add", "Postpone"] as const) {
         })
         const host = Effect.gen(function*() {
           yield* world.spawn("guest", asGuest(busy))
-          for (let round = 0; round < 3; round++) {
+          for (let round = 0; round < 8; round++) {
             yield* untilInline
             yield* Effect.timeout(HOST_WORK[work]!(yield* HostedBook.hosted({ tuid: address.tuid })), "500 millis")
           }

@@ -31,13 +31,14 @@ import { ReadHint } from "../storage/readHint.ts"
 export const MAX_HOST_CONFLICTS = 2
 
 /**
- * Protects a host's transaction that cannot be enqueued (invariant 4). Most attempts clear no key, because the transaction
- * can have a read conflict on that key itself.
+ * Protects a host's transaction that keeps conflicting and cannot be enqueued. A guest notices the cleared key only during an
+ * attempt, so the host repeats this.
  */
 export const turnGuestsAway = (tx: Attempt, { definition, keys, tenant }: ClientTarget): void => {
-  if (definition.allowsGuests && tx.attemptNumber % (MAX_HOST_CONFLICTS + 1) === 0) {
-    tenant.cleanupQueue.add(keys.backoff)
-  }
+  if (!definition.allowsGuests || tx.attemptNumber <= MAX_HOST_CONFLICTS) return
+  // With transactional calls, the transaction has a read conflict on that key itself, so most attempts must leave it alone.
+  const interval = definition.hasTransactionalCalls ? MAX_HOST_CONFLICTS + 1 : 1
+  if (tx.attemptNumber % interval === 0) tenant.cleanupQueue.add(keys.backoff)
 }
 
 /** The servers whose state was large when this process last saw it. */

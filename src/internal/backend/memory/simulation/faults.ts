@@ -143,7 +143,8 @@ export const withFaults = (
           speculation.isAssumedEmpty({ begin: from, end: to })
             ? Effect.succeed([])
             : read(() => opened.getRange(from, to, options)),
-        commit: (writes, onPreCommit) => request("commit", () => commit(environment, driver, writes, onPreCommit)),
+        commit: (writes, onPreCommit) =>
+          speculation.withSnapshot(request("commit", () => commit(environment, driver, writes, onPreCommit))),
         close: () => driver.close(),
         speculativeReads: speculation
       }

@@ -39,6 +39,12 @@ export class SimulatedSpeculation implements SpeculativeReads {
     return isAssumedEmpty(this.#reads, range)
   }
 
+  /** A networked driver has its read version before it sends a commit, so writes that overtake the commit conflict with it. */
+  withSnapshot<A>(commit: Effect.Effect<A, BackendError>): Effect.Effect<A, BackendError> {
+    const hasOnlyAssumed = !this.#hasStarted && this.#reads.size > 0
+    return hasOnlyAssumed ? Effect.andThen(this.#driver.readVersion, commit) : commit
+  }
+
   /** Precedes each request. Fails with `Conflict` if an assumption does not hold in the snapshot. */
   validate(): Effect.Effect<void, BackendError> {
     this.#hasStarted = true
