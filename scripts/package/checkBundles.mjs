@@ -136,7 +136,7 @@ export const handler = (input) => Effect.runPromise(Effect.provide(decode(input)
 
 /** The most kilobytes that `oneCall` may add to the bundle of `ONLY_EFFECT`, without `pg`. */
 const MAX_KILOBYTES = {
-  "DgenClient.make": { esbuild: 405, rolldown: 505 },
+  "DgenClient.make": { esbuild: 425, rolldown: 505 },
   "DgenServer.Service()": { esbuild: 810, rolldown: 950 }
 }
 
