@@ -198,7 +198,7 @@ export class Calls {
     let value: unknown
     const isActivity = path[0] === "step" && !path[1].startsWith(BACKOFF_PREFIX)
     this.open.add(call)
-    const onRecord: typeof wait.onRecord = ({ at }) => {
+    const onRecord: Wait["onRecord"] = ({ at }) => {
       this.open.delete(call)
       if (isActivity) this.hasLastActivityFailed = Predicate.isTagged(value, "Failure")
       // An `activityTx` has recorded its step, and the first value of a name stays.
