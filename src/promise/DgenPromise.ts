@@ -128,7 +128,8 @@ export const make = async <R, E>(
  * like `make`, and the next one tries again.
  *
  * Unless `NODE_ENV` is `production`, a later call with the same name is a hot reload. The next operation gives the pending ones
- * two seconds, disposes of the old layer and builds the new one. Runtimes and clients from earlier calls use it too.
+ * two seconds, disposes of the old layer and builds the new one. Runtimes and clients from earlier calls use it too. If the old
+ * layer takes over half a second to close, for example because a job is running, the new one opens beside it.
  *
  * **Example** (A runtime at the top level of a module)
  *

@@ -1,7 +1,11 @@
-import { Context, Effect, Latch, Layer, type Scope, Stream } from "effect"
+import { Context, Effect, Latch, Layer, Schema, type Scope, Stream } from "effect"
+import { DgenServer, Jobs, SqliteBackend, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import { DgenTest } from "effect-dgen/testing"
 import { AsyncLocalStorage } from "node:async_hooks"
+import { mkdtempSync, rmSync } from "node:fs"
+import { tmpdir } from "node:os"
+import { join } from "node:path"
 import { expect, it, onTestFinished, vi } from "vitest"
 
 const Version = Context.Service<string>("Version")
@@ -93,4 +97,63 @@ it("a disposal interrupts a build that never ends", async () => {
   await Effect.runPromise(started.await)
   await dgen.dispose()
   expect(await waiting).toMatchObject({ _tag: "Interrupted", disposed: true })
+})
+
+class Counter extends DgenServer.Service<Counter>()("Counter", {
+  hosted: true,
+  state: Schema.Int,
+  messages: { Add: DgenServer.call({ payload: Schema.Int, success: Schema.Int }) }
+}) {}
+
+const CounterHost = Counter.layerHost(Counter.behaviour({
+  init: Effect.succeed(0),
+  handlers: { Add: (amount, count) => DgenServer.reply(count + amount, count + amount) }
+}))
+
+const Additions = Jobs.make("additions", { data: Schema.Int })
+
+it("a job handler that calls the runtime during a reload ends, and its call applies once", async () => {
+  const directory = mkdtempSync(join(tmpdir(), "dgen-reload-"))
+  onTestFinished(() => rmSync(directory, { recursive: true }))
+  const [started, edited] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
+  const add = (amount: number): Promise<number> => dgen.client(Counter, { tuid: ["sum"] }).call("Add", amount)
+  const Worker = Additions.layerWorker(({ data }) =>
+    started.open.pipe(Effect.andThen(edited.await), Effect.andThen(Effect.promise(() => add(data))))
+  )
+  const App = Layer.merge(CounterHost, Worker).pipe(
+    Layer.provideMerge(Tenant.layer(["test"])),
+    Layer.provide(SqliteBackend.layer({ filename: join(directory, "store.db") }))
+  )
+  const dgen = DgenPromise.shared("test", App)
+  onTestFinished(dgen.dispose)
+  await dgen.jobs(Additions).add("first", 1)
+  await Effect.runPromise(started.await)
+  DgenPromise.shared("test", App)
+  edited.openUnsafe()
+  expect((await dgen.jobs(Additions).awaitEnd("first")).state).toBe("finished")
+  expect(await add(0)).toBe(1)
+})
+
+it("a disposal waits for a replaced layer that is still closing", async () => {
+  const log: Array<string> = []
+  const released = Latch.makeUnsafe()
+  const closeLate = Effect.andThen(released.await, Effect.map(Effect.sleep(50), () => log.push("closed")))
+  await evaluate("1", log, Effect.addFinalizer(() => closeLate)).run(Version)
+  const edited = evaluate("2", log, Effect.addFinalizer(() => released.open))
+  await edited.run(Version)
+  await edited.dispose()
+  expect(log).toEqual(["open 1", "close 1", "open 2", "close 2", "closed"])
+})
+
+it("a layer that fails beside the closing one is built again after that has closed", async () => {
+  const refused = Latch.makeUnsafe()
+  let isBound = false
+  const bind = Effect.acquireRelease(
+    Effect.suspend(() =>
+      isBound ? Effect.andThen(refused.open, Effect.fail("in use")) : Effect.sync(() => isBound = true)
+    ),
+    () => Effect.map(refused.await, () => isBound = false)
+  )
+  await evaluate("1", [], bind).run(Version)
+  expect(await evaluate("2", [], bind).run(Version)).toBe("2")
 })

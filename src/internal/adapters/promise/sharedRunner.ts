@@ -3,7 +3,8 @@
  *
  * Owner: the process, until `dispose`.
  *
- * 1. A name has at most one open layer, so old and new handlers never compete for work.
+ * 1. A reload closes the old layer before it builds the new one, but waits only briefly for that. The old layer waits for its
+ *    handlers, and their operations, which look like any others, wait for the new layer.
  * 2. A failed build is not remembered.
  * 3. A build that never ends, such as one that retries a wrong address, blocks neither a reload nor a disposal.
  */
@@ -13,6 +14,7 @@ import { constUndefined } from "effect/Function"
 import * as Latch from "effect/Latch"
 import { sharedValue } from "../../base/runtime/acrossCopies.ts"
 import { runClean } from "../../base/runtime/asyncContext.ts"
+import { completesWithin } from "../../base/runtime/clock.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
 import { Interrupted, type Runner, signalOf } from "./runner.ts"
 
@@ -21,6 +23,9 @@ import { Interrupted, type Runner, signalOf } from "./runner.ts"
  * request to each page, and that must not fail other requests.
  */
 const RELOAD_GRACE_MILLIS = 2_000
+
+/** Time for which a reload waits for the old layer to close. It is shorter than every default `shutdownGrace`. */
+const CLOSE_WAIT_MILLIS = 500
 
 /** Rejects if `abandoned` completes before the layer is built. */
 type Build = (abandoned: Effect.Effect<void>) => Promise<Runner>
@@ -36,23 +41,45 @@ interface Slot {
   build: Build
   current?: Generation | undefined
   disposal?: Promise<void>
+  /** Resolves when the layers that reloads have replaced are closed. */
+  replacedLayers?: Promise<void>
   /** The disposal of the previous slot with this name, which a reload hook need not await. */
   readonly previousDisposal: Promise<void> | undefined
 }
 
 const slots = sharedValue("promise/runtimes", () => new Map<string, Slot>())
 
-const close = async ({ current, previousDisposal }: Slot, graceMillis: number): Promise<void> => {
-  if (current === undefined) return previousDisposal
-  const awaitDuringGrace = async (effect: Effect.Effect<unknown>) => {
-    if (graceMillis > 0) await Effect.runPromise(Effect.timeoutOption(effect, graceMillis))
-  }
+const awaitAtMost = async (effect: Effect.Effect<unknown>, millis: number): Promise<boolean> =>
+  millis > 0 && Effect.runPromise(completesWithin(effect, millis))
+
+/** Gives the current build and its operations time to end, and returns the runner to dispose of. */
+const retire = async ({ current, previousDisposal }: Slot, graceMillis: number): Promise<Runner | undefined> => {
+  if (current === undefined) return previousDisposal?.then(constUndefined)
   const built = current.runner.catch(constUndefined)
-  await awaitDuringGrace(Effect.promise(() => built))
+  await awaitAtMost(Effect.promise(() => built), graceMillis)
   current.abandoned.openUnsafe()
   const runner = await built
-  await awaitDuringGrace(current.operations.idle)
-  await runner?.dispose()
+  await awaitAtMost(current.operations.idle, graceMillis)
+  return runner
+}
+
+const replaceRunner = async (slot: Slot, build: () => Promise<Runner>): Promise<Runner> => {
+  const old = await retire(slot, RELOAD_GRACE_MILLIS)
+  if (old === undefined) return build()
+  const closed = old.dispose()
+  slot.replacedLayers = Promise.allSettled([slot.replacedLayers, closed]).then(constUndefined)
+  if (await awaitAtMost(Effect.promise(() => closed), CLOSE_WAIT_MILLIS)) return build()
+  // The new layer may need something that the old one still holds, such as a port.
+  return build().catch(() => closed.then(build))
+}
+
+const close = async (slot: Slot): Promise<void> => {
+  const runner = await retire(slot, 0)
+  try {
+    await runner?.dispose()
+  } finally {
+    await slot.replacedLayers
+  }
 }
 
 const currentGeneration = (slot: Slot): Generation => {
@@ -60,7 +87,7 @@ const currentGeneration = (slot: Slot): Generation => {
   if (disposal !== undefined) throw new Interrupted({ disposed: true })
   if (current?.build === build) return current
   const abandoned = Latch.makeUnsafe()
-  const runner = runClean(() => close(slot, RELOAD_GRACE_MILLIS).then(() => build(abandoned.await)))
+  const runner = runClean(() => replaceRunner(slot, () => build(abandoned.await)))
   runner.catch(() => {
     if (slot.current?.runner === runner) slot.current = undefined
   })
@@ -114,7 +141,7 @@ export const makeSharedRunner = (name: string, build: Build): Runner => {
       }
     }),
     dispose: () => {
-      slot.disposal ??= close(slot, 0).finally(() => {
+      slot.disposal ??= close(slot).finally(() => {
         if (slots.get(name) === slot) slots.delete(name)
       })
       return slot.disposal
