@@ -123,7 +123,7 @@ export type { ProblemOptions, ProblemReport, TenantProblem } from "./internal/to
 export type { TenantListOptions } from "./internal/tools/admin/tenants.ts"
 export type { Tuid } from "./internal/tools/admin/tupleSyntax.ts"
 export type { Value } from "./internal/tools/admin/values.ts"
-export type { ExecutionDetail, ExecutionProblem, ExitRow, StepRow } from "./internal/tools/admin/workflowDetail.ts"
+export type { ExecutionDetail, ExecutionProblem } from "./internal/tools/admin/workflowDetail.ts"
 export type {
   ExecutionListOptions,
   ExecutionRow,
@@ -136,6 +136,7 @@ export {
   type RetryOptions,
   type RetryPlan
 } from "./internal/tools/admin/workflowRetry.ts"
+export type { ExitRow, StepRow } from "./internal/tools/admin/workflowSteps.ts"
 export type { RepeatedStep } from "./internal/workflows/retry.ts"
 
 /**

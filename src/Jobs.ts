@@ -50,8 +50,8 @@ import type { Job } from "./internal/jobs/storage/job.ts"
 import * as Settings from "./internal/jobs/storage/settings.ts"
 import * as Subscriptions from "./internal/jobs/subscriptions/subscriptions.ts"
 import type { Change, FinalChange } from "./internal/jobs/subscriptions/wait.ts"
+import { accept } from "./internal/jobs/worker/accept.ts"
 import type { BatchResult } from "./internal/jobs/worker/batchWorker.ts"
-import * as Claim from "./internal/jobs/worker/claim.ts"
 import type { HandlerContext } from "./internal/jobs/worker/context.ts"
 import * as WorkerLayer from "./internal/jobs/worker/layer.ts"
 import { oneAtATime } from "./internal/store/transaction/oneAtATime.ts"
@@ -583,7 +583,7 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
     requeue: (id) => dieOnMistake(isolateById(model, id, Operations.requeue(model, id))),
     removeAll: (options) => Bulk.removeAll(model, options),
     requeueAll: (options) => Bulk.requeueAll(model, options),
-    accept: (options) => Claim.accept(model, options),
+    accept: (options) => accept(model, options),
     awaitEnd: (id) => Subscriptions.awaitEnd(model, id),
     subscribe: (id) => Subscriptions.subscribe(model, id),
     changes: (id) => Subscriptions.changes(model, id),

@@ -12,6 +12,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import type * as Scope from "effect/Scope"
+import { allReads } from "../base/runtime/eager.ts"
 import { genericModel, getJobKeys, type JobTypeModel } from "../jobs/definition/model.ts"
 import { nextRemovalTime, removeExpired } from "../jobs/maintenance/rescuer.ts"
 import { extendRetention, readRetention } from "../jobs/storage/manifest.ts"
@@ -20,12 +21,38 @@ import type { TenantRuntime } from "../store/tenant/service.ts"
 import { startSweeper } from "../store/tenant/sweeper.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import { runTransaction } from "../store/transaction/retryLoop.ts"
-import { expire, JOB_TYPE_PREFIX, jobTypeOf } from "./executions.ts"
+import { clearRows, JOB_TYPE_PREFIX, jobTypeOf, readParents, readParentState } from "./executions.ts"
+import { type Address, isFinished, isUnfinished, keyOf, readState, type State } from "./layout.ts"
 
 /** The shortest and the longest time between two passes. A short retention reduces both, down to `FLOOR_MILLIS`. */
 const MIN_PAUSE_MILLIS = 60_000
 const MAX_PAUSE_MILLIS = 3_600_000
 const FLOOR_MILLIS = 1_000
+
+/**
+ * Whether a parent may still read the result of a child. One that failed before the child ended has no copy of it for a retry.
+ * That order is strict, so finished executions cannot keep each other forever.
+ */
+const needsResult = (parent: State | undefined, child: State | undefined): boolean =>
+  parent?.status === "failed" ? parent.updatedAt < (child?.updatedAt ?? 0) : isUnfinished(parent)
+
+/** Removes the rows of an execution whose retention has ended, unless a parent needs its result. */
+const expire = Effect.fnUntraced(function*(
+  tx: Attempt,
+  address: Address
+): Effect.fn.Return<"remove" | "keep" | "again"> {
+  const [state, { next, parents }] = yield* allReads([readState(tx, address), readParents(tx, address)])
+  if (state !== undefined && !isFinished(state)) return "keep"
+  const states = yield* allReads(parents.map((parent) => readParentState(tx, parent, address)))
+  const ended = parents.filter((_, index) => !needsResult(states[index], state))
+  if (next !== undefined || ended.length < parents.length) {
+    // A shared child may never be without an unfinished parent, so the other links must not accumulate.
+    for (const { id, workflow } of ended) tx.clear(keyOf(tx, address, "parent", [workflow, id]))
+    return next !== undefined && ended.length > 0 ? "again" : "keep"
+  }
+  clearRows(tx, address, state)
+  return "remove"
+})
 
 /** Returns the options of a workflow's job type that remove its executions. */
 export const expiryOptions = (

@@ -19,8 +19,8 @@
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
 import type * as Scheduler from "effect/Scheduler"
-import { countBefore } from "../base/runtime/binarySearch.ts"
 import { opCountOf } from "../base/runtime/effectInternals.ts"
+import { SortedQueue } from "../base/runtime/sortedQueue.ts"
 import { EVENT, FiberStates } from "./fiberStates.ts"
 import { CUT, type Ending, keyOfId, type Mark, Marks, type RecordedEvent } from "./marks.ts"
 
@@ -78,31 +78,6 @@ export interface Wait extends Source {
 
 export interface Candidate extends Arrival {
   readonly wait: Wait
-}
-
-/** A queue in the order of `compare`, and then of insertion. Items that are no longer open leave it at its head. */
-class SortedQueue<A> {
-  readonly #items: Array<A> = []
-  readonly #compare: (a: A, b: A) => number
-  readonly #isOpen: (item: A) => boolean
-
-  constructor(compare: (a: A, b: A) => number, isOpen: (item: A) => boolean) {
-    this.#compare = compare
-    this.#isOpen = isOpen
-  }
-
-  add(item: A): void {
-    this.#items.splice(countBefore(this.#items, (other) => this.#compare(other, item) <= 0), 0, item)
-  }
-
-  takeAll(): ReadonlyArray<A> {
-    return this.#items.splice(0).filter(this.#isOpen)
-  }
-
-  get first(): A | undefined {
-    while (this.#items.length > 0 && !this.#isOpen(this.#items[0]!)) this.#items.shift()
-    return this.#items[0]
-  }
 }
 
 const isUndecided = ({ wait }: Candidate): boolean => wait.waiters.size > 0 && !wait.isRecorded

@@ -311,7 +311,7 @@ export const isParentOf = (
   )
 }
 
-const readParentState = (tx: Attempt, parent: Address, child: Address): Effect.Effect<State | undefined> =>
+export const readParentState = (tx: Attempt, parent: Address, child: Address): Effect.Effect<State | undefined> =>
   Effect.map(
     allReads([readState(tx, parent), isParentOf(tx, parent, child)]),
     ([state, isParent]) => isParent ? state : undefined
@@ -472,28 +472,3 @@ export const clearRows = (tx: Attempt, address: Address, state: State | undefine
   }
   notifySubscribers(tx, keyOf(tx, address, "state"))
 }
-
-/**
- * Whether a parent may still read the result of a child. One that failed before the child ended has no copy of it for a retry.
- * That order is strict, so finished executions cannot keep each other forever.
- */
-const needsResult = (parent: State | undefined, child: State | undefined): boolean =>
-  parent?.status === "failed" ? parent.updatedAt < (child?.updatedAt ?? 0) : isUnfinished(parent)
-
-/** Removes the rows of an execution whose retention has ended, unless a parent needs its result. */
-export const expire = Effect.fnUntraced(function*(
-  tx: Attempt,
-  address: Address
-): Effect.fn.Return<"remove" | "keep" | "again"> {
-  const [state, { next, parents }] = yield* allReads([readState(tx, address), readParents(tx, address)])
-  if (state !== undefined && !isFinished(state)) return "keep"
-  const states = yield* allReads(parents.map((parent) => readParentState(tx, parent, address)))
-  const ended = parents.filter((_, index) => !needsResult(states[index], state))
-  if (next !== undefined || ended.length < parents.length) {
-    // A shared child may never be without an unfinished parent, so the other links must not accumulate.
-    for (const { id, workflow } of ended) tx.clear(keyOf(tx, address, "parent", [workflow, id]))
-    return next !== undefined && ended.length > 0 ? "again" : "keep"
-  }
-  clearRows(tx, address, state)
-  return "remove"
-})

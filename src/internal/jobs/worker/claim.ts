@@ -21,46 +21,24 @@
  *    is held back ends the scan of its lane.
  * 7. A due job that needs another version of the application is left to other workers for a while (`declinedJobs.ts`).
  */
-import type * as DateTime from "effect/DateTime"
-import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
-import * as Exit from "effect/Exit"
-import * as Fiber from "effect/Fiber"
-import * as Option from "effect/Option"
 import * as Random from "effect/Random"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
-import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
-import { runForkClean } from "../../base/runtime/asyncContext.ts"
-import { monotonicTimeMillis, sleepUntil } from "../../base/runtime/clock.ts"
+import { sleepUntil } from "../../base/runtime/clock.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import type { ObservedValue, SharedWatch } from "../../store/transaction/sharedWatch.ts"
-import { awaitInterruptedWrite, withinWait } from "../../store/transaction/storeWaits.ts"
-import type { InvalidOption } from "../definition/errors.ts"
 import { type Lane, LANES, LaneShares, type LaneSlots } from "../definition/lanes.ts"
 import { RunningCounts, Transitions } from "../definition/layout.ts"
-import {
-  decodeData,
-  elementToMapKey,
-  isRateLimited,
-  type JobScope,
-  type JobTypeModel,
-  parseOptions,
-  requireOptions,
-  WAIT_RULES
-} from "../definition/model.ts"
-import { RegisteredWorkers } from "../definition/registries.ts"
-import { startMaintenance } from "../maintenance/rescuer.ts"
-import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
+import { decodeData, elementToMapKey, isRateLimited, type JobScope, type JobTypeModel } from "../definition/model.ts"
+import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { sumTransitions } from "../operations/list.ts"
-import { parseTimeOption, release } from "../operations/operations.ts"
 import {
   clearOrphan,
   isCurrentIndexKey,
@@ -466,79 +444,3 @@ export const awaitClaimable = ({ nextDueAt, observed, watch }: ScanEnd): Effect.
   nextDueAt === NEVER
     ? watch.awaitChange(observed)
     : Effect.raceFirst(watch.awaitChange(observed), sleepUntil(nextDueAt))
-
-/**
- * Tries once to claim one job. If the caller is interrupted, a job that the commit claims is released in the
- * background, even if that commit ends after the interruption.
- */
-const claimOne = (
-  runtime: JobTypeRuntime,
-  model: JobTypeModel,
-  maxScheduledTime: number | undefined
-): Effect.Effect<ClaimResult, BackendError> =>
-  withFinalizer((setFinalizer, { context }) => {
-    const { tenant } = runtime
-    let job: Job<any> | undefined
-    let isInterrupted = false
-    const startRelease = () =>
-      isInterrupted && job !== undefined
-        ? runForkClean(context)(Effect.ignore(transact(tenant, release(model, job))))
-        : undefined
-    setFinalizer((exit) => {
-      isInterrupted = Exit.hasInterrupts(exit)
-      const fiber = startRelease()
-      return fiber &&
-        Effect.flatMap(monotonicTimeMillis, (now) => awaitInterruptedWrite(tenant.backend, Fiber.await(fiber), now))
-    })
-    return transactClaim(
-      runtime,
-      (tx, reservedKeys) => claimJobs(runtime, model, tx, { limit: 1, maxScheduledTime }, reservedKeys),
-      ({ jobs }) => {
-        job = jobs[0]
-        startRelease()
-      }
-    )
-  })
-
-/** Claims one job, waiting up to `timeoutMillis` for it. */
-const acceptOne = Effect.fnUntraced(function*(
-  runtime: JobTypeRuntime,
-  model: JobTypeModel,
-  maxScheduledTime: number | undefined,
-  timeoutMillis: number
-): Effect.fn.Return<Option.Option<Job<any>>, BackendError> {
-  const deadline = (yield* monotonicTimeMillis) + timeoutMillis
-  for (;;) {
-    const result = yield* withinWait(claimOne(runtime, model, maxScheduledTime), deadline, timeoutMillis)
-    if (Option.isNone(result)) return Option.none()
-    const { hasMore, jobs } = result.value
-    if (jobs.length > 0) return Option.some(jobs[0]!)
-    const remaining = deadline - (yield* monotonicTimeMillis)
-    if (remaining <= 0) return Option.none()
-    if (hasMore) continue
-    const claimable = awaitClaimable(result.value)
-    yield* remaining === Infinity ? claimable : Effect.timeoutOption(claimable, remaining)
-  }
-})
-
-interface AcceptOptions {
-  readonly maxScheduledTime?: DateTime.DateTime.Input | undefined
-  readonly timeout?: Duration.Input | undefined
-}
-
-export const accept = (
-  model: JobTypeModel,
-  input: AcceptOptions | undefined
-): Effect.Effect<Option.Option<Job<any>>, InvalidOption | BackendError, Tenant> =>
-  Effect.scoped(Effect.gen(function*() {
-    const runtime = yield* acquireTypeRuntime(model)
-    const options = yield* requireOptions(model, input)
-    const maxScheduledTime = yield* parseTimeOption(model, "maxScheduledTime", options.maxScheduledTime)
-    const { timeoutMillis } = yield* parseOptions(model, WAIT_RULES, options)
-    if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) {
-      return yield* Effect.delay(Effect.succeedNone, timeoutMillis)
-    }
-    runtime.setDefaultModel(model)
-    yield* startMaintenance(runtime)
-    return yield* acceptOne(runtime, model, maxScheduledTime, timeoutMillis)
-  }))

@@ -42,6 +42,7 @@ import { AttemptCommitRequest } from "./commitRequest.ts"
 import { rejection } from "./failures.ts"
 import { Overlay } from "./overlay.ts"
 import { type Read, ReadCache } from "./readCache.ts"
+import { covers, nearestBound, toUnreadableRange, unreadableError, type UnreadableRange } from "./unreadableRanges.ts"
 
 /** Maximum number of user versions in one transaction. The user version of a versionstamp has two bytes. */
 const MAX_USER_VERSIONS = 65_535
@@ -51,10 +52,6 @@ const MAX_USER_VERSIONS = 65_535
  */
 export const TRANSACTION_ID_BYTES = 20
 
-const STAMP_BYTES = 10
-const MIN_STAMP = "\0".repeat(STAMP_BYTES)
-const MAX_STAMP = "\xff".repeat(STAMP_BYTES)
-
 /** FoundationDB appends the versionstamp's offset to the value, and these bytes count towards the value limit. */
 const STAMP_POSITION_BYTES = 4
 
@@ -63,17 +60,6 @@ const STAMP_POSITION_BYTES = 4
  * the buffer.
  */
 type SavepointParticipant = () => () => void
-
-/**
- * The range of keys that a versionstamped key can resolve to. The bounds are strings because every read is compared
- * with every range.
- */
-interface UnreadableRange {
-  readonly begin: string
-  readonly end: string
-  /** Byte offset of the versionstamp in the key. */
-  readonly position: number
-}
 
 /** Whether a read adds a read conflict, or is a snapshot read, which the commit does not check. */
 export type ReadMode = "conflict" | "snapshot"
@@ -410,14 +396,11 @@ export class Attempt {
     if (!this.#checkWrite(key, value)) return
     const keyString = Bytes.toLatin1(key)
     const before = keyString.slice(0, position)
-    const after = keyString.slice(position + STAMP_BYTES)
     this.#stampedPrefixes ??= new Map()
     const prefixes = this.#stampedPrefixes.get(position) ?? new Set<string>()
     prefixes.add(before)
     this.#stampedPrefixes.set(position, prefixes)
-    const begin = `${before}${MIN_STAMP}${after}`
-    const end = `${before}${MAX_STAMP}${after}\0`
-    this.#unreadableRanges.push({ begin, end, position })
+    this.#unreadableRanges.push(toUnreadableRange(keyString, before, position))
     this.#versionstampedKeys.push({ op: "versionstampedKey", key, position, value })
     this.#addSize(writeSize(this, key, value))
   }
@@ -650,25 +633,12 @@ export class Attempt {
   #readableBound(low: string, high: string, reverse: boolean): Effect.Effect<string> {
     const overlapping = this.#unreadableRanges.filter(({ begin, end }) => begin < high && end > low)
     if (overlapping.length === 0) return Effect.succeed(reverse ? low : high)
-    return Effect.map(this.#trackRead(this.reads.version), (version) => {
-      let bound = reverse ? low : high
-      for (const range of overlapping) {
-        // The commit's version is above the read version, so the keys of earlier commits stay readable.
-        const begin = Bytes.fromLatin1(range.begin)
-        new DataView(begin.buffer, begin.byteOffset).setBigUint64(range.position, version + 1n)
-        const from = Bytes.toLatin1(begin)
-        const to = range.end
-        if (from >= high) continue
-        if (reverse) {
-          if (to > bound) bound = to < high ? to : high
-        } else if (from < bound) bound = from > low ? from : low
-      }
-      return bound
-    })
+    return Effect.map(
+      this.#trackRead(this.reads.version),
+      (version) => nearestBound(overlapping, version, low, high, reverse)
+    )
   }
 }
-
-const covers = ({ begin, end }: UnreadableRange, keyString: string): boolean => begin <= keyString && keyString < end
 
 const keySize = (tx: Attempt, key: Uint8Array): number =>
   Math.max(0, key.length - tx.prefix.length) + KEY_PREFIX_ALLOWANCE_BYTES
@@ -679,9 +649,3 @@ const keyRangeSize = (tx: Attempt, key: Uint8Array): number => 2 * keySize(tx, k
 /** The size of a write, including its write conflict. */
 const writeSize = (tx: Attempt, key: Uint8Array, value: Uint8Array): number =>
   keySize(tx, key) + value.length + keyRangeSize(tx, key)
-
-const unreadableError = (operation: string) =>
-  new BackendError.AccessedUnreadable({
-    message:
-      `cannot ${operation} a key that this transaction writes with a versionstamp. The versionstamp is known only after the commit`
-  })

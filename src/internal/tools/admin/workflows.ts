@@ -24,9 +24,10 @@ import type { ListOptions } from "./pagination.ts"
 import { serverSubject, type Subject } from "./problem.ts"
 import type { PageOptions } from "./serverDetail.ts"
 import { formatElement } from "./tupleSyntax.ts"
-import { type ExecutionDetail, getExecution, listSteps, MAX_STEPS_PER_PAGE, type StepRow } from "./workflowDetail.ts"
+import { type ExecutionDetail, getExecution, listSteps } from "./workflowDetail.ts"
 import * as List from "./workflowList.ts"
 import * as Retry from "./workflowRetry.ts"
+import { MAX_STEPS_PER_PAGE, type StepRow } from "./workflowSteps.ts"
 
 /** The type of `Admin.workflows`. */
 export interface WorkflowAdmin {

@@ -1,0 +1,98 @@
+/** Claims one job for a caller that runs it without a worker. */
+import type * as DateTime from "effect/DateTime"
+import type * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Fiber from "effect/Fiber"
+import * as Option from "effect/Option"
+import type { BackendError } from "../../../BackendError.ts"
+import type { Tenant } from "../../../Tenant.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
+import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
+import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
+import { transact } from "../../store/transaction/retryLoop.ts"
+import { awaitInterruptedWrite, withinWait } from "../../store/transaction/storeWaits.ts"
+import type { InvalidOption } from "../definition/errors.ts"
+import { type JobTypeModel, parseOptions, requireOptions, WAIT_RULES } from "../definition/model.ts"
+import { RegisteredWorkers } from "../definition/registries.ts"
+import { startMaintenance } from "../maintenance/rescuer.ts"
+import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
+import { parseTimeOption, release } from "../operations/operations.ts"
+import type { Job } from "../storage/job.ts"
+import { awaitClaimable, claimJobs, type ClaimResult, transactClaim } from "./claim.ts"
+
+/**
+ * Tries once to claim one job. If the caller is interrupted, a job that the commit claims is released in the
+ * background, even if that commit ends after the interruption.
+ */
+const claimOne = (
+  runtime: JobTypeRuntime,
+  model: JobTypeModel,
+  maxScheduledTime: number | undefined
+): Effect.Effect<ClaimResult, BackendError> =>
+  withFinalizer((setFinalizer, { context }) => {
+    const { tenant } = runtime
+    let job: Job<any> | undefined
+    let isInterrupted = false
+    const startRelease = () =>
+      isInterrupted && job !== undefined
+        ? runForkClean(context)(Effect.ignore(transact(tenant, release(model, job))))
+        : undefined
+    setFinalizer((exit) => {
+      isInterrupted = Exit.hasInterrupts(exit)
+      const fiber = startRelease()
+      return fiber &&
+        Effect.flatMap(monotonicTimeMillis, (now) => awaitInterruptedWrite(tenant.backend, Fiber.await(fiber), now))
+    })
+    return transactClaim(
+      runtime,
+      (tx, reservedKeys) => claimJobs(runtime, model, tx, { limit: 1, maxScheduledTime }, reservedKeys),
+      ({ jobs }) => {
+        job = jobs[0]
+        startRelease()
+      }
+    )
+  })
+
+/** Claims one job, waiting up to `timeoutMillis` for it. */
+const acceptOne = Effect.fnUntraced(function*(
+  runtime: JobTypeRuntime,
+  model: JobTypeModel,
+  maxScheduledTime: number | undefined,
+  timeoutMillis: number
+): Effect.fn.Return<Option.Option<Job<any>>, BackendError> {
+  const deadline = (yield* monotonicTimeMillis) + timeoutMillis
+  for (;;) {
+    const result = yield* withinWait(claimOne(runtime, model, maxScheduledTime), deadline, timeoutMillis)
+    if (Option.isNone(result)) return Option.none()
+    const { hasMore, jobs } = result.value
+    if (jobs.length > 0) return Option.some(jobs[0]!)
+    const remaining = deadline - (yield* monotonicTimeMillis)
+    if (remaining <= 0) return Option.none()
+    if (hasMore) continue
+    const claimable = awaitClaimable(result.value)
+    yield* remaining === Infinity ? claimable : Effect.timeoutOption(claimable, remaining)
+  }
+})
+
+interface AcceptOptions {
+  readonly maxScheduledTime?: DateTime.DateTime.Input | undefined
+  readonly timeout?: Duration.Input | undefined
+}
+
+export const accept = (
+  model: JobTypeModel,
+  input: AcceptOptions | undefined
+): Effect.Effect<Option.Option<Job<any>>, InvalidOption | BackendError, Tenant> =>
+  Effect.scoped(Effect.gen(function*() {
+    const runtime = yield* acquireTypeRuntime(model)
+    const options = yield* requireOptions(model, input)
+    const maxScheduledTime = yield* parseTimeOption(model, "maxScheduledTime", options.maxScheduledTime)
+    const { timeoutMillis } = yield* parseOptions(model, WAIT_RULES, options)
+    if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) {
+      return yield* Effect.delay(Effect.succeedNone, timeoutMillis)
+    }
+    runtime.setDefaultModel(model)
+    yield* startMaintenance(runtime)
+    return yield* acceptOne(runtime, model, maxScheduledTime, timeoutMillis)
+  }))
