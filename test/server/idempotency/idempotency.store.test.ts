@@ -3,7 +3,7 @@
  * the first message.
  */
 import { assert, describe } from "@effect/vitest"
-import { Cause, Effect, Exit, Fiber, Scope } from "effect"
+import { Cause, Effect, Exit, Fiber, Metric, Scope } from "effect"
 import { DgenQueue, type DgenServer, Tenant } from "effect-dgen"
 import { failWithDefect } from "../../support/defects.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
@@ -292,8 +292,12 @@ storeSuite((name, backend) => {
             const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
             assert.deepStrictEqual(letters.map(({ attempts }) => attempts), [0])
             assert.include(letters[0]!.cause, "already has 3 idempotency keys")
+            const counters = (yield* Metric.snapshot).filter(({ id }) => id === "effect_dgen_messages")
+            const outcomes = counters.map(({ attributes }) => attributes?.["outcome"])
+            assert.include(outcomes, "rejected")
+            assert.notInclude(outcomes, "duplicate")
             assert.strictEqual(yield* checkout.call("Pay", pay, { idempotencyKey: "1" }), "pay 1")
-          })
+          }).pipe(Effect.provideService(Metric.MetricRegistry, new Map()))
         )
       })
     }

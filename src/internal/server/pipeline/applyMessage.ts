@@ -127,8 +127,9 @@ const refusalReply = ({ definition }: ServerInstance, refusal: Refusal): Uint8Ar
 
 const refusalOutcome = (message: Message, refusal: Refusal): AppliedMessage["outcome"] => {
   if (refusal._tag === "Expired") return "expired"
-  // `tooManyKeys` makes the message a dead letter. A call is dropped like a duplicate, because its caller gets the error.
-  return refusal._tag === "TooManyKeys" && message.kind !== "call" ? "tooManyKeys" : "duplicate"
+  if (refusal._tag === "Duplicate") return "duplicate"
+  // `tooManyKeys` makes the message a dead letter. A call needs none, because its caller gets the error.
+  return message.kind === "call" ? "rejected" : "tooManyKeys"
 }
 
 /** Returns the limit of the host against which the side effects of a message count, if any. */
