@@ -77,7 +77,7 @@ export interface Options<E, R> {
   /**
    * Returns the name of the signed-in user for the audit trail, or `undefined` if there is none. It is called for each
    * mutation, and a failure or defect is logged and denies it. A denied mutation is recorded only if it has a user.
-   * Default: records have no user.
+   * An allowed mutation without a user logs a warning. Default: records have no user.
    */
   readonly identify?: ((request: HttpServerRequest) => Effect.Effect<string | undefined, E, R>) | undefined
   /** The URL path of the dashboard. Default: `/dgen`. */

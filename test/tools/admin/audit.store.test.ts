@@ -2,6 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger, type Scope, Stream } from "effect"
 import { Admin, type Backend, BackendError, type Dashboard, Tenant } from "effect-dgen"
+import { Manifests } from "../../../src/internal/server/storage/manifest.ts"
 import { AuditedServers } from "../../../src/internal/store/tenant/auditRows.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
@@ -12,7 +13,7 @@ import { OPERATIONS } from "../../../src/internal/tools/admin/operations.ts"
 import { forEachBatch } from "../../../src/internal/tools/cli/tenantScan.ts"
 import { withClockOffset } from "../../support/setClock.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
-import { Cart, cartHostLayer, cast, Letters, mountDashboard, MUTATION_HEADERS } from "../dashboard/support.ts"
+import { Cart, cartHostLayer, cast, Letters, mountDashboard, MUTATION_HEADERS, until } from "../dashboard/support.ts"
 
 const { transact } = Tenant
 
@@ -55,12 +56,16 @@ const withOnlyCommits = Effect.fnUntraced(function*<A, E>(count: number, effect:
 const afterDays = <A, E, R>(days: number, effect: Effect.Effect<A, E, R>) =>
   withClockOffset({ aheadMillis: days * 86_400_000 }, effect)
 
-const pauseInDashboard = Effect.fnUntraced(function*(options: Dashboard.Options<unknown, never>, times = 1) {
+type Options = Dashboard.Options<unknown, never>
+
+const postToDashboard = Effect.fnUntraced(function*(options: Options, body: object, times = 1) {
   const fetchApp = yield* mountDashboard(options)
-  const body = { operation: "jobs.pause", type: "letters" }
   const send = fetchApp("/dgen/api/mutate", { method: "POST", headers: MUTATION_HEADERS, body })
   return (yield* Effect.replicateEffect(send, times)).at(-1)!.status
 })
+
+const pauseInDashboard = (options: Options, times = 1) =>
+  postToDashboard(options, { operation: "jobs.pause", type: "letters" }, times)
 
 const denying = (user: string | undefined) => ({
   authorize: () => Effect.succeed(false),
@@ -115,6 +120,56 @@ storeSuite((store, backend) => {
     assert.isEmpty(yield* Stream.runCollect(Admin.tenants.check()))
     yield* transact(withAttempt((tx) => Effect.sync(() => AuditedServers.in(tx.prefix, []).clear(tx, []))))
     assert.match((yield* Stream.runCollect(Admin.tenants.check()))[0]!.problem, /audit record 3 is not indexed/)
+  })
+
+  test("a denied request records the id of a server, job or execution only if it exists", function*() {
+    yield* Effect.all([cast("Add", "", ["user-ada"]), cast("Add", "", ["bob"]), Cart.purge({ prefix: ["user-ada"] })])
+    yield* Effect.forEach([
+      { operation: "servers.cancelTimer", definition: "Cart", tuid: "user-ada", id: "for-user-ada" },
+      { operation: "jobs.remove", type: "letters", id: "user-ada" },
+      { operation: "workflows.interrupt", workflow: "Invoice", id: "user-ada" },
+      { operation: "servers.kill", definition: "Cart", tuid: "bob" }
+    ], (body) => postToDashboard(denying("eve"), body))
+    assert.notInclude(yield* storedText, "user-ada")
+    const fields = (yield* records).map(({ input }) => Object.keys(input).join())
+    assert.deepStrictEqual(fields, ["definition", "type", "workflow", "definition,tuid"])
+  })
+
+  test("a cast that is refused for lack of a manifest does not record an unknown server", function*() {
+    yield* cast("Add", "", ["bob"])
+    yield* transact(withAttempt((tx) => Effect.sync(() => Manifests.in(tx.prefix, ["Cart"]).clear(tx, []))))
+    yield* Effect.flip(mutate("servers.cast", { definition: "Cart", tuid: "user-ada", tag: "Add" }))
+    assert.deepInclude((yield* records)[0], { error: "OperationRefused", input: { definition: "Cart" } })
+  })
+
+  test("a mutation that the state of its target refuses keeps that target, unlike a malformed id", function*() {
+    const cron = Letters.layerCron("yearly", { cron: "0 3 1 1 *", data: { text: "" } })
+    yield* Effect.provide(until(transact(Admin.schedules.list("letters")), ({ items }) => items.length > 0), cron)
+    yield* cast("Add", "")
+    const schedule = { type: `"letters"`, name: "yearly" }
+    yield* Effect.flip(Effect.replicateEffect(transact(Admin.schedules.run("letters", "yearly")), 1_000))
+    yield* Effect.flip(mutate("schedules.run", schedule))
+    yield* Effect.flip(mutate("durableActions.remove", { definition: "Cart", id: "hunter2".repeat(100) }))
+    assert.deepInclude((yield* records)[0], { error: "InvalidOption", input: schedule, isRedacted: false })
+    assert.notInclude(yield* storedText, "hunter2")
+  })
+
+  test("the numbering continues after all records have expired", function*() {
+    yield* Effect.replicateEffect(pause, 3)
+    yield* afterDays(2, Effect.andThen(Admin.audit.setRetention("1 day"), pause))
+    assert.deepStrictEqual((yield* records).map(({ number }) => number), [4])
+  })
+
+  test("the dashboard warns of a mutation that it records without a user", function*() {
+    const lines: Array<string> = []
+    const logger = Logger.layer([Logger.make(({ logLevel, message }) => lines.push(`${logLevel} ${message}`))])
+    const warningsAfter = (identify: Options["identify"]) =>
+      pauseInDashboard({ authorize: () => Effect.succeed(true), identify }).pipe(
+        Effect.provide(logger),
+        Effect.map(() => lines.filter((line) => /^Warn .*identify/.test(line)))
+      )
+    assert.isEmpty(yield* warningsAfter(() => Effect.succeed("grace")))
+    assert.lengthOf(yield* warningsAfter(undefined), 1)
   })
 
   test("erase removes an id from the records of jobs, and leaves a longer id", function*() {

@@ -119,19 +119,20 @@ export const eraseAuditedServers = Effect.fnUntraced(function*(tx: Attempt, name
 
 /**
  * Deletes up to `limit` expired records, and returns their number. A record that is damaged or dated in the future goes
- * with the next expired one.
+ * with the next expired one. The newest record always stays, because the next number follows from it.
  */
 export const deleteExpiredRecords = Effect.fnUntraced(function*(tx: Attempt, limit: number) {
   const records = AuditRecords.in(tx.prefix, [])
   const [retention, oldest] = yield* allReads([
     AuditRetention.in(tx.prefix, []).read(tx, []),
-    records.range(tx, { limit, snapshot: true })
+    records.range(tx, { limit: limit + 1, snapshot: true })
   ])
   // The lost setting may have been longer than the default.
   if (retention?.damage !== undefined) return 0
   const cutoffMillis = tx.timeMillis - (retention?.value ?? DEFAULT_RETENTION_MILLIS)
+  const newestIndex = oldest.findLastIndex(({ key }) => key !== undefined)
   let count = 0
-  for (const [index, row] of oldest.entries()) {
+  for (const [index, row] of oldest.slice(0, newestIndex).entries()) {
     if (!Table.isIntact(row)) continue
     if (row.value.startedMillis > tx.timeMillis + MAX_AHEAD_MILLIS) continue
     if (row.value.startedMillis > cutoffMillis) break

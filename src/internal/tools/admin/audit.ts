@@ -74,7 +74,8 @@ export interface AuditAdmin {
 
   /**
    * Sets for how long the tenant keeps its records: at least 1 day, and by default 400 days. Deletes all older records, and
-   * returns their number. From then on, each new record deletes up to eight expired ones. Runs its own transactions.
+   * returns their number. The newest record stays until there is another, so that the numbering continues. Each new record
+   * deletes up to eight expired ones. Runs its own transactions.
    */
   readonly setRetention: (retention: Duration.Input) => Effect.Effect<number, InvalidOption | BackendError, Tenant>
 

@@ -18,15 +18,20 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { OperationRefused } from "../../base/diagnostics/operationRefused.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
+import { genericJobScope, validateElement } from "../../jobs/definition/model.ts"
+import { JobRows } from "../../jobs/storage/row.ts"
 import * as Trail from "../../store/tenant/auditRows.ts"
 import { CurrentTenant, type Tenant } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { awaitStoreDuringShutdown } from "../../store/transaction/storeWaits.ts"
+import * as WorkflowLayout from "../../workflows/layout.ts"
 import { InvalidOption, NameNotFound } from "./errors.ts"
 import * as Input from "./input.ts"
-import type { Failure, Mutation } from "./operation.ts"
+import { isServerStored } from "./lookup.ts"
+import type { Failure, Mutation, Target } from "./operation.ts"
 import { runTransaction } from "./scan.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
@@ -66,18 +71,20 @@ const formatInput = (mutation: Mutation, input: Readonly<Record<string, unknown>
   return texts
 }
 
-const append = (tx: Attempt, mutation: Mutation, input: any, operator: Operator, outcome: "started" | "denied") => {
+const makeRecord = (tx: Attempt, mutation: Mutation, input: any, operator: Operator): Trail.AuditRecord => {
   const { definition, tuid } = input as Partial<Input.Server>
-  const record: Trail.AuditRecord = {
+  return {
     ...operator,
     operation: mutation.name,
     input: formatInput(mutation, input),
     ...tuid !== undefined && { server: Tuple.pack([definition!, tuid]) },
     startedMillis: tx.timeMillis,
-    outcome
+    outcome: "started"
   }
-  return Effect.tap(Trail.appendRecord(tx, record), () => Trail.deleteExpiredRecords(tx, DELETIONS_PER_RECORD))
 }
+
+const append = (tx: Attempt, record: Trail.AuditRecord) =>
+  Effect.tap(Trail.appendRecord(tx, record), () => Trail.deleteExpiredRecords(tx, DELETIONS_PER_RECORD))
 
 /**
  * Removes the input that an error has shown to be wrong, or that was not looked up before it. Such a text can be a
@@ -86,8 +93,14 @@ const append = (tx: Attempt, mutation: Mutation, input: any, operator: Operator,
 const withoutRejectedInput = (record: Trail.AuditRecord, error: Failure): Trail.AuditRecord => {
   if (error._tag === "JobNotFound") return Trail.keepInput(record, ["type"])
   if (error instanceof InvalidOption) {
-    if (error.option === "payload") return record
+    // These words begin the problem of every valid name whose object does not allow the operation.
+    const isRefusedByTarget = error.problem.startsWith("refers to ")
+    if (isRefusedByTarget || error.option === "payload") return record
     return Trail.keepInput(record, error.option === "tag" ? ["definition", "tuid"] : [])
+  }
+  // A cast needs the manifest before it looks its server up.
+  if (error instanceof OperationRefused && record.operation === "servers.cast") {
+    return Trail.keepInput(record, ["definition"])
   }
   if (!(error instanceof NameNotFound)) return record
   switch (error.kind) {
@@ -129,7 +142,7 @@ export const runMutation = Effect.fnUntraced(function*(
   if (input.dryRun === true) return yield* mutation.ownsTransactions ? alone : runTransaction(() => inTransaction)
 
   const tenant = yield* CurrentTenant
-  const number = yield* runTransaction((tx) => append(tx, mutation, input, operator, "started"))
+  const number = yield* runTransaction((tx) => append(tx, makeRecord(tx, mutation, input, operator)))
   const writeOutcome = (tx: Attempt, exit: Exit.Exit<unknown, Failure>) =>
     Trail.updateRecord(tx, number, (record) => ({ ...withOutcome(record, mutation, exit), endedMillis: tx.timeMillis }))
   // The operator must learn the mutation's own result, or they might repeat one that has succeeded.
@@ -160,12 +173,28 @@ const takeDenialQuota = Effect.fnUntraced(function*(tx: Attempt, { user = "" }: 
   return true
 })
 
+/** Returns whether a target names a server, a job or an execution that is not stored. */
+const isMissing = Effect.fnUntraced(function*(tx: Attempt, { definition, job, tuid, workflow }: Partial<Target>) {
+  if (tuid !== undefined) return !(yield* isServerStored(tx, { name: definition!, tuid }))
+  if (job?.id !== undefined) {
+    if (validateElement(job.id) !== undefined) return true
+    return !(yield* JobRows.of(genericJobScope(tx, job.type).keys).has(tx, [job.id], "snapshot"))
+  }
+  if (workflow?.id === undefined) return false
+  const stateKey = WorkflowLayout.keyOf(tx, { workflow: workflow.name, id: workflow.id }, "state")
+  return (yield* tx.get(stateKey, "snapshot")) === undefined
+})
+
 /** Records that a mutation was denied. Beyond the user's quota, it logs a warning instead. */
 export const recordDenial = Effect.fnUntraced(function*(mutation: Mutation, input: unknown, operator: Operator) {
   const isRecorded = yield* runTransaction(Effect.fnUntraced(function*(tx) {
     const hasQuota = yield* takeDenialQuota(tx, operator)
-    if (hasQuota) yield* append(tx, mutation, input, operator, "denied")
-    return hasQuota
+    if (!hasQuota) return false
+    const record = { ...makeRecord(tx, mutation, input, operator), outcome: "denied" } as const
+    // The id of a missing object may have been erased, and must not be stored again.
+    const isUnknown = yield* isMissing(tx, mutation.target?.(input) ?? {})
+    yield* append(tx, isUnknown ? Trail.keepInput(record, ["definition", "type", "workflow"]) : record)
+    return true
   }))
   if (isRecorded) return
   const user = JSON.stringify(operator.user)

@@ -168,7 +168,7 @@ const isWorkflowType = (type: Tuple.Element): boolean => Array.isArray(type) && 
 const rejectWorkflowType = (type: Tuple.Element): Effect.Effect<void, InvalidOption> =>
   isWorkflowType(type) ? Pagination.invalidOption("type", WORKFLOW_JOB_PROBLEM) : Effect.void
 
-const WORKFLOW_JOB_PROBLEM = "belongs to a workflow, whose executions need their jobs. " +
+const WORKFLOW_JOB_PROBLEM = "refers to a job type that belongs to a workflow, whose executions need their jobs. " +
   "Interrupt or remove an execution with `effect-dgen workflows interrupt` or Admin.workflows"
 
 const removeJob = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id, type }: Job) {

@@ -128,19 +128,25 @@ export const requireJobType = (tx: Attempt, type: Tuple.Element): Effect.Effect<
 export const requireDefinition = (tx: Attempt, name: string): Effect.Effect<void, NameNotFound> =>
   requireName(tx, "definition", name, definitionsPrefix(tx.prefix), serversPrefix(tx.prefix), eventsPrefix(tx.prefix))
 
-/** Fails unless at least one row of the server, of its outbox or of its event log is stored. */
+/** Returns whether at least one row of the server, of its outbox or of its event log is stored. */
+export const isServerStored = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
+  if (yield* isStored(tx, tuid, Tuple.pack([name], serversPrefix(tx.prefix)))) return true
+  for (const prefix of yield* outboxTuidPrefixes(tx, name, DeadActions)) {
+    if (yield* isStored(tx, tuid, prefix)) return true
+  }
+  const log = yield* Effect.orDie(readLog(tx, getEventLogKeys(tx.prefix, name, tuid), { after: undefined, limit: 0 }))
+  return log.hasMore || log.trimmed !== undefined
+})
+
+/** Fails unless the server is stored. */
 export const requireServer = Effect.fnUntraced(function*(
   tx: Attempt,
   { name, tuid }: Address,
   canCreate = false
 ): Effect.fn.Return<void, NameNotFound> {
-  const servers = Tuple.pack([name], serversPrefix(tx.prefix))
-  if (yield* isStored(tx, tuid, servers)) return
-  for (const prefix of yield* outboxTuidPrefixes(tx, name, DeadActions)) if (yield* isStored(tx, tuid, prefix)) return
-  const log = yield* Effect.orDie(readLog(tx, getEventLogKeys(tx.prefix, name, tuid), { after: undefined, limit: 0 }))
-  if (log.hasMore || log.trimmed !== undefined) return
+  if (yield* isServerStored(tx, { name, tuid })) return
   yield* requireDefinition(tx, name)
-  const suggestions = yield* suggestNames(tx, tuid, servers)
+  const suggestions = yield* suggestNames(tx, tuid, Tuple.pack([name], serversPrefix(tx.prefix)))
   return yield* new NameNotFound({
     kind: "server",
     definition: sanitizeText(name),

@@ -3,6 +3,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import type { Tenant } from "../../../../Tenant.ts"
+import { logWarning } from "../../../base/telemetry/logging.ts"
 import { type Operator, recordDenial, runMutation } from "../../admin/auditedMutation.ts"
 import * as Input from "../../admin/input.ts"
 import * as Operation from "../../admin/operation.ts"
@@ -75,6 +76,9 @@ export const endpoints = OFFERED.filter((operation) => operation.kind !== "mutat
   return { path: operation.name, parse: (params) => toPlan(operation, params, respond) }
 })
 
+const NO_USER_WARNING = "the audit trail has no user for a change through the dashboard. " +
+  "Give Dashboard.layer an identify function that returns the name of each authorized user"
+
 /** Parses the body of a mutation. The plan's result is a confirmation for the user. */
 export const parseMutation = (body: unknown, operator: Operator): Effect.Effect<Plan<string>, RequestError> => {
   const { operation: requested, ...fields } = Predicate.isObject(body) ? body : {} as Record<string, unknown>
@@ -84,6 +88,7 @@ export const parseMutation = (body: unknown, operator: Operator): Effect.Effect<
     operation,
     fields,
     Effect.fnUntraced(function*(input, context) {
+      if (operator.user === undefined) yield* logWarning(NO_USER_WARNING)
       const output = yield* runMutation(operation, input, operator)
       const visible = operation.redact?.(output, (subject) => mayOpen(context, subject), input)
       return operation.report(visible === undefined ? output : yield* visible, input)
