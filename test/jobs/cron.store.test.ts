@@ -62,6 +62,13 @@ const runNextOccurrence = Effect.gen(function*() {
 
 const hour = (hourOfDay: number) => Date.UTC(2030, 0, 15, hourOfDay)
 
+/** Moves the clock to an occurrence of an hourly schedule, and waits until it is handled. */
+const reach = (hourOfDay: number) =>
+  Effect.andThen(
+    TestClock.setTime(hour(hourOfDay)),
+    untilSchedule((schedule) => schedule?.nextMillis === hour(hourOfDay + 1))
+  )
+
 jobsSuite("schedules", ({ timed }) => {
   timed(
     "a schedule adds a job at each occurrence, and not earlier",
@@ -129,11 +136,6 @@ jobsSuite("schedules", ({ timed }) => {
     START,
     Effect.gen(function*() {
       yield* started({ ...everyHour, overlap: "skip" })
-      const reach = (hourOfDay: number) =>
-        Effect.andThen(
-          TestClock.setTime(hour(hourOfDay)),
-          untilSchedule((schedule) => schedule?.nextMillis === hour(hourOfDay + 1))
-        )
       yield* Effect.forEach([13, 14, 15], reach)
       assert.deepStrictEqual(yield* occurrencesWithJobs, [hour(13)])
       yield* runNextOccurrence
@@ -159,6 +161,26 @@ jobsSuite("schedules", ({ timed }) => {
       assert.strictEqual(yield* runNextOccurrence, second)
       yield* TestClock.setTime(hour(14))
       assert.strictEqual(yield* runNextOccurrence, hour(14))
+    })
+  )
+
+  timed(
+    "with overlap: skip, older jobs that were requeued suppress occurrences until all have ended",
+    START,
+    Effect.gen(function*() {
+      const Once = Jobs.make("work", { data: Data, maxAttempts: 1 })
+      yield* started({ ...everyHour, overlap: "skip" })
+      for (const hourOfDay of [13, 14, 15]) {
+        yield* reach(hourOfDay)
+        yield* transact(Once.fail(Option.getOrThrow(yield* Once.accept()), "broken"))
+      }
+      yield* transact(Effect.forEach([14, 13], (at) => Work.resubmit(["c", hour(at)]), { concurrency: 2 }))
+      for (const hourOfDay of [16, 17]) yield* Effect.andThen(reach(hourOfDay), runNextOccurrence)
+      yield* reach(18)
+      yield* runNextOccurrence
+      yield* Work.requeueAll()
+      yield* reach(19)
+      assert.deepStrictEqual(yield* occurrencesWithJobs, [13, 14, 15, 18].map(hour))
     })
   )
 

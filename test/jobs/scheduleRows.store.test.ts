@@ -175,6 +175,53 @@ jobsSuite("schedule rows", ({ dated, timed }) => {
     })
   )
 
+  /** The new expression is down from 12:00:30 for `minutes`, while the old one runs. Returns the minutes after 12:00 with jobs. */
+  const outage = Effect.fnUntraced(function*(oldCron: string, newCron: string, minutes: number) {
+    const [occurrences, { path }] = [yield* processed, yield* CurrentTenant]
+    const start = (cron: string) =>
+      openLayer(Layer.provide(Work.layerCron("c", { ...everyHour("all"), cron }), Layer.fresh(Tenant.layer(path))))
+        .pipe(
+          Effect.tap(pass("1 second"))
+        )
+    yield* Effect.asVoid(start(oldCron))
+    yield* Effect.flatten(start(newCron))
+    yield* pass(minutes * MINUTE)
+    yield* Effect.andThen(start(newCron), pass("10 seconds"))
+    return occurrences.map((millis) => (millis - hour(12)) / MINUTE).sort((a, b) => a - b)
+  })
+
+  const outages = [
+    ["adds no job", "0 0 * * *", "2 * * * *", [2]],
+    ["adds a later job", "3 * * * *", "2 * * * *", [2, 3]],
+    ["handles some of its occurrences", "*/2 12 * * *", "1,2,3,4 * * * *", [1, 2, 3, 4, 6]]
+  ] as const
+  for (const [description, oldCron, newCron, expected] of outages) {
+    timed(
+      `each occurrence gets one job if the new expression is down while the old one ${description}`,
+      START,
+      Effect.map(outage(oldCron, newCron, 6), (minutes) => assert.deepStrictEqual(minutes, [...expected]))
+    )
+  }
+
+  timed(
+    "a catch-up of several transactions repeats no occurrence that the old expression has handled",
+    START,
+    Effect.map(outage("* * * * *", "* 1-3 * * * *", 4), (minutes) => {
+      assert.deepStrictEqual(minutes, Array.from({ length: 181 }, (_, second) => (60 + second) / 60))
+    })
+  )
+
+  timed(
+    "an expression that returns long after a rollback logs the occurrences that it skips",
+    START,
+    withLog((lines) =>
+      Effect.map(outage("0 0 * * *", "*/2 * * * *", 64), (minutes) => {
+        assert.deepStrictEqual(minutes, [])
+        assert.match(lines.join(), /skips its occurrences from 2030-01-15T12:02:00.000Z to 2030-01-15T13:04/)
+      })
+    )
+  )
+
   for (const isReset of [false, true]) {
     timed(
       `a restart right after a rolling deploy ${isReset ? "and a reset does not catch up" : "catches up"}`,
@@ -253,7 +300,7 @@ jobsSuite("schedule rows", ({ dated, timed }) => {
     "garbage": Uint8Array.of(0xc1, 1),
     "a value that is not a list": packValue("row"),
     "an empty list": packValue([]),
-    "out-of-range times": packValue([1, "x", "0 * * * *", "UTC", 1e300, null, 1e300, 0, false, [], null, null])
+    "out-of-range times": packValue([1, "x", "0 * * * *", "UTC", 1e300, null, 1e300, 0, false, [], null, null, 0, []])
   }
   for (const [description, value] of Object.entries(damaged)) {
     timed(
@@ -287,7 +334,7 @@ jobsSuite("schedule rows", ({ dated, timed }) => {
         const identity = ((yield* stored) as Array<unknown>)[1]
         const then = START + daysAhead * DAY
         // Simulates `Admin.schedules.reset` in the process with the wrong clock.
-        yield* write(packValue([1, identity, "0 * * * *", "UTC", then, null, null, then, false, [], null, null]))
+        yield* write(packValue([1, identity, "0 * * * *", "UTC", then, null, null, then, false, [], null, null, 0, []]))
         yield* inOtherProcess(transact(Admin.schedules.run("work", "c")))
         yield* untilNext(hour(13))
         yield* untilProcessed(occurrences, 1)

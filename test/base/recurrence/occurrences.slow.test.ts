@@ -3,7 +3,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Cron, Result } from "effect"
 import {
   type CronExpressionOptions,
-  parseCronExpression
+  parseCronExpression,
+  recurrenceOfIdentity
 } from "../../../src/internal/base/recurrence/cronExpression.ts"
 import { exceedsClockSkew } from "../../../src/internal/base/recurrence/missed.ts"
 import {
@@ -275,4 +276,18 @@ describe("the clock-skew guard", () => {
     assert.isFalse(exceedsClockSkew(fixedInterval(0, 1_000), now + 60_000, now))
     assert.isTrue(exceedsClockSkew(fixedInterval(0, 1_000), now + 3 * MINUTE, now))
   })
+})
+
+it("the identity of an expression determines its occurrences", () => {
+  const crons = ["* * * * * *", "30 2 * * *", "30 * * * *", "0 0 13 * 5", "0 0 */2 * 5", "0 0 1-31 * 7", "@yearly"]
+  const zones = [{}, { timeZone: "+05:30" }, { timeZone: "Europe/Rome", onDstOverlap: "both", onDstGap: "skip" }]
+  for (const options of crons.flatMap((cron) => zones.map((zone) => ({ cron, ...zone })))) {
+    const { identity, recurrence } = Result.getOrThrow(parseCronExpression(options))
+    // Daylight saving time starts and ends in these nights.
+    for (const from of [Date.UTC(2030, 2, 30, 22), Date.UTC(2030, 9, 26, 22)]) {
+      const list = (rule: RecurrenceRule) => occurrencesBetween(rule, from, Infinity, 10)
+      assert.deepStrictEqual(list(recurrenceOfIdentity(identity)!), list(recurrence), identity)
+    }
+  }
+  assert.isUndefined(recurrenceOfIdentity("damaged"))
 })

@@ -177,6 +177,20 @@ export const DEPENDENTS = Array.from({ length: 101 }, (_, id) => id)
 
 const Sweeps = Jobs.make("sweeps", { data: Schema.Null })
 
+const Backups = Jobs.make("backups", { data: Schema.Null })
+
+/** Leaves a schedule with a value in every field. */
+const schedules = Effect.andThen(
+  inProcess(
+    Layer.build(Backups.layerCron("full", { cron: "* * * * *", data: null })),
+    Effect.flatMap(accept(Backups), (job) => transact(Effect.andThen(Backups.finish(job), Backups.resubmit(job.id))))
+  ),
+  inProcess(
+    Layer.build(Backups.layerCron("full", { cron: "0 3 * * *", timeZone: "Europe/Rome", overlap: "skip", data: null })),
+    transact(Admin.schedules.run("backups", "full"))
+  )
+)
+
 const jobs = Effect.gen(function*() {
   yield* inProcess(
     Layer.build(Sweeps.layerCron("nightly", { cron: "0 3 * * *", data: null })),
@@ -232,4 +246,4 @@ const hints = inProcess(transact(Effect.map(CurrentAttempt, (tx) => {
   ReconcilerCursor.in(tx.prefix, []).set(tx, [], keys.prefix)
 })))
 
-export const scenario = Effect.all([workflows, boards, indexes, jobs, tools, hints, auditTrail])
+export const scenario = Effect.all([workflows, boards, indexes, jobs, tools, hints, auditTrail, schedules])

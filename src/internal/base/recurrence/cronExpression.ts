@@ -5,6 +5,7 @@
 import * as Cron from "effect/Cron"
 import * as DateTime from "effect/DateTime"
 import * as Option from "effect/Option"
+import * as Record from "effect/Record"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as Options from "../encoding/options.ts"
@@ -135,6 +136,20 @@ const computeIdentity = (cron: Cron.Cron, timeZone: string, dstPolicy: DstPolicy
   const sets = [seconds, minutes, hours, days, months, weekdays].map((set) => Array.from(set).join())
   return [...sets, dayRule, timeZone, dstPolicy?.onOverlap, dstPolicy?.onGap].join(" ")
 }
+
+/** Returns the occurrences of the expression with a stored identity, or `undefined` if this process cannot interpret it. */
+export const recurrenceOfIdentity = (identity: string): RecurrenceRule | undefined =>
+  Result.getOrUndefined(Result.try(() => {
+    const [seconds, minutes, hours, days, months, weekdays, dayRule, timeZone, onOverlap, onGap] = identity.split(" ")
+    const sets = Record.map(
+      { seconds, minutes, hours, days, months, weekdays },
+      (set) => set ? set.split(",").map(Number) : []
+    )
+    const cron = Cron.make({ ...sets, and: dayRule === "and" })
+    const zone = Option.getOrThrow(DateTime.zoneFromString(timeZone!))
+    const dstPolicy = onOverlap ? { onOverlap, onGap } as DstPolicy : undefined
+    return cronRecurrence(toCronFields(cron), getZoneOffset(zone), dstPolicy)
+  }))
 
 /** Parses and validates a cron expression and its options. */
 export const parseCronExpression = (input: unknown): Result.Result<CronExpression, Options.OptionProblem> =>

@@ -39,11 +39,13 @@ const updateRow = (update: (row: Row, nowMillis: number) => Row) =>
 /** Returns the row of a schedule that restarts at `nowMillis`, with nothing to catch up. */
 const restartAt = (row: Row, nowMillis: number): Row => ({
   ...row,
+  sinceMillis: nowMillis,
   watermarkMillis: nowMillis,
   nextMillis: undefined,
   heartbeatMillis: nowMillis,
   displaced: row.displaced?.map(({ identity, overdueMillis, watermarkMillis }) => ({
     identity,
+    sinceMillis: Math.max(watermarkMillis, nowMillis),
     watermarkMillis: Math.max(watermarkMillis, nowMillis),
     overdueMillis: Math.max(overdueMillis, nowMillis + MAX_CLOCK_SKEW_MILLIS)
   }))

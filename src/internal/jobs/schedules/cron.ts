@@ -8,8 +8,8 @@
  *    across all processes.
  * 2. An occurrence is missed if it was not handled before the next occurrence or within a minute. The `missed` option
  *    decides whether it gets a job, unless the schedule restarts (`watermark.ts`).
- * 3. With `overlap: "skip"`, no job is added until the previous one has ended. An occurrence in that time gets no job,
- *    and a requested run waits in the row.
+ * 3. With `overlap: "skip"`, no job is added until the previous one and the requeued ones have ended. An occurrence in
+ *    that time gets no job, and a requested run waits in the row.
  * 4. If the data for an occurrence cannot be produced, the failure is logged and that occurrence gets no job. Other
  *    occurrences are not affected.
  * 5. A running process does not recreate a row that was removed. The schedule stays inactive until a layer with its
@@ -45,7 +45,7 @@ import { RegisteredSchedules } from "../definition/registries.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { addInScope } from "../operations/operations.ts"
 import { deferredWrites } from "../storage/deferredWrites.ts"
-import { tryLoad } from "../storage/indexes.ts"
+import { prefetchRows, tryLoad } from "../storage/indexes.ts"
 import { hasEnded } from "../storage/parents.ts"
 import { ClaimBackoff } from "../worker/claimBackoff.ts"
 import { type CronOptions, type CronSchedule, parseCronOptions } from "./options.ts"
@@ -56,8 +56,10 @@ import {
   formatTime,
   heartbeatInterval,
   type LocalProgress,
-  nextDropMillis,
-  resolveStart
+  makeIsHandled,
+  nextOverdueMillis,
+  resolveStart,
+  runningSince
 } from "./watermark.ts"
 
 /** Maximum number of occurrences that one transaction handles. The next transaction continues with the rest. */
@@ -150,9 +152,14 @@ const addJobs = Effect.fnUntraced(
     const errors: Array<Effect.Effect<void>> = []
     let lastMillis = row?.lastMillis
     let lastJobMillis = row?.lastJobMillis
-    const wouldOverlap = Effect.suspend(() =>
-      schedule.overlap === "skip" ? isUnfinished(jobScope, schedule, lastJobMillis) : Effect.succeed(false)
-    )
+    let requeuedJobs = row?.requeuedJobs ?? []
+    const wouldOverlap = Effect.gen(function*() {
+      if (schedule.overlap === "allow") return false
+      if (yield* isUnfinished(jobScope, schedule, lastJobMillis)) return true
+      yield* prefetchRows(jobScope, () => requeuedJobs.map((millis) => [schedule.name, millis]))
+      requeuedJobs = yield* Effect.filter(requeuedJobs, (millis) => isUnfinished(jobScope, schedule, millis))
+      return requeuedJobs.length > 0
+    })
     const addOrLog = Effect.fnUntraced(function*(millis: number) {
       const added = yield* Effect.result(addJob(jobScope, schedule, millis))
       if (Result.isSuccess(added)) {
@@ -166,13 +173,13 @@ const addJobs = Effect.fnUntraced(
 
     const requestedRuns = [...row?.requestedRuns ?? []]
     while (requestedRuns.length > 0 && !(yield* wouldOverlap)) yield* addOrLog(requestedRuns.shift()!)
+    const isHandled = row && makeIsHandled(schedule, row, jobScope.tx.timeMillis)
     for (const occurrence of occurrences) {
       if (yield* wouldOverlap) break
-      const isHandled = occurrence === row?.lastMillis && occurrence <= row.watermarkMillis
-      if (!isHandled) yield* addOrLog(occurrence)
+      if (!isHandled?.(occurrence)) yield* addOrLog(occurrence)
       lastMillis = occurrence
     }
-    return { fields: { lastMillis, lastJobMillis, requestedRuns }, errors }
+    return { fields: { lastMillis, lastJobMillis, requestedRuns, requeuedJobs }, errors }
   }
 )
 
@@ -214,7 +221,8 @@ const runIteration = Effect.fnUntraced(function*(
     nextMillis: schedule.recurrence.next(due.hasMore ? due.watermarkMillis : Math.max(due.watermarkMillis, now)),
     heartbeatMillis: now,
     isPaused,
-    displaced: row && displacedBy(schedule, row, now)
+    sinceMillis: runningSince(schedule, row, from),
+    displaced: row && displacedBy(schedule, row)
   }
   const writes = row === undefined || needsWrite(schedule, row, updated, { isFirst, from, now })
   if (writes) {
@@ -236,7 +244,7 @@ const runIteration = Effect.fnUntraced(function*(
     epoch,
     wasInactive: isPaused,
     awaitsJob: updated.requestedRuns.length > 0,
-    wakeAtMillis: Math.min(nextHeartbeatMillis, nextMillis, nextDropMillis(schedule, writes ? updated : row)),
+    wakeAtMillis: Math.min(nextHeartbeatMillis, nextMillis, nextOverdueMillis(schedule, writes ? updated : row)),
     dueMillis: nextMillis === Infinity
       ? Infinity
       : Math.min(nextMillis, now + effectiveCatchUpWindow(schedule, due) * RUN_AGAIN_FRACTION),
@@ -255,7 +263,7 @@ const needsWrite = (
   { from, isFirst, now }: { readonly isFirst: boolean; readonly from: number; readonly now: number }
 ): boolean => {
   if (updated.requestedRuns.length < row.requestedRuns.length) return true
-  if (now >= nextDropMillis(schedule, row)) return true
+  if (now >= nextOverdueMillis(schedule, row)) return true
   if (row.identity !== schedule.identity) return isFirst || updated.watermarkMillis !== from
   if (Math.abs(now - row.heartbeatMillis) >= heartbeatInterval(schedule)) return true
   return !row.isPaused && (updated.watermarkMillis !== row.watermarkMillis || row.nextMillis === undefined)

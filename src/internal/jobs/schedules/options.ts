@@ -29,8 +29,8 @@ export interface CronOptions<A> extends CronExpressionOptions {
   /**
    * What to do when an occurrence is due while the schedule's previous job is still pending or running. `"allow"`, the
    * default, adds another job. `"skip"` adds none, so jobs do not accumulate while workers are absent, slow or failing.
-   * The job of `Admin.schedules.run` counts too, and is itself added only when the previous job has ended. `"skip"` cannot
-   * be combined with `missed: "all"`.
+   * The job of `Admin.schedules.run` counts too, and is itself added only when the previous job has ended. The schedule's last
+   * 100 requeued jobs also count, but do not wait. `"skip"` cannot be combined with `missed: "all"`.
    */
   readonly overlap?: "allow" | "skip" | undefined
   /**

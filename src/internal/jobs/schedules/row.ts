@@ -2,17 +2,22 @@
  * The stored row of a schedule: its watermark, whether it is paused, and its requested runs. Times are in milliseconds
  * since the epoch.
  */
+import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
+import type * as Tuple from "../../../Tuple.ts"
 import * as Key from "../../store/table/key.ts"
+import { isTime } from "../../store/table/limits.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import { JobType } from "../definition/layout.ts"
+import type { JobScope } from "../definition/model.ts"
 
 /** An expression whose row another one has taken over. During a rolling deploy, processes still run it. */
 const Displaced = Schema.Struct({
   identity: Schema.String,
+  sinceMillis: Value.Time,
   watermarkMillis: Value.Time,
-  /** If the expression has not taken the row back by this time, no process runs it any more. */
+  /** The expression is retired once the row's heartbeat has reached this time. */
   overdueMillis: Value.Time
 })
 
@@ -36,9 +41,31 @@ export const Schedules = Table.make(JobType, "cron", {
     requestedRuns: Schema.Array(Value.Time),
     /** The time in the id of the latest job, whether it is that of an occurrence or of a requested run. */
     lastJobMillis: Schema.UndefinedOr(Value.Time),
-    displaced: Schema.UndefinedOr(Schema.Array(Displaced))
+    displaced: Schema.UndefinedOr(Schema.Array(Displaced)),
+    /** The time at which the expression started or restarted. It has not handled the occurrences up to then. */
+    sinceMillis: Value.Time,
+    /** The times in the ids of the jobs that were requeued after their end, and may not have ended again. */
+    requeuedJobs: Schema.Array(Value.Time)
   }, { format: 1 }),
   about: "Schedules."
 })
 
 export type Row = Value.Of<typeof Schedules.value>
+
+/** Maximum length of `requeuedJobs`. The jobs that were requeued last are kept, because they run last. */
+const MAX_REQUEUED_JOBS = 100
+
+/** Records that an ended job is pending again, if it belongs to a schedule. */
+export const recordRequeue = Effect.fnUntraced(function*({ keys, tx }: JobScope, id: Tuple.Element) {
+  if (!Array.isArray(id) || id.length !== 2) return
+  const [name, millis] = id
+  if (typeof name !== "string" || !isTime(millis)) return
+  const schedules = Schedules.of(keys)
+  const stored = yield* schedules.read(tx, [name])
+  // Another fiber of this transaction may have changed the row during the read.
+  const current = tx.hasSet(schedules.pack([name])) ? yield* schedules.read(tx, [name]) : stored
+  const row = current?.value
+  if (row === undefined) return
+  const others = row.requeuedJobs.filter((other) => other !== millis)
+  schedules.set(tx, [name], { ...row, requeuedJobs: [...others, millis].slice(-MAX_REQUEUED_JOBS) })
+})

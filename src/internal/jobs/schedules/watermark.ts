@@ -9,9 +9,12 @@
  *    and the new expression therefore both fire, and a process with a wrong clock does not suppress the occurrences of
  *    the others.
  * 3. An expression that takes the row over keeps the watermark of the one that it displaces, so either can catch up after
- *    a restart. A running process drops an expression that is overdue, so a later rollback to it does not catch up.
+ *    a restart. It leaves out the occurrences that another expression has too and has handled.
+ * 4. An expression is retired if another one still runs when it is overdue. Only time tells a rollback from an outage of
+ *    one version, so a retired expression that returns does not catch up, and logs which occurrences it skips.
  */
 import * as DateTime from "effect/DateTime"
+import { recurrenceOfIdentity } from "../../base/recurrence/cronExpression.ts"
 import { exceedsClockSkew, MAX_CLOCK_SKEW_MILLIS } from "../../base/recurrence/missed.ts"
 import type { CronSchedule } from "./options.ts"
 import type { Row } from "./row.ts"
@@ -27,6 +30,9 @@ const MAX_MISSED_HEARTBEATS = 2
 
 /** Maximum number of displaced expressions in a row. Each belongs to another version of the application. */
 const MAX_DISPLACED = 8
+
+/** How much longer an expression may be absent if it takes turns with another one, as in a rolling deploy. */
+const DEPLOY_GRACE_MILLIS = 3_600_000
 
 /** What a process remembers of its last iteration. */
 export interface LocalProgress {
@@ -100,21 +106,45 @@ const restartAfterGap = (row: Row, now: number): Start => ({
 /** Like `resolveStart`, for a row that was written for another expression. */
 const resolveForeignStart = (schedule: CronSchedule, row: Row, local: LocalProgress, now: number): Start => {
   if (local.wasInactive) return { from: now }
-  const own = row.displaced?.find(({ identity }) => identity === schedule.identity)
+  const own = findDisplaced(schedule, row)
   if (local.watermarkMillis !== undefined) {
     const handledMillis = Math.max(local.watermarkMillis, own?.watermarkMillis ?? -Infinity)
     return { from: Math.min(handledMillis, now) }
   }
-  if (own === undefined) {
-    const warning = `was restarted because its expression changed from ${row.expression} (${row.timeZone})`
-    // An occurrence that both expressions have must not be lost between the old process and the new one.
-    const isShared = row.nextMillis !== undefined && isLatestOccurrence(schedule, row.nextMillis, now)
-    return { from: isShared ? row.nextMillis - 1 : now, warning }
+  if (own !== undefined && own.overdueMillis > row.heartbeatMillis) {
+    if (now - row.heartbeatMillis > effectiveCatchUpWindow(schedule, own)) return restartAfterGap(row, now)
+    return { from: Math.min(own.watermarkMillis, now) }
   }
-  if (now - row.heartbeatMillis > effectiveCatchUpWindow(schedule, own)) return restartAfterGap(row, now)
-  // Up to its last job, the other expression may have handled occurrences that both have.
-  const handledMillis = Math.max(own.watermarkMillis, row.lastMillis ?? -Infinity)
-  return { from: Math.min(handledMillis, now) }
+  // An occurrence that both expressions have must not be lost between the old process and the new one.
+  const isShared = row.nextMillis !== undefined && isLatestOccurrence(schedule, row.nextMillis, now)
+  const from = isShared ? row.nextMillis - 1 : now
+  const warning = `was restarted because its expression changed from ${row.expression} (${row.timeZone})`
+  const firstSkipped = own && schedule.recurrence.next(own.watermarkMillis)
+  if (firstSkipped === undefined || firstSkipped > from) return { from, warning }
+  const skipped = `It skips its occurrences from ${formatTime(firstSkipped)} to ${formatTime(from)}`
+  return { from, warning: `${warning}. ${skipped}. If a job is missing, add it with Admin.schedules.run` }
+}
+
+const findDisplaced = (schedule: CronSchedule, row: Row | undefined) =>
+  row?.displaced?.find(({ identity }) => identity === schedule.identity)
+
+/** Returns the row's `sinceMillis` for a schedule that continues at `from`. */
+export const runningSince = (schedule: CronSchedule, row: Row | undefined, from: number): number => {
+  const own = row?.identity === schedule.identity ? row : findDisplaced(schedule, row)
+  return own === undefined || from > own.watermarkMillis ? from : Math.min(own.sinceMillis, from)
+}
+
+/** Returns a test for whether a due occurrence has been handled. Its job is no evidence, because it may have been removed. */
+export const makeIsHandled = (schedule: CronSchedule, row: Row, now: number): (millis: number) => boolean => {
+  const others = [row, ...row.displaced ?? []]
+    .filter(({ identity }) => identity !== schedule.identity)
+    .filter(({ watermarkMillis }) => watermarkMillis <= now + MAX_CLOCK_SKEW_MILLIS)
+  return (millis) => {
+    if (millis === row.lastMillis && millis <= row.watermarkMillis) return true
+    return others
+      .filter(({ sinceMillis, watermarkMillis }) => sinceMillis < millis && millis <= watermarkMillis)
+      .some(({ identity }) => recurrenceOfIdentity(identity)?.next(millis - 1) === millis)
+  }
 }
 
 const isLatestOccurrence = ({ recurrence }: CronSchedule, millis: number, now: number): boolean =>
@@ -124,19 +154,23 @@ const isLatestOccurrence = ({ recurrence }: CronSchedule, millis: number, now: n
 const overdueAt = ({ heartbeatMillis, nextMillis }: Row): number =>
   Math.max(heartbeatMillis, nextMillis ?? -Infinity) + MAX_CLOCK_SKEW_MILLIS
 
-/** Returns the time at which a process that runs `schedule` must write the row, to drop an overdue expression. */
-export const nextDropMillis = (schedule: CronSchedule, row: Row): number => {
+/** Returns the time at which a process that runs `schedule` must write the row, to retire an overdue expression. */
+export const nextOverdueMillis = (schedule: CronSchedule, row: Row): number => {
   if (row.isPaused) return Infinity
   if (row.identity !== schedule.identity) return overdueAt(row)
   const { displaced = [] } = row
-  return Math.min(...displaced.map(({ overdueMillis }) => overdueMillis))
+  return Math.min(
+    ...displaced.map(({ overdueMillis }) => overdueMillis).filter((millis) => millis > row.heartbeatMillis)
+  )
 }
 
 /** Returns the other expressions that remain in the row when `schedule` writes it. */
-export const displacedBy = (schedule: CronSchedule, row: Row, now: number): Row["displaced"] => {
-  const { displaced = [], identity, isPaused, watermarkMillis } = row
-  const remaining = [{ identity, watermarkMillis, overdueMillis: overdueAt(row) }, ...displaced]
+export const displacedBy = (schedule: CronSchedule, row: Row): Row["displaced"] => {
+  if (row.identity === schedule.identity) return row.displaced
+  const { displaced = [], identity, sinceMillis, watermarkMillis } = row
+  // An expression that is new to the row is meant to replace the one that it finds.
+  const graceMillis = findDisplaced(schedule, row) === undefined ? 0 : DEPLOY_GRACE_MILLIS
+  return [{ identity, sinceMillis, watermarkMillis, overdueMillis: overdueAt(row) + graceMillis }, ...displaced]
     .filter((other) => other.identity !== schedule.identity)
-    .filter((other) => isPaused || other.overdueMillis > now)
-  return remaining.length === 0 ? undefined : remaining.slice(0, MAX_DISPLACED)
+    .slice(0, MAX_DISPLACED)
 }

@@ -15,6 +15,7 @@ import type { ContinuationTarget } from "../definition/continuation.ts"
 import type { Lane } from "../definition/lanes.ts"
 import type { State } from "../definition/layout.ts"
 import { DATA_LIMIT_BYTES, decodeData, type JobScope, retryDelay } from "../definition/model.ts"
+import { recordRequeue } from "../schedules/row.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import {
   clearParentLinks,
@@ -383,7 +384,9 @@ export const resubmit = Effect.fnUntraced(function*(
     body: data === undefined ? row.body : makeBody(data)
   }
   yield* writeJobAndUnpark(jobScope, id, row, after)
-  const parentFailure = isPending ? undefined : yield* findParentFailure(jobScope, id, row)
+  if (isPending) return after
+  yield* recordRequeue(jobScope, id)
+  const parentFailure = yield* findParentFailure(jobScope, id, row)
   if (parentFailure === undefined) return after
   if (after.scheduledAt > jobScope.tx.timeMillis) writeJob(jobScope, id, after, { ...after, error: parentFailure })
   else yield* markDead(jobScope, id, after, parentFailure)
