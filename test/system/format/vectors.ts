@@ -6,17 +6,23 @@ import { partitionLockId } from "../../../src/internal/backend/postgres/partitio
 import { hashKey } from "../../../src/internal/backend/postgres/writeSummary.ts"
 import { toCanonicalString } from "../../../src/internal/base/encoding/canonical.ts"
 import { packValue } from "../../../src/internal/base/encoding/codec.ts"
+import { JobRows } from "../../../src/internal/jobs/storage/row.ts"
+import { newRow } from "../../../src/internal/jobs/storage/stateMachine.ts"
 import * as Envelope from "../../../src/internal/queue/envelope.ts"
 import { withHeader } from "../../../src/internal/queue/itemHeader.ts"
 import { hash } from "../../../src/internal/queue/readyIndex.ts"
+import { Agendas, EMPTY } from "../../../src/internal/server/agenda/row.ts"
 import * as Reply from "../../../src/internal/server/client/replyCodec.ts"
+import { History } from "../../../src/internal/server/history/storage.ts"
 import { place } from "../../../src/internal/server/host/placement.ts"
+import { WaitingActions } from "../../../src/internal/server/outbox/layout.ts"
 import { pack } from "../../../src/internal/server/state/packs.ts"
 import { fitToKey, STATUSES } from "../../../src/internal/workflows/layout.ts"
 import { CurrentKeyScope, deriveKey } from "../../../src/internal/workflows/providerKeys.ts"
 import { escape } from "./dump.ts"
 
 const id = new Uint8Array(20).fill(0x69)
+const trace = { traceId: "trace", spanId: "span", sampled: true }
 
 export const SUMMARY = { keyHashes: [1, -2], ranges: [["a", "b"]] } as const
 
@@ -69,6 +75,24 @@ const VECTORS: Record<string, ReadonlyArray<unknown>> = {
     [Reply.crashed("a"), Reply.stopped("a"), Reply.deadLettered(1, "a"), Reply.keyReused("a"), Reply.tooManyKeys(1)],
     [Reply.killed, Reply.expired, Reply.removed, Reply.inProgress]
   ].flat(),
+  "agenda with a fired timer": [Agendas.value.encode({ ...EMPTY, fired: [{ id: "timer", generation: id }] })],
+  "traced action": [WaitingActions.value.encode({ id: "id", tag: "Tag", data: id, trace })],
+  "traced entry of a history": [
+    History.value.encode({
+      id: "id",
+      tag: "Tag",
+      outcome: "removed",
+      attempts: 1,
+      durationMillis: 2,
+      traceId: trace.traceId,
+      payload: 3,
+      isTruncated: true
+    })
+  ],
+  "undecodable job": [JobRows.value.encode({
+    ...newRow({ data: id, priority: 1, scheduledAt: 2, addedAt: 3, order: 4, concurrencyKey: undefined, trace }),
+    undecodableSince: 5
+  })],
   "statuses of an execution": [STATUSES],
   "long name in a history": [fitToKey("n".repeat(1_001))]
 }
