@@ -10,12 +10,13 @@ import { findFoundationDb } from "../../../scripts/foundationDb.mjs"
 import { importFoundationDb } from "../../../src/internal/backend/foundationdb/fdbModule.ts"
 import { copy } from "../../../src/internal/tools/cli/copy.ts"
 import { Ledger, ledger, ledgerActions } from "../../server/ledger.ts"
+import { captureLogs } from "../../server/support.ts"
 import { bytes, commit, get, outcome, put, withDriver, write } from "../../support/driver.ts"
 import { assertEndsDuringOutage } from "../../support/outageProcess.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { untilTrue } from "../../support/until.ts"
 import { onFoundationDb } from "./support.ts"
-import { startCluster } from "./throwawayCluster.ts"
+import { scopedCluster, startCluster } from "./throwawayCluster.ts"
 
 const folder = temporaryFolder()
 
@@ -271,6 +272,23 @@ onFoundationDb(
               (yield* runChild(cluster.clusterFile, ["5 seconds"])).out
             ]
             for (const message of messages) assert.include(message, "the database is locked")
+          }))
+
+        it.live("a call's timeout and the log say that the FoundationDB database is locked", () =>
+          Effect.gen(function*() {
+            const { clusterFile, command } = yield* scopedCluster()
+            const logs = captureLogs()
+            const store = Layer.provide(Tenant.layer(["app"]), FoundationDbBackend.layer({ clusterFile }))
+            const context = yield* Layer.build(Layer.provideMerge(store, logs.layer))
+            const server = yield* Ledger.start(ledger(), { tuid: ["Ledger"] }).pipe(
+              Effect.provide(ledgerActions()),
+              Effect.provide(context)
+            )
+            yield* Effect.promise(() => command("lock"))
+            const error = yield* Effect.flip(Effect.provide(server.call("Append", { item: "a" }), context))
+            assert.strictEqual(error._tag, "CallTimeout")
+            assert.include(error.message, "the database is locked")
+            assert.isAbove(logs.count("the database is locked"), 0)
           }))
 
         it.live("no message is lost or duplicated when the FoundationDB cluster is repeatedly killed", () =>

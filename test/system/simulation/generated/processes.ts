@@ -24,7 +24,6 @@ export const deploy = Effect.fnUntraced(function*(world: World, run: Run, host: 
     end?.isKill ? Effect.never : untilEnd,
     new Application(run, version).layerHost(options)
   )
-  // A kill does not prevent a restart that is already scheduled.
   const process = yield* world.spawn(`host ${index}, version ${version}`, inTenant(program), { restart: !end?.isKill })
   if (end !== undefined) yield* end.isKill ? Effect.andThen(untilEnd, process.kill) : process.exit
   return process
