@@ -175,14 +175,32 @@ jobsSuite("schedule rows", ({ dated, timed }) => {
     })
   )
 
+  /** Runs an expression in another process, and returns its stop. */
+  const start = Effect.fnUntraced(function*(cron: string, options?: { readonly catchUpWindow: number }) {
+    const Process = Layer.fresh(Tenant.layer((yield* CurrentTenant).path))
+    const Cron = Work.layerCron("c", { ...everyHour("all"), cron, ...options })
+    return yield* Effect.tap(openLayer(Layer.provide(Cron, Process)), pass("1 second"))
+  })
+
+  for (const cause of ["a rollback", "its catch-up window"]) {
+    timed(
+      `no expression repeats what another one handled before it restarted after ${cause}`,
+      START,
+      Effect.gen(function*() {
+        const occurrences = yield* processed
+        const stop = yield* start("*/2 * * * *")
+        yield* Effect.all([Effect.flatten(start("2 * * * *")), pass("4 minutes"), stop])
+        if (cause === "a rollback") yield* Effect.asVoid(start("0 0 * * *"))
+        yield* pass("6 minutes")
+        yield* Effect.all([start("*/2 * * * *", { catchUpWindow: MINUTE }), start("2 * * * *"), pass("10 seconds")])
+        assert.deepStrictEqual(occurrences, [hour(12) + 2 * MINUTE, hour(12) + 4 * MINUTE])
+      })
+    )
+  }
+
   /** The new expression is down from 12:00:30 for `minutes`, while the old one runs. Returns the minutes after 12:00 with jobs. */
   const outage = Effect.fnUntraced(function*(oldCron: string, newCron: string, minutes: number) {
-    const [occurrences, { path }] = [yield* processed, yield* CurrentTenant]
-    const start = (cron: string) =>
-      openLayer(Layer.provide(Work.layerCron("c", { ...everyHour("all"), cron }), Layer.fresh(Tenant.layer(path))))
-        .pipe(
-          Effect.tap(pass("1 second"))
-        )
+    const occurrences = yield* processed
     yield* Effect.asVoid(start(oldCron))
     yield* Effect.flatten(start(newCron))
     yield* pass(minutes * MINUTE)

@@ -222,7 +222,7 @@ const runIteration = Effect.fnUntraced(function*(
     heartbeatMillis: now,
     isPaused,
     sinceMillis: runningSince(schedule, row, from),
-    displaced: row && displacedBy(schedule, row)
+    displaced: row && displacedBy(schedule, row, from)
   }
   const writes = row === undefined || needsWrite(schedule, row, updated, { isFirst, from, now })
   if (writes) {

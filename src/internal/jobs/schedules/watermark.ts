@@ -28,7 +28,7 @@ const MIN_HEARTBEAT_INTERVAL_MILLIS = 60_000
  */
 const MAX_MISSED_HEARTBEATS = 2
 
-/** Maximum number of displaced expressions in a row. Each belongs to another version of the application. */
+/** Maximum number of displaced expressions in a row. One that has restarted can appear more than once. */
 const MAX_DISPLACED = 8
 
 /** How much longer an expression may be absent if it takes turns with another one, as in a rolling deploy. */
@@ -164,13 +164,18 @@ export const nextOverdueMillis = (schedule: CronSchedule, row: Row): number => {
   )
 }
 
-/** Returns the other expressions that remain in the row when `schedule` writes it. */
-export const displacedBy = (schedule: CronSchedule, row: Row): Row["displaced"] => {
-  if (row.identity === schedule.identity) return row.displaced
+/** Returns the displaced expressions, latest first, when `schedule` continues at `from` and writes the row. */
+export const displacedBy = (schedule: CronSchedule, row: Row, from: number): Row["displaced"] => {
+  if (row.identity === schedule.identity && row.displaced === undefined) return undefined
   const { displaced = [], identity, sinceMillis, watermarkMillis } = row
   // An expression that is new to the row is meant to replace the one that it finds.
   const graceMillis = findDisplaced(schedule, row) === undefined ? 0 : DEPLOY_GRACE_MILLIS
-  return [{ identity, sinceMillis, watermarkMillis, overdueMillis: overdueAt(row) + graceMillis }, ...displaced]
-    .filter((other) => other.identity !== schedule.identity)
-    .slice(0, MAX_DISPLACED)
+  const entries = [
+    { identity, sinceMillis, watermarkMillis, overdueMillis: overdueAt(row) + graceMillis },
+    ...displaced
+  ]
+  const own = entries.find((entry) => entry.identity === schedule.identity)
+  // The other expressions must still know what this one had handled before a restart.
+  const keepsOwn = own !== undefined && own.sinceMillis < own.watermarkMillis && own.watermarkMillis < from
+  return entries.filter((entry) => keepsOwn || entry !== own).slice(0, MAX_DISPLACED)
 }
