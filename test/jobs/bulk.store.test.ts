@@ -5,6 +5,7 @@ import { Backend, Jobs, Tenant } from "effect-dgen"
 import { getModel } from "../../src/internal/jobs/definition/model.ts"
 import * as Bulk from "../../src/internal/jobs/operations/bulk.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
+import { remoteTenant } from "../support/remoteLink.ts"
 import { byStore, byTier } from "../support/tier.ts"
 import { until } from "../support/until.ts"
 import { jobsSuite } from "./suite.ts"
@@ -32,6 +33,20 @@ const countingBackend = (backend: Backend.Backend["Service"], passes: { count: n
   })
 
 jobsSuite("bulk operations", ({ live }) => {
+  live(
+    "requeueAll needs no round trip per job for ids that look like those of a schedule",
+    Effect.gen(function*() {
+      const Once = Jobs.make("once", { data: Data, maxAttempts: 1 })
+      for (let user = 0; user < 30; user++) {
+        yield* transact(Once.add([`user-${user}`, 1], data(0)))
+        yield* transact(Once.fail((yield* acceptNow(Once))!, "broken"))
+      }
+      const { context, link } = yield* remoteTenant
+      assert.strictEqual(yield* Effect.provideContext(Once.requeueAll(), context), 30)
+      assert.isBelow(Math.max(...link.roundTrips), 15)
+    })
+  )
+
   live(
     "moving an unparked job to another concurrency key unparks the next job of its old key",
     Effect.gen(function*() {

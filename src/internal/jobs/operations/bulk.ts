@@ -27,6 +27,7 @@ import {
   type JobTypeModel,
   withJobScope
 } from "../definition/model.ts"
+import { prefetchSchedules } from "../schedules/row.ts"
 import { BatchBudget } from "../storage/batchLimits.ts"
 import { prefetchData, tryLoad } from "../storage/indexes.ts"
 import { Dependents, hasEnded, type ParentRef, readParents, sameElement } from "../storage/parents.ts"
@@ -88,6 +89,8 @@ interface Operation {
   /** The relatives that earlier passes have expanded and left unchanged. Without it, each pass would walk a chain again. */
   readonly unchanged: Set<string>
   readonly apply: ChangeJob
+  /** Prefetches what `apply` reads for a page of jobs. */
+  readonly prefetch?: (jobScope: JobScope, ids: ReadonlyArray<Tuple.Element>) => Effect.Effect<void>
   readonly readRelatives: ReadRelatives
   /** Whether the relatives of a job that is not selected are visited too. */
   readonly followsUnselected: boolean
@@ -217,6 +220,7 @@ const runPass = Effect.fnUntraced(function*(
     return stopAt(progress.cursor)
   }
   const page = yield* readPage(model, { state, cursor: progress.cursor, upTo, limit: MAX_JOBS_PER_PASS })
+  if (operation.prefetch !== undefined) yield* operation.prefetch(jobScope, page.rows.map(({ id }) => id))
   for (const job of page.rows) {
     if (yield* matchesWhere(model, operation, job)) stack.push({ type: model.type, id: job.id, isSelected: true })
     yield* drain
@@ -230,7 +234,7 @@ const applyToAll = Effect.fnUntraced(function*(
   input: Selection,
   defaultState: State | undefined,
   allowedStates: ReadonlyArray<State>,
-  change: Pick<Operation, "apply" | "readRelatives" | "followsUnselected">
+  change: Pick<Operation, "apply" | "prefetch" | "readRelatives" | "followsUnselected">
 ) {
   const tenant = yield* CurrentTenant
   const invalid = validateFilterOptions(input, ["state", "where", "onProgress"])
@@ -266,6 +270,7 @@ export const removeAll = (model: JobTypeModel, options: Selection = {}) =>
 export const requeueAll = (model: JobTypeModel, options: Selection = {}, requeueJob: ChangeJob = requeue) =>
   applyToAll(model, options, "dead", ["dead", "finished"], {
     apply: requeueJob,
+    prefetch: prefetchSchedules,
     readRelatives: readUnfinishedParents,
     followsUnselected: false
   })

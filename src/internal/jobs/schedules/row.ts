@@ -55,11 +55,20 @@ export type Row = Value.Of<typeof Schedules.value>
 /** Maximum length of `requeuedJobs`. The jobs that were requeued last are kept, because they run last. */
 const MAX_REQUEUED_JOBS = 100
 
+const mayBeScheduled = (id: Tuple.Element): id is [name: string, millis: number] =>
+  Array.isArray(id) && id.length === 2 && typeof id[0] === "string" && isTime(id[1])
+
+/** Prefetches what `recordRequeue` reads for these jobs. */
+export const prefetchSchedules = ({ keys, tx }: JobScope, ids: ReadonlyArray<Tuple.Element>): Effect.Effect<void> =>
+  tx.prefetch(() => {
+    const names = new Set(ids.filter(mayBeScheduled).map(([name]) => name))
+    return Array.from(names, (name) => Schedules.of(keys).pack([name]))
+  })
+
 /** Records that an ended job is pending again, if it belongs to a schedule. */
 export const recordRequeue = Effect.fnUntraced(function*({ keys, tx }: JobScope, id: Tuple.Element) {
-  if (!Array.isArray(id) || id.length !== 2) return
+  if (!mayBeScheduled(id)) return
   const [name, millis] = id
-  if (typeof name !== "string" || !isTime(millis)) return
   const schedules = Schedules.of(keys)
   const stored = yield* schedules.read(tx, [name])
   // Another fiber of this transaction may have changed the row during the read.
