@@ -3,7 +3,7 @@ import { assert } from "@effect/vitest"
 import { Clock, Effect, Exit, Latch, Layer, Redacted, Schedule, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
-import { outlastingStore } from "../support/suiteTime.ts"
+import { outlastingStore, virtualOnly } from "../support/suiteTime.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { awaitGate, detailOf, Flow, makeGauge, startFlow, untilStatus, within } from "./observe.ts"
 import {
@@ -229,7 +229,7 @@ workflowSuite("limits", (test) => {
     )
   }
 
-  test(
+  virtualOnly(test)(
     "the rate limit spaces the starts of all processes, and wake-ups do not use it up",
     Effect.gen(function*() {
       const [times, flow] = [[] as Array<number>, limited({ rateLimit: { limit: 2, window: "1 second" } })]

@@ -172,7 +172,8 @@ workflowSuite("runs", (test) => {
       const before = store.transactions
       yield* openGate(Flow, 1)
       yield* Flow.execute({ n: 1 })
-      assert.isBelow(transactions[0]!, steps + 30)
+      // On the live clock, the run also renews its lease.
+      assert.isBelow(transactions[0]!, 1.15 * steps)
       assert.isBelow(transactions[1]! - before, 20)
     })
   )

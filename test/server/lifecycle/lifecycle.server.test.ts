@@ -377,9 +377,11 @@ storeSuite((name, backend) => {
       "killing a server with thousands of waiting calls stays within transaction limits",
       Effect.gen(function*() {
         const server = yield* startFailureServer({ consume: false })
+        // On the live clock, admission control does not let one tenant layer send all these calls.
+        const client = yield* inTenant(yield* otherTenantLayer)(FailureServer.client())
         const calls = yield* Effect.forEach(
-          Array.from({ length: 2_500 }, (_, i) => i),
-          () => Effect.forkChild(Effect.flip(server.call("Log", undefined, { timeout: "1 minute" })))
+          Array.from({ length: 2_500 }, (_, i): typeof client => i % 2 === 0 ? server : client),
+          (sender) => Effect.forkChild(Effect.flip(sender.call("Log", undefined, { timeout: "1 minute" })))
         )
         yield* until(server.queueLength, (length) => length === 2_500)
         yield* server.kill
