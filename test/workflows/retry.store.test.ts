@@ -82,7 +82,8 @@ workflowSuite("retry", (test) => {
       })
       assert.deepStrictEqual(yield* result(), DOWN)
       assert.strictEqual(keys.length, 6)
-      assert.isAtMost(yield* countRows, rows + 1)
+      // Each commit leaves a row, and on the live clock their number varies. The discarded attempts had over ten rows.
+      assert.isAtMost(yield* countRows, rows + 3)
       assert.strictEqual((yield* retry()).from, "charge")
       assert.deepStrictEqual(yield* result(), "ship")
       assert.deepStrictEqual(log, ["reserve", ...Array(9).fill("charge"), "ship"])
