@@ -163,19 +163,22 @@ const processItems = Effect.fnUntracedEager(function*(
   }
   const first = decodeItem(server, items[0]!, envelopeAt(0))
   if (Result.isFailure(first)) return yield* handleUndecodable(server, tx, consumer, envelopeAt(0), first.failure)
+  const clock = Context.get(context, Clock.Clock)
+  if (becameDueLater(tx, clock, envelopeAt(0))) return CONTINUE
   if (!mayRun(tx, consumer, first.success)) return { _tag: "NoLockPermit" }
   recordQueueWait(server, tx, Result.getOrThrow(envelopeAt(0)))
 
   const next = (index: number): Delivery | undefined => {
     const item = items[index]
     if (item === undefined) return undefined
+    if (index > 0 && becameDueLater(tx, clock, envelopeAt(index))) return undefined
     const input = index === 0 ? first : decodeItem(server, item, envelopeAt(index))
     if (Result.isFailure(input) || !mayRun(tx, consumer, input.success)) return undefined
     const { millis, payload, timer } = Result.getOrThrow(envelopeAt(index))
     return { input: input.success, data: payload, seed: millis, timer, toEnvelope: () => item.message }
   }
   yield* tx.prefetch(() => keysToPrefetch(server, items.length, envelopeAt))
-  const waitedMillis = Context.get(context, Clock.Clock).currentTimeMillisUnsafe() - tx.timeMillis
+  const waitedMillis = clock.currentTimeMillisUnsafe() - tx.timeMillis
   const source = { kind: "queue", next, waitedMillis, queuedCount: items.length } as const
   const batch = yield* applyMessages(server, tx, context, header, source, consumer)
   const count = batch.applied.length
@@ -199,6 +202,18 @@ const processItems = Effect.fnUntracedEager(function*(
 const isolateFailedItem = (items: ReadonlyArray<Queue.Item>): ReadonlyArray<Queue.Item> => {
   const failedIndex = items.findIndex((item) => item.attempts > 0)
   return failedIndex === -1 ? items : items.slice(0, Math.max(1, failedIndex))
+}
+
+/**
+ * Returns whether a timer's message became due after the batch began. The batch's time is taken before its snapshot, so
+ * the handler would see a time before the due time. The message is left to the next batch.
+ */
+const becameDueLater = (tx: Attempt, clock: Clock.Clock, envelope: DecodedEnvelope): boolean => {
+  const dueMillis = Result.getOrUndefined(envelope)?.timer?.due
+  if (dueMillis === undefined || dueMillis <= tx.timeMillis) return false
+  exemptFromComparison(tx)
+  // A timer that a faster clock has fired must not block the queue.
+  return dueMillis <= clock.currentTimeMillisUnsafe()
 }
 
 /** Returns whether a message may run now. One that may lock takes the host's lock permit, if one is free. */
