@@ -16,6 +16,7 @@
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
+import { equalsBytes } from "../../Tuple.ts"
 import * as Bytes from "../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../base/encoding/codec.ts"
 import * as Counters from "../base/encoding/counters.ts"
@@ -134,6 +135,15 @@ export const limitLog = (tx: Attempt, log: Uint8Array, count = MAX_RETAINED_ENTR
       if (rows.length > count) trimLog(tx, log, rows.at(-1)!.key)
     }
   )
+
+/** Returns a text that changes with each append to any of a definition's logs. It costs one read. */
+export const readAppendCounts = (tx: Attempt, keys: IndexKeys): Effect.Effect<string> => {
+  const { prefix } = WatchKeys.of(keys)
+  return Effect.map(tx.getRange(prefix, Ranges.endOf(prefix), { snapshot: true }), (rows) => {
+    const counters = rows.filter(({ key }) => !equalsBytes(key, keys.watchKey("local")))
+    return counters.map(({ value }) => Bytes.toLatin1(value)).join("")
+  })
+}
 
 const incrementWatchKey = (tx: Attempt, key: Uint8Array, count: number): void => {
   tx.add(key, Counters.encode(count))

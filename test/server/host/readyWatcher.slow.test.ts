@@ -57,10 +57,14 @@ const startWatcher = Effect.fnUntraced(function*(capacity = Infinity, self = "a"
   return { host, watcher }
 })
 
-const test = <E>(title: string, body: () => Effect.Effect<void, E, Tenant.Tenant | Scope.Scope>) =>
+const test = <E>(title: string, body: () => Effect.Effect<void, E, Backend.Backend | Tenant.Tenant | Scope.Scope>) =>
   itVirtual(
     title,
-    () => body().pipe(Effect.scoped, Effect.provide(Tenant.layer(["watcher"]).pipe(Layer.provide(MemoryBackend.layer))))
+    () =>
+      body().pipe(
+        Effect.scoped,
+        Effect.provide(Tenant.layer(["watcher"]).pipe(Layer.provideMerge(MemoryBackend.layer)))
+      )
   )
 
 describe("the ready watcher", () => {
@@ -105,6 +109,35 @@ describe("the ready watcher", () => {
       yield* write((tx) => trimLog(tx, logOf(tx, 2), missedKey(tx)))
       yield* Effect.andThen(notify([2]), settle)
       assert.sameMembers([...host.accepted], [1, 2])
+    }))
+
+  test("the poll of an idle host costs one read, and finds a notification whose watch was lost", () =>
+    Effect.gen(function*() {
+      const backend = yield* Backend.Backend
+      let logReads = 0
+      const begin = Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
+        readVersion: driver.readVersion,
+        get: (key) => driver.get(key),
+        getRange: (from, to, options) => {
+          if (/log|watch/.test(Bytes.toLatin1(from))) logReads++
+          return driver.getRange(from, to, options)
+        },
+        commit: (request, onPreCommit) => driver.commit({ ...request, watches: [] }, onPreCommit),
+        close: () => driver.close()
+      }))
+      const notifier = Object.create(backend.notifier, { listen: { value: () => () => {} } })
+      const deaf = Layer.succeed(Backend.Backend, { ...backend, begin, notifier, directoryVersion: undefined })
+      const tenant = yield* Layer.build(Layer.provide(Tenant.layer(["watcher"]), deaf))
+      const { host } = yield* Effect.provide(startWatcher(), tenant)
+      yield* Effect.sleep("31 seconds")
+      logReads = 0
+      yield* Effect.sleep("30 seconds")
+      assert.oneOf(logReads, [1, 2])
+
+      yield* Effect.andThen(notify([1]), settle)
+      assert.deepStrictEqual(host.offers, [])
+      yield* Effect.sleep("30 seconds")
+      assert.deepStrictEqual(host.offers, [[1, true]])
     }))
 
   test("a host finds a ready server without any notification within a minute", () =>

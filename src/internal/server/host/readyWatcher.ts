@@ -27,7 +27,7 @@ import { backgroundLoop, whenRequested } from "../../base/runtime/backgroundLoop
 import { allReads } from "../../base/runtime/eager.ts"
 import { sleepBeforePoll } from "../../base/runtime/polling.ts"
 import type { SharedClass } from "../../base/runtime/workClass.ts"
-import { decodeLogEntry, type LogName, requestScan } from "../../queue/notificationLog.ts"
+import { decodeLogEntry, type LogName, readAppendCounts, requestScan } from "../../queue/notificationLog.ts"
 import { hash, type IndexKeys, ReadyMarkers } from "../../queue/readyIndex.ts"
 import * as Table from "../../store/table/table.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
@@ -90,6 +90,10 @@ export class ReadyWatcher {
   /** The key of the last entry that was read from each log, until that entry is trimmed. */
   readonly #untrimmed = new Map<LogReader, Uint8Array>()
   #logLoop: WatchLoop | undefined
+  /** The counts of appends that the logs had when they were last compared. */
+  #appendCounts: string | undefined
+  /** Whether no entry was read since the last poll. */
+  #isIdle = true
   /** Whether the current scan has found the run queue full. */
   #isBacklogged = false
   /** Whether a local notification was left to a scan since the last change of placement. */
@@ -151,7 +155,7 @@ export class ReadyWatcher {
 
   /** Takes a position at the end of each log. After a failure, the loop that follows the logs does so. */
   get seekToEnd(): Effect.Effect<void> {
-    return Effect.ignore(this.#readLogs(() => [...this.#readers.values()]))
+    return Effect.ignore(this.#compareLogs())
   }
 
   /** Starts the watcher's loops, which end with the scope. */
@@ -225,7 +229,7 @@ export class ReadyWatcher {
 
   /** Reads the new log entries, offers their servers and waits for the next notification. */
   #followLog(loop: WatchLoop) {
-    const { indexes } = this.#host
+    const { indexes, tenant } = this.#host
     this.#logLoop = loop
     const watchLogs = (tx: Attempt) => {
       const mayAllHaveChanged = loop.watch(tx, indexes.watchKey("all"))
@@ -236,19 +240,37 @@ export class ReadyWatcher {
       }
       return changed
     }
-    return Effect.onError(loop.iterate(this.#readLogs(watchLogs)), () => Effect.sync(() => this.restart()))
+    const readChanged = Effect.map(
+      runTransaction(tenant, (tx) => readPages(tx, watchLogs(tx))),
+      (pages) => this.#onPages(pages)
+    )
+    const read = Effect.suspend(() => {
+      if (!loop.isPoll) return readChanged
+      const wasIdle = this.#isIdle
+      this.#isIdle = true
+      return wasIdle ? this.#compareLogs(watchLogs) : readChanged
+    })
+    return Effect.onError(loop.iterate(read), () => Effect.sync(() => this.restart()))
   }
 
-  /** Reads a page of each selected log. The reads start together, so they share one round trip. */
-  #readLogs(select: (tx: Attempt) => ReadonlyArray<LogReader>) {
+  /**
+   * Reads the logs that are known to be behind, and finds out with one read whether any other may be. The poll of an idle
+   * host would otherwise cost a read for each shard.
+   */
+  #compareLogs(watchLogs?: (tx: Attempt) => void) {
     const read = runTransaction(this.#host.tenant, (tx) => {
-      const readers = select(tx)
-      const limit = Math.min(PAGE_ROWS, Math.floor(MAX_ENTRIES_PER_READ / readers.length))
-      const readPage = (reader: LogReader) =>
-        Effect.mapEager(reader.read(tx, limit), (rows): Page => ({ reader, rows, limit }))
-      return allReads(readers.map(readPage))
+      watchLogs?.(tx)
+      const behind = [...this.#readers.values()].filter((reader) => reader.isBehind)
+      return allReads([readPages(tx, behind), readAppendCounts(tx, this.#host.indexes)])
     })
-    return Effect.map(read, (pages) => this.#onPages(pages))
+    return Effect.map(read, ([pages, appendCounts]) => {
+      if (appendCounts !== this.#appendCounts) {
+        for (const reader of this.#readers.values()) reader.isBehind = true
+        this.#logLoop?.wake()
+      }
+      this.#appendCounts = appendCounts
+      this.#onPages(pages)
+    })
   }
 
   #onPages(pages: ReadonlyArray<Page>): void {
@@ -269,6 +291,7 @@ export class ReadyWatcher {
   }
 
   #onEntries(rows: ReadonlyArray<KeyValue>): void {
+    this.#isIdle = false
     for (const { value } of rows) {
       const entry = decodeLogEntry(value)
       if (entry === undefined) {
@@ -312,6 +335,14 @@ export class ReadyWatcher {
     })
     return Effect.ensuring(scan, Effect.sync(() => this.#isBacklogged = false))
   }
+}
+
+/** Reads a page of each log. The reads start together, so they share one round trip. */
+const readPages = (tx: Attempt, readers: ReadonlyArray<LogReader>): Effect.Effect<ReadonlyArray<Page>> => {
+  const limit = Math.min(PAGE_ROWS, Math.floor(MAX_ENTRIES_PER_READ / readers.length))
+  const readPage = (reader: LogReader) =>
+    Effect.mapEager(reader.read(tx, limit), (rows): Page => ({ reader, rows, limit }))
+  return allReads(readers.map(readPage))
 }
 
 /** Returns the first key at or after `key` that is in one of the sorted ranges. */

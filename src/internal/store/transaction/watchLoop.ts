@@ -169,6 +169,11 @@ export class WatchLoop {
     return true
   }
 
+  /** Whether the current iteration is a poll, in which `watch` reports every key as possibly changed. */
+  get isPoll(): boolean {
+    return this.#isPoll
+  }
+
   /** Whether the latest iteration has ended because `key` may have changed, and not only because of a timer or `wake`. */
   hasFired(key: Uint8Array): boolean {
     return this.#keys.get(Bytes.toLatin1(key))?.hasFired === true
