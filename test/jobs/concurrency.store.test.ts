@@ -4,6 +4,7 @@ import { Clock, Deferred, Duration, Effect, Fiber, Option, Schedule, Schema } fr
 import { Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { idle } from "../support/idle.ts"
+import { outlastingStore } from "../support/suiteTime.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, inOtherProcess, openLayer, SHORT_LEASE } from "./support.ts"
 
@@ -309,7 +310,7 @@ jobsSuite("claim order, concurrency limits and timing", ({ live, timed }) => {
       yield* inOtherProcess(Effect.gen(function*() {
         yield* openLayer(worker)
         yield* Deferred.await(started)
-        yield* transact(LongLease.setLeaseTimeout("500 millis"))
+        yield* transact(LongLease.setLeaseTimeout(outlastingStore(500)))
         assert.isTrue(Option.isNone(yield* inOtherProcess(LongLease.accept({ timeout: "5 seconds" }))))
         const { items } = yield* transact(LongLease.list())
         assert.deepStrictEqual(items.map(({ attempts, state }) => [state, attempts]), [["running", 1]])

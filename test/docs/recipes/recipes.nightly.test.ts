@@ -224,12 +224,13 @@ describe("durable action migration recipes", () => {
     const old = await start(filename, name, "old")
     await write(old, "1")
     const newer = await start(filename, name, "new")
-    // Either version can handle the message, but only the new version requests the action.
-    while (newer.actionRuns.length === 0) await write(newer, "2")
+    // Only the new version requests the action, so the server must be placed on its host.
+    const [, server] = await awaitPlacement(old, newer)
+    while (newer.actionRuns.length === 0) await write(at(newer, server!), "2")
     assert.deepStrictEqual(newer.actionRuns[0], { tag: "Notify", payload: { text: "2" } })
     await stop(newer)
-    await write(old, "3")
-    assert.include((await read(old)).lines, "3")
+    await write(at(old, server!), "3")
+    assert.include((await read(at(old, server!))).lines, "3")
     assert.deepStrictEqual(old.actionRuns, [])
   })
   recipe("removing a durable action", async (filename) => {

@@ -4,6 +4,7 @@ import { Context, Effect, Exit, Fiber, Latch, Layer, Schema, Stream } from "effe
 import { Admin, Backend, type BackendError, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
 import { storeSuite } from "../../support/storeSuite.ts"
+import { hasRemoteWatches } from "../../support/suiteTime.ts"
 import { untilTrue } from "../../support/until.ts"
 import { captureLogs, conflict, inTenant, interceptedTenant, makeTests, until } from "../support.ts"
 import { Account, at, balances, makeBank, Overdrawn } from "./bank.ts"
@@ -90,7 +91,9 @@ storeSuite((name, backend) => {
         Effect.provide(logs.layer)
       )
       assert.deepStrictEqual(results, range(20).map((index) => `${102 + index},,mine`))
-      assert.deepStrictEqual([process.commits, new Set(messageIds).size, logs.count("called")], [1, 21, 20])
+      assert.deepStrictEqual([new Set(messageIds).size, logs.count("called")], [21, 20])
+      // On the live clock, the time for starting members can end before the last one.
+      assert.oneOf(process.commits, hasRemoteWatches() ? [1, 2, 3, 4] : [1])
       assert.deepStrictEqual(yield* stored(...range(20)), range(20))
       assert.strictEqual(yield* process.run(process.add("hot", 0)), 121)
       assert.deepStrictEqual(yield* Stream.runCollect(Admin.tenants.check()), [])
