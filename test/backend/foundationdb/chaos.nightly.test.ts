@@ -84,7 +84,7 @@ describe("FoundationDbBackend on five processes with double redundancy", () => {
             }
           })
         )
-        assert.deepStrictEqual(report.problems, [])
+        assert.isEmpty(report.problems, report.problems.join("\n"))
       }).pipe(Effect.provide(Logger.layer([]))),
     900_000
   )
