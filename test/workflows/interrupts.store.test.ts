@@ -261,16 +261,23 @@ workflowSuite("interrupts", (test) => {
     "an unsafe interrupt runs every compensation of a slow replay",
     Effect.gen(function*() {
       const log: Array<string> = []
-      let delay = 0
-      yield* startProcess(Flow.toLayer(Effect.fnUntraced(function*() {
-        for (const name of ["a", "b", "c", "d"]) yield* Effect.delay(undoable(log, name), delay)
-        return yield* Effect.never
-      })))
+      let runs = 0
+      // A sleep of the workflow's own would be recorded, and would not slow a replay down.
+      const runOutside = Effect.runPromiseWith(yield* Effect.context())
+      const slowWork = Effect.promise(() => runOutside(Effect.sleep(300)))
+      yield* startProcess(
+        Flow.toLayer(Effect.fnUntraced(function*() {
+          runs++
+          for (const name of ["a", "b", "c", "d"]) yield* Effect.andThen(slowWork, undoable(log, name))
+          return yield* DurableDeferred.await(Gate)
+        })),
+        UNCACHED
+      )
       const id = yield* start
-      yield* until(Tenant.transact(Admin.workflows.get("Flow", id)), ({ steps }) => steps.items.length === 4)
-      delay = 300
+      yield* untilStatus(id, "suspended")
       yield* interrupt(id, true)
       yield* untilStatus(id, "interrupted")
+      assert.isAtLeast(runs, 2)
       assert.deepStrictEqual(log.slice(4), ["undo d", "undo c", "undo b", "undo a"])
     })
   )
