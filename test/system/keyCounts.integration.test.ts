@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { Backend, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant } from "effect-dgen"
+import { LocalNotifier } from "../../src/internal/backend/shared/localNotifier.ts"
 import { temporaryDatabase } from "../backend/postgres/sharedServer.ts"
 import { harness, openLayer } from "../jobs/support.ts"
 import { inTenant, otherTenantLayer } from "../server/support.ts"
@@ -109,11 +110,14 @@ describe("keys of calls on PostgreSQL", () => {
     1_000_000,
     Effect.gen(function*() {
       yield* openLayer(Cart.layerHost(cart))
-      const elsewhere = inTenant(yield* otherTenantLayer)
+      // Another process has its own notifier. A shared one would wake each waiter a second time whenever PostgreSQL's
+      // notification overtakes the response to its commit.
+      const otherBackend = { ...yield* Backend.Backend, notifier: new LocalNotifier() }
+      const elsewhere = inTenant(yield* Effect.provideService(otherTenantLayer, Backend.Backend, otherBackend))
       const routes = [
         ["new", yield* measureCalls("a"), 5, 12],
         ["cached", yield* measureCalls("b"), 4, 9],
-        ["queued", yield* elsewhere(measureCalls("c")), 9, 24],
+        ["queued", yield* elsewhere(measureCalls("c")), 8, 23],
         ["not cached", yield* elsewhere(Effect.provide(measureCalls("d"), Cart.layerInline(cart))), 5, 9]
       ] as const
       for (const [route, measured, reads, writes] of routes) {
