@@ -6,19 +6,22 @@ import { Manifests } from "../../../src/internal/server/storage/manifest.ts"
 import { AuditedServers } from "../../../src/internal/store/tenant/auditRows.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
-import { runMutation } from "../../../src/internal/tools/admin/auditedMutation.ts"
+import { recordDenial, runMutation } from "../../../src/internal/tools/admin/auditedMutation.ts"
 import { decodeNamed } from "../../../src/internal/tools/admin/input.ts"
 import type { Mutation } from "../../../src/internal/tools/admin/operation.ts"
 import { OPERATIONS } from "../../../src/internal/tools/admin/operations.ts"
 import { forEachBatch } from "../../../src/internal/tools/cli/tenantScan.ts"
+import { interceptedTenant } from "../../server/support.ts"
 import { withClockOffset } from "../../support/setClock.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { Cart, cartHostLayer, cast, Letters, mountDashboard, MUTATION_HEADERS, until } from "../dashboard/support.ts"
 
 const { transact } = Tenant
 
+const findMutation = (operation: Dashboard.Operation) => OPERATIONS.find(({ name }) => name === operation) as Mutation
+
 const mutate = (operation: Dashboard.Operation, fields: Readonly<Record<string, string>>) => {
-  const mutation = OPERATIONS.find(({ name }) => name === operation) as Mutation
+  const mutation = findMutation(operation)
   return Effect.flatMap(decodeNamed(mutation, fields), (input) => runMutation(mutation, input, { tool: "cli" }))
 }
 
@@ -53,6 +56,21 @@ const withOnlyCommits = Effect.fnUntraced(function*<A, E>(count: number, effect:
   return yield* Effect.provideService(effect, CurrentTenant, { ...tenant, backend: { ...tenant.backend, begin } })
 })
 
+/** Records a denial, and runs `meanwhile` between its reads and its commit. */
+const denyDuring = Effect.fnUntraced(function*(
+  meanwhile: Effect.Effect<unknown, unknown, Tenant.Tenant>,
+  operation: Dashboard.Operation,
+  fields: Readonly<Record<string, string>>
+) {
+  const mutation = findMutation(operation)
+  const denial = recordDenial(mutation, yield* decodeNamed(mutation, fields), { tool: "dashboard", user: "eve" })
+  const once = yield* Effect.cached(Effect.provideService(Effect.orDie(meanwhile), CurrentTenant, yield* CurrentTenant))
+  let isOpen = false
+  const tenant = yield* interceptedTenant({ before: () => isOpen ? Effect.asVoid(once) : Effect.void })
+  isOpen = true
+  yield* Effect.provide(denial, tenant)
+})
+
 const afterDays = <A, E, R>(days: number, effect: Effect.Effect<A, E, R>) =>
   withClockOffset({ aheadMillis: days * 86_400_000 }, effect)
 
@@ -76,12 +94,12 @@ storeSuite((store, backend) => {
   let tenantCount = 0
   const test = (
     title: string,
-    body: () => Generator<Effect.Effect<any, unknown, Tenant.Tenant | Scope.Scope>, void, never>
+    body: () => Generator<Effect.Effect<any, unknown, Backend.Backend | Tenant.Tenant | Scope.Scope>, void, never>
   ) =>
     it.live(`${store}: ${title}`, () =>
       Effect.andThen(transact(Letters.add("welcome", { text: "" })), Effect.gen(body)).pipe(
         Effect.scoped,
-        Effect.provide([Layer.provide(Tenant.layer(["audit", String(tenantCount++)]), backend), Logger.layer([])])
+        Effect.provide([Layer.provideMerge(Tenant.layer(["audit", String(tenantCount++)]), backend), Logger.layer([])])
       ))
 
   test("a mutation needs its record, and one of a single transaction commits with its outcome", function*() {
@@ -133,6 +151,17 @@ storeSuite((store, backend) => {
     assert.notInclude(yield* storedText, "user-ada")
     const fields = (yield* records).map(({ input }) => Object.keys(input).join())
     assert.deepStrictEqual(fields, ["definition", "type", "workflow", "definition,tuid"])
+  })
+
+  test("a denial does not record a server that is purged before it commits", function*() {
+    yield* cast("Add", "", ["user-ada"])
+    yield* denyDuring(Cart.purge({ prefix: ["user-ada"] }), "servers.kill", { definition: "Cart", tuid: "user-ada" })
+    assert.deepStrictEqual((yield* records).map(({ input }) => input), [{ definition: "Cart" }])
+  })
+
+  test("a denial does not record a job that is removed before it commits", function*() {
+    yield* denyDuring(transact(Letters.remove("welcome")), "jobs.remove", { type: "letters", id: "welcome" })
+    assert.deepStrictEqual((yield* records).map(({ input }) => Object.keys(input)), [["type"]])
   })
 
   test("a cast that is refused for lack of a manifest does not record an unknown server", function*() {

@@ -83,7 +83,11 @@ export const appendRecord = Effect.fnUntraced(function*(tx: Attempt, record: Aud
   // This read conflicts with another append, but not with a commit that stores the outcome of an earlier record.
   while (yield* records.has(tx, [number])) number++
   records.set(tx, [number], record)
-  if (record.server !== undefined) tx.set(indexKey(tx, record.server, number), Value.empty.encode(null))
+  if (record.server === undefined) return number
+  const key = indexKey(tx, record.server, number)
+  // This read conflicts with a purge. A read of the server's own rows would also conflict with each of its messages.
+  yield* tx.get(key)
+  tx.set(key, Value.empty.encode(null))
   return number
 })
 
@@ -110,11 +114,15 @@ export const keepInput = (record: AuditRecord, names: ReadonlyArray<string>): Au
 export const eraseAuditedServers = Effect.fnUntraced(function*(tx: Attempt, name: string, prefix: Tuple.Tuple) {
   const index = AuditedServers.in(tx.prefix, [])
   const limit = tx.pageSize(RECORDS_PER_TRANSACTION)
-  const entries = yield* index.range(tx, { ...Ranges.nestedSubtree(prefix, index.pack([name])), limit })
+  const { begin, end } = Ranges.nestedSubtree(prefix, index.pack([name]))
+  const entries = yield* index.range(tx, { begin, end, limit })
   const numbers = entries.filter(Table.isIntact).map(({ key: [, , number] }) => number)
   yield* allReads(numbers.map((number) => updateRecord(tx, number, (record) => keepInput(record, ["definition"]))))
   for (const entry of entries) index.remove(tx, entry)
-  return entries.length === limit
+  const hasMore = entries.length === limit
+  // The range is empty now. This write makes a concurrent append retry, which may still have seen its server.
+  if (!hasMore) tx.clearRange(begin, end)
+  return hasMore
 })
 
 /**

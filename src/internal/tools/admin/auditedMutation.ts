@@ -178,11 +178,11 @@ const isMissing = Effect.fnUntraced(function*(tx: Attempt, { definition, job, tu
   if (tuid !== undefined) return !(yield* isServerStored(tx, { name: definition!, tuid }))
   if (job?.id !== undefined) {
     if (validateElement(job.id) !== undefined) return true
-    return !(yield* JobRows.of(genericJobScope(tx, job.type).keys).has(tx, [job.id], "snapshot"))
+    return !(yield* JobRows.of(genericJobScope(tx, job.type).keys).has(tx, [job.id]))
   }
   if (workflow?.id === undefined) return false
   const stateKey = WorkflowLayout.keyOf(tx, { workflow: workflow.name, id: workflow.id }, "state")
-  return (yield* tx.get(stateKey, "snapshot")) === undefined
+  return (yield* tx.get(stateKey)) === undefined
 })
 
 /** Records that a mutation was denied. Beyond the user's quota, it logs a warning instead. */
