@@ -8,6 +8,7 @@ import * as Option from "effect/Option"
 import * as Record from "effect/Record"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
+import { tryOr } from "../diagnostics/formatValue.ts"
 import * as Options from "../encoding/options.ts"
 import { needsDayAndWeekday } from "../runtime/effectInternals.ts"
 import { toCronFields } from "./calendar.ts"
@@ -139,7 +140,7 @@ const computeIdentity = (cron: Cron.Cron, timeZone: string, dstPolicy: DstPolicy
 
 /** Returns the occurrences of the expression with a stored identity, or `undefined` if this process cannot interpret it. */
 export const recurrenceOfIdentity = (identity: string): RecurrenceRule | undefined =>
-  Result.getOrUndefined(Result.try(() => {
+  tryOr(() => {
     const [seconds, minutes, hours, days, months, weekdays, dayRule, timeZone, onOverlap, onGap] = identity.split(" ")
     const sets = Record.map(
       { seconds, minutes, hours, days, months, weekdays },
@@ -149,7 +150,7 @@ export const recurrenceOfIdentity = (identity: string): RecurrenceRule | undefin
     const zone = Option.getOrThrow(DateTime.zoneFromString(timeZone!))
     const dstPolicy = onOverlap ? { onOverlap, onGap } as DstPolicy : undefined
     return cronRecurrence(toCronFields(cron), getZoneOffset(zone), dstPolicy)
-  }))
+  }, undefined)
 
 /** Parses and validates a cron expression and its options. */
 export const parseCronExpression = (input: unknown): Result.Result<CronExpression, Options.OptionProblem> =>

@@ -166,7 +166,7 @@ export class Supervisor {
       this.#consumer.releaseAttempt()
       const wait = item === undefined ? delay.run : this.#delayUntil(delay, endOfItemDelay(item))
       const isTooLong = isStoreFailure(error) && delay.millis > MAX_STORE_FAILURE_DELAY_MILLIS
-      const limited = isTooLong ? Effect.raceFirst(wait, Effect.sleep(MAX_STORE_FAILURE_DELAY_MILLIS)) : wait
+      const limited = isTooLong ? Effect.asVoid(Effect.timeoutOption(wait, MAX_STORE_FAILURE_DELAY_MILLIS)) : wait
       yield* this.#untilStopped(limited, undefined)
     })
   }

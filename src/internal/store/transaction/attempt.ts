@@ -400,7 +400,7 @@ export class Attempt {
     const prefixes = this.#stampedPrefixes.get(position) ?? new Set<string>()
     prefixes.add(before)
     this.#stampedPrefixes.set(position, prefixes)
-    this.#unreadableRanges.push(toUnreadableRange(keyString, before, position))
+    this.#unreadableRanges.push(toUnreadableRange(keyString, before))
     this.#versionstampedKeys.push({ op: "versionstampedKey", key, position, value })
     this.#addSize(writeSize(this, key, value))
   }

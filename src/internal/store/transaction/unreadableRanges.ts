@@ -18,7 +18,8 @@ export interface UnreadableRange {
 }
 
 /** Returns the range of a key in which the versionstamp follows `before`. */
-export const toUnreadableRange = (keyString: string, before: string, position: number): UnreadableRange => {
+export const toUnreadableRange = (keyString: string, before: string): UnreadableRange => {
+  const position = before.length
   const after = keyString.slice(position + STAMP_BYTES)
   const begin = `${before}${MIN_STAMP}${after}`
   const end = `${before}${MAX_STAMP}${after}\0`
