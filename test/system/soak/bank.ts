@@ -165,16 +165,24 @@ export const operate = (options: DgenServer.Options) =>
     }
   }).pipe(Effect.provide(locked))
 
-/** Repairs all accounts and waits until they have no queued messages or dead letters. The servers must be running. */
-export const settleBank = Effect.gen(function*() {
-  const accounts = yield* Effect.forEach(ACCOUNTS, (account) => Account.client({ tuid: makeTuid(account) }))
-  yield* Effect.forEach(accounts, (account) => account.castAll([["Repair"], ["Next"]]))
+const clients = Effect.forEach(ACCOUNTS, (account) => Account.client({ tuid: makeTuid(account) }))
+
+/** Waits until the accounts have no queued messages or dead letters. The servers must be running. */
+export const drainBank = Effect.gen(function*() {
+  const accounts = yield* clients
   for (let isIdle = false; !isIdle;) {
     yield* Effect.sleep("50 millis")
     const lengths = yield* Effect.forEach(accounts, (account) => account.queueLength)
     const requeued = yield* requeueDeadLetters
     isIdle = requeued === 0 && lengths.every((length) => length === 0)
   }
+})
+
+/** Repairs and drains all accounts, and returns their states. */
+export const settleBank = Effect.gen(function*() {
+  const accounts = yield* clients
+  yield* Effect.forEach(accounts, (account) => account.castAll([["Repair"], ["Next"]]))
+  yield* drainBank
   yield* Effect.scoped(Effect.flatMap(
     Account.start(behaviour, { tuid: VICTIM, lockTimeout: "1 second" }),
     (victim) => victim.kill

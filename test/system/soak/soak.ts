@@ -24,7 +24,7 @@ import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { setClock } from "../../support/setClock.ts"
 import { untilTrue } from "../../support/until.ts"
-import { type BankObservations, checkBank, serveBank, settleBank, wakeConsumers } from "./bank.ts"
+import { type BankObservations, checkBank, drainBank, serveBank, settleBank, wakeConsumers } from "./bank.ts"
 import { checkExternalCounts } from "./externalProcesses.ts"
 import { check, Journal, makeObservations, type Observations, send, serve } from "./journal.ts"
 import { type Assignment, type ChildEvent, LOCK_TIMEOUT, type Role } from "./protocol.ts"
@@ -287,6 +287,14 @@ const isPermanent = (key: Tuple.Tuple): boolean => {
 
 const findLeftovers = Effect.map(scan, (keys) => keys.filter((key) => !isPermanent(key)))
 
+/** Ignores this process's other tenant layers, which expire at each jump of the clock and then write their keys again. */
+const hasForeignLeftovers = Effect.gen(function*() {
+  const { backend } = yield* CurrentTenant
+  const isOwnId = (part: Tuple.Element) =>
+    part instanceof Uint8Array && Buffer.from(part).includes(Buffer.from(backend.processId))
+  return (yield* findLeftovers).some((key) => key[1] !== "p" || !key.some(isOwnId))
+})
+
 const formatKey = (key: Tuple.Tuple): string =>
   key.map((part) => part instanceof Uint8Array ? Buffer.from(part).toString("hex") : String(part)).join(" ")
 
@@ -312,14 +320,15 @@ const settle = (observed: Observations, offset: { aheadMillis: number }) =>
     yield* settleBank
     yield* Effect.repeat(Effect.delay(isIdle, POLL_MILLIS), { until: (rest) => rest })
     // A sweep runs in the background and can outlast any number of rounds, so only `SETTLE_LIMIT` bounds this loop.
-    for (let sweep = 0; sweep === 0 || (yield* findLeftovers).length > 0; sweep++) {
+    for (let sweep = 0; sweep === 0 || (yield* hasForeignLeftovers); sweep++) {
       offset.aheadMillis += CLOCK_JUMP_MILLIS
       yield* Effect.scoped(send(observed, `last${sweep}`, 1))
       yield* wakeConsumers
       // The sweeper of the alarms that deferred calls have set would notice the jump only at its next poll.
       const tenant = yield* CurrentTenant
       for (const name of ["Account", "Journal"]) notifyExpiry(tenant, name)
-      yield* Effect.sleep(POLL_MILLIS)
+      // On a slow machine, every round would otherwise count its own messages as leftovers.
+      yield* drainBank
     }
     const journal = yield* Journal.client()
     const state = (yield* journal.state)!
