@@ -159,9 +159,15 @@ storeSuite((store, backend) => {
     assert.deepStrictEqual((yield* records).map(({ input }) => input), [{ definition: "Cart" }])
   })
 
-  test("a denial does not record a job that is removed before it commits", function*() {
-    yield* denyDuring(transact(Letters.remove("welcome")), "jobs.remove", { type: "letters", id: "welcome" })
+  test("a denial does not record a job whose id is erased before it commits", function*() {
+    const erase = Effect.andThen(transact(Letters.remove("welcome")), Admin.audit.erase("welcome"))
+    yield* denyDuring(erase, "jobs.remove", { type: "letters", id: "welcome" })
     assert.deepStrictEqual((yield* records).map(({ input }) => Object.keys(input)), [["type"]])
+  })
+
+  test("a denial does not retry because its job changes", function*() {
+    yield* denyDuring(transact(Letters.remove("welcome")), "jobs.remove", { type: "letters", id: "welcome" })
+    assert.deepStrictEqual((yield* records).map(({ input }) => Object.keys(input)), [["type", "id"]])
   })
 
   test("a cast that is refused for lack of a manifest does not record an unknown server", function*() {

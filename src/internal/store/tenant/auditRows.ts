@@ -76,13 +76,24 @@ export const numberAfter = (lastRows: ReadonlyArray<Table.Row<readonly [number],
 export const indexKey = (tx: Attempt, server: Uint8Array, number: number): Uint8Array =>
   Tuple.pack([number], Bytes.concat(AuditedServers.in(tx.prefix, []).prefix, server))
 
-/** Adds a record, and returns its number. */
-export const appendRecord = Effect.fnUntraced(function*(tx: Attempt, record: AuditRecord) {
+const nextNumber = Effect.fnUntraced(function*(tx: Attempt) {
   const records = AuditRecords.in(tx.prefix, [])
   let number = numberAfter(yield* records.range(tx, { ...LAST_ROWS, snapshot: true }))
   // This read conflicts with another append, but not with a commit that stores the outcome of an earlier record.
   while (yield* records.has(tx, [number])) number++
-  records.set(tx, [number], record)
+  return number
+})
+
+/** Makes all appends in progress retry, by writing the empty key that they have read. */
+export const restartAppends = Effect.fnUntraced(function*(tx: Attempt) {
+  const number = yield* nextNumber(tx)
+  tx.clear(AuditRecords.in(tx.prefix, []).pack([number]))
+})
+
+/** Adds a record, and returns its number. */
+export const appendRecord = Effect.fnUntraced(function*(tx: Attempt, record: AuditRecord) {
+  const number = yield* nextNumber(tx)
+  AuditRecords.in(tx.prefix, []).set(tx, [number], record)
   if (record.server === undefined) return number
   const key = indexKey(tx, record.server, number)
   // This read conflicts with a purge. A read of the server's own rows would also conflict with each of its messages.

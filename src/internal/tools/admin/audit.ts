@@ -156,7 +156,8 @@ const erase = ({ id }: { readonly id: string }) => {
     return { items: numbers, cursor: page.cursor }
   })
   const erased = collect<number, never>((_, cursor) => runTransaction((tx) => erasePage(tx, cursor)), {})
-  return Effect.map(erased, ({ items }) => items.length)
+  // A denial that has still seen the id's object could otherwise commit after the scan.
+  return runTransaction(Trail.restartAppends).pipe(Effect.andThen(erased), Effect.map(({ items }) => items.length))
 }
 
 const formatInput = ({ input, isRedacted }: AuditRow): string => {

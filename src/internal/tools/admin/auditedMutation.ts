@@ -173,16 +173,19 @@ const takeDenialQuota = Effect.fnUntraced(function*(tx: Attempt, { user = "" }: 
   return true
 })
 
-/** Returns whether a target names a server, a job or an execution that is not stored. */
+/**
+ * Returns whether a target names a server, a job or an execution that is not stored. The reads cause no conflict, so
+ * that a busy target cannot starve a denial's record. An erasure makes the append retry instead.
+ */
 const isMissing = Effect.fnUntraced(function*(tx: Attempt, { definition, job, tuid, workflow }: Partial<Target>) {
   if (tuid !== undefined) return !(yield* isServerStored(tx, { name: definition!, tuid }))
   if (job?.id !== undefined) {
     if (validateElement(job.id) !== undefined) return true
-    return !(yield* JobRows.of(genericJobScope(tx, job.type).keys).has(tx, [job.id]))
+    return !(yield* JobRows.of(genericJobScope(tx, job.type).keys).has(tx, [job.id], "snapshot"))
   }
   if (workflow?.id === undefined) return false
   const stateKey = WorkflowLayout.keyOf(tx, { workflow: workflow.name, id: workflow.id }, "state")
-  return (yield* tx.get(stateKey)) === undefined
+  return (yield* tx.get(stateKey, "snapshot")) === undefined
 })
 
 /** Records that a mutation was denied. Beyond the user's quota, it logs a warning instead. */
