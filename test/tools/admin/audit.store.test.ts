@@ -65,9 +65,10 @@ const denyDuring = Effect.fnUntraced(function*(
   const mutation = findMutation(operation)
   const denial = recordDenial(mutation, yield* decodeNamed(mutation, fields), { tool: "dashboard", user: "eve" })
   const once = yield* Effect.cached(Effect.provideService(Effect.orDie(meanwhile), CurrentTenant, yield* CurrentTenant))
-  let isOpen = false
-  const tenant = yield* interceptedTenant({ before: () => isOpen ? Effect.asVoid(once) : Effect.void })
-  isOpen = true
+  const isRecord = (write: Backend.Mutation) => write.op === "set" && Buffer.from(write.value).includes(operation)
+  const tenant = yield* interceptedTenant({
+    before: ({ mutations }) => mutations.some(isRecord) ? Effect.asVoid(once) : Effect.void
+  })
   yield* Effect.provide(denial, tenant)
 })
 
