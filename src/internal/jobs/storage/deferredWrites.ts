@@ -6,47 +6,41 @@
  */
 import * as Bytes from "../../base/encoding/bytes.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import { UndoLog } from "../../store/transaction/undoLog.ts"
 import { sendSignal, signalKey } from "../../store/transaction/watch.ts"
 
 export class DeferredWrites {
   /** The number of calls of `addPendingEntry`. A claim learns from it that it has itself queued a job. */
   addedEntries = 0
   readonly #tx: Attempt
-  #watchKeys = new Map<Uint8Array, "write" | "counted">()
+  readonly #watchKeys = new Map<Uint8Array, "write" | "counted">()
   /** The queue entries and ready markers that this transaction has added and not removed, each with its type's watch key. */
-  #pendingEntries = new Map<string, Uint8Array>()
+  readonly #pendingEntries = new Map<string, Uint8Array>()
+  readonly #undoLog: UndoLog
 
   constructor(tx: Attempt) {
     this.#tx = tx
+    this.#undoLog = new UndoLog(tx)
     tx.beforeCommit.push(() => this.#flush())
-    tx.addSavepointParticipant(() => {
-      // The collections are usually empty at a savepoint, so avoid copying them.
-      const watchKeys = this.#watchKeys.size === 0 ? undefined : new Map(this.#watchKeys)
-      const pendingEntries = this.#pendingEntries.size === 0 ? undefined : new Map(this.#pendingEntries)
-      return () => {
-        this.#pendingEntries = new Map(pendingEntries)
-        this.#watchKeys = new Map(watchKeys)
-      }
-    })
   }
 
   notify(watchKey: Uint8Array): void {
-    if (!this.#watchKeys.has(watchKey)) this.#watchKeys.set(watchKey, "write")
+    if (!this.#watchKeys.has(watchKey)) this.#undoLog.set(this.#watchKeys, watchKey, "write")
   }
 
   /** Like `notify`, in a transaction that adds to one of the counters of the key's `SharedWatch`. */
   notifyByCounter(watchKey: Uint8Array): void {
-    this.#watchKeys.set(watchKey, this.#tx.keyspace.backend.signals === undefined ? "write" : "counted")
+    this.#undoLog.set(this.#watchKeys, watchKey, this.#tx.keyspace.backend.signals === undefined ? "write" : "counted")
   }
 
   /** Notifies `watchKey` of a new entry, unless this transaction removes the entry again, for example by a claim. */
   addPendingEntry(entry: Uint8Array, watchKey: Uint8Array): void {
     this.addedEntries++
-    this.#pendingEntries.set(Bytes.toLatin1(entry), watchKey)
+    this.#undoLog.set(this.#pendingEntries, Bytes.toLatin1(entry), watchKey)
   }
 
   removeEntry(entry: Uint8Array): void {
-    if (this.#pendingEntries.size > 0) this.#pendingEntries.delete(Bytes.toLatin1(entry))
+    if (this.#pendingEntries.size > 0) this.#undoLog.set(this.#pendingEntries, Bytes.toLatin1(entry), undefined)
   }
 
   #flush(): void {

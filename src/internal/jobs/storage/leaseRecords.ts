@@ -18,6 +18,7 @@ import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import { type Attempt, TRANSACTION_ID_BYTES } from "../../store/transaction/attempt.ts"
+import { UndoLog } from "../../store/transaction/undoLog.ts"
 import { type JobKeys, JobType, STAMP_BYTES } from "../definition/layout.ts"
 import { type JobScope, sameElement } from "../definition/model.ts"
 
@@ -114,19 +115,15 @@ interface Buffered {
 /** A record that exists must be loaded before it is changed, because its heartbeat key is derived from it. */
 export class LeaseRecords {
   readonly #tx: Attempt
-  #records = new Map<string, Buffered>()
+  readonly #records = new Map<string, Buffered>()
+  readonly #undoLog: UndoLog
   /** The user version of each heartbeat that the commit writes. */
   readonly #userVersions = new Map<string, Uint8Array>()
 
   constructor(tx: Attempt) {
     this.#tx = tx
     tx.beforeCommit.push(() => this.#flush())
-    tx.addSavepointParticipant(() => {
-      const records = this.#records.size === 0 ? undefined : new Map(this.#records)
-      return () => {
-        this.#records = new Map(records)
-      }
-    })
+    this.#undoLog = new UndoLog(tx)
   }
 
   /** Reads a record with a conflict. Returns the jobs that it names now, and what was stored before this transaction. */
@@ -140,7 +137,7 @@ export class LeaseRecords {
       // Another fiber may have loaded and changed the record during the read.
       const record = this.#records.get(mapKey) ??
         { keys, name, key, stored, jobIds: stored?.jobIds ?? [], change: "none" }
-      this.#records.set(mapKey, record)
+      this.#undoLog.set(this.#records, mapKey, record)
       return record
     })
   }
@@ -174,7 +171,7 @@ export class LeaseRecords {
     const mapKey = Bytes.toLatin1(key)
     const known = this.#records.get(mapKey)
     if (known?.change === "renewal") change = "renewal"
-    this.#records.set(mapKey, { keys, name, key, stored: known?.stored, jobIds, change })
+    this.#undoLog.set(this.#records, mapKey, { keys, name, key, stored: known?.stored, jobIds, change })
   }
 
   #flush(): void {

@@ -14,6 +14,7 @@ import { InvalidArgument } from "../../../BackendError.ts"
 import { sharedWeakMap } from "../../base/runtime/acrossCopies.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt, Keyspace } from "../../store/transaction/attempt.ts"
+import { UndoLog } from "../../store/transaction/undoLog.ts"
 import type { Definition } from "../definition/model.ts"
 import type { SavedState } from "../dispatch/instance.ts"
 import { ENTRY_BYTES, StateEntry } from "../dispatch/stateEntry.ts"
@@ -71,22 +72,14 @@ const ATTEMPT_STATES = Symbol.for("effect-dgen/server/attemptStates")
 export class AttemptStates {
   readonly #shared: SharedCache
   readonly #states = new Map<string, CachedState>()
-  readonly #undoLog: Array<readonly [id: string, previous: CachedState | undefined]> = []
+  readonly #undoLog: UndoLog
   /** The states of the attempt that precedes this one in a shared commit. */
   readonly #earlier: AttemptStates | undefined
 
   private constructor(tx: Attempt) {
     this.#earlier = tx.earlier?.getLocal(ATTEMPT_STATES)
     this.#shared = SharedCache.of(tx.keyspace as TenantRuntime)
-    tx.addSavepointParticipant(() => {
-      const { length } = this.#undoLog
-      return () => {
-        for (const [id, previous] of this.#undoLog.splice(length).reverse()) {
-          if (previous === undefined) this.#states.delete(id)
-          else this.#states.set(id, previous)
-        }
-      }
-    })
+    this.#undoLog = new UndoLog(tx)
     tx.beforeCommit.push(() => {
       if (tx.scheduler!.isPaused) {
         tx.fail(new InvalidArgument({ message: "the transaction ended during a callTx. Join the fiber that runs it" }))
@@ -109,9 +102,7 @@ export class AttemptStates {
   }
 
   set(state: CachedState): void {
-    const id = state.keys.prefixString
-    this.#undoLog.push([id, this.#states.get(id)])
-    this.#states.set(id, state)
+    this.#undoLog.set(this.#states, state.keys.prefixString, state)
   }
 
   /** Drops a state that a crashed handler may have changed in place. */
