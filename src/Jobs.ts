@@ -38,6 +38,7 @@ import type {
 } from "./internal/jobs/definition/errors.ts"
 import type { State } from "./internal/jobs/definition/layout.ts"
 import * as Model from "./internal/jobs/definition/model.ts"
+import { addAll, type NewJob } from "./internal/jobs/operations/addAll.ts"
 import * as Bulk from "./internal/jobs/operations/bulk.ts"
 import * as Dependencies from "./internal/jobs/operations/dependencies.ts"
 import { isolateAdd, isolateById, isolateLeased } from "./internal/jobs/operations/isolation.ts"
@@ -74,6 +75,7 @@ export {
   ParentNotFound,
   UndecodableData
 } from "./internal/jobs/definition/errors.ts"
+export type { NewJob } from "./internal/jobs/operations/addAll.ts"
 export type { BulkOptions } from "./internal/jobs/operations/bulk.ts"
 export type { Parent, ParentInput, ParentResult } from "./internal/jobs/operations/dependencies.ts"
 export type { Counts, ListedJob, ListOptions } from "./internal/jobs/operations/list.ts"
@@ -187,9 +189,9 @@ export interface JobType<in out A> {
 
   /**
    * Adds a job and returns whether it was added, resubmitted or ignored. The job is pending until it is due and all
-   * jobs in `dependsOn` have ended. A resubmitted job keeps its priority and concurrency key.
+   * jobs in `dependsOn` have ended.
    *
-   * Fails with `JobExists` if the id is in use, unless `ifExists` is `"resubmit"` or `"ignore"`. Fails with
+   * Fails with `JobExists` if the id is in use, unless `ifExists` sets another policy. Fails with
    * `ParentNotFound` if a job in `dependsOn` does not exist.
    *
    * **Example** (A job with dependencies)
@@ -229,6 +231,35 @@ export interface JobType<in out A> {
     JobExists | ParentNotFound | JobTooLarge,
     Transaction
   >
+
+  /**
+   * Adds jobs as `add` would, one after the other, and returns their results in order. If one fails, none is added. A job's
+   * own options override `defaults`, and it can depend on an earlier job of the list.
+   *
+   * The jobs must fit in one transaction, so add a long list in transactions of about 1,000 jobs each.
+   *
+   * **Example** (Adding a list that repeats an id)
+   *
+   * ```ts import.meta.vitest
+   * import { Effect, Schema } from "effect"
+   * import { Jobs, Tenant } from "effect-dgen"
+   * import { DgenTest } from "effect-dgen/testing"
+   *
+   * const Mails = Jobs.make("mails", { data: Schema.String })
+   *
+   * const program = Tenant.transact(Mails.addAll([
+   *   { id: "ada", data: "Welcome" },
+   *   { id: "grace", data: "Invoice", priority: 5 },
+   *   { id: "ada", data: "Welcome again" }
+   * ], { ifExists: "ignore" }))
+   *
+   * await Effect.runPromise(Effect.provide(program, DgenTest.layer())) // => ["added", "added", "ignored"]
+   * ```
+   */
+  addAll(
+    jobs: Iterable<NewJob<A>>,
+    defaults?: Operations.AddOptions<A>
+  ): Effect.Effect<ReadonlyArray<Operations.AddResult>, JobExists | ParentNotFound | JobTooLarge, Transaction>
 
   /**
    * Removes a job in any state. If the job is running, its handler is interrupted and the lease owner's next write
@@ -592,6 +623,7 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
   return Model.registerModel<JobType<S["Type"]>>({
     type,
     add: (id, data, options) => dieOnMistake(isolateAdd(model, id, options, Operations.add(model, id, data, options))),
+    addAll: (jobs, defaults) => dieOnMistake(addAll(model, jobs, defaults)),
     remove: (id) => dieOnMistake(isolateById(model, id, Operations.remove(model, id))),
     resubmit: (id, options) => dieOnMistake(isolateById(model, id, Operations.resubmit(model, id, options))),
     move: (id, changes) => dieOnMistake(isolateById(model, id, Operations.move(model, id, changes))),

@@ -22,7 +22,9 @@ export const damagedRowError = (type: unknown, id: unknown): Error =>
  */
 export class JobExists extends Schema.TaggedError<JobExists>("effect-dgen/Jobs/JobExists")("JobExists", jobFields) {
   override get message(): string {
-    return `${formatJob(this)} already exists. Use another id, or set ifExists to "resubmit" or "ignore"`
+    return `${
+      formatJob(this)
+    } already exists. Use another id, or set ifExists to "ignore", "replaceIfEnded" or "resubmit"`
   }
 }
 

@@ -34,6 +34,6 @@ export const isolateAdd = <A, E>(
   options: AddOptions | undefined,
   add: Operation<A, E>
 ) => {
-  const changesRows = options?.dependsOn !== undefined || options?.ifExists === "resubmit"
-  return changesRows ? isolateById(model, id, add) : add
+  const changesJob = options?.ifExists === "resubmit" || options?.ifExists === "replaceIfEnded"
+  return changesJob || options?.dependsOn !== undefined ? isolateById(model, id, add) : add
 }

@@ -45,6 +45,7 @@ import {
   validateElement,
   withJobScope
 } from "../definition/model.ts"
+import { recordRequeue } from "../schedules/row.ts"
 import { currentOrder } from "../storage/commitOrder.ts"
 import { resolveContinuation, sendRemoval } from "../storage/continuations.ts"
 import { addDependentJob, loadParentRows } from "../storage/dependents.ts"
@@ -52,6 +53,7 @@ import * as Indexes from "../storage/indexes.ts"
 import { getFencingToken, type Job, makeJob, trackLocalCompletion } from "../storage/job.ts"
 import { declareSecrets } from "../storage/manifest.ts"
 import { countOnCommit } from "../storage/metrics.ts"
+import { hasEnded } from "../storage/parents.ts"
 import * as Removal from "../storage/removal.ts"
 import { readData, salvageContinuation, type StoredJobRow } from "../storage/row.ts"
 import * as StateMachine from "../storage/stateMachine.ts"
@@ -69,10 +71,15 @@ export interface AddOptions<in A = any> extends DependencyOptions {
   /** The time from now until the job is due. Cannot be combined with `scheduledAt`. */
   readonly delay?: Duration.Input | undefined
   /**
-   * The policy for an id that is already in use: fail with `JobExists` (`"error"`, the default), resubmit the existing
-   * job with the new data, or leave it unchanged.
+   * The policy for an id that is already in use, which includes a retained job that has ended:
+   *
+   * - `"error"`, the default, fails with `JobExists`.
+   * - `"ignore"` leaves the job unchanged.
+   * - `"replaceIfEnded"` leaves a pending or running job unchanged. It removes a finished or dead one, and adds a new job
+   *   with these options and a new `idempotencyKey`.
+   * - `"resubmit"` resubmits the job with the new data. The job keeps its priority and concurrency key.
    */
-  readonly ifExists?: "error" | "resubmit" | "ignore" | undefined
+  readonly ifExists?: "error" | "ignore" | "replaceIfEnded" | "resubmit" | undefined
   /** An integer from -100 to 100. Due jobs with a higher priority are claimed first. The default is 0. */
   readonly priority?: number | undefined
   /**
@@ -88,7 +95,8 @@ export interface AddOptions<in A = any> extends DependencyOptions {
 }
 
 /**
- * The result of `add`. `"resubmitted"` and `"ignored"` mean that the id was in use and `ifExists` was applied.
+ * The result of `add`. `"resubmitted"` and `"ignored"` mean that the id was in use and `ifExists` was applied. A job that
+ * replaces an ended one is `"added"`.
  *
  * @since 0.1.0
  * @category models
@@ -124,7 +132,7 @@ const resolveDueTime = Effect.fnUntraced(function*(model: JobTypeModel, options:
 })
 
 const ADD_RULES = {
-  ifExists: Options.optional(Options.oneOf("error", "resubmit", "ignore"), "error"),
+  ifExists: Options.optional(Options.oneOf("error", "ignore", "replaceIfEnded", "resubmit"), "error"),
   priority: PRIORITY
 }
 
@@ -209,14 +217,19 @@ export const addInScope = Effect.fnUntracedEager(function*(
     speculate(jobScope.tx, Bytes.singleKeyRange(jobScope.keys.job(id)), undefined)
   }
   const stored = yield* Indexes.load(jobScope, id)
-  const rows = stored === undefined && parents.length > 0 ? yield* loadParentRows(jobScope, id, parents) : []
-  const isQueuedNow = scheduledAt === undefined && (stored === undefined || ifExists === "resubmit")
+  const isReplaced = ifExists === "replaceIfEnded" && stored !== undefined && hasEnded(stored.state)
+  const isNew = stored === undefined || isReplaced
+  const rows = isNew && parents.length > 0 ? yield* loadParentRows(jobScope, id, parents) : []
+  const isQueuedNow = scheduledAt === undefined && (isNew || ifExists === "resubmit")
   const order = isQueuedNow ? yield* currentOrder(jobScope.tx) : undefined
   // Another fiber of this transaction may have added the job during the reads.
   const row = jobScope.tx.hasSet(jobScope.keys.job(id)) ? yield* Indexes.load(jobScope, id) : stored
-  if (row === undefined) {
+  if (row === undefined || isReplaced) {
+    if (row !== undefined) yield* Effect.andThen(Removal.removeJob(jobScope, id, row), recordRequeue(jobScope, id))
     const trace = traceToStore(jobScope.tx, currentTraceContext(context))
     const newRow = StateMachine.newRow({
+      // The subscribers of a replaced job follow the new one, and tell changes by the revision.
+      revision: row && row.revision + 1,
       identity,
       data: bytes,
       priority,
@@ -232,8 +245,8 @@ export const addInScope = Effect.fnUntracedEager(function*(
     else yield* addDependentJob(jobScope, id, newRow, { parents, rows, failsWithParent })
     return "added"
   }
-  if (ifExists === "ignore") return "ignored"
   if (ifExists === "error") return yield* new JobExists({ type: model.type, id })
+  if (ifExists !== "resubmit") return "ignored"
   yield* StateMachine.resubmit(jobScope, id, row, { scheduledAt, data: bytes, onEnd, identity })
   return "resubmitted"
 })

@@ -28,7 +28,7 @@ import { requestTaskUnsafe } from "../../store/tenant/tasks.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { ParentNotFound } from "../definition/errors.ts"
 import type { DependentsId } from "../definition/layout.ts"
-import { elementToMapKey, genericJobScope, type JobScope, loopOptions } from "../definition/model.ts"
+import { elementToMapKey, genericJobScope, type JobScope, loopOptions, sameElement } from "../definition/model.ts"
 import { MAX_BATCH_BYTES, runBatches } from "./batchLimits.ts"
 import { currentOrder } from "./commitOrder.ts"
 import { type JobEnding, sendContinuation } from "./continuations.ts"
@@ -101,7 +101,10 @@ const linkToParent = Effect.fnUntraced(
   }
 )
 
-/** Loads the rows of a new job's parents, or fails with `ParentNotFound`. Writes nothing. */
+/**
+ * Loads the rows of a new job's parents, or fails with `ParentNotFound`. Writes nothing. The job that the new one replaces
+ * cannot be its parent.
+ */
 export const loadParentRows = (
   child: JobScope,
   id: Tuple.Element,
@@ -111,7 +114,9 @@ export const loadParentRows = (
     parents,
     (parent) =>
       Effect.filterOrFail(
-        load(genericJobScope(child.tx, parent.type), parent.id),
+        sameElement(parent.type, child.model.type) && sameElement(parent.id, id)
+          ? Effect.undefined
+          : load(genericJobScope(child.tx, parent.type), parent.id),
         (row) => row !== undefined,
         () => new ParentNotFound({ type: child.model.type, id, parentType: parent.type, parentId: parent.id })
       ),

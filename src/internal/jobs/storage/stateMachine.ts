@@ -46,7 +46,7 @@ export const newRow = (
   options:
     & Pick<StoredJobRow, "priority" | "scheduledAt" | "sequence" | "concurrencyKey" | "addedAt" | "order" | "trace">
     & Partial<Pick<StoredJobRow, "identity" | "earlierEnds" | "lane" | "requester" | "onEnd">>
-    & { readonly data: Uint8Array }
+    & { readonly data: Uint8Array; readonly revision?: number | undefined }
 ): StoredJobRow => ({
   identity: options.identity ?? "",
   earlierEnds: options.earlierEnds ?? 0,
@@ -61,7 +61,7 @@ export const newRow = (
   concurrencyKey: options.concurrencyKey,
   addedAt: options.addedAt,
   endedAt: 0,
-  revision: 0,
+  revision: options.revision ?? 0,
   error: "",
   order: options.order,
   trace: options.trace,

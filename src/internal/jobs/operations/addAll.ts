@@ -1,0 +1,75 @@
+/** Adds a list of jobs: one round trip reads their rows, and a savepoint makes the list all or nothing. */
+import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
+import * as Predicate from "effect/Predicate"
+import * as Record from "effect/Record"
+import type { Transaction } from "../../../Transaction.ts"
+import type * as Tuple from "../../../Tuple.ts"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
+import { oneAtATime } from "../../store/transaction/oneAtATime.ts"
+import {
+  getJobKeys,
+  getModel,
+  invalidOption,
+  type JobTypeModel,
+  requireOptions,
+  validateElement,
+  withJobScope
+} from "../definition/model.ts"
+import type { ParentInput } from "./dependencies.ts"
+import { type AddError, addInScope, type AddOptions, type AddResult } from "./operations.ts"
+
+/**
+ * A job for `addAll`: its id and data, and any options of `add`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface NewJob<in out A> extends AddOptions<A> {
+  readonly id: Tuple.Element
+  readonly data: A
+}
+
+/** An iterator, such as a generator, is empty when the transaction's next attempt reads it again. */
+const drain = memoize((iterator: Iterable<unknown>) => Array.from(iterator))
+
+const toArray = (jobs: Iterable<unknown>): ReadonlyArray<unknown> =>
+  Predicate.hasProperty(jobs, "next") ? drain(jobs) : Array.from(jobs)
+
+/** A job's own due time replaces that of the defaults, whichever of the two options each of them uses. */
+const withDefaults = (job: NewJob<unknown>, defaults: AddOptions): NewJob<unknown> => {
+  const given = Record.filter(job as unknown as Record<string, unknown>, Predicate.isNotUndefined)
+  const { delay, scheduledAt } = "delay" in given || "scheduledAt" in given ? job : defaults
+  return { ...defaults, ...given, id: job.id, data: job.data, delay, scheduledAt }
+}
+
+/** Returns the keys of the rows of the jobs and of their parents. `add` reports the invalid ones. */
+const rowKeys = (tx: Attempt, model: JobTypeModel, jobs: ReadonlyArray<NewJob<unknown>>): Array<Uint8Array> => {
+  const keyOf = (model: JobTypeModel | undefined, id: Tuple.Element) =>
+    model === undefined || validateElement(id) !== undefined ? [] : [getJobKeys(tx.prefix, model.type).job(id)]
+  const parentKey = (parent: ParentInput | undefined) => parent ? keyOf(getModel(parent.job), parent.id) : []
+  return jobs.flatMap(({ dependsOn, id }) => [...keyOf(model, id), ...[dependsOn].flat().flatMap(parentKey)])
+}
+
+export const addAll = Effect.fnUntraced(function*(
+  model: JobTypeModel,
+  input: Iterable<NewJob<any>>,
+  defaultsInput?: AddOptions
+): Effect.fn.Return<ReadonlyArray<AddResult>, AddError, Transaction> {
+  const defaults = yield* requireOptions(model, defaultsInput)
+  const expected = "must be an iterable of { id, data }"
+  if (!Predicate.isIterable(input)) return yield* invalidOption(model, "jobs", `${expected}, not ${formatValue(input)}`)
+  const items = toArray(input)
+  const invalid = items.findIndex((item) => !Predicate.hasProperty(item, "id"))
+  if (invalid >= 0) return yield* invalidOption(model, "jobs", `${expected}, but the item at ${invalid} has no id`)
+  const jobs = items.map((item) => withDefaults(item as NewJob<unknown>, defaults))
+  const addEach = withJobScope(model, (jobScope, context) => {
+    const rollback = jobScope.tx.savepoint()
+    return Effect.onError(
+      Effect.forEach(jobs, ({ data, id, ...options }) => addInScope(jobScope, id, data, options, context)),
+      () => Effect.sync(rollback)
+    )
+  })
+  return yield* oneAtATime(addEach, (tx) => tx.prefetch(() => rowKeys(tx, model, jobs)))
+})
