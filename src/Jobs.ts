@@ -75,6 +75,7 @@ export {
   ParentNotFound,
   UndecodableData
 } from "./internal/jobs/definition/errors.ts"
+export { PermanentFailure, RetryAfter } from "./internal/jobs/definition/retryErrors.ts"
 export type { NewJob } from "./internal/jobs/operations/addAll.ts"
 export type { BulkOptions } from "./internal/jobs/operations/bulk.ts"
 export type { Parent, ParentInput, ParentResult } from "./internal/jobs/operations/dependencies.ts"

@@ -131,9 +131,9 @@ describe("job completion", () => {
     )
   })
 
-  it.effect("a job whose completion always fails does not block other jobs, and its lease expires", () => {
+  it.effect("a job whose result the store refuses is dead, is not repeated, and does not block other jobs", () => {
     const COUNT = 40
-    const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "30 seconds", maxAttempts: 1 })
+    const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "30 seconds" })
     const fault = { reason: new BackendError.TransactionTooLarge({ message }) }
     const { all, end, runs, worker } = gatedWorker(Work, COUNT, (id) => id === 17 ? "poison" : "result")
     return run(
@@ -145,7 +145,7 @@ describe("job completion", () => {
         yield* end
         yield* pass(5)
         const early = yield* transact(Work.counts)
-        assert.deepStrictEqual([early.finished, early.running], [COUNT - 1, 1])
+        assert.deepStrictEqual([early.finished, early.dead], [COUNT - 1, 1])
         // New jobs are not blocked either.
         yield* add(Work, [COUNT], "data")
         runs.push(0)

@@ -4,6 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
+import { identity } from "effect/Function"
 import * as Metric from "effect/Metric"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import { logError } from "./logging.ts"
@@ -55,12 +56,15 @@ export const runInChildFiber = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect
 /**
  * Calls an application function and dies with a `TypeError` unless it returns an effect. Untyped code can return other
  * values, typically promises. Inspecting such a value can throw. If the fiber's run loop inspected it, the exception
- * would bypass all error handlers, so this function checks the value first.
+ * would bypass all error handlers, so this function checks the value first. `wrap` converts that `TypeError`.
  */
-export const suspendUserEffect = <A, E, R>(run: () => Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
+export const suspendUserEffect = <A, E, R>(
+  run: () => Effect.Effect<A, E, R>,
+  wrap: (error: TypeError) => unknown = identity
+): Effect.Effect<A, E, R> =>
   Effect.suspend(() => {
     const effect = run()
     return tryOr(() => Effect.isEffect(effect), false)
       ? effect
-      : Effect.die(new TypeError("a handler must return an Effect. Wrap a promise with Effect.promise"))
+      : Effect.die(wrap(new TypeError("a handler must return an Effect. Wrap a promise with Effect.promise")))
   })

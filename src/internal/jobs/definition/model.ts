@@ -1,12 +1,11 @@
 /** The runtime model of a job type: its validated options, its codec and its keys in a tenant. */
-import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
 import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
-import * as Schedule from "effect/Schedule"
+import type * as Schedule from "effect/Schedule"
 import * as Schema from "effect/Schema"
 import * as SchemaGetter from "effect/SchemaGetter"
 import type { Transaction } from "../../../Transaction.ts"
@@ -20,7 +19,6 @@ import type { Mask } from "../../base/encoding/redactionMask.ts"
 import { sharedWeakMap } from "../../base/runtime/acrossCopies.ts"
 import { cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
-import { logError } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { InvalidData, InvalidOption, JobTooLarge, UndecodableData } from "./errors.ts"
@@ -47,9 +45,6 @@ export const MIN_LEASE_TIMEOUT_MILLIS = 100
 
 /** Maximum absolute value of a priority. A claim may have to scan every priority that is in use. */
 const MAX_PRIORITY = 100
-
-/** Maximum number of retry `Schedule` steps to replay. Later job attempts reuse the delay of the last replayed step. */
-const MAX_REPLAY_STEPS = 1_000
 
 /** A validated rate limit: at most `limit` job attempts start in any `windowMillis`. */
 export interface Rate {
@@ -139,7 +134,7 @@ export type Retention = Duration.Input | {
 }
 
 /** The default retry policy: exponential backoff from one second, capped at five minutes. */
-const defaultRetry: Schedule.Schedule<unknown, unknown> = cappedBackoff("1 second", "5 minutes")
+export const DEFAULT_RETRY: Schedule.Schedule<unknown, unknown> = cappedBackoff("1 second", "5 minutes")
 
 export const PRIORITY = Options.optional(Options.integer(-MAX_PRIORITY, MAX_PRIORITY), 0)
 
@@ -187,7 +182,7 @@ export const FLOW_RULES = {
 /** The options of a job type that a durable action has too. */
 export const ATTEMPT_RULES = {
   leaseTimeoutMillis: Options.optional(LEASE_TIMEOUT, Duration.toMillis("30 seconds")),
-  retry: Options.optional(Options.schedule, defaultRetry),
+  retry: Options.optional(Options.schedule, DEFAULT_RETRY),
   maxAttempts: Options.optional(Options.limit, Infinity)
 }
 
@@ -415,44 +410,6 @@ export const MAX_TIME_MILLIS = 8.64e15
 /** Converts a stored time to a `DateTime`. The time is clamped, because a damaged row can hold any number. */
 export const toDateTime = (millis: number): DateTime.Utc =>
   DateTime.makeUnsafe(Math.max(-MAX_TIME_MILLIS, Math.min(millis, MAX_TIME_MILLIS)) || 0)
-
-/** Replays `attempts` steps of a `Schedule` and returns the last delay in milliseconds. */
-const replaySchedule = Effect.fnUntraced(function*(
-  schedule: Schedule.Schedule<unknown, unknown>,
-  attempts: number,
-  nowMillis: number,
-  failure: unknown
-) {
-  const step = yield* Schedule.toStep(schedule)
-  let delay = 0
-  let now = nowMillis
-  for (let i = 0; i < Math.min(attempts, MAX_REPLAY_STEPS); i++) {
-    delay = Duration.toMillis((yield* step(now, failure))[1])
-    now += delay
-  }
-  return nowMillis + delay <= MAX_TIME_MILLIS ? Math.ceil(delay) : undefined
-})
-
-/**
- * Returns the delay in milliseconds before the job's next attempt. Returns `undefined` if the job must not be retried:
- * `maxAttempts` is reached, the `Schedule` ends or dies, or the retry would be later than `MAX_TIME_MILLIS`.
- *
- * The state of the `Schedule` is not stored. Any process can reconstruct it by replaying one step for each attempt.
- */
-export const retryDelay = (
-  model: JobTypeModel,
-  attempts: number,
-  nowMillis: number,
-  failure: unknown
-): Effect.Effect<number | undefined> => {
-  if (attempts >= model.maxAttempts) return Effect.undefined
-  // A `Schedule` signals its end with a failure.
-  return Effect.catchCause(replaySchedule(model.retry, attempts, nowMillis, failure), (cause) => {
-    if (!Cause.hasDies(cause)) return Effect.undefined
-    const problem = "the retry Schedule threw a defect, so the job will not be retried"
-    return Effect.as(logError(`jobs of type ${formatElement(model.type)}: ${problem}`, cause), undefined)
-  })
-}
 
 /** Returns the options of a background loop that works on the jobs of a type. */
 export const loopOptions = (type: Tuple.Element, operation: string) =>

@@ -30,9 +30,8 @@ const formatFailure = ({ model, tx }: JobScope, id: Tuple.Element, row: StoredJo
     return row.state === "running" ? `${prefix} is dead after attempt ${row.attempts}` : `${prefix} is dead`
   }
   const millis = Math.max(0, newRow.scheduledAt - tx.timeMillis)
-  return `${prefix} failed on attempt ${row.attempts} and will be retried ${
-    millis === 0 ? "immediately" : `in ${millis} ms`
-  }`
+  const next = newRow.attempts < row.attempts ? "was resubmitted, so it runs again" : "will be retried"
+  return `${prefix} failed on attempt ${row.attempts} and ${next} ${millis === 0 ? "immediately" : `in ${millis} ms`}`
 }
 
 /** Reports a failed job attempt once the transaction is durable. */

@@ -82,6 +82,8 @@ export interface StoredJobRow {
   readonly resubmit: ResubmitRequest | undefined
   /** Number of attempts since the job was added, resubmitted or requeued. Released attempts are not counted. */
   readonly attempts: number
+  /** The history of those attempts, if the job has its own retry schedule (`definition/failureHistory.ts`). */
+  readonly failures: Uint8Array | undefined
   readonly concurrencyKey: Tuple.Element | undefined
   readonly addedAt: number
   readonly endedAt: number
@@ -155,6 +157,10 @@ const OPTIONAL_FIELDS: {
   expiredLeases: {
     encode: ({ expiredLeases }) => expiredLeases === 0 ? undefined : expiredLeases,
     isValid: (value) => isIntegerAtLeast(value, 1)
+  },
+  failures: {
+    encode: ({ failures }) => failures,
+    isValid: isBytes
   },
   parents: {
     encode: ({ parents }) =>
@@ -321,6 +327,7 @@ export const decodeRow = (bytes: Uint8Array): StoredJobRow | undefined => {
     sequence: fields[FIELD.sequence],
     resubmit: resubmit === null ? undefined : { scheduledAt: resubmit[0] ?? undefined, identity: resubmit[1] },
     attempts: fields[FIELD.attempts],
+    failures: optional.failures,
     concurrencyKey: fields[FIELD.concurrencyKey] === null
       ? undefined
       : decodeConcurrencyKey(fields[FIELD.concurrencyKey]),

@@ -15,7 +15,8 @@ import { nextIdentity } from "../../store/transaction/identities.ts"
 import type { ContinuationTarget } from "../definition/continuation.ts"
 import type { Lane } from "../definition/lanes.ts"
 import type { State } from "../definition/layout.ts"
-import { DATA_LIMIT_BYTES, decodeData, type JobScope, retryDelay } from "../definition/model.ts"
+import { DATA_LIMIT_BYTES, decodeData, type JobScope } from "../definition/model.ts"
+import { nextRetry } from "../definition/retry.ts"
 import { recordRequeue } from "../schedules/row.ts"
 import { currentOrder } from "./commitOrder.ts"
 import { deferredWrites } from "./deferredWrites.ts"
@@ -38,7 +39,8 @@ const withoutLease = (row: StoredJobRow, state: State): StoredJobRow => ({
   ...row,
   revision: row.revision + 1,
   state,
-  token: undefined
+  token: undefined,
+  failures: hasEnded(state) ? undefined : row.failures
 })
 
 /** Returns the row of a new pending job. */
@@ -58,6 +60,7 @@ export const newRow = (
   sequence: options.sequence,
   resubmit: undefined,
   attempts: 0,
+  failures: undefined,
   concurrencyKey: options.concurrencyKey,
   addedAt: options.addedAt,
   endedAt: 0,
@@ -94,9 +97,12 @@ export const renew = ({ keys, tx }: JobScope, id: Tuple.Element, { token }: Stor
   if (hasOwnLease(token)) leaseRecords(tx).renew(keys, ownLease(id), [id])
 }
 
+/** Returns whether a running job was resubmitted with data. No further attempt then has the current data. */
+const isSuperseded = (row: StoredJobRow): boolean => row.body.nextBytes !== -1
+
 /** Reads the data with which a running job was resubmitted, if there is any. */
 const readNextData = ({ keys, tx }: JobScope, id: Tuple.Element, row: StoredJobRow) =>
-  row.body.nextBytes === -1 ? Effect.undefined : Effect.map(readData(tx, keys, id, row), ({ next }) => next)
+  isSuperseded(row) ? Effect.map(readData(tx, keys, id, row), ({ next }) => next) : Effect.undefined
 
 /** Adds to `data` the stored fields that only a newer schema knows, unless they change its value or do not fit. */
 const withUnknownFields = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, data: Uint8Array) => {
@@ -133,6 +139,7 @@ const resubmittedRow = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow
       order,
       resubmit: undefined,
       attempts: 0,
+      failures: undefined,
       error: "",
       expiredLeases: 0,
       body: next === undefined ? row.body : makeBody(next)
@@ -191,6 +198,8 @@ export interface AttemptFailure {
   readonly error: string
   /** The time of the next attempt, or `undefined` if the job is not retried. */
   readonly retryAt: number | undefined
+  /** The job's history, including this failure. */
+  readonly failures?: Uint8Array | undefined
   /** Whether the attempt failed because its lease expired. */
   readonly isLeaseExpired?: boolean
 }
@@ -200,20 +209,20 @@ export const failAttempt = Effect.fnUntraced(function*(
   jobScope: JobScope,
   id: Tuple.Element,
   row: StoredJobRow,
-  { error, isLeaseExpired, retryAt }: AttemptFailure
+  { error, failures, isLeaseExpired, retryAt }: AttemptFailure
 ): Effect.fn.Return<State> {
   const now = jobScope.tx.timeMillis
-  const failed = { ...row, error, expiredLeases: isLeaseExpired ? row.expiredLeases + 1 : 0 }
+  const failed = { ...row, error, failures, expiredLeases: isLeaseExpired ? row.expiredLeases + 1 : 0 }
   let after: StoredJobRow
-  if (retryAt !== undefined && isLeaseExpired) {
+  if (isSuperseded(row) || (retryAt === undefined && row.resubmit !== undefined)) {
+    // The expiries still count, so that resubmits do not keep a poison job from being isolated.
+    after = { ...yield* resubmittedRow(jobScope, id, row), expiredLeases: failed.expiredLeases }
+  } else if (retryAt !== undefined && isLeaseExpired) {
     // The job keeps its position in the queue.
     after = { ...withoutLease(failed, "pending"), lane: laneAfterInterruption(jobScope, row), scheduledAt: retryAt }
   } else if (retryAt !== undefined) {
     const order = retryAt <= now ? yield* currentOrder(jobScope.tx) : undefined
     after = { ...withoutLease(failed, "pending"), lane: "retried", scheduledAt: retryAt, order }
-  } else if (row.resubmit !== undefined) {
-    // A resubmitted job runs again even if its last attempt failed.
-    after = yield* resubmittedRow(jobScope, id, row)
   } else after = { ...withoutLease(failed, "dead"), order: undefined, endedAt: now, dependentsId: undefined }
   yield* reportFailure(jobScope, id, row, after, error)
   yield* writeJobAndResumeKey(jobScope, id, row, after)
@@ -223,11 +232,10 @@ export const failAttempt = Effect.fnUntraced(function*(
 
 /** Like `failAttempt`. The retry policy of the type receives `cause`, and decides on the next attempt. */
 export const failWithRetry = (scope: JobScope, id: Tuple.Element, row: StoredJobRow, cause: unknown, error: string) =>
-  Effect.flatMap(
-    retryDelay(scope.model, row.attempts, scope.tx.timeMillis, cause),
-    (delay) =>
-      failAttempt(scope, id, row, { error, retryAt: delay === undefined ? undefined : scope.tx.timeMillis + delay })
-  )
+  Effect.flatMap(nextRetry(scope.model, row, scope.tx.timeMillis, cause), (retry) => {
+    const retryAt = retry && scope.tx.timeMillis + retry.delayMillis
+    return failAttempt(scope, id, row, { error, retryAt, failures: retry?.failures })
+  })
 
 /** Minimum and maximum delay before a job with undecodable data is tried again, in milliseconds. */
 const MIN_UNDECODABLE_DELAY_MILLIS = 1_000
@@ -267,23 +275,24 @@ export const postponeUndecodable = (
 }
 
 /** Returns a running job to its previous position in the queue, without counting the attempt. */
-export const release = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<void> =>
-  writeJobAndResumeKey(jobScope, id, row, {
-    ...withoutLease(row, "pending"),
-    lane: laneAfterInterruption(jobScope, row),
-    attempts: Math.max(0, row.attempts - 1)
-  })
+export const release = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<void> => {
+  const write = (after: StoredJobRow) => writeJobAndResumeKey(jobScope, id, row, after)
+  if (isSuperseded(row)) return Effect.flatMap(resubmittedRow(jobScope, id, row), write)
+  const lane = laneAfterInterruption(jobScope, row)
+  return write({ ...withoutLease(row, "pending"), lane, attempts: Math.max(0, row.attempts - 1) })
+}
 
 /** Revokes an expired lease and fails the attempt. If the retry policy allows another, it has no delay. */
 export const expire = Effect.fnUntraced(function*(jobScope: JobScope, id: Tuple.Element, row: StoredJobRow) {
   const { keys, model, tx } = jobScope
   const cause = new Error(`job ${formatElement(id)}: the lease expired`)
-  const canRetry = (yield* retryDelay(model, row.attempts, tx.timeMillis, cause)) !== undefined
+  const retry = yield* nextRetry(model, row, tx.timeMillis, cause)
   deferredWrites(tx).notify(keys.revokedWatchKey)
   const error = `the lease expired: no heartbeat within the lease timeout (attempt ${row.attempts})`
   yield* failAttempt(jobScope, id, row, {
     error,
-    retryAt: canRetry ? row.scheduledAt : undefined,
+    retryAt: retry && row.scheduledAt,
+    failures: retry?.failures,
     isLeaseExpired: true
   })
 })
@@ -329,9 +338,11 @@ const isSameData = ({ model }: JobScope, id: Tuple.Element, a: Uint8Array, b: Ui
     isSameDecoded(model.schema, first.success, second.success)
 }
 
+const hasFailed = (row: StoredJobRow): boolean => row.attempts > 0 || row.undecodableSince !== undefined
+
 /**
- * Requests another run. A running job runs again after its current run. Any other job runs immediately or at
- * its scheduled time. If it fails with a parent that is dead, it becomes dead again, but not before that time: a
+ * Requests another run. A running job runs again after its current run, or with `data` after its current attempt. Any other job
+ * runs immediately or at its scheduled time. If it fails with a parent that is dead, it becomes dead again, but not before that time: a
  * continuation that resubmits the job with a delay would otherwise loop without one.
  *
  * A run that only moves to another time keeps its identity, and so does a dead job that gets no data. One of their attempts
@@ -364,8 +375,8 @@ export const resubmit = Effect.fnUntraced(function*(
     return after
   }
   const isPending = row.state === "pending"
-  // If undecodable data is replaced, the job no longer needs to wait for an application version that can decode it.
-  const keepsWaiting = isPending && (data === undefined || row.undecodableSince === undefined)
+  // New data has not failed, so it waits neither for a retry nor for an application version that can decode the old data.
+  const keepsWaiting = isPending && (isSameRun ? !data || row.undecodableSince === undefined : !hasFailed(row))
   const keepsTime = keepsWaiting && (scheduledAt ?? row.scheduledAt) === row.scheduledAt
   let order: Uint8Array | undefined
   if (keepsTime) order = row.order
@@ -373,12 +384,13 @@ export const resubmit = Effect.fnUntraced(function*(
   const isRetry = row.state === "dead" && data === undefined
   const after: StoredJobRow = {
     ...withoutLease(row, "pending"),
-    ...isSameRun || isRetry ? { earlierEnds: row.earlierEnds + Number(isRetry) } : { identity, earlierEnds: 0 },
-    lane: isPending ? row.lane : "new",
+    ...isSameRun || isRetry
+      ? { earlierEnds: row.earlierEnds + Number(isRetry) }
+      : { identity, earlierEnds: 0, resubmit: undefined },
+    ...!isSameRun && { lane: "new", attempts: 0, failures: undefined },
     order,
     sequence: keepsTime ? row.sequence : jobScope.tx.nextUserVersion(),
     scheduledAt: scheduledAt ?? (keepsWaiting ? row.scheduledAt : jobScope.tx.timeMillis),
-    attempts: isPending ? row.attempts : 0,
     endedAt: 0,
     error: keepsWaiting ? row.error : "",
     undecodableSince: keepsWaiting ? row.undecodableSince : undefined,

@@ -27,6 +27,7 @@ import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { runInChildFiber } from "../../base/telemetry/defects.ts"
 import type { Job } from "../storage/job.ts"
+import { unstorableResult } from "./completer.ts"
 
 /**
  * The result of one job in a batch. A success can carry the job's final data. A failure fails that job's attempt.
@@ -146,7 +147,7 @@ export class JobBatcher<A, E> {
   }
 }
 
-const UNREADABLE_RESULTS = Exit.die(new Error("reading the results of the batch handler threw an exception"))
+const UNREADABLE_RESULTS = Exit.die(unstorableResult("reading the results of the batch handler threw an exception"))
 
 /** Extracts one job's exit from the exit of its batch. */
 const toJobExit = <A, E>(
@@ -165,7 +166,9 @@ const toJobExit = <A, E>(
   const result: unknown = Array.isArray(results) && results.length === count ? results[index] : undefined
   if (!Result.isResult(result)) {
     return Exit.die(
-      new Error(`a batch handler must return void, or one Result for each of its ${count} jobs, in the same order`)
+      unstorableResult(
+        `a batch handler must return void, or one Result for each of its ${count} jobs, in the same order`
+      )
     )
   }
   return Result.isSuccess(result) ? Exit.succeed(result.success as A | void) : Exit.fail(result.failure as E)

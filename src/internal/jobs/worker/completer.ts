@@ -4,27 +4,26 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { formatCause, formatThrown } from "../../base/diagnostics/formatError.ts"
-import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { findWrapped } from "../../base/diagnostics/findWrapped.ts"
+import { formatCause, sanitizeThrown } from "../../base/diagnostics/formatError.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
-import { isConflict, isStoreFailure } from "../../store/transaction/failures.ts"
+import { isConflict, isStoreFailure, isUnstorable } from "../../store/transaction/failures.ts"
 import { lookAheadOnMiss } from "../../store/transaction/lookAhead.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
-import { JobTooLarge } from "../definition/errors.ts"
 import { encodeData, type JobScope, type JobTypeModel } from "../definition/model.ts"
+import { findRetryError, PermanentFailure } from "../definition/retryErrors.ts"
 import { isPermanentFailure, MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/batchLimits.ts"
 import { isLeasedWith, leasedKeys, tryLoad } from "../storage/indexes.ts"
 import { wasCompletedLocally } from "../storage/job.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import { Holds } from "../storage/readyKeys.ts"
 import type { StoredJobRow } from "../storage/row.ts"
-import { failAttempt, failWithRetry, finish, release } from "../storage/stateMachine.ts"
+import { failWithRetry, finish, release } from "../storage/stateMachine.ts"
 import { estimateIdBytes, type LeasedJob } from "./leases.ts"
 
 export type HandlerOutcome =
   | { readonly _tag: "Finish"; readonly data: Uint8Array | undefined }
-  /** `isFinal` makes the job dead, whatever attempts it has left. */
-  | { readonly _tag: "Fail"; readonly failure: unknown; readonly message: string; readonly isFinal?: boolean }
+  | { readonly _tag: "Fail"; readonly failure: unknown; readonly message: string }
   | { readonly _tag: "Release" }
 
 /** The result of a handler that has durably ended its own lease, so that the worker has nothing to write or check. */
@@ -43,24 +42,44 @@ const estimateCompletionBytes = ({ leased, outcome }: Completion): number => {
   return estimateIdBytes(leased) + Math.max(leased.rewriteBytes, dataBytes) + messageLength
 }
 
-/** Converts a handler's exit to an outcome. If the worker interrupted the handler, a failure releases the job. */
+/** The reason of the signals that a shutdown aborts. */
+export const SHUTDOWN_REASON = new Error("the worker is shutting down")
+
+/** Returns whether a handler has ended early because it was told of a shutdown. */
+const hasObeyedStop = (cause: Cause.Cause<unknown>): boolean =>
+  Cause.hasInterruptsOnly(cause) ||
+  findWrapped(cause, (value): value is Error => value === SHUTDOWN_REASON) !== undefined
+
+/** Another attempt would repeat the side effects of a handler that has succeeded, and could not be stored either. */
+export const unstorableResult = (problem: string): PermanentFailure =>
+  new PermanentFailure({ cause: `the handler has succeeded, but its result cannot be stored: ${problem}` })
+
+const failUnstorable = (problem: unknown): HandlerOutcome => {
+  const failure = unstorableResult(String(sanitizeThrown(problem)))
+  return { _tag: "Fail", failure, message: `${failure._tag}: ${failure.message}` }
+}
+
+/** Converts a handler's exit to an outcome. If the worker has interrupted or stopped the handler, the job is released. */
 export const toHandlerOutcome = (
   model: JobTypeModel,
   leased: LeasedJob,
-  exit: Exit.Exit<unknown, unknown>
+  exit: Exit.Exit<unknown, unknown>,
+  isStopping: boolean
 ): HandlerOutcome => {
   if (Exit.isFailure(exit)) {
-    if (leased.interruptReason !== undefined || isConflict(Cause.squash(exit.cause))) return { _tag: "Release" }
-    return { _tag: "Fail", failure: Cause.squash(exit.cause), message: formatCause(exit.cause) }
+    const { cause } = exit
+    const error = Cause.squash(cause)
+    const isStopped = leased.interruptReason !== undefined || (isStopping && hasObeyedStop(cause))
+    if (isStopped || isConflict(error)) return { _tag: "Release" }
+    return { _tag: "Fail", failure: findRetryError(cause) ?? error, message: formatCause(cause) }
   }
   if (exit.value === undefined) return { _tag: "Finish", data: undefined }
   const encoder = model.resultCodec === undefined ? model : { ...model, codec: model.resultCodec }
   const encoded = Effect.runSyncExit(encodeData(encoder, leased.job.id, exit.value))
-  if (Exit.isSuccess(encoded)) return { _tag: "Finish", data: encoded.value }
-  const failure = Cause.squash(encoded.cause)
-  // Another attempt would repeat the side effects of a handler that has succeeded, and could not be stored either.
-  return { _tag: "Fail", failure, message: formatThrown(failure), isFinal: isInstanceOf(failure, JobTooLarge) }
+  return Exit.isSuccess(encoded) ? { _tag: "Finish", data: encoded.value } : failUnstorable(Cause.squash(encoded.cause))
 }
+
+const hasResult = ({ outcome }: Completion): boolean => outcome._tag === "Finish" && outcome.data !== undefined
 
 /** Turns the completion of a handler that failed with a store error into a release, which counts no attempt. */
 const releaseIfStoreFailed = (completion: Completion): Completion =>
@@ -105,23 +124,26 @@ export class CompletionQueue {
     this.#batchSize.grow()
   }
 
-  /** Takes a batch back. If a single job is at fault, returns that job instead, whose lease is then left to expire. */
+  /**
+   * Takes a batch back. If a single job is at fault, returns that job instead, whose lease is then left to expire. A result that
+   * the store refuses makes its job dead, because the expiry would repeat the handler.
+   */
   recordFailure(batch: ReadonlyArray<Completion>, cause: Cause.Cause<BackendError>): LeasedJob | undefined {
     const isAtFault = this.hasFailed && batch.length === 1 && isPermanentFailure(cause)
+    const isRefused = isAtFault && hasResult(batch[0]!) && isUnstorable(Cause.squash(cause))
+    if (isRefused) this.#waiting.unshift({ ...batch[0]!, outcome: failUnstorable(Cause.squash(cause)) })
     if (!isAtFault) this.#waiting.unshift(...batch)
     if (isStoreFailure(Cause.squash(cause))) this.#waiting = this.#waiting.map(releaseIfStoreFailed)
     if (batch.length > 0) this.#batchSize.shrink(batch.length)
     this.hasFailed = true
-    return isAtFault ? batch[0]!.leased : undefined
+    return isAtFault && !isRefused ? batch[0]!.leased : undefined
   }
 }
 
 const completeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, outcome: HandlerOutcome) => {
   if (outcome._tag === "Finish") return finish(jobScope, id, row, outcome.data)
   if (outcome._tag === "Release") return release(jobScope, id, row)
-  return outcome.isFinal
-    ? failAttempt(jobScope, id, row, { error: outcome.message, retryAt: undefined })
-    : failWithRetry(jobScope, id, row, outcome.failure, outcome.message)
+  return failWithRetry(jobScope, id, row, outcome.failure, outcome.message)
 }
 
 /** Returns the keys that the completion of a job usually reads. */

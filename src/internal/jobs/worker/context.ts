@@ -24,11 +24,15 @@ export interface HandlerContext<in out A> {
    */
   readonly signal: AbortSignal
   /**
-   * Aborted when the worker starts to shut down. The handler then has `shutdownGrace` to save its progress or end early
-   * before it is interrupted. Non-Effect code can use this signal in place of `stopping`.
+   * Aborted when the worker starts to shut down. The handler then has `shutdownGrace` before it is interrupted. To stop early,
+   * save the progress with `update`, and then throw: `stopSignal.throwIfAborted()`. A handler that fails with the signal's
+   * `reason`, also as the `cause` of another error, is released without using an attempt. **One that returns has finished the job.**
    */
   readonly stopSignal: AbortSignal
-  /** Completes when the worker starts to shut down. */
+  /**
+   * Completes when the worker starts to shut down. To stop early, save the progress and then end with `Effect.interrupt`, which
+   * releases the job without using an attempt.
+   */
   readonly stopping: Effect.Effect<void>
   /** Replaces the job's data in a separate transaction. Subscribers see the change. */
   readonly update: (data: A) => Effect.Effect<void, Halt | InvalidData | JobTooLarge | BackendError>

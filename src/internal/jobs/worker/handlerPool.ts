@@ -26,14 +26,12 @@ import { compareClaimOrder, elementToMapKey, type JobTypeModel } from "../defini
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { type Job, wasCompletedLocally } from "../storage/job.ts"
 import { getJobMetrics, type JobMetrics, recordJobActivity } from "../storage/metrics.ts"
-import { COMPLETED, type HandlerOutcome, toHandlerOutcome } from "./completer.ts"
+import { COMPLETED, type HandlerOutcome, SHUTDOWN_REASON, toHandlerOutcome } from "./completer.ts"
 import type { LeasedJob, LeaseLoss } from "./leases.ts"
 import { PrefetchController, prefetchLimit } from "./prefetch.ts"
 
 /** Time for which a handler may wait for the CPU before its worker leaves further jobs in the store, in milliseconds. */
 const MAX_START_DELAY_MILLIS = 100
-
-const SHUTDOWN_REASON = new Error("the worker is shutting down")
 
 /** Lazily created abort signals for a handler. */
 export interface HandlerSignals {
@@ -244,7 +242,7 @@ export class HandlerPool<E> {
     // The job was abandoned, but a batch handler frees its capacity only now.
     if (leased.isDone) this.#owner.wake()
     else if (Exit.isSuccess(exit) && exit.value === COMPLETED) this.#leave(leased, undefined)
-    else this.#leave(leased, toHandlerOutcome(this.#setup.model, leased, exit))
+    else this.#leave(leased, toHandlerOutcome(this.#setup.model, leased, exit, this.stopping.isOpen()))
     leased.fiber = undefined
     this.#startHandlers()
   }

@@ -25,11 +25,13 @@ import type { Transaction } from "../../store/transaction/service.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import { invalidOption, type JobTypeModel, parseOptions, requireHandler } from "../definition/model.ts"
 import { RegisteredWorkers } from "../definition/registries.ts"
+import { PermanentFailure } from "../definition/retryErrors.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { getEarlierEnds, type Job } from "../storage/job.ts"
 import { writeJobManifest } from "../storage/manifest.ts"
 import { type BatchResult, JobBatcher, type RunBatch } from "./batchWorker.ts"
+import { SHUTDOWN_REASON } from "./completer.ts"
 import { type HandlerContext, makeHandlerContext } from "./context.ts"
 import type { HandlerSignals, RunHandler, WorkerCapacity } from "./handlerPool.ts"
 import { Worker } from "./worker.ts"
@@ -95,7 +97,12 @@ export interface BatchWorkerOptions extends WorkerOptions {
  * @category models
  */
 export interface BatchContext {
-  /** Completes when the worker starts to shut down. The handler then has `shutdownGrace` before it is interrupted. */
+  /**
+   * Aborted when the worker starts to shut down. The handler then has `shutdownGrace` before it is interrupted. A job that fails
+   * with the signal's `reason`, in its own `Result` or with the whole batch, is released without using an attempt.
+   */
+  readonly stopSignal: AbortSignal
+  /** Completes when `stopSignal` is aborted. From then on, `Effect.interrupt` releases all jobs of the batch. */
   readonly stopping: Effect.Effect<void>
 }
 
@@ -180,6 +187,26 @@ const causedBy = <A, E, R>(jobs: ReadonlyArray<Job<unknown>>, run: Effect.Effect
   return Effect.provideService(run, SideEffectIdentities, source)
 }
 
+/** Calls a handler in a scope of its own. One that returns no effect, such as a promise, may have done its work already. */
+const callHandler = <A, E, R>(call: () => Effect.Effect<A, E, R>) =>
+  Effect.scoped(suspendUserEffect(call, (cause) => new PermanentFailure({ cause })))
+
+/** Calls a batch handler with its context. */
+const callWithBatchContext = <A, E, R>(
+  call: (context: BatchContext) => Effect.Effect<A, E, R>,
+  stopping: Effect.Effect<void>
+) =>
+  Effect.scoped(Effect.gen(function*() {
+    const controller = new AbortController()
+    const stop = Effect.map(stopping, () => controller.abort(SHUTDOWN_REASON))
+    yield* Effect.forkScoped(stop, { startImmediately: true })
+    return yield* Effect.catchCauseIf(
+      callHandler(() => call({ stopSignal: controller.signal, stopping: stop })),
+      (cause) => controller.signal.aborted && Cause.hasInterruptsOnly(cause),
+      () => Effect.die(SHUTDOWN_REASON)
+    )
+  }))
+
 /** Returns a layer that runs a worker until the layer's scope closes. */
 export const layerWorker = <A, E, R>(
   model: JobTypeModel,
@@ -193,8 +220,7 @@ export const layerWorker = <A, E, R>(
     const capacity: WorkerCapacity = { jobs: () => config.concurrency, isBatched: false }
     yield* startWorker(runtime, model, config, capacity, (stopping) => (job: Job<A>, signals) => {
       const context = makeHandlerContext(runtime, config.model, job, signals, stopping)
-      // Each run gets its own scope.
-      return causedBy([job], Effect.scoped(suspendUserEffect(() => handler(job, context))))
+      return causedBy([job], callHandler(() => handler(job, context)))
     })
   }))
 
@@ -220,7 +246,7 @@ export const layerBatchWorker = <A, E, R>(
     const run = (jobs: ReadonlyArray<Job<A>>) => {
       // The batch inherits the log annotations of its first job, so override `job`.
       const job = formatElement(jobs[0]!.id) + (jobs.length === 1 ? "" : ` and ${jobs.length - 1} more`)
-      const handled = causedBy(jobs, Effect.scoped(suspendUserEffect(() => handler(jobs, { stopping }))))
+      const handled = causedBy(jobs, callWithBatchContext((context) => handler(jobs, context), stopping))
       return Effect.annotateLogs(handled, { job }) as ReturnType<RunBatch<A, E>>
     }
     const batcher = new JobBatcher(run, limits, Effect.suspend(() => stopping))

@@ -143,8 +143,8 @@ interface LeaseTimer {
  * Estimates the stored data bytes that a completion rewrites. Inline data is part of the row, so all of it is
  * rewritten. Of chunked data, only the data of a resubmitted run is rewritten.
  */
-const estimateRewriteBytes = ({ body, onEnd }: StoredJobRow): number =>
-  (body.bytes?.length ?? Math.max(0, body.nextBytes)) +
+const estimateRewriteBytes = ({ body, failures, onEnd }: StoredJobRow): number =>
+  (body.bytes?.length ?? Math.max(0, body.nextBytes)) + (failures?.length ?? 0) +
   // A continuation contains the data, and its keys contain the tuid.
   (onEnd === undefined ? 0 : body.dataBytes + ID_WRITES_PER_JOB * Tuple.pack(onEnd.tuid).length)
 

@@ -23,7 +23,8 @@ import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { addScoped } from "../../base/runtime/addScoped.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import { type JobTypeModel, retryDelay } from "../definition/model.ts"
+import type { JobTypeModel } from "../definition/model.ts"
+import { nextRetry } from "../definition/retry.ts"
 import type { Job } from "../storage/job.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 
@@ -47,7 +48,10 @@ export const stageOf = (model: JobTypeModel, row: StoredJobRow, nowMillis: numbe
   const { attempts, expiredLeases } = row
   if (expiredLeases === 0) return Effect.succeed(attempts + 1 < model.maxAttempts ? "free" : "exposed")
   const isFinal = (attempt: number) =>
-    Effect.map(retryDelay(model, attempt, nowMillis, new Error("the lease expired")), (delay) => delay === undefined)
+    Effect.map(
+      nextRetry(model, { ...row, attempts: attempt }, nowMillis, new Error("the lease expired")),
+      (retry) => !retry
+    )
   return Effect.gen(function*() {
     if (yield* isFinal(attempts + 1)) return "alone"
     if (expiredLeases === 1) return "exposed"

@@ -72,6 +72,8 @@ export type DurableTag<A> = {
  * - `id`: the action's unique id, which is the same on every attempt, and after a restore.
  * - `tuid`: the tuid of the server that requested the action.
  * - `attempt`: the attempt number, starting at 1.
+ * - `stopSignal`: aborted when the process starts to shut down. A handler that then fails with the signal's `reason` uses no
+ *   attempt, and another process runs the action. One that returns has finished it.
  *
  * @since 0.1.0
  * @category models
@@ -80,6 +82,7 @@ export interface DurableContext<out Tuid = Tuple.Tuple> {
   readonly id: string
   readonly tuid: Tuid
   readonly attempt: number
+  readonly stopSignal: AbortSignal
 }
 
 /**

@@ -16,7 +16,9 @@ import type { Tenant } from "../../../Tenant.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { withCleanContext } from "../../base/runtime/asyncContext.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
+import { PermanentFailure } from "../../jobs/definition/retryErrors.ts"
 import type { Job } from "../../jobs/storage/job.ts"
+import type { HandlerContext } from "../../jobs/worker/context.ts"
 import { layerWorker, type WorkerOptions } from "../../jobs/worker/layer.ts"
 import { forkTenantScope } from "../../store/tenant/lifetime.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
@@ -40,10 +42,13 @@ export const CurrentRequester = optionalReference<AddressedServer & { readonly t
 const makeJobHandler = (tenant: TenantRuntime, definition: Definition, tag: string, handlers: Handlers) => {
   const handler = handlers.get(tag) as unknown as DurableHandler
   const hasResult = definition.actions.get(tag)!.durable!.success !== undefined
-  return Effect.fnUntraced(function*({ attempt, data: { decodedTuid, payload, tuid }, id }: Job<DurableActionData>) {
-    const effect = handler(payload, { id: String(id), tuid: decodedTuid, attempt })
+  return Effect.fnUntraced(function*(job: Job<DurableActionData>, context: HandlerContext<DurableActionData>) {
+    const { attempt, data: { decodedTuid, payload, tuid }, id } = job
+    const effect = handler(payload, { id: String(id), tuid: decodedTuid, attempt, stopSignal: context.stopSignal })
     if (!Effect.isEffect(effect)) {
-      throw new TypeError(`the durable action "${tag}" must return an Effect, not ${formatValue(effect)}`)
+      // The handler may have done its work already, for example if it has returned a promise.
+      const cause = new TypeError(`the durable action "${tag}" must return an Effect, not ${formatValue(effect)}`)
+      return yield* new PermanentFailure({ cause })
     }
     const value = yield* Effect.provideService(effect, CurrentRequester, { tenant, definition, keys: { tuid } })
     return hasResult ? [value] : undefined

@@ -1,0 +1,111 @@
+/**
+ * Decides whether and when a failed job runs again.
+ *
+ * The state of a `Schedule` is in a closure, and cannot be stored. Any process rebuilds it by replaying one step for each earlier
+ * failure, with the time and the error from the job's history. The schedule then decides as it would in `Effect.retry`.
+ */
+import * as Cause from "effect/Cause"
+import * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as References from "effect/References"
+import * as Result from "effect/Result"
+import * as Schedule from "effect/Schedule"
+import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { packValue, unpackValue } from "../../base/encoding/codec.ts"
+import { logError } from "../../base/telemetry/logging.ts"
+import { type ErrorSnapshot, restoreSnapshot, takeSnapshot } from "./errorSnapshots.ts"
+import { decodeHistory, encodeHistory, estimateFailure, type Failure } from "./failureHistory.ts"
+import { DEFAULT_RETRY, elementToMapKey, type JobTypeModel, MAX_TIME_MILLIS } from "./model.ts"
+import { findRetryError, requestedDelayMillis } from "./retryErrors.ts"
+
+/** Maximum number of steps of a replay. After that many attempts, a schedule sees time pass, but stops counting. */
+const MAX_STEPS = 10_000
+
+/** The default schedule depends only on the number of attempts, and has reached its longest delay after this many. */
+const DEFAULT_RETRY_STEPS = 10
+
+/** The fields of a job's row on which its retries depend. `attempts` includes the attempt that has failed. */
+interface Attempts {
+  readonly attempts: number
+  readonly failures: Uint8Array | undefined
+}
+
+export interface Retry {
+  readonly delayMillis: number
+  /** The job's new history. */
+  readonly failures: Uint8Array | undefined
+}
+
+/** Returns the failures to replay before the last one of `history`. Beyond `maxSteps`, it leaves out all but the latest of the rest. */
+const earlierFailures = (history: ReadonlyArray<Failure>, maxSteps: number): ReadonlyArray<Failure> => {
+  const { attempt: latest } = history.at(-1)!
+  const count = Math.min(latest, maxSteps) - 1
+  let next = 0
+  return Array.from({ length: count }, (_, i) => {
+    const attempt = i === count - 1 ? latest - 1 : i + 1
+    while (history[next]!.attempt < attempt) next++
+    return estimateFailure(attempt, history[next - 1], history[next]!)
+  })
+}
+
+/** Returns the delay in milliseconds after the last failure of `history`, whose error is `error`. Fails if the schedule has ended. */
+const replay = Effect.fnUntraced(function*(model: JobTypeModel, history: ReadonlyArray<Failure>, error: unknown) {
+  const latest = history.at(-1)!
+  const earlier = earlierFailures(history, model.retry === DEFAULT_RETRY ? DEFAULT_RETRY_STEPS : MAX_STEPS)
+  const restore = (packed: string) => {
+    const snapshot = Result.getOrThrow(unpackValue(Bytes.fromLatin1(packed))) as ErrorSnapshot
+    return restoreSnapshot(elementToMapKey(model.type), snapshot)
+  }
+  const errors = new Map(history.map(({ error: packed }) => [
+    packed,
+    packed === latest.error ? error : tryOr(() => restore(packed), error)
+  ]))
+  const replayEarlier = (run: (failure: Failure) => Effect.Effect<unknown, unknown>) =>
+    // A schedule that logs has already logged these steps.
+    Effect.provideService(Effect.forEach(earlier, run, { discard: true }), References.MinimumLogLevel, "None")
+  let step = yield* Schedule.toStep(model.retry)
+  const exit = yield* Effect.exit(replayEarlier((failure) => step(failure.millis, errors.get(failure.error))))
+  // No earlier step has ended the retries. So the schedule has changed, or it reads what a snapshot lacks.
+  if (Exit.isFailure(exit)) {
+    step = yield* Schedule.toStep(model.retry)
+    yield* replayEarlier(({ millis }) => Effect.exit(Effect.suspend(() => step(millis, error))))
+  }
+  return Duration.toMillis((yield* step(latest.millis, error))[1])
+})
+
+/**
+ * Returns the retry after an attempt that has failed with `error`, or `undefined` if there is none: the error is permanent,
+ * `maxAttempts` is reached, the schedule ends or dies, or the retry would be later than `MAX_TIME_MILLIS`.
+ */
+export const nextRetry = (
+  model: JobTypeModel,
+  { attempts, failures }: Attempts,
+  nowMillis: number,
+  error: unknown
+): Effect.Effect<Retry | undefined> => {
+  const request = findRetryError(error)
+  if (attempts >= model.maxAttempts || request?._tag === "PermanentFailure") return Effect.undefined
+  const hasHistory = model.retry !== DEFAULT_RETRY
+  const snapshot = hasHistory ? Bytes.toLatin1(packValue(takeSnapshot(elementToMapKey(model.type), error))) : ""
+  const history = [
+    ...decodeHistory(failures).filter(({ attempt }) => attempt < attempts),
+    { attempt: attempts, millis: nowMillis, error: snapshot }
+  ]
+  return Effect.matchCauseEffect(replay(model, history, error), {
+    onSuccess: (scheduled) => {
+      const delayMillis = (request && requestedDelayMillis(request)) ?? Math.ceil(scheduled)
+      return nowMillis + delayMillis <= MAX_TIME_MILLIS
+        ? Effect.succeed({ delayMillis, failures: hasHistory ? encodeHistory(history) : undefined })
+        : Effect.undefined
+    },
+    onFailure: (cause) => {
+      // A `Schedule` signals its end with a failure.
+      if (!Cause.hasDies(cause)) return Effect.undefined
+      const problem = "the retry Schedule threw a defect, so the job will not be retried"
+      return Effect.as(logError(`jobs of type ${formatElement(model.type)}: ${problem}`, cause), undefined)
+    }
+  })
+}

@@ -1,0 +1,98 @@
+/** The errors with which a handler overrides the retry policy of its job. */
+import type * as Duration from "effect/Duration"
+import * as Schema from "effect/Schema"
+import { findWrapped } from "../../base/diagnostics/findWrapped.ts"
+import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
+import { formatValue, isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { durationToMillis } from "../../base/encoding/timeInput.ts"
+
+const cause = Schema.optional(Schema.Defect())
+
+const withCause = (text: string, cause: unknown): string =>
+  cause === undefined ? text : `${text}: ${formatThrownMessage(cause)}`
+
+/**
+ * Ends the retries of a job or a durable action: it is dead at once, whatever attempts it has left. A handler can fail with
+ * this error or throw it, also as the `cause` of another error, or pass it to `fail`. `cause` is any value that says why.
+ *
+ * **Example** (An address that does not exist)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Layer, Schema } from "effect"
+ * import { Jobs, Tenant } from "effect-dgen"
+ * import { DgenTest } from "effect-dgen/testing"
+ *
+ * const Mails = Jobs.make("mails", { data: Schema.String })
+ * const Worker = Mails.layerWorker(({ data }) => Effect.fail(new Jobs.PermanentFailure({ cause: `no mailbox ${data}` })))
+ *
+ * const program = Effect.gen(function*() {
+ *   yield* Tenant.transact(Mails.add(1, "nobody@example.org"))
+ *   return (yield* Mails.awaitEnd(1)).state
+ * })
+ *
+ * await Effect.runPromise(Effect.provide(program, Layer.provideMerge(Worker, DgenTest.layer()))) // => "dead"
+ * ```
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class PermanentFailure
+  extends Schema.TaggedError<PermanentFailure>("effect-dgen/Jobs/PermanentFailure")("PermanentFailure", { cause })
+{
+  override get message(): string {
+    return withCause("not retried", this.cause)
+  }
+}
+
+/**
+ * Fails an attempt of a job or a durable action, and replaces the delay before the next one with `delay`, a `Duration.Input`.
+ * A handler uses it like `PermanentFailure`.
+ *
+ * The attempt counts like any other failure, so `maxAttempts` and the end of the `retry` schedule still make the job dead. A
+ * negative delay means at once. One that is not a finite duration, such as `NaN` from a missing header, leaves the delay to the
+ * schedule.
+ *
+ * **Example** (Obeying a Retry-After header)
+ *
+ * ```ts import.meta.vitest
+ * import { DateTime, Effect, Option, Schema } from "effect"
+ * import { Jobs, Tenant } from "effect-dgen"
+ * import { DgenTest } from "effect-dgen/testing"
+ *
+ * const Mails = Jobs.make("mails", { data: Schema.String })
+ *
+ * const program = Effect.gen(function*() {
+ *   yield* Tenant.transact(Mails.add(1, "ada@example.org"))
+ *   const job = Option.getOrThrow(yield* Mails.accept())
+ *   yield* Tenant.transact(Mails.fail(job, new Jobs.RetryAfter({ delay: "20 minutes", cause: "status 429" })))
+ *   const { items } = yield* Tenant.transact(Mails.list({ state: "pending" }))
+ *   return Math.round((DateTime.toEpochMillis(items[0]!.scheduledAt) - DateTime.toEpochMillis(job.scheduledAt)) / 60_000)
+ * })
+ *
+ * await Effect.runPromise(Effect.provide(program, DgenTest.layer())) // => 20
+ * ```
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class RetryAfter extends Schema.TaggedError<RetryAfter>("effect-dgen/Jobs/RetryAfter")("RetryAfter", {
+  // An exception from the constructor would hide the handler's own error.
+  delay: Schema.declare((_): _ is Duration.Input => true),
+  cause
+}) {
+  override get message(): string {
+    const millis = requestedDelayMillis(this)
+    const delay = millis === undefined ? `the invalid delay ${formatValue(this.delay)}` : `${millis} ms`
+    return withCause(`the handler asks for a retry after ${delay}`, this.cause)
+  }
+}
+
+/** Returns `undefined` if the delay is not a finite duration. */
+export const requestedDelayMillis = ({ delay }: RetryAfter): number | undefined => {
+  const millis = durationToMillis(delay)
+  return Number.isFinite(millis) ? Math.max(0, Math.ceil(millis)) : undefined
+}
+
+/** Returns the outermost `PermanentFailure` or `RetryAfter` in an error or a `Cause`. */
+export const findRetryError = (failure: unknown): PermanentFailure | RetryAfter | undefined =>
+  findWrapped(failure, (value) => isInstanceOf(value, PermanentFailure) || isInstanceOf(value, RetryAfter))
