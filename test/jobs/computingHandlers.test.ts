@@ -99,6 +99,24 @@ for (const [kind, run] of Object.entries(KINDS)) {
   }
 }
 
+it.live("jobs that each block a lone worker for longer than a lease timeout run once", () =>
+  withVirtualTime(Effect.gen(function*() {
+    const { clock, compute } = makeProcess(yield* Clock.Clock)
+    const started: Array<number> = []
+    const worker = Work.layerWorker(({ data }) => {
+      started.push(data)
+      for (let millis = 0; millis <= LEASE_MILLIS; millis += 200) compute()
+      return Effect.sleep(100)
+    })
+    yield* runJobs(worker).pipe(
+      Effect.scoped,
+      Effect.provide(Layer.provide(Tenant.layer(["computing"]), MemoryBackend.layer)),
+      Effect.provideService(Clock.Clock, clock),
+      Effect.timeoutOption("1 hour")
+    )
+    assert.deepStrictEqual(started, NUMBERS)
+  })))
+
 it.live("the delay gauge includes the handlers that wait for the CPU", () =>
   withVirtualTime(Effect.gen(function*() {
     const { clock, compute } = makeProcess(yield* Clock.Clock)

@@ -179,7 +179,7 @@ export class LeaseManager {
   #previousTimeoutMillis = 0
   /** Whether the store has failed since the last heartbeat that succeeded. */
   #isStoreFailing = false
-  /** The time at which the expiry loop expects to run next, or `Infinity` if there have been no jobs since. */
+  /** The time at which the expiry loop expects to run next, or `Infinity` while there are no jobs. */
   #expiryCheckAtMillis = Infinity
   #graceUntilMillis = -Infinity
   /** Whether a stall has postponed expiries since the last heartbeat that succeeded. */
@@ -224,6 +224,9 @@ export class LeaseManager {
     record.jobIds.push(leased.job.id)
     record.jobs.add(leased)
     this.#jobs.add(leased)
+    // The handler can stall the process before the expiry loop has seen its job.
+    const checkAtMillis = leased.claimedAtMillis + this.#timeoutMillis / HEARTBEATS_PER_TIMEOUT
+    if (this.#expiryCheckAtMillis === Infinity) this.#expiryCheckAtMillis = checkAtMillis
     this.#wakeTimers(leased.heartbeatAtMillis)
     this.#busy.openUnsafe()
     this.#idle.closeUnsafe()
