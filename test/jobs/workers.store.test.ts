@@ -190,10 +190,27 @@ jobsSuite("workers", ({ live, timed }) => {
       const signal = yield* Deferred.await(started)
       yield* inOtherProcess(transact(LongLease.remove("one")))
       yield* Deferred.await(interrupted)
-      assert.isTrue(signal.aborted)
+      assert.match(signal.reason.message, /the job was removed/)
       yield* transact(LongLease.add("next", data(1)))
       yield* untilState(LongLease, "next", "finished")
       assert.strictEqual((yield* Effect.flip(transact(LongLease.getState("one"))))._tag, "JobNotFound")
+    })
+  )
+
+  live(
+    "a request that outlives a failed attempt is aborted before the next attempt starts",
+    Effect.gen(function*() {
+      const signals: Array<AbortSignal> = []
+      const seen: Array<ReadonlyArray<boolean>> = []
+      yield* openLayer(Work.layerWorker(({ attempt }, { signal }) => {
+        signals.push(signal)
+        seen.push(signals.map(({ aborted }) => aborted))
+        return attempt === 1 ? Effect.timeout(Effect.never, 1) : Effect.void
+      }, { retry: Schedule.forever }))
+      yield* transact(Work.add("one", data(1)))
+      yield* untilState(Work, "one", "finished")
+      assert.deepStrictEqual(seen, [[false], [true, false]])
+      assert.isFalse(signals[1]!.aborted)
     })
   )
 

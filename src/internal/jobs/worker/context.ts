@@ -19,8 +19,8 @@ import type { HandlerSignals } from "./handlerPool.ts"
  */
 export interface HandlerContext<in out A> {
   /**
-   * Aborted when the handler is interrupted because the lease was lost or the worker is shutting down. Pass it to
-   * non-Effect code such as `fetch`.
+   * Aborted when the handler is interrupted because the job was removed, the lease was lost or the worker is shutting
+   * down, and when the handler has failed, as after an `Effect.timeout`. Pass it to non-Effect code such as `fetch`.
    */
   readonly signal: AbortSignal
   /**

@@ -35,7 +35,7 @@ const MAX_START_DELAY_MILLIS = 100
 
 /** Lazily created abort signals for a handler. */
 export interface HandlerSignals {
-  /** Returns a signal that is aborted when the handler is interrupted. */
+  /** Returns a signal that is aborted when the handler is interrupted or has failed. */
   readonly interrupted: () => AbortSignal
   /** Returns a signal that is aborted when shutdown starts. */
   readonly stopping: () => AbortSignal
@@ -175,7 +175,9 @@ export class HandlerPool<E> {
     if (leased.isDone || leased.interruptReason === "lost") return
     leased.interruptReason = reason
     const isShutdown = reason === "shutdown"
-    getInterruptController(leased).abort(isShutdown ? SHUTDOWN_REASON : new Error("the job's lease was lost"))
+    getInterruptController(leased).abort(
+      isShutdown ? SHUTDOWN_REASON : new Error("the job was removed, or its lease has expired")
+    )
     leased.fiber?.interruptUnsafe()
     const awaitsFinalizers = isShutdown && leased.fiber !== undefined
     if (!awaitsFinalizers) this.abandon(leased)
@@ -239,6 +241,8 @@ export class HandlerPool<E> {
       this.prefetch.recordRun(runMillis)
       recordMetricSync(this.#metrics.runMillis, runMillis, this.#setup.services)
     }
+    // A request that the handler has given up, as after a timeout, must not run on beside the next attempt.
+    if (Exit.isFailure(exit)) leased.interruptController?.abort(new Error("the job's attempt has failed"))
     // The job was abandoned, but a batch handler frees its capacity only now.
     if (leased.isDone) this.#owner.wake()
     else if (Exit.isSuccess(exit) && exit.value === COMPLETED) this.#leave(leased, undefined)
