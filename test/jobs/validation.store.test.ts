@@ -78,6 +78,17 @@ jobsSuite("validation", ({ live, timed }) => {
   }
 
   live(
+    "an error about an option shows what is wrong with a negative delay, and with a number in a string",
+    Effect.gen(function*() {
+      const addLater = (delay: unknown) => failWithDefect(transact(raw.add!("a", data(1), { delay })))
+      assert.match((yield* Effect.flip(addLater(-5))).message, /at least 0 .*, not -5$/)
+      assert.match((yield* Effect.flip(addLater("5000"))).message, /, not "5000"$/)
+      const worker = Work.layerWorker(() => Effect.void, { concurrency: "5" as any })
+      assert.match((yield* Effect.flip(Layer.build(worker))).message, /an integer from 1 to 10000, not "5"$/)
+    })
+  )
+
+  live(
     "a malformed cursor of a job list is a typed error",
     Effect.gen(function*() {
       const error = yield* Effect.flip(transact(Work.list({ cursor: "x" })))

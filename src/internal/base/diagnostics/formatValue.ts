@@ -44,6 +44,12 @@ const inheritsToString = (value: object): boolean => isPlainObject(value) && !Ob
 export const formatValue = (value: unknown): string =>
   typeof value === "string" ? sanitizeText(value) : sanitizeText(new ValueFormatter().format(value, 0), MAX_CHARS)
 
+/** Formats a rejected argument. A string that would read as a number or a boolean, as from the environment, is quoted. */
+export const formatArgument = (value: unknown): string =>
+  typeof value === "string" && (!Number.isNaN(Number(value)) || value === "true" || value === "false")
+    ? `"${formatValue(value)}"`
+    : formatValue(value)
+
 /** Formats one value. Limits the number of nested values and detects cycles. */
 class ValueFormatter {
   #remainingParts = MAX_PARTS

@@ -7,7 +7,7 @@ import * as Result from "effect/Result"
 import * as Schedule from "effect/Schedule"
 import * as Schema from "effect/Schema"
 import * as SchemaGetter from "effect/SchemaGetter"
-import { formatValue } from "../diagnostics/formatValue.ts"
+import { formatArgument } from "../diagnostics/formatValue.ts"
 import { durationToMillis, timeToMillis } from "./timeInput.ts"
 
 /** An invalid option and the requirement that it violates. */
@@ -48,7 +48,7 @@ export const parse = <Table extends Rules>(
   options: unknown = {}
 ): Result.Result<Parsed<Table>, OptionProblem> => {
   const invalid = (option: string, expected: string, value: unknown) =>
-    Result.fail({ option, problem: `must be ${expected}, not ${formatValue(value)}` })
+    Result.fail({ option, problem: `must be ${expected}, not ${formatArgument(value)}` })
   if (!Predicate.isObject(options)) return invalid("options", "an object", options)
   const parsed: Record<string, unknown> = {}
   for (const [name, { decode, expected }] of Object.entries(rules)) {

@@ -10,6 +10,7 @@ import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatThrown } from "../../base/diagnostics/formatError.ts"
+import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { deriveIdentity } from "../../base/encoding/identity.ts"
 import * as Options from "../../base/encoding/options.ts"
@@ -128,7 +129,8 @@ const resolveDueTime = Effect.fnUntraced(function*(model: JobTypeModel, options:
   const millis = durationToMillis(options.delay)
   if (millis === 0) return undefined
   if (millis > 0 && now + millis <= MAX_TIME_MILLIS) return Math.round(now + millis)
-  return yield* invalidOption(model, "delay", "must be a finite duration that ends within the range of a Date")
+  const expected = "a duration of at least 0 that ends within the range of a Date"
+  return yield* invalidOption(model, "delay", `must be ${expected}, not ${formatArgument(options.delay)}`)
 })
 
 const ADD_RULES = {
