@@ -160,6 +160,20 @@ jobsSuite("replaceIfEnded", ({ live }) => {
   )
 
   live(
+    "a resubmitting add with a delay of 0 makes a delayed run due, and leaves a due job in its place",
+    Effect.gen(function*() {
+      const add = (id: string, delay: number) => transact(Work.add(id, id, { ifExists: "resubmit", delay }))
+      yield* Effect.all([add("a", 3_600_000), add("a", 0)])
+      const running = yield* claim()
+      assert.strictEqual(running?.id, "a")
+      yield* Effect.all([add("a", 3_600_000), add("a", 0), transact(Work.finish(running))])
+      assert.strictEqual((yield* claim())?.id, "a")
+      yield* Effect.all([add("b", 0), add("c", 0), Effect.sleep(5), add("b", 0)])
+      assert.strictEqual((yield* claim()).id, "b")
+    })
+  )
+
+  live(
     "a subscriber follows the job that replaces its own",
     Effect.gen(function*() {
       yield* transact(Work.add(1, "old"))

@@ -249,7 +249,10 @@ export const addInScope = Effect.fnUntracedEager(function*(
   }
   if (ifExists === "error") return yield* new JobExists({ type: model.type, id })
   if (ifExists !== "resubmit") return "ignored"
-  yield* StateMachine.resubmit(jobScope, id, row, { scheduledAt, data: bytes, onEnd, identity })
+  // A delay of 0 gives no time, so that a due job keeps its place. It must still end the wait of a delayed run.
+  const endsWait = input?.delay !== undefined && ((row.resubmit ?? row).scheduledAt ?? now) > now
+  const dueAt = scheduledAt ?? (endsWait ? now : undefined)
+  yield* StateMachine.resubmit(jobScope, id, row, { scheduledAt: dueAt, data: bytes, onEnd, identity })
   return "resubmitted"
 })
 
