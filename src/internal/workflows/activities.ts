@@ -19,6 +19,7 @@ import { yieldInHandler } from "../base/runtime/handlerScheduler.ts"
 import { CurrentWorkClass } from "../base/runtime/workClass.ts"
 import { logWarning } from "../base/telemetry/logging.ts"
 import { Halt } from "../jobs/definition/errors.ts"
+import { findRetryError, requestedDelayMillis } from "../jobs/definition/retryErrors.ts"
 import { findPause, type Pause } from "../server/dispatch/backpressure.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import type { Call } from "./calls.ts"
@@ -97,6 +98,36 @@ const warnOfReuse = ({ call, run }: Frame, path: Path, problem: string): Effect.
 export const warnOfClockReuse = (frame: Frame, name: string): Effect.Effect<void> =>
   warnOfReuse(frame, ["deferred", name], `the clock "${name}" is used again, so it keeps its first deadline`)
 
+/** Makes an activity wait without being in progress, so that it delays no interrupt and needs no slot. */
+const waitInActivity = (run: Run, millis: number) => {
+  const key = toEventKey(["pause", run.loop.nextOrdinal("~pause")])
+  return run.loop.wait(key, { kind: "timer", isOrdered: false, deadline: run.now + millis })
+}
+
+/** Runs an activity's body, again after each `RetryAfter`. A `PermanentFailure` becomes a defect, which nothing retries. */
+const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(run: Run, execute: Effect.Effect<A, E, R>) {
+  for (let waits = 0;; waits++) {
+    const exit = yield* Effect.exit(execute)
+    const request = Exit.isFailure(exit) ? findRetryError(exit.cause) : undefined
+    if (request === undefined) return yield* exit
+    if (request._tag === "PermanentFailure") return yield* Effect.die(request)
+    if (waits === 0) yield* logWarning(`${formatAddress(run.address)}: an activity waits for a retry`, request)
+    yield* waitInActivity(run, Math.max(requestedDelayMillis(request) ?? 0, yield* backoffMillis(waits)))
+  }
+})
+
+/** Like `activity.executeEncoded`, which would hide an error that the activity does not declare. */
+const executeEncoded = <R>(
+  run: Run,
+  subject: Values.Subject,
+  { errorSchema, execute, successSchema }: Values.ExitSchemas & { readonly execute: Effect.Effect<unknown, unknown, R> }
+) =>
+  // @effect-diagnostics-next-line anyUnknownInErrorContext:off
+  Effect.matchEffect(obeyRetryErrors(run, execute), {
+    onFailure: (error) => Effect.flatMap(Effect.orDie(Values.encodeValue(subject, errorSchema, error)), Effect.fail),
+    onSuccess: (value) => Effect.orDie(Values.encodeValue(subject, successSchema, value))
+  })
+
 export const executeActivity = Effect.fnUntraced(function*(
   activity: Activity.Any & Values.ExitSchemas & { readonly execute: Effect.Effect<unknown, unknown, any> },
   attempt: number
@@ -122,7 +153,9 @@ export const executeActivity = Effect.fnUntraced(function*(
     const keys = new KeyScope(run, { name, number: attempt, call: inner!.call!, outer })
     const note = () => noteCompensations(run, own, keys)
     // @effect-diagnostics-next-line anyUnknownInErrorContext:off
-    const result = Workflow.intoResult(Effect.onError(activity.executeEncoded as Effect.Effect<unknown, unknown>, note))
+    const result = Workflow.intoResult(
+      Effect.onError(executeEncoded(run, subject, activity) as Effect.Effect<unknown, unknown>, note)
+    )
     const store = (result: Workflow.Result<unknown, unknown>): Effect.Effect<unknown> => {
       if (result._tag === "Suspended") {
         return Effect.andThen(releaseInstance(run, own), redactCause(subject, activity, result))
@@ -199,9 +232,8 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
     // Only another version can read that state.
     if (isInstanceOf(pause.error, StateError)) return yield* run.reportMismatch(`${waits}: ${pause.error.message}`)
     if (pauses === 0) yield* logWarning(`${formatAddress(run.address)}: ${waits}`, pause.error)
-    // The activity has had no effect yet. It only waits, so it delays no interrupt and needs no slot.
-    const key = toEventKey(["pause", run.loop.nextOrdinal("~pause")])
-    yield* run.loop.wait(key, { kind: "timer", isOrdered: false, deadline: run.now + (yield* backoffMillis(pauses)) })
+    // The activity has had no effect yet.
+    yield* waitInActivity(run, yield* backoffMillis(pauses))
   }
 })
 
