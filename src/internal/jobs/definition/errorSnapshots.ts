@@ -45,9 +45,10 @@ const rememberClass = (typeKey: string, value: object): string => {
 export const takeSnapshot = (typeKey: string, error: unknown): ErrorSnapshot => {
   let remainingFields = MAX_FIELDS
   const copy = (value: unknown, depth: number, keepsText: boolean): ErrorSnapshot | undefined => {
-    if (typeof value === "number" || typeof value === "boolean" || value === null) return value
+    if (typeof value === "boolean" || value === null) return value
+    if (typeof value === "number") return Number.isFinite(value) ? value : undefined
     if (typeof value === "string") return keepsText ? sanitizeText(value, MAX_STRING_CHARS) : undefined
-    if (Duration.isDuration(value)) return [Duration.toMillis(value)]
+    if (Duration.isDuration(value)) return Duration.isFinite(value) ? [Duration.toMillis(value)] : undefined
     if (typeof value !== "object" || depth >= MAX_DEPTH || Array.isArray(value) || ArrayBuffer.isView(value)) return
     const entries = [...new Set([...USUAL_FIELDS, ...Object.keys(value).slice(0, MAX_FIELDS)])]
       .filter((name) => name.length <= MAX_NAME_CHARS && /^[a-z_][\w-]*$/i.test(name) && name !== "__proto__")

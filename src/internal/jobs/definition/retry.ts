@@ -89,7 +89,8 @@ export const nextRetry = (
   const request = findRetryError(error)
   if (attempts >= model.maxAttempts || request?._tag === "PermanentFailure") return Effect.undefined
   const hasHistory = model.retry !== DEFAULT_RETRY
-  const snapshot = hasHistory ? Bytes.toLatin1(packValue(takeSnapshot(elementToMapKey(model.type), error))) : ""
+  const pack = () => Bytes.toLatin1(packValue(takeSnapshot(elementToMapKey(model.type), error)))
+  const snapshot = hasHistory ? tryOr(pack, "") : ""
   const history = [
     ...decodeHistory(failures).filter(({ attempt }) => attempt < attempts),
     { attempt: attempts, millis: nowMillis, error: snapshot }
@@ -98,7 +99,7 @@ export const nextRetry = (
     onSuccess: (scheduled) => {
       const delayMillis = (request && requestedDelayMillis(request)) ?? Math.ceil(scheduled)
       return nowMillis + delayMillis <= MAX_TIME_MILLIS
-        ? Effect.succeed({ delayMillis, failures: hasHistory ? encodeHistory(history) : undefined })
+        ? Effect.succeed({ delayMillis, failures: hasHistory ? encodeHistory(history) : failures })
         : Effect.undefined
     },
     onFailure: (cause) => {

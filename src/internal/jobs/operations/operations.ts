@@ -46,6 +46,7 @@ import {
   validateElement,
   withJobScope
 } from "../definition/model.ts"
+import { findRetryError } from "../definition/retryErrors.ts"
 import { recordRequeue } from "../schedules/row.ts"
 import { currentOrder } from "../storage/commitOrder.ts"
 import { resolveContinuation, sendRemoval } from "../storage/continuations.ts"
@@ -415,7 +416,8 @@ export const resubmitJob = leaseOperation(Effect.fnUntraced(function*(lease, inp
 export const isResubmitted = leaseOperation(({ row }) => Effect.succeed(row.resubmit !== undefined))
 
 export const fail = leaseOperation(Effect.fnUntraced(function*(lease, error: unknown) {
-  const state = yield* StateMachine.failWithRetry(lease, lease.job.id, lease.row, error, formatThrown(error))
+  const failure = findRetryError(error) ?? error
+  const state = yield* StateMachine.failWithRetry(lease, lease.job.id, lease.row, failure, formatThrown(failure))
   trackLocalCompletion(lease.tx, lease.token)
   return state
 }))

@@ -1,0 +1,73 @@
+/** Tests that a result which cannot be stored is reported, and never repeats its handler. */
+import { assert } from "@effect/vitest"
+import { Effect, Logger, Schedule, Schema } from "effect"
+import { Jobs, Tenant } from "effect-dgen"
+import { jobsSuite } from "../suite.ts"
+import { openLayer, pass } from "../support.ts"
+import { activity, batchWorker, durableAction, runFor, worker } from "./runners.ts"
+
+const { transact } = Tenant
+const retry = Schedule.spaced("1 second")
+
+const cyclic: Record<string, unknown> = {}
+cyclic.id = cyclic
+
+const results: Record<string, unknown> = {
+  "does not match the schema": { messageId: 7 },
+  "is null": null,
+  "is too large": { id: "x".repeat(4_000_001) },
+  "is cyclic": cyclic,
+  "throws when it is read": {
+    get id() {
+      throw new Error("unreadable")
+    }
+  }
+}
+
+jobsSuite("results", ({ timed }) => {
+  for (const [kind, runner] of Object.entries({ worker, batchWorker, durableAction, activity })) {
+    timed(
+      `${kind}: a result that cannot be stored is logged and ends the work after one run`,
+      0,
+      Effect.forEach(
+        Object.entries(results),
+        Effect.fnUntraced(function*([problem, result], i) {
+          let runs = 0
+          const lines: Array<string> = []
+          const logger = Logger.make(({ logLevel, message }) => logLevel === "Error" && lines.push(String(message)))
+          const handler = () => Effect.sync(() => (runs++, result))
+          const status = yield* Effect.provide(
+            runFor(runner(`work${i}`, { retry, handler }), 5_000),
+            Logger.layer([logger])
+          )
+          assert.deepStrictEqual([status.state, runs, lines.length], ["dead", 1, 1], problem)
+          assert.match(status.error, /its result cannot be stored|the result of the activity "work"/, problem)
+        }),
+        { discard: true }
+      )
+    )
+  }
+
+  timed(
+    "a handler that returns a promise, or a batch handler that returns no Results, runs once",
+    0,
+    Effect.gen(function*() {
+      const Work = Jobs.make("work", { data: Schema.Null, retry })
+      let runs = 0
+      const send = (): any => (runs++, Promise.resolve({ accepted: 1 }))
+      const layers = [
+        Work.layerWorker(send),
+        Work.layerBatchWorker(send),
+        Work.layerBatchWorker(() => Effect.promise<any>(send))
+      ]
+      for (const [id, layer] of layers.entries()) {
+        const stop = yield* openLayer(layer)
+        yield* transact(Work.add(id, null))
+        yield* Effect.andThen(pass("5 seconds"), stop)
+        assert.deepStrictEqual([yield* transact(Work.getState(id)), runs], ["dead", id + 1])
+      }
+      assert.strictEqual((yield* runFor(durableAction("server", { retry, handler: send }), 5_000)).state, "dead")
+      assert.strictEqual(runs, 4)
+    })
+  )
+})

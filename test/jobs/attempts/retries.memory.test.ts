@@ -1,0 +1,145 @@
+/** Tests when failed work runs again, in jobs, durable actions and activities. */
+import { assert } from "@effect/vitest"
+import { Clock, Duration, Effect, Schedule, Schema } from "effect"
+import { Jobs, Tenant } from "effect-dgen"
+import { makeRandom } from "../../support/seed.ts"
+import { byTier } from "../../support/tier.ts"
+import { jobsSuite } from "../suite.ts"
+import { acceptNow, pass } from "../support.ts"
+import { acceptLoop, activity, batchWorker, durableAction, runFor, scripted, worker } from "./runners.ts"
+import * as Schedules from "./schedules.ts"
+
+const { transact } = Tenant
+const { ProviderError: error, RateLimited, Unavailable } = Schedules
+const unavailable = new Unavailable({ status: 503 })
+
+const throwing = (error: unknown) => async () => {
+  throw error
+}
+
+/** The ways in which a handler's error can arrive. */
+const deliveries: Record<string, (error: unknown) => Effect.Effect<never, unknown>> = {
+  "fails with": Effect.fail,
+  "throws": (error) => Effect.promise(throwing(error)),
+  "lets tryPromise wrap": (error) => Effect.tryPromise(throwing(error)),
+  "throws an error that is caused by": (cause) => Effect.die(new Error("outer", { cause }))
+}
+
+/** Stands for the class in another copy of the library. */
+class CopiedFailure
+  extends Schema.TaggedError<CopiedFailure>("effect-dgen/Jobs/PermanentFailure")("PermanentFailure", {})
+{}
+
+jobsSuite("retries", ({ timed }) => {
+  for (const [kind, runner] of Object.entries({ worker, batchWorker, acceptLoop, durableAction, activity })) {
+    timed(
+      `${kind}: four 503s and a Retry-After of 20 minutes succeed after 1,215 s within a window of one hour`,
+      0,
+      Effect.gen(function*() {
+        const retry = Schedule.upTo(Schedules.obeyingRateLimits(Schedule.exponential("1 second")), {
+          duration: "1 hour"
+        })
+        const errors = [...Array(4).fill(unavailable), new RateLimited({ wait: Duration.minutes(20) })]
+        const { handler, starts } = scripted(errors.map((error) => ({ error })))
+        assert.strictEqual((yield* runFor(runner("work", { retry, error, handler }), 1_215_000)).state, "finished")
+        assert.deepStrictEqual(starts, [0, 1_000, 3_000, 7_000, 15_000, 1_215_000])
+      })
+    )
+
+    timed(
+      `${kind}: attempts of 30 s count towards a window of 10 minutes, which ends after 19`,
+      0,
+      Effect.gen(function*() {
+        const retry = Schedule.upTo(Schedule.spaced("5 seconds"), { duration: "10 minutes" })
+        const { handler, starts } = scripted(Array(200).fill({ millis: 30_000, error: unavailable }))
+        assert.strictEqual((yield* runFor(runner("work", { retry, error, handler }), 700_000)).state, "dead")
+        assert.strictEqual(starts.length, 19)
+      })
+    )
+
+    timed(
+      `${kind}: generated schedules give the attempts of Effect.retry`,
+      0,
+      Effect.gen(function*() {
+        const random = makeRandom(1)
+        for (let i = 0; i < byTier({ quick: 4, full: 60 }); i++) {
+          const [[text, retry], script] = [Schedules.generateSchedule(random), Schedules.generateScript(random)]
+          const expected = yield* Schedules.expectedStarts(retry, script)
+          // A cron schedule depends on the time within the minute.
+          yield* pass(60_000 - (yield* Clock.currentTimeMillis) % 60_000)
+          const { handler, starts } = scripted(script)
+          const { state } = yield* runFor(runner(`work${i}`, { retry, error, handler }), expected.at(-1)! + 5_000)
+          assert.deepStrictEqual(starts.map((millis) => millis - starts[0]!), expected, text)
+          assert.strictEqual(state, expected.length > script.length ? "finished" : "dead", text)
+        }
+      })
+    )
+
+    for (const [how, deliver] of Object.entries(deliveries)) {
+      timed(
+        `${kind}: a handler that ${how} RetryAfter runs again after that delay, and PermanentFailure ends it`,
+        0,
+        Effect.gen(function*() {
+          const starts: Array<number> = []
+          const errors = [
+            new Jobs.RetryAfter({ delay: "20 seconds" }),
+            new Jobs.PermanentFailure({ cause: "no mailbox" })
+          ]
+          const handler = () => Effect.flatMap(Clock.currentTimeMillis, (now) => deliver(errors[starts.push(now) - 1]))
+          const status = yield* runFor(runner("work", { handler }), 30_000)
+          assert.deepStrictEqual([status.state, starts], ["dead", [0, 20_000]])
+          assert.include(status.error, "no mailbox")
+        })
+      )
+    }
+  }
+
+  timed(
+    "RetryAfter uses an attempt, leaves an invalid delay to the schedule, and does not outlast the schedule",
+    0,
+    Effect.gen(function*() {
+      const delays = [-5, Number.NaN, Infinity, 3_000, 3_000]
+      const script = delays.map((delay) => ({ error: new Jobs.RetryAfter({ delay }) }))
+      const limits = [{ retry: Schedule.spaced(100), maxAttempts: 5 }, {
+        retry: Schedule.upTo(Schedule.spaced(100), { times: 4 })
+      }]
+      for (const [i, options] of limits.entries()) {
+        const { handler, starts } = scripted(script)
+        assert.strictEqual((yield* runFor(worker(`work${i}`, { ...options, handler }), 10_000)).state, "dead")
+        assert.deepStrictEqual(starts.map((millis) => millis - starts[0]!), [0, 0, 100, 200, 3_200])
+      }
+    })
+  )
+
+  timed(
+    "the PermanentFailure of another copy of the library ends a job, and an error that only has its tag does not",
+    0,
+    Effect.gen(function*() {
+      const Work = Jobs.make("work", { data: Schema.Null, retry: Schedule.forever })
+      yield* transact(Work.add(1, null))
+      assert.strictEqual(yield* transact(Work.fail((yield* acceptNow(Work))!, { _tag: "PermanentFailure" })), "pending")
+      assert.strictEqual(yield* transact(Work.fail((yield* acceptNow(Work))!, new CopiedFailure())), "dead")
+    })
+  )
+
+  timed(
+    "a release keeps the window of a schedule, and a requeue or new data starts another",
+    0,
+    Effect.gen(function*() {
+      const Work = Jobs.make("work", { data: Schema.Int, retry: Schedule.during("10 seconds") })
+      const fail = Effect.flatMap(acceptNow(Work), (job) => transact(Work.fail(job!, "down")))
+      const failLater = Effect.andThen(pass("6 seconds"), fail)
+      const release = Effect.flatMap(acceptNow(Work), (job) => transact(Work.release(job!)))
+      yield* transact(Work.add(1, 0))
+      assert.deepStrictEqual(yield* Effect.all([fail, Effect.andThen(release, failLater), failLater]), [
+        "pending",
+        "pending",
+        "dead"
+      ])
+      yield* transact(Work.requeue(1))
+      assert.deepStrictEqual(yield* Effect.all([failLater, failLater]), ["pending", "pending"])
+      yield* transact(Work.resubmit(1, { data: 1 }))
+      assert.deepStrictEqual(yield* Effect.all([failLater, failLater, failLater]), ["pending", "pending", "dead"])
+    })
+  )
+})
