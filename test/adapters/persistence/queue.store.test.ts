@@ -122,6 +122,19 @@ storeSuite((name, backend) => {
       })
     )
 
+    virtual(
+      "RetryAfter sets the delay of an element, and PermanentFailure makes it dead",
+      Effect.gen(function*() {
+        const { poll, queue } = yield* open()
+        const failWith = (error: unknown) => Effect.exit(queue.take(() => Effect.die(error)))
+        yield* queue.offer("mail")
+        yield* Effect.andThen(failWith(new Jobs.RetryAfter({ delay: "5 seconds" })), Effect.sleep("3 seconds"))
+        assert.isUndefined(yield* poll)
+        yield* failWith(new Jobs.PermanentFailure({ cause: "no mailbox" }))
+        assert.strictEqual((yield* counts).dead, 1)
+      })
+    )
+
     live.slow(
       "names, ids and elements can be any string, and an element that is too large is rejected",
       Effect.gen(function*() {

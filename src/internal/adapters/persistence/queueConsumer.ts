@@ -32,6 +32,7 @@ import { logWarning } from "../../base/telemetry/logging.ts"
 import { awaitClaimable, claimJobs, type ClaimResult, transactClaim } from "../../jobs/claim/claim.ts"
 import type { InvalidData } from "../../jobs/definition/errors.ts"
 import { type JobTypeModel, MAX_TIME_MILLIS, withJobScope } from "../../jobs/definition/model.ts"
+import { findRetryError, requestedDelayMillis } from "../../jobs/definition/retryErrors.ts"
 import { startMaintenance } from "../../jobs/maintenance/rescuer.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../../jobs/maintenance/typeRuntime.ts"
 import * as Operations from "../../jobs/operations/operations.ts"
@@ -91,7 +92,12 @@ const settlementFor = (
   }
   if (Cause.hasInterruptsOnly(exit.cause)) return Effect.succeed(Operations.release(model, leased.job))
   const error = formatCause(exit.cause)
-  if (leased.job.attempt >= model.maxAttempts) return Effect.succeed(fail(model, leased, error))
+  const request = findRetryError(exit.cause)
+  if (leased.job.attempt >= model.maxAttempts || request?._tag === "PermanentFailure") {
+    return Effect.succeed(fail(model, leased, error))
+  }
+  const requested = request && requestedDelayMillis(request)
+  if (requested !== undefined) return Effect.succeed(fail(model, leased, error, Duration.millis(requested)))
   return Effect.matchCause(Effect.suspend(() => retryDelay(leased.job.attempt)), {
     onSuccess: (delay) => fail(model, leased, error, delay),
     onFailure: (cause) => fail(model, leased, `the retry schedule failed: ${formatCause(cause)}\n${error}`)
