@@ -97,6 +97,20 @@ it.live("a history has the status of an SDK's error, but not the credentials of 
     assert.isFalse(history.includes("secret"))
   }))
 
+it.live("a process that has not seen the class of an earlier error still gives the schedule its tag and fields", () =>
+  Effect.gen(function*() {
+    const isBusy = Schedule.while(
+      Schedule.spaced(1),
+      ({ input }: any) => input._tag === "Unavailable" && input.status === 503
+    )
+    const retry = Schedule.concat(isBusy, Schedule.exponential(100))
+    // The process remembers classes by job type.
+    const [here, elsewhere] = ["here", "elsewhere"].map((type) => Model.make(type, { data: Schema.Null, retry }))
+    const first = yield* nextRetry(here!, { attempts: 1, failures: undefined }, 0, new Unavailable({ status: 503 }))
+    const second = yield* nextRetry(elsewhere!, { attempts: 2, failures: first!.failures }, 1, new Error("other"))
+    assert.deepStrictEqual([first?.delayMillis, second?.delayMillis], [1, 100])
+  }))
+
 it.live("any error can be in a history, and a damaged history is ignored", () =>
   Effect.gen(function*() {
     const errors = [...Object.values(hostileValues).map((make) => make()), { wait: Number.NaN }, undefined]
