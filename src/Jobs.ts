@@ -130,6 +130,9 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
    * The delays between failed attempts. The `Schedule` receives the handler's error, and the job is dead when the
    * `Schedule` ends. The default starts at one second, doubles up to five minutes and never ends. Jitter
    * shortens each of its delays by up to half.
+   *
+   * The `Schedule` sees the real times of the failures, as in `Effect.retry`. Each failure replays its earlier steps, with small
+   * copies of their errors. A handler overrides it with `PermanentFailure` or `RetryAfter`.
    */
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
   /**
@@ -274,12 +277,13 @@ export interface JobType<in out A> {
   /**
    * Requests another run of a job and returns the job's new state.
    *
-   * - A pending job gets the new `scheduledAt` and `data`, if they are given.
+   * - A pending job gets the new `scheduledAt` and `data`, if they are given. New data does not wait for a retry of the old.
    * - A finished or dead job returns to pending, due immediately or at `scheduledAt`. If it has failed with a parent
    *   that is still dead at that time, it becomes dead again.
-   * - A running job returns to pending, with the new data, after it finishes.
+   * - A running job with new `data` returns to pending when its attempt ends, in whatever way, and is due immediately or at
+   *   `scheduledAt`. Without `data`, it does so when it finishes or its last attempt fails.
    *
-   * The job keeps its continuation, unless `onEnd` replaces it.
+   * New data starts again at attempt 1. The job keeps its continuation, unless `onEnd` replaces it.
    */
   resubmit(
     id: Tuple.Element,
@@ -381,7 +385,7 @@ export interface JobType<in out A> {
 
   /**
    * Completes the attempt as failed and returns the job's new state. The job is pending again after the `retry` delay,
-   * or dead if it has no attempts left.
+   * or dead if it has no attempts left. `error` can be a `PermanentFailure` or a `RetryAfter`.
    */
   fail(job: Job<A>, error: unknown): Effect.Effect<JobState, Halt, Transaction>
 
@@ -520,12 +524,13 @@ export interface JobType<in out A> {
   /**
    * Runs a worker, which claims jobs, runs `handler` for each and renews their leases.
    *
-   * - If the handler succeeds, the job is finished. A returned value replaces the job's data.
-   * - If the handler fails, the attempt fails.
+   * - If the handler succeeds, the job is finished. A returned value replaces the job's data. If that value cannot be stored, the
+   *   job is dead, and the handler is not repeated.
+   * - If the handler fails, the attempt fails. `PermanentFailure` ends the retries, and `RetryAfter` sets the next delay.
    * - If the lease is lost, the handler is interrupted.
    *
    * When the layer's scope closes, running handlers have `shutdownGrace` to complete. Their jobs are released after
-   * that.
+   * that, or when they fail with the reason of their `stopSignal`.
    */
   layerWorker<E, R>(
     handler: (job: Job<A>, context: HandlerContext<A>) => Effect.Effect<A | void, E, R>,
@@ -538,7 +543,7 @@ export interface JobType<in out A> {
    *
    * The handler returns one `Result` per job, in the same order. A success finishes the job, with optional final data,
    * and a failure fails the attempt of that job only. If the handler returns nothing, all jobs are finished. If the
-   * handler itself fails or dies, the attempt of every job fails. Leases, retries, limits and shutdown apply to each
+   * handler itself fails or dies, the attempt of every job fails. If it returns anything else, every job is dead. Leases, retries, limits and shutdown apply to each
    * job as in `layerWorker`.
    *
    * **Example** (One request for many jobs)

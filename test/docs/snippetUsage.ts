@@ -5,6 +5,7 @@
  */
 export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   "docs/guides/continuations.md": { AgentActions: "await $start(AgentActions)" },
+  "docs/guides/jobs.md": { ImportsWorker: "await $start(ImportsWorker)" },
   "docs/guides/actions.md": { requeueDeadActions: "await $run(requeueDeadActions, OrdersHost)" },
   "docs/guides/promises.md": {
     stockOf: `const take = async (body: string) => (await app.request("/stock/plums", { method: "POST", body })).status

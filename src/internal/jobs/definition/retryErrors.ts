@@ -14,6 +14,7 @@ const withCause = (text: string, cause: unknown): string =>
 /**
  * Ends the retries of a job or a durable action: it is dead at once, whatever attempts it has left. A handler can fail with
  * this error or throw it, also as the `cause` of another error, or pass it to `fail`. `cause` is any value that says why.
+ * In a workflow's activity, the error becomes a defect, which `Activity.retry` does not retry.
  *
  * **Example** (An address that does not exist)
  *
@@ -46,9 +47,9 @@ export class PermanentFailure
 
 /**
  * Fails an attempt of a job or a durable action, and replaces the delay before the next one with `delay`, a `Duration.Input`.
- * A handler uses it like `PermanentFailure`.
+ * A handler uses it like `PermanentFailure`. A workflow's activity waits, and starts again within the same attempt.
  *
- * The attempt counts like any other failure, so `maxAttempts` and the end of the `retry` schedule still make the job dead. A
+ * The attempt counts like any other failure of a job, so `maxAttempts` and the end of the `retry` schedule still make the job dead. A
  * negative delay means at once. One that is not a finite duration, such as `NaN` from a missing header, leaves the delay to the
  * schedule.
  *

@@ -42,7 +42,8 @@ export interface Durable<out Payload, out Success = undefined, out OnEnd = undef
 export interface DurableOptions {
   /**
    * The backoff between attempts. Its input is the handler's error. When the schedule ends, the action is dead.
-   * Default: exponential with jitter, from 1 second up to 5 minutes, without end.
+   * Default: exponential with jitter, from 1 second up to 5 minutes, without end. A handler overrides it with
+   * `Jobs.PermanentFailure` or `Jobs.RetryAfter`.
    */
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
   /**
