@@ -54,11 +54,12 @@ jobsSuite("results", ({ timed }) => {
     Effect.gen(function*() {
       const Work = Jobs.make("work", { data: Schema.Null, retry })
       let runs = 0
-      const send = (): any => (runs++, Promise.resolve({ accepted: 1 }))
+      const request = async (): Promise<any> => ({ accepted: ++runs })
+      const send = () => request() as unknown as Effect.Effect<never>
       const layers = [
         Work.layerWorker(send),
         Work.layerBatchWorker(send),
-        Work.layerBatchWorker(() => Effect.promise<any>(send))
+        Work.layerBatchWorker(() => Effect.promise(request))
       ]
       for (const [id, layer] of layers.entries()) {
         const stop = yield* openLayer(layer)

@@ -39,7 +39,10 @@ jobsSuite("retries", ({ timed }) => {
         const retry = Schedule.upTo(Schedules.obeyingRateLimits(Schedule.exponential("1 second")), {
           duration: "1 hour"
         })
-        const errors = [...Array(4).fill(unavailable), new RateLimited({ wait: Duration.minutes(20) })]
+        const errors = [
+          ...Array.from({ length: 4 }, () => unavailable),
+          new RateLimited({ wait: Duration.minutes(20) })
+        ]
         const { handler, starts } = scripted(errors.map((error) => ({ error })))
         assert.strictEqual((yield* runFor(runner("work", { retry, error, handler }), 1_215_000)).state, "finished")
         assert.deepStrictEqual(starts, [0, 1_000, 3_000, 7_000, 15_000, 1_215_000])
@@ -51,7 +54,9 @@ jobsSuite("retries", ({ timed }) => {
       0,
       Effect.gen(function*() {
         const retry = Schedule.upTo(Schedule.spaced("5 seconds"), { duration: "10 minutes" })
-        const { handler, starts } = scripted(Array(200).fill({ millis: 30_000, error: unavailable }))
+        const { handler, starts } = scripted(
+          Array.from({ length: 200 }, () => ({ millis: 30_000, error: unavailable }))
+        )
         assert.strictEqual((yield* runFor(runner("work", { retry, error, handler }), 700_000)).state, "dead")
         assert.strictEqual(starts.length, 19)
       })

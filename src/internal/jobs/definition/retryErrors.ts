@@ -78,7 +78,7 @@ export class PermanentFailure
  */
 export class RetryAfter extends Schema.TaggedError<RetryAfter>("effect-dgen/Jobs/RetryAfter")("RetryAfter", {
   // An exception from the constructor would hide the handler's own error.
-  delay: Schema.declare((_): _ is Duration.Input => true),
+  delay: Schema.Unknown as Schema.Codec<Duration.Input, unknown>,
   cause
 }) {
   override get message(): string {
