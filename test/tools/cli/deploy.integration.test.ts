@@ -2,6 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { PostgresBackend, Tenant } from "effect-dgen"
+import { type TransformOptions, transformSync } from "esbuild"
 import { spawnSync } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
@@ -47,6 +48,21 @@ it.live("deploy check passes unchanged code with a read-only role", () =>
     const report = JSON.parse(yield* run([...command(fileURLToPath(SHOP)), "--complete", "--json"], quiet))
     assert.deepStrictEqual([report.findings, report.checked.states, report.checked.executions], [[], 4, 3])
     assert.include(yield* run([...command(fileURLToPath(SHOP)), "--sample", "1"], quiet), "only a sample")
+  }))
+
+const SHOP_LAYER = `require(${JSON.stringify(fileURLToPath(SHOP))}).default`
+const compile = (options: TransformOptions) => transformSync(`export default ${SHOP_LAYER}`, options).code
+
+it.live.each([
+  ["tsc", `Object.defineProperty(exports, "__esModule", { value: true }); exports.default = ${SHOP_LAYER}`],
+  ["swc", `Object.defineProperty(exports, "default", { enumerable: true, get: () => ${SHOP_LAYER} })`],
+  ["esbuild", compile({ format: "cjs", platform: "node" })],
+  ["an assignment to module.exports", `module.exports = ${SHOP_LAYER}`],
+  ["a bundle of compiled code", `exports.default = { __esModule: true, default: ${SHOP_LAYER} }`]
+])("deploy check finds the layer in the CommonJS output of %s", ([tool, source]) =>
+  Effect.gen(function*() {
+    const report = JSON.parse(yield* run([...command(save(`${tool}.cjs`, source!)), "--json"], quiet))
+    assert.deepStrictEqual([report.findings, report.checked.states], [[], 4])
   }))
 
 it("deploy check prints a finding and exits with 5, even if the module keeps a timer", () => {

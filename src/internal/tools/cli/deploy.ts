@@ -4,6 +4,7 @@ import * as Command from "effect/cli/Command"
 import * as Console from "effect/Console"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
+import * as Predicate from "effect/Predicate"
 import { pathToFileURL } from "node:url"
 import * as Deployment from "../../../Deployment.ts"
 import type { Tenant } from "../../../Tenant.ts"
@@ -17,16 +18,25 @@ import { inTenant } from "./stores.ts"
 /** Interval between the lines of progress in a log, where a line cannot be redrawn. */
 const LOG_INTERVAL = "10 seconds"
 
+/** Node makes `module.exports` the default export, and a compiler or a bundler can each add one more `default` inside it. */
+const MAX_DEFAULT_DEPTH = 3
+
+const findDefaultLayer = (exports: unknown, depth = 1): Layer.Layer<never, never, Tenant> | undefined => {
+  if (depth > MAX_DEFAULT_DEPTH || !Predicate.hasProperty(exports, "default")) return undefined
+  // @effect-diagnostics-next-line anyUnknownInErrorContext:off
+  if (Layer.isLayer(exports.default)) return exports.default as unknown as Layer.Layer<never, never, Tenant>
+  return findDefaultLayer(exports.default, depth + 1)
+}
+
 const importLayer = Effect.fnUntraced(function*(file: string) {
-  const module: { readonly default?: unknown } = yield* Effect.tryPromise({
-    try: () => import(pathToFileURL(file).href),
+  const layer = yield* Effect.tryPromise({
+    try: () => import(pathToFileURL(file).href).then(findDefaultLayer),
     catch: (cause) => new Deployment.InvalidLayer({ message: `cannot import ${file}: ${formatThrownMessage(cause)}` })
   })
-  // @effect-diagnostics-next-line anyUnknownInErrorContext:off
-  if (Layer.isLayer(module.default)) return module.default as unknown as Layer.Layer<never, never, Tenant>
+  if (layer !== undefined) return layer
   return yield* new Deployment.InvalidLayer({
-    message: `${file} exports no layer. Its default export must be the layer of the application's hosts, workers, ` +
-      "workflows and projections, without the store"
+    message: `${file} exports no layer by default. Its default export must be the layer of the application's hosts, ` +
+      "workers, workflows and projections, without the store"
   })
 })
 
