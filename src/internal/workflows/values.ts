@@ -12,9 +12,9 @@ import { formatThrownMessage, sanitizeThrown } from "../base/diagnostics/formatE
 import { tryOr } from "../base/diagnostics/formatValue.ts"
 import { prefixOf } from "../base/diagnostics/sanitize.ts"
 import {
+  describeRejection,
   formatSchemaDefect,
   isStackOverflow,
-  schemaErrorToProblem,
   tryPackValue,
   unpackValue
 } from "../base/encoding/codec.ts"
@@ -92,11 +92,12 @@ const codecOf = memoize((schema: Schema.Constraint) => {
   return { encoded: Schema.encodeUnknownEffect(json), decoded: Schema.decodeUnknownEffect(json) }
 })
 
-const describeCodecFailure = (schema: Schema.Constraint, error: unknown): string => {
+const describeCodecFailure = (schema: Schema.Constraint, value: unknown, error: unknown): string => {
   if (isStackOverflow(error)) return TOO_DEEP
   if (isUnreadableSecretError(error)) return UNREADABLE_SECRET
+  if (Schema.isSchemaError(error)) return inField(describeRejection(schema as Schema.Top, value, error))
   if (hasSecret(schema as Schema.Top)) return "details are hidden because the schema has redacted fields"
-  return Schema.isSchemaError(error) ? inField(schemaErrorToProblem(error)) : formatSchemaDefect(error)
+  return formatSchemaDefect(error)
 }
 
 /** Receives each stored value that a replay decodes, in a deployment check. */
@@ -117,7 +118,7 @@ const convert =
       (cause) => {
         const error = Cause.squash(cause)
         const toError = direction === "encoded" && isStackOverflow(error) ? unstorable : invalid
-        return Effect.fail(toError(subject, `cannot be ${direction}: ${describeCodecFailure(schema, error)}`))
+        return Effect.fail(toError(subject, `cannot be ${direction}: ${describeCodecFailure(schema, value, error)}`))
       }
     )
 

@@ -16,6 +16,7 @@ import { sanitizeText } from "../diagnostics/sanitize.ts"
 import { sharedValue } from "../runtime/acrossCopies.ts"
 import { CodecError, TOO_DEEP, TooDeep } from "./codecError.ts"
 import { type ByteArrays, decodeMsgpack, encodeMsgpack } from "./msgpack.ts"
+import { EXPECTED_JSON, findNonJson } from "./nonJson.ts"
 import { getMask, hasSecret } from "./redaction.ts"
 import { child, type Mask } from "./redactionMask.ts"
 import { marksSecret } from "./storedMask.ts"
@@ -166,9 +167,7 @@ export const catchProblems =
     try {
       const result = run(value)
       if (Result.isSuccess(result)) return result as Result.Result<unknown, never>
-      return Result.fail(
-        hasSecret(schema) ? redactedProblem(getMask(schema), result.failure) : schemaErrorToProblem(result.failure)
-      )
+      return Result.fail(describeRejection(schema, value, result.failure))
     } catch (cause) {
       if (isStackOverflow(cause)) return Result.fail({ field: "", problem: TOO_DEEP, threw: true, isTooDeep: true })
       if (isUnreadableSecretError(cause)) {
@@ -181,12 +180,32 @@ export const catchProblems =
     }
   }
 
-/** Returns the first issue of an error, omitting keys inside a secret and any message that may quote a secret. */
-const redactedProblem = (root: Mask, error: Schema.SchemaError): CodecProblem => {
+/** Returns the path and the description of the innermost part of `value` that is not JSON, if that is the error's issue. */
+const nonJsonIssue = (value: unknown, error: Schema.SchemaError) => {
   const { issue, path } = firstIssue(error.issue, [])
+  const isExpectingJson = issue._tag === "InvalidType" && new Schema.SchemaError(issue).message === EXPECTED_JSON
+  const found = isExpectingJson ? findNonJson(value, path) : undefined
+  if (found === undefined) return undefined
+  const problem = `${EXPECTED_JSON}, got ${found.kind} (convert it, or declare its type in the schema)`
+  return { path: found.path, problem: sanitizeText(problem, MAX_PROBLEM_CHARS) }
+}
+
+/** Describes the error with which a schema has rejected `value`, and reveals none of its secrets. */
+export const describeRejection = (schema: Schema.Top, value: unknown, error: Schema.SchemaError): CodecProblem => {
+  if (hasSecret(schema)) return redactedProblem(getMask(schema), error, value)
+  const found = nonJsonIssue(value, error)
+  return found === undefined
+    ? schemaErrorToProblem(error)
+    : { field: sanitizeText(found.path.map(String).join("."), MAX_PROBLEM_CHARS), problem: found.problem }
+}
+
+/** Returns the first issue of an error, omitting keys inside a secret and any message that may quote a secret. */
+const redactedProblem = (root: Mask, error: Schema.SchemaError, value: unknown): CodecProblem => {
+  const { issue, path } = firstIssue(error.issue, [])
+  const nonJson = nonJsonIssue(value, error)
   const visible: Array<string> = []
   let mask = root
-  for (const name of path.map(String)) {
+  for (const name of (nonJson?.path ?? path).map(String)) {
     if (mask.length === 0 || mask.includes("secret")) break
     visible.push(name)
     mask = child(mask, name)
@@ -195,7 +214,7 @@ const redactedProblem = (root: Mask, error: Schema.SchemaError): CodecProblem =>
   return {
     field: sanitizeText(visible.join("."), MAX_PROBLEM_CHARS),
     problem: isSafe
-      ? schemaErrorToProblem(new Schema.SchemaError(issue)).problem
+      ? nonJson?.problem ?? schemaErrorToProblem(new Schema.SchemaError(issue)).problem
       : "the redacted value does not match its schema"
   }
 }

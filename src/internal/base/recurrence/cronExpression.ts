@@ -8,7 +8,7 @@ import * as Option from "effect/Option"
 import * as Record from "effect/Record"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import { tryOr } from "../diagnostics/formatValue.ts"
+import { formatValue, tryOr } from "../diagnostics/formatValue.ts"
 import * as Options from "../encoding/options.ts"
 import { needsDayAndWeekday } from "../runtime/effectInternals.ts"
 import { toCronFields } from "./calendar.ts"
@@ -25,7 +25,7 @@ export interface CronExpressionOptions {
   /**
    * The cron expression. It has five fields (minute, hour, day of the month, month, day of the week) or six (seconds
    * first), or is one of `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`, `@yearly` and `@annually`. A `Cron`
-   * value is also accepted.
+   * value is also accepted. `L`, `W`, `#`, `?` and `H` are not.
    */
   readonly cron: string | Cron.Cron
   /**
@@ -105,6 +105,43 @@ interface ParsedCron {
   readonly hasWildcardHours: boolean
 }
 
+/** The name and the values of each field. */
+const FIELDS = [
+  ["second", "0 to 59"],
+  ["minute", "0 to 59"],
+  ["hour", "0 to 23"],
+  ["day of the month", "1 to 31"],
+  ["month", "1 to 12 or JAN to DEC"],
+  ["day of the week", "0 to 7 or SUN to SAT"]
+] as const
+
+/** The syntax of other parsers, and what to write in its place. */
+const EXTENSIONS = [
+  [/\?/, `"?" is not supported: write "*"`],
+  [/\bH\b/i, `"H" is not supported: choose a value`],
+  [
+    /#|(?<![a-z])(?:LW?|W)\b/i,
+    `"L", "W" and "#" are not supported: list all possible days, and check the date in the handler`
+  ]
+] as const
+
+/** Effect's errors do not name the field, so each field is parsed alone. */
+const describeInvalid = (text: string): string => {
+  const quoted = `"${formatValue(text)}"`
+  const parts = text.split(/\s+/)
+  const fields = parts.length === 5 || parts.length === 6 ? FIELDS.slice(-parts.length) : []
+  for (const [index, [name, values]] of fields.entries()) {
+    const part = parts[index]!
+    if (Result.isSuccess(Cron.parse(parts.map(() => "*").with(index, part).join(" ")))) continue
+    const advice = EXTENSIONS.find(([syntax]) => syntax.test(part))?.[1] ??
+      `Use "*" or ${values}, with lists, ascending ranges and steps within these values`
+    const problem = `the ${name} in ${quoted} cannot be "${formatValue(part)}"`
+    return `must be a cron expression, but ${problem}. ${advice}`
+  }
+  const aliases = Object.keys(ALIASES).join(", ")
+  return `must be a cron expression of five fields, or six with seconds first, or one of ${aliases}, not ${quoted}`
+}
+
 const parse = (
   { cron, onDstOverlap, timeZone }: CronExpressionOptions
 ): Result.Result<ParsedCron, Options.OptionProblem> => {
@@ -117,11 +154,7 @@ const parse = (
   const text = cron.trim()
   const fields = text.startsWith("@") ? ALIASES[text.toLowerCase()] ?? text : text
   return Result.match(Cron.parse(fields, timeZone ?? "UTC", { onDstOverlap }), {
-    onFailure: (error) =>
-      Result.fail({
-        option: "cron",
-        problem: `must be a cron expression, or one of ${Object.keys(ALIASES).join(", ")}: ${error.message}`
-      }),
+    onFailure: () => Result.fail({ option: "cron", problem: describeInvalid(text) }),
     onSuccess: (parsed) =>
       Result.succeed({
         cron: parsed,
