@@ -34,7 +34,14 @@ import * as Tenant from "../Tenant.ts"
 import type { Transaction } from "../Transaction.ts"
 
 export { Interrupted } from "../internal/adapters/promise/runner.ts"
-export type { Abortable, JobsClient, ServerClient, WorkflowClient } from "../internal/adapters/promise/types.ts"
+export type {
+  Abortable,
+  HandlerContext,
+  JobsClient,
+  ServerClient,
+  Worker,
+  WorkflowClient
+} from "../internal/adapters/promise/types.ts"
 
 /**
  * A running layer that provides the services `R`. Clients are cheap and hold no resources, so make them where they are
@@ -65,7 +72,10 @@ export interface Runtime<in R = Tenant.Tenant> extends AsyncDisposable {
   readonly run: <A, E>(effect: Effect.Effect<A, E, R>, options?: Abortable) => Promise<A>
   /** Iterates over any stream that needs only the layer's services, such as `Orders.listAll()`. */
   readonly iterate: <A, E>(stream: Stream.Stream<A, E, R>, options?: Abortable) => AsyncIterable<A>
-  /** Ends pending operations and open iterators with `Interrupted`, and then closes the layer. */
+  /**
+   * Stops the workers that `work` has started, whose handlers can use the runtime during their `shutdownGrace`. Then ends
+   * pending operations and open iterators with `Interrupted`, and closes the layer.
+   */
   readonly dispose: () => Promise<void>
 }
 
@@ -106,18 +116,20 @@ export const make = async <R, E>(
   source:
     & (Layer.Layer<R, E> | ManagedRuntime.ManagedRuntime<R, E>)
     & ([Tenant.Tenant] extends [R] ? unknown : "add Tenant.layer to the layer, with Layer.provideMerge")
-): Promise<Runtime<R>> => {
+): Promise<Runtime<R>> => toRuntime(...await open(source))
+
+const open = async (source: unknown): Promise<[Runner, Context.Context<any>]> => {
   const isLayer = Layer.isLayer(source)
   Clients.check(isLayer || ManagedRuntime.isManagedRuntime(source), "make", "a Layer or a ManagedRuntime", source)
   const runtime = isLayer
-    ? ManagedRuntime.make(source as Layer.Layer<any, E>)
-    : source as ManagedRuntime.ManagedRuntime<any, E>
+    ? ManagedRuntime.make(source as Layer.Layer<any, unknown>)
+    : source as ManagedRuntime.ManagedRuntime<any, unknown>
   const context = await runClean(runtime.context)
   if (Context.getOrUndefined(context, Tenant.Tenant) === undefined) {
     if (isLayer) await runtime.dispose()
     throw new TypeError("DgenPromise.make: the layer provides no tenant. Add Tenant.layer with Layer.provideMerge")
   }
-  return toRuntime(makeRunner(runtime, context), context)
+  return [makeRunner(runtime, context), context]
 }
 
 /**
@@ -129,7 +141,8 @@ export const make = async <R, E>(
  *
  * Unless `NODE_ENV` is `production`, a later call with the same name is a hot reload. The next operation gives the pending ones
  * two seconds, disposes of the old layer and builds the new one. Runtimes and clients from earlier calls use it too. If the old
- * layer takes over half a second to close, for example because a job is running, the new one opens beside it.
+ * layer takes over half a second to close, for example because a job is running, the new one opens beside it. A reload stops
+ * the workers that `work` has started, so put a worker into the layer, with `layerWorker`.
  *
  * **Example** (A runtime at the top level of a module)
  *
@@ -157,12 +170,14 @@ export const shared = <R, E>(
   Clients.check(Layer.isLayer(layer), "shared", "a Layer", layer)
   return toRuntime(makeSharedRunner(name, (abandoned) => {
     const build = Effect.raceFirst(Effect.andThen(abandoned, Effect.interrupt), Layer.build<never, E, R>(layer))
-    return make<R, E>(Layer.effectContext(build) as typeof layer) as Promise<Runner>
+    return open(Layer.effectContext(build)).then(([runner]) => runner)
   }))
 }
 
 const toRuntime = <R>(runner: Runner, context?: Context.Context<any>): Runtime<R> => ({
-  ...runner,
+  run: runner.run,
+  iterate: runner.iterate,
+  dispose: runner.dispose,
   client: (definition, ...[address]) => Clients.makeServerClient(runner, definition, address) as never,
   jobs: (type) => Clients.makeJobsClient(runner, type),
   workflow: (workflow) => Clients.makeWorkflowClient(runner, context, workflow),

@@ -4,6 +4,7 @@
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import { identity } from "effect/Function"
 import * as Option from "effect/Option"
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
@@ -12,6 +13,7 @@ import * as Stream from "effect/Stream"
 import * as DurableDeferred from "effect/workflow/DurableDeferred"
 import type * as Workflow from "effect/workflow/Workflow"
 import { WorkflowEngine } from "effect/workflow/WorkflowEngine"
+import type * as Jobs from "../../../Jobs.ts"
 import * as Tenant from "../../../Tenant.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import {
@@ -26,7 +28,7 @@ import { CurrentStartTx } from "../../workflows/startTypes.ts"
 import { parseToken } from "../../workflows/tokens.ts"
 import type { Runner } from "./runner.ts"
 import { declaredStatus, withStatus } from "./statuses.ts"
-import type { JobsClient, ServerClient, WorkflowClient } from "./types.ts"
+import type { HandlerContext, JobsClient, ServerClient, WorkflowClient } from "./types.ts"
 
 /** The kind of definition whose client has the most members. */
 interface HostedDefinition extends HasServerTypes<unknown, Erased.Messages> {
@@ -83,12 +85,42 @@ export const makeServerClient = (
   }
 }
 
-export const makeJobsClient = ({ iterate, run }: Runner, type: any): JobsClient<any> => {
+const toPromiseContext = ({ run }: Runner, context: Jobs.HandlerContext<unknown>): HandlerContext<unknown> => ({
+  signal: context.signal,
+  stopSignal: context.stopSignal,
+  update: (data) => run(context.update(data)),
+  updateProgress: (change) => run(context.updateProgress(change)),
+  parents: () => run(context.parents),
+  results: (type) => run(context.results(type))
+})
+
+const makeWork = (runner: Runner, type: Jobs.JobType<any>): JobsClient<any>["work"] => async (handler, options) => {
+  check(Predicate.isFunction(handler), "jobs().work", "an async function", handler)
+  const handle = async (job: Jobs.Job<unknown>, context: Jobs.HandlerContext<unknown>) => {
+    const result = await handler(job, toPromiseContext(runner, context))
+    // An effect that nobody runs would finish the job without its work.
+    check(!Effect.isEffect(result), "jobs().work", "an async function. Use layerWorker for effects", handler)
+    return result
+  }
+  const { signal: _, ...workerOptions } = options ?? {}
+  // A promise cannot be interrupted. The worker aborts the signal, and gives the handler the time that finalizers get.
+  const layer = type.layerWorker(
+    (job, context) => Effect.uninterruptible(Effect.tryPromise({ try: () => handle(job, context), catch: identity })),
+    workerOptions
+  )
+  const stop = await runner.start(layer, options)
+  return { stop, [Symbol.asyncDispose]: stop }
+}
+
+export const makeJobsClient = (runner: Runner, type: any): JobsClient<any> => {
+  const { iterate, run } = runner
   check(Predicate.isFunction(type?.layerWorker), "jobs", "the result of Jobs.make", type)
-  const transactional = { add: 2, remove: 1, resubmit: 1, requeue: 1, getData: 1, getState: 1, list: 0, counts: 0 }
+  const reads = { getData: 1, getState: 1, list: 0, counts: 0, getLimits: 1, isPaused: 0 }
+  const writes = { add: 2, remove: 1, resubmit: 1, requeue: 1, setLimits: 1, pause: 0, resume: 0 }
   return {
+    work: makeWork(runner, type),
     ...convert(
-      transactional,
+      { ...reads, ...writes },
       (invoke, options): Promise<any> => run(Tenant.transact(Effect.suspend(() => invoke(type))), options)
     ),
     ...convert({ awaitEnd: 1 }, (invoke, options): Promise<any> => run(Effect.suspend(() => invoke(type)), options)),

@@ -1,25 +1,32 @@
 /**
  * Runs effects as promises, and streams as async iterators.
  *
- * Owner: every operation is a fiber of the managed runtime, whose disposal interrupts it.
+ * Owner: the scope of the managed runtime. Every operation and every started layer is a fiber, which the disposal interrupts.
  *
  * 1. An operation starts nothing if its signal is aborted or the runtime is disposed.
  * 2. An iterator has a fiber that closes it. An abort or a disposal therefore releases the stream even if no read is pending.
+ * 3. A disposal first closes the started layers, all at once, and meanwhile accepts operations, which their handlers need.
+ *    It then ends the operations, and only then closes the runtime's own layer.
  */
 // This module turns effects of any type into promises.
 // @effect-diagnostics asyncFunction:off anyUnknownInErrorContext:off
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
+import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import * as Fiber from "effect/Fiber"
 import { constVoid } from "effect/Function"
 import * as Latch from "effect/Latch"
+import * as Layer from "effect/Layer"
 import type * as ManagedRuntime from "effect/ManagedRuntime"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
+import * as Scope from "effect/Scope"
 import * as Stream from "effect/Stream"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
 
 /**
  * An operation ended without a result, because the runtime was disposed or the awaited workflow execution was interrupted.
@@ -56,7 +63,11 @@ export const signalOf = (options: unknown = {}): AbortSignal | undefined => {
 export type Runner = ReturnType<typeof makeRunner>
 
 export const makeRunner = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>, context: Context.Context<any>) => {
-  const isDisposed = () => runtime.scope.state._tag === "Closed"
+  // A scope closes its children in reverse order.
+  const operations = Scope.forkUnsafe(runtime.scope, "parallel")
+  const startedLayers = Scope.forkUnsafe(runtime.scope, "parallel")
+  const isDisposed = () => operations.state._tag === "Closed"
+  const runInOperations = Fiber.runIn(operations)
 
   /** Returns the signal of an operation that may proceed, and throws otherwise. */
   const checkSignal = (options: unknown): AbortSignal | undefined => {
@@ -67,10 +78,27 @@ export const makeRunner = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>,
 
   const run = async <A>(effect: Effect.Effect<A, any, any>, options?: unknown): Promise<A> => {
     const signal = checkSignal(options)
-    const exit = await runtime.runPromiseExit(effect, { signal })
+    const exit = await Effect.runPromiseExitWith(context)(effect, { signal, onFiberStart: runInOperations })
     if (Exit.isSuccess(exit)) return exit.value
     if (!Cause.hasInterruptsOnly(exit.cause)) throw Cause.squash(exit.cause)
     throw signal?.aborted ? signal.reason : new Interrupted({ disposed: isDisposed() })
+  }
+
+  /** Builds a layer, and returns the function that closes it. An abort closes it too. */
+  const start = async (layer: Layer.Layer<never, unknown, any>, options?: unknown): Promise<() => Promise<void>> => {
+    const signal = checkSignal(options)
+    if (startedLayers.state._tag === "Closed") throw new Interrupted({ disposed: true })
+    const built = Deferred.makeUnsafe<void, unknown>()
+    const live = Layer.build(layer).pipe(
+      Effect.andThen(Deferred.succeed(built, undefined)),
+      Effect.andThen(Effect.never),
+      Effect.scoped,
+      Effect.onError((cause) => Deferred.failCause(built, cause))
+    )
+    // Unlike a scope that is closing, a fiber that is ending makes every further caller wait too.
+    const fiber = runForkClean(context)(live, { signal, onFiberStart: Fiber.runIn(startedLayers) })
+    await run(Deferred.await(built), options)
+    return () => Effect.runPromise(Fiber.interrupt(fiber))
   }
 
   const iterate = <A>(stream: Stream.Stream<A, any, any>, options?: unknown): AsyncIterable<A> => ({
@@ -103,5 +131,5 @@ export const makeRunner = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>,
     }
   })
 
-  return { run, iterate, dispose: runtime.dispose }
+  return { run, start, iterate, dispose: runtime.dispose }
 }

@@ -84,8 +84,9 @@ const close = async (slot: Slot): Promise<void> => {
 
 const currentGeneration = (slot: Slot): Generation => {
   const { build, current, disposal } = slot
+  // A runner that is being disposed of still serves the handlers of its workers, and then rejects by itself.
+  if (current !== undefined && (current.build === build || disposal !== undefined)) return current
   if (disposal !== undefined) throw new Interrupted({ disposed: true })
-  if (current?.build === build) return current
   const abandoned = Latch.makeUnsafe()
   const runner = runClean(() => replaceRunner(slot, () => build(abandoned.await)))
   runner.catch(() => {
@@ -129,6 +130,7 @@ export const makeSharedRunner = (name: string, build: Build): Runner => {
   if (process.env.NODE_ENV !== "production") slot.build = build
   return {
     run: (effect, options) => withRunner(slot, options, ({ run }) => run(effect, options)),
+    start: (layer, options) => withRunner(slot, options, ({ start }) => start(layer, options)),
     // An async generator would delay `return` until a pending `next` has ended.
     iterate: (stream, options) => ({
       [Symbol.asyncIterator]() {

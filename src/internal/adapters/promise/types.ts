@@ -4,7 +4,7 @@ import type * as Schema from "effect/Schema"
 import type * as Stream from "effect/Stream"
 import type * as DurableDeferred from "effect/workflow/DurableDeferred"
 import type * as Workflow from "effect/workflow/Workflow"
-import type { JobType } from "../../../Jobs.ts"
+import type { Job, JobType, Parent, ParentResult, WorkerOptions } from "../../../Jobs.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { TimerOptions } from "../../server/definition/options.ts"
 import type * as Protocol from "../../server/definition/protocol.ts"
@@ -70,8 +70,49 @@ type ClientOf<M, C> =
   }
 
 /**
+ * The second argument of an `async` job handler. Its methods reject with `Halt` once the lease is lost.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface HandlerContext<A> {
+  /**
+   * Aborted when the job is removed, its lease is lost or the `shutdownGrace` has passed. Pass it to `fetch` and to other
+   * slow calls. Nothing can stop a handler that ignores it: its result is dropped, and it can overlap the next attempt.
+   */
+  readonly signal: AbortSignal
+  /**
+   * Aborted when the worker starts to stop. Save the progress, and then call `stopSignal.throwIfAborted()`, which releases the
+   * job without using an attempt. A handler that returns has finished its job.
+   */
+  readonly stopSignal: AbortSignal
+  /** Replaces the job's data. Subscribers see the change. */
+  readonly update: (data: A) => Promise<void>
+  /** Like `update`, but computes the new data from the stored data. */
+  readonly updateProgress: (change: (data: A) => A) => Promise<void>
+  /** Reads the job's parents and their outcomes. */
+  readonly parents: () => Promise<ReadonlyArray<Parent>>
+  /** Reads the job's parents of one job type, with the final data of those that finished. */
+  readonly results: <B>(type: JobType<B>) => Promise<ReadonlyArray<ParentResult<B>>>
+}
+
+/**
+ * A running worker.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Worker extends AsyncDisposable {
+  /**
+   * Stops claiming jobs, and waits for the running handlers. After `shutdownGrace`, it aborts their `signal`, waits for at
+   * most one more second, and releases their jobs without counting the attempt.
+   */
+  readonly stop: () => Promise<void>
+}
+
+/**
  * The client of a job type. Each method is the member of `Jobs.JobType` with the same name. A transaction effect runs in
- * a transaction of its own.
+ * a transaction of its own. `work` takes the place of `layerWorker`.
  *
  * @since 0.1.0
  * @category models
@@ -82,7 +123,37 @@ export type JobsClient<A> =
       JobType<A>[K]
     >
   }
+  & { readonly [K in "setLimits" | "getLimits" | "pause" | "resume" | "isPaused"]: Method<JobType<A>[K]> }
   & {
+    /**
+     * Starts a worker with an `async` handler, as `layerWorker` does. It runs until its `stop`, an abort of the option `signal`,
+     * or the runtime's `dispose`. Rejects with `InvalidOption` if an option is invalid.
+     *
+     * A returned value replaces the job's data. If the handler throws, the attempt has failed: the `retry` schedule receives the
+     * thrown value itself, and the job's `error` has its message, its stack and its causes.
+     *
+     * **Example** (An async handler)
+     *
+     * ```ts import.meta.vitest
+     * import { Schema } from "effect"
+     * import { Jobs } from "effect-dgen"
+     * import { DgenPromise } from "effect-dgen/promise"
+     * import { DgenTest } from "effect-dgen/testing"
+     *
+     * const dgen = await DgenPromise.make(DgenTest.layer())
+     * const shouts = dgen.jobs(Jobs.make("shouts", { data: Schema.String }))
+     * await shouts.work(async ({ data }) => data.toUpperCase(), { concurrency: 4 })
+     *
+     * await shouts.add("first", "hello")
+     * const { data } = await shouts.awaitEnd("first")
+     * data // => "HELLO"
+     * await dgen.dispose()
+     * ```
+     */
+    readonly work: (
+      handler: (job: Job<A>, context: HandlerContext<A>) => PromiseLike<A | void>,
+      options?: WorkerOptions & Abortable
+    ) => Promise<Worker>
     readonly add: WithOptions<JobType<A>["add"], [id: Tuple.Element, data: A]>
     readonly resubmit: WithOptions<JobType<A>["resubmit"], [id: Tuple.Element]>
     readonly list: WithOptions<JobType<A>["list"], []>

@@ -1,0 +1,197 @@
+/** Tests the workers of `effect-dgen/promise`, whose handlers are async functions. */
+import { Effect, Layer, Logger, ManagedRuntime, Schedule, Schema } from "effect"
+import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { DgenPromise } from "effect-dgen/promise"
+import { AsyncLocalStorage } from "node:async_hooks"
+import { once } from "node:events"
+import { expect, it, onTestFinished } from "vitest"
+
+const Mails = Jobs.make("mails", { data: Schema.String, maxAttempts: 1 })
+const Receipts = Jobs.make("receipts", { data: Schema.String })
+
+/** Returns a tenant layer whose store outlives it, and a runtime that can look at the store afterwards. */
+const setUp = async () => {
+  const store = ManagedRuntime.make(MemoryBackend.layer)
+  const backend = Layer.succeed(Backend.Backend, await store.runPromise(Backend.Backend))
+  const layer = Layer.merge(Layer.provide(Tenant.layer(["app"]), backend), Logger.layer([]))
+  const dgen = await DgenPromise.make(layer)
+  onTestFinished(() => dgen.dispose().then(store.dispose))
+  return { layer, dgen, mails: dgen.jobs(Mails) }
+}
+
+const aborted = async (signal: AbortSignal) => void (signal.aborted || await once(signal, "abort"))
+
+const gate = () => Promise.withResolvers<void>()
+
+it("an async handler reads its parents, reports progress and returns a result, and sees no request", async () => {
+  const { dgen, mails } = await setUp()
+  const request = new AsyncLocalStorage<string>()
+  const receipts = dgen.jobs(Receipts)
+  await mails.work(async ({ data }) => data.toUpperCase())
+  await request.run("ada", () =>
+    receipts.work(async ({ id }, { parents, results, update, updateProgress }) => {
+      const [[parent], [result]] = [await parents(), await results(Mails)]
+      await update(`${parent!.state} ${result!.state === "finished" && result!.data}`)
+      await updateProgress((text) => `${text}!`)
+      return `${await receipts.getData(id)} ${request.getStore()}`
+    }))
+  await mails.add(1, "hello")
+  await receipts.add(1, "", { dependsOn: [{ job: Mails, id: 1 }] })
+  expect(await receipts.awaitEnd(1)).toMatchObject({ state: "finished", data: "finished HELLO! undefined" })
+})
+
+it("the retry schedule receives a thrown error itself, and the job stores its message, stack and cause", async () => {
+  const { mails } = await setUp()
+  const thrown = new RangeError("mailbox is full", { cause: new Error("status 552") })
+  const inputs = new Set<unknown>()
+  const retry = Schedule.tap(Schedule.recurs(1), ({ input }) => Effect.sync(() => inputs.add(input)))
+  await mails.work(() => {
+    throw thrown
+  }, { retry, maxAttempts: 5 })
+  await mails.add(1, "hello")
+  await mails.awaitEnd(1)
+  expect([inputs.size, inputs.has(thrown)]).toEqual([1, true])
+  const [job] = (await mails.list()).items
+  expect(job).toMatchObject({ state: "dead", attempts: 2 })
+  expect(job!.error).toMatch(/^RangeError: mailbox is full\n.*work\.test\.ts[^]*status 552/)
+})
+
+type App = Layer.Layer<Tenant.Tenant, unknown>
+
+const OPENERS = {
+  "dispose": async (layer: App) => {
+    const dgen = await DgenPromise.make(layer)
+    return [dgen, dgen.dispose] as const
+  },
+  "the disposal of a ManagedRuntime": async (layer: App) => {
+    const runtime = ManagedRuntime.make(layer)
+    return [await DgenPromise.make(runtime), runtime.dispose] as const
+  },
+  "the disposal of a shared runtime": async (layer: App) => {
+    const dgen = DgenPromise.shared("work", layer)
+    return [dgen, dgen.dispose] as const
+  }
+}
+
+it.each(Object.entries(OPENERS))("during %s, handlers use the runtime and finish their jobs", async (_, open) => {
+  const { dgen: observer, layer } = await setUp()
+  const [dgen, dispose] = await open(layer)
+  const workers = [Mails, Receipts].map((type) => ({ jobs: dgen.jobs(type), started: gate(), stopping: gate() }))
+  for (const { jobs, started, stopping } of workers) {
+    await jobs.work(async (_, { stopSignal, update }) => {
+      started.resolve()
+      await aborted(stopSignal)
+      stopping.resolve()
+      // Workers that stopped in turn would wait here forever.
+      await Promise.all(workers.map(({ stopping }) => stopping.promise))
+      await expect(jobs.work(async () => {})).rejects.toMatchObject({ _tag: "Interrupted" })
+      await update("saved")
+      await jobs.add(2, "next")
+    }, { shutdownGrace: "1 hour" })
+    await jobs.add(1, "first")
+    await started.promise
+  }
+  await dispose()
+  for (const type of [Mails, Receipts]) {
+    expect((await observer.jobs(type).list()).items).toMatchObject([
+      { state: "finished", data: { success: "saved" } },
+      { state: "pending", attempts: 0 }
+    ])
+  }
+  await expect(dgen.jobs(Mails).counts()).rejects.toMatchObject({ _tag: "Interrupted" })
+})
+
+it("stop and a later dispose both wait for the running handler", async () => {
+  const { layer, mails: observed } = await setUp()
+  const dgen = await DgenPromise.make(layer)
+  const [mails, started, mayEnd] = [dgen.jobs(Mails), gate(), gate()]
+  const worker = await mails.work(async () => {
+    started.resolve()
+    await mayEnd.promise
+    return `${await mails.getData(1)} sent`
+  }, { shutdownGrace: "1 hour" })
+  await mails.add(1, "first")
+  await started.promise
+  const ends = [worker.stop(), worker.stop(), dgen.dispose()].map((end) => end.then(() => observed.getData(1)))
+  await observed.add(2, "second")
+  mayEnd.resolve()
+  expect(await Promise.all(ends)).toEqual(["first sent", "first sent", "first sent"])
+  expect(await observed.getState(2)).toBe("pending")
+})
+
+it("after the grace, an aborted handler can still save its progress, and its job keeps its attempt", async () => {
+  const { mails } = await setUp()
+  const [started, controller] = [gate(), new AbortController()]
+  const worker = await mails.work(async (_, { signal, update }) => {
+    started.resolve()
+    await aborted(signal)
+    await mails.counts()
+    await update("half")
+    signal.throwIfAborted()
+  }, { shutdownGrace: 0, signal: controller.signal })
+  await mails.add(1, "none")
+  await started.promise
+  controller.abort()
+  await worker.stop()
+  expect((await mails.list()).items).toMatchObject([{ state: "pending", attempts: 0, data: { success: "half" } }])
+})
+
+it("a handler that ignores its signal does not block a stop, and cannot change its job afterwards", async () => {
+  const { mails } = await setUp()
+  const [started, mayEnd, late] = [gate(), gate(), gate()]
+  const worker = await mails.work(async (_, { update }) => {
+    started.resolve()
+    await mayEnd.promise
+    late.resolve(update("late"))
+    await late.promise
+  }, { shutdownGrace: 0 })
+  await mails.add(1, "first")
+  await started.promise
+  await worker.stop()
+  mayEnd.resolve()
+  await expect(late.promise).rejects.toBeInstanceOf(Jobs.Halt)
+  expect((await mails.list()).items).toMatchObject([{ state: "pending", attempts: 0, data: { success: "first" } }])
+})
+
+it("removing a job aborts its handler, and frees its slot even if the handler never ends", async () => {
+  const { mails } = await setUp()
+  const started = Promise.withResolvers<AbortSignal>()
+  await mails.work(async ({ id }, { signal }) => {
+    started.resolve(signal)
+    if (id === 1) await gate().promise
+  })
+  await mails.add(1, "hangs")
+  const signal = await started.promise
+  await mails.remove(1)
+  await mails.add(2, "runs")
+  expect([(await mails.awaitEnd(2)).state, signal.aborted]).toEqual(["finished", true])
+})
+
+it("a promise client pauses a job type and one of its keys", async () => {
+  const { dgen, mails } = await setUp()
+  const options = { signal: new AbortController().signal }
+  await mails.work(async () => {})
+  await mails.pause(options)
+  await mails.setLimits({ concurrencyKey: "acme", maxRunning: 3, pausedUntil: "2100-01-01T00:00:00Z" }, options)
+  await mails.add(1, "waits", { concurrencyKey: "acme" })
+  await mails.add(2, "runs")
+  await dgen.runUntilIdle()
+  expect([await mails.isPaused(options), await mails.getState(2)]).toEqual([true, "pending"])
+  await mails.resume(options)
+  await mails.awaitEnd(2)
+  expect([await mails.isPaused(), await mails.getState(1)]).toEqual([false, "pending"])
+  await mails.setLimits({ maxRunning: 7 })
+  const limits = [mails.getLimits("acme", options), mails.getLimits(undefined, options), mails.getLimits()]
+  expect((await Promise.all(limits)).map(({ maxRunning }) => maxRunning)).toEqual([3, 7, 7])
+  await expect(mails.setLimits({ maxRunning: -1 })).rejects.toMatchObject({ option: "maxRunning" })
+})
+
+it("work refuses invalid arguments, and does not take an effect for a finished job", async () => {
+  const { mails } = await setUp()
+  await expect(mails.work("worker.js" as never)).rejects.toThrow("needs an async function")
+  await expect(mails.work(async () => {}, { concurrency: 0 })).rejects.toMatchObject({ option: "concurrency" })
+  await mails.work(() => Effect.void as never)
+  await mails.add(1, "hello")
+  await mails.awaitEnd(1)
+  expect((await mails.list()).items).toMatchObject([{ state: "dead", error: expect.stringContaining("layerWorker") }])
+})
