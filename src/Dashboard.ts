@@ -1,7 +1,7 @@
 /**
  * A web dashboard that shows a tenant's servers and jobs, their throughput and which servers are stuck, and lets an
- * operator repair them. `layer` mounts it in the application's HTTP server. `npx effect-dgen dashboard` serves the same
- * dashboard on the loopback interface.
+ * operator repair them. `layer` mounts it in the application's HTTP server, and `middleware` in Express.
+ * `npx effect-dgen dashboard` serves the same dashboard on the loopback interface.
  *
  * Every request, including the request for the page itself, must pass `authorize`. Cross-origin requests are rejected,
  * and writes require a custom header that an HTML form cannot send. Stored data is always rendered as text. Reads are
@@ -23,13 +23,16 @@ import * as Layer from "effect/Layer"
 import * as Option from "effect/Option"
 import type * as Redacted from "effect/Redacted"
 import type * as Scope from "effect/Scope"
+import type { IncomingMessage, ServerResponse } from "node:http"
 import { captureContext, withCapturedContext } from "./internal/base/telemetry/userContext.ts"
 import { makeOperator } from "./internal/tools/admin/auditedMutation.ts"
 import { denyOnFailure } from "./internal/tools/dashboard/api/authorization.ts"
 import type * as Authorization from "./internal/tools/dashboard/api/authorization.ts"
 import type * as ApiTypes from "./internal/tools/dashboard/api/types.ts"
+import { makeMiddleware, nodeRequestOf } from "./internal/tools/dashboard/middleware.ts"
 import * as Routes from "./internal/tools/dashboard/routes.ts"
 import * as Source from "./internal/tools/dashboard/source.ts"
+import type { Runtime } from "./promise/DgenPromise.ts"
 import type { Tenant } from "./Tenant.ts"
 
 /**
@@ -161,3 +164,71 @@ export const layer = <E = never, R = never>(
     }
     yield* Routes.add(router, policy, source, { base: path.replace(/\/+$/, ""), session: undefined })
   }))
+
+/**
+ * The options of `middleware`. Its functions can be `async`, and receive the framework's own request.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface MiddlewareOptions<Request> extends Omit<Options<never, never>, "authorize" | "identify" | "path"> {
+  /** Decides whether a request is allowed. Only `true` allows it. An exception is logged and denies it. */
+  readonly authorize: (
+    access: Omit<Access, "request"> & { readonly request: Request }
+  ) => boolean | PromiseLike<boolean>
+  /** Returns the name of the signed-in user for the audit trail, as in `Options`. */
+  readonly identify?: ((request: Request) => string | undefined | PromiseLike<string | undefined>) | undefined
+  /** The path of the dashboard in the request's `url`, from which Express has removed the mount path. Default: `/`. */
+  readonly path?: `/${string}` | undefined
+}
+
+/**
+ * Returns the dashboard as a middleware for Express, NestJS or Node's own HTTP server, for a runtime of `effect-dgen/promise`:
+ * `app.use("/admin/jobs", Dashboard.middleware(dgen, { authorize }))`. It works before and after a body parser, and answers
+ * 503 once the runtime is disposed of. Throws a `TypeError` if the runtime or `authorize` is missing.
+ *
+ * **Example** (In Node's HTTP server)
+ *
+ * ```ts import.meta.vitest
+ * import { Dashboard } from "effect-dgen"
+ * import { DgenPromise } from "effect-dgen/promise"
+ * import { DgenTest } from "effect-dgen/testing"
+ * import { once } from "node:events"
+ * import { createServer } from "node:http"
+ * import type { AddressInfo } from "node:net"
+ *
+ * const dgen = await DgenPromise.make(DgenTest.layer())
+ * const dashboard = Dashboard.middleware(dgen, { authorize: ({ request }) => request.headers["x-role"] === "operator" })
+ *
+ * const server = createServer(dashboard).listen(0, "127.0.0.1")
+ * await once(server, "listening")
+ * const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/`
+ * const responses = [await fetch(url, { headers: { "x-role": "operator" } }), await fetch(url)]
+ * responses.map(({ status }) => status) // => [200, 401]
+ * server.close()
+ * await dgen.dispose()
+ * ```
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category constructors
+ */
+export const middleware = <Request extends IncomingMessage = IncomingMessage>(
+  runtime: Runtime,
+  options: MiddlewareOptions<Request>
+): (request: Request, response: ServerResponse, next?: () => void) => void => {
+  if (typeof runtime?.run !== "function" || typeof options?.authorize !== "function") {
+    throw new TypeError("Dashboard.middleware needs the runtime of DgenPromise.make, and the option authorize")
+  }
+  const { authorize, identify, path = "/" } = options
+  const call = <A>(request: HttpServerRequest, use: (request: Request) => A | PromiseLike<A>) =>
+    Effect.promise(() => Promise.resolve(nodeRequestOf(request) as Request).then(use))
+  const routes = layer({
+    ...options,
+    path,
+    authorize: (access) => call(access.request, (request) => authorize({ ...access, request })),
+    identify: identify && ((request) => call(request, identify))
+  })
+  return makeMiddleware(runtime, path.replace(/\/+$/, ""), routes)
+}

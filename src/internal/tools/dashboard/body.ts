@@ -5,6 +5,9 @@
 import * as Effect from "effect/Effect"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as Stream from "effect/Stream"
+import type { IncomingMessage } from "node:http"
+import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import { RequestError } from "./api/authorization.ts"
 
 /**
@@ -13,6 +16,22 @@ import { RequestError } from "./api/authorization.ts"
 const MAX_UNAUTHORIZED_BYTES = 64 * 1024
 
 const MAX_BODY_BYTES = 8 * 1024 * 1024
+
+/**
+ * Returns what a body parser, such as `express.json()`, has left of a Node request whose stream it has read. The result is empty
+ * if the parser has left nothing, and `undefined` if the stream is unread.
+ */
+export const consumedBody = (source: object): Uint8Array<ArrayBuffer> | undefined => {
+  const { body, readableDidRead, readableEnded } = source as Partial<IncomingMessage> & { readonly body?: unknown }
+  if (readableDidRead !== true && readableEnded !== true) return undefined
+  if (isBytes(body)) return Buffer.from(body)
+  return Buffer.from(typeof body === "string" ? body : tryOr(() => JSON.stringify(body), undefined) ?? "")
+}
+
+const EMPTY = new RequestError({
+  status: 400,
+  message: "The body is empty. If a middleware reads it first, mount the dashboard before that middleware."
+})
 
 /** `checkRequester` must succeed before more than `MAX_UNAUTHORIZED_BYTES` are read. */
 export const readBody = Effect.fnUntraced(function*(
@@ -23,10 +42,12 @@ export const readBody = Effect.fnUntraced(function*(
     return yield* new RequestError({ status: 415, message: "The content type must be application/json." })
   }
   const invalid = () => new RequestError({ status: 400, message: "The body is not valid JSON." })
+  if ((request.source as Partial<Request>).bodyUsed === true) return yield* EMPTY
+  const consumed = consumedBody(request.source)
   const chunks: Array<Uint8Array> = []
   let bytes = 0
   yield* Stream.runForEach(
-    Stream.mapError(request.stream, invalid),
+    consumed === undefined ? Stream.mapError(request.stream, invalid) : Stream.succeed(consumed),
     Effect.fnUntraced(function*(chunk) {
       const wasWithinLimit = bytes <= MAX_UNAUTHORIZED_BYTES
       bytes += chunk.length
@@ -37,5 +58,6 @@ export const readBody = Effect.fnUntraced(function*(
       chunks.push(chunk)
     })
   )
+  if (bytes === 0) return yield* EMPTY
   return yield* Effect.try({ try: (): unknown => JSON.parse(Buffer.concat(chunks).toString()), catch: invalid })
 })

@@ -1,6 +1,6 @@
 /**
  * The standalone HTTP server of the dashboard: a Node server on the loopback interface that forwards to Effect's
- * router. Responses are small, so they are buffered rather than streamed.
+ * router.
  *
  * 1. The access policy rejects a request whose `Host` is not the bound address. A request whose target is an absolute
  *    URL is rejected before routing.
@@ -10,14 +10,14 @@ import * as Effect from "effect/Effect"
 import * as HttpEffect from "effect/http/HttpEffect"
 import * as HttpRouter from "effect/http/HttpRouter"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
-import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import type * as Scope from "effect/Scope"
-import { createServer, type IncomingMessage, type Server, type ServerResponse } from "node:http"
+import { createServer, type Server } from "node:http"
 import type { AddressInfo } from "node:net"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { localOperator } from "../admin/auditedMutation.ts"
 import type { AccessPolicy } from "./api/authorization.ts"
+import { forward } from "./nodeRequests.ts"
 import { add, type DashboardSource } from "./routes.ts"
 import * as Session from "./session.ts"
 
@@ -73,49 +73,3 @@ const listen = (port: number): Effect.Effect<Server, ServeFailed, Scope.Scope> =
         server.closeAllConnections()
       })
   )
-
-type WebHandler = (request: Request) => Promise<Response>
-
-const reject = (response: ServerResponse, status: number): void => {
-  response.writeHead(status, { connection: "close" }).end()
-}
-
-/** Forwards a Node request to the router and writes the response. */
-const forward = (request: IncomingMessage, response: ServerResponse, host: string, handle: WebHandler): void => {
-  const { method = "GET", url = "" } = request
-  // Only requests to a proxy have an absolute URL as their target.
-  if (!url.startsWith("/") || !URL.canParse(`http://${host}${url}`)) return reject(response, 400)
-  const disconnect = new AbortController()
-  response.once("close", () => disconnect.abort())
-  // The routes read only as much of the body as they accept. The rest is discarded, so that the client can read the
-  // response.
-  response.once("finish", () => request.removeAllListeners("readable").resume())
-  const body = method === "POST" ? ReadableStream.from(request.iterator({ destroyOnReturn: false })) : null
-  const webRequest = Result.try(() =>
-    new Request(`http://${host}${url}`, {
-      method,
-      headers: toWebHeaders(request),
-      body,
-      duplex: "half",
-      signal: disconnect.signal
-    })
-  )
-  // The Fetch API forbids some methods, such as TRACE.
-  if (Result.isFailure(webRequest)) return reject(response, 400)
-  handle(webRequest.success).then((webResponse) => writeResponse(webResponse, response)).catch(() => response.destroy())
-}
-
-const toWebHeaders = ({ rawHeaders }: IncomingMessage): Headers => {
-  const headers = new Headers()
-  for (let index = 0; index + 1 < rawHeaders.length; index += 2) {
-    headers.append(rawHeaders[index]!, rawHeaders[index + 1]!)
-  }
-  return headers
-}
-
-const writeResponse = (webResponse: Response, response: ServerResponse): Promise<void> =>
-  webResponse.arrayBuffer().then((body) => {
-    response.statusCode = webResponse.status
-    response.setHeaders(webResponse.headers)
-    response.end(Buffer.from(body))
-  })
