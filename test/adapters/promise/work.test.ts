@@ -167,6 +167,14 @@ it("removing a job aborts its handler, and frees its slot even if the handler ne
   expect([(await mails.awaitEnd(2)).state, signal.aborted]).toEqual(["finished", true])
 })
 
+it("a promise client adds all jobs of a list or none", async () => {
+  const { mails } = await setUp()
+  const [a, b] = [{ id: "a", data: "first" }, { id: "b", data: "second" }]
+  await expect(mails.addAll([a, b, a])).rejects.toBeInstanceOf(Jobs.JobExists)
+  const options = { ifExists: "ignore", signal: new AbortController().signal } as const
+  expect(await mails.addAll([a, b, a].values(), options)).toEqual(["added", "added", "ignored"])
+})
+
 it("a promise client pauses a job type and one of its keys", async () => {
   const { dgen, mails } = await setUp()
   const options = { signal: new AbortController().signal }

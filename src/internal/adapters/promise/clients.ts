@@ -116,7 +116,7 @@ export const makeJobsClient = (runner: Runner, type: any): JobsClient<any> => {
   const { iterate, run } = runner
   check(Predicate.isFunction(type?.layerWorker), "jobs", "the result of Jobs.make", type)
   const reads = { getData: 1, getState: 1, list: 0, counts: 0, getLimits: 1, isPaused: 0 }
-  const writes = { add: 2, remove: 1, resubmit: 1, requeue: 1, setLimits: 1, pause: 0, resume: 0 }
+  const writes = { add: 2, addAll: 1, remove: 1, resubmit: 1, requeue: 1, setLimits: 1, pause: 0, resume: 0 }
   return {
     work: makeWork(runner, type),
     ...convert(

@@ -4,7 +4,7 @@ import type * as Schema from "effect/Schema"
 import type * as Stream from "effect/Stream"
 import type * as DurableDeferred from "effect/workflow/DurableDeferred"
 import type * as Workflow from "effect/workflow/Workflow"
-import type { Job, JobType, Parent, ParentResult, WorkerOptions } from "../../../Jobs.ts"
+import type { Job, JobType, NewJob, Parent, ParentResult, WorkerOptions } from "../../../Jobs.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { TimerOptions } from "../../server/definition/options.ts"
 import type * as Protocol from "../../server/definition/protocol.ts"
@@ -155,6 +155,7 @@ export type JobsClient<A> =
       options?: WorkerOptions & Abortable
     ) => Promise<Worker>
     readonly add: WithOptions<JobType<A>["add"], [id: Tuple.Element, data: A]>
+    readonly addAll: WithOptions<JobType<A>["addAll"], [jobs: Iterable<NewJob<A>>]>
     readonly resubmit: WithOptions<JobType<A>["resubmit"], [id: Tuple.Element]>
     readonly list: WithOptions<JobType<A>["list"], []>
   }
