@@ -107,6 +107,7 @@ describe("snippets in the documentation", () => {
   it("only the documents that a test follows have blocks that are files", () => {
     assert.deepStrictEqual([...new Set(files.map(documentOf))], [
       "docs/guides/tutorial.md",
+      "docs/how-to/bullmq.md",
       "docs/how-to/nextjs.md",
       "docs/operations/deploying.md",
       "docs/operations/stores.md"

@@ -4,6 +4,7 @@ import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import { AsyncLocalStorage } from "node:async_hooks"
 import { once } from "node:events"
+import { setTimeout } from "node:timers/promises"
 import { expect, it, onTestFinished } from "vitest"
 
 const Mails = Jobs.make("mails", { data: Schema.String, maxAttempts: 1 })
@@ -134,6 +135,34 @@ it("after the grace, an aborted handler can still save its progress, and its job
   controller.abort()
   await worker.stop()
   expect((await mails.list()).items).toMatchObject([{ state: "pending", attempts: 0, data: { success: "half" } }])
+})
+
+it("a handler that throws the reason of its stopSignal keeps its only attempt", async () => {
+  const { mails } = await setUp()
+  const started = gate()
+  const worker = await mails.work(async (_, { stopSignal }) => {
+    started.resolve()
+    await setTimeout(3_600_000, undefined, { signal: stopSignal })
+  }, { shutdownGrace: "1 hour" })
+  await mails.add(1, "first")
+  await started.promise
+  await worker.stop()
+  expect((await mails.list()).items).toMatchObject([{ state: "pending", attempts: 0 }])
+})
+
+it("an async handler overrides the retry schedule by throwing, and is not repeated for a result of another type", async () => {
+  const receipts = (await setUp()).dgen.jobs(Receipts)
+  await receipts.work(async ({ attempt, id }) => {
+    if (attempt === 1) throw new Jobs.RetryAfter({ delay: 1 })
+    if (id === 1) throw new Jobs.PermanentFailure({ cause: new Error("no such customer") })
+    return { messageId: 7 } as any
+  }, { retry: Schedule.spaced("1 hour") })
+  await receipts.addAll([{ id: 1, data: "" }, { id: 2, data: "" }])
+  await Promise.all([receipts.awaitEnd(1), receipts.awaitEnd(2)])
+  expect((await receipts.list()).items).toMatchObject([
+    { state: "dead", attempts: 2, error: expect.stringContaining("no such customer") },
+    { state: "dead", attempts: 2, error: expect.stringContaining("succeeded") }
+  ])
 })
 
 it("a handler that ignores its signal does not block a stop, and cannot change its job afterwards", async () => {
