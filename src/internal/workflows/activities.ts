@@ -117,15 +117,18 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(run: Run, execute: 
 })
 
 /** Like `activity.executeEncoded`, which would hide an error that the activity does not declare. */
-const executeEncoded = <R>(
+const executeEncoded = <E>(
   run: Run,
   subject: Values.Subject,
-  { errorSchema, execute, successSchema }: Values.ExitSchemas & { readonly execute: Effect.Effect<unknown, unknown, R> }
+  { errorSchema, successSchema }: Values.ExitSchemas,
+  execute: Effect.Effect<unknown, E>
 ) =>
-  // @effect-diagnostics-next-line anyUnknownInErrorContext:off
   Effect.matchEffect(obeyRetryErrors(run, execute), {
-    onFailure: (error) => Effect.flatMap(Effect.orDie(Values.encodeValue(subject, errorSchema, error)), Effect.fail),
-    onSuccess: (value) => Effect.orDie(Values.encodeValue(subject, successSchema, value))
+    onFailure: (error) =>
+      Effect.flatMap(Effect.orDie(Values.encodeValue(subject, errorSchema, error)), (json) =>
+        Effect.fail(json as Schema.Json)),
+    onSuccess: (value) =>
+      Effect.orDie(Values.encodeValue(subject, successSchema, value))
   })
 
 export const executeActivity = Effect.fnUntraced(function*(
@@ -153,9 +156,8 @@ export const executeActivity = Effect.fnUntraced(function*(
     const keys = new KeyScope(run, { name, number: attempt, call: inner!.call!, outer })
     const note = () => noteCompensations(run, own, keys)
     // @effect-diagnostics-next-line anyUnknownInErrorContext:off
-    const result = Workflow.intoResult(
-      Effect.onError(executeEncoded(run, subject, activity) as Effect.Effect<unknown, unknown>, note)
-    )
+    const encoded = executeEncoded(run, subject, activity, activity.execute as Effect.Effect<unknown, unknown>)
+    const result = Workflow.intoResult(Effect.onError(encoded, note))
     const store = (result: Workflow.Result<unknown, unknown>): Effect.Effect<unknown> => {
       if (result._tag === "Suspended") {
         return Effect.andThen(releaseInstance(run, own), redactCause(subject, activity, result))

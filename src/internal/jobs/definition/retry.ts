@@ -63,7 +63,7 @@ const replay = Effect.fnUntraced(function*(model: JobTypeModel, history: Readonl
     packed,
     packed === latest.error ? error : tryOr(() => restore(packed), error)
   ]))
-  const replayEarlier = (run: (failure: Failure) => Effect.Effect<unknown, unknown>) =>
+  const replayEarlier = <E>(run: (failure: Failure) => Effect.Effect<unknown, E>) =>
     // A schedule that logs has already logged these steps.
     Effect.provideService(Effect.forEach(earlier, run, { discard: true }), References.MinimumLogLevel, "None")
   let step = yield* Schedule.toStep(model.retry)

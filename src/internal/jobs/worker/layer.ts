@@ -197,6 +197,8 @@ const callWithBatchContext = <A, E, R>(
   stopping: Effect.Effect<void>
 ) =>
   Effect.scoped(Effect.gen(function*() {
+    // The signal of `Effect.abortSignal` is aborted when its scope closes, and has no reason.
+    // @effect-diagnostics-next-line abortControllerInEffect:off
     const controller = new AbortController()
     const stop = Effect.map(stopping, () => controller.abort(SHUTDOWN_REASON))
     yield* Effect.forkScoped(stop, { startImmediately: true })
