@@ -1,6 +1,6 @@
 /** Tests situations that must not stall a worker or a caller that waits for a job. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Option, Schema } from "effect"
+import { Effect, Option, Schedule, Schema } from "effect"
 import { Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { acceptNow, harness, openLayer, pass } from "./support.ts"
 
@@ -107,5 +107,36 @@ timed(
       assert.deepInclude({ ...error }, { _tag: "InvalidOption", option: Object.keys(options)[0]! })
     }
     assert.strictEqual((yield* transact(Work.counts)).pending, 2)
+  })
+)
+
+timed(
+  "a retry schedule that never answers stalls neither failed jobs nor those whose lease has expired",
+  0,
+  Effect.gen(function*() {
+    const retry = Schedule.tap(Schedule.forever, () => Effect.never)
+    const Stuck = Jobs.make("stuck", { data: Schema.Int, leaseTimeout: "10 seconds", retry })
+    yield* transact(Stuck.addAll(Array.from({ length: 20 }, (_, id) => ({ id, data: id }))))
+    yield* Effect.replicateEffect(acceptNow(Stuck), 10)
+    yield* openLayer(
+      Stuck.layerWorker(({ attempt }) => attempt === 1 ? Effect.fail("busy") : Effect.void, { concurrency: 10 })
+    )
+    yield* passSeconds(40)
+    const { items } = yield* transact(Stuck.list())
+    assert.deepStrictEqual(items.map(({ attempts, state }) => `${state} ${attempts}`), Array(20).fill("finished 2"))
+  })
+)
+
+timed(
+  "a job that is dead after an expired lease says whether its retry schedule has refused another attempt",
+  0,
+  Effect.gen(function*() {
+    const retry = Schedule.while(Schedule.forever, ({ input }) => input === "busy")
+    for (const maxAttempts of [1, 5]) {
+      const Picky = Jobs.make(maxAttempts, { data: Schema.Int, leaseTimeout: "1 second", maxAttempts, retry })
+      yield* Effect.all([transact(Picky.add(1, 1)), acceptNow(Picky), passSeconds(3)])
+      const { items } = yield* transact(Picky.list({ state: "dead" }))
+      assert.strictEqual(items[0]!.error.includes("retry schedule"), maxAttempts === 5)
+    }
   })
 )

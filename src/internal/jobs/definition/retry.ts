@@ -5,6 +5,7 @@
  * failure, with the time and the error from the job's history. The schedule then decides as it would in `Effect.retry`.
  */
 import * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -15,7 +16,7 @@ import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
-import { logError } from "../../base/telemetry/logging.ts"
+import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { type ErrorSnapshot, restoreSnapshot, takeSnapshot } from "./errorSnapshots.ts"
 import { decodeHistory, encodeHistory, estimateFailure, type Failure } from "./failureHistory.ts"
 import { DEFAULT_RETRY, elementToMapKey, type JobTypeModel, MAX_TIME_MILLIS } from "./model.ts"
@@ -26,6 +27,9 @@ const MAX_STEPS = 10_000
 
 /** The default schedule depends only on the number of attempts, and has reached its longest delay after this many. */
 const DEFAULT_RETRY_STEPS = 10
+
+/** The age of a transaction at which it stops waiting for schedules, in milliseconds. It must commit within five seconds. */
+const MAX_WAIT_MILLIS = 2_000
 
 /** The fields of a job's row on which its retries depend. `attempts` includes the attempt that has failed. */
 interface Attempts {
@@ -77,6 +81,25 @@ const replay = Effect.fnUntraced(function*(model: JobTypeModel, history: Readonl
 })
 
 /**
+ * Like `replay`, but lets the default schedule decide if the job's own keeps the transaction waiting. That transaction could
+ * never commit, and the worker would stand still. `nowMillis` is its start.
+ */
+const replayInTime = (model: JobTypeModel, history: ReadonlyArray<Failure>, error: unknown, nowMillis: number) => {
+  if (model.retry === DEFAULT_RETRY) return replay(model, history, error)
+  const problem = "the retry Schedule has not answered in time, so the default delay applies. It runs in a " +
+    "transaction: move slow work into the handler, and fail with RetryAfter"
+  return Effect.flatMap(Clock.currentTimeMillis, (millis) =>
+    Effect.timeoutOrElse(replay(model, history, error), {
+      duration: Math.min(MAX_WAIT_MILLIS, Math.max(0, nowMillis + MAX_WAIT_MILLIS - millis)),
+      orElse: () =>
+        Effect.andThen(
+          logWarning(`jobs of type ${formatElement(model.type)}: ${problem}`),
+          replay({ ...model, retry: DEFAULT_RETRY }, history, error)
+        )
+    }))
+}
+
+/**
  * Returns the retry after an attempt that has failed with `error`, or `undefined` if there is none: the error is permanent,
  * `maxAttempts` is reached, the schedule ends or dies, or the retry would be later than `MAX_TIME_MILLIS`.
  */
@@ -95,7 +118,7 @@ export const nextRetry = (
     ...decodeHistory(failures).filter(({ attempt }) => attempt < attempts),
     { attempt: attempts, millis: nowMillis, error: snapshot }
   ]
-  return Effect.matchCauseEffect(replay(model, history, error), {
+  return Effect.matchCauseEffect(replayInTime(model, history, error, nowMillis), {
     onSuccess: (scheduled) => {
       const delayMillis = (request && requestedDelayMillis(request)) ?? Math.ceil(scheduled)
       return nowMillis + delayMillis <= MAX_TIME_MILLIS

@@ -288,7 +288,9 @@ export const expire = Effect.fnUntraced(function*(jobScope: JobScope, id: Tuple.
   const cause = new Error(`job ${formatElement(id)}: the lease expired`)
   const retry = yield* nextRetry(model, row, tx.timeMillis, cause)
   deferredWrites(tx).notify(keys.revokedWatchKey)
-  const error = `the lease expired: no heartbeat within the lease timeout (attempt ${row.attempts})`
+  const isRefused = retry === undefined && row.attempts < model.maxAttempts
+  const error = `the lease expired: no heartbeat within the lease timeout (attempt ${row.attempts})` +
+    (isRefused ? ". The retry schedule, which receives an expiry as a plain Error, has ended" : "")
   yield* failAttempt(jobScope, id, row, {
     error,
     retryAt: retry && row.scheduledAt,
