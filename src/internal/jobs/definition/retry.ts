@@ -88,8 +88,10 @@ const replayInTime = (model: JobTypeModel, history: ReadonlyArray<Failure>, erro
   if (model.retry === DEFAULT_RETRY) return replay(model, history, error)
   const problem = "the retry Schedule has not answered in time, so the default delay applies. It runs in a " +
     "transaction: move slow work into the handler, and fail with RetryAfter"
+  // Without yields, the time limit cannot cut off a schedule that only computes.
+  const decide = Effect.provideService(replay(model, history, error), References.PreventSchedulerYield, true)
   return Effect.flatMap(Clock.currentTimeMillis, (millis) =>
-    Effect.timeoutOrElse(replay(model, history, error), {
+    Effect.timeoutOrElse(decide, {
       duration: Math.min(MAX_WAIT_MILLIS, Math.max(0, nowMillis + MAX_WAIT_MILLIS - millis)),
       orElse: () =>
         Effect.andThen(
