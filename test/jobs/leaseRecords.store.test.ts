@@ -82,7 +82,7 @@ jobsSuite("lease records", ({ live }) => {
         const attempts: Array<number> = []
         const worker = Work.layerWorker(({ attempt, id }) => {
           attempts.push(attempt)
-          if (id === givenUp) return Effect.succeed(attempt === 1 ? "unstorable" : "stored")
+          if (id === givenUp) return attempt === 1 ? Effect.fail("unstorable") : Effect.succeed("stored")
           return siblings === "are renewed" ? Effect.never : Effect.sleep(900)
         }, { concurrency: 3, shutdownGrace: 0 })
         yield* store.of(inOtherProcess(Effect.provide(Effect.sleep("15 seconds"), worker)))
