@@ -437,7 +437,7 @@ export const startTx = <
       : yield* resolveRecipient(tx, workflow, address.id, queueing.onEnd)
     yield* Executions.declareWorkflowSecrets(tx, workflow)
     const stored = { ...encoded, salt, ...(onEnd === undefined ? undefined : { onEnd }) }
-    const { started } = yield* Executions.start(tx, address, stored, trace, queueing)
+    const started = yield* Executions.startIfAbsent(tx, address, stored, trace, queueing)
     return { executionId: address.id, started }
   }))
 

@@ -1,8 +1,9 @@
 /** Tests `addAll` and the policies for an id that is in use. */
 import { assert } from "@effect/vitest"
 import { DateTime, Effect, Option, Schema, Stream } from "effect"
-import { Admin, DgenQueue, DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
+import { Admin, DgenQueue, DgenServer, Jobs, Tenant } from "effect-dgen"
 import { failWithDefect } from "../support/defects.ts"
+import { CHANGES, EXISTENCE_READS, overtaken } from "./existence.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, untyped } from "./support.ts"
 
@@ -13,22 +14,6 @@ const replaceIfEnded = { ifExists: "replaceIfEnded" } as const
 const claim = (type = Work) => Effect.map(acceptNow(type), (job) => job!)
 const jobs = (...ids: Array<string>) => ids.map((id) => ({ id, data: id }))
 const assertConsistent = Effect.map(Stream.runCollect(Admin.tenants.check()), (all) => assert.deepStrictEqual(all, []))
-
-/** Runs `body` in a transaction, and `meanwhile` between the body and the commit of its first attempt. */
-const overtaken = <A, E, E2>(
-  body: Effect.Effect<A, E, Transaction.Transaction>,
-  meanwhile: Effect.Effect<unknown, E2, Tenant.Tenant>
-) =>
-  Effect.gen(function*() {
-    const run = Effect.runPromiseWith(yield* Effect.context<Tenant.Tenant>())
-    let attempts = 0
-    const result = yield* transact(Effect.tap(body, () =>
-      Effect.andThen(
-        Transaction.set(["order"], new Uint8Array()),
-        ++attempts === 1 ? Effect.promise(() => run(meanwhile)) : Effect.void
-      )))
-    return { attempts, result }
-  })
 
 class Chat extends DgenServer.Service<Chat>()("Chat", {
   state: Schema.Void,
@@ -193,4 +178,24 @@ jobsSuite("replaceIfEnded", ({ live }) => {
         assert.deepStrictEqual(outcome, { attempts: 2, result: "added" })
       }), { discard: true })
   )
+})
+
+jobsSuite("conflicts of producers", ({ live }) => {
+  for (const [policy, { add, result }] of Object.entries(EXISTENCE_READS)) {
+    live(
+      `an add with the policy ${policy} conflicts only with a removal of the job, or with its first add`,
+      Effect.gen(function*() {
+        for (const { change, isKept, name, prepare, type } of CHANGES) {
+          const job = yield* prepare(name)
+          const expected = isKept ? { attempts: 1, result } : { attempts: 2, result: "added" }
+          assert.deepStrictEqual(yield* overtaken(add(type, name), change(name, job)), expected, name)
+          yield* type.removeAll()
+        }
+        assert.deepStrictEqual(yield* overtaken(add(Work, "new"), transact(Work.add("new", ""))), {
+          attempts: 2,
+          result
+        })
+      })
+    )
+  }
 })

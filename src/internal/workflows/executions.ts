@@ -42,6 +42,7 @@ import { newRow } from "../jobs/storage/stateMachine.ts"
 import { notifySubscribers } from "../store/tenant/keyWatcher.ts"
 import type { Attempt, ReadMode } from "../store/transaction/attempt.ts"
 import * as Chunks from "../store/transaction/chunks.ts"
+import { readExistence, removeRow } from "../store/transaction/existence.ts"
 import { sendEnd } from "./continuation.ts"
 import {
   type Address,
@@ -56,6 +57,7 @@ import {
   type Path,
   readEntry,
   readState,
+  requireState,
   type State,
   statusKey,
   statusPrefix,
@@ -215,6 +217,16 @@ export const start = Effect.fnUntraced(function*(
   return { state, started: true }
 })
 
+/** Like `start`, for a caller that only asks whether the execution is new, and so does not conflict with its runs. */
+export const startIfAbsent = (...[tx, address, ...rest]: Parameters<typeof start>): Effect.Effect<boolean> =>
+  Effect.flatMap(
+    allReads([
+      Effect.flatMapEager(readExistence(tx, keyOf(tx, address, "state")), (bytes) => requireState(address, bytes)),
+      Indexes.prefetchRows(jobScopeOf(tx, address), () => [address.id])
+    ]),
+    ([stored]) => stored ? Effect.succeed(false) : Effect.map(start(tx, address, ...rest), ({ started }) => started)
+  )
+
 /** Gives a leased execution a concurrency key, and returns it to the queue. */
 export const requeueWithKey = (tx: Attempt, address: Address, state: State, change: Partial<State>, lane: Lane) =>
   setJob(tx, address, "due", writeState(tx, address, state, change), lane)
@@ -251,13 +263,15 @@ export const writeOnce = Effect.fnUntraced(function*(
 ) {
   const isOwn = writer === "ownRun"
   const [storedState, storedEntry, ordinal] = yield* allReads([
-    readState(tx, address),
+    tx.get(keyOf(tx, address, "state"), "snapshot"),
     readEntry(tx, address, "history", path),
     readOrdinal(tx, address)
   ])
+  // A repeated write does not depend on the state, and so does not conflict with the execution's runs.
+  if (storedEntry !== undefined) return storedEntry
   if (storedState === undefined) yield* Indexes.load(jobScopeOf(tx, address), address.id)
   // Another fiber of this transaction may have changed the execution during the reads.
-  const existing = storedEntry ?? (yield* readEntry(tx, address, "history", path))
+  const existing = yield* readEntry(tx, address, "history", path)
   const state = yield* readState(tx, address)
   if (existing !== undefined || state?.status === "succeeded" || state?.status === "interrupted") return existing
   // The result of a queue element cannot precede its execution, so that execution was removed.
@@ -473,7 +487,7 @@ export const clearRows = (tx: Attempt, address: Address, state: State | undefine
   for (const kind of ["signal", "inbox", "parent", "result", "waits", "history"] as const) {
     Chunks.clear(tx, keyOf(tx, address, kind))
   }
-  tx.clear(keyOf(tx, address, "state"))
+  removeRow(tx, keyOf(tx, address, "state"))
   if (state !== undefined) {
     retireStartTime(tx, address, state.startedAt)
     for (const key of [statusKey(tx, address, state), ...originRows(tx, address, state)]) tx.clear(key)

@@ -61,13 +61,19 @@ export const upsert = (s: string, condition: string, isAdd: boolean): string => 
       THEN d.key END hot_key`
 }
 
-/** Defines `make_hot`, which moves the value of a key to `hot_values`. */
+/**
+ * Defines `make_hot`, which moves the value of a key to `hot_values`. It replaces the row instead of updating it, because a
+ * transaction with an older snapshot takes an updated row as proof that its key still exists (`stagedCommit.ts`).
+ */
 const makeHotFunction = (s: string): string => `
 CREATE FUNCTION ${s}.make_hot(a_key bytea, a_version bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+  old bytea;
 BEGIN
-  WITH old AS (SELECT d.ctid, d.value FROM ${s}.data d WHERE d.key = a_key AND d.value IS NOT NULL),
-    moved AS (UPDATE ${s}.data d SET value = NULL WHERE d.ctid = (SELECT ctid FROM old))
-  INSERT INTO ${s}.hot_values (key, generation, writes, value) SELECT a_key, a_version, 1, value FROM old;
+  DELETE FROM ${s}.data d WHERE d.key = a_key AND d.value IS NOT NULL RETURNING d.value INTO old;
+  IF NOT FOUND THEN RETURN; END IF;
+  INSERT INTO ${s}.data (key, value) VALUES (a_key, NULL);
+  INSERT INTO ${s}.hot_values (key, generation, writes, value) VALUES (a_key, a_version, 1, old);
 END $$`
 
 /**

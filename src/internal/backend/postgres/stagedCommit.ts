@@ -4,7 +4,8 @@
  * 1. Only then are the partition locks acquired: all of them, in sorted order, before the first partition is committed.
  * 2. Under the lock, the trigger checks that every range that the transaction depends on has the contents that it read.
  *    The transaction could therefore have run entirely at this point, however long ago it began. Otherwise the trigger
- *    raises a serialization failure.
+ *    raises a serialization failure. A key of which only the existence matters (`store/transaction/existence.ts`) may also
+ *    have another value, if no pending commit writes to it.
  * 3. At READ COMMITTED the writes are applied. At the other isolation levels they become a pending commit
  *    (`pendingFunctions.ts`).
  * 4. The trigger notifies inside the transaction, because no library code runs after the commit. The notification also
@@ -24,19 +25,21 @@ import * as Literals from "./literals.ts"
 import { coarseRange, collectWrites, writtenKeys } from "./mutationFunctions.ts"
 import { isPendingIn, PLANNER_SETTINGS } from "./readFunctions.ts"
 import { isRemovedFunction } from "./removedPartitions.ts"
-import { finalizedSetting, QUEUED_SETTING, stagedRowIds } from "./stagedWrites.ts"
+import { finalizedSetting, pendingKeys, QUEUED_SETTING, stagedRowIds } from "./stagedWrites.ts"
 
 /**
  * Defines `is_unchanged_since_snapshot`, which validates the reads of a transaction whose snapshot is old. Every read
  * is of one short key. Locking a row raises a serialization failure if the row was changed or deleted after the
  * snapshot. `is_unwritten` finds the rows that were inserted after it. A hot key has a row to lock even if it does not
- * exist.
+ * exist. The weaker lock FOR KEY SHARE fails only for a row that was deleted, which includes one that became hot.
  */
 const isUnchangedFunction = (s: string): string => `
 CREATE FUNCTION ${s}.is_unchanged_since_snapshot(a_lock bigint, a_partition bytea, a_reads ${s}.read_digest[])
 RETURNS boolean LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
-  written bytea[] := ARRAY(SELECT q.b FROM unnest(a_reads) q WHERE q.digest <> '');
+  found_keys bytea[] := ARRAY(SELECT q.b FROM unnest(a_reads) q WHERE q.digest <> '' AND q.is_existence);
+  read_keys bytea[] := ARRAY(SELECT q.b FROM unnest(a_reads) q WHERE q.digest <> '' AND NOT q.is_existence);
+  written bytea[] := found_keys || read_keys;
   stored bytea[];
   hot bytea[];
   last_seen bigint;
@@ -44,7 +47,8 @@ BEGIN
   IF cardinality(a_reads) = 0 THEN RETURN true; END IF;
   hot := ARRAY(SELECT h.key FROM unnest(a_reads) q, LATERAL (SELECT h.key ${fromHotRow(s, "q.b")} FOR SHARE) h);
   IF cardinality(written) > 0 THEN
-    stored := ARRAY(SELECT d.key FROM ${s}.data d WHERE d.key = ANY (written) FOR SHARE);
+    stored := ARRAY(SELECT d.key FROM ${s}.data d WHERE d.key = ANY (found_keys) FOR KEY SHARE)
+      || ARRAY(SELECT d.key FROM ${s}.data d WHERE d.key = ANY (read_keys) FOR SHARE);
     SELECT max(lower(p.ids)) INTO last_seen FROM (SELECT r.ids FROM ${s}.pending_commits r
       WHERE ${isPendingIn(s, "a_partition")} AND r.keys && (SELECT range_agg(${
   coarseRange(s, "k", "k")
@@ -65,6 +69,7 @@ const MAX_QUEUE_USAGE = 0.9
 const triggerFunction = (s: string): string => {
   const own = "r.ctid = ANY (row_ids)"
   const ownInPartition = `${own} AND r.partition = h.partition`
+  const currentDigest = `${s}.range_digest(h.partition, q.b, q.e, pending_keys)`
   const durableSummary = `CASE WHEN ${IS_DURABLE_WHEN_VISIBLE} THEN h.summary END`
   return `
 CREATE FUNCTION ${s}.commit_staged_writes() RETURNS trigger LANGUAGE plpgsql VOLATILE ${PLANNER_SETTINGS} AS $$
@@ -74,6 +79,7 @@ DECLARE
   h record;
   digests ${s}.read_digest[];
   mutations ${s}.mutation[];
+  pending_keys ${s}.key_multirange;
   is_unchanged boolean;
   may_notify boolean;
   result bigint[];
@@ -103,7 +109,10 @@ BEGIN
     END IF;
     digests := ARRAY(SELECT DISTINCT unnest(r.reads) FROM ${s}.staged_writes r WHERE ${ownInPartition});
     IF sees_latest THEN
-      is_unchanged := NOT EXISTS (SELECT FROM unnest(digests) q WHERE q.digest <> ${s}.range_digest(h.partition, q.b, q.e));
+      pending_keys := ${pendingKeys(s, "h.partition")};
+      is_unchanged := NOT EXISTS (SELECT FROM unnest(digests) q
+        WHERE CASE WHEN q.is_existence AND q.digest <> '' AND NOT pending_keys && ${coarseRange(s, "q.b", "q.e")}
+          THEN ${currentDigest} = '' ELSE ${currentDigest} <> q.digest END);
     ELSE
       is_unchanged := ${s}.is_unchanged_since_snapshot(h.lock_id, h.partition, digests);
     END IF;

@@ -58,19 +58,28 @@ const tableStatement = (s: string): string =>
   `keys ${s}.key_multirange NOT NULL, reads ${s}.read_digest[] NOT NULL, writes ${s}.mutation[] NOT NULL, ` +
   "PRIMARY KEY (xact, call))"
 
+/** Builds the coarse ranges of the writes of all pending commits of a partition. */
+export const pendingKeys = (s: string, partition: string): string =>
+  `(SELECT COALESCE(range_agg(k), '{}') FROM ${s}.pending_commits r, unnest(r.keys) k WHERE ${
+    isPendingIn(s, partition)
+  })`
+
 /**
  * Defines `range_digest`, a hash of the rows in a range and of the ids of the pending commits that write to it. It is
- * empty if there are none of either.
+ * empty if there are none of either. `a_pending` is the result of `pendingKeys`, which spares most ranges a look at
+ * those commits, however large they are.
  */
 const rangeDigestFunction = (s: string): string => `
-CREATE FUNCTION ${s}.range_digest(a_partition bytea, a_begin bytea, a_end bytea)
+CREATE FUNCTION ${s}.range_digest(a_partition bytea, a_begin bytea, a_end bytea, a_pending ${s}.key_multirange)
 RETURNS bytea LANGUAGE plpgsql STABLE AS $$
 BEGIN
   RETURN (SELECT COALESCE(sha256(string_agg(r.item, '' ORDER BY r.item)), '') FROM (
     SELECT sha256(d.key) || sha256(d.value) item FROM ${entries(s)} d WHERE d.key >= a_begin AND d.key < a_end UNION ALL
     SELECT sha256(d.key) || sha256(d.value) FROM ${s}.long_keys d WHERE ${longKeysBetween("a_begin", "a_end")} UNION ALL
-    SELECT sha256(int8send(lower(r.ids))) FROM ${s}.pending_commits r
-      WHERE ${isPendingIn(s, "a_partition")} AND r.keys && ${coarseRange(s, "a_begin", "a_end")}) r);
+    SELECT sha256(int8send(lower(r.ids))) FROM ${s}.pending_commits r WHERE a_pending && ${
+  coarseRange(s, "a_begin", "a_end")
+}
+      AND ${isPendingIn(s, "a_partition")} AND r.keys && ${coarseRange(s, "a_begin", "a_end")}) r);
 END $$`
 
 /** Defines `begin_call`, which takes the call's snapshot and describes the transaction. */
@@ -98,58 +107,66 @@ END $$`
 
 /** Builds the reads of a request, which is a JSON array of `[begin, end, limit, direction]`. */
 const readsOf = (request: string): string =>
-  `(SELECT b, e, e = b || decode('00', 'hex') is_point, (j->>2)::bigint l, (j->>3)::int direction, n
-    FROM json_array_elements(${request}) WITH ORDINALITY q (j, n), decode(j->>0, 'hex') b, decode(j->>1, 'hex') e)`
+  `(SELECT b, e, e = b || decode('00', 'hex') is_point, (j->>2)::bigint l, (j->>3)::int direction
+    FROM json_array_elements(${request}) q (j), decode(j->>0, 'hex') b, decode(j->>1, 'hex') e)`
 
 /**
  * Defines `read_in_snapshot`, which the cursor calls so that it sees the cursor's snapshot. Its arguments are in a
- * setting. For each read it returns the stored rows, and the merged pending and staged writes to the range. A point
- * read, and a read with limit 0, also have the range's digest, unless the transaction has overwritten the key and
- * therefore does not depend on it.
+ * setting. It returns the stored rows with the numbers of their reads, the digest of each point read and of each read with
+ * limit 0, and the merged pending and staged writes that overlap any read. Each statement serves all reads, because one per
+ * read would pass over the request or the writes each time.
  */
 const readInSnapshotFunction = (s: string): string => {
   const isPending = isPendingIn(s, "a_partition")
-  const overlaps = `r.partition = a_partition AND r.keys && ${coarseRange(s, "q.b", "q.e")}
-      AND ${writtenRange(s)} && ${s}.key_range(q.b, q.e)`
+  const overlaps = `r.partition = a_partition AND r.keys && coarse_keys AND read_keys && ${writtenRange(s)}`
+  const toJson = (writes: string) =>
+    `(SELECT COALESCE(json_agg(json_build_array(w.op, encode(w.key, 'hex'),
+      CASE WHEN w.op <> 'versionstampedKey' THEN encode(w.value, 'hex') END, w.stamp)), '[]')
+    FROM unnest(${s}.merge_writes(${writes})) w)`
   return `
 CREATE FUNCTION ${s}.read_in_snapshot() RETURNS json LANGUAGE plpgsql STABLE AS $$
 DECLARE
   request json := current_setting(${READS_SETTING});
   a_partition bytea := decode(request->>'partition', 'hex');
   row_ids tid[] := ${stagedRowIds(s)};
-  is_log_durable boolean := (SELECT g.is_durable FROM ${s}.conflict_log g WHERE g.partition = a_partition
-    ORDER BY g.version DESC LIMIT 1);
-  is_unconfirmed boolean;
-  q record;
+  begins bytea[];
+  ends bytea[];
+  limits bigint[];
+  directions int[];
+  read_keys ${s}.key_multirange;
+  coarse_keys ${s}.key_multirange;
+  pending_keys ${s}.key_multirange;
+  is_unconfirmed boolean := false;
   found_rows json;
-  digest bytea := '';
+  digests json;
   pending ${s}.mutation[] := '{}';
   staged ${s}.mutation[];
-  results json[];
 BEGIN
-  FOR q IN SELECT * FROM ${readsOf("request->'reads'")} r ORDER BY r.n LOOP
-    is_unconfirmed := false;
-    IF request->>'isUnwritten' = 'false' THEN
-      SELECT json_agg(json_build_array(r.k, r.v)) INTO found_rows FROM ${s}.read(a_partition, NULL, NULL, ARRAY[q.b],
-        ARRAY[q.e], ARRAY[q.l], ARRAY[q.direction], NULL, NULL, NULL) r WHERE r.k IS NOT NULL;
+  SELECT array_agg(q.b), array_agg(q.e), array_agg(q.l), array_agg(q.direction), range_agg(${s}.key_range(q.b, q.e)),
+      range_agg(${coarseRange(s, "q.b", "q.e")})
+    INTO begins, ends, limits, directions, read_keys, coarse_keys FROM ${readsOf("request->'reads'")} q;
+  IF request->>'isUnwritten' = 'true' THEN
+    digests := to_json(array_fill(''::text, ARRAY[cardinality(begins)]));
+  ELSE
+    SELECT json_agg(json_build_array(r.i, r.k, r.v)) INTO found_rows FROM ${s}.read(a_partition, NULL, NULL, begins, ends,
+      limits, directions, NULL, NULL, NULL) r WHERE r.k IS NOT NULL;
+    pending_keys := ${pendingKeys(s, "a_partition")};
+    IF pending_keys && coarse_keys THEN
       pending := ${collectWrites(s, `${s}.pending_commits`, `${isPending} AND ${overlaps}`, "r.ids")};
-      IF cardinality(pending) > 0 THEN
-        is_unconfirmed := EXISTS (SELECT FROM ${s}.pending_commits r WHERE ${isPending} AND NOT r.is_durable);
-      END IF;
-      digest := CASE WHEN q.is_point OR q.l = 0 THEN ${s}.range_digest(a_partition, q.b, q.e) END;
+      is_unconfirmed := cardinality(pending) > 0
+        AND EXISTS (SELECT FROM ${s}.pending_commits r WHERE ${isPending} AND NOT r.is_durable);
     END IF;
-    IF NOT is_log_durable AND NOT is_unconfirmed THEN
-      is_unconfirmed := cardinality(${s}.unconfirmed_reads(a_partition, NULL, ARRAY[q.b], ARRAY[q.e])) > 0;
-    END IF;
-    staged := ${collectWrites(s, `${s}.staged_writes`, `r.ctid = ANY (row_ids) AND ${overlaps}`, "r.call")};
-    results[q.n] := json_build_object('rows', COALESCE(found_rows, '[]'), 'isPending', cardinality(pending) > 0,
-      'isUnconfirmed', is_unconfirmed, 'digest', (SELECT encode(digest, 'hex')
-        WHERE NOT (q.is_point AND EXISTS (SELECT FROM unnest(staged) w WHERE w.op <> 'add'))),
-      'writes', (SELECT COALESCE(json_agg(json_build_array(w.op, encode(w.key, 'hex'),
-          CASE WHEN w.op <> 'versionstampedKey' THEN encode(w.value, 'hex') END, w.stamp)), '[]')
-        FROM unnest(${s}.merge_writes(pending || staged)) w));
-  END LOOP;
-  RETURN array_to_json(results);
+    SELECT json_agg(CASE WHEN q.e = q.b || decode('00', 'hex') OR q.l = 0
+        THEN encode(${s}.range_digest(a_partition, q.b, q.e, pending_keys), 'hex') END)
+      INTO digests FROM unnest(begins, ends, limits) q (b, e, l);
+  END IF;
+  IF NOT is_unconfirmed AND NOT (SELECT g.is_durable FROM ${s}.conflict_log g WHERE g.partition = a_partition
+      ORDER BY g.version DESC LIMIT 1) THEN
+    is_unconfirmed := COALESCE(cardinality(${s}.unconfirmed_reads(a_partition, NULL, begins, ends)), 0) > 0;
+  END IF;
+  staged := ${collectWrites(s, `${s}.staged_writes`, `r.ctid = ANY (row_ids) AND ${overlaps}`, "r.call")};
+  RETURN json_build_object('rows', COALESCE(found_rows, '[]'), 'digests', digests, 'isUnconfirmed', is_unconfirmed,
+    'pending', ${toJson("pending")}, 'staged', ${toJson("staged")});
 END $$`
 }
 
@@ -178,7 +195,7 @@ BEGIN
 END $$`
 
 /**
- * Defines `stage_call`, which appends the call's row. `a_reads` is a JSON array of `[begin, end, digest]`, and
+ * Defines `stage_call`, which appends the call's row. `a_reads` is a JSON array of `[begin, end, digest, is_existence]`, and
  * `a_writes` one of `[op, key, value, stamp]`. The trigger is deferred even if the application has made constraints
  * immediate.
  */
@@ -201,7 +218,7 @@ BEGIN
       writes)
     VALUES (pg_current_xact_id(), COALESCE(cardinality(row_ids), 0), decode(a_partition, 'hex'), a_lock, a_incarnation,
       a_user_versions, a_bytes, a_summary, ${writtenKeys(s, "mutations")},
-      ARRAY(SELECT (decode(j->>0, 'hex'), decode(j->>1, 'hex'), decode(j->>2, 'hex'))::${s}.read_digest
+      ARRAY(SELECT (decode(j->>0, 'hex'), decode(j->>1, 'hex'), decode(j->>2, 'hex'), (j->>3)::boolean)::${s}.read_digest
         FROM json_array_elements(a_reads) j), mutations)
     RETURNING ctid INTO row_id;
   IF current_setting(${QUEUED_SETTING}) = '' THEN
@@ -214,7 +231,7 @@ END $$`
 
 /** Returns the statements that create the table and its functions. */
 export const stagedWritesStatements = (s: string): ReadonlyArray<string> => [
-  `CREATE TYPE ${s}.read_digest AS (b bytea, e bytea, digest bytea)`,
+  `CREATE TYPE ${s}.read_digest AS (b bytea, e bytea, digest bytea, is_existence boolean)`,
   tableStatement(s),
   rangeDigestFunction(s),
   readInSnapshotFunction(s),

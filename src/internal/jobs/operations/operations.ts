@@ -80,6 +80,8 @@ export interface AddOptions<in A = any> extends DependencyOptions {
    * - `"replaceIfEnded"` leaves a pending or running job unchanged. It removes a finished or dead one, and adds a new job
    *   with these options and a new `idempotencyKey`.
    * - `"resubmit"` resubmits the job with the new data. The job keeps its priority and concurrency key.
+   *
+   * The first two depend only on whether the job exists, so a worker that keeps the job does not make them conflict.
    */
   readonly ifExists?: "error" | "ignore" | "replaceIfEnded" | "resubmit" | undefined
   /** An integer from -100 to 100. Due jobs with a higher priority are claimed first. The default is 0. */
@@ -219,14 +221,16 @@ export const addInScope = Effect.fnUntracedEager(function*(
   if (ifExists === "error" && parents.length === 0 && !jobScope.tx.hasSpeculated) {
     speculate(jobScope.tx, Bytes.singleKeyRange(jobScope.keys.job(id)), undefined)
   }
-  const stored = yield* Indexes.load(jobScope, id)
+  const dependsOn = ifExists === "error" || ifExists === "ignore" ? "existence" : "row"
+  const stored = yield* Indexes.loadWithoutLease(jobScope, id, dependsOn)
   const isReplaced = ifExists === "replaceIfEnded" && stored !== undefined && hasEnded(stored.state)
   const isNew = stored === undefined || isReplaced
   const rows = isNew && parents.length > 0 ? yield* loadParentRows(jobScope, id, parents) : []
   const isQueuedNow = scheduledAt === undefined && (isNew || ifExists === "resubmit")
   const order = isQueuedNow ? yield* currentOrder(jobScope.tx) : undefined
   // Another fiber of this transaction may have added the job during the reads.
-  const row = jobScope.tx.hasSet(jobScope.keys.job(id)) ? yield* Indexes.load(jobScope, id) : stored
+  const isWritten = jobScope.tx.hasSet(jobScope.keys.job(id))
+  const row = isWritten ? yield* Indexes.loadWithoutLease(jobScope, id, "row") : stored
   if (row === undefined || isReplaced) {
     if (row !== undefined) yield* Effect.andThen(Removal.removeJob(jobScope, id, row), recordRequeue(jobScope, id))
     const trace = traceToStore(jobScope.tx, currentTraceContext(context))

@@ -34,7 +34,7 @@ import { currentOrder } from "./commitOrder.ts"
 import { type JobEnding, sendContinuation } from "./continuations.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { reportFailure } from "./failureEvents.ts"
-import { isWaiting, load, tryLoad, writeJob } from "./indexes.ts"
+import { isWaiting, loadWithoutLease, tryLoad, writeJob } from "./indexes.ts"
 import { formatParentFailure } from "./parentFailure.ts"
 import {
   Dependents,
@@ -116,7 +116,7 @@ export const loadParentRows = (
       Effect.filterOrFail(
         sameElement(parent.type, child.model.type) && sameElement(parent.id, id)
           ? Effect.undefined
-          : load(genericJobScope(child.tx, parent.type), parent.id),
+          : loadWithoutLease(genericJobScope(child.tx, parent.type), parent.id, "row"),
         (row) => row !== undefined,
         () => new ParentNotFound({ type: child.model.type, id, parentType: parent.type, parentId: parent.id })
       ),

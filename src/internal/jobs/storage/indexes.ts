@@ -22,6 +22,7 @@ import { allReads } from "../../base/runtime/eager.ts"
 import type * as Table from "../../store/table/table.ts"
 import { recordChange } from "../../store/tenant/keyWatcher.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import { readExistence } from "../../store/transaction/existence.ts"
 import { damagedRowError, Halt, JobNotFound } from "../definition/errors.ts"
 import {
   DeadActions,
@@ -97,10 +98,20 @@ export const load = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<Store
     (row) => row === "unreadable" ? Effect.die(damagedRowError(jobScope.model.type, id)) : Effect.succeed(row)
   )
 
-/** Like `load`, for an id that has not been validated and a job that must exist. */
+/**
+ * Like `load`, for a caller that does not end the job's run, and so needs no conflict with the renewals of its lease. With
+ * `"existence"`, the caller conflicts only with the job's removal, and must depend on nothing in the row.
+ */
+export const loadWithoutLease = ({ keys, model, tx }: JobScope, id: Tuple.Element, dependsOn: "existence" | "row") =>
+  Effect.flatMapEager(dependsOn === "row" ? tx.get(keys.job(id)) : readExistence(tx, keys.job(id)), (bytes) => {
+    const row = bytes && decodeRow(bytes)
+    return bytes !== undefined && row === undefined ? Effect.die(damagedRowError(model.type, id)) : Effect.succeed(row)
+  })
+
+/** Like `loadWithoutLease`, for an id that has not been validated and a job that must exist. */
 export const requireRow = (jobScope: JobScope, id: Tuple.Element) =>
   Effect.filterOrFail(
-    Effect.andThen(checkId(jobScope.model, id), load(jobScope, id)),
+    Effect.andThen(checkId(jobScope.model, id), loadWithoutLease(jobScope, id, "row")),
     (row) => row !== undefined,
     () => new JobNotFound({ type: jobScope.model.type, id })
   )

@@ -5,6 +5,7 @@
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../base/encoding/counters.ts"
+import { removeRow } from "../../store/transaction/existence.ts"
 import { type State } from "../definition/layout.ts"
 import type { JobScope } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
@@ -75,7 +76,7 @@ export const removeDamaged = Effect.fnUntraced(function*(jobScope: JobScope, id:
   notifyChange(tx, keys, id)
   yield* resolveDependentsOfDamaged(jobScope, id)
   yield* clearParentLinks(jobScope, id)
-  tx.clear(keys.job(id))
+  removeRow(tx, keys.job(id))
   JobChunks.of(keys).clear(tx, [id])
   if (!wasRunning) return
   tx.add(keys.transition("running", "none"), Counters.PLUS_ONE)

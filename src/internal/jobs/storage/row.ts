@@ -16,6 +16,7 @@ import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
+import { removeRow } from "../../store/transaction/existence.ts"
 import { type ContinuationTarget, decodeTarget, encodeTarget } from "../definition/continuation.ts"
 import { type Lane, LANES } from "../definition/lanes.ts"
 import { type DependentsId, ID, JOB_ROWS, type JobKeys, JobType, type State, STATES } from "../definition/layout.ts"
@@ -405,7 +406,7 @@ export const writeRow = (
   if (before !== undefined && before.body !== after?.body) {
     for (const key of chunkKeys(keys, id, before.body)) tx.clear(key)
   }
-  if (after === undefined) return tx.clear(keys.job(id))
+  if (after === undefined) return removeRow(tx, keys.job(id))
   tx.set(keys.job(id), encodeRow(after))
   if (isPlaceholder(after.order)) stampRow(tx, keys.job(id))
   if (before?.body !== after.body && !isInline(after.body)) JobChunks.of(keys).set(tx, [id], after.body.bytes!)

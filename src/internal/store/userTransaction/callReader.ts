@@ -12,20 +12,47 @@ import * as Effect from "effect/Effect"
 import * as Semaphore from "effect/Semaphore"
 import type { DriverTransaction, KeyRange, KeyValue } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
+import { equalsBytes } from "../../../Tuple.ts"
 import { conflictError } from "../../backend/postgres/errors.ts"
 import { type Partition, partitionOf } from "../../backend/postgres/partitions.ts"
 import type { PendingCommits } from "../../backend/postgres/pendingCommits.ts"
 import type { ReadWriteSet } from "../../backend/postgres/writeSet.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { Attempt, type Keyspace } from "../transaction/attempt.ts"
-import type { RangeRead, RangeResult, ReadDigest, UserCall } from "./userCall.ts"
+import { overlappingWrites } from "./overlappingWrites.ts"
+import type { EncodedMutation, RangeRead, ReadDigest, ReadResults, UserCall } from "./userCall.ts"
 
 type Reads = Pick<DriverTransaction, "readVersion" | "get" | "getRange">
 
 const keyRead = (key: Uint8Array): RangeRead => ({ begin: key, end: Bytes.keyAfter(key), limit: 1, reverse: false })
 
-const toRows = ({ rows }: RangeResult): ReadonlyArray<KeyValue> =>
-  rows.map(([key, value]) => ({ key: Bytes.fromHex(key), value: Bytes.fromHex(value) }))
+interface RangeResult {
+  readonly rows: ReadonlyArray<KeyValue>
+  /** The writes of pending commits and earlier calls to the range, which `rows` does not include. */
+  readonly writes: ReadonlyArray<EncodedMutation>
+  /** Whether a pending commit writes to the range. */
+  readonly isPending: boolean
+  /** `null` if the read has no digest, or if an earlier call has overwritten its one key, and so hides what is stored. */
+  readonly digest: string | null
+}
+
+const toRangeResults = (reads: ReadonlyArray<RangeRead>, results: ReadResults): ReadonlyArray<RangeResult> => {
+  const rows = reads.map((): Array<KeyValue> => [])
+  for (const [read, key, value] of results.rows) {
+    rows[read - 1]!.push({ key: Bytes.fromHex(key), value: Bytes.fromHex(value) })
+  }
+  const pending = overlappingWrites(reads, results.pending)
+  const staged = overlappingWrites(reads, results.staged)
+  return reads.map(({ begin, end }, i) => {
+    const isOverwritten = staged[i]!.some(([op]) => op !== "add") && equalsBytes(end, Bytes.keyAfter(begin))
+    return {
+      rows: rows[i]!,
+      writes: [...pending[i]!, ...staged[i]!],
+      isPending: pending[i]!.length > 0,
+      digest: isOverwritten ? null : results.digests[i]!
+    }
+  })
+}
 
 const replay = (tx: Attempt, { writes }: RangeResult): void => {
   for (const [op, keyHex, valueHex, stamp] of writes) {
@@ -63,26 +90,32 @@ export class CallReader implements Reads {
       const keyString = Bytes.toLatin1(key)
       // The first digest is kept, so that a later read cannot hide a change.
       if (!this.#digests.has(keyString)) this.#digests.set(keyString, result.digest)
-      return this.#applyWrites(result, toRows(result)[0]?.value, (tx) => tx.get(key))
+      return this.#applyWrites(result, result.rows[0]?.value, (tx) => tx.get(key))
     })
 
   readonly getRange: Reads["getRange"] = (begin, end, options) =>
     Effect.flatMap(
       this.#fetch({ begin, end, ...options }),
-      (result) => this.#applyWrites(result, toRows(result), (tx) => tx.getRange(begin, end, options))
+      (result) => this.#applyWrites(result, result.rows, (tx) => tx.getRange(begin, end, options))
     )
 
   /** Returns the digests that the commit must check for the read conflicts of the call. */
-  digests({ readKeys, readRanges }: ReadWriteSet): Effect.Effect<ReadonlyArray<ReadDigest>, BackendError> {
-    const withDigest = ({ begin, end }: KeyRange, known?: string | null) =>
+  digests(
+    { readKeys, readRanges }: ReadWriteSet,
+    foundRows: ReadonlyMap<string, string>
+  ): Effect.Effect<ReadonlyArray<ReadDigest>, BackendError> {
+    const withDigest = ({ begin, end }: KeyRange, isExistence = false, known?: string | null) =>
       Effect.map(
         known !== undefined
           ? Effect.succeed({ digest: known })
           : this.#fetch({ begin, end, limit: 0, reverse: false }),
-        ({ digest }) => digest === null ? [] : [{ begin, end, digest }]
+        ({ digest }) => digest === null ? [] : [{ begin, end, digest, isExistence }]
       )
     const all = [
-      ...readKeys.map((key) => withDigest(keyRead(Bytes.fromLatin1(key)), this.#digests.get(key))),
+      ...readKeys.map((conflictKey) => {
+        const key = foundRows.get(conflictKey) ?? conflictKey
+        return withDigest(keyRead(Bytes.fromLatin1(key)), key !== conflictKey, this.#digests.get(key))
+      }),
       ...readRanges.map((range) => withDigest(range))
     ]
     return Effect.map(Effect.all(all, { concurrency: "unbounded" }), (digests) => digests.flat())
@@ -98,16 +131,14 @@ export class CallReader implements Reads {
         if (entry.result !== undefined) return Effect.void
         const reads = this.#queue.map((queued) => queued.read)
         return Effect.map(this.#call.read(this.#partition, reads), (results) => {
-          const answered = this.#queue.splice(0, results.length)
-          answered.forEach((queued, index) => {
-            queued.result = results[index]!
+          this.hasUnconfirmedReads ||= results.isUnconfirmed
+          const answered = this.#queue.splice(0, reads.length)
+          toRangeResults(reads, results).forEach((result, index) => {
+            answered[index]!.result = result
           })
         })
       })
-      return Effect.map(Effect.andThen(Effect.yieldNow, this.#sending.withPermit(send)), () => {
-        this.hasUnconfirmedReads ||= entry.result!.isUnconfirmed
-        return entry.result!
-      })
+      return Effect.map(Effect.andThen(Effect.yieldNow, this.#sending.withPermit(send)), () => entry.result!)
     })
   }
 
@@ -120,8 +151,8 @@ export class CallReader implements Reads {
     if (result.writes.length === 0) return Effect.succeed(stored)
     const driver: DriverTransaction = {
       readVersion: this.readVersion,
-      get: () => Effect.succeed(toRows(result)[0]?.value),
-      getRange: (begin, end, options) => Effect.map(this.#fetch({ begin, end, ...options }), toRows),
+      get: () => Effect.succeed(result.rows[0]?.value),
+      getRange: (begin, end, options) => Effect.map(this.#fetch({ begin, end, ...options }), ({ rows }) => rows),
       commit: () => Effect.never,
       close: () => {}
     }

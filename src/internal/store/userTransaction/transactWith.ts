@@ -27,6 +27,7 @@ import { CurrentLocalHosts } from "../tenant/localHosts.ts"
 import { CurrentPendingReplies } from "../tenant/pendingReplies.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt.ts"
+import { foundRows } from "../transaction/existence.ts"
 import { runOnce } from "../transaction/runAttempt.ts"
 import { CurrentAttempt } from "../transaction/service.ts"
 import { CallReader } from "./callReader.ts"
@@ -115,7 +116,8 @@ const stage = Effect.fnUntraced(function*(
   call: UserCall,
   reader: CallReader,
   info: UserTransactionInfo,
-  request: CommitRequest
+  request: CommitRequest,
+  attempt: Attempt
 ): Effect.fn.Return<void, BackendError> {
   if (request.watches.length > 0) {
     return yield* invalidArgument(
@@ -129,7 +131,11 @@ const stage = Effect.fnUntraced(function*(
   })
   const problem = findUncheckableRead(info, rwSet)
   if (problem !== undefined) return yield* invalidArgument(problem)
-  yield* call.stage({ ...info, bytes: info.bytes + rwSet.bytes }, rwSet, yield* reader.digests(rwSet))
+  yield* call.stage(
+    { ...info, bytes: info.bytes + rwSet.bytes },
+    rwSet,
+    yield* reader.digests(rwSet, foundRows(attempt))
+  )
 })
 
 /** Runs a transaction effect inside the transaction that is open on `client`. */
@@ -164,7 +170,7 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
     commit: (request) => {
       const mustConfirm = reader.hasUnconfirmedReads && request.mutations.length === 0
       const confirmed = mustConfirm ? confirmReads(internals, partition, info) : Effect.void
-      const staged = stage(call, reader, { ...info, userVersions: attempt!.nextUserVersion() }, request)
+      const staged = stage(call, reader, { ...info, userVersions: attempt!.nextUserVersion() }, request, attempt!)
       return Effect.as(Effect.andThen(confirmed, staged), new Uint8Array(VERSIONSTAMP_BYTES))
     },
     close: () => {}

@@ -38,23 +38,26 @@ export interface RangeRead extends KeyRange {
   readonly reverse: boolean
 }
 
-type EncodedMutation = readonly [op: Mutation["op"], key: string, value: string | null, stamp: number]
+export type EncodedMutation = readonly [op: Mutation["op"], key: string, value: string | null, stamp: number]
 
-export interface RangeResult {
-  /** The stored keys and values, in hexadecimal. */
-  readonly rows: ReadonlyArray<readonly [key: string, value: string]>
-  /** The writes of pending commits and earlier calls to the range, which `rows` does not include. */
-  readonly writes: ReadonlyArray<EncodedMutation>
-  /** Whether a pending commit writes to the range. */
-  readonly isPending: boolean
-  /** Whether the result may not be durable. */
+/** The result of a list of reads. Keys and values are in hexadecimal. */
+export interface ReadResults {
+  /** The stored rows, each with the number of its read, which starts at 1. */
+  readonly rows: ReadonlyArray<readonly [read: number, key: string, value: string]>
+  /** The digest of each read, or `null` if it has none. */
+  readonly digests: ReadonlyArray<string | null>
+  /** The writes of pending commits to any of the ranges, which `rows` does not include. */
+  readonly pending: ReadonlyArray<EncodedMutation>
+  /** Likewise, the writes of the transaction's earlier calls. */
+  readonly staged: ReadonlyArray<EncodedMutation>
+  /** Whether a result may not be durable. */
   readonly isUnconfirmed: boolean
-  /** `null` if the read has no digest. */
-  readonly digest: string | null
 }
 
 export interface ReadDigest extends KeyRange {
   readonly digest: string
+  /** Whether the call depends only on the existence of the key. */
+  readonly isExistence: boolean
 }
 
 export const partitionToHex = (partition: Partition): string => Bytes.toHex(Bytes.fromLatin1(partition))
@@ -104,7 +107,7 @@ export class UserCall {
     return this.#run("begin_call", [partitionToHex(partition)])
   }
 
-  read(partition: Partition, reads: ReadonlyArray<RangeRead>): Effect.Effect<ReadonlyArray<RangeResult>, BackendError> {
+  read(partition: Partition, reads: ReadonlyArray<RangeRead>): Effect.Effect<ReadResults, BackendError> {
     return this.#run("read_for_call", [
       ...this.#partitionArguments(partition),
       reads.map(({ begin, end, limit, reverse }) => [
@@ -129,7 +132,7 @@ export class UserCall {
       info.userVersions,
       info.bytes,
       this.#internals.context.summaries.encode(summarize([rwSet])),
-      digests.map(({ begin, digest, end }) => [Bytes.toHex(begin), Bytes.toHex(end), digest]),
+      digests.map(({ begin, digest, end, isExistence }) => [Bytes.toHex(begin), Bytes.toHex(end), digest, isExistence]),
       [...clears, ...rwSet.points.values(), ...rwSet.versionstampedKeys].map(encodeMutation)
     ])
   }
