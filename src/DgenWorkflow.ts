@@ -31,6 +31,7 @@ import type { BackendError } from "./BackendError.ts"
 import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 import type { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
 import * as Options from "./internal/base/encoding/options.ts"
+import { findUnknownOption } from "./internal/base/encoding/unknownOptions.ts"
 import { testClockCrypto } from "./internal/base/runtime/webCrypto.ts"
 import { currentTraceContext } from "./internal/base/telemetry/traceContext.ts"
 import { ATTEMPT_RULES, genericModel } from "./internal/jobs/definition/model.ts"
@@ -120,8 +121,8 @@ const RULES = {
 
 /**
  * Provides Effect's `WorkflowEngine` on the current tenant. The process runs the workflows whose `toLayer` it builds. It
- * can start, await, signal and interrupt any other workflow of the tenant. Failures of the store are retried. An invalid
- * option is a defect, and so is a second workflow or function with a name that is already registered.
+ * can start, await, signal and interrupt any other workflow of the tenant. Failures of the store are retried. An invalid or
+ * unknown option is a defect, and so is a second workflow or function with a name that is already registered.
  *
  * If the store is fenced for a migration, closed or corrupt, or the tenant was removed, `execute` and the other operations
  * fail with that `BackendError`. Effect's signatures cannot declare it, so test for it with `BackendError.isBackendError`
@@ -160,8 +161,9 @@ export const layer = (options?: LayerOptions): Layer.Layer<WorkflowEngine, Backe
   Layer.effect(
     WorkflowEngine,
     Effect.flatMap(CurrentTenant, (tenant) =>
-      Result.match(Options.parse(RULES, options), {
-        onFailure: (problem) => Effect.die(new InvalidOption(problem)),
+      Result.match(Options.parseExact(RULES, options, FlowControl.OPTION_PLACES), {
+        onFailure: (problem) =>
+          Effect.die(new InvalidOption(problem)),
         onSuccess: (settings) => makeEngine(tenant, settings)
       }))
   ).pipe(
@@ -477,7 +479,8 @@ export const interruptTx = (
       )
     }
     const address = { workflow: workflow._tag, id: executionId }
-    yield* Executions.interrupt(tx, address, options?.unsafe === true ? "unsafe" : "safe")
+    const { unsafe } = FlowControl.parse(workflow, { unsafe: Options.optional(Options.boolean) }, options ?? {})
+    yield* Executions.interrupt(tx, address, unsafe ? "unsafe" : "safe")
     return isUnfinished(yield* readState(tx, address))
   }))
 
@@ -520,6 +523,8 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
   options: { readonly token: DurableDeferred.Token; readonly exit: Exit.Exit<Success["Type"], Error["Type"]> }
 ): Effect.Effect<void, never, Transaction | Success["EncodingServices"] | Error["EncodingServices"]> =>
   withAttempt(Effect.fnUntraced(function*(tx) {
+    const unknown = findUnknownOption(options, ["token", "exit"])
+    if (unknown !== undefined) return yield* Effect.die(new InvalidOption(unknown))
     const { deferredName, executionId: id, workflowName: workflow } = yield* Effect.orDie(
       parseToken(deferred, options.token)
     )

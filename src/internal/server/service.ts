@@ -32,7 +32,7 @@ import type * as Erased from "./definition/erased.ts"
 import * as Model from "./definition/model.ts"
 import { DURABLE_RULES } from "./definition/optionRules.ts"
 import type { Address, HostOptions, Options } from "./definition/options.ts"
-import { invalidOption, parseOptions } from "./definition/parse.ts"
+import { invalidOption, parseExactOptions } from "./definition/parse.ts"
 import type { Messages, Protocol } from "./definition/protocol.ts"
 import type { ActionsOf, DeadLettersOf, Hosted, LockedOf } from "./definition/requirements.ts"
 import type { CastOperations } from "./definition/serviceClass.ts"
@@ -43,6 +43,7 @@ import type { Host } from "./host/host.ts"
 import { makeHostedClient, startGuest, startHost } from "./host/start.ts"
 import { remove } from "./lifecycle/kill.ts"
 import { purge } from "./lifecycle/purge.ts"
+import { OPTION_PLACES } from "./outbox/definition.ts"
 import { startOutboxWorker } from "./outbox/worker.ts"
 import { makeProjectionMethods } from "./projections/layer.ts"
 import { makeQueryMethods } from "./queries.ts"
@@ -202,7 +203,7 @@ const makeHandlerMethods = (
         if (!definition.hasDurableActions) {
           return yield* invalidOption(name, "actions", "must include a DgenServer.durable action to use layerDurable")
         }
-        const validated = yield* parseOptions(name, DURABLE_RULES, options)
+        const validated = yield* parseExactOptions(name, DURABLE_RULES, options, OPTION_PLACES)
         yield* Runtime.registerDefinition(definition, yield* CurrentTenant)
         yield* startOutboxWorker(definition, yield* Actions, validated)
       }))

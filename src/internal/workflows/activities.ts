@@ -13,6 +13,7 @@ import { equalsBytes } from "../../Tuple.ts"
 import { formatElement } from "../base/diagnostics/formatElement.ts"
 import { isInstanceOf } from "../base/diagnostics/formatValue.ts"
 import { hasSecret } from "../base/encoding/redaction.ts"
+import { findUnknownOption } from "../base/encoding/unknownOptions.ts"
 import { retryUntilSuccess } from "../base/runtime/backgroundLoop.ts"
 import { DURABLE_QUEUE_PREFIX, SLEEP_PREFIX } from "../base/runtime/effectInternals.ts"
 import { yieldInHandler } from "../base/runtime/handlerScheduler.ts"
@@ -28,6 +29,7 @@ import { jobTypeOf } from "./executions.ts"
 import { isSilent } from "./functionContext.ts"
 import { type Entry, formatAddress, type Path, problemOf, toEventKey } from "./layout.ts"
 import { backoffMillis } from "./lease.ts"
+import { OPTION_PLACES } from "./limits.ts"
 import type { Patches } from "./patches.ts"
 import { CurrentKeyScope, KeyScope } from "./providerKeys.ts"
 import { CurrentFrame, type Frame, type Run, withFrame } from "./run.ts"
@@ -241,7 +243,7 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
 
 /** Creates an activity whose attempts `commit` runs. */
 export const transactionalActivity = <Success extends Schema.Constraint, Error extends Schema.Constraint, E, R, R2>(
-  { error, execute, name, success }: {
+  options: {
     readonly name: string
     readonly success?: Success | undefined
     readonly error?: Error | undefined
@@ -249,6 +251,9 @@ export const transactionalActivity = <Success extends Schema.Constraint, Error e
   },
   commit: (step: Step<R>) => Effect.Effect<Entry, StepFailure, R2>
 ) => {
+  const { error, execute, name, success } = options
+  const unknown = findUnknownOption(options, ["name", "success", "error", "execute"], OPTION_PLACES)
+  if (unknown !== undefined) throw new TypeError(`the activity "${name}": ${unknown.option} ${unknown.problem}`)
   const schemas = { successSchema: success ?? Schema.Void, errorSchema: error ?? Schema.Never }
   const body = transactionalBody(name, schemas, execute, commit) as Effect.Effect<Success["Type"], Error["Type"], R2>
   return Activity.make({ name, success, error, execute: body })

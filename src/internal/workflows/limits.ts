@@ -18,6 +18,7 @@ import { InvalidOption } from "../base/diagnostics/invalidOption.ts"
 import { validateFilterOptions } from "../base/encoding/filterOptions.ts"
 import * as Options from "../base/encoding/options.ts"
 import { hasSecret } from "../base/encoding/redaction.ts"
+import type { OptionPlaces } from "../base/encoding/unknownOptions.ts"
 import { isUnreadableSecretError } from "../base/encoding/unreadableSecret.ts"
 import { type ContinuationSource, getContinuationSource } from "../jobs/definition/continuation.ts"
 import { FLOW_RULES, LEASE_TIMEOUT, MAX_TIME_MILLIS, PRIORITY } from "../jobs/definition/model.ts"
@@ -55,9 +56,17 @@ const START_RULES = {
 export const invalidOption = ({ _tag }: Workflow.Any, { option, problem }: Options.OptionProblem): InvalidOption =>
   new InvalidOption({ option, problem: `of the workflow ${formatElement(_tag)} ${problem}` })
 
-/** Unknown options are rejected, because a misspelt limit would otherwise be no limit. */
-const parse = <Rules extends Options.Rules>(workflow: Workflow.Any, rules: Rules, options: unknown) => {
-  const unknown = validateFilterOptions(options, Object.keys(rules).map((name) => name.replace(/Millis$/, "")))
+/** Tells where an option belongs that was given to another operation on workflows. */
+export const OPTION_PLACES: OptionPlaces = {
+  "on the workflow, in the annotation DgenWorkflow.Limits": Options.namesOf(RULES),
+  "on each execution, in startTx": Options.namesOf(START_RULES),
+  "on the engine, in DgenWorkflow.layer": ["concurrency", "retention", "shutdownGrace"],
+  "as the options times or schedule of Activity.retry, around an activity": ["maxAttempts", "retry"]
+}
+
+/** Validates the options of an operation on a workflow, which has no others than those of `rules`. Throws `InvalidOption`. */
+export const parse = <Rules extends Options.Rules>(workflow: Workflow.Any, rules: Rules, options: unknown) => {
+  const unknown = validateFilterOptions(options, Options.namesOf(rules), OPTION_PLACES)
   const parsed = unknown === undefined ? Options.parse(rules, options) : Result.fail(unknown)
   return Result.getOrThrowWith(parsed, (problem) => invalidOption(workflow, problem))
 }

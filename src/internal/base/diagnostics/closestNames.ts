@@ -54,6 +54,10 @@ export const closestNames = (
     .slice(0, limit)
     .map(({ name }) => name)
 
+/** Returns the name of which `wanted` is likely to be a misspelling: at most a third of its characters differ. */
+export const similarName = (wanted: string, names: ReadonlyArray<string>): string | undefined =>
+  closestNames(wanted, names, 1).find((name) => 3 * distance(wanted, name) <= name.length)
+
 /** Returns the closest names for an error that the dashboard can receive, up to `SuggestionLimit`. */
 export const suggest = (wanted: string, names: ReadonlyArray<string>): Effect.Effect<ReadonlyArray<string>> =>
   Effect.map(SuggestionLimit, (limit) => closestNames(wanted, names, limit))

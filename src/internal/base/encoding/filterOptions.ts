@@ -4,6 +4,7 @@
  */
 import { formatValue } from "../diagnostics/formatValue.ts"
 import { isPlainObject } from "../runtime/realms.ts"
+import { findUnknownOption, type OptionPlaces } from "./unknownOptions.ts"
 
 /**
  * Returns the problem with `options`, or `undefined` if it is a plain object that has only `allowedNames` as
@@ -11,13 +12,11 @@ import { isPlainObject } from "../runtime/realms.ts"
  */
 export const validateFilterOptions = (
   options: unknown,
-  allowedNames: ReadonlyArray<string>
+  allowedNames: ReadonlyArray<string>,
+  places?: OptionPlaces
 ): { readonly option: string; readonly problem: string } | undefined => {
   if (!isPlainObject(options)) {
     return { option: "options", problem: `must be a plain object, not ${formatValue(options)}` }
   }
-  const option = Object.keys(options).find((name) => !allowedNames.includes(name))
-  return option === undefined
-    ? undefined
-    : { option, problem: `is not a known option. Valid options are ${allowedNames.join(", ")}` }
+  return findUnknownOption(options, allowedNames, places)
 }

@@ -9,6 +9,7 @@ import * as Schema from "effect/Schema"
 import * as SchemaGetter from "effect/SchemaGetter"
 import { formatArgument } from "../diagnostics/formatValue.ts"
 import { durationToMillis, timeToMillis } from "./timeInput.ts"
+import { findUnknownOption, type OptionPlaces } from "./unknownOptions.ts"
 
 /** An invalid option and the requirement that it violates. */
 export interface OptionProblem {
@@ -39,6 +40,11 @@ export type Rules = Readonly<Record<string, Rule<unknown>>>
 /** The validated options for a table of rules. */
 export type Parsed<Table> = { readonly [Name in keyof Table]: Table[Name] extends Rule<infer A> ? A : never }
 
+const toOptionName = (rule: string): string => rule.replace(/Millis$/, "")
+
+/** Returns the names of the options to which a table of rules applies. */
+export const namesOf = (rules: Rules): ReadonlyArray<string> => Object.keys(rules).map(toOptionName)
+
 /**
  * Applies a table of rules to an options object, and fails with the first problem. Other options are ignored. A rule
  * named `timeoutMillis` applies to the option `timeout`.
@@ -52,12 +58,22 @@ export const parse = <Table extends Rules>(
   if (!Predicate.isObject(options)) return invalid("options", "an object", options)
   const parsed: Record<string, unknown> = {}
   for (const [name, { decode, expected }] of Object.entries(rules)) {
-    const option = name.replace(/Millis$/, "")
+    const option = toOptionName(name)
     const result = decode(options[option])
     if (Result.isFailure(result)) return invalid(option, expected, options[option])
     parsed[name] = result.success
   }
   return Result.succeed(parsed as Parsed<Table>)
+}
+
+/** Like `parse`, but refuses other options. */
+export const parseExact = <Table extends Rules>(
+  rules: Table,
+  options: unknown,
+  places?: OptionPlaces
+): Result.Result<Parsed<Table>, OptionProblem> => {
+  const unknown = findUnknownOption(options, namesOf(rules), places)
+  return unknown === undefined ? parse(rules, options) : Result.fail(unknown)
 }
 
 // --- schemas ---

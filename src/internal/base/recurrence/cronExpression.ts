@@ -99,6 +99,8 @@ const RULES = {
   onDstGap: Options.optional(Options.oneOf("run", "skip"), "run")
 }
 
+export const CRON_EXPRESSION_OPTIONS = Options.namesOf(RULES)
+
 interface ParsedCron {
   readonly cron: Cron.Cron
   readonly text: string

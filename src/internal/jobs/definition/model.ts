@@ -4,6 +4,7 @@ import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
+import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import type * as Schedule from "effect/Schedule"
 import * as Schema from "effect/Schema"
@@ -16,6 +17,7 @@ import { type Codec, getCodec, reportingProblem, tryPackValue, unpackValue } fro
 import * as Options from "../../base/encoding/options.ts"
 import { getMask } from "../../base/encoding/redaction.ts"
 import type { Mask } from "../../base/encoding/redactionMask.ts"
+import { findUnknownOption, type OptionPlaces } from "../../base/encoding/unknownOptions.ts"
 import { sharedWeakMap } from "../../base/runtime/acrossCopies.ts"
 import { cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
@@ -204,6 +206,28 @@ const RULES = {
   ...FLOW_RULES
 }
 
+/** The options of `add`. */
+export const ADD_OPTIONS = [
+  "scheduledAt",
+  "delay",
+  "ifExists",
+  "priority",
+  "concurrencyKey",
+  "onEnd",
+  "dependsOn",
+  "onParentFailure"
+]
+
+/** Tells where an option belongs that was given to another operation on jobs. */
+export const OPTION_PLACES: OptionPlaces = {
+  "on the job type, in Jobs.make": Options.namesOf(RULES).filter((name) => name !== "data"),
+  "on each job, in add": ADD_OPTIONS,
+  "as the first argument of add, or on each job of addAll": ["id"],
+  "on the worker, in layerWorker": ["concurrency", "shutdownGrace"],
+  "on a worker of batches, in layerBatchWorker": ["maxJobs", "maxWait"],
+  "on a schedule, in layerCron": ["cron", "timeZone"]
+}
+
 const validateType = (type: Tuple.Element): string | undefined => {
   const packed = Tuple.packResult([type])
   if (Result.isFailure(packed)) return `must be a tuple element: ${packed.failure.message}`
@@ -229,7 +253,7 @@ export const make = (type: Tuple.Element, input: JobTypeOptions): JobTypeModel =
   const typeProblem = validateType(type)
   if (typeProblem !== undefined) throw new TypeError(`Jobs.make: type ${typeProblem}`)
   const { data, retention, ...options } = Result.getOrThrowWith(
-    Options.parse(RULES, input),
+    Options.parseExact(RULES, input, OPTION_PLACES),
     ({ option, problem }) => new TypeError(`Jobs.make(${formatElement(type)}): ${option} ${problem}`)
   )
   const schema = data as JobTypeOptions["data"]
@@ -260,24 +284,30 @@ export const genericModel = (type: Tuple.Element): JobTypeModel => {
 export const invalidOption = ({ type }: JobTypeModel, option: string, problem: string) =>
   Effect.fail(new InvalidOption({ type, option, problem }))
 
-/** Validates that the options of an operation are an object. `undefined` becomes an empty object. */
-export const requireOptions = <O extends object>(model: JobTypeModel, options = {} as O) =>
-  typeof options === "object" && options !== null
-    ? Effect.succeed(options)
-    : invalidOption(model, "options", "must be an object")
+/** Validates that the options of an operation are an object with no other properties than `names`. `undefined` becomes `{}`. */
+export const requireOptions = <O extends object>(
+  model: JobTypeModel,
+  names: ReadonlyArray<string>,
+  options = {} as O
+): Effect.Effect<O, InvalidOption> => {
+  if (!Predicate.isObject(options)) return invalidOption(model, "options", "must be an object")
+  const unknown = findUnknownOption(options, names, OPTION_PLACES)
+  return unknown === undefined ? Effect.succeed(options) : invalidOption(model, unknown.option, unknown.problem)
+}
 
 /** Fails unless the `handler` of a layer is a function. */
 export const requireHandler = (model: JobTypeModel, handler: unknown): Effect.Effect<void, InvalidOption> =>
   typeof handler === "function" ? Effect.void : invalidOption(model, "handler", "must be a function")
 
-/** Validates the options of an operation and applies their defaults. */
+/** Validates the options of an operation, which has no others than those of `rules`, and applies their defaults. */
 export const parseOptions = <Rules extends Options.Rules>(
   { type }: JobTypeModel,
   rules: Rules,
   options: unknown
 ): Effect.Effect<Options.Parsed<Rules>, InvalidOption> =>
   Effect.fromResult(
-    Result.mapError(Options.parse(rules, options), (problem) => new InvalidOption({ type, ...problem }))
+    Result.mapError(Options.parseExact(rules, options, OPTION_PLACES), (problem) =>
+      new InvalidOption({ type, ...problem }))
   )
 
 /** The `timeout` option of a waiting operation. */

@@ -9,6 +9,7 @@ import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { oneAtATime } from "../../store/transaction/oneAtATime.ts"
 import {
+  ADD_OPTIONS,
   getJobKeys,
   getModel,
   invalidOption,
@@ -30,6 +31,8 @@ export interface NewJob<in out A> extends AddOptions<A> {
   readonly id: Tuple.Element
   readonly data: A
 }
+
+const JOB_FIELDS = ["id", "data", ...ADD_OPTIONS]
 
 /** An iterator, such as a generator, is empty when the transaction's next attempt reads it again. */
 const drain = memoize((iterator: Iterable<unknown>) => Array.from(iterator))
@@ -57,12 +60,15 @@ export const addAll = Effect.fnUntraced(function*(
   input: Iterable<NewJob<any>>,
   defaultsInput?: AddOptions
 ): Effect.fn.Return<ReadonlyArray<AddResult>, AddError, Transaction> {
-  const defaults = yield* requireOptions(model, defaultsInput)
+  const defaults = yield* requireOptions(model, ADD_OPTIONS, defaultsInput)
   const expected = "must be an iterable of { id, data }"
   if (!Predicate.isIterable(input)) return yield* invalidOption(model, "jobs", `${expected}, not ${formatValue(input)}`)
   const items = toArray(input)
-  const invalid = items.findIndex((item) => !Predicate.hasProperty(item, "id"))
-  if (invalid >= 0) return yield* invalidOption(model, "jobs", `${expected}, but the item at ${invalid} has no id`)
+  for (const [index, item] of items.entries()) {
+    if (Predicate.isObject(item)) yield* requireOptions(model, JOB_FIELDS, item)
+    if (Predicate.hasProperty(item, "id")) continue
+    return yield* invalidOption(model, "jobs", `${expected}, but the item at ${index} has no id`)
+  }
   const jobs = items.map((item) => withDefaults(item as NewJob<unknown>, defaults))
   const addEach = withJobScope(model, (jobScope, context) => {
     const rollback = jobScope.tx.savepoint()

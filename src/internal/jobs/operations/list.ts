@@ -21,6 +21,7 @@ import {
   type JobScope,
   type JobTypeModel,
   parseOptions,
+  requireOptions,
   toDateTime
 } from "../definition/model.ts"
 import { BatchBudget } from "../storage/batchLimits.ts"
@@ -167,7 +168,7 @@ const readIndexEntries = Effect.fnUntraced(
 
 export const list = (model: JobTypeModel, input?: ListOptions) =>
   Effect.map(
-    readPage(model, input),
+    Effect.flatMap(requireOptions(model, Options.namesOf(LIST_RULES), input), (options) => readPage(model, options)),
     ({ cursor, rows }) => ({ cursor, items: rows.map((job) => toListedJob(model, job)) })
   )
 
@@ -201,7 +202,8 @@ export interface StoredJob {
 /** Reads a page of undecoded jobs. `scanned` is the number of index entries read, including stale ones. */
 export const readPage = jobOperation(Effect.fnUntraced(function*(jobScope, input?: BoundedListOptions) {
   const { keys, model, tx } = jobScope
-  const options = { ...yield* parseOptions(model, LIST_RULES, input), upTo: input?.upTo }
+  const { upTo, ...given } = input ?? {}
+  const options = { ...yield* parseOptions(model, LIST_RULES, given), upTo }
   const { state } = options
   const limit = tx.pageSize(options.limit)
   const entries = yield* readIndexEntries(jobScope, options, limit)

@@ -30,6 +30,7 @@ import {
   type UndecodableData
 } from "../definition/errors.ts"
 import {
+  ADD_OPTIONS,
   checkId,
   decodeData,
   encodeData,
@@ -142,7 +143,10 @@ const ADD_RULES = {
 }
 
 const checkBasicOptions = Effect.fnUntraced(function*(model: JobTypeModel, options: AddOptions) {
-  const { ifExists, priority } = yield* parseOptions(model, ADD_RULES, options)
+  const { ifExists, priority } = yield* parseOptions(model, ADD_RULES, {
+    ifExists: options.ifExists,
+    priority: options.priority
+  })
   const { concurrencyKey } = options
   const problem = concurrencyKey === undefined ? undefined : validateElement(concurrencyKey)
   if (problem !== undefined) return yield* invalidOption(model, "concurrencyKey", `is invalid: ${problem}`)
@@ -152,7 +156,7 @@ const checkBasicOptions = Effect.fnUntraced(function*(model: JobTypeModel, optio
 /** Validates the id and all options of `add`, and applies the defaults. */
 const checkAddOptions = Effect.fnUntraced(
   function*(model: JobTypeModel, id: Tuple.Element, input: AddOptions | undefined, now: number) {
-    const options = yield* requireOptions(model, input)
+    const options = yield* requireOptions(model, ADD_OPTIONS, input)
     yield* checkId(model, id)
     const basic = yield* checkBasicOptions(model, options)
     const dependencies = yield* checkDependencies(model, options)
@@ -299,7 +303,7 @@ interface ResubmitOptions {
 
 /** Requests another run of the job with the given id. The caller needs no lease. */
 export const resubmit = jobOperation(Effect.fnUntraced(function*(jobScope, id: Tuple.Element, input?: ResubmitOptions) {
-  const options = yield* requireOptions(jobScope.model, input)
+  const options = yield* requireOptions(jobScope.model, ["scheduledAt", "data", "onEnd"], input)
   yield* checkId(jobScope.model, id)
   const scheduledAt = yield* parseTimeOption(jobScope.model, "scheduledAt", options.scheduledAt)
   const data = yield* encodeOptional(jobScope, id, options.data)
@@ -310,7 +314,7 @@ export const resubmit = jobOperation(Effect.fnUntraced(function*(jobScope, id: T
 
 /** Changes the priority or concurrency key of a pending job. Returns whether the job was pending. */
 export const move = jobOperation(Effect.fnUntraced(function*(jobScope, id: Tuple.Element, input: AddOptions) {
-  const options = yield* requireOptions(jobScope.model, input)
+  const options = yield* requireOptions(jobScope.model, ["priority", "concurrencyKey"], input)
   const row = yield* Indexes.requireRow(jobScope, id)
   const { concurrencyKey, priority } = yield* checkBasicOptions(jobScope.model, {
     priority: options.priority ?? row.priority,
@@ -410,7 +414,8 @@ export const finish = leaseOperation(Effect.fnUntraced(function*(lease, data?: u
 /** Requests another run of a job that the caller has leased, and renews the lease. */
 export const resubmitJob = leaseOperation(Effect.fnUntraced(function*(lease, input?: ResubmitOptions) {
   const { job, model, row, token } = lease
-  const scheduledAt = yield* parseTimeOption(model, "scheduledAt", (yield* requireOptions(model, input)).scheduledAt)
+  const options = yield* requireOptions(model, ["scheduledAt"], input)
+  const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt)
   StateMachine.renew(lease, job.id, row)
   const identity = deriveIdentity(row.identity, "next run")
   const updated = yield* StateMachine.resubmit(lease, job.id, row, { scheduledAt, identity })

@@ -2,14 +2,16 @@
 import * as Duration from "effect/Duration"
 import * as Result from "effect/Result"
 import * as Options from "../../base/encoding/options.ts"
+import { findUnknownOption } from "../../base/encoding/unknownOptions.ts"
 import {
+  CRON_EXPRESSION_OPTIONS,
   type CronExpression,
   type CronExpressionOptions,
   parseCronExpression
 } from "../../base/recurrence/cronExpression.ts"
 import type { MissedPolicy } from "../../base/recurrence/missed.ts"
 import { InvalidOption } from "../definition/errors.ts"
-import { type JobTypeModel, PRIORITY, validateElement } from "../definition/model.ts"
+import { type JobTypeModel, OPTION_PLACES, PRIORITY, validateElement } from "../definition/model.ts"
 
 /**
  * The options of `layerCron`.
@@ -61,6 +63,8 @@ const RULES = {
   priority: PRIORITY
 }
 
+const OPTION_NAMES = [...CRON_EXPRESSION_OPTIONS, "data", ...Options.namesOf(RULES)]
+
 export interface CronSchedule extends CronExpression, Options.Parsed<typeof RULES> {
   readonly name: string
   readonly makeData: (occurrenceMillis: number) => unknown
@@ -78,6 +82,8 @@ export const parseCronOptions = (
     // Check the longest possible job id.
     const idProblem = validateElement([name, Number.MAX_SAFE_INTEGER])
     if (idProblem !== undefined) return yield* invalid("name", `cannot be part of a job id: ${idProblem}`)
+    const unknown = findUnknownOption(options, OPTION_NAMES, OPTION_PLACES)
+    if (unknown !== undefined) return yield* Result.fail(unknown)
     const parsed = yield* Options.parse(RULES, options)
     if (parsed.missed === "all" && parsed.overlap === "skip") {
       return yield* invalid("overlap", "cannot be \"skip\" together with missed: \"all\". Remove one of them")

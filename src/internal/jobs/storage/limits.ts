@@ -15,6 +15,7 @@ import {
   jobOperation,
   type JobScope,
   type JobTypeModel,
+  OPTION_PLACES,
   parseOptions,
   RATE,
   type RateInput,
@@ -91,7 +92,7 @@ const checkKey = (model: JobTypeModel, concurrencyKey: Tuple.Element) => {
 
 /** A misspelt option, or a key that is `undefined` by mistake, would otherwise change the limits of all customers. */
 const parseChanges = Effect.fnUntraced(function*(model: JobTypeModel, input: LimitChanges) {
-  const unknown = validateFilterOptions(input, OPTION_NAMES)
+  const unknown = validateFilterOptions(input, OPTION_NAMES, OPTION_PLACES)
   if (unknown !== undefined) return yield* invalidOption(model, unknown.option, unknown.problem)
   if ("concurrencyKey" in input) {
     const advice = "Leave the property out to change the limits of the whole type"
@@ -102,7 +103,8 @@ const parseChanges = Effect.fnUntraced(function*(model: JobTypeModel, input: Lim
   } else if (input.pausedUntil !== undefined) {
     return yield* invalidOption(model, "pausedUntil", "needs a concurrencyKey. To stop the whole type, use pause")
   }
-  const changes = Object.entries(yield* parseOptions(model, RULES, input)).filter(([, value]) => value !== undefined)
+  const { concurrencyKey: _, ...limits } = input
+  const changes = Object.entries(yield* parseOptions(model, RULES, limits)).filter(([, value]) => value !== undefined)
   return Object.fromEntries(changes.map(([name, value]) => [name, value ?? undefined])) as Partial<OwnLimits>
 })
 

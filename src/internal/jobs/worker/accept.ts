@@ -88,9 +88,9 @@ export const accept = (
 ): Effect.Effect<Option.Option<Job<any>>, InvalidOption | BackendError, Tenant> =>
   Effect.scoped(Effect.gen(function*() {
     const runtime = yield* acquireTypeRuntime(model)
-    const options = yield* requireOptions(model, input)
+    const options = yield* requireOptions(model, ["maxScheduledTime", "timeout"], input)
     const maxScheduledTime = yield* parseTimeOption(model, "maxScheduledTime", options.maxScheduledTime)
-    const { timeoutMillis } = yield* parseOptions(model, WAIT_RULES, options)
+    const { timeoutMillis } = yield* parseOptions(model, WAIT_RULES, { timeout: options.timeout })
     if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) {
       return yield* Effect.delay(Effect.succeedNone, timeoutMillis)
     }

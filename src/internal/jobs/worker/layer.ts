@@ -48,6 +48,7 @@ const RULES = {
 }
 
 const BATCH_RULES = {
+  ...RULES,
   maxJobs: Options.optional(Options.integer(1, MAX_CONCURRENCY), 100),
   // The default collects jobs that arrive in quick succession, and keeps the latency of one job low.
   maxWaitMillis: Options.optional(Options.finiteDuration(0), 100)
@@ -112,10 +113,13 @@ interface WorkerConfig {
   readonly graceMillis: number
 }
 
-/** Validates the arguments of a worker's layer, and claims its job type until the scope closes. */
-const configureWorker = Effect.fnUntraced(function*(model: JobTypeModel, handler: unknown, options: unknown) {
+/** Validates the handler of a worker's layer, and claims its job type until the scope closes. */
+const configureWorker = Effect.fnUntraced(function*(
+  model: JobTypeModel,
+  handler: unknown,
+  { concurrency, maxAttempts, retry, shutdownGraceMillis }: Options.Parsed<typeof RULES>
+) {
   yield* requireHandler(model, handler)
-  const { concurrency, maxAttempts, retry, shutdownGraceMillis } = yield* parseOptions(model, RULES, options)
   // Workers of one definition share its jobs. Those of two definitions would run each other's jobs.
   const problem = "has a worker from another Jobs.make in this tenant layer. Give each job type its own name"
   yield* claimName(yield* CurrentTenant, ["job type", model.type], invalidOption(model, "type", problem), [model])
@@ -216,7 +220,7 @@ export const layerWorker = <A, E, R>(
   input?: WorkerOptions
 ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {
-    const config = yield* configureWorker(model, handler, input)
+    const config = yield* configureWorker(model, handler, yield* parseOptions(model, RULES, input))
     const runtime = yield* acquireTypeRuntime(config.model)
     if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) return
     const capacity: WorkerCapacity = { jobs: () => config.concurrency, isBatched: false }
@@ -236,8 +240,9 @@ export const layerBatchWorker = <A, E, R>(
   input?: BatchWorkerOptions
 ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {
-    const config = yield* configureWorker(model, handler, input)
-    const limits = { ...yield* parseOptions(model, BATCH_RULES, input), maxBatches: config.concurrency }
+    const options = yield* parseOptions(model, BATCH_RULES, input)
+    const config = yield* configureWorker(model, handler, options)
+    const limits = { maxJobs: options.maxJobs, maxWaitMillis: options.maxWaitMillis, maxBatches: config.concurrency }
     if (limits.maxJobs * limits.maxBatches > MAX_CONCURRENCY) {
       const problem = `must be lower, because maxJobs * concurrency must not exceed ${MAX_CONCURRENCY}`
       return yield* invalidOption(model, "maxJobs", problem)

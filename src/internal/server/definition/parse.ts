@@ -2,6 +2,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Options from "../../base/encoding/options.ts"
+import type { OptionPlaces } from "../../base/encoding/unknownOptions.ts"
 import { InvalidOption } from "./errors.ts"
 
 export const invalidOption = (server: string, option: string, problem: string): Effect.Effect<never, InvalidOption> =>
@@ -10,6 +11,17 @@ export const invalidOption = (server: string, option: string, problem: string): 
 export const parseOptions = <Rules extends Options.Rules>(server: string, rules: Rules, options: unknown) =>
   Effect.fromResult(
     Result.mapError(Options.parse(rules, options), (problem) => new InvalidOption({ server, ...problem }))
+  )
+
+/** Like `parseOptions`, but refuses other options than those of `rules`. */
+export const parseExactOptions = <Rules extends Options.Rules>(
+  server: string,
+  rules: Rules,
+  options: unknown,
+  places?: OptionPlaces
+) =>
+  Effect.fromResult(
+    Result.mapError(Options.parseExact(rules, options, places), (problem) => new InvalidOption({ server, ...problem }))
   )
 
 /** Like `parseOptions`, for the constructors of definitions. Throws a `TypeError` that begins with `subject`. */

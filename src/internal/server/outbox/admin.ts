@@ -34,7 +34,7 @@ import { invalidPayload } from "../client/payloadErrors.ts"
 import type { InvalidPayload } from "../definition/errors.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import { type Definition, DefinitionKey } from "../definition/model.ts"
-import { invalidOption, parseOptions } from "../definition/parse.ts"
+import { invalidOption, parseExactOptions } from "../definition/parse.ts"
 import { type DurableActionData, getActionJobModel } from "./jobs.ts"
 import { Heads, WaitingActions, WaitingCount } from "./layout.ts"
 import { readJobScopes } from "./purge.ts"
@@ -227,7 +227,7 @@ export const listStored = Effect.fnUntraced(function*(
   options: DurableListOptions = {},
   tuid?: Tuple.Tuple
 ): Effect.fn.Return<Page<StoredAction>, InvalidOption, Transaction> {
-  const { cursor, limit, state } = yield* parseOptions(name, Listing.LIST_RULES, options)
+  const { cursor, limit, state } = yield* parseExactOptions(name, Listing.LIST_RULES, options)
   const [first, position] = cursor === undefined ? [""] : Cursor.splitLabel(cursor)
   if (typeof first !== "string") return yield* invalidOption(name, "cursor", `must be ${Cursor.EXPECTED}`)
   const tx = yield* CurrentAttempt

@@ -5,6 +5,7 @@
 import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
+import * as Struct from "effect/Struct"
 import { type Codec, getCodec } from "../../base/encoding/codec.ts"
 import { getMask } from "../../base/encoding/redaction.ts"
 import { ANY, tuple } from "../../base/encoding/redactionMask.ts"
@@ -65,7 +66,7 @@ const resultCodec = ({ decode, encode }: Codec): Codec => ({
 
 const makeActionJobModel = (definition: Definition, action: Action): Jobs.JobTypeModel => ({
   ...Jobs.make(actionJobType(definition.name, action.tag), {
-    ...action.durable,
+    ...Struct.omit(action.durable!, ["success", "onEnd"]),
     data: Schema.Unknown,
     retention: RETENTION
   }),
