@@ -394,7 +394,10 @@ export interface JobType<in out A> {
 
   // --- queries and dead jobs (transaction effects) ---
 
-  /** Returns the number of jobs in each state. */
+  /**
+   * Returns the number of jobs in each state, and how many of the pending ones are `due` and `delayed` by this process's
+   * clock. It needs no worker, causes no conflict, and reads at most about 1,300 counters however many jobs there are.
+   */
   readonly counts: Effect.Effect<Listing.Counts, never, Transaction>
 
   /**

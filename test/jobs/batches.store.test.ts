@@ -106,7 +106,7 @@ jobsSuite("batch workers and shutdown", ({ live }) => {
       yield* Deferred.await(started)
       yield* transact(Effect.forEach([10, 11, 12], (i) => Slow.add(i, data(i))))
       yield* idle
-      assert.deepStrictEqual(yield* transact(Slow.counts), { pending: 3, running: 2, finished: 0, dead: 0 })
+      assert.deepInclude(yield* transact(Slow.counts), { pending: 3, running: 2, finished: 0, dead: 0 })
       yield* Deferred.succeed(gate, undefined)
       yield* untilCounts(Slow, ({ finished }) => finished === 5)
     })
@@ -150,7 +150,7 @@ jobsSuite("batch workers and shutdown", ({ live }) => {
         yield* Deferred.await(started)
         yield* close
       }
-      assert.deepStrictEqual(yield* transact(Shutdown.counts), { pending: 4, running: 0, finished: 2, dead: 0 })
+      assert.deepInclude(yield* transact(Shutdown.counts), { pending: 4, running: 0, finished: 2, dead: 0 })
     })
   )
 

@@ -111,7 +111,7 @@ jobsSuite("bulk operations", ({ live }) => {
       )
       yield* transact(Steps.fail((yield* acceptNow(Steps))!, "down"))
       assert.strictEqual(yield* Steps.requeueAll({ where: ({ id }) => id === 1 }), 0)
-      assert.deepStrictEqual(yield* transact(Steps.counts), { pending: 0, running: 0, finished: 0, dead: 2 })
+      assert.deepInclude(yield* transact(Steps.counts), { pending: 0, running: 0, finished: 0, dead: 2 })
     })
   )
 
@@ -170,7 +170,7 @@ jobsSuite("bulk operations", ({ live }) => {
       ))
       assert.strictEqual(yield* Effect.provideContext(Children.requeueAll(), counting), CHILDREN)
       assert.strictEqual(yield* Effect.provideContext(Children.removeAll(), counting), CHILDREN)
-      assert.deepStrictEqual(yield* transact(Children.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
+      assert.deepInclude(yield* transact(Children.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
       // The reads are a page of jobs, plus two reads of each job and of each of its parents.
       assert.isBelow(passes.maxReads, 3 * 2_000)
       assert.isAbove(passes.count, (2 * CHILDREN * PARENTS) / 2_500)
@@ -196,7 +196,7 @@ jobsSuite("bulk operations", ({ live }) => {
           206
         )
         assert.deepStrictEqual([...seen], [1], "each dependent was still waiting")
-        assert.deepStrictEqual(yield* transact(Steps.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
+        assert.deepInclude(yield* transact(Steps.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
       })
     )
   }
@@ -227,7 +227,7 @@ jobsSuite("bulk operations", ({ live }) => {
         for (const i of [1, 2, 3]) yield* Steps.add(i, data(i), { dependsOn: { job: Steps, id: i - 1 } })
       }))
       assert.strictEqual(yield* Steps.removeAll(), 4)
-      assert.deepStrictEqual(yield* transact(Steps.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
+      assert.deepInclude(yield* transact(Steps.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
       assert.isTrue(Option.isNone(yield* Steps.accept({ timeout: 0 })))
     })
   )

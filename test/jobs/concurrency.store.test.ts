@@ -324,7 +324,7 @@ jobsSuite("claim order, concurrency limits and timing", ({ live, timed }) => {
       const Two = Jobs.make("two", { data: Data, maxRunning: 2 })
       yield* transact(Effect.forEach([1, 2, 3, 4], (id) => Two.add(id, data(id))))
       const [first, second] = yield* drain(Two)
-      assert.deepStrictEqual(yield* transact(Two.counts), { pending: 2, running: 2, finished: 0, dead: 0 })
+      assert.deepInclude(yield* transact(Two.counts), { pending: 2, running: 2, finished: 0, dead: 0 })
       const fiber = yield* Effect.forkChild(inOtherProcess(Two.accept()))
       yield* idle
       yield* transact(Two.finish(first!))

@@ -100,7 +100,7 @@ jobsSuite("schedules", ({ timed }) => {
           }
         })
       ))
-      assert.deepStrictEqual(yield* transact(Work.counts), { pending: 0, running: 0, finished: 7, dead: 0 })
+      assert.deepInclude(yield* transact(Work.counts), { pending: 0, running: 0, finished: 7, dead: 0 })
     })
   )
 
@@ -225,7 +225,7 @@ jobsSuite("schedules", ({ timed }) => {
       yield* started({ ...everyHour, missed: "all" })
       yield* TestClock.setTime(hour(14))
       assert.strictEqual(yield* runNextOccurrence, hour(14))
-      assert.deepStrictEqual(yield* transact(Work.counts), { pending: 0, running: 0, finished: 1, dead: 0 })
+      assert.deepInclude(yield* transact(Work.counts), { pending: 0, running: 0, finished: 1, dead: 0 })
     })
   )
 

@@ -117,7 +117,7 @@ describe("a server handler that fails after changing a running job", () => {
       assert.isTrue(Option.isSome(yield* Work.accept()))
       assert.strictEqual(yield* Effect.flip(server.call("Drop")), "rejected")
       for (let i = 0; i < 6; i++) yield* pass("5 seconds")
-      assert.deepStrictEqual(yield* transact(Work.counts), { pending: 1, running: 0, finished: 0, dead: 0 })
+      assert.deepInclude(yield* transact(Work.counts), { pending: 1, running: 0, finished: 0, dead: 0 })
     })
   )
 })

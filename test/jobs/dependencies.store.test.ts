@@ -195,7 +195,7 @@ const parentFailureTests = ({ live }: Harness) => {
         yield* Children.add("tolerant", { of: "s" }, { dependsOn: parentRefs(Parents, [0, 1]), onParentFailure: "run" })
       }))
       yield* failNext(Parents, new Error("parent failed"))
-      assert.deepStrictEqual(yield* transact(Children.counts), { pending: 1, running: 0, finished: 0, dead: 2 })
+      assert.deepInclude(yield* transact(Children.counts), { pending: 1, running: 0, finished: 0, dead: 2 })
       assert.include(yield* storedError(Children, "child"), "parent failed")
       assert.include(yield* storedError(Children, "grandchild"), "\"child\"")
       assert.isUndefined(yield* acceptNow(Children))

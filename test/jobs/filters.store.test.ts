@@ -22,7 +22,7 @@ const rejectsAll = Effect.fnUntraced(
     yield* transact(Once.fail((yield* acceptNow(Once))!, "failed"))
     yield* transact(Once.add("pending", data(0)))
     for (const operation of operations) assert.strictEqual((yield* Effect.flip(operation))._tag, "InvalidOption")
-    assert.deepStrictEqual(yield* transact(Once.counts), { pending: 1, running: 0, finished: 0, dead: 1 })
+    assert.deepInclude(yield* transact(Once.counts), { pending: 1, running: 0, finished: 0, dead: 1 })
   }
 )
 

@@ -109,7 +109,7 @@ jobsSuite("corrupt data", ({ live }) => {
           yield* transact(Parents.remove(2))
           // Despite the corruption, the outcomes of both parents reached the dependents.
           const counts = yield* transact(Children.counts)
-          assert.deepStrictEqual(counts, { pending: 1, running: 0, finished: 0, dead: 2 })
+          assert.deepInclude(counts, { pending: 1, running: 0, finished: 0, dead: 2 })
           assert.strictEqual((yield* acceptNow(Children))!.id, "runs")
           yield* Children.requeueAll()
           assert.strictEqual(yield* Children.removeAll(), 3)
@@ -236,7 +236,7 @@ jobsSuite("corrupt data", ({ live }) => {
         // Adds one job in each state, with chunked data.
         const long = { url: "x".repeat(200_000), done: 1 }
         const Once = Jobs.make("work", { data: Data, leaseTimeout: "1 second", maxAttempts: 1 })
-        const zeroCounts = { pending: 0, running: 0, finished: 0, dead: 0 }
+        const zeroCounts = { pending: 0, due: 0, delayed: 0, running: 0, finished: 0, dead: 0 }
         for (const id of ["running", "dead", "finished", "pending"]) {
           yield* transact(Once.add(id, long))
           if (id === "pending") continue
@@ -287,7 +287,7 @@ jobsSuite("corrupt data", ({ live }) => {
         yield* Work.accept({ maxScheduledTime: (yield* Clock.currentTimeMillis) + 3 * 86_400_000 })
       )
       assert.strictEqual(next.id, "other")
-      assert.deepStrictEqual(yield* transact(Work.counts), { pending: 1, running: 1, finished: 0, dead: 0 })
+      assert.deepInclude(yield* transact(Work.counts), { pending: 1, running: 1, finished: 0, dead: 0 })
       assert.strictEqual(Option.getOrThrow(yield* Jobs.wait(subscription)).state, "running")
     })
   )
@@ -306,7 +306,7 @@ jobsSuite("corrupt data", ({ live }) => {
       assert.strictEqual((yield* transact(One.counts)).pending, 2)
       yield* transact(One.finish(first))
       assert.strictEqual((yield* acceptNow(One))!.id, "c")
-      assert.deepStrictEqual(yield* transact(One.counts), { pending: 0, running: 1, finished: 1, dead: 0 })
+      assert.deepInclude(yield* transact(One.counts), { pending: 0, running: 1, finished: 1, dead: 0 })
     })
   )
 

@@ -62,7 +62,7 @@ jobsSuite("lease records", ({ live }) => {
       yield* Effect.sleep("10 seconds")
       yield* assertConsistent
       yield* Effect.andThen(Deferred.succeed(end, undefined), Effect.sleep("1 second"))
-      assert.deepStrictEqual(yield* transact(Work.counts), { pending: 0, running: 0, finished: 3, dead: 0 })
+      assert.deepInclude(yield* transact(Work.counts), { pending: 0, running: 0, finished: 3, dead: 0 })
       assert.lengthOf(jobs, 4)
       assert.deepStrictEqual([...yield* rowsOf("lease"), ...yield* rowsOf("heartbeat")], [])
     })

@@ -42,7 +42,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
       assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["running", data(1)])
       yield* transact(Work.finish(updated, data(2)))
       assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["finished", data(2)])
-      assert.deepStrictEqual(yield* transact(Work.counts), { pending: 0, running: 0, finished: 1, dead: 0 })
+      assert.deepInclude(yield* transact(Work.counts), { pending: 0, running: 0, finished: 1, dead: 0 })
     })
   )
 
@@ -101,7 +101,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
           yield* Work.resubmit("one", { data: data(4) })
           return [yield* Work.getState("one"), yield* Work.getData("one"), yield* Work.counts]
         })),
-        ["pending", data(4), { pending: 1, running: 0, finished: 0, dead: 0 }]
+        ["pending", data(4), { pending: 1, due: 1, delayed: 0, running: 0, finished: 0, dead: 0 }]
       )
     })
   )
@@ -116,7 +116,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
       const left = names(yield* allKeys).filter((key) => !names(before).includes(key))
       // Only a watch key and the type's counters, which cancel out, remain.
       assert.isTrue(left.every((key) => key.includes("count") || key.includes("watch")), left.join())
-      assert.deepStrictEqual(yield* transact(Work.counts), { pending: 1, running: 0, finished: 0, dead: 0 })
+      assert.deepInclude(yield* transact(Work.counts), { pending: 1, running: 0, finished: 0, dead: 0 })
     })
   )
 
@@ -362,7 +362,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
       const isSelected = (job: Jobs.ListedJob<typeof Data.Type>) =>
         Result.isSuccess(job.data) && job.data.success.done >= 10
       assert.strictEqual(yield* Once.requeueAll({ where: isSelected }), 410)
-      assert.deepStrictEqual(yield* transact(Once.counts), { pending: 440, running: 0, finished: 0, dead: 10 })
+      assert.deepInclude(yield* transact(Once.counts), { pending: 440, running: 0, finished: 0, dead: 10 })
       assert.strictEqual(yield* Once.removeAll({ state: "pending", where: ({ id }) => id !== 440 }), 439)
       assert.strictEqual(yield* Once.removeAll({ state: "dead" }), 10)
       assert.deepStrictEqual((yield* transact(Once.list())).items.map(({ id }) => id), [440])
@@ -371,7 +371,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
       assert.strictEqual(yield* Once.requeueAll(), 0)
       assert.strictEqual(yield* Once.requeueAll({ state: "finished" }), 1)
       assert.strictEqual(yield* Once.removeAll(), 1)
-      assert.deepStrictEqual(yield* transact(Once.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
+      assert.deepInclude(yield* transact(Once.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
       assert.strictEqual((yield* Effect.flip(Once.requeueAll({ state: "running" }))).message.includes("state"), true)
     })
   )
@@ -436,7 +436,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
       }
       const job = yield* accepted(types[3]!)
       yield* transact(types[3]!.finish(job))
-      assert.deepStrictEqual(yield* transact(types[1]!.counts), { pending: 7, running: 0, finished: 0, dead: 0 })
+      assert.deepInclude(yield* transact(types[1]!.counts), { pending: 7, running: 0, finished: 0, dead: 0 })
     })
   )
 
@@ -448,7 +448,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
       const subscription = yield* Brief.subscribe("one")
       yield* transact(Brief.finish(yield* accepted(Brief)))
       assert.isTrue(Option.isSome(yield* Jobs.wait(subscription, { state: "removed" })))
-      assert.deepStrictEqual(yield* transact(Brief.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
+      assert.deepInclude(yield* transact(Brief.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
       const Unretained = Jobs.make("gone", { data: Data, retention: 0 })
       yield* transact(Unretained.add("one", data(1)))
       yield* transact(Unretained.finish(yield* accepted(Unretained)))
@@ -489,7 +489,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
             yield* Effect.repeat(Effect.andThen(pass("1 second"), isThere), { until: (there) => !there })
           }))
         }
-        assert.deepStrictEqual(yield* transact(Once.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
+        assert.deepInclude(yield* transact(Once.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
       })
     )
   }

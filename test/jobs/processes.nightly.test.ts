@@ -56,7 +56,7 @@ it.live(
         Worker
       )
       const counts = yield* transact(Work.counts)
-      assert.deepStrictEqual(counts, { pending: 0, running: 0, finished: added, dead: 0 })
+      assert.deepInclude(counts, { pending: 0, running: 0, finished: added, dead: 0 })
       // The kills interrupted running jobs.
       const { items } = yield* transact(Work.list({ limit: 1_000 }))
       assert.isTrue(items.some(({ attempts }) => attempts > 1))
@@ -89,7 +89,7 @@ it.live(
       assert.strictEqual(crashes, 3)
       assert.deepStrictEqual(
         yield* transact(Crashing.counts),
-        { pending: 0, running: 0, finished: COUNT - 1, dead: 1 }
+        { pending: 0, due: 0, delayed: 0, running: 0, finished: COUNT - 1, dead: 1 }
       )
       assert.strictEqual(yield* transact(Crashing.getState(POISON)), "dead")
     }).pipe(Effect.provide(layerStore(filename)))

@@ -107,7 +107,7 @@ jobsSuite("rate limits", ({ live, timed: byClock }) => {
       yield* add(Rated, range(2))
       assert.isDefined(yield* acceptNow(Rated))
       assert.isUndefined(yield* inOtherProcess(acceptNow(Rated)))
-      assert.deepStrictEqual(yield* transact(Rated.counts), { pending: 1, running: 1, finished: 0, dead: 0 })
+      assert.deepInclude(yield* transact(Rated.counts), { pending: 1, running: 1, finished: 0, dead: 0 })
     })
   )
 

@@ -187,7 +187,7 @@ jobsSuite("validation", ({ live, timed }) => {
       assert.strictEqual(added, "added")
       assert.deepStrictEqual(yield* transact(Work.getData("one")), data(1))
       assert.deepStrictEqual(yield* transact(Work.getData("two")), data(2))
-      assert.deepStrictEqual(yield* transact(Work.counts), { pending: 2, running: 0, finished: 0, dead: 0 })
+      assert.deepInclude(yield* transact(Work.counts), { pending: 2, running: 0, finished: 0, dead: 0 })
     })
   )
 

@@ -103,7 +103,7 @@ jobsSuite("workers", ({ live, timed }) => {
       assert.deepStrictEqual([...new Set(runs.values())], [1])
       assert.strictEqual(runs.size, 100)
       assert.isAtMost(maxConcurrent, 4)
-      assert.deepStrictEqual(yield* transact(Work.counts), { pending: 0, running: 0, finished: 100, dead: 0 })
+      assert.deepInclude(yield* transact(Work.counts), { pending: 0, running: 0, finished: 100, dead: 0 })
     })
   )
 
@@ -350,7 +350,7 @@ jobsSuite("workers", ({ live, timed }) => {
       const signal = yield* Deferred.await(stuck)
       yield* close
       assert.isTrue(signal.aborted)
-      assert.deepStrictEqual(yield* transact(Work.counts), { pending: 2, running: 0, finished: 0, dead: 0 })
+      assert.deepInclude(yield* transact(Work.counts), { pending: 2, running: 0, finished: 0, dead: 0 })
       const again = [yield* acceptNow(Work), yield* acceptNow(Work)]
       // After a conflict, a claim picks one of the next few jobs, so either job can come first.
       assert.deepStrictEqual(again.map((job) => `${job!.id} ${job!.attempt}`).toSorted(), ["slow 1", "stuck 1"])
@@ -418,7 +418,7 @@ jobsSuite("workers", ({ live, timed }) => {
       yield* Jobs.wait(last, { state: "pending" })
       // On a slow store, the first jobs were claimed again before the last ones were claimed.
       yield* Effect.repeat(Effect.delay(transact(Mass.counts), 500), { while: (counts) => counts.running > 1_000 })
-      assert.deepStrictEqual(yield* transact(Mass.counts), { pending: expired, running: 1_000, finished: 0, dead: 0 })
+      assert.deepInclude(yield* transact(Mass.counts), { pending: expired, running: 1_000, finished: 0, dead: 0 })
       const { items } = yield* transact(Mass.list({ state: "running", limit: 1_000 }))
       assert.isTrue(items.every((job) => (job.id as number) < 1_000 && job.attempts === 1))
       yield* close

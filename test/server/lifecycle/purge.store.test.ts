@@ -59,7 +59,7 @@ storeSuite((store, backend) => {
         yield* until(actionCounts, ({ dead, running }) => dead === 4 && running === 2)
         assert.strictEqual(yield* purgeAda, 5)
         yield* assertErased
-        assert.deepStrictEqual(yield* actionCounts, { pending: 2, running: 1, finished: 1, dead: 2 })
+        assert.deepInclude(yield* actionCounts, { pending: 2, running: 1, finished: 1, dead: 2 })
         assert.deepStrictEqual(yield* (yield* ticket("customer-bob")).state, ["text of customer-bob"])
         assert.strictEqual(yield* purgeAda, 0)
       })

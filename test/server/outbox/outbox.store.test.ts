@@ -38,7 +38,7 @@ storeSuite((name, backend) => {
             assert.strictEqual(attempt, 1)
             assert.deepStrictEqual(runTuid, tuid)
           }
-          assert.deepStrictEqual(yield* actionCounts(definition), { pending: 0, running: 0, finished: 7, dead: 0 })
+          assert.deepInclude(yield* actionCounts(definition), { pending: 0, running: 0, finished: 7, dead: 0 })
         })
       )
       live(
@@ -142,11 +142,11 @@ storeSuite((name, backend) => {
           yield* untilDrained(definition)
           assert.strictEqual(yield* Admin.durableActions.requeueAll(definition), 3)
           yield* untilDrained(definition)
-          assert.deepStrictEqual(yield* actionCounts(definition), { pending: 0, running: 0, finished: 1, dead: 3 })
+          assert.deepInclude(yield* actionCounts(definition), { pending: 0, running: 0, finished: 1, dead: 3 })
           isFixed = true
           assert.strictEqual(yield* Admin.durableActions.requeueAll(definition), 3)
           yield* untilDrained(definition)
-          assert.deepStrictEqual(yield* actionCounts(definition), { pending: 0, running: 0, finished: 4, dead: 0 })
+          assert.deepInclude(yield* actionCounts(definition), { pending: 0, running: 0, finished: 4, dead: 0 })
           assert.strictEqual(yield* Admin.durableActions.requeueAll(definition), 0)
         })
       )
@@ -170,7 +170,7 @@ storeSuite((name, backend) => {
           ])
           assert.strictEqual(yield* Admin.durableActions.removeAll(definition, { limit: 1 }), 1)
           assert.strictEqual(yield* Admin.durableActions.removeAll(definition), 2)
-          assert.deepStrictEqual(yield* actionCounts(definition), { pending: 0, running: 0, finished: 1, dead: 0 })
+          assert.deepInclude(yield* actionCounts(definition), { pending: 0, running: 0, finished: 1, dead: 0 })
         })
       )
       live(
@@ -217,7 +217,7 @@ storeSuite((name, backend) => {
           yield* Deferred.await(started)
           yield* Scope.close(scope, Exit.void)
           // The running action was released without counting an attempt.
-          assert.deepStrictEqual(yield* actionCounts(definition), { pending: 2, running: 0, finished: 0, dead: 0 })
+          assert.deepInclude(yield* actionCounts(definition), { pending: 2, running: 0, finished: 0, dead: 0 })
           const second = makeRecorder()
           yield* inTenant(yield* otherTenantLayer)(startWorker(definition, second))
           yield* untilDrained(definition)
@@ -385,7 +385,7 @@ storeSuite((name, backend) => {
           yield* Tenant.transact(Admin.jobs.remove(jobType("Send"), running[0]!.id))
           yield* untilDrained(definition)
           assert.deepStrictEqual(recordedItems(recorder).slice(-3), ["gone", "last", "bad"])
-          assert.deepStrictEqual(yield* actionCounts(definition), { pending: 0, running: 0, finished: 4, dead: 0 })
+          assert.deepInclude(yield* actionCounts(definition), { pending: 0, running: 0, finished: 4, dead: 0 })
         })
       )
       live(

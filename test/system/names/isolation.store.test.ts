@@ -204,7 +204,7 @@ const jobTypes = forEachSeed(Effect.fnUntraced(function*(random) {
   assert.sameMembers(listed.map(identity), types.map(identity))
   for (const type of types) {
     const jobs = jobsOf(type)
-    assert.deepStrictEqual(yield* transact(jobs.counts), { pending: 1, running: 0, finished: 0, dead: 0 })
+    assert.deepInclude(yield* transact(jobs.counts), { pending: 1, running: 0, finished: 0, dead: 0 })
     assert.strictEqual((yield* accept(jobs))?.data, identity(type))
     yield* transact(jobs.pause)
     assert.strictEqual(yield* jobs.removeAll(), 1)

@@ -282,7 +282,7 @@ describe("the dashboard in a browser", () => {
         await page.getByRole("cell", { name: "paused" }).waitFor()
       })
       const counts = yield* Tenant.transact(Letters.counts)
-      assert.deepStrictEqual({ ...counts }, { pending: 2, running: 0, finished: 0, dead: 0 })
+      assert.deepInclude({ ...counts }, { pending: 2, running: 0, finished: 0, dead: 0 })
       assert.isTrue(yield* Tenant.transact(Letters.isPaused))
       yield* browse(async () => {
         await button(page, /^Resume/).click()

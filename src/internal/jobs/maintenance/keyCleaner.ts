@@ -1,7 +1,7 @@
 /**
  * Deletes the rows that concurrency keys no longer need: running counts that are zero, rate logs whose window has passed, and
- * pauses that have ended. Every job can have a different key, so they would otherwise accumulate. A type's maintenance loop
- * runs the cleaner (`rescuer.ts`).
+ * pauses that have ended. Every job can have a different key, so they would otherwise accumulate. It also deletes the past
+ * counts of delayed jobs. A type's maintenance loop runs the cleaner (`rescuer.ts`).
  *
  * A deletion conflicts with a claim of its key. The cleaner then leaves that batch to its next pass, in which the busy keys are
  * a smaller part of what it finds.
@@ -15,6 +15,7 @@ import { isConflict } from "../../store/transaction/failures.ts"
 import { runTransaction } from "../../store/transaction/retryLoop.ts"
 import { RunningCounts } from "../definition/layout.ts"
 import type { JobScope, JobTypeModel } from "../definition/model.ts"
+import { DelayCounts } from "../storage/delayCounts.ts"
 import { KeyLimits, writeKeyLimits } from "../storage/limits.ts"
 import { KeyExpiries, KeyLogs } from "../storage/rateLimits.ts"
 import type { JobTypeRuntime } from "./typeRuntime.ts"
@@ -24,17 +25,26 @@ const BATCH_ROWS = 200
 /** What the cleaner has to do. */
 export interface KeyWork {
   readonly hasCounts: boolean
+  readonly hasPastDelayCounts: boolean
   /** The time of the first expiry entry, or `Infinity`. */
   readonly nextExpiryAt: number
 }
+
+const readPastDelayCounts = ({ keys, tx }: Pick<JobScope, "keys" | "tx">, limit: number, begin?: Uint8Array) =>
+  DelayCounts.of(keys).range(tx, { begin, before: [Math.floor(tx.timeMillis) + 1], limit, snapshot: true })
 
 export const readKeyWork = ({ keys, tx }: Pick<JobScope, "keys" | "tx">): Effect.Effect<KeyWork> =>
   Effect.map(
     allReads([
       RunningCounts.of(keys).has(tx, [], "snapshot"),
-      KeyExpiries.of(keys).range(tx, { limit: 1, snapshot: true })
+      KeyExpiries.of(keys).range(tx, { limit: 1, snapshot: true }),
+      readPastDelayCounts({ keys, tx }, 1)
     ]),
-    ([hasCounts, [first]]) => ({ hasCounts, nextExpiryAt: first === undefined ? Infinity : first.key?.[0] ?? 0 })
+    ([hasCounts, [first], past]) => ({
+      hasCounts,
+      hasPastDelayCounts: past.length > 0,
+      nextExpiryAt: first === undefined ? Infinity : first.key?.[0] ?? 0
+    })
   )
 
 /** Handles the rows from `begin` on, and calls `onPage` with the key at which the next batch begins, if there is one. */
@@ -52,6 +62,12 @@ const clearZeroCounts: Batch = ({ keys, tx }, begin, onPage) =>
       tx.addReadConflict(Bytes.singleKeyRange(rawKey))
       tx.clear(rawKey)
     }
+  })
+
+const clearPastDelayCounts: Batch = (jobScope, begin, onPage) =>
+  Effect.map(readPastDelayCounts(jobScope, BATCH_ROWS, begin), (rows) => {
+    onPage(rows)
+    for (const { rawKey } of rows) jobScope.tx.clear(rawKey)
   })
 
 const clearExpired: Batch = Effect.fnUntraced(function*(jobScope, begin, onPage) {
@@ -100,9 +116,10 @@ const runPass = Effect.fnUntraced(function*({ keys, tenant }: JobTypeRuntime, mo
 export const cleanKeys = Effect.fnUntraced(function*(
   runtime: JobTypeRuntime,
   model: JobTypeModel,
-  { hasCounts, nextExpiryAt }: KeyWork,
+  { hasCounts, hasPastDelayCounts, nextExpiryAt }: KeyWork,
   nowMillis: number
 ): Effect.fn.Return<void, BackendError> {
   if (hasCounts) yield* runPass(runtime, model, clearZeroCounts)
+  if (hasPastDelayCounts) yield* runPass(runtime, model, clearPastDelayCounts)
   if (nextExpiryAt <= nowMillis) yield* runPass(runtime, model, clearExpired)
 })

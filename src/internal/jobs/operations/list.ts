@@ -22,10 +22,12 @@ import {
   type JobTypeModel,
   parseOptions,
   requireOptions,
-  toDateTime
+  toDateTime,
+  withJobScope
 } from "../definition/model.ts"
 import { BatchBudget } from "../storage/batchLimits.ts"
 import { sumTransitions } from "../storage/counts.ts"
+import { countDelayed } from "../storage/delayCounts.ts"
 import { indexesOf, isCurrentIndexKey, isWaiting, prefetchData, readEnded, tryLoad } from "../storage/indexes.ts"
 import { readLeases } from "../storage/leaseRecords.ts"
 import { removeEnded } from "../storage/removal.ts"
@@ -47,20 +49,37 @@ const DEFAULT_PAGE_SIZE = 100
 const MAX_PAGE_BYTES = 5_000_000
 
 /**
- * The number of jobs in each state.
+ * The number of jobs in each state. Each pending job is also either `due` or `delayed`.
  *
  * @since 0.1.0
  * @category models
  */
-export type Counts = { readonly [S in State]: number }
+export type Counts = { readonly [S in State]: number } & {
+  /** The pending jobs that wait only for a worker, a limit or the end of a pause. */
+  readonly due: number
+  /** The pending jobs that wait for their time, for the backoff of a retry, or for their parents. */
+  readonly delayed: number
+}
 
-export const counts = jobOperation(Effect.fnUntraced(function*({ keys, tx }) {
+export const countStates = jobOperation(Effect.fnUntraced(function*({ keys, tx }) {
   const rows = yield* Transitions.of(keys).range(tx, { snapshot: true })
   return Object.fromEntries(STATES.map((state) => {
     const { entered, left } = sumTransitions(rows, state)
     return [state, entered - left]
-  })) as Counts
+  })) as Record<State, number>
 }))
+
+export const counts = (model: JobTypeModel) =>
+  Effect.zipWith(
+    countStates(model),
+    withJobScope(model, countDelayed),
+    ({ pending, ...others }, count): Counts => {
+      // Processes whose clocks differ disagree about the jobs that are about to be due.
+      const delayed = Math.max(0, Math.min(count, pending))
+      return { pending, due: pending - delayed, delayed, ...others }
+    },
+    { concurrent: true }
+  )
 
 /** Returns the total number of job attempts that have ever started for the type. */
 export const runs = jobOperation(Effect.fnUntraced(function*({ keys, tx }) {

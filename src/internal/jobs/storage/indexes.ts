@@ -18,6 +18,7 @@
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../base/encoding/counters.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type * as Table from "../../store/table/table.ts"
 import { recordChange } from "../../store/tenant/keyWatcher.ts"
@@ -41,6 +42,7 @@ import {
 import { checkId, type JobScope, sameConcurrencyKey } from "../definition/model.ts"
 import { isPlaceholder, isSameOrder, stampEntry } from "./commitOrder.ts"
 import { deferredWrites } from "./deferredWrites.ts"
+import { countScheduled, WaitingJobCount } from "./delayCounts.ts"
 import { hasOwnLease, leaseRecords, Leases, ownLease } from "./leaseRecords.ts"
 import * as ReadyKeys from "./readyKeys.ts"
 import { chunkKeys, decodeRow, JobRows, sizeOf, type StoredJobRow, writeRow } from "./row.ts"
@@ -142,6 +144,11 @@ export const countRun = ({ keys, tx }: JobScope, concurrencyKey: Tuple.Element |
 
 const isQueued = (row: StoredJobRow): boolean => row.state === "pending" && !isWaiting(row)
 
+const countDelay = (jobScope: JobScope, row: StoredJobRow, change: 1 | -1): void => {
+  if (isWaiting(row)) WaitingJobCount.of(jobScope.keys).add(jobScope.tx, [], change)
+  else if (row.state === "pending" && row.order === undefined) countScheduled(jobScope, row.scheduledAt, change)
+}
+
 const removeFromIndex = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, isClaimed: boolean): void => {
   const { keys, tx } = jobScope
   const entry = indexKey(keys, id, row)
@@ -151,6 +158,7 @@ const removeFromIndex = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRo
   }
   deferredWrites(tx).removeEntry(entry)
   tx.clear(entry)
+  countDelay(jobScope, row, -1)
   if (isQueued(row) && !isClaimed) ReadyKeys.recordRemoval(jobScope, row)
 }
 
@@ -163,6 +171,7 @@ const addToIndex = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): v
     return countRun(jobScope, row.concurrencyKey, 1)
   }
   tx.set(entry, EMPTY)
+  countDelay(jobScope, row, 1)
   if (!isQueued(row)) return
   if (isPlaceholder(row.order)) {
     const level = Immediate.of(keys).pack([...queueColumns(row.concurrencyKey), ...levelColumns(row)])
@@ -251,6 +260,7 @@ export const clearOrphan = ({ keys, tx }: JobScope, entry: Uint8Array, from: Sta
     if (found === undefined) return
     tx.clear(entry)
     tx.add(keys.transition(from, "none"), Counters.PLUS_ONE)
+    if (Ranges.inSubtree(entry, Waiting.prefixOf(keys))) WaitingJobCount.of(keys).add(tx, [], -1)
   })
 
 /** Wakes the subscribers of a job, and the idle maintenance loops of its type. */

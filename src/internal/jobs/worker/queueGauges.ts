@@ -16,7 +16,7 @@ import { withAttempt } from "../../store/transaction/service.ts"
 import { earliestDueTime } from "../claim/dueTime.ts"
 import { elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
-import { counts } from "../operations/list.ts"
+import { countStates } from "../operations/list.ts"
 import { getJobMetrics, recordJobActivity } from "../storage/metrics.ts"
 import type { ClaimBackoff } from "./claimBackoff.ts"
 
@@ -57,7 +57,7 @@ export const sampleQueue = (
     const gauges = hasLength ? [pendingGauge, ageGauge] : [ageGauge]
     const reset = Effect.sync(() => gauges.forEach((gauge) => gauge.set(source, labels, 0)))
     let lastDueMillis = Infinity
-    const length = hasLength ? counts(model) : Effect.succeed({ pending: 0 })
+    const length = hasLength ? countStates(model) : Effect.succeed({ pending: 0 })
     const read = withAttempt((tx) => Effect.zip(length, earliestDueTime({ model, tx, keys: runtime.keys })))
     const sample = Effect.gen(function*() {
       const [{ pending }, oldest] = yield* transact(runtime.tenant, read)

@@ -6,6 +6,7 @@ import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
+import * as Struct from "effect/Struct"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
@@ -17,7 +18,7 @@ import { unpackValue } from "../../base/encoding/codec.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
 import { validateFilterOptions } from "../../base/encoding/filterOptions.ts"
 import type { Page } from "../../base/encoding/page.ts"
-import { Requesters, type State, STATES } from "../../jobs/definition/layout.ts"
+import { Requesters, type State } from "../../jobs/definition/layout.ts"
 import { genericModel, type JobScope } from "../../jobs/definition/model.ts"
 import * as Bulk from "../../jobs/operations/bulk.ts"
 import * as Listing from "../../jobs/operations/list.ts"
@@ -65,7 +66,7 @@ const MAX_CHUNKS_PER_PAGE = 100
 export type DurableState = State
 
 /**
- * The number of durable actions in each state, over all servers of a definition.
+ * The number of durable actions in each state, over all servers of a definition. An action that waits behind an earlier one is `delayed`.
  *
  * @stability unstable
  * @since 0.1.0
@@ -127,10 +128,10 @@ export const counts = Effect.fnUntraced(
     const tx = yield* CurrentAttempt
     const scopes = yield* readJobScopes(tx, name)
     const waiting = (yield* WaitingCount.in(tx.prefix, [name]).get(tx, [], "snapshot")) ?? 0
-    const sums = { pending: waiting, running: 0, finished: 0, dead: 0 }
+    const sums = { pending: waiting, due: 0, delayed: waiting, running: 0, finished: 0, dead: 0 }
     const byTag = yield* Effect.forEach(scopes, ({ model }) => Listing.counts(model), { concurrency: "unbounded" })
     for (const tagCounts of byTag) {
-      for (const state of STATES) sums[state] += tagCounts[state]
+      for (const name of Struct.keys(sums)) sums[name] += tagCounts[name]
     }
     return sums
   }

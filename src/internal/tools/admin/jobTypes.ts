@@ -58,7 +58,7 @@ export const MAX_SCHEDULES_PER_PAGE = 1_000
  */
 export interface JobTypeRow {
   readonly type: ElementRow
-  /** For a durable action, `pending` includes the actions that wait behind earlier ones and are not jobs yet. */
+  /** For a durable action, `pending` and `delayed` include the actions that wait behind earlier ones and are not jobs yet. */
   readonly counts: Listing.Counts
   /** The definition and the tag of a durable action, and the number of those waiting actions. */
   readonly action?: { readonly definition: string; readonly tag: string; readonly waiting: number }
@@ -204,7 +204,7 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
     : Math.max(0, (yield* Tags.in(tx.prefix, [owner.name]).get(tx, [owner.tag], "snapshot")) ?? 0)
   return {
     type: toElementRow(type),
-    counts: { ...counts, pending: counts.pending + waiting },
+    counts: { ...counts, pending: counts.pending + waiting, delayed: counts.delayed + waiting },
     ...owner && { action: { definition: sanitizeText(owner.name), tag: sanitizeText(owner.tag), waiting } },
     runs,
     isPaused,

@@ -12,7 +12,7 @@ import {
   type JobScope,
   sameElement
 } from "../../../jobs/definition/model.ts"
-import { counts } from "../../../jobs/operations/list.ts"
+import { countStates } from "../../../jobs/operations/list.ts"
 import { indexesOf, indexKey, isCurrentIndexKey, isWaiting } from "../../../jobs/storage/indexes.ts"
 import { abandonedLease, Heartbeats, leaseNameOf, Leases, readLeases } from "../../../jobs/storage/leaseRecords.ts"
 import { Dependents, DependentsIds, hasEnded, ParentData, Parents } from "../../../jobs/storage/parents.ts"
@@ -187,7 +187,7 @@ export const checkJobCounters = Effect.fnUntraced(function*(
 ): Effect.fn.Return<ReadonlyArray<Finding>, never, Transaction> {
   const jobScope = genericJobScope(tx, type)
   const findings = new Findings("jobs", formatElement(type))
-  const storedCounts = yield* counts(jobScope.model)
+  const storedCounts = yield* countStates(jobScope.model)
   for (const state of Layout.STATES.filter((state) => state !== "running")) {
     let actualCount = 0
     for (const [, { begin, end }] of indexesOf(jobScope.keys, state)) {

@@ -10,6 +10,15 @@ export type JobTypeRow = Omit<Row<"jobs.types">, "oldestDueAt">
 
 export const STATES: ReadonlyArray<JobState> = ["pending", "running", "finished", "dead"]
 
+/** The counts of the table, each with the state whose list has its jobs. */
+const COLUMNS = [
+  ["due", "pending"],
+  ["delayed", "pending"],
+  ["running", "running"],
+  ["finished", "finished"],
+  ["dead", "dead"]
+] as const
+
 export const TONES: Readonly<Record<JobState, Tone>> = {
   pending: "plain",
   running: "busy",
@@ -31,7 +40,7 @@ export const JobTypes = ({ types }: { readonly types: ReadonlyArray<JobTypeRow> 
     empty="No jobs."
     columns={[
       { title: "Type" },
-      ...STATES.map((state) => ({ title: state[0]!.toUpperCase() + state.slice(1), alignEnd: true })),
+      ...COLUMNS.map(([name]) => ({ title: name[0]!.toUpperCase() + name.slice(1), alignEnd: true })),
       { title: "Status" }
     ]}
     rows={types.map((type) => ({
@@ -45,14 +54,14 @@ export const JobTypes = ({ types }: { readonly types: ReadonlyArray<JobTypeRow> 
             </Badge>
           )}
         </span>,
-        ...STATES.map((state) => (
+        ...COLUMNS.map(([name, state]) => (
           <a
-            key={state}
+            key={name}
             class="subtle"
             href={routeUrl("jobs", { type: type.type.text, state })}
-            aria-label={`${type.counts[state]} ${state}`}
+            aria-label={`${type.counts[name]} ${name}`}
           >
-            <Count value={type.counts[state]} {...(state === "dead" ? { tone: "bad" as const } : {})} />
+            <Count value={type.counts[name]} {...(state === "dead" ? { tone: "bad" as const } : {})} />
           </a>
         )),
         <TypeStatus key="status" {...type} />

@@ -1,0 +1,99 @@
+/** Tests how `counts` tells due jobs from delayed ones. */
+import { assert } from "@effect/vitest"
+import { Clock, DateTime, Effect, Layer, Schedule, Schema } from "effect"
+import { Admin, Jobs, Tenant } from "effect-dgen"
+import { DelayCounts } from "../../src/internal/jobs/storage/delayCounts.ts"
+import { withAttempt } from "../../src/internal/store/transaction/service.ts"
+import { makeRandom } from "../support/seed.ts"
+import { until } from "../support/until.ts"
+import { jobsSuite } from "./suite.ts"
+import { acceptNow, pass } from "./support.ts"
+
+const { transact } = Tenant
+const Work = Jobs.make("work", { data: Schema.Null, retry: Schedule.spaced("1 minute") })
+const START = Date.UTC(2031, 0, 1)
+
+const dueAndDelayed = Effect.map(transact(Work.counts), ({ delayed, due }) => [due, delayed])
+const buckets = transact(withAttempt((tx) => DelayCounts.in(tx.prefix, ["work"]).range(tx)))
+
+jobsSuite("counts", ({ live, timed }) => {
+  timed(
+    "a delayed job counts as due from its millisecond on, while the type is paused and has no worker",
+    START,
+    Effect.gen(function*() {
+      yield* transact(
+        Effect.andThen(Work.pause, Work.addAll([{ id: 1, data: null }, { id: 2, data: null, delay: 900 }]))
+      )
+      yield* pass(899)
+      const counts = { pending: 2, due: 1, delayed: 1, running: 0, finished: 0, dead: 0 }
+      assert.deepStrictEqual(yield* transact(Work.counts), counts)
+      assert.deepStrictEqual((yield* transact(Admin.jobs.types())).items.map((type) => type.counts), [counts])
+      yield* pass(1)
+      assert.deepStrictEqual(yield* dueAndDelayed, [2, 0])
+    })
+  )
+
+  timed(
+    "a job counts as delayed while it waits for its backoff or for its parents",
+    START,
+    Effect.gen(function*() {
+      yield* transact(Work.add("parent", null))
+      yield* transact(Work.addAll([1, 2].map((id) => ({ id, data: null })), { dependsOn: { job: Work, id: "parent" } }))
+      assert.deepStrictEqual(yield* dueAndDelayed, [1, 2])
+      yield* transact(Effect.andThen(Work.fail((yield* acceptNow(Work))!, "no"), Work.remove(2)))
+      assert.deepStrictEqual(yield* dueAndDelayed, [0, 2])
+      yield* pass(60_000)
+      assert.deepStrictEqual(yield* dueAndDelayed, [1, 1])
+      yield* transact(Work.finish((yield* acceptNow(Work))!))
+      assert.deepStrictEqual(yield* dueAndDelayed, [1, 0])
+    })
+  )
+
+  timed(
+    "the counts agree with a listing while jobs with delays from a millisecond to centuries come, move and go",
+    START,
+    Effect.gen(function*() {
+      const random = makeRandom()
+      const magnitude = (bits: number) => Math.ceil(2 ** (random.next() * bits))
+      for (let round = 0; round < 30; round++) {
+        const id = () => Math.floor(random.next() * 60)
+        const jobs = Array.from({ length: 8 }, () => ({ id: id(), data: null, delay: magnitude(round % 2 ? 43 : 18) }))
+        yield* transact(Work.addAll(jobs, { ifExists: "resubmit", concurrencyKey: round % 3 || undefined }))
+        yield* transact(Effect.ignore(Work.remove(id())))
+        yield* pass(magnitude(17))
+        const now = yield* Clock.currentTimeMillis
+        const { items } = yield* transact(Work.list({ state: "pending" }))
+        const delayed = items.filter(({ scheduledAt }) => DateTime.toEpochMillis(scheduledAt) > now).length
+        assert.deepStrictEqual(yield* dueAndDelayed, [items.length - delayed, delayed])
+      }
+    })
+  )
+
+  timed(
+    "counts reads a few counters for 1,000 jobs that are due at different times",
+    START,
+    Effect.gen(function*() {
+      yield* transact(
+        Work.addAll(Array.from({ length: 1_000 }, (_, id) => ({ id, data: null, delay: 1e6 + 100 * id })))
+      )
+      const [{ delayed }, reads] = yield* transact(
+        withAttempt((tx) => Effect.zip(Work.counts, Effect.succeed(tx.reads)))
+      )
+      assert.strictEqual(delayed, 1_000)
+      // The cache reckons 200 bytes for each row and each read.
+      assert.isBelow(reads.fetchedBytes, 30 * 200)
+    })
+  )
+
+  live(
+    "a worker's process deletes the counters of times that have passed",
+    Effect.gen(function*() {
+      yield* transact(Work.addAll([300, 600].map((delay) => ({ id: delay, data: null, delay }))))
+      const fine = Effect.map(buckets, (rows) => rows.filter(({ key }) => key![1] === 0).length)
+      assert.strictEqual(yield* fine, 2)
+      yield* Effect.sleep(1_000)
+      yield* Layer.build(Work.layerWorker(() => Effect.void))
+      yield* until(fine, (count) => count === 0)
+    })
+  )
+})
