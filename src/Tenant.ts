@@ -220,7 +220,8 @@ export const transact = <A, E>(
     if (!Effect.isEffect(effect)) {
       return failInvalidArgument(`Tenant.transact: a transaction must be an Effect, not ${formatValue(effect)}`)
     }
-    return dieIfInHandler(fiber, "Tenant.transact") ?? transactIn(fiber, tenant, effect, { runsUserCode: true })
+    return dieIfInHandler(fiber, "Tenant.transact") ??
+      transactIn(fiber, tenant, effect, { runsUserCode: true, hasFixedSize: true })
   })
 
 /**

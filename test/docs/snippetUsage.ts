@@ -59,7 +59,14 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       Effect.flatMap(Wallet.client({ tuid: ["ada"] }), (ada) => ada.call("Pay", { to: "bob", amount: 0 })),
       Wallet.layerHost(wallet)
     )`,
-    payAll: `await $run(payAll(["ada", "bob"]))`
+    payAll: `await $run(payAll(["ada", "bob"]))`,
+    importAccounts: `await $run(Effect.gen(function*() {
+      // More servers than one transaction can call, imported twice.
+      const rows = Array.makeBy(5_100, (index) => ({ name: String(index), amount: 3 }))
+      yield* Effect.andThen(importAccounts(rows.slice(0, 700)), importAccounts(rows))
+      const states = yield* Tenant.transact(Account.statesTx([["0"], ["5099"]]))
+      if (states.some((state) => state?.balance !== 3)) throw new Error("an account was not imported exactly once")
+    }))`
   }
 }
 

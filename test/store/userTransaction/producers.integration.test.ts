@@ -160,3 +160,24 @@ for (const [name, operation] of Object.entries(BULK_OPERATIONS)) {
       })
   )
 }
+
+live(
+  "an import of 20,000 servers in one call is refused before it has read them, and says how to import",
+  () =>
+    Effect.gen(function*() {
+      const { pg, run } = yield* client
+      let bytes = 0
+      const queryRows = async (text: string, values: Array<string>) => {
+        bytes += values.join().length
+        return (await pg.query(text, values)).rows
+      }
+      yield* run("BEGIN")
+      const all = BULK_OPERATIONS.calls(Array.from({ length: 20_000 }, (_, i) => String(i)))
+      const error = yield* Effect.flip(transactWith({ queryRows }, all))
+      assert.match(
+        (error as Error).message,
+        /TransactionTooLarge: Account: .* at most 5000 servers.* batch of about 500/
+      )
+      assert.isBelow(bytes, 20_000)
+    })
+)

@@ -10,6 +10,7 @@ import type * as Fiber from "effect/Fiber"
 import type * as Scheduler from "effect/Scheduler"
 import { recognizeCopies } from "./acrossCopies.ts"
 import { isBeingInterrupted } from "./effectInternals.ts"
+import { LinkedList } from "./linkedList.ts"
 
 type AnyFiber = Fiber.Fiber<unknown, unknown>
 
@@ -26,7 +27,7 @@ export class CountingScheduler implements Scheduler.Scheduler {
   root: AnyFiber | undefined
   readonly inner: Scheduler.Scheduler
   #isPaused = false
-  #held: Array<() => void> | undefined
+  #held: LinkedList<() => void> | undefined
 
   constructor(inner: Scheduler.Scheduler) {
     this.inner = inner
@@ -53,8 +54,8 @@ export class CountingScheduler implements Scheduler.Scheduler {
         this.pending++
         inner.scheduleTask(() => {
           if (!this.#isPaused) return this.#run(task)
-          this.#held ??= []
-          this.#held.push(task)
+          this.#held ??= new LinkedList()
+          this.#held.append(task)
         }, priority)
       }
     }
@@ -72,8 +73,8 @@ export class CountingScheduler implements Scheduler.Scheduler {
     this.pending--
     if (this.#held === undefined && this.onTask === undefined) return
     this.makeDispatcher().scheduleTask(() => {
-      while (!this.#isPaused && this.#held?.[0] !== undefined) this.#run(this.#held.shift()!)
-      if (this.#held?.length === 0) this.#held = undefined
+      while (!this.#isPaused && this.#held?.first !== undefined) this.#run(this.#held.shift()!)
+      if (this.#held?.first === undefined) this.#held = undefined
     }, 0)
   }
 

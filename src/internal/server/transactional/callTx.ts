@@ -16,6 +16,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import * as Tracer from "effect/Tracer"
+import { TransactionTooLarge } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
@@ -24,8 +25,9 @@ import { withoutAsyncGuard } from "../../base/runtime/asyncGuard.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { telemetrySettings } from "../../base/telemetry/settings.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import { Aborted, type Attempt } from "../../store/transaction/attempt.ts"
 import { exclusiveSection } from "../../store/transaction/exclusiveSection.ts"
+import { SPLIT_ADVICE } from "../../store/transaction/failures.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
 import {
   type CheckedMessage,
@@ -63,6 +65,18 @@ import { AttemptStates } from "./stateCache.ts"
 
 /** The pipeline reads only these options of a callee, which never locks, stops or runs an action. */
 const CALLEE_OPTIONS = { cache: true, isAdaptive: true } as Options
+
+/**
+ * Maximum number of servers that one transaction calls. More take about its whole time limit. Counting them refuses an import
+ * before the work is done, and also in a caller-managed transaction, which has no such limit.
+ */
+const MAX_CALLEES = 5_000
+
+const refuseCallees = (tx: Attempt, { name }: Behaviour["definition"]): Effect.Effect<never> => {
+  const message = `${name}: a transaction can use callTx on at most ${MAX_CALLEES} servers. ${SPLIT_ADVICE}`
+  tx.fail(new TransactionTooLarge({ message }))
+  return Effect.die(new Aborted(tx.failure!))
+}
 
 /** Implements `behaviour.callTx` for a valid tuid. */
 export const callTx = (
@@ -113,6 +127,7 @@ const runCall = (
   if (cycle !== undefined) return Effect.die(cycle)
   const context = caller === undefined ? callerContext : leaveSandbox(tx, caller, callerContext)
   const states = AttemptStates.of(tx)
+  if (states.callees.add(keys.prefixString).size > MAX_CALLEES) return refuseCallees(tx, definition)
   const server = make({
     definition,
     behaviour,

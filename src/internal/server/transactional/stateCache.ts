@@ -70,6 +70,8 @@ class SharedCache {
 const ATTEMPT_STATES = Symbol.for("effect-dgen/server/attemptStates")
 
 export class AttemptStates {
+  /** The key prefixes of the servers for which a `callTx` has begun. */
+  readonly callees = new Set<string>()
   readonly #shared: SharedCache
   readonly #states = new Map<string, CachedState>()
   readonly #undoLog: UndoLog

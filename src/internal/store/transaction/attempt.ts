@@ -40,7 +40,7 @@ import type { CountingScheduler } from "../../base/runtime/countingScheduler.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
 import type { WorkClass } from "../../base/runtime/workClass.ts"
 import { AttemptCommitRequest } from "./commitRequest.ts"
-import { rejection } from "./failures.ts"
+import { rejection, SPLIT_ADVICE } from "./failures.ts"
 import { Overlay } from "./overlay.ts"
 import { type Read, ReadCache } from "./readCache.ts"
 import { covers, nearestBound, toUnreadableRange, unreadableError, type UnreadableRange } from "./unreadableRanges.ts"
@@ -109,6 +109,8 @@ export class Attempt {
   size = 0
   /** Number of writes that have not been rolled back. */
   writeCount = 0
+  /** Number of reads, including those that the cache has answered. */
+  readCount = 0
   /** Number of store reads in flight. A body may suspend while this is above zero. */
   pendingReads = 0
   /** Called whenever an in-flight read completes. */
@@ -425,7 +427,7 @@ export class Attempt {
   /** Returns the next user version, which orders the versionstamped writes within this transaction. */
   nextUserVersion(): number {
     if (this.#userVersion >= MAX_USER_VERSIONS) {
-      const message = `a transaction can enqueue at most ${MAX_USER_VERSIONS} messages. Use several transactions`
+      const message = `a transaction can enqueue at most ${MAX_USER_VERSIONS} messages or jobs. ${SPLIT_ADVICE}`
       this.fail(new BackendError.TransactionTooLarge({ message }))
     }
     return this.#userVersion++
@@ -503,6 +505,7 @@ export class Attempt {
   }
 
   #read<A>(lookUp: () => Effect.Effect<A, BackendError.BackendError>): Effect.Effect<A> {
+    this.readCount++
     const read = lookUp()
     if (isResolved(read) || this.onMiss === undefined) return this.#trackRead(read)
     return this.#trackRead(Effect.suspend(() => {
@@ -576,7 +579,7 @@ export class Attempt {
     this.size += bytes
     if (this.size <= TRANSACTION_LIMIT_BYTES) return
     const problem = `the transaction exceeds the limit of ${TRANSACTION_LIMIT_BYTES} bytes`
-    this.fail(new BackendError.TransactionTooLarge({ message: `${problem}. Split the work into several transactions` }))
+    this.fail(new BackendError.TransactionTooLarge({ message: `${problem}. ${SPLIT_ADVICE}` }))
   }
 
   #addRangeConflict(

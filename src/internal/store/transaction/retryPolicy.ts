@@ -8,17 +8,19 @@
  * 3. An attempt is deferred if it is not in its turn (`reservation.ts`), or if its shared commit (`sharedCommit.ts`)
  *    refuses it or conflicts. Its own keys may not be the cause, so it counts neither for `maxAttempts` nor for `onRetry`.
  *    Waiting for a turn does not spend the budget, unless the transaction itself backs off.
+ * 4. An attempt can run out of time because the store or the process has stalled, or because it does too much. A transaction
+ *    with `hasFixedSize` gives up once such attempts have made `MAX_LOST_OPERATIONS`, so only a small one is retried for long.
  */
 import * as Effect from "effect/Effect"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import { isRemovedError } from "../../backend/shared/errors.ts"
+import { backendError, isRemovedError } from "../../backend/shared/errors.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { applyJitter } from "../../base/runtime/backgroundLoop.ts"
 import { sleepAfterContention } from "../../base/runtime/clock.ts"
 import { isManualClock } from "../../base/runtime/scheduler.ts"
 import type { FailedAttempt } from "./attemptOutcome.ts"
-import { isConflict, isFormatMismatch } from "./failures.ts"
+import { isConflict, isFormatMismatch, SPLIT_ADVICE } from "./failures.ts"
 import type { Reservation } from "./reservation.ts"
 import { NOT_IN_TURN } from "./sharedCommit.ts"
 import type { TransactionState, TransactionTarget } from "./transactionState.ts"
@@ -44,6 +46,9 @@ const IMMEDIATE_RETRIES = 16
 const BASE_BACKOFF_MILLIS = 1
 const MAX_BACKOFF_MILLIS = 200
 
+/** An import reaches this number in one attempt. The batches that the guide recommends get a further one after a stall. */
+const MAX_LOST_OPERATIONS = 10_000
+
 export type RetryDecision =
   | { readonly _tag: "GiveUp"; readonly error: BackendError }
   | { readonly _tag: "RetryAfter"; readonly delay: Effect.Effect<void> }
@@ -57,6 +62,7 @@ export const decideRetry = <A, E>(state: TransactionState<A, E>, attempt: Failed
   const isDeferred = error === NOT_IN_TURN || hasSharedConflict
   recordFailure(state, error)
 
+  if (state.lostOperations >= MAX_LOST_OPERATIONS) return giveUp(state, error)
   if (isDeferred) state.deferrals++
   else if (hasSpeculated && !error.isMaybeCommitted) {
     // A wrong prediction must cause no visible error, so this attempt does not count.
@@ -80,10 +86,24 @@ export const decideRetry = <A, E>(state: TransactionState<A, E>, attempt: Failed
   return { _tag: "RetryAfter", delay: backOff(state, error) }
 }
 
+/** A snapshot can also become too old at once, through another transaction. */
+const hasOutgrownTimeLimit = <A, E>(state: TransactionState<A, E>, error: BackendError): boolean =>
+  state.options.hasFixedSize === true && error.reason._tag === "TransactionTooOld" &&
+  attemptMillis(state) >= TRANSACTION_LIMIT_MILLIS
+
+const withAdvice = <A, E>({ lostOperations }: TransactionState<A, E>, error: BackendError): BackendError => {
+  if (lostOperations === 0 || error.reason._tag !== "TransactionTooOld") return error
+  const problem = `the transaction exceeded its limit of ${TRANSACTION_LIMIT_MILLIS} ms, and has written nothing`
+  const advice = lostOperations < MAX_LOST_OPERATIONS ? "Retry it if the store was slow, or make it shorter. " : ""
+  return backendError("TransactionTooOld", `${problem}. ${advice}${SPLIT_ADVICE}`, { cause: error })
+}
+
 const recordFailure = <A, E>(state: TransactionState<A, E>, error: BackendError): void => {
   state.hasFailed = true
   state.hasSpeculated = false
   state.member = undefined
+  if (hasOutgrownTimeLimit(state, error)) state.lostOperations += state.operations
+  state.operations = 0
   // A driver can also report a response that takes too long as a lost connection.
   if (error.reason._tag === "TransactionTooOld" || attemptMillis(state) > TRANSACTION_LIMIT_MILLIS) state.timeouts++
 }
@@ -116,7 +136,7 @@ const isExhausted = <A, E>(state: TransactionState<A, E>): boolean => {
 }
 
 const giveUp = <A, E>(state: TransactionState<A, E>, error: BackendError): RetryDecision => {
-  if (state.unknownCommitError === undefined) return { _tag: "GiveUp", error }
+  if (state.unknownCommitError === undefined) return { _tag: "GiveUp", error: withAdvice(state, error) }
   state.target.recovery?.recordUnknown(state.attemptId)
   return { _tag: "GiveUp", error: state.unknownCommitError }
 }

@@ -150,6 +150,7 @@ const awaitCommit = <A, E>(state: TransactionState<A, E>, commit: Outcome<A, E>,
 const closeAttempt = <A, E>(state: TransactionState<A, E>, tx: Attempt): void => {
   const { interruptedCommit, marker } = state
   state.hasSpeculated = tx.hasSpeculated
+  state.operations = tx.readCount + tx.writeCount
   if (interruptedCommit === undefined) return tx.close()
 
   const writesMarker = marker !== undefined && (tx.hasWrites || marker.hasUnknownCommit)

@@ -47,6 +47,8 @@ export interface TransactionOptions<A> {
   readonly onRetry?: (error: BackendError, attempts: number) => void
   /** Maximum number of attempts. A lone inline call uses 1. */
   readonly maxAttempts?: number
+  /** Whether the body does the same in each attempt, so that one that is too large for the time limit never fits. */
+  readonly hasFixedSize?: boolean
   /** Chooses the delays after conflicts, in place of the default backoff. */
   readonly contention?: Contention | undefined
   /** Default: the class of the calling fiber. */
@@ -97,6 +99,8 @@ export class TransactionState<A, E> implements AttemptHistory {
   // The latest attempt.
   startedMillis = 0
   hasSpeculated = false
+  /** The number of its reads and writes. */
+  operations = 0
   /** The attempt's driver, if it is part of a shared commit. */
   member: Member | undefined = undefined
   /** The commit that was in flight when the calling fiber was interrupted. */
@@ -107,6 +111,8 @@ export class TransactionState<A, E> implements AttemptHistory {
   /** Number of attempts that were repeated because of other transactions of this process. */
   deferrals = 0
   timeouts = 0
+  /** The reads and writes of the attempts that the time limit has ended. */
+  lostOperations = 0
   spentMillis = 0
   retained: Map<string, unknown> | undefined = undefined
   hasFailed = false
