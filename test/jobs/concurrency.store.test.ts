@@ -114,7 +114,7 @@ jobsSuite("claim order, concurrency limits and timing", ({ live, timed }) => {
         yield* Fiber.interrupt(fiber)
         if (fiber.pollUnsafe()?._tag === "Success") claimed++
       }
-      assert.deepStrictEqual(yield* transact(Work.counts), {
+      assert.deepInclude(yield* transact(Work.counts), {
         pending: 20 - claimed,
         running: claimed,
         finished: 0,

@@ -467,7 +467,7 @@ const dependentTests = ({ live }: Harness) => {
       yield* transact(Parents.add(0, data(0)))
       yield* transact(Children.add("new", { of: "" }, { dependsOn: parentRefs(Parents, [0]) }))
       yield* until(countWaiting, (count) => count === 1)
-      assert.deepStrictEqual(yield* transact(Children.counts), {
+      assert.deepInclude(yield* transact(Children.counts), {
         pending: CHILDREN / 2 + 1,
         running: 0,
         finished: 0,

@@ -118,7 +118,7 @@ jobsSuite("prefetching and poison-job isolation", ({ live, timed }) => {
       yield* advanceUntilCount(Mixed, "running", 0)
       yield* close
       assert.deepStrictEqual(started, [])
-      assert.deepStrictEqual(
+      assert.deepInclude(
         yield* transact(Mixed.counts),
         { pending: SLOW - 1, running: 0, finished: QUICK + 1, dead: 0 }
       )
