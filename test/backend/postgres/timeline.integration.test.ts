@@ -18,7 +18,7 @@ const server = ownServer()
 const open = (schema: string, url = server.url) =>
   Effect.map(Layer.build(Layer.fresh(PostgresBackend.layer({ url, schema }))), Context.get(Backend.Backend))
 
-const TABLES = ["data", "hot_values", "long_keys", "conflict_log", "meta", "incarnation"]
+const TABLES = ["data", "hot_keys", "hot_values", "long_keys", "conflict_log", "meta", "incarnation"]
 
 const deleteRows = (schema: string, tables: ReadonlyArray<string>) =>
   Effect.forEach(tables, (table) => run(`DELETE FROM ${schema}.${table}`))

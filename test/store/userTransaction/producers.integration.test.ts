@@ -47,26 +47,38 @@ describe.each(ISOLATION_LEVELS)("producers in transactWith at %s", (level) => {
     )
   }
 
-  live(
-    `a removal aborts an ignored add at ${level}, also if it is a pending commit or leaves a tombstone`,
-    (schema) =>
-      Effect.gen(function*() {
-        const [overtaken, other] = [yield* makeOvertaken, yield* client]
-        yield* transact(Mails.addAll([{ id: "pending", data: "" }, { id: "hot", data: "" }]))
-        const removeLater = other.run("BEGIN ISOLATION LEVEL REPEATABLE READ").pipe(
-          Effect.andThen(transactWith(other.pg, Mails.remove("pending"))),
-          Effect.andThen(other.run("COMMIT"))
-        )
-        assert.strictEqual(yield* overtaken(Mails.add("pending", "", { ifExists: "ignore" }), removeLater), "40001")
-        const makeHot = runAsAdmin(`SELECT ${schema}.make_hot(key, (SELECT last_value FROM ${schema}.version))
-        FROM ${schema}.data WHERE position('\\002job\\000\\002hot\\000'::bytea IN key) > 0`)
-        const removeHot = Effect.gen(function*() {
-          assert.lengthOf(yield* makeHot, 1)
-          yield* transact(Mails.remove("hot"))
+  for (const origin of ["stored", "pending"]) {
+    live(
+      `only a removal, of any kind, aborts an ignored add of a ${origin} job at ${level}`,
+      (schema) =>
+        Effect.gen(function*() {
+          const [overtaken, other] = [yield* makeOvertaken, yield* client]
+          const asPendingCommit = (body: Body) =>
+            other.run("BEGIN ISOLATION LEVEL REPEATABLE READ").pipe(
+              Effect.andThen(transactWith(other.pg, body)),
+              Effect.andThen(other.run("COMMIT"))
+            )
+          const outcome = Effect.fnUntraced(function*<R>(id: string, meanwhile: Effect.Effect<unknown, unknown, R>) {
+            yield* origin === "stored" ? transact(Mails.add(id, "")) : asPendingCommit(Mails.add(id, ""))
+            return yield* overtaken(Mails.add(id, "", { ifExists: "ignore" }), meanwhile)
+          })
+          const applyPending = transact(Mails.counts)
+          const makeHot = Effect.map(
+            runAsAdmin(`SELECT ${schema}.make_hot(key, (SELECT last_value FROM ${schema}.version))
+            FROM ${schema}.data WHERE position('\\002job\\000\\002hot\\000'::bytea IN key) > 0`),
+            (rows) => assert.lengthOf(rows, 1)
+          )
+          assert.strictEqual(yield* outcome("claimed", acceptNow(Mails)), "none")
+          assert.strictEqual(yield* outcome("untouched", Effect.void), "none")
+          assert.strictEqual(yield* outcome("removed", transact(Mails.remove("removed"))), "40001")
+          assert.strictEqual(yield* outcome("later", asPendingCommit(Mails.remove("later"))), "40001")
+          const removeApplied = Effect.andThen(applyPending, asPendingCommit(Mails.remove("applied")))
+          assert.strictEqual(yield* outcome("applied", removeApplied), "40001")
+          const leaveTombstone = Effect.all([applyPending, makeHot, transact(Mails.remove("hot"))])
+          assert.strictEqual(yield* outcome("hot", leaveTombstone), "40001")
         })
-        assert.strictEqual(yield* overtaken(Mails.add("hot", "", { ifExists: "ignore" }), removeHot), "40001")
-      })
-  )
+    )
+  }
 
   live(
     `a policy that depends on the job's state conflicts with its end, but not with a renewal, at ${level}`,

@@ -13,6 +13,7 @@
  *    would leave dead rows in `data`. Every read of a value goes through `entries`, which hides tombstones.
  * 3. The conflict log row of a commit lists its tombstones. Trimming that row deletes those whose generation is as old.
  * 4. Every write of a hot key updates or deletes its row in `hot_values`.
+ * 5. `hot_keys` lists the hot keys, for a transaction whose snapshot does not show them (`is_stored` in `pendingFunctions.ts`).
  */
 import * as Literals from "./literals.ts"
 
@@ -73,6 +74,7 @@ BEGIN
   DELETE FROM ${s}.data d WHERE d.key = a_key AND d.value IS NOT NULL RETURNING d.value INTO old;
   IF NOT FOUND THEN RETURN; END IF;
   INSERT INTO ${s}.data (key, value) VALUES (a_key, NULL);
+  INSERT INTO ${s}.hot_keys (key) VALUES (a_key);
   INSERT INTO ${s}.hot_values (key, generation, writes, value) VALUES (a_key, a_version, 1, old);
 END $$`
 
@@ -95,6 +97,7 @@ END $$`
 const deleteHotFunction = (s: string): string => `
 CREATE FUNCTION ${s}.delete_hot(a_key bytea) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
+  DELETE FROM ${s}.hot_keys k WHERE k.key = a_key;
   DELETE FROM ${s}.hot_values u WHERE u.ctid = (SELECT h.ctid ${fromHotRow(s, "a_key")});
 END $$`
 

@@ -20,7 +20,7 @@ import * as Literals from "./literals.ts"
 /** Key of the advisory lock that is held while an incarnation starts. The value is arbitrary. */
 const INCARNATION_LOCK = 0x6566_6667_656e_0002n
 
-const TABLES = ["meta", "incarnation", "data", "hot_values", "long_keys", "conflict_log", "pending_commits"]
+const TABLES = ["meta", "incarnation", "data", "hot_keys", "hot_values", "long_keys", "conflict_log", "pending_commits"]
 
 /**
  * A condition that is true if the server, database or role is configured as read-only, which is how a former primary is

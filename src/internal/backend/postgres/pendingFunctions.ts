@@ -17,7 +17,7 @@
 import { IS_DURABLE_WHEN_VISIBLE } from "./durabilityFunctions.ts"
 import { isPendingIn, PLANNER_SETTINGS } from "./readFunctions.ts"
 
-/** The SQLSTATE with which `is_unwritten` rolls back its own insertions. */
+/** The SQLSTATE with which `is_unwritten` and `is_stored` roll back their own insertions. */
 const PROBE_END = "DG000"
 
 /**
@@ -63,9 +63,29 @@ EXCEPTION
   WHEN unique_violation OR exclusion_violation THEN RETURN false;
 END $$`
 
+/**
+ * Defines `is_stored`, which returns true only if a key exists in the latest rows, whatever the snapshot. Like `is_unwritten`,
+ * it tries to insert the key. The row of a hot key proves nothing, because the key may have a tombstone. The caller must
+ * hold the partition's lock.
+ */
+const isStoredFunction = (s: string): string => `
+CREATE FUNCTION ${s}.is_stored(a_key bytea) RETURNS boolean LANGUAGE plpgsql VOLATILE AS $$
+DECLARE
+  is_hot boolean := true;
+BEGIN
+  INSERT INTO ${s}.hot_keys (key) VALUES (a_key);
+  is_hot := false;
+  INSERT INTO ${s}.data (key, value) VALUES (a_key, '');
+  RAISE SQLSTATE '${PROBE_END}';
+EXCEPTION
+  WHEN SQLSTATE '${PROBE_END}' THEN RETURN false;
+  WHEN unique_violation THEN RETURN NOT is_hot;
+END $$`
+
 /** Returns the statements that create the table and its functions. */
 export const pendingStatements = (s: string): ReadonlyArray<string> => [
   tableStatement(s),
   applyPendingFunction(s),
-  isUnwrittenFunction(s)
+  isUnwrittenFunction(s),
+  isStoredFunction(s)
 ]

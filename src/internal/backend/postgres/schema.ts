@@ -43,6 +43,7 @@ const tableStatements = (s: string): ReadonlyArray<string> => [
   `CREATE TABLE ${s}.meta (format int NOT NULL, store uuid PRIMARY KEY)`,
   `CREATE SEQUENCE ${s}.version`,
   `CREATE TABLE ${s}.data (key bytea PRIMARY KEY, value bytea) WITH (fillfactor = 80, ${AUTOVACUUM_SETTINGS})`,
+  `CREATE TABLE ${s}.hot_keys (key bytea PRIMARY KEY)`,
   `CREATE TABLE ${s}.hot_values (generation bigint, writes smallint NOT NULL, key bytea, value bytea, PRIMARY KEY (key, generation)) ` +
   `WITH (fillfactor = 25, ${AUTOVACUUM_SETTINGS})`,
   `CREATE TABLE ${s}.long_keys (prefix bytea NOT NULL, digest bytea NOT NULL, key bytea NOT NULL, ` +

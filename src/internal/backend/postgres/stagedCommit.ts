@@ -31,7 +31,8 @@ import { finalizedSetting, pendingKeys, QUEUED_SETTING, stagedRowIds } from "./s
  * Defines `is_unchanged_since_snapshot`, which validates the reads of a transaction whose snapshot is old. Every read
  * is of one short key. Locking a row raises a serialization failure if the row was changed or deleted after the
  * snapshot. `is_unwritten` finds the rows that were inserted after it. A hot key has a row to lock even if it does not
- * exist. The weaker lock FOR KEY SHARE fails only for a row that was deleted, which includes one that became hot.
+ * exist. The weaker lock FOR KEY SHARE fails only for a row that was deleted, which includes one that became hot. A
+ * key that the snapshot has only in a pending commit needs `is_stored`, once that commit has been applied.
  */
 const isUnchangedFunction = (s: string): string => `
 CREATE FUNCTION ${s}.is_unchanged_since_snapshot(a_lock bigint, a_partition bytea, a_reads ${s}.read_digest[])
@@ -39,16 +40,21 @@ RETURNS boolean LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   found_keys bytea[] := ARRAY(SELECT q.b FROM unnest(a_reads) q WHERE q.digest <> '' AND q.is_existence);
   read_keys bytea[] := ARRAY(SELECT q.b FROM unnest(a_reads) q WHERE q.digest <> '' AND NOT q.is_existence);
-  written bytea[] := found_keys || read_keys;
+  written bytea[];
+  applied bytea[];
   stored bytea[];
   hot bytea[];
   last_seen bigint;
 BEGIN
   IF cardinality(a_reads) = 0 THEN RETURN true; END IF;
   hot := ARRAY(SELECT h.key FROM unnest(a_reads) q, LATERAL (SELECT h.key ${fromHotRow(s, "q.b")} FOR SHARE) h);
+  IF cardinality(found_keys) > 0 THEN
+    stored := ARRAY(SELECT d.key FROM ${s}.data d WHERE d.key = ANY (found_keys) FOR KEY SHARE);
+    applied := ARRAY(SELECT q.k FROM (SELECT unnest(found_keys) k EXCEPT SELECT unnest(stored)) q WHERE ${s}.is_stored(q.k));
+  END IF;
+  written := read_keys || ARRAY(SELECT unnest(found_keys) EXCEPT SELECT unnest(applied));
   IF cardinality(written) > 0 THEN
-    stored := ARRAY(SELECT d.key FROM ${s}.data d WHERE d.key = ANY (found_keys) FOR KEY SHARE)
-      || ARRAY(SELECT d.key FROM ${s}.data d WHERE d.key = ANY (read_keys) FOR SHARE);
+    stored := stored || ARRAY(SELECT d.key FROM ${s}.data d WHERE d.key = ANY (read_keys) FOR SHARE);
     SELECT max(lower(p.ids)) INTO last_seen FROM (SELECT r.ids FROM ${s}.pending_commits r
       WHERE ${isPendingIn(s, "a_partition")} AND r.keys && (SELECT range_agg(${
   coarseRange(s, "k", "k")

@@ -12,7 +12,7 @@ import { openStore, requirePrimary } from "./openChecks.ts"
 import { importPg, load } from "./pgModule.ts"
 import type { PostgresSettings } from "./settings.ts"
 
-const TABLES = ["data", "hot_values", "long_keys", "conflict_log", "staged_writes", "pending_commits"]
+const TABLES = ["data", "hot_keys", "hot_values", "long_keys", "conflict_log", "staged_writes", "pending_commits"]
 
 /** Finds the tables that VACUUM would skip with only a warning. `MAINTAIN` exists since PostgreSQL 17. */
 const SKIPPED_TABLES = `SELECT c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, pg_database d

@@ -229,6 +229,7 @@ const VIEWS: Record<string, readonly [comment: string, query: (s: string) => str
 const TABLE_COMMENTS = {
   meta: "The format version and the id of the store.",
   data: "The keys and values of all tenants. Query the views instead, and never change a row.",
+  hot_keys: "The keys of hot_values, each once.",
   hot_values: "The values of often rewritten keys, whose value in data is NULL.",
   long_keys: "The keys that are too long for the index of data, with their values.",
   conflict_log: "The keys that the commits of the last seconds wrote, for detecting conflicts.",
