@@ -5,7 +5,7 @@ import { Admin, DgenQueue, DgenServer, Jobs, Tenant } from "effect-dgen"
 import { failWithDefect } from "../support/defects.ts"
 import { CHANGES, EXISTENCE_READS, overtaken } from "./existence.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, allKeys, untyped } from "./support.ts"
+import { acceptNow, allKeys, pass, untyped } from "./support.ts"
 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Schema.String, maxAttempts: 1 })
@@ -97,7 +97,26 @@ jobsSuite("addAll", ({ live, timed }) => {
   )
 })
 
-jobsSuite("replaceIfEnded", ({ live }) => {
+jobsSuite("replaceIfEnded", ({ live, timed }) => {
+  timed(
+    "a dependent does not take the data of a replacement for its parent's large result",
+    0,
+    Effect.gen(function*() {
+      yield* transact(
+        Work.addAll([...jobs("parent"), { id: "child", data: "", dependsOn: { job: Work, id: "parent" } }])
+      )
+      yield* transact(Work.finish(yield* claim(), "x".repeat(70_000)))
+      const result = Effect.map(
+        transact(Work.results("child", Work)),
+        ([parent]) => [parent!.state, parent!.data?.length]
+      )
+      assert.deepStrictEqual(yield* result, ["finished", 70_000])
+      yield* pass(1)
+      yield* transact(Work.add("parent", "input", replaceIfEnded))
+      assert.deepStrictEqual(yield* result, ["removed", undefined])
+    })
+  )
+
   for (const end of ["finish", "fail"] as const) {
     live(
       `replaceIfEnded ignores an unfinished job, and adds a new one with the new options after a ${end}`,

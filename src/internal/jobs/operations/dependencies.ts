@@ -68,7 +68,7 @@ export interface Parent {
  * The outcome of a parent, with its final data if it finished.
  *
  * Data above 60,000 bytes is not copied to dependents, but is read from the parent itself. If such a parent has been
- * removed since it finished, its data is lost and its state is reported as `"removed"`.
+ * removed or replaced since it finished, its data is lost and its state is reported as `"removed"`.
  *
  * @since 0.1.0
  * @category models

@@ -84,10 +84,10 @@ const sameDependentsId = (a: DependentsId | undefined, b: DependentsId): boolean
 const linkToParent = Effect.fnUntraced(
   function*(child: JobScope, id: Tuple.Element, index: number, parent: ParentRef, row: StoredJobRow) {
     const jobScope = genericJobScope(child.tx, parent.type)
-    const { body, error, state } = row
+    const { addedAt, body, error, state } = row
     if (hasEnded(state)) {
       const outcome = yield* loadOutcome(jobScope, parent.id, row, { state, error, body })
-      writeParentOutcome(child, id, index, parent, outcome)
+      writeParentOutcome(child, id, index, { ...parent, addedAt }, outcome)
       return outcome
     }
     const dependentsId = row.dependentsId ?? (yield* newDependentsId(jobScope))
@@ -96,7 +96,7 @@ const linkToParent = Effect.fnUntraced(
       DependentsIds.of(jobScope.keys).set(child.tx, [parent.id], dependentsId)
     }
     Dependents.of(jobScope.keys).set(child.tx, [...dependentsId, child.model.type, id], index)
-    writeParent(child, id, index, { ...parent, dependentsId, state: "waiting", error: "" })
+    writeParent(child, id, index, { ...parent, addedAt, dependentsId, state: "waiting", error: "" })
     return undefined
   }
 )
@@ -340,7 +340,7 @@ const resolveDependent = Effect.fnUntraced(function*(
   const isUnresolved = stored?.damage !== undefined ||
     (stored?.value?.state === "waiting" && sameDependentsId(stored.value.dependentsId, dependentsId))
   if (!isUnresolved) return undefined
-  writeParentOutcome(jobScope, id, index, { type, id: parentId }, outcome)
+  writeParentOutcome(jobScope, id, index, { type, id: parentId, addedAt: stored.value?.addedAt }, outcome)
   if (row.state !== "pending" || parents.remaining === 0) return undefined
   if (parents.failsWithParent && outcome.state !== "finished") {
     return yield* markDead(jobScope, id, row, formatParentFailure({ type, id: parentId }, outcome))

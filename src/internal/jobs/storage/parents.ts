@@ -34,8 +34,14 @@ export interface ParentRef {
   readonly id: Tuple.Element
 }
 
+/** A parent that a dependent has been linked to. */
+interface LinkedParent extends ParentRef {
+  /** Tells the parent from a later job with its id. It is `undefined` if the record was damaged. */
+  readonly addedAt: number | undefined
+}
+
 /** A dependent's record of one parent. */
-export interface ParentRow extends ParentRef {
+export interface ParentRow extends LinkedParent {
   /**
    * The id of the set that lists this job as a dependent of the parent. It is `undefined` once the parent's
    * outcome is recorded.
@@ -55,7 +61,8 @@ export const Parents = Table.make(JobType, "parent", {
     parent: Value.tuple(Key.element("type"), ID),
     dependentsId: Schema.UndefinedOr(DependentsIdSchema),
     state: Schema.Literals(["waiting", ...OUTCOME_STATES]),
-    error: Schema.String
+    error: Schema.String,
+    addedAt: Schema.UndefinedOr(Schema.Number)
   }, { isValid: ({ dependentsId, state }) => state !== "waiting" || dependentsId !== undefined }),
   about: "A job's parents and their outcomes."
 })
@@ -111,7 +118,7 @@ export const writeParentOutcome = (
   jobScope: JobScope,
   id: Tuple.Element,
   index: number,
-  parent: ParentRef,
+  parent: LinkedParent,
   outcome: JobOutcome
 ): void => {
   writeParent(jobScope, id, index, { ...parent, dependentsId: undefined, state: outcome.state, error: outcome.error })
@@ -136,15 +143,16 @@ export const readParents = (
 
 /**
  * Reads a parent's result. Returns the copy made when the parent finished or, if the result was too large to copy, the
- * parent's current data. Returns `undefined` if neither is available.
+ * parent's current data. Returns `undefined` if neither is available, also if another job has taken the parent's id.
  */
 export const readResult = Effect.fnUntraced(
-  function*({ keys, tx }: JobScope, id: Tuple.Element, parent: ParentRef & { readonly index: number }) {
+  function*({ keys, tx }: JobScope, id: Tuple.Element, parent: LinkedParent & { readonly index: number }) {
     const copy = yield* ParentData.of(keys).get(tx, [id, parent.index])
     if (copy !== undefined) return copy
     const jobScope = genericJobScope(tx, parent.type)
     const row = yield* tryLoad(jobScope, parent.id)
-    return typeof row === "object" ? (yield* readData(tx, jobScope.keys, parent.id, row)).data : undefined
+    if (typeof row !== "object" || row.addedAt !== parent.addedAt) return undefined
+    return (yield* readData(tx, jobScope.keys, parent.id, row)).data
   }
 )
 
