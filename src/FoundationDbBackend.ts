@@ -28,7 +28,7 @@ import { importFoundationDb } from "./internal/backend/foundationdb/fdbModule.ts
 import { make } from "./internal/backend/foundationdb/layer.ts"
 import type { FoundationDbSettings } from "./internal/backend/foundationdb/session.ts"
 import { backendError } from "./internal/backend/shared/errors.ts"
-import { findUnknownOption } from "./internal/backend/shared/options.ts"
+import { findOptionsProblem } from "./internal/backend/shared/options.ts"
 import { mayContainCredentials } from "./internal/base/diagnostics/credentials.ts"
 import { withCleanContext } from "./internal/base/runtime/asyncContext.ts"
 import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
@@ -93,7 +93,7 @@ const parseTimeout = (name: string, input: Duration.Input | undefined, fallback:
 
 const parseOptions = Effect.fnUntraced(
   function*(options: Options): Effect.fn.Return<FoundationDbSettings, BackendError> {
-    const problem = findUnknownOption(options, ["clusterFile", "connectTimeout", "transactionTimeout", "maxWatches"])
+    const problem = findOptionsProblem(options, ["clusterFile", "connectTimeout", "transactionTimeout", "maxWatches"])
     if (problem !== undefined) return yield* failInvalidArgument(problem)
     const clusterFile: unknown = options.clusterFile
     if (clusterFile !== undefined && (typeof clusterFile !== "string" || clusterFile === "")) {

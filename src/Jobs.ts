@@ -180,8 +180,8 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
 
 /**
  * The definition of a job type, as returned by `make`. An operation that requires `Transaction` commits together with
- * the other writes of its transaction, and writes nothing if it fails. In such an operation, an invalid id, option or
- * data is a defect: `InvalidOption` or `InvalidData`.
+ * the other writes of its transaction, and writes nothing if it fails. In such an operation, an invalid id, an invalid or
+ * unknown option, or invalid data is a defect: `InvalidOption` or `InvalidData`.
  *
  * @since 0.1.0
  * @category models
@@ -600,7 +600,7 @@ export interface JobType<in out A> {
  * Defines a job type. `type` is a string, a number, any other tuple element or a tuple. The definition is a plain value
  * that producers, workers and subscribers share; creating it writes and starts nothing.
  *
- * Throws a `TypeError` if `type` or an option is invalid.
+ * Throws a `TypeError` if `type` is invalid, or if an option is invalid or unknown.
  *
  * **Example** (Adding, claiming and finishing a job)
  *

@@ -31,7 +31,7 @@ import { Backend } from "./Backend.ts"
 import { type BackendError, isBackendError } from "./BackendError.ts"
 import * as Directory from "./internal/backend/shared/directory.ts"
 import { backendError } from "./internal/backend/shared/errors.ts"
-import { findUnknownOption } from "./internal/backend/shared/options.ts"
+import { findOptionsProblem } from "./internal/backend/shared/options.ts"
 import { SqliteFile } from "./internal/backend/sqlite/database.ts"
 import { isBusy, toBackendError } from "./internal/backend/sqlite/errors.ts"
 import { fileId, type OpenDatabase, openDatabases, realPath } from "./internal/backend/sqlite/openDatabases.ts"
@@ -170,7 +170,7 @@ export const layer = (options: Options): Layer.Layer<Backend, BackendError> =>
             "For an in-memory store, use MemoryBackend.layer"
         )
       }
-      const problem = findUnknownOption(options, ["filename"])
+      const problem = findOptionsProblem(options, ["filename"])
       if (problem !== undefined) {
         return yield* backendError("InvalidArgument", `SqliteBackend.layer: ${problem}`)
       }

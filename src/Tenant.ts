@@ -186,7 +186,8 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
  *
  * The effect is retried after a conflict, so it can run many times. Only the last attempt takes effect. An attempt may
  * take up to 5 seconds. No attempt starts more than 30 seconds after the first; `transact` then fails with the error of
- * the last attempt. Time spent waiting for other transactions of this process that call the same servers does not count.
+ * the last attempt. An effect that makes thousands of reads and writes and runs out of time gives up sooner, so import data
+ * in batches. Time spent waiting for other transactions of this process that call the same servers does not count.
  * Unlike in a handler, a promise in the effect is not refused, and starts again in every attempt.
  *
  * **Example** (Incrementing a value)

@@ -5,7 +5,7 @@ import * as Option from "effect/Option"
 import * as Redacted from "effect/Redacted"
 import { mayContainCredentials } from "../../base/diagnostics/credentials.ts"
 import { isUnreadableSecret, UNREADABLE_SECRET } from "../../base/encoding/unreadableSecret.ts"
-import { findUnknownOption } from "../shared/options.ts"
+import { findOptionsProblem } from "../shared/options.ts"
 import { rejectOption } from "./errors.ts"
 import {
   environmentParameter,
@@ -120,7 +120,7 @@ const toSource = <R>(options: Options): TargetSource<R> => {
 
 /** The listen URL inherits everything that it does not set, except for the address. */
 const toListenTarget = <R>(source: TargetSource<R>, listen: unknown, schema: string): Target<R> => {
-  rejectIfProblem(findUnknownOption(listen, ["url"], "listen"))
+  rejectIfProblem(findOptionsProblem(listen, ["url"], "listen"))
   const parameters = urlParameters("listen.url", revealSecret("listen.url", (listen as Options).url))
   if (parameters.dgen_schema !== undefined && parameters.dgen_schema !== schema) {
     rejectOption("the parameter dgen_schema of listen.url differs from the schema")
@@ -155,7 +155,7 @@ const toConnectTimeoutMillis = (option: unknown, parameters: ConnectionParameter
 
 /** Throws a `BackendError` if an option is invalid. */
 export const toSettings = <R>(options: Options): PostgresSettings<R> => {
-  rejectIfProblem(findUnknownOption(options, OPTION_NAMES))
+  rejectIfProblem(findOptionsProblem(options, OPTION_NAMES))
   const source = toSource<R>(options)
   const schema = (options.schema ?? source.parameters.dgen_schema ?? DEFAULT_SCHEMA) as string
   rejectIfProblem(validateSchemaName(schema))

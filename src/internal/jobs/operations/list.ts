@@ -221,8 +221,8 @@ export interface StoredJob {
 /** Reads a page of undecoded jobs. `scanned` is the number of index entries read, including stale ones. */
 export const readPage = jobOperation(Effect.fnUntraced(function*(jobScope, input?: BoundedListOptions) {
   const { keys, model, tx } = jobScope
-  const { upTo, ...given } = input ?? {}
-  const options = { ...yield* parseOptions(model, LIST_RULES, given), upTo }
+  const given = { cursor: input?.cursor, limit: input?.limit, state: input?.state }
+  const options = { ...yield* parseOptions(model, LIST_RULES, given), upTo: input?.upTo }
   const { state } = options
   const limit = tx.pageSize(options.limit)
   const entries = yield* readIndexEntries(jobScope, options, limit)

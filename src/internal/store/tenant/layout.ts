@@ -1,6 +1,7 @@
 /**
  * The keyspaces of a tenant. The application's keys and the library's keys are disjoint: every key that the
- * application writes begins with `USER`. `docs/internals/key-layout.md` lists the library's tables.
+ * application writes begins with `USER`. A third keyspace has only conflicts, and no rows (`transaction/existence.ts`).
+ * `docs/internals/key-layout.md` lists the library's tables.
  * On FoundationDB, the tenant's prefix itself holds the format version (`backend/shared/formatMarker.ts`).
  */
 import * as Tuple from "../../../Tuple.ts"
