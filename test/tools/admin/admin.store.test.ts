@@ -499,7 +499,7 @@ storeSuite((store, backend) => {
         const [type] = (yield* transact(Admin.jobs.types())).items
         assert.deepInclude(assertSerializable(type), {
           type: { text: "\"emails\"", json: "emails" },
-          counts: { pending: 1, due: 1, delayed: 0, running: 0, finished: 0, dead: 1 },
+          counts: { pending: 1, due: 0, delayed: 1, running: 0, finished: 0, dead: 1 },
           isPaused: false,
           hasManifest: true
         })
