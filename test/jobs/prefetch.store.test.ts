@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Deferred, Effect, Option } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { until } from "../support/until.ts"
+import { StoreCounts } from "./queues.ts"
 import { jobsSuite } from "./suite.ts"
 import { Data, data, inOtherProcess, openLayer, pass, SHORT_LEASE } from "./support.ts"
 
@@ -122,6 +123,25 @@ jobsSuite("prefetching and poison-job isolation", ({ live, timed }) => {
         yield* transact(Mixed.counts),
         { pending: SLOW - 1, running: 0, finished: QUICK + 1, dead: 0 }
       )
+    })
+  )
+
+  live(
+    "a lone worker keeps the order of its jobs when a slow one makes it release those that it has prefetched",
+    Effect.gen(function*() {
+      const Ordered = Jobs.make("ordered", { data: Data })
+      const ids = Array.from({ length: 120 }, (_, i) => i)
+      yield* transact(Effect.forEach(ids, (i) => Ordered.add(i, data(i))))
+      const store = new StoreCounts()
+      store.beforeCommit = () => Effect.sleep(10)
+      const started: Array<unknown> = []
+      const worker = Ordered.layerWorker((job) => {
+        started.push(job.id)
+        return Effect.sleep(job.data.done % 20 === 19 ? 25 : 1)
+      })
+      const done = until(transact(Ordered.counts), ({ finished }) => finished === ids.length)
+      yield* store.of(inOtherProcess(Effect.provide(done, worker)))
+      assert.deepStrictEqual(started, ids)
     })
   )
 

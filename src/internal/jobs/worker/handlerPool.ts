@@ -159,7 +159,7 @@ export class HandlerPool<E> {
     for (const leased of this.#prefetched.splice(0)) this.abandon(leased)
   }
 
-  /** Releases the prefetched jobs that have waited too long, so that other workers can run them. */
+  /** Releases the prefetched jobs if one has waited too long, so that other workers can run them. */
   releaseOverdue(): void {
     for (const leased of this.prefetch.removeOverdue(this.#prefetched, this.now)) this.abandon(leased)
   }

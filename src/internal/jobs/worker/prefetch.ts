@@ -7,8 +7,8 @@
  *
  * 1. Prefetching starts only after handlers have been measured to be faster than a refill, and stops as soon as one is
  *    slower.
- * 2. A prefetched job that waits longer than a refill takes is released, because a handler ahead of it is unexpectedly
- *    slow.
+ * 2. A prefetched job that waits longer than a refill takes is released with all others, because a handler ahead of it is
+ *    unexpectedly slow.
  */
 import type { JobTypeModel } from "../definition/model.ts"
 import type { LeasedJob } from "./leases.ts"
@@ -60,14 +60,11 @@ export class PrefetchController {
     this.#longestRunMillis = 0
   }
 
-  /** Removes the jobs that have waited too long from `prefetched`, and returns them. */
+  /** Empties `prefetched` if a job has waited too long, and returns its jobs. Any that stayed would overtake that job. */
   removeOverdue(prefetched: Array<LeasedJob>, nowMillis: number): ReadonlyArray<LeasedJob> {
-    const overdue = prefetched.filter(({ claimedAtMillis }) => claimedAtMillis + this.#timeoutMillis <= nowMillis)
-    if (overdue.length === 0) return overdue
+    if (this.millisUntilOverdue(prefetched, nowMillis) > 0) return []
     this.count = 0
-    const rest = prefetched.filter((leased) => !overdue.includes(leased))
-    prefetched.splice(0, prefetched.length, ...rest)
-    return overdue
+    return prefetched.splice(0)
   }
 
   /** Returns the time until the first prefetched job is overdue, or `Infinity` if there is none. */
