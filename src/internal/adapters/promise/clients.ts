@@ -97,7 +97,7 @@ const toPromiseContext = ({ run }: Runner, context: Jobs.HandlerContext<unknown>
 const makeWork = (runner: Runner, type: Jobs.JobType<any>): JobsClient<any>["work"] => async (handler, options) => {
   check(Predicate.isFunction(handler), "jobs().work", "an async function", handler)
   const handle = async (job: Jobs.Job<unknown>, context: Jobs.HandlerContext<unknown>) => {
-    const result = await handler(job, toPromiseContext(runner, context))
+    const result = handler(job, toPromiseContext(runner, context))
     // An effect that nobody runs would finish the job without its work.
     check(!Effect.isEffect(result), "jobs().work", "an async function. Use layerWorker for effects", handler)
     return result
