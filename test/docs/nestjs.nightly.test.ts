@@ -11,7 +11,7 @@ import { temporaryFolder } from "../support/temporary.ts"
 import { markdownBlocks, read, root } from "./documents.ts"
 import { fileName, write } from "./programs.ts"
 
-const NEST = ["common", "core", "platform-express"].map((name) => `@nestjs/${name}@12.7.0`)
+const NEST = ["@nestjs/common@12.7.2", "@nestjs/core@12.7.0", "@nestjs/platform-express@12.6.3"]
 const PACKAGES = [...NEST, "reflect-metadata", "rxjs", "pg@8", "typescript@6", "@types/node@24", "@types/express@5"]
 
 const RECIPE = Object.fromEntries(
