@@ -65,8 +65,8 @@ export * as BackendError from "./BackendError.ts"
 
 /**
  * A web dashboard that shows a tenant's servers and jobs, their throughput and which servers are stuck, and lets an
- * operator repair them. `layer` mounts it in the application's HTTP server. `npx effect-dgen dashboard` serves the same
- * dashboard on the loopback interface.
+ * operator repair them. `layer` mounts it in the application's HTTP server, and `middleware` in Express.
+ * `npx effect-dgen dashboard` serves the same dashboard on the loopback interface.
  *
  * Every request, including the request for the page itself, must pass `authorize`. Cross-origin requests are rejected,
  * and writes require a custom header that an HTML form cannot send. Stored data is always rendered as text. Reads are

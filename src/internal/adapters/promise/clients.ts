@@ -1,6 +1,6 @@
 /** The promise clients of servers, jobs and workflows. `types.ts` has their types. */
 // This module turns effects of any type into promises.
-// @effect-diagnostics asyncFunction:off anyUnknownInErrorContext:off
+// @effect-diagnostics asyncFunction:off anyUnknownInErrorContext:off unknownInEffectCatch:off
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
