@@ -528,7 +528,7 @@ export interface JobType<in out A> {
    * Runs a worker, which claims jobs, runs `handler` for each and renews their leases.
    *
    * - If the handler succeeds, the job is finished. A returned value replaces the job's data. If that value cannot be stored, the
-   *   job is dead, and the handler is not repeated.
+   *   job finishes without it, and the reason is logged and kept as the job's `error`.
    * - If the handler fails, the attempt fails. `PermanentFailure` ends the retries, and `RetryAfter` sets the next delay.
    * - If the lease is lost, the handler is interrupted.
    *
@@ -546,7 +546,8 @@ export interface JobType<in out A> {
    *
    * The handler returns one `Result` per job, in the same order. A success finishes the job, with optional final data,
    * and a failure fails the attempt of that job only. If the handler returns nothing, all jobs are finished. If the
-   * handler itself fails or dies, the attempt of every job fails. If it returns anything else, every job is dead. Leases, retries, limits and shutdown apply to each
+   * handler itself fails or dies, the attempt of every job fails. If it returns anything else, the jobs finish
+   * with an error in the log; they are dead if it contains a failure. Leases, retries, limits and shutdown apply to each
    * job as in `layerWorker`.
    *
    * **Example** (One request for many jobs)

@@ -70,13 +70,13 @@ jobsSuite("batch workers and shutdown", ({ live }) => {
   )
 
   live(
-    "a batch that fails, dies or returns invalid results fails all its jobs, and a void result finishes them",
+    "a batch that fails, dies or returns a failure of no particular job fails all its jobs, and any other finishes them",
     Effect.gen(function*() {
       const Bad = Jobs.make("bad", { data: Data, maxAttempts: 1 })
       const outcomes: ReadonlyArray<() => Effect.Effect<any, unknown>> = [
         () => Effect.fail("failed"),
         () => Effect.die("died"),
-        () => Effect.succeed([Result.succeed(undefined)]),
+        () => Effect.succeed([Result.fail("one of them")]),
         () => Effect.succeed(["not a result", "not a result either"]),
         () => Effect.interrupt,
         () => Effect.void
@@ -88,7 +88,7 @@ jobsSuite("batch workers and shutdown", ({ live }) => {
         yield* untilCounts(Bad, ({ dead, finished }) => dead + finished === 2 * (outcome + 1))
       }
       const { items } = yield* transact(Bad.list({ state: "finished" }))
-      assert.sameDeepMembers(items.map(({ id }) => id), [[5, 0], [5, 1]])
+      assert.sameDeepMembers(items.map(({ id }) => id), [[3, 0], [3, 1], [5, 0], [5, 1]])
     })
   )
 

@@ -131,7 +131,7 @@ describe("job completion", () => {
     )
   })
 
-  it.effect("a job whose result the store refuses is dead, is not repeated, and does not block other jobs", () => {
+  it.effect("a job whose result the store refuses finishes without it, is not repeated, and does not block other jobs", () => {
     const COUNT = 40
     const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "30 seconds" })
     const fault = { reason: new BackendError.TransactionTooLarge({ message }) }
@@ -145,15 +145,13 @@ describe("job completion", () => {
         yield* end
         yield* pass(5)
         const early = yield* transact(Work.counts)
-        assert.deepStrictEqual([early.finished, early.dead], [COUNT - 1, 1])
+        assert.deepStrictEqual([early.finished, yield* transact(Work.getData(17))], [COUNT, "data"])
         // New jobs are not blocked either.
         yield* add(Work, [COUNT], "data")
         runs.push(0)
         yield* pass(1)
-        assert.strictEqual((yield* transact(Work.counts)).finished, COUNT)
+        assert.strictEqual((yield* transact(Work.counts)).finished, COUNT + 1)
         yield* pass(60)
-        const late = yield* transact(Work.counts)
-        assert.deepStrictEqual([late.finished, late.dead], [COUNT, 1])
         assert.deepStrictEqual(runs, range(0, COUNT + 1).map(() => 1))
       })
     )

@@ -147,13 +147,13 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   live(
-    "a result that does not match the schema is a failed attempt",
+    "a result that does not match the schema is dropped, and the job keeps its data and the reason",
     Effect.gen(function*() {
       const Once = Jobs.make("once", { data: Data, maxAttempts: 1 })
       yield* transact(Once.add("one", data(1)))
       yield* openLayer(Once.layerWorker(() => Effect.succeed({ wrong: true } as any)))
-      yield* untilState(Once, "one", "dead")
-      assert.include((yield* transact(Once.list({ state: "dead" }))).items[0]!.error, "does not match")
+      assert.deepInclude(yield* Once.awaitEnd("one"), { state: "finished", data: data(1) })
+      assert.include((yield* transact(Once.list({ state: "finished" }))).items[0]!.error, "does not match")
     })
   )
 

@@ -161,7 +161,7 @@ it("an async handler overrides the retry schedule by throwing, and is not repeat
   await Promise.all([receipts.awaitEnd(1), receipts.awaitEnd(2)])
   expect((await receipts.list()).items).toMatchObject([
     { state: "dead", attempts: 2, error: expect.stringContaining("no such customer") },
-    { state: "dead", attempts: 2, error: expect.stringContaining("succeeded") }
+    { state: "finished", attempts: 2, error: expect.stringContaining("succeeded") }
   ])
 })
 

@@ -1,6 +1,6 @@
 /** Tests that a result which cannot be stored is reported, and never repeats its handler. */
 import { assert } from "@effect/vitest"
-import { Effect, Logger, Schedule, Schema } from "effect"
+import { Effect, Logger, Result, Schedule, Schema } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { jobsSuite } from "../suite.ts"
 import { openLayer, pass } from "../support.ts"
@@ -40,7 +40,9 @@ jobsSuite("results", ({ timed }) => {
             runFor(runner(`work${i}`, { retry, handler }), 5_000),
             Logger.layer([logger])
           )
-          assert.deepStrictEqual([status.state, runs, lines.length], ["dead", 1, 1], problem)
+          // A server or a workflow cannot go on without the value.
+          const state = runner === worker || runner === batchWorker ? "finished" : "dead"
+          assert.deepStrictEqual([status.state, runs, lines.length], [state, 1, 1], problem)
           assert.match(status.error, /its result cannot be stored|the result of the activity "work"/, problem)
         }),
         { discard: true }
@@ -56,19 +58,21 @@ jobsSuite("results", ({ timed }) => {
       let runs = 0
       const request = async (): Promise<any> => ({ accepted: ++runs })
       const send = () => request() as unknown as Effect.Effect<never>
+      const surplusFailure = [Result.succeed(null), Result.fail("of which job?")]
       const layers = [
-        Work.layerWorker(send),
-        Work.layerBatchWorker(send),
-        Work.layerBatchWorker(() => Effect.promise(request))
-      ]
-      for (const [id, layer] of layers.entries()) {
+        [Work.layerWorker(send), "dead"],
+        [Work.layerBatchWorker(send), "dead"],
+        [Work.layerBatchWorker(() => Effect.promise(request)), "finished"],
+        [Work.layerBatchWorker(() => Effect.as(Effect.promise(request), surplusFailure)), "dead"]
+      ] as const
+      for (const [id, [layer, state]] of layers.entries()) {
         const stop = yield* openLayer(layer)
         yield* transact(Work.add(id, null))
         yield* Effect.andThen(pass("5 seconds"), stop)
-        assert.deepStrictEqual([yield* transact(Work.getState(id)), runs], ["dead", id + 1])
+        assert.deepStrictEqual([yield* transact(Work.getState(id)), runs], [state, id + 1])
       }
       assert.strictEqual((yield* runFor(durableAction("server", { retry, handler: send }), 5_000)).state, "dead")
-      assert.strictEqual(runs, 4)
+      assert.strictEqual(runs, 5)
     })
   )
 })

@@ -1,5 +1,5 @@
 /**
- * Reports failed job attempts to the log and the metrics, once the commit is durable. A transaction attempt that does not
+ * Reports failed job attempts and dropped results to the log and the metrics, once the commit is durable. A transaction attempt that does not
  * commit reports nothing, and one that commits reports each failure once.
  */
 import * as Effect from "effect/Effect"
@@ -19,12 +19,23 @@ const describeAction = (type: Tuple.Element, { requester }: StoredJobRow) =>
     ? undefined
     : { server: String(type.at(-2)), tuid: formatTuid(requester), action: String(type.at(-1)) }
 
+const formatJob = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow): string => {
+  const origin = describeAction(type, row)
+  return origin === undefined
+    ? `jobs of type ${formatElement(type)}: job ${formatElement(id)}`
+    : `${origin.server} ${origin.tuid}: the durable action "${origin.action}" (job ${formatElement(id)})`
+}
+
+const annotationsOf = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow) => ({
+  job: formatElement(id),
+  jobType: formatElement(type),
+  attempt: row.attempts,
+  ...describeAction(type, row)
+})
+
 /** Formats the log message for a failed job attempt. */
 const formatFailure = ({ model, tx }: JobScope, id: Tuple.Element, row: StoredJobRow, newRow: StoredJobRow): string => {
-  const origin = describeAction(model.type, row)
-  const prefix = origin === undefined
-    ? `jobs of type ${formatElement(model.type)}: job ${formatElement(id)}`
-    : `${origin.server} ${origin.tuid}: the durable action "${origin.action}" (job ${formatElement(id)})`
+  const prefix = formatJob(model.type, id, row)
   if (newRow.state === "dead") {
     // A pending job can become dead without an attempt, because of a failed parent or undecodable data.
     return row.state === "running" ? `${prefix} is dead after attempt ${row.attempts}` : `${prefix} is dead`
@@ -42,13 +53,25 @@ export const reportFailure = Effect.fnUntraced(
     const context = yield* Effect.context<never>()
     const metrics = getJobMetrics(type)
     const log = (isDead ? logError : logWarning)(formatFailure(jobScope, id, row, newRow), error)
-    const annotations = { job: formatElement(id), jobType: formatElement(type), attempt: row.attempts }
     tx.onCommit.push(() => {
       recordMetricSync(metrics.failed, 1, context)
       if (isDead) recordMetricSync(metrics.dead, 1, context)
       recordJobActivity(tx.keyspace, type, "jobsFailed", 1)
       if (isDead) recordJobActivity(tx.keyspace, type, "jobsDead", 1)
-      runForkClean(context)(Effect.annotateLogs(log, { ...annotations, ...describeAction(type, row) }))
+      runForkClean(context)(Effect.annotateLogs(log, annotationsOf(type, id, row)))
     })
   }
 )
+
+/** Reports that a job has finished without its handler's result, once the transaction is durable. */
+export const reportDroppedResult = (
+  { model: { type }, tx }: JobScope,
+  id: Tuple.Element,
+  row: StoredJobRow,
+  error: string
+) =>
+  Effect.map(Effect.context<never>(), (context) => {
+    const remedy = "Make the handler return the job's data or nothing"
+    const log = logError(`${formatJob(type, id, row)} has finished without its result. ${remedy}`, error)
+    tx.onCommit.push(() => void runForkClean(context)(Effect.annotateLogs(log, annotationsOf(type, id, row))))
+  })

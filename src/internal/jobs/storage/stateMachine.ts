@@ -146,22 +146,24 @@ const resubmittedRow = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow
     })
   )
 
-/** Completes a successful job attempt. The caller is responsible for updating the `finished` metric. */
+/** Completes a successful job attempt. `error` says why it has no result. The caller updates the `finished` metric. */
 export const finish = (
   jobScope: JobScope,
   id: Tuple.Element,
   row: StoredJobRow,
-  returned: Uint8Array | undefined
+  returned: Uint8Array | undefined,
+  error?: string
 ): Effect.Effect<void> =>
   returned === undefined || jobScope.model.resultCodec !== undefined
-    ? finishWith(jobScope, id, row, returned)
+    ? finishWith(jobScope, id, row, returned, error)
     : Effect.flatMapEager(withUnknownFields(jobScope, id, row, returned), (data) => finishWith(jobScope, id, row, data))
 
 const finishWith = (
   jobScope: JobScope,
   id: Tuple.Element,
   row: StoredJobRow,
-  returned: Uint8Array | undefined
+  returned: Uint8Array | undefined,
+  error = ""
 ): Effect.Effect<void> => {
   const { model, tx } = jobScope
   const data = model.resultCodec === undefined ? returned : undefined
@@ -177,7 +179,7 @@ const finishWith = (
     ...withoutLease(row, "finished"),
     order: undefined,
     endedAt: tx.timeMillis,
-    error: "",
+    error,
     expiredLeases: 0,
     dependentsId: undefined,
     body

@@ -26,8 +26,9 @@ import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { runInChildFiber } from "../../base/telemetry/defects.ts"
+import { PermanentFailure } from "../definition/retryErrors.ts"
 import type { Job } from "../storage/job.ts"
-import { unstorableResult } from "./completer.ts"
+import { UnstorableResult } from "./completer.ts"
 
 /**
  * The result of one job in a batch. A success can carry the job's final data. A failure fails that job's attempt.
@@ -44,7 +45,7 @@ export type RunBatch<A, E> = (
 
 interface BatchMember<A, E> {
   readonly job: Job<A>
-  readonly result: Deferred.Deferred<A | void, E>
+  readonly result: Deferred.Deferred<A | void | UnstorableResult, E>
   hasLeft: boolean
 }
 
@@ -81,7 +82,7 @@ export class JobBatcher<A, E> {
   }
 
   /** Adds a job to the open batch, waits for the batch to end and returns the job's result. */
-  run(job: Job<A>): Effect.Effect<A | void, E> {
+  run(job: Job<A>): Effect.Effect<A | void | UnstorableResult, E> {
     return withFinalizer((addFinalizer, { context }) => {
       const member: BatchMember<A, E> = { job, result: Deferred.makeUnsafe(), hasLeft: false }
       const batch = this.#openBatch ??
@@ -147,14 +148,16 @@ export class JobBatcher<A, E> {
   }
 }
 
-const UNREADABLE_RESULTS = Exit.die(unstorableResult("reading the results of the batch handler threw an exception"))
+const UNREADABLE_RESULTS = Exit.die(
+  new PermanentFailure({ cause: "reading the results of the batch handler threw an exception" })
+)
 
 /** Extracts one job's exit from the exit of its batch. */
 const toJobExit = <A, E>(
   exit: Exit.Exit<unknown, E>,
   index: number,
   count: number
-): Exit.Exit<A | void, E> => {
+): Exit.Exit<A | void | UnstorableResult, E> => {
   if (Exit.isFailure(exit)) {
     // A batch handler that interrupts itself counts as failed, so the interruption becomes a defect.
     return Exit.failCause(
@@ -165,11 +168,11 @@ const toJobExit = <A, E>(
   if (results === undefined) return Exit.void
   const result: unknown = Array.isArray(results) && results.length === count ? results[index] : undefined
   if (!Result.isResult(result)) {
-    return Exit.die(
-      unstorableResult(
-        `a batch handler must return void, or one Result for each of its ${count} jobs, in the same order`
-      )
-    )
+    const problem = `a batch handler must return void, or one Result for each of its ${count} jobs, in the same order`
+    // Any of the jobs may be the one that has failed, so an operator must decide.
+    return Array.isArray(results) && results.some((other) => Result.isResult(other) && Result.isFailure(other))
+      ? Exit.die(new PermanentFailure({ cause: problem }))
+      : Exit.succeed(new UnstorableResult(problem))
   }
   return Result.isSuccess(result) ? Exit.succeed(result.success as A | void) : Exit.fail(result.failure as E)
 }

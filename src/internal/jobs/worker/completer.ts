@@ -6,6 +6,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { findWrapped } from "../../base/diagnostics/findWrapped.ts"
 import { formatCause, sanitizeThrown } from "../../base/diagnostics/formatError.ts"
+import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import { isConflict, isStoreFailure, isUnstorable } from "../../store/transaction/failures.ts"
 import { lookAheadOnMiss } from "../../store/transaction/lookAhead.ts"
@@ -13,6 +14,7 @@ import { withAttempt } from "../../store/transaction/service.ts"
 import { encodeData, type JobScope, type JobTypeModel } from "../definition/model.ts"
 import { findRetryError, PermanentFailure } from "../definition/retryErrors.ts"
 import { isPermanentFailure, MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/batchLimits.ts"
+import { reportDroppedResult } from "../storage/failureEvents.ts"
 import { isLeasedWith, leasedKeys, tryLoad } from "../storage/indexes.ts"
 import { wasCompletedLocally } from "../storage/job.ts"
 import { countOnCommit } from "../storage/metrics.ts"
@@ -22,7 +24,8 @@ import { failWithRetry, finish, release } from "../storage/stateMachine.ts"
 import { estimateIdBytes, type LeasedJob } from "./leases.ts"
 
 export type HandlerOutcome =
-  | { readonly _tag: "Finish"; readonly data: Uint8Array | undefined }
+  /** `error` says why the handler's result is dropped, if it is. */
+  | { readonly _tag: "Finish"; readonly data: Uint8Array | undefined; readonly error?: string }
   | { readonly _tag: "Fail"; readonly failure: unknown; readonly message: string }
   | { readonly _tag: "Release" }
 
@@ -50,13 +53,23 @@ const hasObeyedStop = (cause: Cause.Cause<unknown>): boolean =>
   Cause.hasInterruptsOnly(cause) ||
   findWrapped(cause, (value): value is Error => value === SHUTDOWN_REASON) !== undefined
 
-/** Another attempt would repeat the side effects of a handler that has succeeded, and could not be stored either. */
-export const unstorableResult = (problem: string): PermanentFailure =>
-  new PermanentFailure({ cause: `the handler has succeeded, but its result cannot be stored: ${problem}` })
+/** Stands in for the result of a handler that has succeeded, if that result is of no use. */
+export class UnstorableResult {
+  readonly problem: string
+  constructor(problem: string) {
+    this.problem = problem
+  }
+}
 
-const failUnstorable = (problem: unknown): HandlerOutcome => {
-  const failure = unstorableResult(String(sanitizeThrown(problem)))
-  return { _tag: "Fail", failure, message: `${failure._tag}: ${failure.message}` }
+/**
+ * Ends a job whose result cannot be stored. Another attempt would repeat the side effects of a handler that has succeeded, and so would
+ * whatever revives dead jobs. The job is therefore finished, unless it is a durable action whose server expects the result.
+ */
+const withoutResult = (model: JobTypeModel, problem: unknown): HandlerOutcome => {
+  const error = `the handler has succeeded, but its result cannot be stored: ${String(sanitizeThrown(problem))}`
+  return model.resultCodec === undefined
+    ? { _tag: "Finish", data: undefined, error }
+    : { _tag: "Fail", failure: new PermanentFailure({ cause: error }), message: error }
 }
 
 /** Converts a handler's exit to an outcome. If the worker has interrupted or stopped the handler, the job is released. */
@@ -74,9 +87,12 @@ export const toHandlerOutcome = (
     return { _tag: "Fail", failure: findRetryError(cause) ?? error, message: formatCause(cause) }
   }
   if (exit.value === undefined) return { _tag: "Finish", data: undefined }
+  if (isInstanceOf(exit.value, UnstorableResult)) return withoutResult(model, exit.value.problem)
   const encoder = model.resultCodec === undefined ? model : { ...model, codec: model.resultCodec }
   const encoded = Effect.runSyncExit(encodeData(encoder, leased.job.id, exit.value))
-  return Exit.isSuccess(encoded) ? { _tag: "Finish", data: encoded.value } : failUnstorable(Cause.squash(encoded.cause))
+  return Exit.isSuccess(encoded)
+    ? { _tag: "Finish", data: encoded.value }
+    : withoutResult(model, Cause.squash(encoded.cause))
 }
 
 const hasResult = ({ outcome }: Completion): boolean => outcome._tag === "Finish" && outcome.data !== undefined
@@ -96,6 +112,11 @@ export class CompletionQueue {
   hasFailed = false
   #waiting: Array<Completion> = []
   readonly #batchSize = new BatchSize(MAX_BATCH_JOBS)
+  readonly #model: JobTypeModel
+
+  constructor(model: JobTypeModel) {
+    this.#model = model
+  }
 
   get isEmpty(): boolean {
     return this.#waiting.length === 0
@@ -126,12 +147,12 @@ export class CompletionQueue {
 
   /**
    * Takes a batch back. If a single job is at fault, returns that job instead, whose lease is then left to expire. A result that
-   * the store refuses makes its job dead, because the expiry would repeat the handler.
+   * the store refuses is dropped, because the expiry would repeat the handler.
    */
   recordFailure(batch: ReadonlyArray<Completion>, cause: Cause.Cause<BackendError>): LeasedJob | undefined {
     const isAtFault = this.hasFailed && batch.length === 1 && isPermanentFailure(cause)
     const isRefused = isAtFault && hasResult(batch[0]!) && isUnstorable(Cause.squash(cause))
-    if (isRefused) this.#waiting.unshift({ ...batch[0]!, outcome: failUnstorable(Cause.squash(cause)) })
+    if (isRefused) this.#waiting.unshift({ ...batch[0]!, outcome: withoutResult(this.#model, Cause.squash(cause)) })
     if (!isAtFault) this.#waiting.unshift(...batch)
     if (isStoreFailure(Cause.squash(cause))) this.#waiting = this.#waiting.map(releaseIfStoreFailed)
     if (batch.length > 0) this.#batchSize.shrink(batch.length)
@@ -141,7 +162,11 @@ export class CompletionQueue {
 }
 
 const completeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, outcome: HandlerOutcome) => {
-  if (outcome._tag === "Finish") return finish(jobScope, id, row, outcome.data)
+  if (outcome._tag === "Finish") {
+    const { data, error } = outcome
+    const finished = finish(jobScope, id, row, data, error)
+    return error === undefined ? finished : Effect.andThen(reportDroppedResult(jobScope, id, row, error), finished)
+  }
   if (outcome._tag === "Release") return release(jobScope, id, row)
   return failWithRetry(jobScope, id, row, outcome.failure, outcome.message)
 }

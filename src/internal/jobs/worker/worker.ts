@@ -90,7 +90,7 @@ export class Worker<E> {
   readonly #setup: WorkerSetup<E>
   readonly #handlers: HandlerPool<E>
   readonly #leases: LeaseManager
-  readonly #completions = new CompletionQueue()
+  readonly #completions: CompletionQueue
   readonly #isolator: PoisonIsolator
   readonly #backoff: ClaimBackoff
   /** Opens when the loop has local work, such as a result to write or a free slot. */
@@ -111,6 +111,7 @@ export class Worker<E> {
     const { capacity, model, runtime } = setup
     const wake = () => this.#wakeup.openUnsafe()
     this.#setup = setup
+    this.#completions = new CompletionQueue(model)
     this.#handlers = new HandlerPool(setup, {
       isLeaseOverdue: (leased, nowMillis) => this.#leases.isOverdue(leased, nowMillis),
       onDone: (leased, outcome) => this.#onHandlerDone(leased, outcome),
