@@ -185,7 +185,7 @@ describe("the SQL views", () => {
       assert.isTrue(types.some(({ action }) => action?.waiting === 2))
       yield* assertView(
         "job_counts",
-        types.map(({ counts, oldestDueAt, type }) => ({
+        types.map(({ counts: { delayed: _delayed, due: _due, ...counts }, oldestDueAt, type }) => ({
           type: plain(type),
           ...counts,
           oldest_due_at: millis(oldestDueAt)
