@@ -1,5 +1,5 @@
 /** Tests the workers of `effect-dgen/promise`, whose handlers are async functions. */
-import { Effect, Layer, Logger, ManagedRuntime, Schedule, Schema } from "effect"
+import { Duration, Effect, Layer, Logger, ManagedRuntime, Schedule, Schema } from "effect"
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import { AsyncLocalStorage } from "node:async_hooks"
@@ -163,6 +163,27 @@ it("an async handler overrides the retry schedule by throwing, and is not repeat
     { state: "dead", attempts: 2, error: expect.stringContaining("no such customer") },
     { state: "finished", attempts: 2, error: expect.stringContaining("succeeded") }
   ])
+})
+
+it("a PermanentFailure that is made like any other error ends the job, and keeps its reason", async () => {
+  const receipts = (await setUp()).dgen.jobs(Receipts)
+  const reason = "no such customer"
+  const inputs: Array<any> = [reason, new Error(reason), new Error(reason, { cause: 404 }), { message: reason }]
+  await receipts.work(async ({ id }) => {
+    throw new Jobs.PermanentFailure(inputs[id as number])
+  }, { retry: Schedule.recurs(1) })
+  await receipts.addAll(inputs.map((_, id) => ({ id, data: "" })))
+  await Promise.all(inputs.map((_, id) => receipts.awaitEnd(id)))
+  const dead = { state: "dead", attempts: 1, error: expect.stringContaining(`not retried: ${reason}`) }
+  expect((await receipts.list()).items).toMatchObject(inputs.map(() => dead))
+})
+
+it("a RetryAfter takes a bare delay, and explains a header's text that it cannot use", () => {
+  for (const delay of [5_000, "5 seconds", Duration.seconds(5), { seconds: 5 }]) {
+    expect(new Jobs.RetryAfter(delay as any).message).toContain("after 5000 ms")
+  }
+  expect(new Jobs.RetryAfter({ delay: "120" as any }).message).toMatch(/"120".*ignored.*\{ seconds: 30 \}/)
+  expect(new Jobs.RetryAfter({ cause: "status 429" } as any).message).toMatch(/undefined.*status 429/)
 })
 
 it("a handler that ignores its signal does not block a stop, and cannot change its job afterwards", async () => {

@@ -1,10 +1,17 @@
-/** The errors with which a handler overrides the retry policy of its job. */
+/**
+ * The errors with which a handler overrides the retry policy of its job.
+ *
+ * Their constructors never throw. The exception would replace the handler's decision, and be retried like any other error.
+ */
+// Each constructor passes valid fields on unchanged, so decoding still works.
+// @effect-diagnostics overriddenSchemaConstructor:off
 import type * as Duration from "effect/Duration"
 import * as Schema from "effect/Schema"
 import { findWrapped } from "../../base/diagnostics/findWrapped.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
-import { formatValue, isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument, isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { durationToMillis } from "../../base/encoding/timeInput.ts"
+import { isPlainObject } from "../../base/runtime/realms.ts"
 
 const cause = Schema.optional(Schema.Defect())
 
@@ -40,6 +47,13 @@ const withCause = (text: string, cause: unknown): string =>
 export class PermanentFailure
   extends Schema.TaggedError<PermanentFailure>("effect-dgen/Jobs/PermanentFailure")("PermanentFailure", { cause })
 {
+  constructor(fields: { readonly cause?: unknown } = {}, options?: Schema.MakeOptions) {
+    // Other errors take their reason as a message, or as the argument itself.
+    const { cause, message }: Record<string, unknown> = isPlainObject(fields) ? fields : { cause: fields }
+    const reason = cause ?? message
+    super(reason === undefined ? {} : { cause: reason }, options)
+  }
+
   override get message(): string {
     return withCause("not retried", this.cause)
   }
@@ -50,8 +64,8 @@ export class PermanentFailure
  * A handler uses it like `PermanentFailure`. A workflow's activity waits, and starts again within the same attempt.
  *
  * The attempt counts like any other failure of a job, so `maxAttempts` and the end of the `retry` schedule still make the job dead. A
- * negative delay means at once. One that is not a finite duration, such as `NaN` from a missing header, leaves the delay to the
- * schedule.
+ * delay of zero or less means at once. One that is not a finite duration, such as `NaN`, a `Date` or the text `"120"`, leaves the
+ * delay to the schedule. Read a header with `Number.parseInt`, because `Number` turns a missing one, `null`, into zero.
  *
  * **Example** (Obeying a Retry-After header)
  *
@@ -77,13 +91,19 @@ export class PermanentFailure
  * @category errors
  */
 export class RetryAfter extends Schema.TaggedError<RetryAfter>("effect-dgen/Jobs/RetryAfter")("RetryAfter", {
-  // An exception from the constructor would hide the handler's own error.
   delay: Schema.Unknown as Schema.Codec<Duration.Input, unknown>,
   cause
 }) {
+  constructor(fields: { readonly delay: Duration.Input; readonly cause?: unknown }, options?: Schema.MakeOptions) {
+    const hasFields = isPlainObject(fields) && ("delay" in fields || "cause" in fields)
+    super(hasFields ? { ...fields, delay: fields.delay } : { delay: fields as Duration.Input }, options)
+  }
+
   override get message(): string {
     const millis = requestedDelayMillis(this)
-    const delay = millis === undefined ? `the invalid delay ${formatValue(this.delay)}` : `${millis} ms`
+    const delay = millis === undefined
+      ? `the invalid delay ${formatArgument(this.delay)}, which is ignored. Give a duration, such as { seconds: 30 }`
+      : `${millis} ms`
     return withCause(`the handler asks for a retry after ${delay}`, this.cause)
   }
 }
