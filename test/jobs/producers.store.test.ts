@@ -64,6 +64,8 @@ jobsSuite("addAll", ({ live, timed }) => {
         const add = Work.addAll([valid, ...jobs("due"), mistake as never])
         const error = yield* transact(Effect.catchDefect(Effect.flip(add), Effect.succeed))
         assert.propertyVal(error, "_tag", tag)
+        // The list has the id twice, and the store does not have it at all.
+        if (tag === "JobExists") assert.include(String(error), "adds it twice")
         assert.deepStrictEqual(yield* allKeys, before)
       }
       const concurrent = [

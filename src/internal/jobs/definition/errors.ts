@@ -24,7 +24,7 @@ export class JobExists extends Schema.TaggedError<JobExists>("effect-dgen/Jobs/J
   override get message(): string {
     return `${
       formatJob(this)
-    } already exists. Use another id, or set ifExists to "ignore", "replaceIfEnded" or "resubmit"`
+    } already exists, or this transaction adds it twice. Use another id, or set ifExists to "ignore", "replaceIfEnded" or "resubmit"`
   }
 }
 
