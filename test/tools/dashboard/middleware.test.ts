@@ -73,6 +73,8 @@ describe.each(Object.entries(MOUNTS))("%s", (_, mount) => {
       remove({ "content-type": "application/x-www-form-urlencoded" })
     ])
     expect(refused.map(({ status }) => status)).toEqual([401, 403, 403, 415])
+    // A proxy that replaces the Host header causes the same refusal.
+    expect(await refused[1].text()).toContain("Host header")
     expect(await letters.getState("a")).toBe("pending")
     expect((await remove()).status).toBe(200)
     await expect(letters.getState("a")).rejects.toMatchObject({ _tag: "JobNotFound" })

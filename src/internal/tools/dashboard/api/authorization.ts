@@ -101,7 +101,9 @@ export const checkOrigin = (
   if (hosts !== undefined && !hosts.has(requestHost(request) ?? "")) {
     return reject(403, "This host name is not allowed. Open the URL that was printed at startup.")
   }
-  if (isCrossOrigin(request, kind)) return reject(403, "Cross-origin requests are not allowed.")
+  if (isCrossOrigin(request, kind)) {
+    return reject(403, "Cross-origin requests are not allowed. A proxy must pass on the Host header, with its port.")
+  }
   if (kind === "write" && request.headers[WRITE_HEADER] !== WRITE_VALUE) {
     return reject(403, `A write request requires the header ${WRITE_HEADER}: ${WRITE_VALUE}.`)
   }
