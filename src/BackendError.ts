@@ -171,6 +171,16 @@ export class ClientMissing extends reason<ClientMissing>()("ClientMissing") {}
 export class Closed extends reason<Closed>()("Closed") {}
 
 /**
+ * So many transactions, reads and casts of this process were waiting for the store that their memory had reached its limit,
+ * which is about a quarter of the heap. The request had no effect, so it is safe to send again, but not at once.
+ * `Tenant.transact` does not retry it. Job handlers, activities, actions and locked handlers never get this error.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class TooManyRequests extends reason<TooManyRequests>()("TooManyRequests") {}
+
+/**
  * The union of all reasons for a `BackendError`.
  *
  * @since 0.1.0
@@ -192,6 +202,7 @@ export type Reason =
   | Corrupt
   | ClientMissing
   | Closed
+  | TooManyRequests
 
 /**
  * The schema of `Reason`.
@@ -214,7 +225,8 @@ export const Reason: Schema.Codec<Reason, unknown> = Schema.Union([
   DiskFull,
   Corrupt,
   ClientMissing,
-  Closed
+  Closed,
+  TooManyRequests
 ]) as any
 
 /**

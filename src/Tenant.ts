@@ -38,6 +38,7 @@ import { KeyWatcher } from "./internal/store/tenant/keyWatcher.ts"
 import { copyKey, userPrefix } from "./internal/store/tenant/layout.ts"
 import { CurrentLocalHosts } from "./internal/store/tenant/localHosts.ts"
 import { CurrentLogTrimmer, LogTrimmer } from "./internal/store/tenant/logTrimmer.ts"
+import { recordOverload } from "./internal/store/tenant/overloadReport.ts"
 import { checkPath } from "./internal/store/tenant/path.ts"
 import { CurrentPendingReplies, PendingReplies } from "./internal/store/tenant/pendingReplies.ts"
 import { CurrentProcessHeartbeat, ProcessHeartbeat } from "./internal/store/tenant/processHeartbeat.ts"
@@ -50,6 +51,7 @@ import { dieIfInHandler } from "./internal/store/transaction/handlerGuard.ts"
 import { Recovery } from "./internal/store/transaction/recovery.ts"
 import { runTransaction, transactIn } from "./internal/store/transaction/retryLoop.ts"
 import { awaitStoreDuringShutdown } from "./internal/store/transaction/storeWaits.ts"
+import { WaitingRequests } from "./internal/store/transaction/waitingRequests.ts"
 import type { Transaction } from "./Transaction.ts"
 
 export { Tenant } from "./internal/store/tenant/service.ts"
@@ -117,7 +119,8 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     Context.add(CurrentProcessHeartbeat, heartbeat),
     Context.add(CurrentPendingReplies, pendingReplies)
   )
-  const target = { ...base, services, writes: { count: 0 } }
+  const waitingRequests = new WaitingRequests(context, (caller) => recordOverload(tenant, null, caller))
+  const target = { ...base, services, waitingRequests, writes: { count: 0 } }
   const enqueueBatcher = yield* Scope.provide(EnqueueBatcher.make(target), scope)
   enqueues = enqueueBatcher.awaitTransactions
   const keyWatcher = yield* Scope.provide(KeyWatcher.make(target), scope)
@@ -187,6 +190,8 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
  * The effect is retried after a conflict, so it can run many times. Only the last attempt takes effect. An attempt may
  * take up to 5 seconds. No attempt starts more than 30 seconds after the first; `transact` then fails with the error of
  * the last attempt. Time spent waiting for other transactions of this process that call the same servers does not count.
+ * In an overloaded process, a transaction waits for its turn, and newer ones can overtake it. If too many wait, it fails with the
+ * reason `TooManyRequests`, and has had no effect.
  * Unlike in a handler, a promise in the effect is not refused, and starts again in every attempt.
  *
  * **Example** (Incrementing a value)
@@ -220,7 +225,8 @@ export const transact = <A, E>(
     if (!Effect.isEffect(effect)) {
       return failInvalidArgument(`Tenant.transact: a transaction must be an Effect, not ${formatValue(effect)}`)
     }
-    return dieIfInHandler(fiber, "Tenant.transact") ?? transactIn(fiber, tenant, effect, { runsUserCode: true })
+    return dieIfInHandler(fiber, "Tenant.transact") ??
+      transactIn(fiber, tenant, effect, { runsUserCode: true, isRequest: true })
   })
 
 /**

@@ -13,6 +13,7 @@ import { packValue } from "../base/encoding/codec.ts"
 import type { Creation } from "../base/encoding/identity.ts"
 import { allReads } from "../base/runtime/eager.ts"
 import { optionalReference } from "../base/runtime/optionalReference.ts"
+import { IsAcceptedWork } from "../base/runtime/workClass.ts"
 import { currentTraceContext } from "../base/telemetry/traceContext.ts"
 import { subscribeToKey } from "../store/tenant/keyWatcher.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
@@ -203,7 +204,8 @@ const executeRoot = Effect.fnUntraced(function*(
       (started) => isDone ? watchStarted(tx, address, started) : started
     )
   }
-  const status = yield* query(engine, "start", address, begin)
+  const started = query(engine, "start", address, begin)
+  const status = yield* call.epoch === undefined ? started : Effect.provideService(started, IsAcceptedWork, true)
   call.epoch = epoch
   if (isDone === undefined) return undefined
   const settled = yield* awaitStarted(engine, address, status, isDone)

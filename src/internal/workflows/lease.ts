@@ -23,10 +23,11 @@ import { isLeasedWith } from "../jobs/storage/indexes.ts"
 import { decodeRow, type StoredJobRow, writeRow } from "../jobs/storage/row.ts"
 import type { TenantRuntime } from "../store/tenant/service.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
-import { isCausedByTransaction, isPermanentFailure } from "../store/transaction/failures.ts"
+import { isCausedByTransaction, isPermanentFailure, isTooManyRequests } from "../store/transaction/failures.ts"
 import { transact } from "../store/transaction/retryLoop.ts"
 import { type Transaction, withAttempt } from "../store/transaction/service.ts"
 import { speculate } from "../store/transaction/speculation.ts"
+import type { TransactionOptions } from "../store/transaction/transactionState.ts"
 import { jobScopeOf, jobTypeOf } from "./executions.ts"
 import { type Address, formatAddress, keyOf, requireState, type State } from "./layout.ts"
 
@@ -44,10 +45,10 @@ export const persist = <A, E = never>(
   address: Address,
   body: (tx: Attempt) => Effect.Effect<A, E, Transaction>,
   abandon?: Effect.Effect<never>,
-  runsUserCode = false
+  { isRequest = false, runsUserCode = false }: Pick<TransactionOptions<A>, "isRequest" | "runsUserCode"> = {}
 ): Effect.Effect<A, E> => {
   const retry = (error: BackendError, failures: number): Effect.Effect<A, E> => {
-    const isPermanent = isPermanentFailure(error) || tenant.recovery.isStopped
+    const isPermanent = isPermanentFailure(error) || isTooManyRequests(error) || tenant.recovery.isStopped
     if (isCausedByTransaction(error) || (isPermanent && abandon === undefined)) return Effect.die(error)
     const text = isPermanent ? "the run is abandoned" : "a transaction failed and will be retried"
     return Effect.andThen(
@@ -59,7 +60,7 @@ export const persist = <A, E = never>(
   }
   const attempt = (failures: number): Effect.Effect<A, E> =>
     Effect.catch(
-      transact(tenant, withAttempt(body), { runsUserCode }),
+      transact(tenant, withAttempt(body), { runsUserCode, isRequest: isRequest && failures === 0 }),
       (error) => isBackendError(error) ? retry(error, failures) : Effect.fail(error as E)
     )
   return attempt(0)
@@ -180,7 +181,7 @@ export class Lease {
       return Effect.interrupt
     })
     return Effect.catch(
-      transactor?.(body) ?? persist(this.#tenant, this.#address, body, lose, runsUserCode),
+      transactor?.(body) ?? persist(this.#tenant, this.#address, body, lose, { runsUserCode }),
       (error) => error === LEASE_LOST ? lose : Effect.fail(error as E)
     )
   }

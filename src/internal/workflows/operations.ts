@@ -59,14 +59,15 @@ export const recorded = <A>(kind: string, address: Address, effect: Effect.Effec
 export const persistForCaller = <A>(
   { closed, tenant }: Engine,
   address: Address,
-  body: (tx: Attempt) => Effect.Effect<A>
+  body: (tx: Attempt) => Effect.Effect<A>,
+  isRequest = false
 ): Effect.Effect<A> =>
   withFrame((frame) => {
     if (frame !== undefined) {
       return persist(tenant, address, body, Effect.andThen(Effect.sync(() => frame.run.drop()), Effect.interrupt))
     }
     return Effect.catchDefect(
-      persist(tenant, address, body),
+      persist(tenant, address, body, undefined, { isRequest }),
       (defect) => isStoreFailure(defect) && !closed.isOpen() ? Effect.fail(defect as never) : Effect.die(defect)
     )
   })
@@ -77,7 +78,7 @@ export const query = <A>(
   kind: string,
   address: Address,
   body: (tx: Attempt) => Effect.Effect<A>
-): Effect.Effect<A> => recorded(kind, address, persistForCaller(engine, address, body))
+): Effect.Effect<A> => recorded(kind, address, persistForCaller(engine, address, body, true))
 
 /** Runs an idempotent transaction that writes about `bytes`. A workflow's function makes it part of its next commit. */
 export const operate = (

@@ -7,7 +7,7 @@ import { DgenPromise } from "effect-dgen/promise"
 import { HttpClient, HttpRouter } from "effect/http"
 import { HttpApi, HttpApiBuilder } from "effect/http-api"
 import { RpcTest } from "effect/rpc"
-import { parseRejectionRow } from "../../../src/internal/server/admission/rejections.ts"
+import { parseOverloadRow } from "../../../src/internal/store/tenant/overloadReport.ts"
 import { memoryWithCommitHook } from "../../support/driver.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 import { until } from "../../support/until.ts"
@@ -99,8 +99,8 @@ itVirtual(
 
 it("the rejections of a process that has crashed stop being a problem", () => {
   const row = ["overloaded", "Shop", 0, 10_000]
-  assert.deepStrictEqual(parseRejectionRow(row, 25_000), { definition: "Shop", startedMillis: 0 })
-  assert.isUndefined(parseRejectionRow(row, 40_000))
+  assert.deepStrictEqual(parseOverloadRow(row, 25_000), { definition: "Shop", startedMillis: 0 })
+  assert.isUndefined(parseOverloadRow(row, 40_000))
 })
 
 itVirtual(

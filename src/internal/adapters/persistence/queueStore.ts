@@ -32,6 +32,7 @@ import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
+import { AS_REQUEST } from "../../store/transaction/transactionState.ts"
 import { formatAddress, isFinished, readEntry, readState } from "../../workflows/layout.ts"
 import { nameToElement, QUEUE_TYPE_PREFIX, queueJobType } from "../../workflows/persistedQueueJobs.ts"
 import { readHasOffered, takenElements } from "../../workflows/queueElements.ts"
@@ -156,7 +157,9 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
   return PersistedQueueStore.of({
     offer: (options) =>
       CurrentFrame.pipe(
-        Effect.flatMap((frame) => transact(tenant, offer(modelOf(template, options.name), options, frame?.run))),
+        Effect.flatMap((frame) =>
+          transact(tenant, offer(modelOf(template, options.name), options, frame?.run), AS_REQUEST)
+        ),
         Effect.catch((cause) => {
           const error = failure(`PersistedQueue ${formatName(options.name)}: offer`, cause)
           // A `DurableQueue` would retry the failure forever.

@@ -10,8 +10,8 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
-import { getHeapStatistics } from "node:v8"
 import { memoizeAcrossCopies } from "./acrossCopies.ts"
+import { readOldGenerationBytes } from "./heapLimit.ts"
 import { LinkedList, type ListNode } from "./linkedList.ts"
 
 /** The highest default limit. It leaves room for the largest state, of 8,000,000 stored bytes in small parts. */
@@ -20,15 +20,7 @@ const MAX_DEFAULT_BYTES = 256_000_000
 /** The rest of the old generation is for the application, the work in progress and the errors of the estimates. */
 const HEAP_SHARE = 1 / 4
 
-/** V8's limit includes a young generation of up to this size by default, in which no cached data stays. */
-const MAX_YOUNG_GENERATION_BYTES = 192 * 2 ** 20
-
-const readDefaultLimit = (): number => {
-  const heapBytes = getHeapStatistics().heap_size_limit
-  // A machine with little memory has a smaller young generation.
-  const oldGenerationBytes = Math.max(heapBytes - MAX_YOUNG_GENERATION_BYTES, heapBytes / 4)
-  return Math.min(MAX_DEFAULT_BYTES, HEAP_SHARE * oldGenerationBytes)
-}
+const readDefaultLimit = (): number => Math.min(MAX_DEFAULT_BYTES, HEAP_SHARE * readOldGenerationBytes())
 
 const budget = memoizeAcrossCopies("cacheBudget", () => ({
   /** The `maxCacheBytes` of the open layers. */

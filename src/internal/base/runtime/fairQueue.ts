@@ -51,7 +51,17 @@ export class FairQueue<A extends { readonly workClass: SharedClass }> {
   }
 
   /** Takes the next entry of the classes that are eligible. The caller then charges its class. */
-  take(isEligible: (workClass: SharedClass) => boolean = always): A | undefined {
+  take(isEligible: (workClass: SharedClass) => boolean): A | undefined {
+    const entry = this.peek(isEligible)
+    if (entry === undefined) return undefined
+    const lane = this.#lanes[entry.workClass]
+    lane.size--
+    this.#size--
+    return lane.entries.shift()
+  }
+
+  /** Like `take`, for a caller that then removes this entry or another of its class. */
+  peek(isEligible: (workClass: SharedClass) => boolean = always): A | undefined {
     let next
     for (const workClass of SHARED_CLASSES) {
       const lane = this.#lanes[workClass]
@@ -61,9 +71,7 @@ export class FairQueue<A extends { readonly workClass: SharedClass }> {
     }
     if (next === undefined) return undefined
     this.#virtualTime = next.usage
-    next.size--
-    this.#size--
-    return next.entries.shift()
+    return next.entries.first
   }
 
   /** Records what an entry has used. One queue has one unit, such as milliseconds or starts. */

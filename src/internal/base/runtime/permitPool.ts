@@ -8,18 +8,28 @@
  * 3. Each tenant that uses the pool can have an equal share of the limit, even while the others hold all of it. A tenant whose
  *    commits are blocked therefore does not stop the others. With more tenants than permits, all wait in one line.
  *    The handlers of a job worker count as a tenant of their own, so their spikes do not stop other background work.
+ * 4. The waiters of a class are served in order, unless the pool may reorder them and their queue is standing. Most permits then
+ *    go to the newest, because under a lasting overload the oldest would each start just as its caller leaves.
  */
-import { constVoid, memoize } from "effect/Function"
+import { constFalse, constVoid, memoize } from "effect/Function"
 import { AdaptiveLimit, type LimitPolicy } from "./adaptiveLimit.ts"
 import { FairQueue } from "./fairQueue.ts"
 import { LinkedList, type ListNode } from "./linkedList.ts"
 import { SHARED_CLASSES, type SharedClass } from "./workClass.ts"
+
+/** A queue is standing once its oldest entry has waited for this long. */
+export const STANDING_MILLIS = 500
+
+/** The part of a standing queue's turns that goes to its oldest entries, so that none starves. */
+export const OLDEST_SHARE = 1 / 16
 
 /** The permits of one tenant. */
 interface Account {
   /** Number of permits that wait or are held. */
   count: number
   used: number
+  /** Grows by `OLDEST_SHARE` with each turn in a standing queue. The oldest waiter has its turn whenever this reaches 1. */
+  oldestCredit: number
   readonly waiters: LinkedList<PoolPermit>
 }
 
@@ -43,16 +53,23 @@ export class PermitPool {
   readonly #limit: AdaptiveLimit
   readonly #waiters = new FairQueue<PoolPermit>()
   readonly #now: () => number
-  readonly #accountOf = memoize((_tenant: object): Account => ({ count: 0, used: 0, waiters: new LinkedList() }))
+  readonly #mayReorder: () => boolean
+  readonly #accountOf = memoize((_tenant: object): Account => ({
+    count: 0,
+    used: 0,
+    oldestCredit: 0,
+    waiters: new LinkedList()
+  }))
   /** The accounts with waiters that have released a permit, and may be below their share. */
   readonly #freedAccounts = new Set<Account>()
   #tenantCount = 0
   #isGranting = false
 
   /** `now` returns monotonic time in milliseconds. */
-  constructor(policy: LimitPolicy, now: () => number) {
+  constructor(policy: LimitPolicy, now: () => number, mayReorder: () => boolean = constFalse) {
     this.#limit = new AdaptiveLimit(policy)
     this.#now = now
+    this.#mayReorder = mayReorder
   }
 
   get hasWaiters(): boolean {
@@ -157,12 +174,22 @@ export class PermitPool {
 
   #nextWaiter(): PoolPermit | undefined {
     for (const account of this.#freedAccounts) {
-      if (account.waiters.first !== undefined && this.#isBelowShare(account)) return account.waiters.first
+      const { first, last } = account.waiters
+      if (first !== undefined && this.#isBelowShare(account)) return this.#isTurnOfNewest(first) ? last : first
       this.#freedAccounts.delete(account)
     }
-    const permit = this.#limit.hasRoom ? this.#waiters.take() : undefined
-    if (permit !== undefined) this.#waiters.charge(permit.workClass, permit.weight)
+    const oldest = this.#limit.hasRoom ? this.#waiters.peek() : undefined
+    if (oldest === undefined) return undefined
+    const permit = this.#isTurnOfNewest(oldest) ? this.#waiters.lastOf(oldest.workClass)! : oldest
+    this.#waiters.charge(permit.workClass, permit.weight)
     return permit
+  }
+
+  /** Decides whether this turn of the oldest waiter goes to the newest instead. */
+  #isTurnOfNewest({ account, sinceMillis }: PoolPermit): boolean {
+    if (!this.#mayReorder() || this.#now() - sinceMillis <= STANDING_MILLIS) return false
+    account.oldestCredit = (account.oldestCredit + OLDEST_SHARE) % 1
+    return account.oldestCredit !== 0
   }
 
   #grantWaiters(): void {

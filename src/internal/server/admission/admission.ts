@@ -11,6 +11,8 @@
  *    is shorter while most callers leave before their timeout (`patience.ts`).
  * 3. A call that waits for something other than a busy host keeps no call to another server out (`queuedCalls.ts`).
  * 4. Calls from actions and locked handlers have limits of their own, so they do not wait behind the calls that wait for them.
+ * 5. Bulk calls, such as those of an import, have a limit of their own in each definition. They count in full against it, so their
+ *    work in the store stays small enough for ordinary calls to be in time.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -30,6 +32,7 @@ import { CurrentWorkClass, CurrentWorkSource, type SharedClass, SHARES } from ".
 import { reportInternalError } from "../../base/telemetry/defects.ts"
 import { captureContext } from "../../base/telemetry/userContext.ts"
 import { admissionQueuesOf } from "../../store/tenant/delayGauge.ts"
+import { recordOverload } from "../../store/tenant/overloadReport.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { lastStoreError } from "../../store/transaction/storeErrors.ts"
 import { getStoreLoad } from "../../store/transaction/storeLoad.ts"
@@ -42,7 +45,6 @@ import { type AddressedServer, serverIdentity, type ServerKeys } from "../storag
 import { CALL_POLICY, HostLoad } from "./hostLoad.ts"
 import { Patience } from "./patience.ts"
 import { releaseAbandoned, reviewWhileContended } from "./queuedCalls.ts"
-import { recordRejection } from "./rejections.ts"
 import { type LineGroup, ServerLine, type WaitingCall } from "./serverLine.ts"
 import type { ProcessLoad, Ticket } from "./ticket.ts"
 
@@ -68,6 +70,7 @@ class Admission implements LineGroup {
   readonly #host: HostLoad
   /** Messages that lock also wait for the host's `maxLocked`, which does not concern the others. */
   readonly #lockingHost: HostLoad
+  readonly bulkHost: HostLoad
   #lastRejection: Overloaded | undefined
 
   constructor(process: ProcessLoad, tenant: TenantRuntime) {
@@ -76,10 +79,11 @@ class Admission implements LineGroup {
     this.tenant = tenant
     this.#host = new HostLoad(process.now)
     this.#lockingHost = new HostLoad(process.now)
+    this.bulkHost = new HostLoad(process.now, "bulk")
   }
 
   get hosts(): ReadonlyArray<HostLoad> {
-    return [this.#host, this.#lockingHost]
+    return [this.#host, this.#lockingHost, this.bulkHost]
   }
 
   get delayMillis(): number {
@@ -104,8 +108,9 @@ class Admission implements LineGroup {
     return timeoutMillis > PATIENT_MILLIS ? timeoutMillis : Math.min(timeoutMillis, this.patience.millis)
   }
 
-  hostOf(message: Message): HostLoad {
-    return message.locks ? this.#lockingHost : this.#host
+  hostOf(message: Message, timeoutMillis: number): HostLoad {
+    if (message.locks) return this.#lockingHost
+    return timeoutMillis > PATIENT_MILLIS ? this.bulkHost : this.#host
   }
 
   lineOf(keys: ServerKeys): ServerLine {
@@ -206,7 +211,7 @@ export const withAdmission = <A, E>(
     const admission = getAdmission(fiber, target)
     const line = admission.lineOf(target.keys)
     const call = new Applicant(
-      admission.hostOf(message),
+      admission.hostOf(message, timeoutMillis),
       fiber.getRef(CurrentWorkClass),
       fiber.getRef(CurrentWorkSource) ?? target.tenant,
       admission.patienceOf(timeoutMillis)
@@ -228,7 +233,7 @@ export const withAdmission = <A, E>(
         return admission.patience.observe(send(call.ticket, timeoutMillis - waitedMillis), startMillis)
       }
       admission.patience.onRejected()
-      recordRejection(target.tenant, target.definition.name, fiber.context)
+      recordOverload(target.tenant, target.definition.name, fiber.context)
       const server = { definition: target.definition, keys: line.keys }
       return Effect.fail(admission.rejection(server, message.tag, maxWaitMillis, fiber.getRef(Clock.Clock)))
     })

@@ -26,13 +26,16 @@ const noProgress = (): Progress => ({ answeredMillis: -Infinity, sentMillis: -In
 
 export class HostLoad {
   readonly pool: PermitPool
+  /** Whether these are the calls that only their long timeout has let in. */
+  readonly isBulk: boolean
   readonly #now: () => number
   readonly #overall = noProgress()
   readonly #byShard: Array<Progress | undefined> = []
   /** The time of the latest answer to a call that was sent in its turn. */
   #advancedMillis = -Infinity
 
-  constructor(now: () => number) {
+  constructor(now: () => number, kind?: "bulk") {
+    this.isBulk = kind === "bulk"
     this.#now = now
     this.pool = new PermitPool(CALL_POLICY, now)
   }

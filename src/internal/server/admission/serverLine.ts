@@ -6,6 +6,7 @@
  * 1. Calls are admitted in order. Only the line waits for the shared limits, so busy and quiet servers take turns.
  * 2. The line keeps its place if its first call gives up. A busy server would otherwise never reach the front.
  * 3. When it is the line's turn, all calls that the server's own limit allows are sent, because they can share a batch.
+ *    Bulk calls are sent `BULK_CALLS_PER_TURN` at a time.
  * 4. The line waits in the class of its most urgent call, which would otherwise wait for the backlog of a lower class.
  */
 import { AdaptiveLimit, type LimitPolicy } from "../../base/runtime/adaptiveLimit.ts"
@@ -37,6 +38,9 @@ const weightAt = (position: number): number => {
   return position >= 4 ? 1 / 2 : 1
 }
 
+/** Enough to make a batch cheap, and few compared with the limit that they can exceed. */
+const BULK_CALLS_PER_TURN = 32
+
 export interface WaitingCall {
   readonly host: HostLoad
   readonly workClass: SharedClass
@@ -57,6 +61,7 @@ export interface LineGroup {
   readonly queuedLines: Set<ServerLine>
   readonly waitingCount: number
   readonly isReviewing: boolean
+  readonly bulkHost: HostLoad
   readonly hosts: ReadonlyArray<HostLoad>
 }
 
@@ -142,16 +147,21 @@ export class ServerLine implements TicketIssuer {
 
   #admitAll(): void {
     let hostInTurn: HostLoad | undefined
+    let restOfTurn = 0
     for (;;) {
       const call = this.#nextCall()
-      if (this.#isRequestOutdated(call)) {
+      const host = call && this.#hostOf(call)
+      if (this.#isRequestOutdated(host)) {
         this.#withdrawRequest()
         continue
       }
-      if (call === undefined) return
-      const permits = call.host === hostInTurn ? this.#takePermits(call) : this.#requestPermits(call)
+      if (call === undefined || host === undefined) return
+      const isInTurn = host === hostInTurn && restOfTurn > 0
+      const permits = isInTurn ? this.#takePermits(call, host) : this.#requestPermits(call, host)
       if (permits === undefined) return
-      hostInTurn = call.host
+      if (!isInTurn) restOfTurn = host.isBulk ? BULK_CALLS_PER_TURN : Infinity
+      restOfTurn--
+      hostInTurn = host
       this.#waiting.shift()
       if (this.#mostUrgent === call) this.#mostUrgent = undefined
       const ticket = new Ticket(this, permits, this.#limit.used + 1, call.timeoutMillis)
@@ -160,10 +170,15 @@ export class ServerLine implements TicketIssuer {
     }
   }
 
+  /** A call that exceeds the server's limit, as its timeout allows it to, is a bulk call. */
+  #hostOf(call: WaitingCall): HostLoad {
+    return this.#limit.hasRoom ? call.host : this.#group.bulkHost
+  }
+
   /** Returns whether the line has requested permits that the next call cannot use, or with too little urgency. */
-  #isRequestOutdated(next: WaitingCall | undefined): boolean {
+  #isRequestOutdated(next: HostLoad | undefined): boolean {
     if (this.#request === undefined) return false
-    return this.#request.host !== next?.host || this.#request.urgency < (this.#mostUrgent?.urgency ?? 0)
+    return this.#request.host !== next || this.#request.urgency < (this.#mostUrgent?.urgency ?? 0)
   }
 
   /** Returns the first waiting call, if the server's limit allows it. A longer timeout allows more calls ahead. */
@@ -175,11 +190,14 @@ export class ServerLine implements TicketIssuer {
   }
 
   /** Returns both permits once they are held. That of the process comes last, so that none is held during a wait. */
-  #requestPermits(call: WaitingCall): Permits | undefined {
-    const { host } = call
+  #requestPermits(call: WaitingCall, host: HostLoad): Permits | undefined {
     const { source, urgency, workClass } = this.#mostUrgent ?? call
     const weight = weightAt(this.#limit.used + 1)
-    this.#request ??= { host, urgency, hostPermit: host.pool.request(source, workClass, weight, this.#advance) }
+    this.#request ??= {
+      host,
+      urgency,
+      hostPermit: host.pool.request(source, workClass, host.isBulk ? 1 : weight, this.#advance)
+    }
     const request = this.#request
     if (request.hostPermit.status !== "held") return undefined
     request.processPermit ??= this.process.pool.request(source, workClass, weight, this.#advance)
@@ -189,9 +207,9 @@ export class ServerLine implements TicketIssuer {
     return { host, hostPermit: request.hostPermit, processPermit }
   }
 
-  #takePermits({ host, source, workClass }: WaitingCall): Permits {
+  #takePermits({ source, workClass }: WaitingCall, host: HostLoad): Permits {
     const weight = weightAt(this.#limit.used + 1)
-    const hostPermit = host.pool.overdraw(source, workClass, weight)
+    const hostPermit = host.pool.overdraw(source, workClass, host.isBulk ? 1 : weight)
     return { host, hostPermit, processPermit: this.process.pool.overdraw(source, workClass, weight) }
   }
 

@@ -12,6 +12,7 @@ import * as Queue from "../../queue/queue.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
 import { runTransaction, transact } from "../../store/transaction/retryLoop.ts"
+import { AS_REQUEST } from "../../store/transaction/transactionState.ts"
 import { withAdmission } from "../admission/admission.ts"
 import type { Ticket } from "../admission/ticket.ts"
 import type { CastError } from "../definition/api.ts"
@@ -84,7 +85,7 @@ export const makeServerKeys = (
 
 /** Returns whether the server exists. */
 export const exists = ({ keys, tenant }: ClientTarget): Effect.Effect<boolean, BackendError> =>
-  runTransaction(tenant, (tx) => Effect.map(tx.get(keys.header), (header) => header !== undefined))
+  runTransaction(tenant, (tx) => Effect.map(tx.get(keys.header), (header) => header !== undefined), AS_REQUEST)
 
 const isLocked = (keys: ServerKeys) => Effect.map(readHeader(keys), (header) => header?.lock !== undefined)
 
@@ -102,12 +103,14 @@ export const make = (
       Effect.flatMap(
         // The check accepts `undefined`, because a message need not have a key. It rejects `null`.
         Effect.fromResult(checkSendOptions(definition.name, { idempotencyKey: key ?? null }, 0)),
-        (terms) => runTransaction(tenant, (tx) => readResult(target, tx, terms.key!))
+        (terms) => runTransaction(tenant, (tx) => readResult(target, tx, terms.key!), AS_REQUEST)
       ),
     // These effects are built lazily, because most handles never use them.
-    queueLength: Effect.suspend(() => runTransaction(tenant, (tx) => Queue.length(tx, keys))),
-    locked: Effect.suspend(() => withServerIdentity(target, transact(tenant, isLocked(keys)))),
-    state: Effect.suspend(() => withServerIdentity(target, transact(tenant, readCurrentState(definition, keys)))),
+    queueLength: Effect.suspend(() => runTransaction(tenant, (tx) => Queue.length(tx, keys), AS_REQUEST)),
+    locked: Effect.suspend(() => withServerIdentity(target, transact(tenant, isLocked(keys), AS_REQUEST))),
+    state: Effect.suspend(() =>
+      withServerIdentity(target, transact(tenant, readCurrentState(definition, keys), AS_REQUEST))
+    ),
     changes: changes(target)
   }
 }

@@ -224,7 +224,8 @@ export const enqueueCasts = (
   return server.tenant.enqueueBatcher.enqueue(
     items.reduce((bytes, item) => bytes + item.bytes.length, 0),
     (tx) => pushCasts(tx, server, admitted),
-    needsPrecheck(server) ? { keys: precheckKeys(server, items), run } : undefined
+    needsPrecheck(server) ? { keys: precheckKeys(server, items), run } : undefined,
+    server.keys.prefixString
   )
 }
 

@@ -83,7 +83,7 @@ const enqueue = (target: ClientTarget, call: PendingCall, { header, wasAttempted
     }
     const bytes = item.success.length + (caller.origin?.length ?? 0)
     const precheck = makeCallPrecheck(target, checked, wasAttempted)
-    return Effect.map(tenant.enqueueBatcher.enqueue(bytes, write, precheck, "call"), () => expiringId)
+    return Effect.map(tenant.enqueueBatcher.enqueue(bytes, write, precheck), () => expiringId)
   })
 
 const awaitQueuedReply = (target: ClientTarget, call: PendingCall, expiringId: string | undefined): Reply => {

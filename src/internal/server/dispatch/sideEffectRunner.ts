@@ -12,12 +12,14 @@
  * 3. On a host, a side effect that waits frees the slot of its turn. It counts against `maxLocked` if it is a locked
  *    handler, and otherwise against `maxActions`.
  */
+import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
 import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { completesWithin } from "../../base/runtime/clock.ts"
+import { IsAcceptedWork } from "../../base/runtime/workClass.ts"
 import { CurrentExecution, type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import type { ServerInstance } from "./instance.ts"
 import type { Limit } from "./limit.ts"
@@ -66,7 +68,9 @@ export const runSideEffect = Effect.fnUntraced(function*<A, E>(
     execution.isFinished = true
     execution.excludeFromLimit?.()
   }
-  const fiber = runForkClean(yield* Effect.context<never>())(withExecution(execution, run))
+  const fiber = runForkClean(Context.add(yield* Effect.context<never>(), IsAcceptedWork, true))(
+    withExecution(execution, run)
+  )
   const exit = fiber.pollUnsafe()
   if (exit !== undefined) {
     finish()

@@ -76,7 +76,8 @@ export const emit = (target: ClientTarget, event: unknown) => {
     tenant.enqueueBatcher.enqueue(
       encoded.contents.length + APPEND_OVERHEAD_BYTES + TUID_COPIES * keys.prefix.length,
       (tx) => append(tx, definition, keys.tuid, encoded, context),
-      hasSecretEvents(definition) ? { keys: [], run: (tx) => declareEventSecrets(tx, definition) } : undefined
+      hasSecretEvents(definition) ? { keys: [], run: (tx) => declareEventSecrets(tx, definition) } : undefined,
+      keys.prefixString
     )
   const run = Effect.contextWith((context: Context.Context<never>) =>
     Effect.flatMap(encode(definition, keys.tuid, event), (encoded) => commit(encoded, context))

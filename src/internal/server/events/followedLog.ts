@@ -29,7 +29,7 @@ import { retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
 import { CacheEntry } from "../../base/runtime/cacheBudget.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { acquireShared } from "../../store/tenant/sharedResources.ts"
-import { isPermanentFailure } from "../../store/transaction/failures.ts"
+import { isPermanentFailure, isTooManyRequests } from "../../store/transaction/failures.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { type AccessPeriod, accessPeriodKeys, readAccessPeriod } from "../client/accessPeriod.ts"
@@ -71,7 +71,7 @@ const retryRead = <A>(
     Effect.matchEffect({
       onSuccess: (page) => Effect.succeed<Exit.Exit<A, PageError>>(Exit.succeed(page)),
       onFailure: (error) => {
-        const final = error._tag === "CursorExpired" || isPermanentFailure(error)
+        const final = error._tag === "CursorExpired" || isPermanentFailure(error) || isTooManyRequests(error)
           ? error
           : tenant.keyWatcher.closedError
         return final === undefined ? Effect.fail(error) : Effect.succeed(Exit.fail(final))
@@ -90,11 +90,11 @@ export interface StreamPage extends LogPage {
 export const readPage = (
   tenant: TenantRuntime,
   log: EventLogKeys,
-  query: Pick<LogQuery, "after"> & Partial<LogQuery>,
+  { isRequest = false, ...query }: Pick<LogQuery, "after"> & Partial<LogQuery> & { readonly isRequest?: boolean },
   proxied?: ServerKeys
 ): Effect.Effect<StreamPage, PageError> => {
   const read = (size: typeof PAGE) => withAttempt((tx) => readLog(tx, log, { ...size, ...query }))
-  if (proxied === undefined) return retryRead(tenant, log, transact(tenant, read(PAGE)))
+  if (proxied === undefined) return retryRead(tenant, log, transact(tenant, read(PAGE), { isRequest }))
   const period = withAttempt((tx) => readAccessPeriod(tx, proxied, log))
   const both = Effect.zipWith(read(PROXIED_PAGE), period, (page, period) => ({ ...page, period }), { concurrent: true })
   return retryRead(tenant, log, proxiedReads(tenant).withPermit(transact(tenant, both)))

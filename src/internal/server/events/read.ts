@@ -108,9 +108,10 @@ export const makeEventReader = Effect.fnUntraced(function*(
   const log = getEventLogKeys(tenant.prefix, definition.name, keys.tuid)
   const proxied = reader === "proxy" ? keys : undefined
   let after = yield* checkCursor(log, options)
+  const start = after
   const nextPage: NextPage = follow
     ? yield* followLog(tenant, log, proxied)
-    : (after) => readPage(tenant, log, { after })
+    : (after) => readPage(tenant, log, { after, isRequest: after === start })
   // @effect-diagnostics-next-line returnEffectInGen:off
   return Effect.gen(function*(): Effect.fn.Return<EventBatch, PageError | UndecodableEvent> {
     if (after === undefined && from === "end") {

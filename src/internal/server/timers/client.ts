@@ -10,6 +10,7 @@ import { readAllPages } from "../../base/encoding/page.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { runTransaction, transact } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
+import { AS_REQUEST } from "../../store/transaction/transactionState.ts"
 import {
   checkMessage,
   encodeMessage,
@@ -97,7 +98,9 @@ const PAGE_ROWS = 500
 const listTimers = ({ keys, tenant }: ClientTarget): Effect.Effect<ReadonlyArray<TimerInfo>, BackendError> =>
   readAllPages((cursor) =>
     Effect.map(
-      runTransaction(tenant, (tx) => readTimerPage(tx, keys, { cursor, limit: PAGE_ROWS })),
+      runTransaction(tenant, (tx) => readTimerPage(tx, keys, { cursor, limit: PAGE_ROWS }), {
+        isRequest: cursor === undefined
+      }),
       (page) => ({ items: page.items.flatMap(toTimerInfo), cursor: page.cursor })
     )
   )
@@ -108,12 +111,12 @@ export const makeTimerClient = (target: ClientTarget): Pick<Erased.Client, "cast
   return {
     castLater: (tag: string, ...args: ReadonlyArray<unknown>) =>
       inSendSpan(
-        runTransaction(tenant, () => castLaterTx(definition, keys.tuid, "castLater", tag, args)),
+        runTransaction(tenant, () => castLaterTx(definition, keys.tuid, "castLater", tag, args), AS_REQUEST),
         target,
         "castLater",
         tag
       ),
-    cancelTimer: (id: unknown) => transact(tenant, cancelTimerTx(definition, keys.tuid, id)),
+    cancelTimer: (id: unknown) => transact(tenant, cancelTimerTx(definition, keys.tuid, id), AS_REQUEST),
     timers: listTimers(target)
   }
 }

@@ -5,8 +5,7 @@
  * in the meantime wait, and form the next batch.
  *
  * 1. An enqueue completes when its commit is durable, or fails with the error that prevented the commit.
- * 2. Enqueues are written in arrival order. If more wait than fit in a batch, calls go first, but take at most half of it.
- *    Admission bounds the calls, while any number of casts can wait.
+ * 2. `enqueueQueue.ts` chooses each batch. A batch shrinks while its commit is slow, because all later enqueues wait for it.
  * 3. If one enqueue makes the transaction fail, only that enqueue fails: the members of the batch are retried
  *    individually.
  * 4. An interrupted enqueue that has not joined a batch is dropped. If it has joined one, it is still written, and the
@@ -22,30 +21,33 @@ import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import type * as Fiber from "effect/Fiber"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import { backendError } from "../../backend/shared/errors.ts"
+import { AdaptiveLimit, type LimitPolicy, SLOW_MILLIS } from "../../base/runtime/adaptiveLimit.ts"
 import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
+import { isNewRequest } from "../../base/runtime/workClass.ts"
 import { reportInternalError } from "../../base/telemetry/defects.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 import { awaitInterruptedWrite } from "../transaction/storeWaits.ts"
 import type { TransactionTarget } from "../transaction/transactionState.ts"
+import type { EndWait } from "../transaction/waitingRequests.ts"
+import { type Enqueue, EnqueueQueue } from "./enqueueQueue.ts"
 
 /**
- * Maximum number of enqueues per transaction. The limit keeps latency low. Each enqueue also needs its own user
- * version, and a transaction has only 65,535 of them.
+ * The number of enqueues per transaction. The maximum keeps latency low. Each enqueue also needs its own user version, and a
+ * transaction has only 65,535 of them.
  */
-const MAX_BATCH_SIZE = 1_000
+const BATCH_POLICY: LimitPolicy = { min: 16, initial: 256, max: 1_000, fastFraction: 0.2 }
 
-const MAX_BATCH_BYTES = 1_000_000
-
-/** The part of a full batch for which calls go before casts. */
-const CALL_SHARE = 0.5
+/** While a cast waits, its caller usually keeps the payload that was encoded. */
+const DATA_COPIES = 2
 
 /** The error of a failed precheck. */
 interface Rejection {
@@ -64,10 +66,9 @@ interface EnqueueRequest {
   readonly precheck: Precheck<Rejection> | undefined
 }
 
-interface Waiter extends EnqueueRequest {
-  readonly isCall: boolean
-  readonly bytes: number
-  readonly startMillis: number
+interface Waiter extends EnqueueRequest, Enqueue {
+  /** Set for a new request of the application. */
+  readonly endWait: EndWait | undefined
   readonly done: (exit: Exit.Exit<void, BackendError | Rejection>) => void
 }
 
@@ -77,7 +78,8 @@ type Rejections = ReadonlyMap<EnqueueRequest, Rejection>
 const NO_REJECTIONS: Rejections = new Map()
 
 export class EnqueueBatcher {
-  #waiters: Array<Waiter> = []
+  readonly #waiters = new EnqueueQueue<Waiter>()
+  readonly #batchSize = new AdaptiveLimit(BATCH_POLICY)
   #busy = false
   /** Whether the latest batch waited for another commit or had several members. */
   #isConcurrent = false
@@ -101,18 +103,21 @@ export class EnqueueBatcher {
     })
   }
 
-  /** Runs `write` in a shared transaction unless `precheck` fails. `bytes` is the approximate size of the writes. */
+  /**
+   * Runs `write` in a shared transaction unless `precheck` fails. `bytes` is the approximate size of the writes. The
+   * enqueues with the same `server` keep their order. An admitted call has none.
+   */
   enqueue<E extends Rejection = never>(
     bytes: number,
     write: EnqueueRequest["write"],
     precheck?: Precheck<E>,
-    kind?: "call"
+    server?: string
   ): Effect.Effect<void, BackendError | E> {
-    return withFinalizer((setFinalizer): Effect.Effect<void, BackendError | E> => {
+    return withFinalizer((setFinalizer, fiber): Effect.Effect<void, BackendError | E> => {
       if (this.#closed) return Effect.fail(closedError(this.#target))
       const request: EnqueueRequest = { write, precheck }
       if (this.#busy || this.#isConcurrent) {
-        return this.#wait(request, bytes, kind === "call") as Effect.Effect<void, BackendError | E>
+        return this.#wait(fiber, request, bytes, server) as Effect.Effect<void, BackendError | E>
       }
       this.#busy = true
       setFinalizer(() => {
@@ -125,7 +130,7 @@ export class EnqueueBatcher {
 
   /** The time for which the oldest enqueue has waited for a batch, or 0. */
   get delayMillis(): number {
-    const oldest = this.#waiters[0]
+    const oldest = this.#waiters.oldest
     return oldest === undefined ? 0 : monotonicMillis(this.#clock) - oldest.startMillis
   }
 
@@ -135,9 +140,18 @@ export class EnqueueBatcher {
   }
 
   /** The caller's fiber can yield before this effect starts, so the effect checks the batcher's state again. */
-  #wait(request: EnqueueRequest, bytes: number, isCall: boolean): Effect.Effect<void, BackendError | Rejection> {
+  #wait(
+    fiber: Fiber.Fiber<unknown, unknown>,
+    request: EnqueueRequest,
+    bytes: number,
+    server: string | undefined
+  ): Effect.Effect<void, BackendError | Rejection> {
     return Effect.callback((resume) => {
       if (this.#closed) return resume(Effect.fail(closedError(this.#target)))
+      const kind = server === undefined ? "call" : isNewRequest(fiber) ? "request" : "accepted"
+      const requests = kind === "request" ? this.#target.waitingRequests : undefined
+      const endWait = requests?.begin(fiber.context, DATA_COPIES * bytes)
+      if (requests !== undefined && endWait === undefined) return resume(Effect.fail(requests.rejection))
       let result: Exit.Exit<void, BackendError | Rejection> | undefined
       const startMillis = monotonicMillis(this.#clock)
       let onDone: (() => void) | undefined
@@ -145,7 +159,9 @@ export class EnqueueBatcher {
         write: request.write,
         precheck: request.precheck,
         bytes,
-        isCall,
+        kind,
+        server,
+        endWait,
         startMillis,
         done: (exit) => {
           result = exit
@@ -153,15 +169,14 @@ export class EnqueueBatcher {
           onDone?.()
         }
       }
-      this.#waiters.push(waiter)
+      const entry = this.#waiters.append(waiter)
       if (!this.#busy) {
         this.#busy = true
-        this.#run(Effect.map(Effect.yieldNow, () => this.#startNextBatch(this.#waiters.length > 1)))
+        this.#run(Effect.map(Effect.yieldNow, () => this.#startNextBatch(this.#waiters.size > 1)))
       }
       return Effect.suspend(() => {
-        const index = this.#waiters.indexOf(waiter)
-        const isWaiting = index >= 0
-        if (isWaiting) this.#waiters.splice(index, 1)
+        const isWaiting = this.#waiters.remove(entry)
+        endWait?.("abandoned")
         if (isWaiting || result !== undefined) return Effect.void
         // The interrupted enqueue has joined a batch, which still writes it.
         const done = Effect.callback<void>((resumeInterrupt) => {
@@ -188,13 +203,20 @@ export class EnqueueBatcher {
 
   /** Commits the next batch of waiters in a background fiber, or goes idle if there are none. */
   #startNextBatch(isConcurrent = true): void {
-    if (this.#waiters.length === 0) {
+    if (this.#waiters.size === 0) {
       this.#busy = false
       return
     }
     this.#isConcurrent = isConcurrent
-    const batch = this.#takeBatch()
+    const startMillis = monotonicMillis(this.#clock)
+    const batch = this.#waiters.takeBatch(Math.floor(this.#batchSize.value), startMillis)
+    const demand = this.#waiters.size > 0 ? "waiting" : "met"
+    this.#batchSize.add(batch.length, startMillis)
+    for (const { endWait } of batch) endWait?.("started")
     this.#run(Effect.flatMap(Effect.exit(this.#runBatch(batch)), (exit) => {
+      const slowness = (monotonicMillis(this.#clock) - startMillis) / SLOW_MILLIS
+      for (let count = batch.length; count > 0; count--) this.#batchSize.adapt(slowness, batch.length, demand)
+      this.#batchSize.used = 0
       // Fail the remaining waiters. `done` has no effect on a waiter that has already completed.
       if (Exit.isFailure(exit)) {
         for (const waiter of batch) waiter.done(exit)
@@ -204,14 +226,6 @@ export class EnqueueBatcher {
         ? Effect.void
         : reportInternalError("enqueue", "failed to enqueue a batch of messages", exit.cause)
     }))
-  }
-
-  #takeBatch(): ReadonlyArray<Waiter> {
-    if (countFitting(this.#waiters, 1) === this.#waiters.length) return this.#waiters.splice(0)
-    const calls = this.#waiters.filter(({ isCall }) => isCall)
-    const first = new Set(calls.slice(0, countFitting(calls, CALL_SHARE)))
-    if (first.size > 0) this.#waiters = [...first, ...this.#waiters.filter((waiter) => !first.has(waiter))]
-    return this.#waiters.splice(0, Math.max(1, countFitting(this.#waiters, 1)))
   }
 
   #runBatch(batch: ReadonlyArray<Waiter>): Effect.Effect<void> {
@@ -226,20 +240,11 @@ export class EnqueueBatcher {
 
   #close(): void {
     this.#closed = true
-    for (const waiter of this.#waiters.splice(0)) waiter.done(Exit.fail(closedError(this.#target)))
+    for (const { done, endWait } of this.#waiters.takeAll()) {
+      endWait?.("started")
+      done(Exit.fail(closedError(this.#target)))
+    }
   }
-}
-
-/** Returns how many of the first waiters fit in the given part of a batch. */
-const countFitting = (waiters: ReadonlyArray<Waiter>, fraction: number): number => {
-  let bytes = 0
-  let count = 0
-  while (count < waiters.length && count < fraction * MAX_BATCH_SIZE) {
-    bytes += waiters[count]!.bytes
-    if (bytes > fraction * MAX_BATCH_BYTES) break
-    count++
-  }
-  return count
 }
 
 /** Writes the requests in order, skipping those whose precheck fails. */

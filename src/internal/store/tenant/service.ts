@@ -6,6 +6,7 @@ import * as Context from "effect/Context"
 import type * as Scope from "effect/Scope"
 import type { Recovery } from "../transaction/recovery.ts"
 import type { TransactionTarget } from "../transaction/transactionState.ts"
+import type { WaitingRequests } from "../transaction/waitingRequests.ts"
 import type { CleanupQueue } from "./cleanupQueue.ts"
 import type { EnqueueBatcher } from "./enqueueBatcher.ts"
 import type { KeyWatcher } from "./keyWatcher.ts"
@@ -39,6 +40,7 @@ export interface TenantRuntime extends TransactionTarget {
   readonly keyWatcher: KeyWatcher
   readonly heartbeat: ProcessHeartbeat
   readonly recovery: Recovery
+  readonly waitingRequests: WaitingRequests
   readonly writes: { count: number }
   /** The scope in which the tenant's background fibers run. It closes with the layer, or when `recovery` stops it. */
   readonly scope: Scope.Scope

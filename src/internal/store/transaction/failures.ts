@@ -53,6 +53,9 @@ export const isStoreFailure = (error: unknown): boolean =>
 /** Returns whether a value is the error of a transaction that gave up under contention, which is never a crash. */
 export const isConflict = (error: unknown): boolean => isBackendError(error) && error.reason._tag === "Conflict"
 
+/** Returns whether an error is the rejection of a new request, which must not be retried at once. */
+export const isTooManyRequests = (error: BackendError): boolean => error.reason._tag === "TooManyRequests"
+
 /** Returns whether an error says that the store is fenced for a migration, or has another format. */
 export const isFormatMismatch = (error: BackendError): boolean => error.reason._tag === "FormatMismatch"
 

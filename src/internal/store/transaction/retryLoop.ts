@@ -34,6 +34,7 @@ import {
   TransactionState,
   type TransactionTarget
 } from "./transactionState.ts"
+import type { EndWait } from "./waitingRequests.ts"
 
 /** Runs `body` as one transaction. Dies if it is called from a handler or another pure callback (`handlerGuard.ts`). */
 export const transact = <A, E>(
@@ -98,12 +99,15 @@ const runWithSlot = <A, E>(state: TransactionState<A, E>, scheduler: WorkSchedul
 
     const source = fiber.getRef(CurrentWorkSource) ?? target.services
     const slot = new StoreSlot(getStoreLoad(scheduler, target.backend), source, workClass)
+    let endWait: EndWait | undefined
     setFinalizer((exit) => {
+      endWait?.("abandoned")
       // A transaction can also fail before its first attempt, when it cannot create its commit marker.
       if (Exit.isFailure(exit)) state.slot?.load.recordError(Cause.squash(exit.cause))
       slot.release()
     })
     const run = () => {
+      endWait?.("started")
       state.slot = slot
       // The class can change during the wait.
       state.workClass = slot.workClass
@@ -112,6 +116,10 @@ const runWithSlot = <A, E>(state: TransactionState<A, E>, scheduler: WorkSchedul
       return runWithMarker(state)
     }
     if (!slot.isWaiting) return run()
+    if (workClass === "request" && target.waitingRequests !== undefined) {
+      endWait = target.waitingRequests.begin(fiber.context)
+      if (endWait === undefined) return Effect.fail(target.waitingRequests.rejection)
+    }
     options.onWait?.(slot)
     return Effect.flatMap(slot.await(fiber.context, RETRY_BUDGET_MILLIS), run)
   })

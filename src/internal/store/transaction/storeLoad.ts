@@ -10,6 +10,7 @@
  *    their slots already.
  * 3. A transaction loses its slot if others wait while its body waits for something other than the store.
  * 4. The time of a transaction during which the store has failed changes no limit.
+ * 5. Only new requests are served newest first, and not during an outage, in which the oldest must get their error.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -29,6 +30,7 @@ import { toWaiterError } from "./failures.ts"
 /** Transactions that start together share round trips, so a call waits for about one limit of each other class. */
 const POLICIES: Record<SharedClass, LimitPolicy> = {
   delivery: { min: 16, initial: 128, max: 1_024, fastFraction: 0.2 },
+  request: { min: 16, initial: 128, max: 1_024, fastFraction: 0.2 },
   interactive: { min: 16, initial: 128, max: 1_024, fastFraction: 0.2 },
   call: { min: 8, initial: 128, max: 1_024, fastFraction: 0.2 },
   background: { min: 4, initial: 32, max: 128, fastFraction: 0.1 },
@@ -51,7 +53,9 @@ export class StoreLoad {
 
   constructor(scheduler: WorkScheduler) {
     this.scheduler = scheduler
-    this.pools = byClass((workClass) => new PermitPool(POLICIES[workClass], scheduler.now))
+    this.pools = byClass((workClass) =>
+      new PermitPool(POLICIES[workClass], scheduler.now, () => workClass === "request" && this.outage === undefined)
+    )
   }
 
   /** Records an error of a transaction, if it shows that the store cannot be reached. */

@@ -6,7 +6,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { readSequenceNumber, writeSequenceId } from "../../base/encoding/sequenceId.ts"
 import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
-import { CurrentWorkClass, type WorkClass } from "../../base/runtime/workClass.ts"
+import { CurrentWorkClass, isNewRequest, type WorkClass } from "../../base/runtime/workClass.ts"
 import { type AttemptHistory, type Keyspace, TRANSACTION_ID_BYTES } from "./attempt.ts"
 import type { AttemptOutcome, BodyResult } from "./attemptOutcome.ts"
 import type { CommitMarker, CommitMarkerPool } from "./commitMarkers.ts"
@@ -16,6 +16,7 @@ import type { Transaction } from "./service.ts"
 import type { Member } from "./sharedCommit.ts"
 import type { StoreSlot } from "./storeLoad.ts"
 import { StrictMode } from "./strictMode.ts"
+import type { WaitingRequests } from "./waitingRequests.ts"
 
 /** The part of a tenant layer's `Recovery` that transactions wait for. */
 export interface RecoveryGate {
@@ -35,6 +36,8 @@ export interface TransactionTarget extends Keyspace {
   readonly commitMarkers: CommitMarkerPool | undefined
   /** Absent for the transactions that need not wait for a recovery. */
   readonly recovery?: RecoveryGate | undefined
+  /** Absent for a target on which the application makes no requests. */
+  readonly waitingRequests?: WaitingRequests | undefined
   /** Counts the attempts that have written, except those of polls. */
   readonly writes?: { count: number } | undefined
 }
@@ -51,6 +54,8 @@ export interface TransactionOptions<A> {
   readonly contention?: Contention | undefined
   /** Default: the class of the calling fiber. */
   readonly workClass?: WorkClass
+  /** Whether an operation of the application begins with this transaction. From a new request, it has the class `request`. */
+  readonly isRequest?: boolean
   /** Called if the transaction must wait for its slot on the store. */
   readonly onWait?: (slot: StoreSlot) => void
   /** Whether the body can run the application's code, which strict mode then checks (`strictMode.ts`). */
@@ -58,6 +63,9 @@ export interface TransactionOptions<A> {
   /** Whether a poll runs the transaction. Its writes then do not keep polls running (`base/runtime/polling.ts`). */
   readonly isPoll?: boolean
 }
+
+/** The options of the first transaction of an operation that the application calls. */
+export const AS_REQUEST = { isRequest: true } as const
 
 /** The next transaction number of each backend instance, keyed by its unique `processId`. */
 export const transactionCounter = memoizeAcrossCopies("transactionCounter", (_processId: Uint8Array) => ({ next: 0 }))
@@ -126,7 +134,9 @@ export class TransactionState<A, E> implements AttemptHistory {
     this.options = options
     this.clock = fiber.getRef(Clock.Clock)
     this.isStrict = options.runsUserCode === true && fiber.getRef(StrictMode)
-    this.workClass = options.workClass ?? fiber.getRef(CurrentWorkClass)
+    this.workClass = options.isRequest === true && isNewRequest(fiber)
+      ? "request"
+      : options.workClass ?? fiber.getRef(CurrentWorkClass)
   }
 
   get attemptId(): Uint8Array {

@@ -1,9 +1,10 @@
 /**
- * Tells operators that calls are rejected: in the log, and in the process registry, where the tools find it.
+ * Tells operators of an overload: in the log, and in the process registry, where the tools find it. Its subject is a definition
+ * whose calls are rejected, or `null` for the other requests of a tenant layer (`transaction/waitingRequests.ts`).
  *
- * Owner: one fiber in the tenant layer's scope for each definition whose calls are being rejected.
+ * Owner: one fiber in the tenant layer's scope for each subject that is overloaded.
  *
- * 1. Rejecting has ended when no call was rejected for `QUIET_MILLIS`. Until then, a further rejection is only counted.
+ * 1. An overload has ended when nothing was recorded for `QUIET_MILLIS`. Until then, a further record is only counted.
  * 2. A backend layer logs one start and one end, however many of its tenants and definitions are affected.
  * 3. A row in the registry expires unless it is renewed, so neither a crash nor a failed deletion leaves a problem behind.
  */
@@ -17,10 +18,10 @@ import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { telemetrySettings } from "../../base/telemetry/settings.ts"
-import { registryPrefix } from "../../store/tenant/layout.ts"
-import type { TenantRuntime } from "../../store/tenant/service.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
-import { runTransaction } from "../../store/transaction/retryLoop.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import { runTransaction } from "../transaction/retryLoop.ts"
+import { registryPrefix } from "./layout.ts"
+import type { TenantRuntime } from "./service.ts"
 
 const QUIET_MILLIS = 10_000
 
@@ -34,37 +35,41 @@ const MAX_ROWS = 200
 
 const KIND = "overloaded"
 
-/** The rejections of a backend layer since it began to reject. */
+type Subject = string | null
+
+/** What a backend layer has recorded since its overload began. */
 interface Episode {
-  count: number
-  /** The number of definitions, in all tenants, whose calls are being rejected. */
+  calls: number
+  requests: number
+  /** The number of overloaded subjects in all tenants. */
   subjects: number
   rows: number
 }
 
 const episodeOf = memoizeAcrossCopies(
-  "rejectionEpisodes",
-  (_backend: TenantRuntime["backend"]): Episode => ({ count: 0, subjects: 0, rows: 0 })
+  "overloadEpisodes",
+  (_backend: TenantRuntime["backend"]): Episode => ({ calls: 0, requests: 0, subjects: 0, rows: 0 })
 )
 
-/** The monotonic time of the latest rejection for each definition that is being reported. */
-const latestOf = memoizeAcrossCopies("latestRejections", (_tenant: TenantRuntime) => new Map<string, number>())
+/** The monotonic time of the latest record for each subject that is being reported. */
+const latestOf = memoizeAcrossCopies("latestOverloads", (_tenant: TenantRuntime) => new Map<Subject, number>())
 
-/** Records that a call to the definition `name` has failed with `Overloaded`. `caller` is the context of its fiber. */
-export const recordRejection = (tenant: TenantRuntime, name: string, caller: Context.Context<never>): void => {
+/** Records a call that was rejected, or another request that was not served in time. `caller` is the context of its fiber. */
+export const recordOverload = (tenant: TenantRuntime, name: Subject, caller: Context.Context<never>): void => {
   const latest = latestOf(tenant)
   const tenantContext = tenant.heartbeat.context
   const isReported = latest.has(name)
   latest.set(name, monotonicMillis(Context.get(tenantContext, Clock.Clock)))
-  episodeOf(tenant.backend).count++
+  episodeOf(tenant.backend)[name === null ? "requests" : "calls"]++
   if (isReported) return
   const context = Context.merge(Context.makeUnsafe<never>(telemetrySettings(caller)), tenantContext)
   Fiber.runIn(runForkClean(context)(report(tenant, name)), tenant.scope)
 }
 
-/** Returns what a row of the registry says about rejected calls, unless it has expired or is of another kind. */
-export const parseRejectionRow = ([kind, definition, startedMillis, renewedMillis]: Tuple.Tuple, nowMillis: number) => {
-  if (kind !== KIND || typeof definition !== "string" || typeof startedMillis !== "number") return undefined
+/** Returns what a row of the registry says about an overload, unless it has expired or is of another kind. */
+export const parseOverloadRow = ([kind, definition, startedMillis, renewedMillis]: Tuple.Tuple, nowMillis: number) => {
+  const isSubject = typeof definition === "string" || definition === null
+  if (kind !== KIND || !isSubject || typeof startedMillis !== "number") return undefined
   const isCurrent = typeof renewedMillis === "number" && Math.abs(nowMillis - renewedMillis) < EXPIRY_MILLIS
   return isCurrent ? { definition, startedMillis } : undefined
 }
@@ -72,26 +77,37 @@ export const parseRejectionRow = ([kind, definition, startedMillis, renewedMilli
 /** Logs without the limit on repeated lines, which could hide the end of an overload whose start was logged. */
 const log = (text: string) => logWarning(text, undefined, { firstEntries: Infinity })
 
-const report = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string) {
+const describeStart = (name: Subject): string =>
+  name === null
+    ? "the process is overloaded: transactions, reads or casts wait too long for the store, so the newest go first. " +
+      "Add capacity or reduce the load"
+    : `${name}: the process is overloaded, and has begun to reject calls with Overloaded. ` +
+      "Add capacity or reduce the load, or look for a blocked server with `tenants problems`"
+
+const describeEnd = ({ calls, requests }: Episode): string =>
+  "the process is no longer overloaded" +
+  (calls === 0 ? "" : `. It has rejected ${calls} ${calls === 1 ? "call" : "calls"}`) +
+  (requests === 0
+    ? ""
+    : `. Of its transactions, reads and casts, ${requests} started late, lost their caller or were rejected`)
+
+const report = Effect.fnUntraced(function*(tenant: TenantRuntime, name: Subject) {
   const episode = episodeOf(tenant.backend)
   const hasRow = episode.rows < MAX_ROWS
   const begin = Effect.suspend(() => {
     if (hasRow) episode.rows++
     episode.subjects++
-    if (episode.subjects > 1) return Effect.void
-    return log(
-      `${name}: the process is overloaded, and has begun to reject calls with Overloaded. ` +
-        "Add capacity or reduce the load, or look for a blocked server with `tenants problems`"
-    )
+    return episode.subjects > 1 ? Effect.void : log(describeStart(name))
   })
   const end = () => {
     latestOf(tenant).delete(name)
     if (hasRow) episode.rows--
     episode.subjects--
     if (episode.subjects > 0) return Effect.void
-    const { count } = episode
-    episode.count = 0
-    return log(`the process is no longer overloaded. It has rejected ${count} ${count === 1 ? "call" : "calls"}`)
+    const text = describeEnd(episode)
+    episode.calls = 0
+    episode.requests = 0
+    return log(text)
   }
   const startedMillis = Math.floor(yield* Clock.currentTimeMillis)
   const renew = Effect.forever(Effect.andThen(replaceRow(tenant, name, startedMillis), Effect.sleep(RENEWAL_MILLIS)))
@@ -100,7 +116,7 @@ const report = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string) 
   if (hasRow) yield* replaceRow(tenant, name, undefined)
 })
 
-const awaitQuiet = (tenant: TenantRuntime, name: string): Effect.Effect<void> =>
+const awaitQuiet = (tenant: TenantRuntime, name: Subject): Effect.Effect<void> =>
   Effect.clockWith((clock) => {
     const millis = latestOf(tenant).get(name)! + QUIET_MILLIS - monotonicMillis(clock)
     return millis > 0 ? Effect.andThen(Effect.sleep(millis), awaitQuiet(tenant, name)) : Effect.void
@@ -110,7 +126,7 @@ const awaitQuiet = (tenant: TenantRuntime, name: string): Effect.Effect<void> =>
  * Writes the row, or deletes it if there is no start. It is not added as a role, because a process that only calls would
  * then send heartbeats for the rest of its life. The calls themselves report a store that fails.
  */
-const replaceRow = (tenant: TenantRuntime, name: string, startedMillis: number | undefined): Effect.Effect<void> => {
+const replaceRow = (tenant: TenantRuntime, name: Subject, startedMillis: number | undefined): Effect.Effect<void> => {
   const prefix = Tuple.pack([tenant.instance, KIND, name], registryPrefix(tenant.prefix))
   const write = (tx: Attempt) => {
     const { begin, end } = Tuple.range([], prefix)
