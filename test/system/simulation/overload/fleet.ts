@@ -1,9 +1,10 @@
 /** Simulated processes that host and call the same servers, on a store of limited capacity. */
 import { assert, it } from "@effect/vitest"
 import { type Context, Deferred, type Duration, Effect, Fiber, Layer, Logger, Random, Schema, type Scope } from "effect"
-import { type Backend, DgenServer, Tenant, Transaction } from "effect-dgen"
+import { type Backend, DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
-import { NIGHTLY } from "../../../support/tier.ts"
+import { seeds } from "../../../support/seed.ts"
+import { byTier, NIGHTLY } from "../../../support/tier.ts"
 import { LimitedStore } from "../limitedStore.ts"
 import { type Counts, offer, outcomeOf, type Request } from "../traffic.ts"
 
@@ -11,6 +12,8 @@ const messages = {
   /** Writes a row with the id in its payload, which costs as much as five keys. */
   Add: DgenServer.call({ payload: Schema.Int }),
   Note: DgenServer.cast(),
+  /** Records the id in its payload. */
+  Log: DgenServer.cast({ payload: Schema.Int }),
   Tell: DgenServer.info(),
   Crash: DgenServer.call(),
   /** Never replies. */
@@ -44,6 +47,8 @@ export const PATIENT = { timeout: "10 minutes" } as const
 export class Application {
   /** The ids of `Add`, in the order of their first runs. */
   readonly added = new Set<number>()
+  /** The ids of `Log`, in the order of their first runs. */
+  readonly logged = new Set<number>()
   noteCount = 0
   crashCount = 0
 
@@ -64,6 +69,10 @@ export class Application {
     init: Effect.succeed(0),
     handlers: {
       ...this.#handlers,
+      Log: (id, state) => {
+        this.logged.add(id)
+        return DgenServer.noReply(state)
+      },
       Tell: (_, state) => DgenServer.noReply(state),
       Crash: () => Effect.die(this.crashCount++),
       Defer: (_, state) => DgenServer.noReply(state),
@@ -165,6 +174,17 @@ export class Fleet extends Application {
 export const runIn = <A, E, R>(context: Context.Context<R>, effect: Effect.Effect<A, E, NoInfer<R>>) =>
   Effect.acquireUseRelease(Effect.sync(() => Effect.runForkWith(context)(effect)), Fiber.join, Fiber.interrupt)
 
+/** Runs an effect as the only attempt of a job of its own type. */
+export const inJob = Effect.fnUntraced(
+  function*<A>(fleet: Fleet, name: string, work: Effect.Effect<A, unknown, Tenant.Tenant>) {
+    const type = Jobs.make(name, { data: Schema.Int })
+    const result = yield* Deferred.make<A, unknown>()
+    yield* Effect.provide(Tenant.transact(type.add(0, 0)), tenant)
+    yield* fleet.run(Layer.build(type.layerWorker(() => Effect.asVoid(Deferred.into(work, result)))))
+    return yield* Deferred.await(result)
+  }
+)
+
 export const assertAllAnswered = (counts: Counts): void =>
   assert.deepStrictEqual(Object.keys(counts), ["answered"], JSON.stringify(counts))
 
@@ -172,17 +192,23 @@ export const assertAllAnswered = (counts: Counts): void =>
 export const assertServes = (perSecond: number, seconds: number, request: Request) =>
   Effect.map(Effect.flatten(offer(perSecond, seconds, request)), assertAllAnswered)
 
-/** Defines a test that runs in a simulation without faults, and then checks the effects of its calls. */
+/**
+ * Defines a test that runs in a simulation without faults, and then checks the effects of its calls. The full tier runs the
+ * tests of the gate with several seeds.
+ */
 export const test = (
   title: string,
   tier: "gate" | "nightly",
   program: (fleet: Fleet) => Effect.gen.Return<void, unknown, Backend.Backend | Scope.Scope>
-) =>
-  it.live(title, () =>
-    Simulation.run({ seed: 1 }, (world) => {
-      const fleet = new Fleet(world)
-      return Effect.andThen(Effect.gen(() => program(fleet)), fleet.checkEffects)
-    }).pipe(Effect.provide(Logger.layer([]))), tier === "gate" ? {} : NIGHTLY)
+): void => {
+  for (const seed of seeds(tier === "gate" ? byTier({ quick: 1, full: 3 }) : 1)) {
+    it.live(`${title} (seed ${seed})`, () =>
+      Simulation.run({ seed }, (world) => {
+        const fleet = new Fleet(world)
+        return Effect.andThen(Effect.gen(() => program(fleet)), fleet.checkEffects)
+      }).pipe(Effect.provide(Logger.layer([]))), tier === "gate" ? {} : NIGHTLY)
+  }
+}
 
 /** Puts one case of a table in the gate. */
 export const gateIf = (condition: boolean) => condition ? "gate" : "nightly"

@@ -1,24 +1,13 @@
 /** Tests that a spike does not hold up other work of its own class, and that it shows in the delay. */
 import { assert } from "@effect/vitest"
-import { Deferred, Effect, Layer, Metric, Schema } from "effect"
-import { Jobs, Tenant, Transaction } from "effect-dgen"
+import { Effect, Layer, Metric } from "effect"
+import { Tenant, Transaction } from "effect-dgen"
 import { burst } from "../traffic.ts"
-import { client, type Fleet, PATIENT, tenant, test } from "./fleet.ts"
+import { client, type Fleet, inJob, PATIENT, tenant, test } from "./fleet.ts"
 
 const SIZE = 1_500
 
 const write = (id: number) => Tenant.transact(Transaction.set(["other", id], new Uint8Array(1_000)))
-
-/** Runs an effect as the only attempt of a job of its own type. */
-const inJob = Effect.fnUntraced(
-  function*(fleet: Fleet, name: string, work: Effect.Effect<unknown, unknown, Tenant.Tenant>) {
-    const type = Jobs.make(name, { data: Schema.Int })
-    const result = yield* Deferred.make<unknown, unknown>()
-    yield* Effect.provide(Tenant.transact(type.add(0, 0)), tenant)
-    yield* fleet.run(Layer.build(type.layerWorker(() => Effect.asVoid(Deferred.into(work, result)))))
-    yield* Deferred.await(result)
-  }
-)
 
 const startSpike = <R>(spike: Effect.Effect<unknown, unknown, R>) =>
   Effect.andThen(Effect.forkChild(spike), Effect.sleep(300))
