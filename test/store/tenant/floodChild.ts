@@ -1,5 +1,5 @@
 /** Sends requests to a stalled store until one is rejected, then lets the store answer, and prints the outcomes. */
-import { Effect, Exit, Fiber, Latch, Layer, Logger, Schema } from "effect"
+import { Effect, type Exit, Fiber, Latch, Layer, Logger, Schema } from "effect"
 import { BackendError, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { memoryWithCommitHook } from "../../support/driver.ts"
 
@@ -21,10 +21,12 @@ const store = Latch.makeUnsafe(true)
 
 const program = Effect.gen(function*() {
   yield* store.close
-  const fibers = []
+  const fibers: Array<Fiber.Fiber<void, unknown>> = []
   let exit: Exit.Exit<void, unknown> | undefined
   while (exit === undefined) {
-    const fiber = yield* Effect.forkChild(request(fibers.length), { startImmediately: true })
+    const fiber: Fiber.Fiber<void, unknown> = yield* Effect.forkChild(request(fibers.length), {
+      startImmediately: true
+    })
     exit = fiber.pollUnsafe()
     if (exit === undefined) fibers.push(fiber)
   }

@@ -118,7 +118,7 @@ export class Fleet extends Application {
   }
 
   /** Starts a process, and returns its services once it has built `layer`. */
-  spawn<A, E>(layer: Layer.Layer<A, E, Tenant.Tenant>, store = this.store) {
+  spawn<A, E>(layer: Layer.Layer<A, E, Tenant.Tenant | Backend.Backend>, store = this.store) {
     return Effect.gen({ self: this }, function*() {
       const ready = yield* Deferred.make<Context.Context<Services | A>>()
       const serve = Effect.andThen(Deferred.into(Effect.context<Services | A>(), ready), Effect.never)

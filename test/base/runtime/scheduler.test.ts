@@ -1,0 +1,68 @@
+/** Tests how the classes of work share an event loop, whose time passes only when a task computes. */
+import { assert, it } from "@effect/vitest"
+import { Effect } from "effect"
+import { systemClock } from "../../../src/internal/base/runtime/effectInternals.ts"
+import { WorkScheduler } from "../../../src/internal/base/runtime/scheduler.ts"
+import { byClass, type SharedClass, SHARES } from "../../../src/internal/base/runtime/workClass.ts"
+
+class EventLoop {
+  millis = 0
+  /** The computing time of each class. */
+  used = byClass(() => 0)
+  #tasks: Array<() => void> = []
+  readonly scheduler = new WorkScheduler({
+    clock: systemClock,
+    nowMillis: () => this.millis,
+    computeMillis: () => this.millis,
+    isSaturated: () => false,
+    schedule: (task) => this.#tasks.push(task),
+    scheduleAfterPause: (task) => this.#tasks.push(task)
+  })
+
+  /** Adds tasks that each compute for `millis`. */
+  add(workClass: SharedClass, count: number, millis = 1): void {
+    const compute = Effect.sync(() => {
+      this.millis += millis
+      this.used[workClass] += millis
+    })
+    for (let index = 0; index < count; index++) Effect.runFork(Effect.andThen(this.scheduler.next(workClass), compute))
+  }
+
+  /** Runs iterations for `millis`, and returns what each class has used meanwhile. An idle iteration takes a millisecond. */
+  run(millis: number): Record<SharedClass, number> {
+    this.used = byClass(() => 0)
+    for (const endMillis = this.millis + millis; this.millis < endMillis;) {
+      const startMillis = this.millis
+      for (const task of this.#tasks.splice(0)) task()
+      if (this.millis === startMillis) this.millis++
+    }
+    return this.used
+  }
+}
+
+it("classes with a backlog get computing time by their shares, whatever the length of their tasks", () => {
+  const loop = new EventLoop()
+  loop.add("retry", 1_000)
+  loop.add("background", 1_000, 5)
+  loop.add("call", 1_000)
+  const used = loop.run(100 * (SHARES.call + SHARES.background + SHARES.retry))
+  for (const name of ["call", "background", "retry"] as const) assert.approximately(used[name], 100 * SHARES[name], 20)
+})
+
+it("a class that has been idle for long does not shut the others out", () => {
+  const loop = new EventLoop()
+  loop.add("call", 2_000)
+  loop.run(1_000)
+  loop.add("background", 1_000)
+  const used = loop.run(200)
+  assert.isAbove(used.call, used.background)
+})
+
+it("long background tasks leave half of the time to a transaction that someone waits for, and otherwise none", () => {
+  const loop = new EventLoop()
+  loop.add("background", 100, 50)
+  loop.scheduler.countTransactions("call", 1)
+  assert.approximately(loop.run(1_000).background, 500, 50)
+  loop.scheduler.countTransactions("call", -1)
+  assert.isAtLeast(loop.run(1_000).background, 950)
+})
