@@ -58,10 +58,12 @@ export const intern = (key: Uint8Array, latin1 = prefixToLatin1(key, key.length)
 export const toLatin1 = (key: Uint8Array): string => InternedKey.toLatin1(key)
 
 /** Returns the first `length` bytes as a latin1 string. */
-export const prefixToLatin1 = (bytes: Uint8Array, length: number): string => {
-  if (bytes.length > MAX_ON_HEAP_BYTES) return latin1Slice.call(bytes, 0, length)
+export const prefixToLatin1 = (bytes: Uint8Array, length: number): string => sliceToLatin1(bytes, 0, length)
+
+export const sliceToLatin1 = (bytes: Uint8Array, begin: number, end: number): string => {
+  if (bytes.length > MAX_ON_HEAP_BYTES) return latin1Slice.call(bytes, begin, end)
   scratch.set(bytes)
-  return latin1Slice.call(scratch, 0, length)
+  return latin1Slice.call(scratch, begin, end)
 }
 
 /** Returns the first `length` bytes, by default all, as a hexadecimal string. */
@@ -145,7 +147,8 @@ export const viewAt = (bytes: Uint8Array, offset: number, length = 8): DataView 
 
 export const encodeFloat64 = (value: number): Uint8Array => {
   const bytes = new Uint8Array(8)
-  new DataView(bytes.buffer).setFloat64(0, value)
+  scratchView.setFloat64(0, value)
+  for (let i = 0; i < bytes.length; i++) bytes[i] = scratchView.getUint8(i)
   return bytes
 }
 

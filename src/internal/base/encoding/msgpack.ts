@@ -17,10 +17,13 @@ import { decodeWtf8, encodeWtf8 } from "./wtf8.ts"
 const POOLED_BUFFER_BYTES = 4_096
 
 /** Maximum length of an ASCII string that is written in a loop, which is faster than calling the native encoder. */
-const MAX_SHORT_STRING_CHARS = 24
+const MAX_SHORT_STRING_CHARS = 64
 
-/** Maximum size of an ASCII string that is read in a loop, which is faster than calling the native decoder. */
-const MAX_SHORT_STRING_BYTES = 24
+/** Maximum size of a string that is checked for being ASCII, because reading it as latin1 is faster than decoding UTF-8. */
+const MAX_SHORT_STRING_BYTES = 64
+
+/** The bytes of the longest header of an array. */
+const MAX_ARRAY_HEADER_BYTES = 5
 
 /** The extension type of a string with a lone surrogate. It is always written in the `ext 32` format. */
 const WTF8_EXTENSION = 0x57
@@ -33,14 +36,18 @@ const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
  */
 let pooledBuffer: Buffer | undefined
 
-class Writer {
+const NO_PATH: Path = []
+
+/** Writes one value, which `finish` returns. Most code needs only `encodeMsgpack`. */
+export class MsgpackWriter {
   buffer = pooledBuffer ?? Buffer.allocUnsafeSlow(POOLED_BUFFER_BYTES)
   offset = 0
   readonly basePath: Path
-  /** The path of the current value, relative to `basePath`. */
-  readonly relativePath: Array<string | number> = []
+  /** The path of the current value, relative to `basePath`, in its first `depth` elements. */
+  readonly relativePath: Array<string | number> = ["", "", ""]
+  depth = 0
 
-  constructor(basePath: Path) {
+  constructor(basePath = NO_PATH) {
     this.basePath = basePath
     pooledBuffer = undefined
   }
@@ -53,7 +60,7 @@ class Writer {
   }
 
   error(problem: string): CodecError {
-    return new CodecError([...this.basePath, ...this.relativePath], problem)
+    return new CodecError([...this.basePath, ...this.relativePath.slice(0, this.depth)], problem)
   }
 
   /** Reserves space, growing the buffer if necessary, and returns its offset. */
@@ -98,15 +105,16 @@ class Writer {
   tryShortString(value: string): boolean {
     const length = value.length
     if (length > MAX_SHORT_STRING_CHARS) return false
-    const position = this.reserve(length + 1)
-    this.buffer[position] = 0xa0 | length
+    const { offset } = this
+    this.header(0xa0, 32, 0xd9, 0xda, 0xdb, length)
+    const position = this.reserve(length)
     for (let i = 0; i < length; i++) {
       const code = value.charCodeAt(i)
       if (code >= 0x80) {
-        this.offset = position
+        this.offset = offset
         return false
       }
-      this.buffer[position + 1 + i] = code
+      this.buffer[position + i] = code
     }
     return true
   }
@@ -155,7 +163,7 @@ class Writer {
         return this.byte(value ? 0xc3 : 0xc2)
       case "object":
         if (value === null) return this.byte(0xc0)
-        if (this.relativePath.length >= MAX_DEPTH) throw new TooDeep(this.basePath)
+        if (this.depth >= MAX_DEPTH) throw new TooDeep(this.basePath)
         if (Array.isArray(value)) return this.array(value)
         if (isBytes(value)) return this.bytes(value)
         if (isPlainObject(value)) return this.object(value)
@@ -170,28 +178,52 @@ class Writer {
     this.buffer.set(value, position)
   }
 
+  /** Writes a short part of `source` as a byte array. */
+  byteRange(source: Uint8Array, begin: number, end: number): void {
+    this.header(0, 0, 0xc4, 0xc5, 0xc6, end - begin)
+    let position = this.reserve(end - begin)
+    const { buffer } = this
+    for (let i = begin; i < end; i++) buffer[position++] = source[i]!
+  }
+
+  /** Begins an array whose length is not known yet. Returns the function that ends it. */
+  beginArray(): (length: number) => void {
+    const begin = this.reserve(MAX_ARRAY_HEADER_BYTES)
+    return (length) => {
+      const end = this.offset
+      this.offset = begin
+      this.header(0x90, 16, 0, 0xdc, 0xdd, length)
+      this.buffer.copyWithin(this.offset, begin + MAX_ARRAY_HEADER_BYTES, end)
+      this.offset += end - begin - MAX_ARRAY_HEADER_BYTES
+    }
+  }
+
+  /** Writes bytes that are not MessagePack, from a latin1 string. */
+  raw(latin1: string): void {
+    const position = this.reserve(latin1.length)
+    for (let i = 0; i < latin1.length; i++) this.buffer[position + i] = latin1.charCodeAt(i)
+  }
+
   array(value: ReadonlyArray<unknown>): void {
     this.header(0x90, 16, 0, 0xdc, 0xdd, value.length)
-    const depth = this.relativePath.length
-    this.relativePath.push("")
+    const depth = this.depth++
     for (let i = 0; i < value.length; i++) {
       this.relativePath[depth] = i
       this.value(value[i])
     }
-    this.relativePath.pop()
+    this.depth--
   }
 
   object(value: Record<string, unknown>): void {
     const keys = Object.keys(value)
     this.header(0x80, 16, 0, 0xde, 0xdf, keys.length)
-    const depth = this.relativePath.length
-    this.relativePath.push("")
+    const depth = this.depth++
     for (const key of keys) {
       this.relativePath[depth] = key
       this.string(key)
       this.value(value[key])
     }
-    this.relativePath.pop()
+    this.depth--
   }
 }
 
@@ -200,29 +232,56 @@ class Writer {
  * without loss.
  */
 export const encodeMsgpack = (data: unknown, path: Path): Uint8Array => {
-  const writer = new Writer(path)
+  const writer = new MsgpackWriter(path)
   writer.value(data)
   return writer.finish()
 }
 
-class MalformedError extends Error {}
-
 /** Whether the byte arrays in a decoded value are copies, or may be views of the input. */
 export type ByteArrays = "copies" | "views"
 
-class Reader {
+/** Reads values, and throws a `CodecError` at `path` if they are malformed. Most code needs only `decodeMsgpack`. */
+export class MsgpackReader {
   readonly bytes: Uint8Array
   readonly byteArrays: ByteArrays
+  readonly path: Path
   offset = 0
 
-  constructor(bytes: Uint8Array, byteArrays: ByteArrays) {
+  constructor(bytes: Uint8Array, byteArrays: ByteArrays = "copies", path = NO_PATH) {
     this.bytes = bytes
     this.byteArrays = byteArrays
+    this.path = path
+  }
+
+  malformed(problem: string): CodecError {
+    return new CodecError(this.path, `invalid MessagePack: ${problem}`)
+  }
+
+  /** Reads the last value of the input. */
+  last(): unknown {
+    const value = this.value(0)
+    if (this.offset !== this.bytes.length) throw this.malformed("trailing bytes after the value")
+    return value
+  }
+
+  /** Reads the header of an array. */
+  arrayLength(): number {
+    const type = this.length(1)
+    if (type === 0xdc || type === 0xdd) return this.length(2 << (type - 0xdc))
+    if ((type & 0xf0) !== 0x90) throw this.malformed("expected an array")
+    return type & 0x0f
+  }
+
+  /** Passes a byte array, and returns the offset of its contents, which end at `offset`. */
+  skipBinary(): number {
+    const type = this.length(1)
+    if (type < 0xc4 || type > 0xc6) throw this.malformed("expected a byte array")
+    return this.advance(this.length(1 << (type - 0xc4)))
   }
 
   advance(count: number): number {
     const begin = this.offset
-    if (count > this.bytes.length - begin) throw new MalformedError("unexpected end of input")
+    if (count > this.bytes.length - begin) throw this.malformed("unexpected end of input")
     this.offset += count
     return begin
   }
@@ -242,27 +301,22 @@ class Reader {
   string(length: number): string {
     const begin = this.advance(length)
     if (length > MAX_SHORT_STRING_BYTES) return this.utf8String(begin)
-    let out = ""
-    for (let i = begin; i < this.offset; i++) {
-      const byte = this.bytes[i]!
-      if (byte >= 0x80) return this.utf8String(begin)
-      out += String.fromCharCode(byte)
-    }
-    return out
+    for (let i = begin; i < this.offset; i++) if (this.bytes[i]! >= 0x80) return this.utf8String(begin)
+    return Bytes.sliceToLatin1(this.bytes, begin, this.offset)
   }
 
   utf8String(begin: number): string {
     try {
       return utf8.decode(this.bytes.subarray(begin, this.offset))
     } catch {
-      throw new MalformedError("a string is not valid UTF-8")
+      throw this.malformed("a string is not valid UTF-8")
     }
   }
 
   wtf8String(length: number): string {
-    if (this.length(1) !== WTF8_EXTENSION) throw new MalformedError("unsupported type 0xc9")
+    if (this.length(1) !== WTF8_EXTENSION) throw this.malformed("unsupported type 0xc9")
     const text = decodeWtf8(this.bytes.subarray(this.advance(length), this.offset))
-    if (text === undefined) throw new MalformedError("a string is not valid WTF-8")
+    if (text === undefined) throw this.malformed("a string is not valid WTF-8")
     return text
   }
 
@@ -277,25 +331,25 @@ class Reader {
 
   /** Applies the same depth limit as the writer, so that every decoded value can be encoded again. */
   checkDepth(depth: number): void {
-    if (depth >= MAX_DEPTH) throw new MalformedError(`the value is nested more than ${MAX_DEPTH} levels deep`)
+    if (depth >= MAX_DEPTH) throw this.malformed(`the value is nested more than ${MAX_DEPTH} levels deep`)
   }
 
   array(length: number, depth: number): Array<unknown> {
     this.checkDepth(depth)
-    if (length > this.bytes.length - this.offset) throw new MalformedError("unexpected end of input")
-    const out: Array<unknown> = []
-    for (let i = 0; i < length; i++) out.push(this.value(depth + 1))
+    if (length > this.bytes.length - this.offset) throw this.malformed("unexpected end of input")
+    const out = Array<unknown>(length)
+    for (let i = 0; i < length; i++) out[i] = this.value(depth + 1)
     return out
   }
 
   object(length: number, depth: number): object {
     this.checkDepth(depth)
-    if (2 * length > this.bytes.length - this.offset) throw new MalformedError("unexpected end of input")
+    if (2 * length > this.bytes.length - this.offset) throw this.malformed("unexpected end of input")
     const out: Record<string, unknown> = {}
     for (let i = 0; i < length; i++) {
       const key = this.value(depth + 1)
-      if (typeof key !== "string") throw new MalformedError("a map key is not a string")
-      if (Object.hasOwn(out, key)) throw new MalformedError("duplicate map key")
+      if (typeof key !== "string") throw this.malformed("a map key is not a string")
+      if (Object.hasOwn(out, key)) throw this.malformed("duplicate map key")
       setOwnProperty(out, key, this.value(depth + 1))
     }
     return out
@@ -303,7 +357,7 @@ class Reader {
 
   integer(value: bigint): number {
     const number = Number(value)
-    if (!Number.isSafeInteger(number)) throw new MalformedError("an integer is outside the safe range")
+    if (!Number.isSafeInteger(number)) throw this.malformed("an integer is outside the safe range")
     return number
   }
 
@@ -358,12 +412,12 @@ class Reader {
       case 0xd3:
         return this.integer(this.view(8).getBigInt64(0))
       default:
-        throw new MalformedError(`unsupported type 0x${type.toString(16)}`)
+        throw this.malformed(`unsupported type 0x${type.toString(16)}`)
     }
   }
 
   finite(value: number): number {
-    if (!Number.isFinite(value)) throw new MalformedError("a number is not finite")
+    if (!Number.isFinite(value)) throw this.malformed("a number is not finite")
     return value
   }
 }
@@ -378,14 +432,5 @@ export const setOwnProperty = (target: Record<string, unknown>, key: string, val
  * Decodes MessagePack to a JSON value. Throws a `CodecError` at `path` if the bytes are malformed. With `"views"`,
  * byte arrays in the result may be views of `bytes`, so the caller must modify neither.
  */
-export const decodeMsgpack = (bytes: Uint8Array, path: Path, byteArrays: ByteArrays = "copies"): unknown => {
-  const reader = new Reader(bytes, byteArrays)
-  try {
-    const value = reader.value(0)
-    if (reader.offset !== reader.bytes.length) throw new MalformedError("trailing bytes after the value")
-    return value
-  } catch (cause) {
-    if (cause instanceof MalformedError) throw new CodecError(path, `invalid MessagePack: ${cause.message}`)
-    throw cause
-  }
-}
+export const decodeMsgpack = (bytes: Uint8Array, path: Path, byteArrays: ByteArrays = "copies"): unknown =>
+  new MsgpackReader(bytes, byteArrays, path).last()

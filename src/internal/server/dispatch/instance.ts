@@ -38,7 +38,7 @@ import { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Options, SideEffectHandlers } from "../definition/model.ts"
 import { Catalogs } from "../indexes/storage.ts"
 import { getServerMetrics, type ServerMetrics } from "../metrics.ts"
-import type { PackedState } from "../state/packedState.ts"
+import { type PackedState, toRetained } from "../state/packedState.ts"
 import * as Header from "../storage/header.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../storage/loadFailure.ts"
@@ -366,7 +366,9 @@ export const save = (
     const { packedState, version } = change === undefined
       ? loaded.header
       : writeHeader(tx, server.keys, { ...loaded.header, ...change })
-    return Effect.succeed(cacheOnPreCommit(server, tx, { version, state, stored: loaded.stored, packedState }))
+    return Effect.succeed(
+      cacheOnPreCommit(server, tx, { version, state, stored: loaded.stored, packedState: toRetained(packedState) })
+    )
   }
   const { definition, keys } = server
   const written = Effect.mapErrorEager(writeState(server, tx, loaded, state), (error) => onWriteError(server, error))
@@ -378,7 +380,12 @@ export const save = (
     const stateSize = stored.size
     const header = writeHeader(tx, keys, { ...loaded.header, ...change, version, stateVersion, stateSize, packedState })
     if (!hasStateRows(loaded) && header.packedState === undefined) splitStates.record(tx, definition, "needed")
-    return cacheOnPreCommit(server, tx, { version, state: stored.value, stored, packedState: header.packedState })
+    return cacheOnPreCommit(server, tx, {
+      version,
+      state: stored.value,
+      stored,
+      packedState: toRetained(header.packedState)
+    })
   })
 }
 

@@ -2,31 +2,123 @@
  * A packed state: all rows of a small state in one pack (`packs.ts`), which the server's header holds in place of those
  * rows. The rows are the same in both forms, so a decoded state and its stored shape are valid for either.
  */
-import type { KeyValue } from "../../../Backend.ts"
+import { KEY_LIMIT_BYTES, type KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { encodeMsgpack } from "../../base/encoding/msgpack.ts"
-import { countShared, damaged, decodeParts, isPack } from "./packs.ts"
+import { MsgpackReader, MsgpackWriter } from "../../base/encoding/msgpack.ts"
+import { damaged, decodeParts, isPack } from "./packs.ts"
 
-/** The bytes of the pack as a latin1 string, which keeps no larger buffer alive while it is cached. */
-export type PackedState = string
+/** The bytes of the pack. A cache holds them as a latin1 string, which keeps no larger buffer alive. */
+export type PackedState = Bytes.CompactValue
 
 /** The packed form of a state that has no rows yet. */
 export const NO_ROWS: PackedState = ""
 
+export const toRetained = (packed: PackedState | undefined): string | undefined =>
+  typeof packed === "object" ? Bytes.toLatin1(packed) : packed
+
 /** The prefix of the keys in a packed state. */
 export const NO_PREFIX = new Uint8Array(0)
 
-/** Packs ordered rows whose keys have no prefix. It runs for every change, so it skips cutting ids out of values. */
-export const packState = (rows: ReadonlyArray<KeyValue>): PackedState => {
-  const coded: Array<number | Uint8Array> = []
-  let previous: Uint8Array | undefined
-  for (const { key, value } of rows) {
-    const shared = countShared(key, previous)
-    coded.push(shared, Bytes.readonlySlice(key, shared), value)
-    previous = key
+/** A change of the rows from `key` up to `end`, or of the row `key` alone. With a `value`, it sets that row. */
+export interface RowChange {
+  readonly key: Uint8Array
+  readonly end?: Uint8Array | undefined
+  readonly value?: Uint8Array | undefined
+}
+
+/** A row has three elements in a pack: the length of the shared part of its key, the rest of the key, and its value. */
+const ELEMENTS_PER_ROW = 3
+
+/** `repack` is synchronous and runs no other code, so all its calls can share these. */
+const readKey = new Uint8Array(KEY_LIMIT_BYTES)
+const writtenKey = new Uint8Array(KEY_LIMIT_BYTES)
+
+/** Visits the rows of a pack in order, without copying their values. The key of the current row is in `readKey`. */
+class PackCursor {
+  readonly bytes: Uint8Array
+  isAtEnd = false
+  keyLength = 0
+  valueBegin = 0
+  valueEnd = 0
+  readonly #reader: MsgpackReader
+
+  constructor(packed: PackedState) {
+    this.bytes = Bytes.fromCompact(packed)
+    this.#reader = new MsgpackReader(this.bytes)
+    if (packed !== NO_ROWS) this.#reader.arrayLength()
+    this.advance()
   }
-  return Bytes.toLatin1(encodeMsgpack(coded, []))
+
+  advance(): void {
+    const reader = this.#reader
+    this.isAtEnd = reader.offset === this.bytes.length
+    if (this.isAtEnd) return
+    const shared = reader.value(0)
+    if (typeof shared !== "number" || shared < 0 || shared > this.keyLength) throw damaged()
+    this.keyLength = shared
+    for (let i = reader.skipBinary(); i < reader.offset; i++) readKey[this.keyLength++] = this.bytes[i]!
+    this.valueBegin = reader.skipBinary()
+    this.valueEnd = reader.offset
+  }
+
+  /** Compares the current key with the part of `key` from `begin` on. The end of the pack follows all keys. */
+  compare(key: Uint8Array, begin: number): number {
+    if (this.isAtEnd) return 1
+    const length = key.length - begin
+    for (let i = 0; i < length && i < this.keyLength; i++) {
+      if (readKey[i] !== key[begin + i]) return readKey[i]! - key[begin + i]!
+    }
+    return this.keyLength - length
+  }
+}
+
+/** Writes ordered rows as a pack. It runs for every change, so it does not cut ids out of values. */
+class PackBuilder {
+  readonly #writer = new MsgpackWriter()
+  readonly #endArray = this.#writer.beginArray()
+  #count = 0
+  #keyLength = 0
+
+  add(key: Uint8Array, keyBegin: number, keyEnd: number, value: Uint8Array, begin: number, end: number): void {
+    const length = keyEnd - keyBegin
+    let shared = 0
+    while (shared < length && shared < this.#keyLength && writtenKey[shared] === key[keyBegin + shared]) shared++
+    for (let i = shared; i < length; i++) writtenKey[i] = key[keyBegin + i]!
+    this.#keyLength = length
+    this.#writer.number(shared)
+    this.#writer.byteRange(writtenKey, shared, length)
+    this.#writer.byteRange(value, begin, end)
+    this.#count += ELEMENTS_PER_ROW
+  }
+
+  /** Adds the current row of a cursor, and advances it. */
+  take(row: PackCursor): void {
+    this.add(readKey, 0, row.keyLength, row.bytes, row.valueBegin, row.valueEnd)
+    row.advance()
+  }
+
+  finish(): Uint8Array {
+    this.#endArray(this.#count)
+    return this.#writer.finish()
+  }
+}
+
+/**
+ * Applies changes to a packed state, in one pass over its bytes. The keys of the changes have a prefix of `prefixLength`
+ * bytes. A row that one change sets is kept, even if another clears its key. Throws `CodecError` if the pack is damaged.
+ */
+export const repack = (packed: PackedState, changes: ReadonlyArray<RowChange>, prefixLength: number): PackedState => {
+  const row = new PackCursor(packed)
+  const result = new PackBuilder()
+  for (const { end, key, value } of changes.toSorted((a, b) => Tuple.compareBytes(a.key, b.key))) {
+    while (row.compare(key, prefixLength) < 0) result.take(row)
+    if (row.compare(key, prefixLength) === 0) row.advance()
+    while (end !== undefined && row.compare(end, prefixLength) < 0) row.advance()
+    if (value !== undefined) result.add(key, prefixLength, key.length, value, 0, value.length)
+  }
+  while (!row.isAtEnd) result.take(row)
+  return result.finish()
 }
 
 /** Returns the ordered rows of a packed state, with their keys under `prefix`. Throws `CodecError` if it is damaged. */

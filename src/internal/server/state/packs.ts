@@ -111,7 +111,7 @@ export const decodeParts = (pack: Uint8Array): ReadonlyArray<Uint8Array> => {
 type CodedRow = ReadonlyArray<number | Uint8Array>
 
 /** Returns the number of leading bytes that a key has in common with the previous one. */
-export const countShared = (key: Uint8Array, previous: Uint8Array | undefined): number => {
+const countShared = (key: Uint8Array, previous: Uint8Array | undefined): number => {
   let shared = 0
   while (shared < key.length && key[shared] === previous?.[shared]) shared++
   return shared

@@ -11,16 +11,10 @@ import {
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { type Path, Unstorable } from "../../base/encoding/codecError.ts"
-import { countBefore } from "../../base/runtime/binarySearch.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
-import { type PackedState, packState, unpackState } from "./packedState.ts"
+import { type PackedState, repack, type RowChange, unpackState } from "./packedState.ts"
 import * as Packs from "./packs.ts"
 import { rowSize } from "./read.ts"
-
-type Write =
-  | { readonly op: "set"; readonly key: Uint8Array; readonly value: Uint8Array }
-  | { readonly op: "clear"; readonly key: Uint8Array }
-  | { readonly op: "clearRange"; readonly begin: Uint8Array; readonly end: Uint8Array }
 
 /** The most that an update writes row by row. It leaves room for the transaction's later writes. */
 const MAX_UNPACKED_BYTES = 8_000_000
@@ -28,13 +22,15 @@ const MAX_UNPACKED_BYTES = 8_000_000
 /** The room that any update leaves for the header, the removal of messages and the commit marker. */
 const RESERVED_BYTES = 200_000
 
+const isSet = (change: RowChange): change is KeyValue => change.value !== undefined
+
 /** The buffered writes of one state update, in order. No write clears a key that an earlier one has set. */
 export class StateWriteSet {
   /** The bytes that the writes add to a transaction's size, as `Attempt` counts them. */
   cost = 0
   /** The packs of the state after the writes. */
   packs = Packs.NO_PACKS
-  readonly #writes: Array<Write> = []
+  readonly #writes: Array<RowChange> = []
   readonly #tenantPrefix: Uint8Array
   readonly #prefix: Uint8Array
 
@@ -54,7 +50,7 @@ export class StateWriteSet {
           "store the value under one key with StateCodec.term"
       )
     }
-    this.#writes.push({ op: "set", key, value })
+    this.#writes.push({ key, end: undefined, value })
     // The key also counts as both ends of its conflict range, whose end is one byte longer.
     this.cost += 3 * this.#keyCost(key) + 1 + value.length
     return this.sizeOf(key, value.length)
@@ -65,13 +61,13 @@ export class StateWriteSet {
   }
 
   clear(key: Uint8Array): void {
-    this.#writes.push({ op: "clear", key })
+    this.#writes.push({ key, end: undefined, value: undefined })
     // The cleared range and its conflict range each have two ends.
     this.cost += 4 * this.#keyCost(key) + 2
   }
 
   clearRange(begin: Uint8Array, end: Uint8Array): void {
-    this.#writes.push({ op: "clearRange", begin, end })
+    this.#writes.push({ key: begin, end, value: undefined })
     this.cost += 2 * (this.#keyCost(begin) + this.#keyCost(end))
   }
 
@@ -105,23 +101,13 @@ export class StateWriteSet {
       }
       for (const range of this.#ranges()) Packs.forEachIndexIn(suffixes, range, markChanged)
     }
-    const sets = this.#writes.filter((write) => write.op === "set").filter((row) => !Packs.isPack(row, this.#prefix))
+    const sets = this.#writes.filter(isSet).filter((row) => !Packs.isPack(row, this.#prefix))
     return Packs.sortRows([...rows.filter((_, i) => isChanged[i] === 0), ...sets])
   }
 
   /** Returns a packed state with these writes applied. Throws `CodecError` if it is damaged. */
   appliedToPacked(packed: PackedState): PackedState {
-    const rows = unpackState(packed)
-    const withoutPrefix = (key: Uint8Array) => Bytes.readonlySlice(key, this.#prefix.length)
-    const indexOf = (key: Uint8Array) => countBefore(rows, (row) => Tuple.compareBytes(row.key, key) < 0)
-    for (const write of this.#writes) {
-      const key = withoutPrefix(write.op === "clearRange" ? write.begin : write.key)
-      const index = indexOf(key)
-      const count = indexOf(write.op === "clearRange" ? withoutPrefix(write.end) : Bytes.keyAfter(key)) - index
-      if (write.op === "set") rows.splice(index, count, { key, value: write.value })
-      else rows.splice(index, count)
-    }
-    return packState(rows)
+    return repack(packed, this.#writes, this.#prefix.length)
   }
 
   /** Returns other writes, which create the rows that a packed state has after these writes. */
@@ -156,10 +142,10 @@ export class StateWriteSet {
   }
 
   apply(tx: Attempt): void {
-    for (const write of this.#writes) {
-      if (write.op === "set") tx.set(write.key, write.value)
-      else if (write.op === "clear") tx.clear(write.key)
-      else tx.clearRange(write.begin, write.end)
+    for (const { end, key, value } of this.#writes) {
+      if (value !== undefined) tx.set(key, value)
+      else if (end === undefined) tx.clear(key)
+      else tx.clearRange(key, end)
     }
   }
 
@@ -168,9 +154,9 @@ export class StateWriteSet {
   }
 
   #ranges(): ReadonlyArray<Packs.SuffixRange> {
-    return this.#writes.map((write) => {
-      const low = Packs.suffixOf(write.op === "clearRange" ? write.begin : write.key, this.#prefix)
-      return [low, write.op === "clearRange" ? Packs.suffixOf(write.end, this.#prefix) : `${low}\0`]
+    return this.#writes.map(({ end, key }) => {
+      const low = Packs.suffixOf(key, this.#prefix)
+      return [low, end === undefined ? `${low}\0` : Packs.suffixOf(end, this.#prefix)]
     })
   }
 }

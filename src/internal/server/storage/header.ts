@@ -12,7 +12,8 @@
 import * as Result from "effect/Result"
 import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { packValue, unpackZeroCopy } from "../../base/encoding/codec.ts"
+import { unpackZeroCopy } from "../../base/encoding/codec.ts"
+import { MsgpackWriter } from "../../base/encoding/msgpack.ts"
 import { isBytes } from "../../base/runtime/realms.ts"
 import { isCount, isTime } from "../../store/table/limits.ts"
 import type { MessageKind } from "../definition/model.ts"
@@ -85,7 +86,12 @@ export const initialHeader = (definition: VersionedDefinition): ServerHeader => 
   version: "",
   lock: undefined,
   stateVersion: latestStateVersion(definition),
-  hasIdempotencyRecords: false
+  hasIdempotencyRecords: false,
+  stateSize: undefined,
+  incarnation: undefined,
+  indexes: undefined,
+  historyLength: undefined,
+  packedState: undefined
 })
 
 export const encode = (header: ServerHeader): Uint8Array => {
@@ -103,7 +109,10 @@ export const encode = (header: ServerHeader): Uint8Array => {
     packedState === undefined ? null : Bytes.fromCompact(packedState)
   ]
   while (fields.length > REQUIRED_FIELDS && fields.at(-1) === null) fields.pop()
-  return Bytes.concat(Bytes.fromLatin1(header.version), packValue(fields))
+  const writer = new MsgpackWriter()
+  writer.raw(header.version)
+  writer.array(fields)
+  return writer.finish()
 }
 
 /** Decodes a header, or fails with a description of the problem. */
@@ -112,8 +121,8 @@ export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> =
   const unpacked = unpackZeroCopy(Bytes.readonlySlice(bytes, VERSION_BYTES))
   if (Result.isFailure(unpacked)) return Result.fail(unpacked.failure)
   const data: ReadonlyArray<unknown> = Array.isArray(unpacked.success) ? unpacked.success : []
-  const [stateVersion, hasIdempotencyRecords, storedLock, stateSize, incarnation, ...optional] = data
-  const [indexes = null, historyLength, pack] = optional
+  const [stateVersion, hasIdempotencyRecords, storedLock, stateSize, incarnation, indexes = null, historyLength, pack] =
+    data
   if (typeof hasIdempotencyRecords !== "boolean") return Result.fail("the server's header cannot be decoded")
   if (!isCount(stateVersion) || stateVersion < 1) {
     return Result.fail("the state version in the server's header is invalid")
@@ -131,11 +140,11 @@ export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> =
     lock,
     stateVersion,
     hasIdempotencyRecords,
-    ...(isCount(stateSize) ? { stateSize } : {}),
-    ...(isCount(incarnation) ? { incarnation } : {}),
-    ...(indexes === null ? {} : { indexes }),
-    ...(isCount(historyLength) ? { historyLength } : {}),
-    ...(pack === undefined ? {} : { packedState: Bytes.toLatin1(pack) })
+    stateSize: isCount(stateSize) ? stateSize : undefined,
+    incarnation: isCount(incarnation) ? incarnation : undefined,
+    indexes: indexes ?? undefined,
+    historyLength: isCount(historyLength) ? historyLength : undefined,
+    packedState: pack
   })
 }
 
