@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Context, Effect, Layer } from "effect"
 import { Backend, MemoryBackend, StateCodec, Tenant, type Transaction, Tuple } from "effect-dgen"
+import * as PersistentMap from "../../../src/internal/server/state/persistentMap.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 
 /** The mutations sent to the store since the last `takeMutations`. */
@@ -111,8 +112,9 @@ export const makeTestState = <A>(schema: StateSchema<A>) => {
 const normalizeShape = (part: unknown): unknown => {
   if (typeof part !== "object" || part === null) return part
   if ("root" in part) {
-    const leaves = [part.root].flat(10) as Array<Map<string, unknown> | undefined>
-    return normalizeShape(new Map(leaves.flatMap((leaf) => [...leaf ?? []]).sort(([a], [b]) => a < b ? -1 : 1)))
+    const entries: Array<[string, unknown]> = []
+    PersistentMap.forEach((part as PersistentMap.PersistentMap<unknown>).root, (value, id) => entries.push([id, value]))
+    return normalizeShape(new Map(entries.sort(([a], [b]) => a < b ? -1 : 1)))
   }
   if (part instanceof Map) return Array.from(part, normalizeShape)
   return Object.fromEntries(

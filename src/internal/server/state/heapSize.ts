@@ -23,7 +23,9 @@ export const heapBytes = (shape: StoredShape): number => {
   if (shape.kind === "assigns") {
     for (const [name, entry] of shape.entries) bytes += name.length + heapBytes(entry)
   } else {
-    for (const item of PersistentMap.values(shape.items.root)) bytes += ITEM_BYTES + heapBytes(item.shape)
+    PersistentMap.forEach(shape.items.root, (item) => {
+      bytes += ITEM_BYTES + heapBytes(item.shape)
+    })
   }
   return bytes
 }
