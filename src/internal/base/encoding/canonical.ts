@@ -112,6 +112,13 @@ const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: numbe
   if (typeof value === "symbol") return `Symbol(${JSON.stringify(value.description)})`
   if (value === null || (typeof value !== "object" && typeof value !== "function")) return String(value)
   if (depth > MAX_DEPTH) throw new RangeError("the value is cyclic or nested too deeply")
+  if (isPlainObject(value)) {
+    // Most objects are plain, so this spares them the container and the pairs that would give the same string.
+    const pairs = Reflect.ownKeys(value).map((key) =>
+      `(${serialize(key, encodeInstance, depth)},${serialize(Reflect.get(value, key), encodeInstance, depth + 2)})`
+    )
+    return `Object(${pairs.sort().join()})`
+  }
   const container = toContainer(value)
   const serialized: Array<string> = []
   for (const member of container?.members ?? encodeInstance(value)) {

@@ -36,6 +36,21 @@ const fieldsOf = memoize((ast: SchemaAST.Objects) =>
 const parametersOf = (ast: SchemaAST.Declaration): ReadonlyArray<SchemaAST.AST> =>
   ast.encoding !== undefined && declarationId(ast) === OPTION_SCHEMA_ID ? [ast.encoding[0].to] : ast.typeParameters
 
+/** Returns `false` if no field within a schema can be left out. It does not look into declared and suspended schemas. */
+const mayHaveDefaults = memoize((ast: SchemaAST.AST): boolean => {
+  switch (ast._tag) {
+    case "Objects":
+      return ast.propertySignatures.some(({ type }) => Result.isSuccess(defaultOf(type)) || mayHaveDefaults(type)) ||
+        ast.indexSignatures.some(({ type }) => mayHaveDefaults(type))
+    case "Arrays":
+      return [...ast.elements, ...ast.rest].some(mayHaveDefaults)
+    case "Union":
+      return ast.types.some(mayHaveDefaults)
+    default:
+      return ast._tag === "Declaration" || ast._tag === "Suspend"
+  }
+})
+
 /** Where a value lies in the payload. `alternatives` are the members of the unions to which its schema belongs. */
 interface Place {
   readonly depth: number
@@ -44,6 +59,7 @@ interface Place {
 
 const visit = (ast: SchemaAST.AST | undefined, value: unknown, place: Place): unknown => {
   if (ast === undefined || !Predicate.isObjectKeyword(value) || place.depth > MAX_DEPTH) return value
+  if (!mayHaveDefaults(ast)) return value
   if (ast._tag === "Suspend") return visit(ast.thunk(), value, place)
   if (ast._tag === "Union") {
     const member = ast.types.find((type) => guardOf(type)(value))

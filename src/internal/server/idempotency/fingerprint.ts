@@ -17,9 +17,9 @@ import type { Message } from "../definition/model.ts"
 
 const DIGEST_BYTES = 16
 
-/** A value without a canonical string gets a random digest, which matches nothing. */
-const digestOf = (tag: string, text: string | undefined): Uint8Array =>
-  hash("sha256", `${toCanonicalString(tag)} ${text ?? randomUUID()}`, "buffer").subarray(0, DIGEST_BYTES)
+/** Returns a digest as a latin1 string. A value without a canonical string gets a random digest, which matches nothing. */
+const digestOf = (tag: string, text: string | undefined): string =>
+  hash("sha256", `${toCanonicalString(tag)} ${text ?? randomUUID()}`, "binary").slice(0, DIGEST_BYTES)
 
 /** Computes the fingerprint of a message. `encodedPayload` is its payload before decoding. */
 export const computeFingerprint = (message: Message, payload: unknown, encodedPayload: unknown): Uint8Array => {
@@ -30,8 +30,8 @@ export const computeFingerprint = (message: Message, payload: unknown, encodedPa
     : tryOr(() => decodedToCanonicalString(schema, omitDefaults(schema.ast, payload)), undefined)
   const sentDigest = digestOf(tag, sent)
   // Most payloads decode to what was sent, and then need one hash.
-  if (decoded === sent) return Bytes.concat(sentDigest, sentDigest)
-  return Bytes.concat(digestOf(tag, decoded ?? (sent && `undecoded ${sent}`)), sentDigest)
+  const decodedDigest = decoded === sent ? sentDigest : digestOf(tag, decoded ?? (sent && `undecoded ${sent}`))
+  return Bytes.fromLatin1(decodedDigest + sentDigest)
 }
 
 /** Returns whether two fingerprints are those of a message and its retry. */
