@@ -51,8 +51,9 @@ export const parse = <Table extends Rules>(
     Result.fail({ option, problem: `must be ${expected}, not ${formatValue(value)}` })
   if (!Predicate.isObject(options)) return invalid("options", "an object", options)
   const parsed: Record<string, unknown> = {}
-  for (const [name, { decode, expected }] of Object.entries(rules)) {
-    const option = name.replace(/Millis$/, "")
+  for (const name in rules) {
+    const { decode, expected } = rules[name]!
+    const option = name.endsWith("Millis") ? name.slice(0, -"Millis".length) : name
     const result = decode(options[option])
     if (Result.isFailure(result)) return invalid(option, expected, options[option])
     parsed[name] = result.success

@@ -102,10 +102,17 @@ export interface IncomingMessage {
 const NO_CALLER: Caller = { instance: new Uint8Array(INSTANCE_ID_BYTES), id: 0, millis: 0 }
 
 /** Builds the `from` that the handler of a call receives. */
-const makeFrom = ({ definition, keys }: ServerInstance, { caller, id: messageId, key, message }: IncomingMessage) => {
+const makeFrom = (
+  { definition, keys }: ServerInstance,
+  { caller, id: messageId, key, message }: IncomingMessage
+): From => {
   const { id, instance: process, millis: sentAtMillis } = caller ?? NO_CALLER
-  const from: From = { server: definition.name, tag: message.tag, tuid: keys.tuid, process, id, sentAtMillis }
-  return key === undefined ? from : { ...from, idempotencyKey: key, messageId }
+  const { name: server } = definition
+  const { tuid } = keys
+  const { tag } = message
+  return key === undefined
+    ? { server, tag, tuid, process, id, sentAtMillis }
+    : { server, tag, tuid, process, id, sentAtMillis, idempotencyKey: key, messageId }
 }
 
 /** Builds the context argument of a handler. */
@@ -266,19 +273,16 @@ export const toHandlerResult = (outcome: Outcome, state: unknown): HandlerResult
   return isTerminate(outcome.state) ? { ...result, state, terminates: true } : result
 }
 
-const convertOutcome = (outcome: Outcome): HandlerResult => {
-  const result = unchangedResult(outcome.state)
-  switch (outcome._tag) {
-    case "Reply":
-      return { ...result, reply: Exit.succeed(outcome.value), actions: outcome.actions, outcome: "reply" }
-    case "NoReply":
-      return { ...result, actions: outcome.actions, outcome: "noReply" }
-    case "Stop":
-      return { ...result, actions: outcome.actions, stopReason: outcome.reason, outcome: "stop" }
-    case "Lock":
-      return { ...result, locks: true, outcome: "lock" }
-  }
-}
+const OUTCOME_LABELS = { Reply: "reply", NoReply: "noReply", Stop: "stop", Lock: "lock" } as const
+
+const convertOutcome = (outcome: Outcome): HandlerResult => ({
+  state: outcome.state,
+  reply: outcome._tag === "Reply" ? Exit.succeed(outcome.value) : undefined,
+  actions: outcome._tag === "Lock" ? [] : outcome.actions,
+  stopReason: outcome._tag === "Stop" ? outcome.reason : undefined,
+  locks: outcome._tag === "Lock",
+  outcome: OUTCOME_LABELS[outcome._tag]
+})
 
 /** Validates a handler's outcome, which untyped code can get wrong. Returns a description of the problem, if any. */
 const validateOutcome = (server: ServerInstance, message: Message, outcome: Outcome): string | undefined => {

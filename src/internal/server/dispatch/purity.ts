@@ -267,22 +267,20 @@ export class PureRunner {
   #makeContext(run: HandlerRun, spanContext: Context.Context<never>): Context.Context<Transaction> {
     const outer = this.#outer
     const source = identitiesOf(this.#tx)
-    const identity = serverIdentity(this.server)
+    const annotations = { ...Context.get(outer, References.CurrentLogAnnotations), ...serverIdentity(this.server) }
     const refuse = (operation?: string) => this.#refuse(run, this.#impureError(operation))
-    const services = new Map<string, unknown>([
-      ...telemetrySettings(outer),
-      [CurrentAttempt.key, this.#tx],
-      [CurrentRunner.key, this],
-      [StrictMode.key, this.isStrict],
-      [HandlerGuard.key, refuse],
-      [Supervisor.Supervisor.key, run],
-      [Clock.Clock.key, new FrozenClock(this.#tx.timeMillis)],
-      [Random.Random.key, seededRandom(() => JSON.stringify([source.cause, source.run, this.#attempt]))],
-      [Scheduler.Scheduler.key, this.scheduler],
-      [Logger.CurrentLoggers.key, new Set([this.logs.loggerFor(outer)])],
-      [References.CurrentLogAnnotations.key, { ...Context.get(outer, References.CurrentLogAnnotations), ...identity }],
-      [Tracer.Tracer.key, withAsyncGuard(guardedTracer(Context.get(outer, Tracer.Tracer)), refuse)]
-    ])
+    const services = telemetrySettings(outer)
+      .set(CurrentAttempt.key, this.#tx)
+      .set(CurrentRunner.key, this)
+      .set(StrictMode.key, this.isStrict)
+      .set(HandlerGuard.key, refuse)
+      .set(Supervisor.Supervisor.key, run)
+      .set(Clock.Clock.key, new FrozenClock(this.#tx.timeMillis))
+      .set(Random.Random.key, seededRandom(() => JSON.stringify([source.cause, source.run, this.#attempt])))
+      .set(Scheduler.Scheduler.key, this.scheduler)
+      .set(Logger.CurrentLoggers.key, new Set([this.logs.loggerFor(outer)]))
+      .set(References.CurrentLogAnnotations.key, annotations)
+      .set(Tracer.Tracer.key, withAsyncGuard(guardedTracer(Context.get(outer, Tracer.Tracer)), refuse))
     const span = Context.getOrUndefined(spanContext, Tracer.ParentSpan)
     if (span !== undefined) services.set(Tracer.ParentSpan.key, span)
     return Context.makeUnsafe(services)
