@@ -22,14 +22,14 @@ export interface DefinitionInfo {
 
 export class InboxKeys extends Table.Instance<typeof ServerSpace> {
   readonly tuid: Tuple.Tuple
-  readonly #tenantPrefix: Uint8Array
+  protected readonly tenantPrefix: Uint8Array
   readonly #definition: DefinitionInfo
   protected cachedRef: ServerRef | undefined
 
   /** Throws a `TupleError` if an element of the tuid cannot be packed into a key. */
   constructor(tenantPrefix: Uint8Array, tuid: Tuple.Tuple, definition: DefinitionInfo) {
     super(ServerSpace.prefix(tenantPrefix, [definition.name, tuid]))
-    this.#tenantPrefix = tenantPrefix
+    this.tenantPrefix = tenantPrefix
     this.tuid = tuid
     this.#definition = definition
   }
@@ -53,7 +53,7 @@ export class InboxKeys extends Table.Instance<typeof ServerSpace> {
   /** The server's keys in the indexes of its definition. */
   get ref(): ServerRef {
     const { name } = this.#definition
-    this.cachedRef ??= new ServerRef(getIndexKeys(this.#tenantPrefix, name), name, this.tuid)
+    this.cachedRef ??= new ServerRef(getIndexKeys(this.tenantPrefix, name), name, this.tuid)
     return this.cachedRef
   }
 

@@ -21,7 +21,7 @@ import { rejectSendOptions, resolveTuidUnchecked, withCallOptions } from "./clie
 import * as Clients from "./client/client.ts"
 import { makeContinuation } from "./client/continuation.ts"
 import { replyTo } from "./client/deferredReply.ts"
-import { castAllTx, currentServerTuid } from "./client/enqueue.ts"
+import { castAllTx, withCurrentTuid } from "./client/enqueue.ts"
 import { CurrentExecution } from "./client/reentrancy.ts"
 import type { ClientTarget } from "./client/target.ts"
 import * as Runtime from "./consumer/start.ts"
@@ -112,7 +112,7 @@ const withOwnTuid = <A, E>(
   definition: Model.Definition,
   operation: string,
   use: (tuid: Tuple.Tuple) => Effect.Effect<A, E, Transaction>
-) => dieOnMistake(Effect.flatMap(currentServerTuid(definition, operation), use))
+) => dieOnMistake(withCurrentTuid(definition, operation, use))
 
 const addressFromTimerOptions = (options: unknown): Address | undefined =>
   Predicate.hasProperty(options, "tuid") ? { tuid: (options as Address).tuid } : undefined

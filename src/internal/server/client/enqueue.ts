@@ -327,7 +327,7 @@ export const encodeCasts = (
 export const castAllTx = Effect.fnUntraced(
   function*(definition: Definition, tuid: Tuple.Tuple, operation: string, messages: ReadonlyArray<CastInput>) {
     const tx = yield* CurrentAttempt
-    const server = { definition, keys: new ServerKeys(tx.prefix, tuid, definition) }
+    const server = { definition, keys: keysInTransaction(tx, definition, tuid) }
     const metadata = yield* transactionSendMetadata
     const identify = (cast: CheckedMessage) => identifyMessage(tx, server, cast)
     const casts = yield* Effect.fromResult(encodeCasts(server, operation, messages, metadata, identify))
@@ -378,15 +378,16 @@ export const keysInTransaction = (tx: Attempt, definition: Definition, tuid: Tup
 export const areCurrentKeys = (tx: Attempt, keys: ServerKeys): boolean =>
   tx.getLocal<CurrentServer>(CURRENT_SERVER)?.keys.prefixString === keys.prefixString
 
-/** Returns the tuid of the server whose handler is running. Dies outside a handler of `definition`. */
-export const currentServerTuid = (
+/** Calls `use` with the tuid of the server whose handler is running. Dies outside a handler of `definition`. */
+export const withCurrentTuid = <A, E>(
   definition: Definition,
-  operation: string
-): Effect.Effect<Tuple.Tuple, never, Transaction> =>
+  operation: string,
+  use: (tuid: Tuple.Tuple) => Effect.Effect<A, E, Transaction>
+): Effect.Effect<A, E, Transaction> =>
   withAttempt((tx) => {
     const current = tx.getLocal<CurrentServer>(CURRENT_SERVER)
     return current?.definition.name === definition.name
-      ? Effect.succeed(current.keys.tuid)
+      ? use(current.keys.tuid)
       : Effect.die(
         new TypeError(`${definition.name}.${operation} can only be used inside a handler of ${definition.name}`)
       )

@@ -435,7 +435,9 @@ const runInit = (
 
 /** Counts the cached state, and the activation of a hosted server, in the process's budget. That can evict them. */
 export const recordCacheUse = (server: ServerInstance): void => {
-  if (!isEnded(server)) server.cacheEntry?.useState(server.cache, server.isHosted ? ENTRY_BYTES : 0)
+  if (!isEnded(server)) {
+    server.cacheEntry?.useState(server.cache, server.isHosted ? ENTRY_BYTES + server.keys.cachedBytes : 0)
+  }
 }
 
 const setCache = (server: ServerInstance, saved: SavedState): void => {

@@ -17,7 +17,7 @@ const DRAFT_FACTOR = 10
 interface CachedState {
   readonly state: unknown
   readonly stored: StateCodec.Stored<unknown> | OutdatedState | undefined
-  readonly packedState?: string | undefined
+  readonly packedState?: PackedState | undefined
 }
 
 export class StateEntry<A> extends CacheEntry<A> {

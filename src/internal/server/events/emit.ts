@@ -10,17 +10,16 @@ import { CurrentTenantStarter } from "../../store/tenant/tasks.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
-import { MAX_MESSAGE_BYTES } from "../client/enqueue.ts"
+import { keysInTransaction, MAX_MESSAGE_BYTES } from "../client/enqueue.ts"
 import { checkPayloadSize, invalidPayload } from "../client/payloadErrors.ts"
 import { hasGuest } from "../client/route.ts"
-import type { ClientTarget } from "../client/target.ts"
-import type { InvalidOption } from "../definition/errors.ts"
+import type { ClientTarget, Recipient } from "../client/target.ts"
+import type { InvalidOption, InvalidPayload, PayloadTooLarge } from "../definition/errors.ts"
 import type { Definition, EventLogDefinition } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { declareEventSecrets, hasSecretEvents } from "../storage/manifest.ts"
 import { type EncodedEvent, encodeEvent } from "./entry.ts"
-import { getEventLogKeys } from "./layout.ts"
 import { appendEvent } from "./log.ts"
 import { startEventMaintenance } from "./maintenance.ts"
 import { getEventMetrics } from "./metrics.ts"
@@ -37,22 +36,24 @@ export const requireEvents = ({ events, name }: Definition): Effect.Effect<Event
     ? invalidOption(name, "events", "must be set in the definition to use its event log")
     : Effect.succeed(events)
 
-const encode = Effect.fnUntracedEager(function*(definition: Definition, tuid: Tuple.Tuple, event: unknown) {
-  const server = { definition, keys: { tuid } }
-  const encoded = encodeEvent(yield* requireEvents(definition), event)
-  if (Result.isFailure(encoded)) return yield* invalidPayload(server, "event", encoded.failure)
-  yield* Effect.fromResult(checkPayloadSize(server, "event", encoded.success.contents, MAX_MESSAGE_BYTES))
-  return encoded.success
-})
+const encode = (server: Recipient, event: unknown) =>
+  Effect.flatMapEager(
+    requireEvents(server.definition),
+    (events): Effect.Effect<EncodedEvent, InvalidPayload | PayloadTooLarge> => {
+      const encoded = encodeEvent(events, event)
+      if (Result.isFailure(encoded)) return Effect.fail(invalidPayload(server, "event", encoded.failure))
+      const checked = checkPayloadSize(server, "event", encoded.success.contents, MAX_MESSAGE_BYTES)
+      return Result.isFailure(checked) ? Effect.fail(checked.failure) : Effect.succeed(encoded.success)
+    }
+  )
 
 const append = (
   tx: Attempt,
-  definition: Definition,
-  tuid: Tuple.Tuple,
+  { definition, keys }: Recipient,
   encoded: EncodedEvent,
   context: Context.Context<never>
 ): void => {
-  appendEvent(tx, getEventLogKeys(tx.prefix, definition.name, tuid), encoded)
+  appendEvent(tx, keys.eventLog, encoded)
   tx.onCommit.push(() => recordMetricSync(getEventMetrics(definition.name).emitted, 1, context))
   const isLeftToHosts = hasGuest(tx.keyspace, definition.name)
   if (definition.events!.retentionMillis === Infinity || isLeftToHosts) return
@@ -62,12 +63,14 @@ const append = (
 
 /** Appends an event in the current transaction. */
 export const emitTx = (definition: Definition, tuid: Tuple.Tuple, event: unknown) =>
-  withAttempt(Effect.fnUntracedEager(function*(tx, context) {
-    const encoded = yield* encode(definition, tuid, event)
-    yield* declareEventSecrets(tx, definition)
-    append(tx, definition, tuid, encoded, context)
-    yield* dieIfAborted(tx)
-  }))
+  withAttempt((tx, context) => {
+    const server = { definition, keys: keysInTransaction(tx, definition, tuid) }
+    return Effect.flatMapEager(encode(server, event), (encoded) =>
+      Effect.flatMapEager(declareEventSecrets(tx, definition), () => {
+        append(tx, server, encoded, context)
+        return dieIfAborted(tx)
+      }))
+  })
 
 /** Appends an event in a transaction that other emits and enqueues may share. */
 export const emit = (target: ClientTarget, event: unknown) => {
@@ -75,12 +78,12 @@ export const emit = (target: ClientTarget, event: unknown) => {
   const commit = (encoded: EncodedEvent, context: Context.Context<never>) =>
     tenant.enqueueBatcher.enqueue(
       encoded.contents.length + APPEND_OVERHEAD_BYTES + TUID_COPIES * keys.prefix.length,
-      (tx) => append(tx, definition, keys.tuid, encoded, context),
+      (tx) => append(tx, target, encoded, context),
       hasSecretEvents(definition) ? { keys: [], run: (tx) => declareEventSecrets(tx, definition) } : undefined,
       keys.prefixString
     )
   const run = Effect.contextWith((context: Context.Context<never>) =>
-    Effect.flatMap(encode(definition, keys.tuid, event), (encoded) => commit(encoded, context))
+    Effect.flatMap(encode(target, event), (encoded) => commit(encoded, context))
   )
   return forbidInHandler("emit", traced(run, "DgenServer.emit", () => ({ attributes: serverIdentity(target) })))
 }

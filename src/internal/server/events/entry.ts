@@ -95,7 +95,7 @@ export const encodeRows = (
   Bytes.writeUint32(event, VERSION_OFFSET, version)
   Bytes.writeUint32(event, SIZE_OFFSET, contents.length)
   if (isInline) event.set(contents, HEADER_BYTES)
-  return { event, order: Bytes.concat(event.subarray(0, HEADER_BYTES), log.packedTuid) }
+  return { event, order: Bytes.concat(Bytes.readonlySlice(event, 0, HEADER_BYTES), log.packedTuid) }
 }
 
 /** Returns the time of an event row or an order row, or `undefined` if the row is damaged. */

@@ -22,6 +22,18 @@ const VERSIONSTAMP_CODE = Uint8Array.of(0x33)
 export const positionKey = (prefix: Uint8Array, position: Position): Uint8Array =>
   Bytes.concatAll([prefix, VERSIONSTAMP_CODE, position])
 
+/** Returns the offset of the position in a key under `prefix`. */
+export const stampOffset = (prefix: Uint8Array): number => prefix.length + VERSIONSTAMP_CODE.length
+
+/** Returns the key of an event that is being appended. The commit fills in all of its position but the user version. */
+export const pendingPositionKey = (prefix: Uint8Array, userVersion: number): Uint8Array => {
+  const key = new Uint8Array(stampOffset(prefix) + POSITION_BYTES).fill(0xff)
+  key.set(prefix)
+  key.set(VERSIONSTAMP_CODE, prefix.length)
+  Bytes.writeUint16(key, key.length - 2, userVersion)
+  return key
+}
+
 /** Returns the position with which a key or a packed tuple ends. */
 export const positionOf = (key: Uint8Array): Position => key.subarray(-POSITION_BYTES)
 
@@ -58,7 +70,8 @@ export const EventBodies = Table.make(LogSpace, "body", {
 export const LogHeads = Table.make(LogSpace, "head", {
   key: [],
   value: Value.bytes,
-  about: "The watch key of the log. It exists as long as the log has any row."
+  about: "The watch key of the log. It exists as long as the log has any row.",
+  isHot: true
 })
 
 export const LastTrimmed = Table.make(LogSpace, "trimmed", {
@@ -129,7 +142,7 @@ export class EventLogKeys extends Table.Instance<typeof LogSpace> {
 
   /** The tuid as a packed nested tuple. */
   get packedTuid(): Uint8Array {
-    return this.prefix.subarray(this.shared.logs.length)
+    return Bytes.readonlySlice(this.prefix, this.shared.logs.length)
   }
 
   get events(): Uint8Array {

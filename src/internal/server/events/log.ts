@@ -9,10 +9,9 @@
  * 4. Every read is limited in rows and in bytes.
  */
 import * as Effect from "effect/Effect"
-import * as Tuple from "../../../Tuple.ts"
+import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
-import { packStampedTuple } from "../../base/encoding/tuple/writer.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { notifySubscribers } from "../../store/tenant/keyWatcher.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
@@ -38,9 +37,11 @@ import {
   type EventLogKeys,
   isBelowFloor,
   LastTrimmed,
+  pendingPositionKey,
   type Position,
   positionKey,
-  positionOf
+  positionOf,
+  stampOffset
 } from "./layout.ts"
 
 /** Maximum total size of the events that one read returns, in bytes. A read always returns at least one event. */
@@ -55,17 +56,14 @@ export const changeWatchKey = (tx: Attempt, key: Uint8Array): void => {
 
 /** Appends an event to a log. */
 export const appendEvent = (tx: Attempt, log: EventLogKeys, encoded: EncodedEvent): void => {
-  const stamp = [Tuple.Versionstamp.incomplete(tx.nextUserVersion() & 0xffff)]
-  const write = (prefix: Uint8Array, value: Uint8Array) => {
-    const { bytes, position } = packStampedTuple(stamp, prefix)
-    tx.setVersionstampedKey(bytes, position, value)
-  }
+  const userVersion = tx.nextUserVersion()
   const rows = encodeRows(tx, log, encoded)
-  write(log.events, rows.event)
-  write(log.shared.order, rows.order)
+  tx.setVersionstampedKey(pendingPositionKey(log.events, userVersion), stampOffset(log.events), rows.event)
+  tx.setVersionstampedKey(pendingPositionKey(log.shared.order, userVersion), stampOffset(log.shared.order), rows.order)
   if (encoded.contents.length > MAX_INLINE_BYTES) {
-    const { bytes, position } = packStampedTuple(stamp, EventBodies.prefixOf(log))
-    Chunks.split(bytes, encoded.contents, (key, chunk) => tx.setVersionstampedKey(key, position, chunk))
+    const bodies = EventBodies.prefixOf(log)
+    const write = (key: Uint8Array, chunk: Uint8Array) => tx.setVersionstampedKey(key, stampOffset(bodies), chunk)
+    Chunks.split(pendingPositionKey(bodies, userVersion), encoded.contents, write)
   }
   changeWatchKey(tx, log.head)
   changeWatchKey(tx, log.shared.appendWatch)

@@ -26,6 +26,7 @@ import * as Value from "../../store/table/value.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { clearUnusedAgenda } from "../agenda/access.ts"
 import { Agendas } from "../agenda/row.ts"
+import { type EventLogKeys, getEventLogKeys } from "../events/layout.ts"
 import { clearQueuedMessage } from "../idempotency/queuedKeys.ts"
 import { makeQueueTimers } from "../timers/validity.ts"
 import * as Header from "./header.ts"
@@ -112,8 +113,8 @@ export const Backoff = Table.make(DefinitionSpace, "backoff", {
   isHot: true
 })
 
-/** The number of a server's tables that an inline call uses: the header and the state. */
-const INLINE_CALL_TABLES = 2
+/** The heap that a cached key takes. */
+const KEY_BYTES = 250
 
 const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
   const { begin, end } = Tuple.range([], prefix)
@@ -125,6 +126,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   wasSplit = false
   #allItems: Tuple.KeyRange | undefined
   #backoff: Uint8Array | undefined
+  #eventLog: EventLogKeys | undefined
   #prefixString: string | undefined
   #tuidText: string | undefined
 
@@ -194,11 +196,20 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     return this.#tuidText
   }
 
-  /** Forgets the cached keys if they are more than an inline call uses, because each takes about 250 bytes. */
+  get eventLog(): EventLogKeys {
+    this.#eventLog ??= getEventLogKeys(this.tenantPrefix, this.ref.name, this.tuid)
+    return this.#eventLog
+  }
+
+  /** The heap that the keys take which `trim` would forget. */
+  get cachedBytes(): number {
+    const eventLogKeys = this.#eventLog === undefined ? 0 : 1 + this.#eventLog.cachedCount
+    return KEY_BYTES * (this.cachedCount + eventLogKeys)
+  }
+
+  /** Forgets the cached keys. */
   trim(): void {
-    let count = 0
-    for (const prefix of this.tablePrefixes ?? []) if (prefix !== undefined) count++
-    if (count <= INLINE_CALL_TABLES) return
+    this.#eventLog = undefined
     this.tablePrefixes = undefined
     this.cachedRef = undefined
     this.#backoff = undefined

@@ -51,8 +51,7 @@ class SharedCache {
     const id = state.keys.prefixString
     const entry = this.#states.get(id)?.entry ?? new StateEntry(id, this.delete)
     this.#states.set(id, { state, entry })
-    state.keys.trim()
-    entry.useState(state.saved, ENTRY_BYTES)
+    entry.useState(state.saved, ENTRY_BYTES + state.keys.cachedBytes)
   }
 
   readonly delete = (id: string): void => {

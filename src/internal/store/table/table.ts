@@ -48,6 +48,13 @@ export class Instance<out S extends AnySpace> {
   constructor(prefix: Uint8Array) {
     this.prefix = prefix
   }
+
+  /** The number of cached prefixes. */
+  get cachedCount(): number {
+    let count = 0
+    for (const prefix of this.tablePrefixes ?? NO_PREFIXES) if (prefix !== undefined) count++
+    return count
+  }
 }
 
 /** An instance that a scan has found, or a row that belongs to no instance if `key` is `undefined`. */
