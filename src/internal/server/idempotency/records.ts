@@ -107,7 +107,8 @@ const idempotencyKey = Key.string("idempotency key")
 export const Records = Table.make(ServerSpace, "idem", {
   key: [idempotencyKey],
   value: Value.custom(encode, decode),
-  about: "Idempotency records."
+  about: "Idempotency records.",
+  isHot: true
 })
 
 export const LongReplies = Table.make(ServerSpace, "idemChunk", {
@@ -144,19 +145,30 @@ export const readReply = (tx: Attempt, keys: ServerKeys, key: string, record: Fi
     ? Effect.map(LongReplies.of(keys).get(tx, [key]), (reply) => reply ?? new Uint8Array(0))
     : Effect.succeed(record.reply)
 
+/** An open record as this transaction has written it, so that completing it need not look it up and decode it again. */
+export interface OpenedRecord {
+  readonly storeKey: Uint8Array
+  readonly record: OpenRecord
+  readonly bytes: Uint8Array
+}
+
 /** Opens a record for a message. `previous` is the expired or free record that it replaces, if any. */
 export const open = (
   agenda: Agenda,
   keys: ServerKeys,
-  key: string,
-  messageId: string,
-  fingerprint: Uint8Array,
+  { fingerprint, key, messageId, storeKey }: Pick<OpenRecord, "fingerprint" | "messageId"> & {
+    readonly key: string
+    readonly storeKey: Uint8Array
+  },
   previous: IdempotencyRecord | undefined
-): void => {
+): OpenedRecord => {
   const { tx } = agenda
   if (previous !== undefined && previous._tag !== "Open") clearExpiryAndChunks(tx, keys, key, previous)
   if (previous?._tag !== "Done") agenda.addRecords(1)
-  Records.of(keys).set(tx, [key], { _tag: "Open", fingerprint, messageId, isIndexed: false })
+  const record: OpenRecord = { _tag: "Open", fingerprint, messageId, isIndexed: false }
+  const bytes = encode(record)
+  tx.set(storeKey, bytes)
+  return { storeKey, record, bytes }
 }
 
 /** Deletes the expiry index entry and the reply chunks of a done or free record. */
@@ -180,6 +192,8 @@ export interface MessageResult {
   readonly tag: string
   /** The encoded reply, or `undefined` for a cast. */
   readonly reply: Uint8Array | undefined
+  /** The record, if this transaction has opened it. */
+  readonly opened?: OpenedRecord | undefined
 }
 
 /**
@@ -197,31 +211,34 @@ export const complete = (
 export const free = (tx: Attempt, keys: ServerKeys, result: MessageResult): Effect.Effect<void> =>
   Effect.asVoid(finish(tx, keys, result, "Free", FREE_RETENTION_MILLIS))
 
-const finish = Effect.fnUntraced(function*(
+const finish = (
   tx: Attempt,
   keys: ServerKeys,
-  { reply, key, messageId, tag }: MessageResult,
+  { key, messageId, opened, reply, tag }: MessageResult,
   _tag: "Done" | "Free",
   retentionMillis: number
-): Effect.fn.Return<number | undefined> {
-  const record = yield* read(tx, keys, key)
-  if (record?._tag !== "Open" || record.messageId !== messageId) return undefined
-  const expiryMillis = Math.ceil(tx.timeMillis + retentionMillis)
-  const isChunked = reply !== undefined && reply.length > Chunks.CHUNK_BYTES
-  const { fingerprint } = record
-  const storeKey = recordKey(keys, key)
-  tx.set(storeKey, encode({ _tag, fingerprint, expiryMillis, tag, reply: isChunked ? "chunked" : reply, messageId }))
-  signalKey(tx.keyspace, tx, storeKey)
-  if (isChunked) LongReplies.of(keys).set(tx, [key], reply)
-  if (record.isIndexed) OpenRecords.of(keys).clear(tx, [key])
-  RecordExpiries.of(keys).set(tx, [expiryMillis, key], null)
-  if (_tag === "Free" || keys.isHosted) {
-    const agenda = yield* openAgenda(tx, keys)
-    if (_tag === "Free") agenda.addRecords(-1)
-    if (keys.isHosted) agenda.ensureAlarmDueBy(expiryMillis)
-  }
-  return expiryMillis
-})
+): Effect.Effect<number | undefined> => {
+  const storeKey = opened?.storeKey ?? recordKey(keys, key)
+  return Effect.flatMapEager(tx.get(storeKey), (bytes) => {
+    // The handler may have completed its own record with `replyTo`.
+    const record = bytes === opened?.bytes ? opened?.record : decode(bytes)
+    if (record?._tag !== "Open" || record.messageId !== messageId) return Effect.undefined
+    const expiryMillis = Math.ceil(tx.timeMillis + retentionMillis)
+    const isChunked = reply !== undefined && reply.length > Chunks.CHUNK_BYTES
+    const { fingerprint } = record
+    tx.set(storeKey, encode({ _tag, fingerprint, expiryMillis, tag, reply: isChunked ? "chunked" : reply, messageId }))
+    signalKey(tx.keyspace, tx, storeKey)
+    if (isChunked) LongReplies.of(keys).set(tx, [key], reply)
+    if (record.isIndexed) OpenRecords.of(keys).clear(tx, [key])
+    RecordExpiries.of(keys).set(tx, [expiryMillis, key], null)
+    if (_tag === "Done" && !keys.isHosted) return Effect.succeed(expiryMillis)
+    return Effect.mapEager(openAgenda(tx, keys), (agenda) => {
+      if (_tag === "Free") agenda.addRecords(-1)
+      if (keys.isHosted) agenda.ensureAlarmDueBy(expiryMillis)
+      return expiryMillis
+    })
+  })
+}
 
 /** Frees all open records of a terminating server, whose pending messages will never get a reply. */
 export const freeOpen = Effect.fnUntraced(function*(

@@ -16,6 +16,7 @@ import type { Message } from "../definition/model.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { encodeResultReply, handle, HandlerCrash, type HandlerResult, unchangedResult } from "../dispatch/invoke.ts"
 import type { Limit } from "../dispatch/limit.ts"
+import type { OpenedRecord } from "../idempotency/records.ts"
 import { NO_ACTIONS, prepareActions, type PreparedActions } from "../outbox/enqueue.ts"
 import { recallImpure } from "../recovery/impureMessages.ts"
 import { acceptTimerMessage } from "../timers/validity.ts"
@@ -80,13 +81,15 @@ const applyMessage = Effect.fnUntracedEager(function*(
   }
   // A message that holds the lock has passed the checks of its key, its expiry and the lock before.
   const holdsLock = source.kind === "lock"
+  let opened: OpenedRecord | undefined
   if (!holdsLock && (key !== undefined || isExpired(input, tx.timeMillis))) {
-    const lookup = key === undefined ? EXPIRED : yield* deduplicate(server, tx, { ...input, key }, delivery.data)
+    const lookup = key === undefined ? EXPIRED : yield* deduplicate(server, tx, input, key, delivery.data)
     if (lookup._tag !== "Fresh") {
       const reply = refusalReply(server, lookup)
       if (caller !== undefined) yield* sendReply(batch, message, caller, reply)
       return { ...unhandled(delivery, refusalOutcome(message, lookup), state), reply }
     }
+    opened = lookup.opened
   }
   const rejection = (holdsLock ? undefined : recallImpure(server, input)) ?? rejectIfSlow(batch, input)
   if (rejection !== undefined) return yield* Effect.fail(rejection)
@@ -105,11 +108,12 @@ const applyMessage = Effect.fnUntracedEager(function*(
   let reply = encodeResultReply(message, handled)
   // The handler may have answered its own call with `replyTo`.
   if (source.kind === "direct") reply ??= getInlineReply(tx)
-  if (key !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, reply)
+  if (key !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, reply, opened)
   if (caller !== undefined) {
     // A server that terminates cannot send a deferred reply.
     if (handled.terminates === true) reply ??= Replies.killed
-    yield* sendOrDefer(batch, message, caller, handled, reply)
+    // The source of a direct message passes its reply on.
+    if (source.kind !== "direct" || reply === undefined) yield* sendOrDefer(batch, message, caller, handled, reply)
   }
   const outcome = handled.crashCause === undefined ? handled.outcome : "crash"
   return { delivery, handled, outcome, reply, actions, state: handled.state }
@@ -162,7 +166,6 @@ const sendOrDefer = (
 ): Effect.Effect<void> => {
   const { server: { keys }, source, tx } = batch
   if (source.kind === "direct") {
-    if (reply !== undefined) return Effect.void
     if (!locks) return markDirectCallDeferred(tx, keys, caller)
     markWaiting(tx, keys, caller)
     return Effect.void

@@ -22,13 +22,10 @@ import type { HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
 import { computeFingerprint, isSameMessage } from "../idempotency/fingerprint.ts"
 import * as IdempotencyRecords from "../idempotency/records.ts"
 
-/** A message that has an idempotency key. */
-type IdempotentMessage = IncomingMessage & { readonly key: string }
-
 /** The result of looking up a message's idempotency key. */
 export type DeduplicationResult =
   /** The message must be handled. Its record is now open. */
-  | { readonly _tag: "Fresh" }
+  | { readonly _tag: "Fresh"; readonly opened?: IdempotencyRecords.OpenedRecord }
   /** The message must not be handled. A call gets `reply`. */
   | { readonly _tag: "Duplicate"; readonly reply: Uint8Array }
   /** The server has reached `maxIdempotencyKeys`. */
@@ -41,15 +38,17 @@ const FRESH: DeduplicationResult = { _tag: "Fresh" }
 export const EXPIRED: DeduplicationResult = { _tag: "Expired" }
 
 /** Looks up the idempotency key of a message before its handler runs, and opens the record if the message is new. */
-export const deduplicate = Effect.fnUntraced(function*(
+export const deduplicate = Effect.fnUntracedEager(function*(
   server: ServerInstance,
   tx: Attempt,
-  input: IdempotentMessage,
+  input: IncomingMessage,
+  key: string,
   encodedPayload: unknown
 ): Effect.fn.Return<DeduplicationResult> {
   const { definition, keys } = server
-  const { id, key, message } = input
-  const record = yield* IdempotencyRecords.read(tx, keys, key)
+  const { id, message } = input
+  const storeKey = IdempotencyRecords.recordKey(keys, key)
+  const record = IdempotencyRecords.decode(yield* tx.get(storeKey))
   const fingerprint = computeFingerprint(message, input.payload, encodedPayload)
   // The record belongs to this very message, which was requeued from a lock. Its locked handler never committed, so the
   // message must be handled again, even if its caller already got a reply.
@@ -72,8 +71,8 @@ export const deduplicate = Effect.fnUntraced(function*(
   if (addsRecord && (yield* agenda.countRecords()) >= definition.maxIdempotencyKeys) {
     return { _tag: "TooManyKeys" }
   }
-  IdempotencyRecords.open(agenda, keys, key, id, fingerprint, record)
-  return FRESH
+  const opened = IdempotencyRecords.open(agenda, keys, { key, storeKey, messageId: id, fingerprint }, record)
+  return { _tag: "Fresh", opened }
 })
 
 /**
@@ -85,7 +84,8 @@ export const updateIdempotencyRecord = (
   tx: Attempt,
   input: IncomingMessage,
   result: HandlerResult,
-  reply: Uint8Array | undefined
+  reply: Uint8Array | undefined,
+  opened: IdempotencyRecords.OpenedRecord | undefined
 ): Effect.Effect<void> => {
   const { id, key, message } = input
   if (key === undefined) return Effect.void
@@ -95,8 +95,14 @@ export const updateIdempotencyRecord = (
   }
   const isDeferred = message.kind === "call" && reply === undefined
   if (result.locks || isDeferred) return IdempotencyRecords.leaveOpen(tx, server.keys, key, id)
-  return Effect.map(
-    IdempotencyRecords.complete(tx, server.definition, server.keys, { key, messageId: id, tag: message.tag, reply }),
+  return Effect.mapEager(
+    IdempotencyRecords.complete(tx, server.definition, server.keys, {
+      key,
+      messageId: id,
+      tag: message.tag,
+      reply,
+      opened
+    }),
     (expiryMillis) => {
       if (expiryMillis !== undefined) notifyConsumer(server, tx, expiryMillis)
     }
