@@ -13,8 +13,9 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { getCodec } from "../../base/encoding/codec.ts"
+import { getCodec, tryPackValue } from "../../base/encoding/codec.ts"
 import { canonicalPayload, IDENTITY_LENGTH } from "../../base/encoding/identity.ts"
+import { decodeMsgpack } from "../../base/encoding/msgpack.ts"
 import { currentTraceContext } from "../../base/telemetry/traceContext.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { push } from "../../queue/inbox.ts"
@@ -96,10 +97,10 @@ export const checkMessage = (
       ? Result.succeed({ message, data: null, key, expiresMillis })
       : Result.fail(invalidPayload(server, tag, { field: "", problem: "this message takes no payload" }))
   }
-  return Result.mapBoth(getCodec(message.payload).encode(payload), {
-    onFailure: (problem) => invalidPayload(server, tag, problem),
-    onSuccess: (data) => ({ message, data, key, expiresMillis })
-  })
+  const encoded = getCodec(message.payload).encode(payload)
+  return Result.isFailure(encoded)
+    ? Result.fail(invalidPayload(server, tag, encoded.failure))
+    : Result.succeed({ message, data: encoded.success, key, expiresMillis })
 }
 
 /** Returns the identity of a message that a transaction sends. A timer's due time is not part of it. */
@@ -154,16 +155,22 @@ export const roundTripPayload = (
 ): Result.Result<
   { readonly data: unknown; readonly payload: unknown; readonly message: Message },
   PayloadTooLarge | InvalidPayload
-> =>
-  Result.flatMap(encodeMessage(server, ANY_ID, checked, caller, { trace: undefined, millis: 0 }), (bytes) => {
-    const message = server.definition.messages.get(checked.message.tag) ?? checked.message
-    const { payload: schema, tag } = message
-    const data = Result.getOrThrow(Envelopes.decode(bytes)).payload
-    return Result.mapBoth(schema === undefined ? Result.succeed(undefined) : getCodec(schema).decode(data), {
-      onFailure: (problem) => invalidPayload(server, tag, problem),
-      onSuccess: (payload) => ({ data, payload, message })
-    })
-  })
+> => {
+  // An envelope holds the payload in an array, which counts towards the limit of its depth.
+  const packed = tryPackValue([checked.data ?? null])
+  // Only a payload that is invalid or near the limit needs the envelope, for its error.
+  if (Result.isFailure(packed) || packed.success.length > MAX_MESSAGE_BYTES / 2) {
+    const envelope = encodeMessage(server, ANY_ID, checked, caller, { trace: undefined, millis: 0 })
+    if (Result.isFailure(envelope)) return Result.fail(envelope.failure)
+  }
+  const message = server.definition.messages.get(checked.message.tag) ?? checked.message
+  const [data] = decodeMsgpack(Result.getOrThrow(packed), []) as [unknown]
+  if (message.payload === undefined) return Result.succeed({ data, payload: undefined, message })
+  const decoded = getCodec(message.payload).decode(data)
+  return Result.isFailure(decoded)
+    ? Result.fail(invalidPayload(server, message.tag, decoded.failure))
+    : Result.succeed({ data, payload: decoded.success, message })
+}
 
 /**
  * Fails with `QueueFull` if `count` more messages would exceed `maxQueueLength` (`occupancy.ts`). The length is read
