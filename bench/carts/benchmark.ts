@@ -1,5 +1,5 @@
 /** A request with an idempotency key adds an item to a cart, replaces the cart's timer and records an event. */
-import { type Benchmark, type Contender, EFFECT_DGEN, type Environment } from "../support/benchmark.ts"
+import { type Benchmark, type Contender, EFFECT_DGEN, type Environment, WARM_UP_SECONDS } from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
 import { CALLERS, CARTS, REPLICAS } from "./cart.ts"
 import { startRestate } from "./restateServer.ts"
@@ -24,7 +24,12 @@ export const carts: Benchmark = {
   about: "Shopping carts, beside SQL, Restate and Effect Cluster",
   packages: ["@restatedev/restate-server"],
   cases: [
-    { id: "many", title: "10,000 carts", warmUpSeconds: 12, contenders: contenders(CARTS) },
-    { id: "hot", title: "One hot cart", warmUpSeconds: 5, contenders: contenders(1).filter(({ id }) => id !== "sql") }
+    { id: "many", title: "10,000 carts", warmUpSeconds: WARM_UP_SECONDS, contenders: contenders(CARTS) },
+    {
+      id: "hot",
+      title: "One hot cart",
+      warmUpSeconds: WARM_UP_SECONDS,
+      contenders: contenders(1).filter(({ id }) => id !== "sql")
+    }
   ]
 }

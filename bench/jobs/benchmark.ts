@@ -1,5 +1,5 @@
 /** Each process adds empty jobs and runs them. A job counts once it is finished in the database. */
-import { type Benchmark, type Contender, EFFECT_DGEN } from "../support/benchmark.ts"
+import { type Benchmark, type Contender, EFFECT_DGEN, WARM_UP_SECONDS } from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
 import { createCounterFile } from "./counters.ts"
 import type { Load } from "./queue.ts"
@@ -35,9 +35,19 @@ export const jobs: Benchmark = {
   packages: ["graphile-worker", "pg-boss", "bullmq", "ioredis"],
   takesProcesses: true,
   cases: [
-    { id: "single", title: "Jobs, one by one", warmUpSeconds: 5, contenders: contenders(SINGLE) },
-    { id: "batched", title: "Jobs, in batches", warmUpSeconds: 4, contenders: contenders(BATCHED) },
-    { id: "single-keys", title: "Jobs of 1,000 keys, one by one", warmUpSeconds: 5, contenders: withKeys(SINGLE) },
-    { id: "batched-keys", title: "Jobs of 1,000 keys, in batches", warmUpSeconds: 4, contenders: withKeys(BATCHED) }
+    { id: "single", title: "Jobs, one by one", warmUpSeconds: WARM_UP_SECONDS, contenders: contenders(SINGLE) },
+    { id: "batched", title: "Jobs, in batches", warmUpSeconds: WARM_UP_SECONDS, contenders: contenders(BATCHED) },
+    {
+      id: "single-keys",
+      title: "Jobs of 1,000 keys, one by one",
+      warmUpSeconds: WARM_UP_SECONDS,
+      contenders: withKeys(SINGLE)
+    },
+    {
+      id: "batched-keys",
+      title: "Jobs of 1,000 keys, in batches",
+      warmUpSeconds: WARM_UP_SECONDS,
+      contenders: withKeys(BATCHED)
+    }
   ]
 }

@@ -4,7 +4,7 @@ import * as path from "node:path"
 import { drawPlot } from "../../test/support/plot.ts"
 import { LOADS, type OverloadRound } from "../overload/benchmark.ts"
 import type { ScaleResults } from "../scale/benchmark.ts"
-import type { Results } from "../support/benchmark.ts"
+import { type Results, WARM_UP_SECONDS } from "../support/benchmark.ts"
 import { drawChart } from "./chart.ts"
 import { compare, formatRatio } from "./comparison.ts"
 import { drawScale, scaleTable } from "./scale.ts"
@@ -39,12 +39,15 @@ const groupByRun = (names: ReadonlyArray<string>, load: typeof loadResults) => {
 
 const listConditions = (names: ReadonlyArray<string>, load: typeof loadResults): string => {
   const warmUps = names.map(load).flatMap(({ cases }) => cases.map((result) => result.warmUpSeconds))
+  const caveat = Math.min(...warmUps) < WARM_UP_SECONDS
+    ? `. V8 needs about ${WARM_UP_SECONDS} s, which new runs allow, so these figures may understate the systems that run in Node`
+    : ""
   return [
     ...groupByRun(names, load).flatMap(({ description, results }) => [
       `- ${description}`,
       `  - ${[...new Set(results.flatMap(({ packages }) => packages))].map((name) => `\`${name}\``).join(", ")}`
     ]),
-    `- Warm-up: ${[...new Set([Math.min(...warmUps), Math.max(...warmUps)])].join(" to ")} s for each row`
+    `- Warm-up: ${[...new Set([Math.min(...warmUps), Math.max(...warmUps)])].join(" to ")} s for each row${caveat}`
   ].join("\n")
 }
 

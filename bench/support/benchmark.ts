@@ -81,6 +81,9 @@ export interface Results<R extends Round = Round> {
   readonly cases: ReadonlyArray<CaseResult<R>>
 }
 
+/** The warm-up of every contender on the benchmarks page. V8 needs about this long to optimize the path of a call. */
+export const WARM_UP_SECONDS = 25
+
 export const EFFECT_DGEN = { id: "dgen", title: "effect-dgen" }
 
 /** The size of a competitor's connection pools, over all of its processes. */

@@ -7,14 +7,14 @@ import { jobs } from "../jobs/benchmark.ts"
 import { overload } from "../overload/benchmark.ts"
 import { tpcb } from "../tpcb/benchmark.ts"
 import { workflows } from "../workflows/benchmark.ts"
-import type { Benchmark } from "./benchmark.ts"
+import { type Benchmark, WARM_UP_SECONDS } from "./benchmark.ts"
 
 export const BENCHMARKS: Record<string, Benchmark> = { carts, overload, commitLock, jobs, workflows, tpcb, fastPaths }
 
 const OPTIONS_HELP = `Options:
   --rounds N        Measurements of each contender. Default: 3
   --seconds N       Length of a measurement. Default: 10
-  --warm-up N       Seconds of load before the first measurement. Default: depends on the case
+  --warm-up N       Seconds of load before the first measurement. Default: ${WARM_UP_SECONDS}, except for fastPaths
   --case LIST       Runs only these cases, separated by commas
   --only LIST       Runs only these contenders
   --processes N     Processes of each contender, each with the whole load of the case (jobs and workflows). Default: 1
