@@ -406,5 +406,11 @@ export class Backend extends Context.Service<Backend, {
    * is copied from another store. Absent if the store does not allow its versions to be set.
    */
   readonly advanceVersion?: ((version: bigint) => Effect.Effect<void>) | undefined
+  /**
+   * Calls `listener` for each query that times out or loses its connection, even if its caller has stopped waiting, until
+   * the returned function is called. `Tenant.ping` fails while that keeps happening. Without this member, the library counts
+   * the attempts that fail with `Unavailable` or `CommitUnknown` and without a `code`.
+   */
+  readonly onLostQuery?: ((listener: (error: BackendError) => void) => () => void) | undefined
   readonly inspection?: Inspection | undefined
 }>()("effect-dgen/Backend") {}

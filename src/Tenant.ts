@@ -43,6 +43,7 @@ import { checkPath } from "./internal/store/tenant/path.ts"
 import { CurrentPendingReplies, PendingReplies } from "./internal/store/tenant/pendingReplies.ts"
 import { CurrentProcessHeartbeat, ProcessHeartbeat } from "./internal/store/tenant/processHeartbeat.ts"
 import { CommitMarkers, Probe } from "./internal/store/tenant/processTables.ts"
+import { Readiness } from "./internal/store/tenant/readiness.ts"
 import * as ShortRun from "./internal/store/tenant/runUntilIdle.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "./internal/store/tenant/service.ts"
 import { CurrentTenantStarter, makeTenantStarter } from "./internal/store/tenant/tasks.ts"
@@ -92,6 +93,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
   const keyspace = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
   const context = yield* Effect.context<never>()
   const heartbeat = yield* closedWithScope(new ProcessHeartbeat(keyspace, instance, captureContext(context)))
+  const readiness = yield* Readiness.acquire(backend, heartbeat.context)
   const commitMarkers = backend.commitCanBeUnknown
     ? new CommitMarkerPool(CommitMarkers.in(prefix, [instance]).prefix, heartbeat)
     : undefined
@@ -102,7 +104,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     epoch,
     stop: Effect.suspend(() => Scope.close(scope, Exit.void))
   })
-  const base = { ...keyspace, commitMarkers, recovery }
+  const base = { ...keyspace, commitMarkers, readiness, recovery }
   const logTrimmer = yield* closedWithScope(new LogTrimmer(base, context))
   const activityRecorder = yield* closedWithScope(new ActivityRecorder(base, captureContext(context)))
   let enqueues: Effect.Effect<void> = Effect.void
@@ -234,6 +236,10 @@ export const transact = <A, E>(
  * overloaded process stays ready. It fails with `BackendError` if the store has been unavailable for 30 seconds, so give it
  * the timeout of your probe.
  *
+ * It also fails, at once and with the reason `Unavailable`, while the queries of the backend layer keep timing out or losing
+ * their connection although its heartbeats succeed. Errors of the application, conflicts, overload and refusals by the store
+ * do not count. It passes again, without traffic, ten seconds after the last lost query.
+ *
  * **Example** (A readiness check)
  *
  * ```ts import.meta.vitest
@@ -252,6 +258,7 @@ export const transact = <A, E>(
  */
 export const ping: Effect.Effect<void, BackendError, Tenant> = Effect.withFiber(({ context }) => {
   const tenant = Context.getUnsafe(context, CurrentTenant)
+  if (tenant.readiness.error !== undefined) return Effect.fail(tenant.readiness.error)
   const key = Probe.in(tenant.prefix, [tenant.instance]).prefix
   // A read needs no commit marker, whose creation would wait for the commits of others.
   const target = { ...tenant, commitMarkers: undefined }

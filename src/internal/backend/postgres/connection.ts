@@ -83,7 +83,7 @@ class PipelinedQuery implements PgSubmittable {
 }
 
 /** `wasBusy` says whether a query was in flight. */
-type LossListener = (loss: { readonly wasBusy: boolean }) => void
+type LossListener = (loss: { readonly wasBusy: boolean; readonly error: Error }) => void
 
 export class Connection {
   /** Whether the previous owner may have left a transaction open. */
@@ -164,7 +164,7 @@ export class Connection {
   /** Sets the only listener, and calls it at once if the connection is already lost. */
   onLost(listener: LossListener): void {
     this.#onLost = listener
-    if (this.#lostError !== undefined) listener({ wasBusy: false })
+    if (this.#lostError !== undefined) listener({ wasBusy: false, error: this.#lostError })
   }
 
   onNotification(listener: (message: PgNotification) => void): void {
@@ -213,7 +213,7 @@ export class Connection {
     // A pooler would replace the session while the commit still occupies it, so the pool closes that socket later.
     const isCommittingThroughPooler = wasBusy && this.mayCommit && this.sessionId === undefined
     if (!isCommittingThroughPooler) void this.end()
-    this.#onLost?.({ wasBusy })
+    this.#onLost?.({ wasBusy, error })
   }
 
   /** Closes the connection within a time limit, and returns whether the server has closed its end. */

@@ -265,6 +265,7 @@ export const make = Effect.fnUntraced(
       directoryVersion: (prefix) => context.watches.of(partitionOf(prefix))?.checkedVersion,
       notifier: yield* acquireLocalNotifier(storeId),
       timeline,
+      onLostQuery: (listener) => resources.pool.onLostQuery(listener),
       inspection,
       advanceVersion: (version) => {
         const statement = { text: `SELECT ${context.schema}.advance_version($1)`, values: [String(version)] }

@@ -22,7 +22,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { DriverLog } from "../shared/driverLog.ts"
 import { closedError } from "../shared/errors.ts"
 import { type Connection, QUERY_TIMEOUT_SECONDS, type Row, type Statement } from "./connection.ts"
-import { ConnectionLost, isTooManyConnections } from "./errors.ts"
+import { ConnectionLost, isTooManyConnections, toBackendError, toServerError } from "./errors.ts"
 import { IdleConnections } from "./idleConnections.ts"
 import { LostSessions } from "./sessions.ts"
 
@@ -114,6 +114,7 @@ export class ConnectionPool {
   readonly #idle = new IdleConnections((connection) => this.#rollBack(connection))
   readonly #closing = new Set<Promise<void>>()
   readonly #lost: LostSessions
+  readonly #lossListeners = new Set<(error: BackendError) => void>()
   readonly #closed = new AbortController()
   /** The number of connections that the server is known to allow. */
   #limit: number
@@ -139,6 +140,11 @@ export class ConnectionPool {
 
   recordCommit(): void {
     this.#idle.recordCommit()
+  }
+
+  onLostQuery(listener: (error: BackendError) => void): () => void {
+    this.#lossListeners.add(listener)
+    return () => this.#lossListeners.delete(listener)
   }
 
   /** Opens the listener's connection, after closing its previous one. */
@@ -277,7 +283,10 @@ export class ConnectionPool {
       isStale: false
     })
     this.#limit = Math.max(this.#limit, this.#usages.size + this.#lost.committingCount)
-    connection.onLost(({ wasBusy }) => this.#remove(connection, wasBusy))
+    connection.onLost(({ error, wasBusy }) => {
+      if (wasBusy) this.#reportLoss(connection, error)
+      this.#remove(connection, wasBusy)
+    })
     this.#release(connection)
   }
 
@@ -315,6 +324,12 @@ export class ConnectionPool {
         "Lower maxConnections, or raise the connection limit of the role, database, server or pooler",
       error
     )
+  }
+
+  /** A query is not lost if the server has answered with an error. Nor is it if its connection was already stale. */
+  #reportLoss({ timeoutSeconds }: Connection, error: Error): void {
+    if (toServerError(error) !== undefined || timeoutSeconds === PING_TIMEOUT_SECONDS) return
+    for (const listener of this.#lossListeners) listener(toBackendError(error, "read"))
   }
 
   #remove(connection: Connection, wasBusy: boolean): void {

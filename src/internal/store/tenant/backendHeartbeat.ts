@@ -43,9 +43,15 @@ import { withAttempt } from "../transaction/service.ts"
 import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
 import type { TransactionTarget } from "../transaction/transactionState.ts"
 import { type WatchLoop, withWatchLoop } from "../transaction/watchLoop.ts"
-import { Heartbeats } from "./processTables.ts"
+import { Heartbeats, identifyProcess } from "./processTables.ts"
 
 const rows = Heartbeats.in(RESERVED_PREFIX, [])
+
+/** The writes in the reserved directory are idempotent, and need no commit marker. */
+export const reservedTarget = (backend: Backend["Service"]): TransactionTarget => {
+  const prefix = RESERVED_PREFIX
+  return { backend, prefix, userPrefix: prefix, services: Context.empty(), commitMarkers: undefined }
+}
 
 const HEARTBEATS_PER_TIMEOUT = 5
 
@@ -104,6 +110,9 @@ export const readRenewal = (tx: Attempt, id: Uint8Array): Effect.Effect<number> 
 export const readSequence = (tx: Attempt, id: string): Effect.Effect<number> =>
   Effect.map(rows.get(tx, [Bytes.fromLatin1(id)], "snapshot"), (row) => row?.sequence ?? 0)
 
+/** Reads the heartbeats of the whole store. */
+export const readHeartbeats = (tx: Attempt) => rows.range(tx, { limit: MAX_ROWS_PER_SWEEP, snapshot: true })
+
 type Peers = ReadonlyArray<readonly [id: string, peer: Peer]>
 
 interface PeerSequences {
@@ -135,6 +144,8 @@ const heartbeatsOf = memoize((backend: Backend["Service"]) =>
 
 export class BackendHeartbeat {
   id = ""
+  /** Set while the layer keeps losing queries (`readiness.ts`). */
+  unreadySinceMillis: number | undefined
   readonly #target: TransactionTarget
   readonly #clock: Clock.Clock
   readonly #users = new Set<HeartbeatUser>()
@@ -150,9 +161,7 @@ export class BackendHeartbeat {
   #sweptMillis = -Infinity
 
   constructor(backend: Backend["Service"], clock: Clock.Clock) {
-    // A heartbeat is idempotent and needs no commit marker.
-    const prefix = RESERVED_PREFIX
-    this.#target = { backend, prefix, userPrefix: prefix, services: Context.empty(), commitMarkers: undefined }
+    this.#target = reservedTarget(backend)
     this.#clock = clock
   }
 
@@ -191,6 +200,12 @@ export class BackendHeartbeat {
       })
       return Effect.ensuring(awaitStoreDuringShutdown(this.#target.backend, run), check)
     })
+  }
+
+  /** Writes the row out of turn, in one attempt. */
+  get writeNow(): Effect.Effect<void, BackendError> {
+    const write = (tx: Attempt) => Effect.sync(() => this.#write(tx))
+    return runTransaction(this.#target, write, { workClass: "liveness", isPoll: true, maxAttempts: 1 })
   }
 
   knows(id: string): boolean {
@@ -370,12 +385,13 @@ export class BackendHeartbeat {
   }
 
   #write(tx: Attempt): void {
-    const { id } = this
+    const { id, unreadySinceMillis: sinceMillis } = this
     const previous = this.#storedId
     if (previous !== undefined && previous !== id) rows.clear(tx, [Bytes.fromLatin1(previous)])
     this.#storedId = id
     this.#sequence++
-    rows.set(tx, [Bytes.fromLatin1(id)], { sequence: this.#sequence, renewedMillis: tx.timeMillis })
+    const unready = sinceMillis === undefined ? undefined : { unready: { ...identifyProcess(), sinceMillis } }
+    rows.set(tx, [Bytes.fromLatin1(id)], { sequence: this.#sequence, renewedMillis: tx.timeMillis, ...unready })
     tx.isAwaited = this.#peers.size > 0
   }
 }
@@ -401,7 +417,7 @@ const makeWatch = (id: string, peer: Peer): WatchRequest => {
 
 /** Deletes the rows of crashed processes. A live layer whose row is deleted by mistake writes it again. */
 const sweep = (tx: Attempt): Effect.Effect<void> =>
-  Effect.map(rows.range(tx, { limit: MAX_ROWS_PER_SWEEP, snapshot: true }), (all) => {
+  Effect.map(readHeartbeats(tx), (all) => {
     for (const { rawKey, value } of all) {
       if (value === undefined || tx.timeMillis - value.renewedMillis > ROLE_EXPIRY_MILLIS) tx.clear(rawKey)
     }

@@ -38,7 +38,7 @@ import { runTransaction } from "../transaction/retryLoop.ts"
 import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
 import * as Heartbeat from "./backendHeartbeat.ts"
 import { processesPrefix, registryPrefix } from "./layout.ts"
-import { Process, type ProcessRecord, Records, Roles } from "./processTables.ts"
+import { identifyProcess, Process, type ProcessRecord, Records, Roles } from "./processTables.ts"
 
 const RENEWAL_MILLIS = 10 * 60_000
 
@@ -52,9 +52,6 @@ const SWEEP_GRACE_MILLIS = 1_000
 
 /** Maximum number of roles in one read. */
 const MAX_ROLES = 10_000
-
-/** `node:os` is loaded on demand, so that a tenant layer also runs on platforms without it. */
-const readHostname = (): string => globalThis.process?.getBuiltinModule?.("node:os").hostname() ?? ""
 
 const recordOf = (tenant: Uint8Array, instance: Uint8Array) => Records.in(tenant, [instance])
 
@@ -168,8 +165,7 @@ export class ProcessHeartbeat {
 
   /** Returns the value of the record. */
   encode(renewedMillis: number): Uint8Array {
-    const pid = globalThis.process?.pid ?? 0
-    const record = { hostname: readHostname(), pid, startedMillis: this.#startedMillis, renewedMillis }
+    const record = { ...identifyProcess(), startedMillis: this.#startedMillis, renewedMillis }
     const namesHeartbeat = this.hasRoles && !this.#isClosed
     return Records.value.encode(namesHeartbeat ? { ...record, heartbeat: Bytes.fromLatin1(this.shared.id) } : record)
   }

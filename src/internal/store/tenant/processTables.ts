@@ -7,6 +7,12 @@ import { INSTANCE_ID_BYTES } from "../table/limits.ts"
 import * as Table from "../table/table.ts"
 import * as Value from "../table/value.ts"
 
+/** `node:os` is loaded on demand, so that a tenant layer also runs on platforms without it. */
+export const identifyProcess = () => ({
+  hostname: globalThis.process?.getBuiltinModule?.("node:os").hostname() ?? "",
+  pid: globalThis.process?.pid ?? 0
+})
+
 const RecordSchema = Schema.Struct({
   hostname: Schema.String,
   pid: Schema.Int,
@@ -34,8 +40,14 @@ export const Records = Table.make(Process, "record", {
 
 export const Heartbeats = Table.make(Table.Library, "heartbeat", {
   key: [id],
-  value: Value.schema(Schema.Struct({ sequence: Schema.Int, renewedMillis: Value.Time })),
-  about: "The heartbeat of a backend layer. These rows are in the reserved directory, and not in a tenant."
+  value: Value.schema(Schema.Struct({
+    sequence: Schema.Int,
+    renewedMillis: Value.Time,
+    /** Names its process, because one without roles is not in the registry. */
+    unready: Schema.optionalKey(Schema.Struct({ hostname: Schema.String, pid: Schema.Int, sinceMillis: Value.Time }))
+  })),
+  about:
+    "The heartbeat of a backend layer, and whether it is unready. These rows are in the reserved directory, and not in a tenant."
 })
 
 export const CommitMarkers = Table.make(Process, "commit", {
@@ -59,7 +71,7 @@ export const ReplyWatch = Table.make(Process, "watch", {
 export const Probe = Table.make(Process, "probe", {
   key: [],
   value: Value.bytes,
-  about: "Written or cleared only to test a connection to the store."
+  about: "Written or cleared only to test a connection to the store. The reserved directory has one, with an empty id."
 })
 
 /** The roles are outside the space of their process, so that tools need not scan processes that have none. */

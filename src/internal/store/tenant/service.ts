@@ -12,6 +12,7 @@ import type { EnqueueBatcher } from "./enqueueBatcher.ts"
 import type { KeyWatcher } from "./keyWatcher.ts"
 import type { PendingReplies } from "./pendingReplies.ts"
 import type { ProcessHeartbeat } from "./processHeartbeat.ts"
+import type { Readiness } from "./readiness.ts"
 
 /**
  * The tenant in which transactions, servers and jobs run. Provide it with `Tenant.layer`; it cannot be implemented by hand.
@@ -39,6 +40,7 @@ export interface TenantRuntime extends TransactionTarget {
   /** Watches the keys to which this layer has subscriptions. */
   readonly keyWatcher: KeyWatcher
   readonly heartbeat: ProcessHeartbeat
+  readonly readiness: Readiness
   readonly recovery: Recovery
   readonly waitingRequests: WaitingRequests
   readonly writes: { count: number }

@@ -50,6 +50,10 @@ export const isCausedByTransaction = (error: BackendError): boolean =>
 export const isStoreFailure = (error: unknown): boolean =>
   isBackendError(error) && !isConflict(error) && !exceedsStoreLimits(error)
 
+/** Returns whether the store has not answered. An answer, such as a refusal, has one of the store's codes. */
+export const isLostQuery = ({ reason }: BackendError): boolean =>
+  (reason._tag === "Unavailable" || reason._tag === "CommitUnknown") && reason.code === undefined
+
 /** Returns whether a value is the error of a transaction that gave up under contention, which is never a crash. */
 export const isConflict = (error: unknown): boolean => isBackendError(error) && error.reason._tag === "Conflict"
 

@@ -148,6 +148,7 @@ const retryLoop = Effect.fnUntraced(function*<A, E>(
     if (outcome._tag === "Done") return yield* outcome.exit
 
     const decision = decideRetry(state, outcome)
+    state.target.readiness?.recordError(outcome.error)
     yield* recordStoreError(state.target.backend, outcome.error)
     switch (decision._tag) {
       case "GiveUp":

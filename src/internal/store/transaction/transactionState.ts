@@ -38,6 +38,8 @@ export interface TransactionTarget extends Keyspace {
   readonly recovery?: RecoveryGate | undefined
   /** Absent for a target on which the application makes no requests. */
   readonly waitingRequests?: WaitingRequests | undefined
+  /** Learns of each attempt that the store has failed. */
+  readonly readiness?: { recordError(error: BackendError): void } | undefined
   /** Counts the attempts that have written, except those of polls. */
   readonly writes?: { count: number } | undefined
 }

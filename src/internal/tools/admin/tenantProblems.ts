@@ -35,6 +35,7 @@ import { projectionOperations, type ProjectionRow } from "./projections.ts"
 import { type PageReader, runTransaction } from "./scan.ts"
 import { serverPageReader } from "./serverList.ts"
 import { readDefinitionNames } from "./serverScan.ts"
+import { readUnreadyProblems } from "./unreadyProblems.ts"
 import { readStopCause, STOP_REMEDIES } from "./workflowDetail.ts"
 import { readExecutionRows } from "./workflowList.ts"
 
@@ -43,6 +44,7 @@ import { readExecutionRows } from "./workflowList.ts"
  *
  * - `blockedVacuum`: on PostgreSQL, a session, a prepared transaction, a standby or a replication slot has kept vacuum from
  *   removing dead rows for longer than `olderThan`. Every 100 later transactions also count as a second.
+ * - `unreadyProcess`: a process of the store fails `Tenant.ping`, because it keeps losing queries while its heartbeats succeed.
  * - `noHost`: a definition has overdue timers, and no live process hosts it.
  * - `overloaded`: a process has rejected calls to a definition with `Overloaded` within the last ten seconds.
  * - `blockedBackfill`: an index is not ready, because some servers cannot be indexed or no live host declares its version.
@@ -64,6 +66,7 @@ export interface TenantProblem extends
   Problem<
     | StuckReason
     | "blockedVacuum"
+    | "unreadyProcess"
     | "overloaded"
     | "blockedBackfill"
     | "failingProjection"
@@ -429,6 +432,7 @@ export const findProblems = Effect.fnUntraced(function*(
   const ofProjection = (row: ProjectionRow) => Effect.succeed(projectionProblems(row, context))
   const found = yield* Effect.all([
     Effect.flatMap(ofStore, Effect.filter(({ subject }) => mayRead(subject))),
+    Effect.flatMap(runTransaction(readUnreadyProblems), Effect.filter(({ subject }) => mayRead(subject))),
     Effect.filter(overloadProblems(registry, nowMillis), ({ subject }) => mayRead(subject)),
     ...names.map((definition) => searchDefinition(definition, context)),
     collectVisible(context, problemReader(projectionOperations.list.call, ofProjection), subjectOf),
