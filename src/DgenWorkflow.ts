@@ -125,7 +125,8 @@ const RULES = {
  *
  * If the store is fenced for a migration, closed or corrupt, or the tenant was removed, `execute` and the other operations
  * fail with that `BackendError`. Effect's signatures cannot declare it, so test for it with `BackendError.isBackendError`
- * in a handler of all errors. It says nothing about the execution, which may still succeed.
+ * in a handler of all errors. It says nothing about the execution, which may still succeed. In an overloaded process they can also
+ * fail with the reason `TooManyRequests`, and then have had no effect.
  *
  * **Example** (Running a workflow)
  *

@@ -4,9 +4,10 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Metric, Schema, type Scope } from "effect"
 import { Admin, DgenProxy, DgenProxyServer, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
-import { HttpClient, HttpRouter } from "effect/http"
+import { HttpClient, HttpRouter, HttpServer } from "effect/http"
 import { HttpApi, HttpApiBuilder } from "effect/http-api"
 import { RpcTest } from "effect/rpc"
+import { execFileSync } from "node:child_process"
 import { parseOverloadRow } from "../../../src/internal/store/tenant/overloadReport.ts"
 import { memoryWithCommitHook } from "../../support/driver.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
@@ -160,5 +161,21 @@ it.live(
     assert.deepInclude(error, expected)
     assert.strictEqual(DgenPromise.httpStatus(error), 503)
     assert.lengthOf(logs.lines, 1)
+  }))
+)
+
+it.live(
+  "a call is not sent if its client has left before a busy process accepted the connection",
+  withFixture(Effect.fnUntraced(function*() {
+    const server = yield* Layer.build(HttpLive)
+    const { address } = yield* Effect.provide(HttpServer.HttpServer, server)
+    const request = "POST /buy/public HTTP/1.1\r\nHost: shop\r\nContent-Length: 0\r\n\r\n"
+    const send = `const socket = net.connect(process.argv[1], "127.0.0.1").end(process.argv[2], () => socket.destroy())`
+    // This process accepts nothing until the child has ended.
+    execFileSync(process.execPath, ["-e", send, String((address as { port: number }).port), request])
+    yield* Effect.provide(HttpClient.get("/unknown"), server)
+    const { cast, queueLength } = yield* client
+    yield* cast("Block")
+    assert.strictEqual(yield* queueLength, 1)
   }))
 )

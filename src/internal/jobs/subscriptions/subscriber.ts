@@ -21,6 +21,7 @@ import { recognizeCopies } from "../../base/runtime/acrossCopies.ts"
 import * as Feed from "../../store/tenant/feed.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { runTransaction } from "../../store/transaction/retryLoop.ts"
+import { AS_REQUEST } from "../../store/transaction/transactionState.ts"
 import { damagedRowError, JobNotFound } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
 import { getJobKeys, type JobTypeModel } from "../definition/model.ts"
@@ -91,7 +92,8 @@ export class JobSubscriber {
       const source = jobSource(tenant, model, id)
       const initial = yield* runTransaction(
         tenant,
-        (tx) => Effect.flatMap(tx.get(source.key, "snapshot"), (bytes) => source.load(tx, bytes, undefined))
+        (tx) => Effect.flatMap(tx.get(source.key, "snapshot"), (bytes) => source.load(tx, bytes, undefined)),
+        AS_REQUEST
       )
       if (initial === DAMAGED) return yield* Effect.die(damagedRowError(model.type, id))
       if (initial === REMOVED) return yield* new JobNotFound({ type: model.type, id })

@@ -46,7 +46,8 @@ import { readExecutionRows } from "./workflowList.ts"
  *   removing dead rows for longer than `olderThan`. Every 100 later transactions also count as a second.
  * - `unreadyProcess`: a process of the store fails `Tenant.ping`, because it keeps losing queries while its heartbeats succeed.
  * - `noHost`: a definition has overdue timers, and no live process hosts it.
- * - `overloaded`: a process has rejected calls to a definition with `Overloaded` within the last ten seconds.
+ * - `overloaded`: a process has rejected calls to a definition with `Overloaded` within the last ten seconds. If the subject is
+ *   the store, its transactions, reads or casts have waited for too long or were rejected.
  * - `blockedBackfill`: an index is not ready, because some servers cannot be indexed or no live host declares its version.
  * - `failingProjection`: the latest batch of a projection has failed.
  * - `laggingProjection`: a projection has not consumed an event that is older than `olderThan`.
