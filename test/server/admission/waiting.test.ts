@@ -1,4 +1,4 @@
-/** Tests that a call does not keep waiting for admission after its handle or layer has closed, or for another tenant. */
+/** Tests that a call does not keep waiting for admission after its handle or layer has closed, nor for work that is stuck. */
 import { assert, it } from "@effect/vitest"
 import { Clock, Effect, Exit, Fiber, Latch, Layer, Schema, Scope } from "effect"
 import { type Backend, DgenServer, Tenant, Transaction } from "effect-dgen"
@@ -79,3 +79,31 @@ test("tenants whose commits are blocked keep no call or transaction of another t
   yield* Effect.all([latch.close, Effect.forkChild(first), Effect.forkChild(second), Effect.sleep(100)])
   assert.deepStrictEqual(yield* Effect.timeout(healthy, "1 second"), { answered: 300 })
 })
+
+const shop = Layer.provideMerge(Cart.layerHost(Cart.behaviour(behaviour)), Tenant.layer(["shop"]))
+
+const buy = (name: string) => Effect.flatMap(Cart.client({ tuid: [name] }), (cart) => cart.call("Buy"))
+
+const write = (name: string) => Tenant.transact(Transaction.set([name], Uint8Array.of(1)))
+
+type Work = Effect.Effect<unknown, unknown, Tenant.Tenant>
+
+/** Work that is stuck, and other work of the same tenant that must not wait for it. */
+const NEIGHBOURS: Record<string, readonly [stuck: Work, other: Work]> = {
+  "blocked transactions keep no health check out": [write("blocked"), Tenant.ping],
+  "blocked transactions keep no call out": [write("blocked"), buy("other")],
+  "transactions that sleep keep no other transaction out": [Tenant.transact(Effect.sleep("3 seconds")), write("other")],
+  "the calls to a blocked server keep no call to another server out": [buy("blocked"), buy("other")]
+}
+
+for (const [title, [stuck, other]] of Object.entries(NEIGHBOURS)) {
+  test(title, function*(latch) {
+    const tenant = yield* Layer.build(shop)
+    yield* Effect.all([
+      latch.close,
+      Effect.forkChild(Effect.provide(burst(300, () => stuck), tenant)),
+      Effect.sleep(100)
+    ])
+    assert.deepStrictEqual(yield* Effect.timeout(Effect.provide(burst(1, () => other), tenant), 500), { answered: 1 })
+  })
+}

@@ -72,11 +72,28 @@ test("priority messages, info messages and health checks pass the calls that wai
   assert.isAbove((yield* Fiber.join(calls)).Overloaded!, 0)
 })
 
-test("a caller sends fewer calls to a server that answers none in time", "nightly", function*(fleet) {
+test("a caller sends fewer calls to a server that answers none in time", "gate", function*(fleet) {
   yield* fleet.start("1+1", new LimitedStore(Infinity))
   fleet.store.keysPerSecond = 150
   yield* Effect.asVoid(offer(200, 20, fleet.add(1)))
   assert.hasAllKeys(yield* Effect.flatten(offer(200, 5, fleet.add(1))), ["answered", "Overloaded"])
+})
+
+test("the calls of many tenants together are limited, so those that are sent are answered", "gate", function*(fleet) {
+  yield* fleet.start("1x")
+  const open = (id: number) =>
+    Layer.build(Layer.provideMerge(Layer.fresh(fleet.layerHost), Tenant.layer([`tenant ${id}`])))
+  const tenants = yield* fleet.run(Effect.forEach(Array.range(0, 11), open))
+  yield* Effect.sleep("2 seconds")
+  fleet.store.keysPerSecond = 1_500
+  const add = (id: number) =>
+    Effect.provide(Effect.flatMap(client(id), (server) => server.call("Add", -1)), tenants[id % tenants.length]!)
+  assert.hasAllKeys(yield* fleet.run(burst(1_500, add)), ["answered", "Overloaded"])
+})
+
+test("a caller sends no more calls than the hosts in another process can answer", "gate", function*(fleet) {
+  yield* fleet.start("1+1", new LimitedStore(Infinity))
+  assert.hasAllKeys(yield* burst(1_500, fleet.add()), ["answered", "Overloaded"])
 })
 
 it.effect("under a manual clock, no call waits for time", () =>

@@ -145,7 +145,36 @@ test("calls to servers that nobody has started keep no call to a started server 
   yield* assertServes(20, 3, () => fleet.addTo(Started.client({ tuid: [0] })))
 })
 
-test("a call to an idle started server overtakes the casts of the others", "nightly", function*(fleet) {
+test("calls whose replies are deferred keep no call to their server out", "gate", function*(fleet) {
+  yield* fleet.start("1+1")
+  yield* Effect.forkChild(burst(200, () => fleet.run(call(0, "Defer"))))
+  yield* Effect.sleep("2 seconds")
+  yield* assertServes(1, 1, () => fleet.addTo(client(OTHER)))
+})
+
+test("a stream of calls to crashing servers keeps no other call out", "gate", function*(fleet) {
+  fleet.store.keysPerSecond = 50_000
+  yield* fleet.start("1+1")
+  yield* Effect.forkChild(offer(400, 2, (id) => fleet.run(call(id, "Crash"))))
+  yield* assertServes(1, 2, () => fleet.addTo(client(0), { timeout: "1 second" }))
+})
+
+test("a stream of calls that wait for maxLocked keeps no other call out", "gate", function*(fleet) {
+  fleet.store.keysPerSecond = 50_000
+  yield* fleet.start("1+1")
+  yield* Effect.forkChild(offer(400, 5, (id) => fleet.run(call(id, "Lock"))))
+  yield* assertServes(1, 5, () => fleet.addTo(client(0), { timeout: "1 second" }))
+})
+
+test("a stream of calls to servers that nobody has started keeps no other call out", "gate", function*(fleet) {
+  fleet.store.keysPerSecond = 50_000
+  yield* fleet.start("1+1")
+  yield* runIn((yield* fleet.spawn(Layer.empty)).context, Started.start(fleet.started, { tuid: [0] }))
+  yield* Effect.forkChild(offer(100, 10, (id) => fleet.addTo(Started.client({ tuid: [1 + id] }))))
+  yield* assertServes(5, 5, () => fleet.addTo(Started.client({ tuid: [0] })))
+})
+
+test("a call to an idle started server overtakes the casts of the others", "gate", function*(fleet) {
   fleet.store.keysPerSecond = 5_000
   yield* fleet.start("1+1")
   const start = (id: number) => Started.start(fleet.started, { tuid: [OTHER + id] })

@@ -23,7 +23,7 @@ test("a tenant's transaction overtakes the spike of another tenant", "gate", fun
   assert.isBelow(written, SIZE / 2)
 })
 
-test("a job overtakes the transactions of another type's handler", "nightly", function*(fleet) {
+test("a job overtakes the transactions of another type's handler", "gate", function*(fleet) {
   yield* fleet.start("1x")
   let written = 0
   yield* startSpike(inJob(fleet, "noisy", burst(SIZE, (id) => Effect.map(write(id), () => written++))))
@@ -31,7 +31,7 @@ test("a job overtakes the transactions of another type's handler", "nightly", fu
   assert.isBelow(written, SIZE / 2)
 })
 
-test("a job's call is not rejected behind calls with a long timeout", "nightly", function*(fleet) {
+test("a job's call is not rejected behind calls with a long timeout", "gate", function*(fleet) {
   yield* fleet.start("1x")
   yield* startImport(fleet)
   yield* inJob(fleet, "caller", Effect.flatMap(client(SIZE), (server) => server.call("Add", -1)))

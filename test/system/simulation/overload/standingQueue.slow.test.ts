@@ -4,7 +4,7 @@ import { Array, Context, Deferred, Effect, Exit, Fiber, Layer, Logger, Schema } 
 import { BackendError, DgenServer, DgenWorkflow, Tenant, Transaction } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
-import { burst, offer, type Request } from "../traffic.ts"
+import { burst, type Counts, offer, type Request } from "../traffic.ts"
 import { assertAllAnswered, assertServes, client, type Fleet, inJob, runIn, tenant, test } from "./fleet.ts"
 
 const write = (id: number) => Tenant.transact(Transaction.set(["other", id], new Uint8Array(1_000)))
@@ -26,7 +26,11 @@ const reasonOf = (error: unknown) => BackendError.isBackendError(error) ? error.
 
 class Clerk extends DgenServer.Service<Clerk>()("Clerk", {
   state: Schema.Int,
-  messages: { Act: DgenServer.cast(), Lock: DgenServer.cast({ locks: true }) },
+  messages: {
+    Act: DgenServer.cast(),
+    Lock: DgenServer.cast({ locks: true }),
+    File: DgenServer.cast({ payload: Schema.Uint8Array })
+  },
   actions: { Work: {} }
 }) {}
 
@@ -34,7 +38,8 @@ const clerk = Clerk.behaviour({
   init: Effect.succeed(0),
   handlers: {
     Act: (_, state) => DgenServer.noReply(state, [Clerk.action("Work", {})]),
-    Lock: (_, state) => DgenServer.lock(state)
+    Lock: (_, state) => DgenServer.lock(state),
+    File: (_, state) => DgenServer.noReply(state)
   }
 })
 
@@ -111,7 +116,7 @@ for (const [kind, request] of Object.entries(REQUESTS)) {
       fleet.store.keysPerSecond = 1_000
       const order: Array<number> = []
       const send = (id: number) => Effect.map(request(id), () => order.push(id))
-      const done = yield* Deferred.make<Effect.Success<ReturnType<typeof burst>>>()
+      const done = yield* Deferred.make<Counts>()
       const work = Effect.asVoid(Deferred.into(Effect.andThen(exhaustBudget, burst(600, send)), done))
       yield* start(fleet, work) as Effect.Effect<unknown, unknown>
       assertAllAnswered(yield* Deferred.await(done))
@@ -121,10 +126,10 @@ for (const [kind, request] of Object.entries(REQUESTS)) {
 }
 
 test("calls and the casts of a job overtake a standing queue of casts", "gate", function*(fleet) {
-  yield* fleet.start("1x")
+  yield* fleet.start("1+1")
   const flood = yield* Effect.forkChild(offer(1_000, 60, (id) => fleet.run(log(id, id))))
   yield* Effect.sleep("3 seconds")
-  yield* assertServes(5, 1, () => fleet.addTo(client(-1), { timeout: "20 seconds" }))
+  yield* assertServes(5, 1, () => fleet.addTo(client(-1)))
   assertAllAnswered(yield* inJob(fleet, "job", Effect.timeout(burst(200, (id) => log(-2 - id, id)), "5 seconds")))
   yield* Fiber.interrupt(flood)
 })
@@ -141,6 +146,29 @@ test("the casts to a server keep their order in a standing queue", "gate", funct
   for (const ids of Map.groupBy(fleet.logged, (id) => id % 200).values()) {
     assert.deepStrictEqual(ids, ids.toSorted((a, b) => a - b))
   }
+})
+
+test("a large cast is written while calls keep coming", "gate", function*(fleet) {
+  Object.assign(fleet.store, { keysPerSecond: Infinity, roundTripMillis: 20 })
+  yield* fleet.start("1+1")
+  const calls = yield* Effect.forkChild(offer(200, 60, fleet.add()))
+  yield* Effect.sleep(200)
+  const cast = Effect.flatMap(Clerk.client({ tuid: [0] }), (server) => server.cast("File", new Uint8Array(2_000_000)))
+  assertAllAnswered(yield* fleet.run(burst(1, () => Effect.timeout(cast, "1 second"))))
+  yield* Fiber.interrupt(calls)
+})
+
+test("the call of an action does not wait behind a burst of calls", "gate", function*(fleet) {
+  yield* fleet.start("1x")
+  const done = yield* Deferred.make<Counts>()
+  const call = burst(1, () => Effect.flatMap(client(0), (server) => server.call("Add", -1)))
+  yield* inClerk("Act")(
+    fleet,
+    Effect.asVoid(
+      Effect.all([burst(1_500, fleet.add(1)), Effect.delay(Deferred.into(call, done), 10)], { concurrency: 2 })
+    )
+  )
+  assertAllAnswered(yield* Deferred.await(done))
 })
 
 test("during an outage, the oldest transactions get the store's error while new ones arrive", "gate", function*(fleet) {
