@@ -165,31 +165,6 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "a host that loses two conflicts in a row enqueues its calls",
-      Effect.gen(function*() {
-        const outcomes: Array<string> = []
-        const gate = Latch.makeUnsafe()
-        const before = (request: Backend.CommitRequest) => {
-          if (outcomes.includes("enqueued")) return Effect.void
-          if (writes(request, "item")) return Effect.sync(() => void outcomes.push("enqueued"))
-          if (!writes(request, "header")) return Effect.void
-          return Effect.andThen(gate.await, () => (outcomes.push("conflict"), Effect.fail(conflict)))
-        }
-        let runs = 0
-        const { book } = yield* start("host", { hooks: { before }, onRun: () => runs++ })
-        const calls = Effect.forEach(["1", "2", "3"], (line) => book.call("Add", line), { concurrency: "unbounded" })
-        const fiber = yield* Effect.forkChild(calls)
-        yield* Effect.andThen(untilTrue(() => runs > 0), gate.open)
-        yield* Fiber.join(fiber)
-        assert.deepStrictEqual([outcomes, yield* linesOf(book)], [["conflict", "conflict", "enqueued"], [
-          "1",
-          "2",
-          "3"
-        ]])
-      })
-    )
-
-    test(
       "a guest leaves a large state to the host",
       Effect.gen(function*() {
         yield* start("host")

@@ -349,7 +349,7 @@ storeSuite((name, backend) => {
       assert.deepStrictEqual(yield* sum, [99, 101, 100])
     })
 
-    gen("a transfer between cached servers is one commit that reads only their headers", function*() {
+    gen("a transfer between cached servers is one commit that reads only their headers and backoff keys", function*() {
       const { add } = makeBank()
       const counts = { commits: 0, gets: 0, ranges: 0 }
       const tenant = yield* interceptedTenant({
@@ -363,7 +363,7 @@ storeSuite((name, backend) => {
       yield* Effect.sleep("1 second")
       Object.assign(counts, { commits: 0, gets: 0, ranges: 0 })
       yield* transfer
-      assert.deepStrictEqual(counts, { commits: 1, gets: 2, ranges: 0 })
+      assert.deepStrictEqual(counts, { commits: 1, gets: 4, ranges: 0 })
     })
   })
 })

@@ -10,8 +10,8 @@
  * interleave, and the commit writes the row once.
  *
  * 1. The stored row decides the form. A missing row is an empty packed agenda.
- * 2. An agenda is split when its timers do not fit, or when transactions contend for its row (`access.ts`). It is packed
- *    again only while it has no timers.
+ * 2. An agenda is split when its timers do not fit, or for a caller-managed transaction, which cannot wait for its turn
+ *    (`blindWrite.ts`, `overtaken.ts`). It is packed again only while it has no timers.
  * 3. A request to split is a blind write, which leaves the packed timers in the row. The next writer moves them out before
  *    it changes anything. Until then, an id record is newer than a packed timer with that id, and replaces it.
  * 4. Every other write of the row has a read conflict on it, and takes place only if something changes.
@@ -26,7 +26,7 @@ import { notifyAlarm } from "../../queue/notificationLog.ts"
 import { markReady, type ServerRef } from "../../queue/readyIndex.ts"
 import type { ServerSpace } from "../../queue/spaces.ts"
 import * as Table from "../../store/table/table.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt, ContendedObject } from "../../store/transaction/attempt.ts"
 import { alarmKey } from "../storage/alarmIndex.ts"
 import * as TimerStorage from "../timers/storage.ts"
 import {
@@ -40,7 +40,7 @@ import {
 import * as Row from "./row.ts"
 import { type AgendaRow, type FiredTimer, RecordCount } from "./row.ts"
 
-export interface AgendaKeys extends Table.Instance<typeof ServerSpace> {
+export interface AgendaKeys extends ContendedObject, Table.Instance<typeof ServerSpace> {
   readonly agenda: Uint8Array
   readonly header: Uint8Array
   readonly ref: ServerRef
@@ -138,13 +138,6 @@ export class Agenda {
     this.setAlarm(Infinity)
     this.#update({ rechecks: 1 })
     markReady(this.tx, this.keys.ref)
-  }
-
-  /** Removes the request for a pause, and returns its length in milliseconds. */
-  takePause(): number {
-    const { pauseMillis } = this.row
-    if (pauseMillis > 0) this.#update({ pauseMillis: 0 })
-    return pauseMillis
   }
 
   // --- Counts, which are read without a read conflict ---
@@ -250,12 +243,12 @@ export class Agenda {
     })
   }
 
-  /** Carries out a requested split. */
-  completeSplit(): Effect.Effect<void> {
+  /** Splits a packed agenda, or carries out a requested split. */
+  split(): Effect.Effect<void> {
     return Effect.gen({ self: this }, function*() {
       const valid = yield* readCurrent(this.tx, () => this.#withoutReplacedTimers())
       // Another fiber of the transaction can have changed the form during the reads.
-      if (!this.#isSplitPending) return
+      if (this.isSplitComplete) return
       for (const timer of this.row.timers) {
         const isReplaced = !valid.timers.some(({ id }) => id === timer.id)
         if (isReplaced) TimerStorage.untrackMessage(this.tx, this.keys, TimerStorage.toIdRecord(timer))
@@ -297,7 +290,7 @@ export class Agenda {
       tx.clear(RecordCount.prefixOf(keys))
       tx.clear(fenceKey(keys))
       const fired = rows.filter(Table.isIntact).map(({ key: [id], value: { generation } }) => ({ id, generation }))
-      this.#update({ splits: 0, splitUntilMillis: 0, pauseMillis: 0, recordCount: Math.max(0, recordCount), fired })
+      this.#update({ splits: 0, splitUntilMillis: 0, recordCount: Math.max(0, recordCount), fired })
     })
   }
 

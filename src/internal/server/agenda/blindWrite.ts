@@ -1,12 +1,12 @@
 /**
- * Lets a transaction set a timer without a read conflict on the agenda's row. A new timer depends on nothing in the row,
- * so the transaction requests a split in its own commit, and writes the timer into rows of its own.
+ * Lets a caller-managed transaction set a timer without a read conflict on the agenda's row, because the library can neither
+ * retry it nor make it wait for its turn. A new timer depends on nothing in the row, so the transaction requests a split in
+ * its own commit, and writes the timer into rows of its own.
  */
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { markReady } from "../../queue/readyIndex.ts"
 import { alarmKey } from "../storage/alarmIndex.ts"
 import type { Agenda } from "./agenda.ts"
-import { isRowContended } from "./contention.ts"
 import { DAMAGED } from "./row.ts"
 
 /** Each request conflicts with the transaction that carries it out, so their number must be limited. */
@@ -15,9 +15,8 @@ const MAX_PENDING_REQUESTS = 8
 /** A request is as long as the longest row, so a transaction that already has this many bytes makes none. */
 const MAX_SIZE_FOR_REQUESTS = 100_000
 
-/** Returns whether a conflict on the row is likely, or is one that the library could not retry. */
 const shouldAvoidConflict = (agenda: Agenda): boolean => {
-  if (!agenda.tx.isCallerManaged) return isRowContended(agenda)
+  if (!agenda.tx.isCallerManaged) return false
   const isFirstAlarm = agenda.keys.isHosted && agenda.stored === undefined
   return !agenda.isSplitAndSettled && !isFirstAlarm
 }
@@ -40,7 +39,7 @@ export const tryPrepareBlindly = (agenda: Agenda, dueMillis: number): boolean =>
   const isAlarmEarlyEnough = alarmMillis !== undefined && alarmMillis <= dueMillis
   if (!keys.isHosted) {
     agenda.addRequests({ splits: 1 })
-  } else if (tx.isCallerManaged && isAlarmEarlyEnough) {
+  } else if (isAlarmEarlyEnough) {
     tx.addReadConflict(Bytes.singleKeyRange(alarmKey(keys.ref, alarmMillis)))
     agenda.addRequests({ splits: 1 })
   } else {

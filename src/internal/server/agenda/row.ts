@@ -1,7 +1,7 @@
 /**
  * The row of a server's agenda (`agenda.ts`): a head of fixed length, followed by the packed timers as MessagePack.
  *
- * The head begins with little-endian counters, so that a transaction can change them by atomic addition, without a read
+ * The head begins with little-endian counters, so that a caller-managed transaction can change them by atomic addition, without a read
  * conflict. An addition pads or cuts the row to the length of its operand, and makes zeros of a missing row. Zeros are
  * therefore an empty agenda, and bytes after the timers are ignored.
  */
@@ -21,8 +21,6 @@ export interface Requests {
   readonly splits: number
   /** Above zero if the alarm counts as overdue, so that the server's next turn checks its timers and sets it again. */
   readonly rechecks: number
-  /** The time for which the server's next change of a timer should wait, because it starves another transaction. */
-  readonly pauseMillis: number
 }
 
 /** A timer that has fired for the last time, and whose message has not been handled. */
@@ -43,7 +41,6 @@ export interface AgendaRow extends Requests {
 export const EMPTY: AgendaRow = {
   splits: 0,
   rechecks: 0,
-  pauseMillis: 0,
   indexedMillis: undefined,
   splitUntilMillis: 0,
   recordCount: 0,
@@ -55,14 +52,13 @@ export const EMPTY: AgendaRow = {
 const OFFSET = {
   splits: 0,
   rechecks: 4,
-  pauseMillis: 8,
-  hasAlarm: 12,
-  indexedMillis: 13,
-  splitUntilMillis: 21,
-  recordCount: 29,
-  timerCount: 33,
-  bodyLength: 34,
-  body: 38
+  hasAlarm: 8,
+  indexedMillis: 9,
+  splitUntilMillis: 17,
+  recordCount: 25,
+  timerCount: 29,
+  bodyLength: 30,
+  body: 34
 }
 
 /** Maximum size of the row without its key. It is part of the format, because a request cuts a longer row. */
@@ -124,7 +120,6 @@ export const encode = (row: AgendaRow): Uint8Array => {
   const body = encodeBody(row)
   head.setUint32(OFFSET.splits, row.splits, LITTLE_ENDIAN)
   head.setUint32(OFFSET.rechecks, row.rechecks, LITTLE_ENDIAN)
-  head.setUint32(OFFSET.pauseMillis, row.pauseMillis, LITTLE_ENDIAN)
   head.setUint8(OFFSET.hasAlarm, row.indexedMillis === undefined ? 0 : 1)
   head.setFloat64(OFFSET.indexedMillis, row.indexedMillis ?? 0)
   head.setFloat64(OFFSET.splitUntilMillis, row.splitUntilMillis)
@@ -149,7 +144,6 @@ const decode = (bytes: Uint8Array): AgendaRow | undefined => {
   const row: AgendaRow = {
     splits: head.getUint32(OFFSET.splits, LITTLE_ENDIAN),
     rechecks: head.getUint32(OFFSET.rechecks, LITTLE_ENDIAN),
-    pauseMillis: head.getUint32(OFFSET.pauseMillis, LITTLE_ENDIAN),
     indexedMillis: head.getUint8(OFFSET.hasAlarm) === 0 ? undefined : indexedMillis,
     splitUntilMillis,
     recordCount: head.getUint32(OFFSET.recordCount),

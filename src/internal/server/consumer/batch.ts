@@ -47,7 +47,6 @@ import { deadLetterItem } from "../recovery/attempts.ts"
 import type { ServerHeader } from "../storage/header.ts"
 import { acceptTimerMessage } from "../timers/validity.ts"
 import type { BatchResult, ConsumerState } from "./consumerState.ts"
-import { turnGuestsAway } from "./guest.ts"
 import { awaitOrBreakLock } from "./lockWait.ts"
 import { tryClearReadyMarker } from "./readyMarker.ts"
 import { checkTimers, millisUntilNextCheck, shouldCheckTimers } from "./timerCheck.ts"
@@ -85,7 +84,6 @@ const runBatch = Effect.fnUntracedEager(function*(
   recordQueueHead(server, head)
   server.hasBacklog = isLocked || !isEmpty
 
-  if (isEmpty) turnGuestsAway(tx, server)
   let hasFiredTimers = false
   if (isTimerCheckDue || !isBusy) hasFiredTimers = yield* checkTimers(server, tx, consumer, header, isBusy)
   if (hasFiredTimers !== consumer.hasFiredTimers) {
@@ -115,9 +113,10 @@ const readHeaderAndQueue = (server: ServerInstance, tx: Attempt, consumer: Consu
     server.isHosted ? prefetchState(server, tx) : Effect.void,
     prefetchHistory(tx, server),
     prefetchWaitingMarkers(tx, server.keys, consumer.batchLimit),
-    server.isHosted && (isTimerCheckDue || consumer.mayClearMarker)
-      ? tx.prefetch(() => [server.keys.agenda])
-      : Effect.void
+    tx.prefetch(() => {
+      const { agenda, backoff } = server.keys
+      return server.isHosted && (isTimerCheckDue || consumer.mayClearMarker) ? [agenda, backoff] : [backoff]
+    })
   ])
 
 /** Ends the batch of a server that stopped during the reads. */

@@ -197,7 +197,7 @@ export abstract class DirectBatcher {
     const prefetch = () =>
       allReads([
         prefetchHistory(tx, server),
-        tx.prefetch(() => idempotencyPrefetchKeys(server, batch.map(({ input }) => input)))
+        tx.prefetch(() => [server.keys.backoff, ...idempotencyPrefetchKeys(server, batch.map(({ input }) => input))])
       ])
     const source: MessageSource = {
       kind: "direct",

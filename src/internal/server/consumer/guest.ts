@@ -7,14 +7,10 @@
  * 2. A guest neither decodes nor keeps a large state, because every guest would load it again after each change.
  * 3. Other processes change the state all the time. A guest therefore reads it together with the header, unless the
  *    header's read is speculative.
- * 4. Guests cannot starve a host. A host's calls turn them away by being enqueued. Its other work, such as firing timers,
- *    clears the server's backoff key in a separate commit. A guest then conflicts, and enqueues its calls for a while.
  */
 import * as Effect from "effect/Effect"
-import { singleKeyRange } from "../../base/encoding/bytes.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
-import type { ClientTarget } from "../client/target.ts"
 import { prefetchStoredState, type ServerInstance } from "../dispatch/instance.ts"
 import { LARGE_STATE_BYTES } from "../dispatch/largeStates.ts"
 import { latestStateVersion, type ServerHeader } from "../storage/header.ts"
@@ -26,20 +22,6 @@ import {
   undeclaredManifestKeys
 } from "../storage/manifest.ts"
 import { ReadHint } from "../storage/readHint.ts"
-
-/** Number of consecutive conflicts after which a host turns guests away. */
-export const MAX_HOST_CONFLICTS = 2
-
-/**
- * Protects a host's transaction that keeps conflicting and cannot be enqueued. A guest notices the cleared key only during an
- * attempt, so the host repeats this.
- */
-export const turnGuestsAway = (tx: Attempt, { definition, keys, tenant }: ClientTarget): void => {
-  if (!definition.allowsGuests || tx.attemptNumber <= MAX_HOST_CONFLICTS) return
-  // With transactional calls, the transaction has a read conflict on that key itself, so most attempts must leave it alone.
-  const interval = definition.hasTransactionalCalls ? MAX_HOST_CONFLICTS + 1 : 1
-  if (tx.attemptNumber % interval === 0) tenant.cleanupQueue.add(keys.backoff)
-}
 
 /** The servers whose state was large when this process last saw it. */
 const largeServers = new WeakSet<ServerInstance>()
@@ -79,8 +61,7 @@ const mayRunState = (server: ServerInstance, tx: Attempt, header: ServerHeader |
 
 /** Returns whether a guest may run a state. If so, it declares the secrets of what it will store. */
 export const admitGuest = (server: ServerInstance, tx: Attempt, header: ServerHeader | undefined) => {
-  const { definition, keys } = server
-  tx.addReadConflict(singleKeyRange(keys.backoff))
+  const { definition } = server
   if (server.cache === undefined) newServers.record(tx, definition, header === undefined ? "needed" : "unneeded")
   return Effect.flatMapEager(mayRunState(server, tx, header), (mayRun) => {
     if (!mayRun) return Effect.succeed(false)

@@ -34,8 +34,6 @@ class GuestCalls extends DirectBatcher {
   #queuedCalls = 0
   /** The monotonic time of the latest conflict. */
   #conflictMillis: number | undefined = undefined
-  /** Whether the latest attempt of the current batch has assumed the header instead of reading it. */
-  #hasSpeculated = false
 
   skipsAttempt(): boolean {
     const { definition, occupancy } = this.server
@@ -65,22 +63,11 @@ class GuestCalls extends DirectBatcher {
       this.sendToQueue(this.senders)
       return Effect.void
     }
-    this.#hasSpeculated = false
     return this.transact(this.nextBatch(), { runsUserCode: true, workClass: "call", maxAttempts: 1 })
   }
 
   protected precheck(tx: Attempt, prefetch: () => Effect.Effect<unknown>): Precheck {
-    const isRepeated = this.#hasSpeculated && tx.attemptNumber === 1
-    const check = checkAdmitted(this.server, tx, prefetch)
-    this.#hasSpeculated = tx.hasSpeculated
-    if (!isRepeated) return check
-    // The retry loop hides the conflict of a speculative attempt. If the state is unchanged, the host may have caused that
-    // conflict to turn guests away.
-    return Effect.map(check, (header) => {
-      if (header instanceof Blocked || header?.version !== this.server.cache?.version) return header
-      this.#conflictMillis = this.#now()
-      return new Blocked()
-    })
+    return checkAdmitted(this.server, tx, prefetch)
   }
 
   protected onCommitted(result: FinishedBatch | Blocked): void {

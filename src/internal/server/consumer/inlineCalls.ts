@@ -3,7 +3,6 @@
  *
  * 1. The calls run only if the queue is empty and the server is not locked. Otherwise they are all enqueued, in order.
  *    The queue is checked with a snapshot read, so a concurrently enqueued message is ordered after them.
- * 2. A host enqueues its calls after `MAX_HOST_CONFLICTS` in a row. Guests then find a queue, so they cannot starve it.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
@@ -13,13 +12,11 @@ import { allReads } from "../../base/runtime/eager.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { isConflict } from "../../store/transaction/failures.ts"
-import { NOT_IN_TURN } from "../../store/transaction/sharedCommit.ts"
 import { isEnded, prefetchState, type ServerInstance } from "../dispatch/instance.ts"
 import { recordRetry } from "../metrics.ts"
 import type { FinishedBatch } from "../pipeline/model.ts"
 import { Blocked, decodeHeader, type Diagnosis, DirectBatcher, type Precheck } from "./directBatch.ts"
 import { enqueueUnlessKilled, rejectAfterStop, type Sender } from "./directResult.ts"
-import { MAX_HOST_CONFLICTS } from "./guest.ts"
 import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
 import { cancelOnEnd } from "./shutdown.ts"
 
@@ -32,8 +29,6 @@ const MAX_CHECKS_PER_HEAD = 16
 
 class InlineCalls extends DirectBatcher {
   protected readonly keepsQueueOrder = true
-  /** Number of conflicts of the waiting calls in a row. */
-  #conflicts = 0
   /** Number of calls that were enqueued instead and have no reply yet. */
   #queuedCalls = 0
   /** The checks of the queue, while the calls wait for it to drain. */
@@ -69,21 +64,18 @@ class InlineCalls extends DirectBatcher {
     }
     const batch = this.nextBatch()
     // A lone call that conflicts is enqueued. Several calls are retried, because the queue of a started server would
-    // handle them one by one. So is a call that a transaction may have asked to back off (`reservation.ts`).
+    // handle them one by one. So is a call that takes turns with transactional calls (`reservation.ts`).
     const isRetried = this.senders.size > 1 || server.definition.hasTransactionalCalls
     if (!isRetried) return this.transact(batch, { runsUserCode: true, workClass: "call", maxAttempts: 1 })
     const onRetry = (error: BackendError) => this.#recordAttempt(batch, error)
-    return this.transact(batch, { runsUserCode: true, workClass: "call", onRetry, contention: server.contention })
+    return this.transact(batch, { runsUserCode: true, workClass: "call", onRetry })
   }
 
   protected precheck(tx: Attempt, prefetch: () => Effect.Effect<unknown>): Precheck {
-    const { server } = this
-    if (server.definition.allowsGuests && this.#conflicts >= MAX_HOST_CONFLICTS) return Effect.succeed(new Blocked())
-    return checkIdle(server, tx, prefetch)
+    return checkIdle(this.server, tx, prefetch)
   }
 
   protected onCommitted(result: FinishedBatch | Blocked): void {
-    this.#conflicts = 0
     if (result instanceof Blocked) return this.#onBlocked(result)
     // If the batch has acquired the lock, the next calls would be blocked.
     this.server.hasBacklog = result.acquired !== undefined
@@ -96,13 +88,11 @@ class InlineCalls extends DirectBatcher {
     this.#recordAttempt(batch, diagnosis.error)
     const runsAgain = isConflict(diagnosis.error) && this.senders.size > 1
     if (runsAgain) return
-    this.#conflicts = 0
     this.settle(batch, (sender) => enqueueUnlessKilled(this.server, sender))
   }
 
   #recordAttempt(batch: ReadonlyArray<Sender>, error: BackendError): void {
     recordRetry(this.server, error)
-    if (isConflict(error) && error !== NOT_IN_TURN) this.#conflicts++
     for (const sender of batch) sender.wasAttempted = true
   }
 

@@ -6,8 +6,8 @@
  *    This saves a round trip.
  * 2. Any other result resets the streak. A wrong assumption costs an extra run of the handler, so a call speculates
  *    only after `MIN_HIT_STREAK` consecutive hits.
- * 3. A definition with transactional calls never speculates. A speculative attempt is retried without a delay, and is so
- *    short that a transaction that calls the server could never commit between two of them.
+ * 3. A definition with transactional calls never speculates. Those calls change the state, so the assumption would often
+ *    be wrong.
  */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../base/encoding/bytes.ts"
@@ -34,6 +34,7 @@ export const readHeaderAndQueueHead = (server: ServerInstance, tx: Attempt): Eff
     const header = { ...streak.header, version, stateSize: stored?.size, packedState }
     speculate(tx, Bytes.singleKeyRange(keys.header), Header.encode(header))
     speculate(tx, keys.allItems, undefined)
+    speculate(tx, Bytes.singleKeyRange(keys.backoff), undefined)
   }
   return Effect.mapEager(read(), (result) => {
     const [headerBytes, queued] = result

@@ -226,7 +226,11 @@ const releaseBody = Effect.fnUntraced(function*(
   const tx = yield* CurrentAttempt
   const { keys, options } = server
   const { input, lock } = acquired
-  const [headerBytes] = yield* allReads([tx.get(keys.header), prefetchHistory(tx, server)])
+  const [headerBytes] = yield* allReads([
+    tx.get(keys.header),
+    tx.get(keys.backoff, "snapshot"),
+    prefetchHistory(tx, server)
+  ])
   if (headerBytes === undefined) return { _tag: "Finished", result: { _tag: "Killed" } }
   const header = yield* decodeHeaderOrUnreadable(headerBytes)
   const fenced = { _tag: "Fenced", requeued: lock.attempts !== undefined } as const

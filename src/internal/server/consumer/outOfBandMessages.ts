@@ -19,7 +19,6 @@ import type { Limit } from "../dispatch/limit.ts"
 import { recordRetry } from "../metrics.ts"
 import { decodeHeader, type Diagnosis, DirectBatcher, type Precheck } from "./directBatch.ts"
 import type { DirectFailure, MessageProgress, Sender } from "./directResult.ts"
-import { turnGuestsAway } from "./guest.ts"
 import { cancelOnEnd } from "./shutdown.ts"
 
 class OutOfBandMessages extends DirectBatcher {
@@ -44,14 +43,12 @@ class OutOfBandMessages extends DirectBatcher {
       runsUserCode: true,
       // These messages do not wait behind the calls of an overloaded process.
       workClass: "interactive",
-      onRetry: (error) => recordRetry(server, error),
-      contention: server.contention
+      onRetry: (error) => recordRetry(server, error)
     })
   }
 
   protected precheck(tx: Attempt, prefetch: () => Effect.Effect<unknown>): Precheck {
     const { server } = this
-    turnGuestsAway(tx, server)
     const reads = allReads([tx.get(server.keys.header), prefetchState(server, tx), prefetch()])
     return Effect.flatMapEager(reads, ([bytes]) => decodeHeader(server, bytes))
   }

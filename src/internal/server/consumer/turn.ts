@@ -41,8 +41,11 @@ import { type BatchResult, type ConsumerState, maxBatchSize } from "./consumerSt
 import { runWhileLocked } from "./lockWait.ts"
 import { recordWaitingTurn } from "./waitingTurns.ts"
 
-/** Number of transaction attempts after which each further conflict halves the batch. */
-const MAX_CONFLICTS = 2
+/**
+ * Number of transaction attempts after which each further conflict halves the batch. The server's other writers have paused
+ * by then (`reservation.ts`), so the likely cause is a key that one of the handlers reads.
+ */
+const MAX_CONFLICTS = 6
 
 type TurnFailure = HandlerCrash | BackendError
 
@@ -73,9 +76,6 @@ const transactBatch = (server: ServerInstance, consumer: ConsumerState) => {
     runsUserCode: true,
     workClass: consumer.workClass,
     onWait: (slot) => recordWaitingTurn(server, slot),
-    // A hosted server has one consumer. It takes turns with the transactions that call it, and its retry avoids the
-    // conflicts with enqueues.
-    contention: server.isHosted ? undefined : server.contention,
     onRetry: (error, attempts) => prepareRetry(server, consumer, error, attempts)
   })
 }

@@ -29,7 +29,6 @@ import type { LinkedList } from "../../base/runtime/linkedList.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
 import { logError } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
-import { Contention } from "../../store/transaction/contention.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import type { StoreSlot } from "../../store/transaction/storeLoad.ts"
 import { Occupancy } from "../client/occupancy.ts"
@@ -81,7 +80,6 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   readonly permit: Permit
   /** The slot for which a turn waits while it holds `permit`. A caller who waits behind that turn raises it. */
   waitingTurn: StoreSlot | undefined
-  readonly contention: Contention
   /** True if the queue had messages or the server was locked when this process last looked. Calls are then enqueued. */
   hasBacklog: boolean
   /** `undefined` without a `maxQueueLength`. */
@@ -173,7 +171,6 @@ export const make = (
   inFlight: new WaitGroup(),
   permit: new Permit(),
   waitingTurn: undefined,
-  contention: new Contention(),
   hasBacklog: false,
   occupancy: parts.isCallee === true ? undefined : Occupancy.acquire(parts),
   onEnd: undefined,

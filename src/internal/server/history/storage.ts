@@ -169,7 +169,7 @@ const pendingAppends = commitBuffer<Append>("history", (tx, appends) => {
 
 const write = (tx: Attempt, all: ReadonlyArray<Append>): void => {
   // After the writes of an earlier member of a shared commit, a snapshot is valid only if its reads do not conflict.
-  const isReadOnly = !tx.hasWrites && tx.contendedObjects !== undefined && tx.earlier === undefined
+  const isReadOnly = !tx.hasWrites && tx.hasTransactionalCalls && tx.earlier === undefined
   const appends = isReadOnly ? all.filter(({ entries }) => entries[0]!.isCallTx !== true) : all
   if (isReadOnly && appends.length > 0) tx.keepReadConflict(appends[0]!.keys.header)
   const suffix = [Math.floor(tx.timeMillis), tx.attemptId.slice(0, TRANSACTION_ID_BYTES)] as const

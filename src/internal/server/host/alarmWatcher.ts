@@ -246,7 +246,7 @@ export class AlarmWatcher {
         return Effect.map(rows, (rows) => ({ shard, rows, isFull: rows.length === limit, now: tx.timeMillis }))
       }))
     const fire = (keys: ReadonlyArray<Uint8Array>) =>
-      transact(this.#tenant, fireDueAlarms(this.#tenant, this.#definition, this.#indexes, keys))
+      transact(this.#tenant, fireDueAlarms(this.#definition, this.#indexes, keys))
     return Effect.flatMap(runTransaction(this.#tenant, read), (pages) => {
       const due = pages.flatMap(({ isFull, now, rows, shard }) => shard.endRead(rows, isFull, this.#placement(), now))
       if (due.length > 0) this.#scanForLateHosts(pages[0]!.now)

@@ -7,11 +7,9 @@ import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { type IndexKeys } from "../../queue/readyIndex.ts"
-import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { lookAheadOnMiss } from "../../store/transaction/lookAhead.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import { openAgenda } from "../agenda/access.ts"
-import { turnGuestsAway } from "../consumer/guest.ts"
 import type { Behaviour } from "../definition/model.ts"
 import { alarmKey, Alarms } from "../storage/alarmIndex.ts"
 import * as Header from "../storage/header.ts"
@@ -23,7 +21,6 @@ const MAX_FIRED_BYTES = 500_000
 
 /** Fires the timers of the given alarms, as many as fit in one transaction, and marks the remaining servers ready. */
 export const fireDueAlarms = Effect.fnUntraced(function*(
-  tenant: TenantRuntime,
   definition: Behaviour["definition"],
   indexes: IndexKeys,
   alarmKeys: ReadonlyArray<Uint8Array>
@@ -35,11 +32,10 @@ export const fireDueAlarms = Effect.fnUntraced(function*(
   })
   const [entries] = yield* allReads([
     allReads(alarmKeys.map((entryKey) => tx.get(entryKey))),
-    tx.prefetch(() => candidates.flatMap(({ keys }) => keys ? [keys.header, keys.agenda] : []))
+    tx.prefetch(() => candidates.flatMap(({ keys }) => keys ? [keys.header, keys.agenda, keys.backoff] : []))
   ])
   // A missing alarm was moved, or another host has fired it.
   const alarms = candidates.filter((_, index) => entries[index] !== undefined)
-  for (const { keys } of alarms) if (keys !== undefined) turnGuestsAway(tx, { definition, keys, tenant })
   // The servers would otherwise wait for each other's reads.
   if (alarms.length > 1) lookAheadOnMiss(tx, indexes, () => () => fireEach(definition, alarms))
   yield* fireEach(definition, alarms)

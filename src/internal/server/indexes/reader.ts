@@ -125,7 +125,10 @@ export class IndexReader {
       const header = Header.tryDecode(bytes)
       // The entries or a mark show any change of an indexed server, so its header needs no read conflict.
       if (header?.indexes?.includes(this.#index.id)) return "indexed"
-      if (claimant === undefined) tx.addReadConflict(Bytes.singleKeyRange(keys.header))
+      if (claimant === undefined) {
+        tx.addReadConflict(Bytes.singleKeyRange(keys.header))
+        tx.contendFor(keys, "read")
+      }
       const read = header &&
         (yield* Effect.result(Effect.provideService(readState(this.#definition, keys, header), CurrentAttempt, tx)))
       if (read?._tag === "Success") {

@@ -10,13 +10,10 @@ import * as Effect from "effect/Effect"
 import { StateError } from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { formatValue, isInstanceOf } from "../../base/diagnostics/formatValue.ts"
-import { singleKeyRange } from "../../base/encoding/bytes.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { asLocked } from "../../queue/envelope.ts"
 import { markReady } from "../../queue/readyIndex.ts"
 import { TRANSACTION_ID_BYTES } from "../../store/transaction/attempt.ts"
-import { hasWaitList } from "../../store/transaction/reservation.ts"
-import { pauseIfRequested } from "../agenda/pause.ts"
 import { type HeaderChange, save, stop, stopKilled, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
 import { clearHistory } from "../history/storage.ts"
@@ -71,8 +68,7 @@ const writeResult = Effect.fnUntracedEager(function*(
     tx.onCommit.push(onCommit)
   } else {
     tx.onCommit.unshift(onCommit)
-    takeTurns(batch)
-    yield* pauseIfRequested(tx, batch.runner.clock)
+    tx.contendFor(server.keys, "write")
   }
   return { applied, acquired, saved }
 })
@@ -115,14 +111,6 @@ const isCausedByLoadedState = ({ loaded: { state, stored }, server }: Batch, err
   if (error.reason !== "Rejected" || stored === undefined) return false
   const mayBeUnstorable = stored instanceof OutdatedState ? stored.draft === undefined : error.field !== ""
   return mayBeUnstorable && server.codec.preview(server.keys.state, undefined, state) === undefined
-}
-
-/** Makes a batch take turns with the transactions that call its server, or the servers that its handlers called. */
-const takeTurns = ({ server: { definition, keys }, tx }: Batch): void => {
-  if (!definition.hasTransactionalCalls) return
-  if (tx.attemptNumber === 1 && tx.contendedObjects === undefined && !hasWaitList(tx, keys.prefixString)) {
-    tx.addReadConflict(singleKeyRange(keys.backoff))
-  } else tx.contendFor(keys.prefixString, keys.backoff, "write")
 }
 
 /** Runs before the hooks that deliver replies, so that a caller that resumes sees the logs, the metrics and a stop. */

@@ -43,6 +43,7 @@ export const findMessage = Effect.fnUntraced(function*(
   keys: ServerKeys,
   id: string
 ): Effect.fn.Return<FoundMessage | undefined> {
+  tx.contendFor(keys, "write")
   const item = yield* Queue.find(tx, keys, id)
   if (item !== undefined) return { item, message: item.message, attempts: item.attempts }
   const header = Header.tryDecode(yield* tx.get(keys.header))

@@ -79,6 +79,7 @@ export const writeHeader = (tx: Attempt, keys: ServerKeys, next: Header.ServerHe
       return writeHeader(tx, keys, { ...header, packedState: undefined })
     }
   }
+  tx.contendFor(keys, "write")
   tx.set(keys.header, bytes)
   recordChange(tx, keys.header)
   return header

@@ -27,7 +27,6 @@ import * as Queue from "../../queue/queue.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { openAgenda, readAgenda } from "../agenda/access.ts"
 import type { Agenda } from "../agenda/agenda.ts"
-import { findTimerFromOutside } from "../agenda/pause.ts"
 import { sweepExpired } from "../client/markerExpiry.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { sweep } from "../idempotency/records.ts"
@@ -170,7 +169,7 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
       warnings.push("a timer could not be decoded and was deleted")
       continue
     }
-    const record = yield* findTimerFromOutside(agenda, timer.id)
+    const record = yield* agenda.findTimer(timer.id)
     if (!isRecordOf(timer, record)) continue
     bytes += timer.message.length
     const occurrences = timer.recurrence && toOccurrences(timer.recurrence)

@@ -17,7 +17,6 @@ import { signalKey } from "../../store/transaction/watch.ts"
 import { openForTimer, readAgenda } from "../agenda/access.ts"
 import { type Agenda, readCurrent } from "../agenda/agenda.ts"
 import { tryPrepareBlindly } from "../agenda/blindWrite.ts"
-import { findOwnTimer, findTimerFromOutside } from "../agenda/pause.ts"
 import { MAX_VALUE_BYTES } from "../agenda/row.ts"
 import { areCurrentKeys } from "../client/enqueue.ts"
 import { checkPayloadSize } from "../client/payloadErrors.ts"
@@ -55,7 +54,7 @@ export const setTimer = Effect.fnUntraced(function*(
   const isOwn = areCurrentKeys(tx, keys)
   if (!isOwn || keys.wasSplit) {
     const idKeys = spec.id === undefined ? [] : [TimerIds.of(keys).pack([id])]
-    yield* tx.prefetch(() => [keys.agenda, TimerCount.prefixOf(keys), ...idKeys])
+    yield* tx.prefetch(() => [keys.agenda, keys.backoff, TimerCount.prefixOf(keys), ...idKeys])
   }
   const agenda = yield* readAgenda(tx, keys)
   const version = yield* tx.readVersion
@@ -64,7 +63,7 @@ export const setTimer = Effect.fnUntraced(function*(
   const dependsOnOtherTimers = isFull || spec.ifExists === "ignore"
   const isBlind = !isOwn && !dependsOnOtherTimers && tryPrepareBlindly(agenda, due)
   if (!isBlind) yield* openForTimer(agenda, id)
-  let previous = spec.id === undefined ? undefined : yield* findTimer(agenda, id, isOwn)
+  let previous = spec.id === undefined ? undefined : yield* findTimer(agenda, id)
   if (previous !== undefined && spec.ifExists === "ignore") return id
   const isReplacement = previous?.position !== undefined
   if (isFull && !isReplacement) {
@@ -76,7 +75,7 @@ export const setTimer = Effect.fnUntraced(function*(
     if (previous !== undefined) agenda.removeTimer(id, previous)
     yield* agenda.tryPack()
     agenda.staySplit()
-    previous = yield* findTimer(agenda, id, isOwn)
+    previous = yield* findTimer(agenda, id)
   }
   agenda.putTimer(timer, previous)
   if (!keys.isHosted) wakeConsumers(tx, keys)
@@ -84,8 +83,7 @@ export const setTimer = Effect.fnUntraced(function*(
   return id
 })
 
-const findTimer = (agenda: Agenda, id: string, isOwn: boolean) =>
-  readCurrent(agenda.tx, () => isOwn ? findOwnTimer(agenda, id) : findTimerFromOutside(agenda, id))
+const findTimer = (agenda: Agenda, id: string) => readCurrent(agenda.tx, () => agenda.findTimer(id))
 
 /** Returns whether a split agenda is worth packing for its only timer. Packing can conflict, so a retry does not try. */
 const shouldPackFor = ({ isSplit, keys, row, tx }: Agenda, { id, message }: StoredTimer): boolean => {
@@ -108,9 +106,11 @@ export const cancelTimer = Effect.fnUntraced(function*(
 ): Effect.fn.Return<boolean, never, Transaction> {
   const tx = yield* CurrentAttempt
   const isOwn = areCurrentKeys(tx, keys)
-  if (!isOwn || keys.wasSplit) yield* tx.prefetch(() => [keys.agenda, keys.header, TimerIds.of(keys).pack([id])])
+  if (!isOwn || keys.wasSplit) {
+    yield* tx.prefetch(() => [keys.agenda, keys.header, keys.backoff, TimerIds.of(keys).pack([id])])
+  }
   const agenda = yield* openForTimer(yield* readAgenda(tx, keys), id)
-  const record = yield* findTimer(agenda, id, isOwn)
+  const record = yield* findTimer(agenda, id)
   if (record === undefined) return false
   agenda.removeTimer(id, record)
   // A snapshot read of the header suffices: a concurrent termination conflicts on the timer.

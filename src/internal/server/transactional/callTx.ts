@@ -140,7 +140,7 @@ const runCall = (
     })
   })
   const prefetch = allReads([
-    tx.prefetch(() => [server.keys.header, ...undeclaredManifestKeys(tx, definition)]),
+    tx.prefetch(() => [server.keys.header, server.keys.backoff, ...undeclaredManifestKeys(tx, definition)]),
     prefetchHistory(tx, server),
     prefetchState(server, tx)
   ])
@@ -216,7 +216,8 @@ const handleCall = Effect.fnUntraced(function*(
   const states = AttemptStates.of(tx)
   // A concurrent call may have changed the state since the prefetch.
   useCachedState(server, states)
-  tx.contendFor(keys.prefixString, keys.backoff, "read")
+  tx.hasTransactionalCalls = true
+  tx.contendFor(keys, "read")
   const headerBytes = yield* tx.get(keys.header)
   const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
   if (header?.lock !== undefined) {
@@ -233,10 +234,7 @@ const handleCall = Effect.fnUntraced(function*(
   if (Exit.isFailure(reply)) return yield* Effect.fail(new ErrorReply(Cause.squash(reply.cause), batch))
   const { saved } = yield* finishTransaction(batch)
   if (saved.stored !== undefined) states.set({ definition, keys, saved, isContended: server.isCacheContended })
-  if (saved.version !== batch.loaded.header.version) {
-    tx.contendFor(keys.prefixString, keys.backoff, "write")
-    yield* declareSecrets(tx, definition)
-  }
+  if (saved.version !== batch.loaded.header.version) yield* declareSecrets(tx, definition)
   return reply.value
 })
 

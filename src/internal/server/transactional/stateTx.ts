@@ -34,6 +34,7 @@ export const readStates = (
     for (const server of servers) {
       const cycle = caller && findCycle(caller, server, operation)
       if (cycle !== undefined) return Effect.die(cycle)
+      tx.contendFor(server.keys, "read")
     }
     const section = Effect.forEach(
       servers,

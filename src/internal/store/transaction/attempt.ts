@@ -79,8 +79,14 @@ export interface Keyspace {
 
 /** Something that many transactions may change at the same time, such as a server (`reservation.ts`). */
 export interface ContendedObject {
-  /** Holds the request that the object's writers pause. */
-  readonly backoffKey: Uint8Array
+  /** Identifies the object within its tenant layer. */
+  readonly prefixString: string
+  /** The key that holds the request that the object's writers pause. */
+  readonly backoff: Uint8Array
+}
+
+export interface ObjectUse {
+  readonly object: ContendedObject
   readonly isWritten: boolean
 }
 
@@ -118,7 +124,9 @@ export class Attempt {
   scheduler: CountingScheduler | undefined
   /** Gives identities to the work that the running handler, or else the transaction, creates (`identities.ts`). */
   identities: IdentitySource | undefined
-  contendedObjects: Map<string, ContendedObject> | undefined
+  contendedObjects: Map<string, ObjectUse> | undefined
+  /** Whether the attempt has run a handler for a caller. Such attempts take turns even before their first conflict. */
+  hasTransactionalCalls = false
   /** Whether the attempt may use speculative reads, and whether it has used one (`speculation.ts`). */
   maySpeculate = false
   hasSpeculated = false
@@ -254,11 +262,13 @@ export class Attempt {
   }
 
   /** Records that the attempt uses a contended object, so that its transaction takes turns with the object's others. */
-  contendFor(id: string, backoffKey: Uint8Array, access: "read" | "write"): void {
+  contendFor(object: ContendedObject, access: "read" | "write"): void {
     const isWritten = access === "write"
     this.contendedObjects ??= new Map()
-    const objects = this.contendedObjects
-    if (isWritten || !objects.has(id)) objects.set(id, { backoffKey, isWritten })
+    const known = this.contendedObjects.get(object.prefixString)
+    if (known === undefined || (isWritten && !known.isWritten)) {
+      this.contendedObjects.set(object.prefixString, { object, isWritten })
+    }
   }
 
   /**

@@ -1,6 +1,7 @@
 /**
- * Makes the transactions of one process take turns on the objects that they contend for, such as the servers that they
- * call with `callTx`. This is an optimization; the store validates every commit (decision 49).
+ * Makes transactions take turns on the objects that they contend for, which are servers. Those of one process wait in lists,
+ * and those of different processes ask each other to pause. Only progress depends on this, because the store validates every
+ * commit (decision 49).
  *
  * Owner: one transaction of the retry loop, which closes its reservation when it ends.
  *
@@ -17,8 +18,8 @@
  * 5. After a conflict, the object's next transaction keeps its position until it is durable. Where commits are visible
  *    earlier, the store would otherwise reject all the transactions behind it again.
  * 6. A transaction that keeps conflicting requests a pause, by writing its length to the backoff keys of its objects in a
- *    separate commit. Every writer of an object has a read conflict on that key. After a recent conflict, each turn
- *    begins by reading the key and pausing. A transaction that has written or read a request clears it in its commit.
+ *    separate commit. Every writer of an object reads that key with a conflict, and is deferred if it finds a new request.
+ *    It then pauses in its turn. A transaction that has written or obeyed a request clears it in its commit.
  * 7. A turn that lasts longer than `MAX_TURN_MILLIS` ends, so a transaction that waits for something else blocks no other.
  * 8. A transaction that has waited shares its turn with those that wait for nothing else (`sharedCommit.ts`). They keep
  *    their positions, and take no turn of their own until that commit ends.
@@ -28,16 +29,18 @@
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
-import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
 import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { isManualClock, yieldToScheduler } from "../../base/runtime/scheduler.ts"
-import type { Attempt, ContendedObject, Keyspace } from "./attempt.ts"
+import type { Attempt, Keyspace, ObjectUse } from "./attempt.ts"
 import { type Candidate, type Member, runSharedCommit } from "./sharedCommit.ts"
 
 const MAX_TURN_MILLIS = 1_000
+
+/** The calls that wait during a pause have five seconds by default. */
+const MAX_PAUSE_MILLIS = 3_000
 
 /** Maximum size of a shared commit. Each consecutive conflict halves it, because one member's keys may be the cause. */
 const MAX_MEMBERS = 256
@@ -78,6 +81,8 @@ interface WaitList {
   /** The value of `admissions` at the latest conflict. */
   admissionsAtConflict: number
   resumeMillis: number
+  /** The time at which a transaction of this process has last requested a pause. */
+  requestedMillis: number
   /** The wall-clock time before which first attempts are repeated. */
   busyMillis: number
   /** Number of open reservations that have used the list. */
@@ -91,8 +96,29 @@ const getShared = memoize((_services: Keyspace["services"]) => ({
   admissions: 0
 }))
 
-/** Returns whether transactions of this process have recently taken turns on an object. */
-export const hasWaitList = ({ keyspace }: Attempt, id: string): boolean => getShared(keyspace.services).lists.has(id)
+const NO_PAUSE = Effect.succeed(0)
+
+const toPauseMillis = (value: Uint8Array | undefined): number =>
+  value === undefined ? 0 : Math.min(MAX_PAUSE_MILLIS, Counters.decode(value))
+
+const longestPause = (values: ReadonlyArray<Uint8Array | undefined>): number =>
+  values.reduce((longest, value) => Math.max(longest, toPauseMillis(value)), 0)
+
+/** Reads the backoff keys of the objects that an attempt writes. Its body should prefetch them, to save a round trip. */
+export const readRequestedPause = (tx: Attempt): Effect.Effect<number> => {
+  if (tx.contendedObjects === undefined || !tx.hasWrites || tx.failure !== undefined) return NO_PAUSE
+  const reads: Array<Effect.Effect<Uint8Array | undefined>> = []
+  for (const { isWritten, object } of tx.contendedObjects.values()) if (isWritten) reads.push(tx.get(object.backoff))
+  return Effect.mapEager(allReads(reads), longestPause)
+}
+
+/** Returns whether an attempt has a reason to expect contention. Most have none, and are spared the wait lists. */
+export const needsReservation = (tx: Attempt, pauseMillis: number): boolean => {
+  if (tx.contendedObjects === undefined) return false
+  if (pauseMillis > 0 || tx.attemptNumber > 1 || tx.hasTransactionalCalls) return true
+  const { lists } = getShared(tx.keyspace.services)
+  return lists.size > 0 && [...tx.contendedObjects.keys()].some((id) => lists.has(id))
+}
 
 export class Reservation implements Candidate {
   latest: Attempt
@@ -100,7 +126,7 @@ export class Reservation implements Candidate {
   readonly #shared: ReturnType<typeof getShared>
   readonly #clock: Clock.Clock
   /** The objects of all attempts so far. */
-  readonly #objects = new Map<string, ContendedObject & { readonly list: WaitList }>()
+  readonly #objects = new Map<string, ObjectUse & { readonly list: WaitList }>()
   #hasJoined = false
   /** The start of the current turn. */
   #turnMillis = Infinity
@@ -121,14 +147,14 @@ export class Reservation implements Candidate {
     this.#clock = clock
   }
 
-  /** Returns whether an attempt that writes may commit now. Otherwise it must be repeated in the transaction's turn. */
-  admit(tx: Attempt, objects: ReadonlyMap<string, ContendedObject>, isMember: boolean): boolean {
+  /**
+   * Returns whether an attempt that writes may commit now. Otherwise it must be repeated in the transaction's turn.
+   * `pauseMillis` is the result of `readRequestedPause`.
+   */
+  admit(tx: Attempt, pauseMillis: number, isMember: boolean): boolean {
     this.latest = tx
-    for (const { backoffKey, isWritten } of objects.values()) {
-      if (isWritten) tx.addReadConflict(Bytes.singleKeyRange(backoffKey))
-    }
     // A member keeps its position, and joining further lists from there could deadlock.
-    const hasNewObjects = isMember ? false : this.#addObjects(objects)
+    const hasNewObjects = isMember ? false : this.#addObjects(tx.contendedObjects!)
     if (hasNewObjects) {
       this.leave()
       this.#addCommonListIfContended(tx)
@@ -136,6 +162,13 @@ export class Reservation implements Candidate {
     this.#join()
     const all = [...this.#objects.values()]
     const contended = all.filter(({ list }) => list.conflicts > 0)
+    if (pauseMillis > 0 && this.#pauseMillis === 0) {
+      // The request counts as a conflict, so that the next turn pauses. A member's turn has already begun.
+      const nowMillis = monotonicMillis(this.#clock)
+      for (const { list } of all) list.resumeMillis = Math.max(list.resumeMillis, nowMillis)
+      if (isManualClock(this.#clock)) this.#pauseMillis = pauseMillis
+      else if (!isMember) return false
+    }
     if (!isMember) {
       const isEarly = hasNewObjects &&
         (this.#delayMillis() > 0 || all.some(({ list }) => tx.timeMillis < list.busyMillis))
@@ -145,7 +178,7 @@ export class Reservation implements Candidate {
       if (needsTurn && !hasTurn) return false
     }
     if (this.#pauseMillis > 0) {
-      for (const { backoffKey } of all) tx.clear(backoffKey)
+      for (const { object } of all) tx.clear(object.backoff)
     }
     this.#shared.admissions++
     this.#admission = this.#shared.admissions
@@ -267,14 +300,14 @@ export class Reservation implements Candidate {
   }
 
   /** Records the objects of an attempt. Returns whether one of them is new, or is written for the first time. */
-  #addObjects(objects: ReadonlyMap<string, ContendedObject>): boolean {
+  #addObjects(objects: ReadonlyMap<string, ObjectUse>): boolean {
     let hasNewObjects = false
-    for (const [id, object] of objects) {
+    for (const [id, use] of objects) {
       const known = this.#objects.get(id)
-      const isFirstWrite = object.isWritten && known?.isWritten !== true
+      const isFirstWrite = use.isWritten && known?.isWritten !== true
       if (known !== undefined && !isFirstWrite) continue
       hasNewObjects = true
-      this.#objects.set(id, { ...object, list: known?.list ?? this.#openList(id) })
+      this.#objects.set(id, { ...use, list: known?.list ?? this.#openList(id) })
     }
     return hasNewObjects
   }
@@ -291,6 +324,7 @@ export class Reservation implements Candidate {
       conflicts: 0,
       admissionsAtConflict: 0,
       resumeMillis: -Infinity,
+      requestedMillis: -Infinity,
       busyMillis: 0,
       users: 0
     }
@@ -313,6 +347,13 @@ export class Reservation implements Candidate {
     return resumeMillis > monotonicMillis(this.#clock) - RECENT_MILLIS && !isManualClock(this.#clock)
   }
 
+  /** A process that has just needed a pause will lose again, so its next transactions ask after their first conflict. */
+  #isStarving(): boolean {
+    if (this.#conflicts >= STARVATION_CONFLICTS) return true
+    const sinceMillis = monotonicMillis(this.#clock) - RECENT_MILLIS
+    return this.#conflicts > 0 && [...this.#objects.values()].some(({ list }) => list.requestedMillis > sinceMillis)
+  }
+
   #delayMillis(): number {
     const resumeMillis = Math.max(...Array.from(this.#objects.values(), ({ list }) => list.resumeMillis))
     return isManualClock(this.#clock) ? 0 : Math.max(0, resumeMillis - monotonicMillis(this.#clock))
@@ -323,16 +364,17 @@ export class Reservation implements Candidate {
    * requests its own.
    */
   #findOrRequestPause(tx: Attempt): Effect.Effect<number> {
-    const keys = Array.from(this.#objects.values(), ({ backoffKey }) => backoffKey)
-    return Effect.map(allReads(keys.map((key) => tx.get(key))), (values) => {
-      const requested = Math.min(MAX_TURN_MILLIS, Math.max(...values.map(Counters.decode)))
+    const keys = Array.from(this.#objects.values(), ({ object }) => object.backoff)
+    return Effect.map(allReads(keys.map((key) => tx.get(key, "snapshot"))), (values) => {
+      const requested = longestPause(values)
       // The same length is this transaction's own request, or one for which it has paused already.
       if (requested > 0 && requested !== this.#pauseMillis) {
         this.#pauseMillis = requested
         return requested
       }
-      if (this.#conflicts < STARVATION_CONFLICTS) return 0
-      this.#pauseMillis = Math.min(MAX_TURN_MILLIS, 2 * Math.ceil(this.#attemptMillis))
+      if (!this.#isStarving()) return 0
+      for (const { list } of this.#objects.values()) list.requestedMillis = monotonicMillis(this.#clock)
+      this.#pauseMillis = Math.min(MAX_PAUSE_MILLIS, 2 * Math.ceil(this.#attemptMillis))
       for (const key of keys) tx.set(key, Counters.encode(this.#pauseMillis))
       // A process that read the key just before this commit makes one more attempt, which must end before this one begins.
       return this.#pauseMillis / 8

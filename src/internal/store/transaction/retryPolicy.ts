@@ -16,7 +16,6 @@ import { isRemovedError } from "../../backend/shared/errors.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { applyJitter } from "../../base/runtime/backgroundLoop.ts"
 import { sleepAfterContention } from "../../base/runtime/clock.ts"
-import { isManualClock } from "../../base/runtime/scheduler.ts"
 import type { FailedAttempt } from "./attemptOutcome.ts"
 import { isConflict, isFormatMismatch } from "./failures.ts"
 import type { Reservation } from "./reservation.ts"
@@ -132,11 +131,7 @@ const backOff = <A, E>(state: TransactionState<A, E>, error: BackendError): Effe
 }
 
 const backoffMillis = <A, E>(state: TransactionState<A, E>, error: BackendError): number => {
-  const { clock, options: { contention } } = state
   const random = attemptRandom(state)
-  if (contention !== undefined && isConflict(error) && !isManualClock(clock)) {
-    return contention.delayMillis(state.attempts, attemptMillis(state), clock.currentTimeMillisUnsafe(), random)
-  }
   const immediateRetries = error.reason._tag === "Unavailable" ? 0 : IMMEDIATE_RETRIES
   const exponent = countedAttempts(state) - immediateRetries
   if (exponent <= 0) return 0

@@ -27,7 +27,7 @@ import {
   finishFailedBody,
   recoverOrRun
 } from "./attemptOutcome.ts"
-import { Reservation } from "./reservation.ts"
+import { needsReservation, readRequestedPause, Reservation } from "./reservation.ts"
 import { provideAttempt, type Transaction } from "./service.ts"
 import { NOT_IN_TURN } from "./sharedCommit.ts"
 import { completeWrite, type Restore } from "./storeWaits.ts"
@@ -114,24 +114,33 @@ const openAttempt = <A, E>(state: TransactionState<A, E>, driver: DriverTransact
 
 const runBodyAndCommit = <A, E>(state: TransactionState<A, E>, tx: Attempt, restore: Restore): Outcome<A, E> => {
   const body = state.isStrict ? runTwiceAndCompare(tx, state.body) : provideAttempt(state.body, tx)
-  return Effect.matchCauseEffect(restore(body), {
-    onSuccess: (value) => awaitCommit(state, commitInTurn(state, tx, value), restore),
-    onFailure: (cause) => {
-      const finish = () => awaitCommit(state, finishFailedBody<A, E>(tx, cause, state.marker), restore)
-      // A fiber that was interrupted from outside ends at `restore`, without waiting for the store.
-      return Cause.hasInterrupts(cause) ? Effect.flatMap(restore(Effect.void), finish) : finish()
-    }
-  })
+  const onFailure = (cause: Cause.Cause<E>) => {
+    const finish = () => awaitCommit(state, finishFailedBody<A, E>(tx, cause, state.marker), restore)
+    // A fiber that was interrupted from outside ends at `restore`, without waiting for the store.
+    return Cause.hasInterrupts(cause) ? Effect.flatMap(restore(Effect.void), finish) : finish()
+  }
+  const onSuccess = (value: A) => {
+    const pause = readRequestedPause(tx)
+    const commit = (pauseMillis: number) => awaitCommit(state, commitInTurn(state, tx, value, pauseMillis), restore)
+    if (isResolved(pause)) return commit(pause.value)
+    return Effect.matchCauseEffect(restore(pause), { onSuccess: commit, onFailure })
+  }
+  return Effect.matchCauseEffect(restore(body), { onSuccess, onFailure })
 }
 
-/** Commits an attempt, or defers it if another transaction of this process must commit first. */
-const commitInTurn = <A, E>(state: TransactionState<A, E>, tx: Attempt, value: A): Outcome<A, E> => {
+/** Commits an attempt, or defers it if another transaction must commit first. */
+const commitInTurn = <A, E>(
+  state: TransactionState<A, E>,
+  tx: Attempt,
+  value: A,
+  pauseMillis: number
+): Outcome<A, E> => {
   if (!tx.hasWrites) return commitAttempt(tx, value, state)
   const { writes } = state.target
   if (writes !== undefined && state.options.isPoll !== true) writes.count++
-  if (tx.contendedObjects !== undefined && tx.failure === undefined) {
+  if (tx.failure === undefined && needsReservation(tx, pauseMillis)) {
     state.reservation ??= new Reservation(tx, state.clock)
-    const isInTurn = state.reservation.admit(tx, tx.contendedObjects, state.member !== undefined)
+    const isInTurn = state.reservation.admit(tx, pauseMillis, state.member !== undefined)
     if (!isInTurn) return failedBeforeCommit(NOT_IN_TURN)
   }
   return commitAttempt(tx, value, state)

@@ -10,7 +10,6 @@ import { CurrentWorkClass, isNewRequest, type WorkClass } from "../../base/runti
 import { type AttemptHistory, type Keyspace, TRANSACTION_ID_BYTES } from "./attempt.ts"
 import type { AttemptOutcome, BodyResult } from "./attemptOutcome.ts"
 import type { CommitMarker, CommitMarkerPool } from "./commitMarkers.ts"
-import type { Contention } from "./contention.ts"
 import type { Reservation } from "./reservation.ts"
 import type { Transaction } from "./service.ts"
 import type { Member } from "./sharedCommit.ts"
@@ -52,8 +51,6 @@ export interface TransactionOptions<A> {
   readonly onRetry?: (error: BackendError, attempts: number) => void
   /** Maximum number of attempts. A lone inline call uses 1. */
   readonly maxAttempts?: number
-  /** Chooses the delays after conflicts, in place of the default backoff. */
-  readonly contention?: Contention | undefined
   /** Default: the class of the calling fiber. */
   readonly workClass?: WorkClass
   /** Whether an operation of the application begins with this transaction. From a new request, it has the class `request`. */
