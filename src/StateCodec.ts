@@ -36,7 +36,6 @@
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import type * as Option from "effect/Option"
-import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import type { KeyValue } from "./Backend.ts"
 import { formatThrownMessage } from "./internal/base/diagnostics/formatError.ts"
@@ -400,8 +399,13 @@ const toStored = <A>(shape: StoredShape, packs: ReadonlyArray<Pack>): Stored<A> 
   [TypeId]: shape
 })
 
-const tryCodec = <A>(operation: "encode" | "decode", evaluate: () => A): Effect.Effect<A, StateError> =>
-  Effect.fromResult(Result.try({ try: evaluate, catch: (cause) => toStateError(operation, cause) }))
+const tryCodec = <A>(operation: "encode" | "decode", evaluate: () => A): Effect.Effect<A, StateError> => {
+  try {
+    return Effect.succeed(evaluate())
+  } catch (cause) {
+    return Effect.fail(toStateError(operation, cause))
+  }
+}
 
 /** Number of rows that are parsed between two checks of the time slice. */
 const ROWS_PER_STEP = 2_000

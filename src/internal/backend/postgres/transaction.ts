@@ -17,7 +17,15 @@
  *    is (`durability.ts`). A commit with writes needs no such wait, because it follows that data in the WAL.
  */
 import * as Effect from "effect/Effect"
-import type { CommitRequest, DriverTransaction, KeyRange, KeyValue, SpeculativeReads } from "../../../Backend.ts"
+import type {
+  CommitRequest,
+  DriverTransaction,
+  KeyRange,
+  KeyValue,
+  Read,
+  ReadResult,
+  SpeculativeReads
+} from "../../../Backend.ts"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
@@ -136,7 +144,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   }
 
   get readVersion(): Effect.Effect<bigint, BackendError> {
-    return Effect.suspend(() => {
+    return suspendEager(() => {
       if (this.#version !== undefined) return Effect.succeed(this.#version)
       // The version arrives with the response to the snapshot's first read.
       if (this.#partition !== undefined) return Effect.map(this.#awaitSnapshot(), () => this.#version!)
@@ -150,9 +158,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   }
 
   get(key: Uint8Array): Effect.Effect<Uint8Array | undefined, BackendError> {
-    const speculativeRead = findSpeculativeRead(this.#speculativeReads, key)
-    if (speculativeRead !== undefined) return Effect.succeed(speculativeRead.value)
-    return Effect.map(this.#read(key, undefined), (rows) => rows[0]?.value)
+    return Effect.mapEager(this.readAll([key]), ([value]) => value as Uint8Array | undefined)
   }
 
   getRange(
@@ -160,8 +166,16 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     end: Uint8Array,
     { limit, reverse }: { readonly limit: number; readonly reverse: boolean }
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
-    if (isAssumedEmpty(this.#speculativeReads, { begin, end })) return Effect.succeed([])
-    return this.#read(undefined, { begin, end }, limit, reverse)
+    return Effect.mapEager(this.readAll([{ begin, end, limit, reverse }]), ([rows]) => rows as ReadonlyArray<KeyValue>)
+  }
+
+  /** The first real read validates the speculative ones, so these are used only if they answer all reads. */
+  readAll(reads: ReadonlyArray<Read>): Effect.Effect<ReadonlyArray<ReadResult>, BackendError> {
+    const assumed = this.#speculativeReads
+    const isAssumed = (read: Read) =>
+      "limit" in read ? isAssumedEmpty(assumed, read) : findSpeculativeRead(assumed, read) !== undefined
+    if (assumed === undefined || !reads.every(isAssumed)) return this.#read(reads)
+    return Effect.succeed(reads.map((read) => "limit" in read ? [] : findSpeculativeRead(assumed, read)!.value))
   }
 
   commit(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
@@ -217,27 +231,35 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
 
   /** Sends a read without keys, after which the version is known and the speculative reads are validated. */
   #awaitSnapshot(): Effect.Effect<unknown, BackendError> {
-    return this.#read(undefined, undefined)
+    return this.#read([undefined])
   }
 
-  #read(
-    key: Uint8Array | undefined,
-    range: KeyRange | undefined,
-    limit = Infinity,
-    reverse = false
-  ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
+  #read(reads: ReadonlyArray<Read | undefined>): Effect.Effect<ReadonlyArray<ReadResult>, BackendError> {
     return Effect.callback((resume) => {
       const onFailure = (error: BackendError) => resume(Effect.fail(error))
       const failure = this.#failure()
       if (failure !== undefined) return onFailure(failure)
       if (this.#ended) return onFailure(closedError())
-      this.#partition ??= partitionOf(key ?? range!.begin)
+      const first = reads[0]!
+      this.#partition ??= partitionOf("limit" in first ? first.begin : first)
       this.#snapshot ??= this.#join(this.#partition)
+      const results = Array<ReadResult>(reads.length)
+      let count = 0
+      // The reads of a snapshot complete in order.
       const onSuccess = (rows: ReadonlyArray<KeyValue>, isUnconfirmed: boolean) => {
         this.#hasUnconfirmedReads ||= isUnconfirmed
-        resume(this.#speculationFailed ? Effect.fail(conflictError()) : Effect.succeed(rows))
+        const read = reads[count]
+        results[count++] = read !== undefined && "limit" in read ? rows : rows[0]?.value
+        if (count < reads.length) return
+        resume(this.#speculationFailed ? Effect.fail(conflictError()) : Effect.succeed(results))
       }
-      this.#snapshot.read({ key, range, limit, reverse, onSuccess, onFailure })
+      for (const read of reads) {
+        this.#snapshot.read(
+          read !== undefined && "limit" in read
+            ? { key: undefined, range: read, limit: read.limit, reverse: read.reverse, onSuccess, onFailure }
+            : { key: read, range: undefined, limit: Infinity, reverse: false, onSuccess, onFailure }
+        )
+      }
     })
   }
 

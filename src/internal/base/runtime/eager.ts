@@ -45,23 +45,25 @@ export const awaitEager = <A, E>(deferred: Deferred.Deferred<A, E>): Effect.Effe
 type ReadResults<Reads> = { -readonly [K in keyof Reads]: Effect.Success<Reads[K]> }
 
 /** Collects the results of several reads. Pending reads run concurrently, and resolved reads need no fiber. */
-export const allReads = <const Reads extends ReadonlyArray<Effect.Effect<unknown>>>(
+export const allReads = <const Reads extends ReadonlyArray<Effect.Effect<unknown, unknown>>>(
   reads: Reads
-): Effect.Effect<ReadResults<Reads>> => {
-  const values: Array<unknown> = []
-  const pending: Array<Effect.Effect<unknown>> = []
-  reads.forEach((read, index) => {
+): Effect.Effect<ReadResults<Reads>, Effect.Error<Reads[number]>> => {
+  const values = Array<unknown>(reads.length) as ReadResults<Reads> & Array<unknown>
+  let pending: Array<Effect.Effect<unknown, any>> | undefined
+  for (let index = 0; index < reads.length; index++) {
+    const read = reads[index]!
     if (isResolved(read)) {
       values[index] = read.value
-    } else {
-      pending.push(Effect.map(read, (value) => {
-        values[index] = value
-      }))
+      continue
     }
-  })
-  if (pending.length === 0) return Effect.succeed(values as ReadResults<Reads>)
-  const all = pending.length === 1
-    ? pending[0]!
-    : Effect.all(pending, { concurrency: "unbounded", discard: true })
-  return Effect.as(all, values as ReadResults<Reads>)
+    pending ??= []
+    pending.push(Effect.map(read, (value) => {
+      values[index] = value
+    }))
+  }
+  if (pending === undefined) return Effect.succeed(values)
+  return Effect.as(
+    pending.length === 1 ? pending[0]! : Effect.all(pending, { concurrency: "unbounded", discard: true }),
+    values
+  )
 }

@@ -6,8 +6,8 @@
  * 1. The cache holds what the store returned. The attempt applies its own writes and adds the read conflicts.
  * 2. A range read shows all rows up to its last row, or up to the end of the range if it has fewer rows than its limit.
  *    `#spans` holds those parts. None contains another, so they are in the order of both of their ends.
- * 3. Identical reads in flight share one fiber. It belongs to none of the readers, because a reader can be interrupted
- *    or paused (`exclusiveSection.ts`) while another one waits.
+ * 3. Identical reads in flight share one fiber, as do the reads of one `fetchAll`. It belongs to none of the readers,
+ *    because a reader can be interrupted or paused (`exclusiveSection.ts`) while another one waits.
  * 4. The cache is emptied when it exceeds `MAX_BYTES`. After the time limit of a transaction it answers nothing, so that
  *    the store ends a body that keeps reading the same key.
  */
@@ -16,12 +16,19 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Effectable from "effect/Effectable"
 import * as Fiber from "effect/Fiber"
-import { type DriverTransaction, type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
+import {
+  type DriverTransaction,
+  type KeyValue,
+  type RangeRead,
+  type Read,
+  type ReadResult,
+  TRANSACTION_LIMIT_MILLIS
+} from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import { fromLatin1, toLatin1 } from "../../base/encoding/bytes.ts"
 import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { countBefore } from "../../base/runtime/binarySearch.ts"
-import { evaluateEager, isResolved } from "../../base/runtime/eager.ts"
+import { allReads, evaluateEager, isResolved } from "../../base/runtime/eager.ts"
 
 const MAX_BYTES = 16_000_000
 
@@ -31,13 +38,7 @@ const OVERHEAD_BYTES = 200
 /** A read with a larger result is left out of `log`, because repeating it in vain would cost more than a round trip. */
 const MAX_LOGGED_BYTES = 100_000
 
-export interface RangeRead extends KeyRange {
-  readonly limit: number
-  readonly reverse: boolean
-}
-
-/** The read of a key or of a range. */
-export type Read = Uint8Array | RangeRead
+export type { RangeRead, Read }
 
 type Rows = ReadonlyArray<KeyValue>
 
@@ -60,17 +61,35 @@ class Flight<A> extends Effectable.Class<A, BackendError> {
     this.#read = read
   }
 
-  start(context: Context.Context<never>): Fiber.Fiber<A, BackendError> {
-    this.fiber ??= runForkClean(this.#cache.context ?? context)(this.#read)
-    return this.fiber
-  }
-
   asEffect(): Effect.Effect<A, BackendError> {
-    return Effect.withFiber(({ context }) => Fiber.join(this.start(context)))
+    return Effect.withFiber(({ context }) => {
+      this.fiber ??= runForkClean(this.#cache.context ?? context)(this.#read)
+      return Fiber.join(this.fiber)
+    })
   }
 }
 
-const isFlight = (read: unknown): read is Flight<unknown> => read instanceof Flight
+/** A read in flight, and the position of its result if the flight has several. */
+interface PendingRead {
+  readonly flight: Flight<any>
+  readonly index: number | undefined
+}
+
+const resultOf = ({ flight, index }: PendingRead): Effect.Effect<ReadResult, BackendError> =>
+  index === undefined ? flight : Effect.map(flight, (results) => results[index])
+
+const VERSION_ID = ""
+
+/** Identifies a read among those in flight. `text` is its key as a latin1 string, if the caller has that. */
+const idOf = (read: Read, text?: string): string =>
+  "limit" in read
+    ? `${read.reverse} ${read.limit} ${read.begin.length} ${toLatin1(read.begin)}${toLatin1(read.end)}`
+    : `k${text ?? toLatin1(read)}`
+
+const request = (driver: DriverTransaction, read: Read): Effect.Effect<ReadResult, BackendError> =>
+  "limit" in read
+    ? evaluateEager(driver.getRange(read.begin, read.end, { limit: read.limit, reverse: read.reverse }))
+    : evaluateEager(driver.get(read))
 
 const rowsBefore = ({ rows }: Span, key: string): number => countBefore(rows, (row) => toLatin1(row.key) < key)
 
@@ -89,7 +108,7 @@ export class ReadCache {
   #spans: Array<Span> = []
   #bytes = 0
   #version: bigint | undefined
-  #inFlight: Map<string, Flight<any>> | undefined
+  #inFlight: Map<string, PendingRead> | undefined
 
   constructor(driver: DriverTransaction, startMillis: number) {
     this.#driver = driver
@@ -98,9 +117,15 @@ export class ReadCache {
 
   get version(): Effect.Effect<bigint, BackendError> {
     if (this.#version !== undefined) return Effect.succeed(this.#version)
-    return this.#fetch("", () => this.#driver.readVersion, (version) => {
+    const shared = this.#inFlight?.get(VERSION_ID)
+    if (shared !== undefined) return shared.flight
+    const keep = (version: bigint) => {
       this.#version = version
-    })
+    }
+    const read = evaluateEager(this.#driver.readVersion)
+    if (!isResolved(read)) return this.#fly(VERSION_ID, read, keep)
+    keep(read.value)
+    return read
   }
 
   get(key: Uint8Array, text = toLatin1(key)): Effect.Effect<Uint8Array | undefined, BackendError> {
@@ -110,22 +135,14 @@ export class ReadCache {
       const row = span.rows[rowsBefore(span, text)]
       return Effect.succeed(row !== undefined && toLatin1(row.key) === text ? row.value : undefined)
     }
-    return this.#fetch(`k${text}`, () => this.#driver.get(key), (value) => {
-      this.#admit(key, OVERHEAD_BYTES + key.length + (value?.length ?? 0))
-      this.#values.set(text, value)
-    })
+    return this.#fetch(key, text)
   }
 
   /** Takes the first rows from the cache, and reads only the remainder of the range. */
   getRange(read: RangeRead, low = toLatin1(read.begin), high = toLatin1(read.end)): Effect.Effect<Rows, BackendError> {
-    const { begin, end, limit, reverse } = read
+    const { limit, reverse } = read
     const span = reverse ? this.#spanBelow(high) : this.#spanAt(low)
-    if (span === undefined) {
-      const fetch = () => this.#driver.getRange(begin, end, { limit, reverse })
-      return this.#fetch(`${reverse} ${limit} ${low.length} ${low}${high}`, fetch, (rows) => {
-        this.#addSpan(read, low, high, rows)
-      })
-    }
+    if (span === undefined) return this.#fetch(read)
     const from = rowsBefore(span, low)
     const to = rowsBefore(span, high)
     const rows = reverse
@@ -138,24 +155,29 @@ export class ReadCache {
     return Effect.mapEager(more, (more) => rows.concat(more))
   }
 
-  /** Fills the cache with several reads at once. Each flight has its own fiber, so waiting for them needs no further ones. */
+  /** Fills the cache with several reads at once. Those of which it knows nothing yet share one flight. */
   fetchAll(reads: ReadonlyArray<Read>): Effect.Effect<unknown, BackendError> {
-    const results = reads.map((read): Effect.Effect<unknown, BackendError> =>
-      "limit" in read ? this.getRange(read) : this.get(read)
-    )
-    const pending = results.filter((result) => !isResolved(result))
-    if (pending.length <= 1) return pending[0] ?? Effect.void
-    // The remainder of a range that is partly cached starts only when it runs.
-    if (!pending.every(isFlight)) return Effect.all(pending, { concurrency: "unbounded", discard: true })
-    return Effect.withFiber(({ context }) => {
-      const fibers = pending.map((flight) => flight.start(context))
-      // The last read usually ends last, so this fiber is suspended only once.
-      return Effect.forEach(fibers.reverse(), Fiber.join, { discard: true })
-    })
+    const unknown = new Map<string, Read>()
+    const results: Array<Effect.Effect<unknown, BackendError>> = []
+    for (const read of reads) {
+      const id = idOf(read)
+      if (this.#inFlight?.has(id) !== true && !this.#hasPartOf(read)) unknown.set(id, read)
+      else results.push("limit" in read ? this.getRange(read) : this.get(read))
+    }
+    if (unknown.size > 0) results.push(this.#fetchTogether(unknown))
+    return results.length === 1 ? results[0]! : allReads(results)
   }
 
   close(): void {
-    this.#inFlight?.forEach(({ fiber }) => fiber?.interruptUnsafe())
+    this.#inFlight?.forEach(({ flight }) => flight.fiber?.interruptUnsafe())
+  }
+
+  #hasPartOf(read: Read): boolean {
+    if (!("limit" in read)) {
+      const text = toLatin1(read)
+      return (this.#values.has(text) && this.#isUsable) || this.#spanAt(text) !== undefined
+    }
+    return (read.reverse ? this.#spanBelow(toLatin1(read.end)) : this.#spanAt(toLatin1(read.begin))) !== undefined
   }
 
   /** False after the time limit of a transaction, so that the store ends a body that keeps reading the same key. */
@@ -181,7 +203,9 @@ export class ReadCache {
   }
 
   /** Caches the part of a range that a read has covered. No span in `#spans` may contain another. */
-  #addSpan(read: RangeRead, low: string, high: string, rows: Rows): void {
+  #addSpan(read: RangeRead, rows: Rows): void {
+    let low = toLatin1(read.begin)
+    let high = toLatin1(read.end)
     const bytes = rows.reduce((sum, { key, value }) => sum + OVERHEAD_BYTES + key.length + value.length, 0)
     if (bytes > MAX_BYTES) {
       this.fetchedBytes += bytes
@@ -216,28 +240,50 @@ export class ReadCache {
     if (bytes <= MAX_LOGGED_BYTES) this.log.push(read)
   }
 
+  #keep(read: Read, result: ReadResult, text?: string): void {
+    if ("limit" in read) return this.#addSpan(read, result as Rows)
+    const value = result as Uint8Array | undefined
+    this.#admit(read, OVERHEAD_BYTES + read.length + (value?.length ?? 0))
+    this.#values.set(text ?? toLatin1(read), value)
+  }
+
   /** Reads from the store, or waits for the identical read in flight. */
-  #fetch<A>(
-    id: string,
-    request: () => Effect.Effect<A, BackendError>,
+  #fetch<A extends ReadResult>(read: Read, text?: string): Effect.Effect<A, BackendError> {
+    const shared = this.#inFlight?.get(idOf(read, text))
+    if (shared !== undefined) return resultOf(shared) as Effect.Effect<A, BackendError>
+    const result = request(this.#driver, read) as Effect.Effect<A, BackendError>
+    if (!isResolved(result)) return this.#fly(idOf(read, text), result, (value) => this.#keep(read, value, text))
+    this.#keep(read, result.value, text)
+    return result
+  }
+
+  #fetchTogether(byId: ReadonlyMap<string, Read>): Effect.Effect<unknown, BackendError> {
+    const driver = this.#driver
+    const reads = [...byId.values()]
+    const results = driver.readAll?.(reads) ?? allReads(reads.map((read) => request(driver, read)))
+    const keep = (values: ReadonlyArray<ReadResult>) => reads.forEach((read, index) => this.#keep(read, values[index]))
+    if (!isResolved(results)) return this.#fly([...byId.keys()], results, keep)
+    keep(results.value)
+    return results
+  }
+
+  /** Makes a flight of a pending read, or of a group of reads that has a result for each of its `ids`. */
+  #fly<A>(
+    ids: string | ReadonlyArray<string>,
+    pending: Effect.Effect<A, BackendError>,
     keep: (result: A) => void
-  ): Effect.Effect<A, BackendError> {
-    const shared = this.#inFlight?.get(id)
-    if (shared !== undefined) return shared
-    const read = evaluateEager(request())
-    if (isResolved(read)) {
-      keep(read.value)
-      return read
-    }
+  ): Flight<A> {
     this.#inFlight ??= new Map()
     const inFlight = this.#inFlight
-    const run = Effect.map(read, (result) => {
-      inFlight.delete(id)
+    const run = Effect.map(pending, (result) => {
+      if (typeof ids === "string") inFlight.delete(ids)
+      else for (const id of ids) inFlight.delete(id)
       keep(result)
       return result
     })
     const flight = new Flight(this, run)
-    inFlight.set(id, flight)
+    if (typeof ids === "string") inFlight.set(ids, { flight, index: undefined })
+    else ids.forEach((id, index) => inFlight.set(id, { flight, index }))
     return flight
   }
 }
