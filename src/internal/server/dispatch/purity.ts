@@ -239,8 +239,8 @@ export class PureRunner {
   }
 
   /**
-   * Runs one handler to completion. Evaluation starts synchronously, because most handlers return their outcome
-   * directly and need no fiber.
+   * Runs one handler to completion. Evaluation starts synchronously, so the caller must run the result at once. Most
+   * handlers never wait, and their result is then an `Exit`.
    */
   run<A, E>(tag: string, handler: Effect.Effect<A, E, Transaction>): Effect.Effect<A, E> {
     let remaining: typeof handler
@@ -250,17 +250,25 @@ export class PureRunner {
       return Exit.die(defect)
     }
     if (Exit.isExit(remaining)) return remaining as Exit.Exit<A, E>
-    return Effect.withFiber((outer) => {
-      this.tag = tag
-      // Only a handler that returns an effect can use the transaction, so only such a handler needs a savepoint.
-      this.#rollback = this.#tx.savepoint()
-      this.scheduler.root = undefined
-      const run = new HandlerRun()
-      this.#run = run
-      const fiber = Effect.runForkWith(this.#makeContext(run, this.isTraced ? outer.context : this.#outer))(remaining)
-      this.scheduler.root = fiber
-      return run.poll(fiber) ?? this.#await(run, fiber)
-    })
+    // The handler's span is in the context of the current fiber.
+    if (this.isTraced) return Effect.withFiber(({ context }) => this.#fork(tag, remaining, context))
+    return this.#fork(tag, remaining, this.#outer)
+  }
+
+  #fork<A, E>(
+    tag: string,
+    handler: Effect.Effect<A, E, Transaction>,
+    spanContext: Context.Context<never>
+  ): Effect.Effect<A, E> {
+    this.tag = tag
+    // Only a handler that returns an effect can use the transaction, so only such a handler needs a savepoint.
+    this.#rollback = this.#tx.savepoint()
+    this.scheduler.root = undefined
+    const run = new HandlerRun()
+    this.#run = run
+    const fiber = Effect.runForkWith(this.#makeContext(run, spanContext))(handler)
+    this.scheduler.root = fiber
+    return run.poll(fiber) ?? this.#await(run, fiber)
   }
 
   /** Builds the handler's context from a single map. Adding services one at a time would copy the map each time. */
