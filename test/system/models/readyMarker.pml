@@ -133,7 +133,7 @@ done:
   }
 }
 
-/* `server/consumer/inlinePrecheck.ts` (readHeaderAndQueueHead). A guest makes one attempt, and otherwise enqueues its call. */
+/* `server/consumer/directReads.ts` (readServer). A guest makes one attempt, and otherwise enqueues its call. */
 proctype guest() {
   byte seenState
   atomic {

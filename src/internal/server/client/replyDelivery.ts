@@ -9,6 +9,7 @@
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import type { RangeRead } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import type { Caller } from "../../queue/envelope.ts"
@@ -64,13 +65,12 @@ const writeMarker = (tx: Attempt, keys: ServerKeys, caller: Caller, value: Uint8
 /** Returns the origin in the value of a waiting marker, which is empty if the call has none. */
 export const callOriginOf = (marker: Uint8Array): Uint8Array => marker.subarray(WAITING.length)
 
-/** Reads the first waiting markers of a server, so that a small batch can reply without a further round trip. */
-export const prefetchWaitingMarkers = (tx: Attempt, keys: ServerKeys, batchLimit: number): Effect.Effect<void> =>
-  tx.prefetch(() => [{
-    ...Tuple.range([], keys.waiting),
-    limit: Math.min(MAX_PREFETCHED_MARKERS, MIN_PREFETCHED_MARKERS + batchLimit),
-    reverse: false
-  }])
+/** Returns the read of the first waiting markers of a server, so that a small batch can reply without a further round trip. */
+export const firstWaitingMarkers = (keys: ServerKeys, batchLimit: number): RangeRead => ({
+  ...Tuple.range([], keys.waiting),
+  limit: Math.min(MAX_PREFETCHED_MARKERS, MIN_PREFETCHED_MARKERS + batchLimit),
+  reverse: false
+})
 
 /** Marks a handled call as awaiting a deferred reply, if its caller is still waiting. */
 export const markDeferred = (tx: Attempt, keys: ServerKeys, caller: Caller): Effect.Effect<void> => {

@@ -27,16 +27,11 @@ import type { Attempt } from "../../store/transaction/attempt.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { exemptFromComparison } from "../../store/transaction/strictMode.ts"
 import { dropIfExpired } from "../client/expiredMessages.ts"
-import { prefetchWaitingMarkers } from "../client/replyDelivery.ts"
+import { firstWaitingMarkers } from "../client/replyDelivery.ts"
 import { type QueueSample, recordGauges, resetGauges } from "../dispatch/gauges.ts"
-import {
-  decodeHeaderOrUnreadable,
-  isEnded,
-  prefetchState,
-  type ServerInstance,
-  UnreadableState
-} from "../dispatch/instance.ts"
+import { isEnded, type ServerInstance, UnreadableState } from "../dispatch/instance.ts"
 import { type DecodeFailure, HandlerCrash, type IncomingMessage } from "../dispatch/invoke.ts"
+import { decodeHeaderOrUnreadable, likelyStateReads } from "../dispatch/record.ts"
 import { prefetchHistory } from "../history/storage.ts"
 import { clearQueuedKey } from "../idempotency/queuedKeys.ts"
 import { applyMessages } from "../pipeline/apply.ts"
@@ -104,20 +99,23 @@ const runBatch = Effect.fnUntracedEager(function*(
 })
 
 /** Reads the header, the head of the queue and its length. Prefetches, in the same round trip, what later steps read. */
-const readHeaderAndQueue = (server: ServerInstance, tx: Attempt, consumer: ConsumerState, isTimerCheckDue: boolean) =>
-  allReads([
-    tx.get(server.keys.header),
-    Queue.peekBatch(tx, server.keys, consumer.batchLimit),
-    server.occupancy === undefined ? Effect.succeed(0) : Queue.length(tx, server.keys),
+const readHeaderAndQueue = (server: ServerInstance, tx: Attempt, consumer: ConsumerState, isTimerCheckDue: boolean) => {
+  const { isHosted, keys } = server
+  const likelyReads = () => [
+    keys.backoff,
+    firstWaitingMarkers(keys, consumer.batchLimit),
     // A host runs a server only when it has work. The consumer of a started server also reads an empty queue.
-    server.isHosted ? prefetchState(server, tx) : Effect.void,
+    ...isHosted ? likelyStateReads(server, tx) : [],
+    ...isHosted && (isTimerCheckDue || consumer.mayClearMarker) ? [keys.agenda] : []
+  ]
+  return allReads([
+    tx.get(keys.header),
+    Queue.peekBatch(tx, keys, consumer.batchLimit),
+    server.occupancy === undefined ? Effect.succeed(0) : Queue.length(tx, keys),
     prefetchHistory(tx, server),
-    prefetchWaitingMarkers(tx, server.keys, consumer.batchLimit),
-    tx.prefetch(() => {
-      const { agenda, backoff } = server.keys
-      return server.isHosted && (isTimerCheckDue || consumer.mayClearMarker) ? [agenda, backoff] : [backoff]
-    })
+    tx.prefetch(likelyReads)
   ])
+}
 
 /** Ends the batch of a server that stopped during the reads. */
 const leaveToNextConsumer = (tx: Attempt): BatchResult => {

@@ -21,10 +21,11 @@ import type * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import type { Read } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
-import { allReads, awaitEager } from "../../base/runtime/eager.ts"
+import { awaitEager } from "../../base/runtime/eager.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { withDefaultTelemetry } from "../../base/telemetry/settings.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
@@ -33,18 +34,16 @@ import { runTransaction } from "../../store/transaction/retryLoop.ts"
 import { ImpureTransaction } from "../../store/transaction/strictMode.ts"
 import type { TransactionOptions } from "../../store/transaction/transactionState.ts"
 import type { Ticket } from "../admission/ticket.ts"
-import { QueueFull, ServerKilled } from "../definition/errors.ts"
-import { decodeHeaderOrUnreadable, type ServerInstance, type UnreadableState } from "../dispatch/instance.ts"
+import { QueueFull, type ServerKilled } from "../definition/errors.ts"
+import type { ServerInstance, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
 import type { Limit } from "../dispatch/limit.ts"
-import { prefetchHistory } from "../history/storage.ts"
 import { applyMessages, MAX_BATCH_MESSAGES, shorterBatchSize } from "../pipeline/apply.ts"
 import { LimitCrash } from "../pipeline/applyMessage.ts"
-import { idempotencyPrefetchKeys } from "../pipeline/deduplicate.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
 import { BatchProgress, type FinishedBatch, type MessageSource } from "../pipeline/model.ts"
-import type { ServerHeader } from "../storage/header.ts"
 import { serverIdentity } from "../storage/layout.ts"
+import { type ReadPolicy, readServer, type ServerStatus } from "./directReads.ts"
 import {
   type DirectFailure,
   type DirectMessage,
@@ -69,9 +68,6 @@ export class Blocked {
   }
 }
 
-/** Reads the header of the server, which is `undefined` for a new one, unless the messages are blocked. */
-export type Precheck = Effect.Effect<ServerHeader | undefined | Blocked, UnreadableState | ServerKilled, Transaction>
-
 /** Why the transaction of a batch has failed. */
 export type Diagnosis =
   /** A later message is at fault, or the batch is too large. */
@@ -87,7 +83,7 @@ export type Diagnosis =
   /** The server is gone or unreadable, the store refuses the transaction, or the result of the commit is unknown. */
   | { readonly _tag: "Fatal"; readonly error: Exclude<BatchFailure, HandlerCrash> }
 
-export abstract class DirectBatcher {
+export abstract class DirectBatcher implements ReadPolicy {
   readonly server: ServerInstance
   /** The messages that have no result yet. */
   protected readonly senders = new Set<Sender>()
@@ -100,8 +96,7 @@ export abstract class DirectBatcher {
 
   // --- What a policy decides ---
 
-  /** Whether the messages keep the order of the queue, and can therefore fall back to it. */
-  protected abstract readonly keepsQueueOrder: boolean
+  abstract readonly keepsQueueOrder: boolean
   /** Returns whether a new call goes to the queue at once, because an attempt would be wasted. */
   abstract skipsAttempt(idempotencyKey: string | undefined): boolean
   /** Waits for the reply to a call that went to the queue instead. */
@@ -110,8 +105,9 @@ export abstract class DirectBatcher {
   abstract awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown>
   /** Runs the next batch, with `transact`, or settles the waiting messages without one. It holds the server's permit. */
   protected abstract runBatch(): Effect.Effect<void>
-  /** Makes the first reads of the transaction, in one round trip with `prefetch`. */
-  protected abstract precheck(tx: Attempt, prefetch: () => Effect.Effect<unknown>): Precheck
+  abstract stateReads(tx: Attempt): ReadonlyArray<Read>
+  /** Returns `Blocked` if the messages must not run on the server as the transaction has found it. */
+  protected abstract findObstacle(tx: Attempt, status: ServerStatus): Effect.Effect<Blocked | undefined>
   /** Reacts to a commit, before the senders get their results. Blocked messages run again unless this settles them. */
   protected abstract onCommitted(result: FinishedBatch | Blocked): void
   /** Reacts to a failure. Messages that are not settled run in the next batch. */
@@ -157,8 +153,8 @@ export abstract class DirectBatcher {
   // --- Batches ---
 
   #startBatch(): void {
-    const [first] = this.senders
-    if (this.#hasBatch || first === undefined) return
+    if (this.#hasBatch || this.senders.size === 0) return
+    const first = this.senders.values().next().value!
     this.#hasBatch = true
     const run = Effect.onExitPrimitive(this.withPermit(Effect.suspend(() => this.runBatch())), () => {
       this.#hasBatch = false
@@ -194,22 +190,20 @@ export abstract class DirectBatcher {
   /** The body of the transaction. */
   #handle(tx: Attempt, context: Context.Context<never>, batch: ReadonlyArray<Sender>, progress: BatchProgress) {
     const { server } = this
-    const prefetch = () =>
-      allReads([
-        prefetchHistory(tx, server),
-        tx.prefetch(() => [server.keys.backoff, ...idempotencyPrefetchKeys(server, batch.map(({ input }) => input))])
-      ])
     const source: MessageSource = {
       kind: "direct",
       next: (index) => batch[index],
       tryAcquire: (index, limit) => tryAcquire(batch[index]!, limit)
     }
+    const apply = ({ header }: ServerStatus): Effect.Effect<FinishedBatch | Blocked, BatchFailure, Transaction> =>
+      Effect.flatMapEager(applyMessages(server, tx, context, header, source, progress), finishTransaction)
     return Effect.flatMapEager(
-      this.precheck(tx, prefetch),
-      (header): Effect.Effect<FinishedBatch | Blocked, BatchFailure, Transaction> => {
-        if (header instanceof Blocked) return Effect.succeed(header)
-        return Effect.flatMapEager(applyMessages(server, tx, context, header, source, progress), finishTransaction)
-      }
+      readServer(this, tx, batch),
+      (status) =>
+        Effect.flatMapEager(
+          this.findObstacle(tx, status),
+          (blocked) => blocked ? Effect.succeed(blocked) : apply(status)
+        )
     )
   }
 
@@ -260,15 +254,6 @@ export abstract class DirectBatcher {
   protected sendToQueue(senders: Iterable<Sender>): void {
     this.settle([...senders], (sender) => report(sender, { _tag: "Enqueue", wasAttempted: sender.wasAttempted }))
   }
-}
-
-/** Decodes a stored header. A hosted server without one is new, and a started server without one was killed. */
-export const decodeHeader = (
-  server: ServerInstance,
-  bytes: Uint8Array | undefined
-): Effect.Effect<ServerHeader | undefined, UnreadableState | ServerKilled> => {
-  if (bytes !== undefined) return decodeHeaderOrUnreadable(bytes)
-  return server.isHosted ? Effect.undefined : Effect.fail(new ServerKilled(serverIdentity(server)))
 }
 
 const diagnose = (first: Sender, progress: BatchProgress, cause: Cause.Cause<BatchFailure>): Diagnosis => {

@@ -9,10 +9,11 @@
  *    header's read is speculative.
  */
 import * as Effect from "effect/Effect"
-import { allReads } from "../../base/runtime/eager.ts"
+import type { Read } from "../../../Backend.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
-import { prefetchStoredState, type ServerInstance } from "../dispatch/instance.ts"
+import type { ServerInstance } from "../dispatch/instance.ts"
 import { LARGE_STATE_BYTES } from "../dispatch/largeStates.ts"
+import { storedStateReads } from "../dispatch/record.ts"
 import { latestStateVersion, type ServerHeader } from "../storage/header.ts"
 import {
   declareSecrets,
@@ -46,11 +47,11 @@ const likelyManifestKeys = ({ cache, definition }: ServerInstance, tx: Attempt):
     : undeclaredManifestKeys(tx, definition)
 }
 
-/** Starts reading the state, which another process has probably changed, and the manifest if it will be needed. */
-export const prefetchAsGuest = (server: ServerInstance, tx: Attempt): Effect.Effect<unknown> => {
-  if (tx.hasSpeculated || largeServers.has(server)) return Effect.void
-  return allReads([prefetchStoredState(server, tx), tx.prefetch(() => likelyManifestKeys(server, tx))])
-}
+/** Returns the reads of the state, which another process has probably changed, and of the manifest if it will be needed. */
+export const guestReads = (server: ServerInstance, tx: Attempt): ReadonlyArray<Read> =>
+  tx.hasSpeculated || largeServers.has(server)
+    ? []
+    : [...storedStateReads(server, tx), ...likelyManifestKeys(server, tx)]
 
 /** A guest may create a state of a published version, and may run a small one that needs no migration. */
 const mayRunState = (server: ServerInstance, tx: Attempt, header: ServerHeader | undefined) => {

@@ -9,27 +9,27 @@ import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
+import type { Read } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Stored } from "../../../StateCodec.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
-import { allReads } from "../../base/runtime/eager.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { isConflict } from "../../store/transaction/failures.ts"
 import { isEnded, type ServerInstance } from "../dispatch/instance.ts"
 import { recordRetry } from "../metrics.ts"
 import type { FinishedBatch } from "../pipeline/model.ts"
-import { Blocked, decodeHeader, type Diagnosis, DirectBatcher, type Precheck } from "./directBatch.ts"
+import { Blocked, type Diagnosis, DirectBatcher } from "./directBatch.ts"
+import type { ServerStatus } from "./directReads.ts"
 import type { Sender } from "./directResult.ts"
-import { admitGuest, prefetchAsGuest, recordStateSize } from "./guest.ts"
-import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
+import { admitGuest, guestReads, recordStateSize } from "./guest.ts"
 
 /** A guest leaves a server to its host, which can batch the calls, while it has this many calls or a recent conflict. */
 const SEVERAL_CALLS = 4
 const RECENT_CONFLICT_MILLIS = 250
 
 class GuestCalls extends DirectBatcher {
-  protected readonly keepsQueueOrder = true
+  readonly keepsQueueOrder = true
   /** Number of calls that were enqueued instead and have no reply yet. */
   #queuedCalls = 0
   /** The monotonic time of the latest conflict. */
@@ -66,8 +66,17 @@ class GuestCalls extends DirectBatcher {
     return this.transact(this.nextBatch(), { runsUserCode: true, workClass: "call", maxAttempts: 1 })
   }
 
-  protected precheck(tx: Attempt, prefetch: () => Effect.Effect<unknown>): Precheck {
-    return checkAdmitted(this.server, tx, prefetch)
+  stateReads(tx: Attempt): ReadonlyArray<Read> {
+    return guestReads(this.server, tx)
+  }
+
+  protected findObstacle(tx: Attempt, { header, queueHead }: ServerStatus): Effect.Effect<Blocked | undefined> {
+    if (header?.lock !== undefined || queueHead !== undefined) return Effect.succeed(new Blocked())
+    return Effect.mapEager(admitGuest(this.server, tx, header), (isAdmitted) => {
+      if (!isAdmitted) return new Blocked()
+      this.server.occupancy?.recordStored(0)
+      return undefined
+    })
   }
 
   protected onCommitted(result: FinishedBatch | Blocked): void {
@@ -100,23 +109,5 @@ class GuestCalls extends DirectBatcher {
     return monotonicMillis(Context.get(this.server.context, Clock.Clock))
   }
 }
-
-const checkAdmitted = Effect.fnUntracedEager(function*(
-  server: ServerInstance,
-  tx: Attempt,
-  prefetch: () => Effect.Effect<unknown>
-) {
-  const [[bytes, queued]] = yield* allReads([
-    readHeaderAndQueueHead(server, tx),
-    prefetchAsGuest(server, tx),
-    prefetch()
-  ])
-  const header = yield* decodeHeader(server, bytes)
-  if (header?.lock !== undefined || queued.length > 0) return new Blocked()
-  const isAdmitted = yield* admitGuest(server, tx, header)
-  if (!isAdmitted) return new Blocked()
-  server.occupancy?.recordStored(0)
-  return header
-})
 
 export const guestCallsOf = memoize((server: ServerInstance): DirectBatcher => new GuestCalls(server))

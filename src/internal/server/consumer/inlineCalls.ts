@@ -6,18 +6,19 @@
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
+import type { Read } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { allReads } from "../../base/runtime/eager.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { isConflict } from "../../store/transaction/failures.ts"
-import { isEnded, prefetchState, type ServerInstance } from "../dispatch/instance.ts"
+import { isEnded, type ServerInstance } from "../dispatch/instance.ts"
+import { likelyStateReads } from "../dispatch/record.ts"
 import { recordRetry } from "../metrics.ts"
 import type { FinishedBatch } from "../pipeline/model.ts"
-import { Blocked, decodeHeader, type Diagnosis, DirectBatcher, type Precheck } from "./directBatch.ts"
+import { Blocked, type Diagnosis, DirectBatcher } from "./directBatch.ts"
+import type { ServerStatus } from "./directReads.ts"
 import { enqueueUnlessKilled, rejectAfterStop, type Sender } from "./directResult.ts"
-import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
 import { cancelOnEnd } from "./shutdown.ts"
 
 /** Number of concurrent calls of one process from which they wait for the queue to drain. */
@@ -28,7 +29,7 @@ const MAX_CHECKS = 512
 const MAX_CHECKS_PER_HEAD = 16
 
 class InlineCalls extends DirectBatcher {
-  protected readonly keepsQueueOrder = true
+  readonly keepsQueueOrder = true
   /** Number of calls that were enqueued instead and have no reply yet. */
   #queuedCalls = 0
   /** The checks of the queue, while the calls wait for it to drain. */
@@ -71,8 +72,15 @@ class InlineCalls extends DirectBatcher {
     return this.transact(batch, { runsUserCode: true, workClass: "call", onRetry })
   }
 
-  protected precheck(tx: Attempt, prefetch: () => Effect.Effect<unknown>): Precheck {
-    return checkIdle(this.server, tx, prefetch)
+  stateReads(tx: Attempt): ReadonlyArray<Read> {
+    return likelyStateReads(this.server, tx)
+  }
+
+  protected findObstacle(_tx: Attempt, { header, queueHead }: ServerStatus): Effect.Effect<Blocked | undefined> {
+    if (header?.lock !== undefined) return Effect.succeed(new Blocked())
+    if (queueHead !== undefined) return Effect.succeed(new Blocked(Bytes.toLatin1(queueHead)))
+    this.server.occupancy?.recordStored(0)
+    return Effect.undefined
   }
 
   protected onCommitted(result: FinishedBatch | Blocked): void {
@@ -125,18 +133,5 @@ class InlineCalls extends DirectBatcher {
     return this.#drain === undefined ? run : Effect.andThen(Effect.yieldNow, run)
   }
 }
-
-const checkIdle = Effect.fnUntracedEager(function*(
-  server: ServerInstance,
-  tx: Attempt,
-  prefetch: () => Effect.Effect<unknown>
-) {
-  const [[bytes, [head]]] = yield* allReads([readHeaderAndQueueHead(server, tx), prefetchState(server, tx), prefetch()])
-  const header = yield* decodeHeader(server, bytes)
-  if (header?.lock !== undefined) return new Blocked()
-  if (head !== undefined) return new Blocked(Bytes.toLatin1(head.keys[0]!))
-  server.occupancy?.recordStored(0)
-  return header
-})
 
 export const inlineCallsOf = memoize((server: ServerInstance): DirectBatcher => new InlineCalls(server))

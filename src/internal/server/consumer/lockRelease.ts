@@ -20,13 +20,7 @@ import { signalKey } from "../../store/transaction/watch.ts"
 import { UniqueViolation } from "../definition/indexes.ts"
 import type { LockedOutcome, Message } from "../definition/model.ts"
 import { findErrorReply, findPause } from "../dispatch/backpressure.ts"
-import {
-  decodeHeaderOrUnreadable,
-  type LoadedState,
-  loadState,
-  type ServerInstance,
-  type UnreadableState
-} from "../dispatch/instance.ts"
+import type { ServerInstance, UnreadableState } from "../dispatch/instance.ts"
 import {
   HandlerCrash,
   type HandlerResult,
@@ -37,6 +31,7 @@ import {
   unchangedResult,
   validateLockedOutcome
 } from "../dispatch/invoke.ts"
+import { decodeHeaderOrUnreadable, type LoadedRecord, loadRecord } from "../dispatch/record.ts"
 import { prefetchHistory } from "../history/storage.ts"
 import { applyMessages, isCausedByMessage } from "../pipeline/apply.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
@@ -257,7 +252,7 @@ const releaseBody = Effect.fnUntraced(function*(
       return yield* releaseAndRequeue({ _tag: "Crashed", cause }, describeCause(cause))
     }
   }
-  const loaded = yield* loadState(server, header)
+  const loaded = yield* loadRecord(server, header)
   const outcome = yield* mergeOutcome(server, input, run, loaded)
   if (outcome === undefined) {
     if (run.isLast) return yield* releaseAndRequeue(fenced, describeProblem(RERUNS_EXHAUSTED_CAUSE))
@@ -294,7 +289,7 @@ const mergeOutcome = Effect.fnUntraced(function*(
   server: ServerInstance,
   input: IncomingMessage,
   run: LockedRun,
-  loaded: LoadedState
+  loaded: LoadedRecord
 ): Effect.fn.Return<Delivery["run"], HandlerCrash> {
   const ready = (handled: HandlerResult) => () => Effect.succeed(handled)
   const toCrash = (defect: unknown) => new HandlerCrash(input.message.tag, Cause.die(defect))

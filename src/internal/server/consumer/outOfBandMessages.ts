@@ -10,19 +10,20 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { memoize } from "effect/Function"
-import { allReads } from "../../base/runtime/eager.ts"
+import type { Read } from "../../../Backend.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
-import { prefetchState, type ServerInstance } from "../dispatch/instance.ts"
+import type { ServerInstance } from "../dispatch/instance.ts"
 import type { Limit } from "../dispatch/limit.ts"
+import { likelyStateReads } from "../dispatch/record.ts"
 import { recordRetry } from "../metrics.ts"
-import { decodeHeader, type Diagnosis, DirectBatcher, type Precheck } from "./directBatch.ts"
+import { type Diagnosis, DirectBatcher } from "./directBatch.ts"
 import type { DirectFailure, MessageProgress, Sender } from "./directResult.ts"
 import { cancelOnEnd } from "./shutdown.ts"
 
 class OutOfBandMessages extends DirectBatcher {
-  protected readonly keepsQueueOrder = false
+  readonly keepsQueueOrder = false
 
   skipsAttempt(): boolean {
     return false
@@ -47,10 +48,12 @@ class OutOfBandMessages extends DirectBatcher {
     })
   }
 
-  protected precheck(tx: Attempt, prefetch: () => Effect.Effect<unknown>): Precheck {
-    const { server } = this
-    const reads = allReads([tx.get(server.keys.header), prefetchState(server, tx), prefetch()])
-    return Effect.flatMapEager(reads, ([bytes]) => decodeHeader(server, bytes))
+  stateReads(tx: Attempt): ReadonlyArray<Read> {
+    return likelyStateReads(this.server, tx)
+  }
+
+  protected findObstacle(): Effect.Effect<undefined> {
+    return Effect.undefined
   }
 
   protected onCommitted(): void {}

@@ -2,8 +2,7 @@
 import * as StateCodec from "../../../StateCodec.ts"
 import { CacheEntry } from "../../base/runtime/cacheBudget.ts"
 import { valueBytes } from "../../base/runtime/valueSize.ts"
-import type { PackedState } from "../state/packedState.ts"
-import { OutdatedState } from "../storage/state.ts"
+import { OutdatedState, type ServerRecord } from "../storage/state.ts"
 
 /** What an activation, or an entry of the `callTx` cache, takes besides its state and its keys. */
 export const ENTRY_BYTES = 4_500
@@ -14,23 +13,17 @@ const REMEASURE_SHARE = 1 / 8
 /** The assumed ratio of heap to stored size for the encoded result of a migration. */
 const DRAFT_FACTOR = 10
 
-interface CachedState {
-  readonly state: unknown
-  readonly stored: StateCodec.Stored<unknown> | OutdatedState | undefined
-  readonly packedState?: PackedState | undefined
-}
-
 export class StateEntry<A> extends CacheEntry<A> {
   #measuredSize = 0
   #measuredBytes = 0
 
-  useState(cached: CachedState | undefined, otherBytes: number): void {
+  useState(cached: ServerRecord | undefined, otherBytes: number): void {
     const stateBytes = cached === undefined ? 0 : this.#estimate(cached)
-    const packedBytes = cached?.packedState?.length ?? 0
+    const packedBytes = cached?.header.packedState?.length ?? 0
     this.use(stateBytes + packedBytes + otherBytes)
   }
 
-  #estimate({ state, stored }: CachedState): number {
+  #estimate({ state, stored }: ServerRecord): number {
     if (stored === undefined) return 0
     if (Math.abs(stored.size - this.#measuredSize) > REMEASURE_SHARE * this.#measuredSize) {
       this.#measuredSize = stored.size

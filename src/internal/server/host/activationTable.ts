@@ -21,15 +21,8 @@ import type { CallRunner } from "../client/route.ts"
 import { sendOnRoute } from "../consumer/handle.ts"
 import { shutDown } from "../consumer/shutdown.ts"
 import { resetGauges } from "../dispatch/gauges.ts"
-import {
-  dropCache,
-  type HostServices,
-  isEnded,
-  make,
-  recordCacheUse,
-  type ServerInstance,
-  stop
-} from "../dispatch/instance.ts"
+import { type HostServices, isEnded, make, type ServerInstance, stop } from "../dispatch/instance.ts"
+import { dropCache, recordCacheUse } from "../dispatch/record.ts"
 import { StateEntry } from "../dispatch/stateEntry.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { Activation, type HostConfig, isInUse, makeResident, type ResidentServer } from "./activation.ts"

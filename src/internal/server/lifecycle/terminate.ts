@@ -14,14 +14,16 @@ import type { Attempt } from "../../store/transaction/attempt.ts"
 import { openAgenda } from "../agenda/access.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { CallerSet, readDeferredCalls } from "../client/replyDelivery.ts"
-import type { SavedState, ServerInstance } from "../dispatch/instance.ts"
+import type { ServerInstance } from "../dispatch/instance.ts"
 import { getEventLogKeys } from "../events/layout.ts"
 import { terminateLog } from "../events/removal.ts"
 import { freeOpen, setAlarmToNextExpiry } from "../idempotency/records.ts"
+import { initialHeader } from "../storage/header.ts"
 import { States, SubscriptionsEnded } from "../storage/layout.ts"
 import { loadFailureKey } from "../storage/loadFailure.ts"
 import { clearUnusedCounters } from "../storage/queueCounters.ts"
-import { hasStateRows, type PreviousState } from "../storage/stateWrite.ts"
+import type { ServerRecord } from "../storage/state.ts"
+import { hasStateRows } from "../storage/stateWrite.ts"
 import { notifyExpiry } from "./expiry.ts"
 import { notifyDeleted } from "./kill.ts"
 
@@ -32,9 +34,9 @@ import { notifyDeleted } from "./kill.ts"
 export const terminate = Effect.fnUntraced(function*(
   server: ServerInstance,
   tx: Attempt,
-  loaded: PreviousState,
+  loaded: ServerRecord,
   state: unknown
-): Effect.fn.Return<SavedState, never, Transaction> {
+): Effect.fn.Return<ServerRecord, never, Transaction> {
   const { keys } = server
   if (hasStateRows(loaded)) States.of(keys).clear(tx, [])
   const callers = new CallerSet()
@@ -62,5 +64,5 @@ export const terminate = Effect.fnUntraced(function*(
   tx.onPreCommitted.push(() => {
     server.cache = undefined
   })
-  return { version: "", state, stored: undefined }
+  return { header: initialHeader(server.definition), state, stored: undefined }
 })

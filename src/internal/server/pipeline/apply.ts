@@ -32,15 +32,10 @@ import { exceedsStoreLimits, isCausedByTransaction } from "../../store/transacti
 import { lookAheadOnMiss, type Work } from "../../store/transaction/lookAhead.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { setCurrentServer } from "../client/enqueue.ts"
-import {
-  type LoadedState,
-  loadOrInit,
-  makeStateNormalizer,
-  type ServerInstance,
-  UnreadableState
-} from "../dispatch/instance.ts"
+import { type ServerInstance, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
 import { PureRunner } from "../dispatch/purity.ts"
+import { type LoadedRecord, loadOrInit, makeStateNormalizer } from "../dispatch/record.ts"
 import { isImpure, recallImpure, rememberImpure } from "../recovery/impureMessages.ts"
 import type { ServerHeader } from "../storage/header.ts"
 import { STATE_LIMIT_BYTES } from "../storage/stateSize.ts"
@@ -77,7 +72,7 @@ export const applyMessages = (
   server: ServerInstance,
   tx: Attempt,
   context: Context.Context<never>,
-  stored: ServerHeader | LoadedState | undefined,
+  stored: ServerHeader | LoadedRecord | undefined,
   source: MessageSource,
   progress: BatchProgress
 ): Effect.Effect<Batch, HandlerCrash | UnreadableState, Transaction> => {
@@ -97,7 +92,7 @@ export const applyMessages = (
   const mayBeRefused = server.definition.indexes.length > 0 || first.input.key !== undefined ||
     first.input.expiresMillis !== undefined
   const undoInit = stored === undefined && mayBeRefused ? tx.savepoint() : undefined
-  const run = (loaded: LoadedState) => {
+  const run = (loaded: LoadedRecord) => {
     progress.isInStateTransfer = false
     const { isLookAhead } = tx
     const batch: Batch = {

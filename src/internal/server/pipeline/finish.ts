@@ -14,8 +14,9 @@ import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { asLocked } from "../../queue/envelope.ts"
 import { markReady } from "../../queue/readyIndex.ts"
 import { TRANSACTION_ID_BYTES } from "../../store/transaction/attempt.ts"
-import { type HeaderChange, save, stop, stopKilled, UnreadableState } from "../dispatch/instance.ts"
+import { stop, stopKilled, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
+import { type HeaderChange, saveRecord } from "../dispatch/record.ts"
 import { clearHistory } from "../history/storage.ts"
 import { deleteIndexRows } from "../indexes/storage.ts"
 import { terminate } from "../lifecycle/terminate.ts"
@@ -53,7 +54,7 @@ const writeResult = Effect.fnUntracedEager(function*(
   const saved = handled?.terminates === true
     ? yield* terminate(server, tx, loaded, last.state)
     : yield* Effect.mapErrorEager(
-      timeEncoding(batch, delivery.input, () => save(server, tx, loaded, last.state, change, mustCreate)),
+      timeEncoding(batch, delivery.input, () => saveRecord(server, tx, loaded, last.state, change, mustCreate)),
       (error) => toSaveFailure(batch, error)
     )
   last.state = saved.state
@@ -61,7 +62,7 @@ const writeResult = Effect.fnUntracedEager(function*(
   else if (loaded.header.historyLength !== undefined) clearHistory(tx, server.keys)
   const { data, input } = delivery
   const acquired = lock &&
-    { lock, input, data, span: handled!.span, state: saved.state, version: saved.version, expiryMillis: 0 }
+    { lock, input, data, span: handled!.span, state: saved.state, version: saved.header.version, expiryMillis: 0 }
   const onCommit = () => afterCommit(batch, acquired)
   if (source.kind === "transaction") {
     // A `callTx` can be rolled back, which removes only the hooks at the end.

@@ -4,13 +4,15 @@ import type * as Effect from "effect/Effect"
 import type * as Tracer from "effect/Tracer"
 import type { Envelope } from "../../queue/envelope.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
-import type { LoadedState, SavedState, ServerInstance } from "../dispatch/instance.ts"
+import type { ServerInstance } from "../dispatch/instance.ts"
 import type { HandlerCrash, HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
 import type { Limit } from "../dispatch/limit.ts"
 import { LogBuffer, type PureRunner } from "../dispatch/purity.ts"
+import type { LoadedRecord } from "../dispatch/record.ts"
 import type { IndexWriter } from "../indexes/writer.ts"
 import type { PreparedActions } from "../outbox/enqueue.ts"
 import type { ServerLock } from "../storage/header.ts"
+import type { ServerRecord } from "../storage/state.ts"
 
 /** One message as its source passes it to the pipeline. */
 export interface Delivery {
@@ -88,7 +90,7 @@ export interface Batch {
   readonly runner: PureRunner
   readonly progress: BatchProgress
   readonly source: MessageSource
-  readonly loaded: LoadedState
+  readonly loaded: LoadedRecord
   readonly applied: Array<AppliedMessage>
   /** Returns a state as it would be read from the store, or `undefined` if it does not match the schema. */
   readonly normalize: (state: unknown) => { readonly value: unknown; readonly size: number } | undefined
@@ -122,5 +124,5 @@ export interface FinishedBatch {
   readonly applied: ReadonlyArray<AppliedMessage>
   /** The lock that the last message acquired. */
   readonly acquired: AcquiredLock | undefined
-  readonly saved: SavedState
+  readonly saved: ServerRecord
 }

@@ -59,6 +59,14 @@ export interface StateReadResult {
   readonly json?: unknown
 }
 
+/** A server as a transaction has loaded or saved it. */
+export interface ServerRecord {
+  readonly header: Header.ServerHeader
+  readonly state: unknown
+  /** `undefined` if the state comes from `init` and has not been stored yet. */
+  readonly stored: StateCodec.Stored<unknown> | OutdatedState | undefined
+}
+
 export const decodeError = (reason: StateCodec.StateError["reason"], problem: string) =>
   new StateCodec.StateError({ operation: "decode", reason, field: "", problem })
 

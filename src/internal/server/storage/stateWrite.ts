@@ -17,7 +17,7 @@ import type { Definition } from "../definition/model.ts"
 import { NO_ROWS, unpackState } from "../state/packedState.ts"
 import * as Header from "./header.ts"
 import type { ServerKeys } from "./layout.ts"
-import { mayPack, OutdatedState } from "./state.ts"
+import { mayPack, OutdatedState, type ServerRecord } from "./state.ts"
 import { checkGrowth, writeMigrated } from "./stateSize.ts"
 
 /** The limit includes the key. PostgreSQL compresses a row of about 2,000 bytes, or moves its value to another table. */
@@ -26,22 +26,14 @@ const MAX_HEADER_BYTES = 1_800
 /** Packing shrinks a state, because its keys share prefixes. It is not tried if it would have to exceed this factor. */
 const MAX_COMPRESSION = 3
 
-/** A state as a transaction has loaded it. */
-export interface PreviousState {
-  readonly header: Header.ServerHeader
-  readonly state: unknown
-  /** `undefined` if the state comes from `init` and has not been stored yet. */
-  readonly stored: StateCodec.Stored<unknown> | OutdatedState | undefined
-}
-
-export const hasStateRows = ({ header, stored }: PreviousState): boolean =>
+export const hasStateRows = ({ header, stored }: ServerRecord): boolean =>
   stored !== undefined && header.packedState === undefined
 
 /** Writes `state` in place of the previous one. The caller must then write a header with the result's `packedState`. */
 export const writeState = (
   { definition, keys }: { readonly definition: Definition; readonly keys: ServerKeys },
   tx: Attempt,
-  { header, state: migrated, stored }: PreviousState,
+  { header, state: migrated, stored }: ServerRecord,
   state: unknown
 ): Effect.Effect<StateCodec.Written<unknown>, StateCodec.StateError, Transaction> => {
   const codec = StateCodec.make(definition.state)

@@ -40,16 +40,10 @@ import type { Recipient } from "../client/target.ts"
 import { HandlerCrashed, Locked } from "../definition/errors.ts"
 import type { Behaviour, Options } from "../definition/model.ts"
 import { calleeStateErrors, isRejectedState } from "../dispatch/backpressure.ts"
-import {
-  decodeHeaderOrUnreadable,
-  make,
-  NO_SIDE_EFFECTS,
-  prefetchState,
-  type ServerInstance,
-  type UnreadableState
-} from "../dispatch/instance.ts"
+import { make, NO_SIDE_EFFECTS, type ServerInstance, type UnreadableState } from "../dispatch/instance.ts"
 import type { HandlerCrash } from "../dispatch/invoke.ts"
 import { CurrentRunner, type PureRunner } from "../dispatch/purity.ts"
+import { decodeHeaderOrUnreadable, likelyStateReads } from "../dispatch/record.ts"
 import { prefetchHistory } from "../history/storage.ts"
 import { record } from "../metrics.ts"
 import { applyMessages } from "../pipeline/apply.ts"
@@ -140,9 +134,15 @@ const runCall = (
     })
   })
   const prefetch = allReads([
-    tx.prefetch(() => [server.keys.header, server.keys.backoff, ...undeclaredManifestKeys(tx, definition)]),
-    prefetchHistory(tx, server),
-    prefetchState(server, tx)
+    tx.prefetch(
+      () => [
+        server.keys.header,
+        server.keys.backoff,
+        ...undeclaredManifestKeys(tx, definition),
+        ...likelyStateReads(server, tx)
+      ]
+    ),
+    prefetchHistory(tx, server)
   ])
   return Effect.flatMapEager(prefetch, () => {
     const scheduler = caller?.scheduler ?? tx.scheduler!
@@ -234,7 +234,7 @@ const handleCall = Effect.fnUntraced(function*(
   if (Exit.isFailure(reply)) return yield* Effect.fail(new ErrorReply(Cause.squash(reply.cause), batch))
   const { saved } = yield* finishTransaction(batch)
   if (saved.stored !== undefined) states.set({ definition, keys, saved, isContended: server.isCacheContended })
-  if (saved.version !== batch.loaded.header.version) yield* declareSecrets(tx, definition)
+  if (saved.header.version !== batch.loaded.header.version) yield* declareSecrets(tx, definition)
   return reply.value
 })
 

@@ -15,15 +15,15 @@ import { sharedWeakMap } from "../../base/runtime/acrossCopies.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt, Keyspace } from "../../store/transaction/attempt.ts"
 import type { Definition } from "../definition/model.ts"
-import type { SavedState } from "../dispatch/instance.ts"
 import { ENTRY_BYTES, StateEntry } from "../dispatch/stateEntry.ts"
 import type { ServerKeys } from "../storage/layout.ts"
+import type { ServerRecord } from "../storage/state.ts"
 
 export interface CachedState {
   /** The definition whose schema decoded the state. */
   readonly definition: Definition
   readonly keys: ServerKeys
-  readonly saved: SavedState
+  readonly saved: ServerRecord
   /** Whether a state that was cached before turned out to be out of date. */
   readonly isContended: boolean
 }
