@@ -145,10 +145,14 @@ export const viewAt = (bytes: Uint8Array, offset: number, length = 8): DataView 
   return scratchView
 }
 
+export const writeFloat64 = (bytes: Uint8Array, offset: number, value: number): void => {
+  scratchView.setFloat64(0, value)
+  for (let i = 0; i < 8; i++) bytes[offset + i] = scratchView.getUint8(i)
+}
+
 export const encodeFloat64 = (value: number): Uint8Array => {
   const bytes = new Uint8Array(8)
-  scratchView.setFloat64(0, value)
-  for (let i = 0; i < bytes.length; i++) bytes[i] = scratchView.getUint8(i)
+  writeFloat64(bytes, 0, value)
   return bytes
 }
 
@@ -191,20 +195,34 @@ export const fromCompact = (compact: CompactValue): Uint8Array => {
   return bytes
 }
 
+/** A view keeps its whole pool alive, so a pool is small. */
+const POOL_BYTES = 8_192
+
+let pool = new ArrayBuffer(0)
+let poolOffset = 0
+
 /**
- * Allocates an array that the caller must fill completely. Long arrays are uninitialized views of Node's buffer pool,
- * so they must not be retained or passed to application code.
+ * Allocates an array that the caller must fill completely. Long arrays are uninitialized views of a pool, because a
+ * buffer of their own is slow to allocate and to free. They must not be retained or passed to application code.
  */
 export const allocUnsafe = (length: number): Uint8Array => {
   if (length <= MAX_ON_HEAP_BYTES) return new Uint8Array(length)
-  const { buffer, byteOffset } = Buffer.allocUnsafe(length)
-  return new Uint8Array(buffer, byteOffset, length)
+  if (length > POOL_BYTES / 2) return new Uint8Array(Buffer.allocUnsafeSlow(length).buffer, 0, length)
+  if (poolOffset + length > pool.byteLength) {
+    pool = Buffer.allocUnsafeSlow(POOL_BYTES).buffer
+    poolOffset = 0
+  }
+  poolOffset += length
+  return new Uint8Array(pool, poolOffset - length, length)
 }
 
+/** Up to this length, copying in a loop is faster than calling the native function. */
+const MAX_LOOP_COPY_BYTES = 256
+
 /** Copies the first `length` bytes of a buffer. The result may be pooled memory (see `allocUnsafe`). */
-export const copyPrefix = (buffer: Buffer, length: number): Uint8Array => {
+export const copyPrefix = (buffer: Uint8Array, length: number): Uint8Array => {
   const copy = allocUnsafe(length)
-  if (length > MAX_ON_HEAP_BYTES) buffer.copy(copy, 0, 0, length)
+  if (length > MAX_LOOP_COPY_BYTES) copy.set(new Uint8Array(buffer.buffer, buffer.byteOffset, length))
   else for (let i = 0; i < length; i++) copy[i] = buffer[i]!
   return copy
 }

@@ -105,9 +105,13 @@ const toEffectContainer = (value: object): Container | undefined => {
   return undefined
 }
 
+const NEEDS_NO_ESCAPES = /^[ !#-[\]-~]*$/
+
+/** `JSON.stringify` escapes lone surrogates. UTF-8 would replace all of them with the same character. */
+const quote = (text: string): string => NEEDS_NO_ESCAPES.test(text) ? `"${text}"` : JSON.stringify(text)
+
 const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: number): string => {
-  // `JSON.stringify` escapes lone surrogates. UTF-8 would replace all of them with the same character.
-  if (typeof value === "string") return JSON.stringify(value)
+  if (typeof value === "string") return quote(value)
   if (typeof value === "bigint") return `${value}n`
   if (typeof value === "symbol") return `Symbol(${JSON.stringify(value.description)})`
   if (value === null || (typeof value !== "object" && typeof value !== "function")) return String(value)
@@ -117,7 +121,7 @@ const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: numbe
     const pairs = Reflect.ownKeys(value).map((key) =>
       `(${serialize(key, encodeInstance, depth)},${serialize(Reflect.get(value, key), encodeInstance, depth + 2)})`
     )
-    return `Object(${pairs.sort().join()})`
+    return `Object(${pairs.length === 1 ? pairs[0] : pairs.sort().join()})`
   }
   const container = toContainer(value)
   const serialized: Array<string> = []

@@ -88,14 +88,17 @@ export const encodeRows = (
   { contents, version }: EncodedEvent
 ): { readonly event: Uint8Array; readonly order: Uint8Array } => {
   const isInline = contents.length <= MAX_INLINE_BYTES
-  const event = new Uint8Array(HEADER_BYTES + (isInline ? contents.length : 0))
+  const event = Bytes.allocUnsafe(HEADER_BYTES + (isInline ? contents.length : 0))
   Bytes.writeUint32(event, 0, hash(attemptId))
   Bytes.writeUint32(event, 4, hash(attemptId, 1))
-  event.set(Bytes.encodeFloat64(timeMillis), NONCE_BYTES)
+  Bytes.writeFloat64(event, NONCE_BYTES, timeMillis)
   Bytes.writeUint32(event, VERSION_OFFSET, version)
   Bytes.writeUint32(event, SIZE_OFFSET, contents.length)
   if (isInline) event.set(contents, HEADER_BYTES)
-  return { event, order: Bytes.concat(Bytes.readonlySlice(event, 0, HEADER_BYTES), log.packedTuid) }
+  const order = Bytes.allocUnsafe(HEADER_BYTES + log.packedTuid.length)
+  for (let i = 0; i < HEADER_BYTES; i++) order[i] = event[i]!
+  order.set(log.packedTuid, HEADER_BYTES)
+  return { event, order }
 }
 
 /** Returns the time of an event row or an order row, or `undefined` if the row is damaged. */

@@ -27,7 +27,7 @@ export const stampOffset = (prefix: Uint8Array): number => prefix.length + VERSI
 
 /** Returns the key of an event that is being appended. The commit fills in all of its position but the user version. */
 export const pendingPositionKey = (prefix: Uint8Array, userVersion: number): Uint8Array => {
-  const key = new Uint8Array(stampOffset(prefix) + POSITION_BYTES).fill(0xff)
+  const key = Bytes.allocUnsafe(stampOffset(prefix) + POSITION_BYTES).fill(0xff)
   key.set(prefix)
   key.set(VERSIONSTAMP_CODE, prefix.length)
   Bytes.writeUint16(key, key.length - 2, userVersion)
@@ -133,16 +133,14 @@ export const getEventKeys = cachePerDefinition((tenantPrefix, name) => new Defin
 export class EventLogKeys extends Table.Instance<typeof LogSpace> {
   readonly shared: DefinitionEventKeys
   readonly tuid: Tuple.Tuple
+  /** The tuid as a packed nested tuple. */
+  readonly packedTuid: Uint8Array
 
   constructor(shared: DefinitionEventKeys, tuid: Tuple.Tuple) {
     super(Tuple.pack([tuid], shared.logs))
     this.shared = shared
     this.tuid = tuid
-  }
-
-  /** The tuid as a packed nested tuple. */
-  get packedTuid(): Uint8Array {
-    return Bytes.readonlySlice(this.prefix, this.shared.logs.length)
+    this.packedTuid = Bytes.readonlySlice(this.prefix, shared.logs.length)
   }
 
   get events(): Uint8Array {

@@ -47,7 +47,7 @@ export const deduplicate = Effect.fnUntracedEager(function*(
 ): Effect.fn.Return<DeduplicationResult> {
   const { definition, keys } = server
   const { id, message } = input
-  const storeKey = IdempotencyRecords.recordKey(keys, key)
+  const storeKey = IdempotencyRecords.Records.of(keys).keyOf([key])
   const record = IdempotencyRecords.decode(yield* tx.get(storeKey))
   const fingerprint = computeFingerprint(message, input.payload, encodedPayload)
   // The record belongs to this very message, which was requeued from a lock. Its locked handler never committed, so the
@@ -124,7 +124,10 @@ export const idempotencyPrefetchKeys = (
   { keys }: ServerInstance,
   envelopes: ReadonlyArray<Pick<Envelope, "key">>
 ): ReadonlyArray<Uint8Array> => {
-  const storeKeys = envelopes.flatMap(({ key }) => key === undefined ? [] : [IdempotencyRecords.recordKey(keys, key)])
+  const storeKeys: Array<Uint8Array> = []
+  for (const { key } of envelopes) {
+    if (key !== undefined) storeKeys.push(IdempotencyRecords.Records.of(keys).keyOf([key]))
+  }
   if (storeKeys.length === 0) return storeKeys
   storeKeys.push(keys.agenda)
   if (keys.wasSplit) storeKeys.push(RecordCount.prefixOf(keys))

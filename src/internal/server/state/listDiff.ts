@@ -43,7 +43,9 @@ export const diffList = (
   const changedIndexes = hasMoved
     ? differing.filter((index) => PersistentMap.get(storedItems, list[index].id)?.shape.value !== list[index])
     : differing
-  const indexes = orders.size === 0 ? changedIndexes : [...new Set([...changedIndexes, ...orders.keys()])]
+  // Unless items have moved or were rebalanced, only the added ones have new order keys, and those are among the changed.
+  const hasOtherOrders = hasMoved || orders.size > added.length
+  const indexes = hasOtherOrders ? [...new Set([...changedIndexes, ...orders.keys()])] : changedIndexes
   const items = indexes.map((index) => ({ id: list[index].id, order: orders.get(index), value: list[index] }))
   const usedOrderKeys = usedOrderKeysAfter(previous, removed, items)
   if (usedOrderKeys.size !== list.length || sizeAfter(storedItems, removed, items) !== list.length) {
@@ -68,10 +70,18 @@ const sizeAfter = (
   removed: ComponentsDiff["removed"],
   items: ComponentsDiff["items"]
 ): number | undefined => {
-  const isNew = (id: string) => PersistentMap.get(storedItems, id) === undefined
-  const ids = removed.concat(items.map(({ id }) => id))
-  if (removed.some(isNew) || new Set(ids).size < ids.length) return undefined
-  return storedItems.size - removed.length + ids.filter(isNew).length
+  const ids = new Set<string>()
+  let { size } = storedItems
+  for (const id of removed) {
+    if (PersistentMap.get(storedItems, id) === undefined) return undefined
+    ids.add(id)
+    size--
+  }
+  for (const { id } of items) {
+    if (PersistentMap.get(storedItems, id) === undefined) size++
+    ids.add(id)
+  }
+  return ids.size < removed.length + items.length ? undefined : size
 }
 
 const usedOrderKeysAfter = (
@@ -80,12 +90,13 @@ const usedOrderKeysAfter = (
   items: ComponentsDiff["items"]
 ): PersistentMap.PersistentMap<true> =>
   PersistentMap.update<true>(previous?.usedOrderKeys ?? PersistentMap.empty, (put) => {
-    const reordered = items.filter(({ order }) => order !== undefined)
-    for (const id of removed.concat(reordered.map(({ id }) => id))) {
+    const release = (id: string) => {
       const old = previous && PersistentMap.get(previous.items, id)
       if (old !== undefined) put(old.order, undefined)
     }
-    for (const { order } of reordered) put(order!, true)
+    removed.forEach(release)
+    for (const { id, order } of items) if (order !== undefined) release(id)
+    for (const { order } of items) if (order !== undefined) put(order, true)
   })
 
 /**

@@ -104,6 +104,18 @@ class PackBuilder {
   }
 }
 
+/** There are few changes, for which inserting them is far cheaper than `sort`. */
+const inKeyOrder = (changes: ReadonlyArray<RowChange>): ReadonlyArray<RowChange> => {
+  const sorted = [...changes]
+  changes.forEach((change, index) => {
+    for (; index > 0 && Tuple.compareBytes(sorted[index - 1]!.key, change.key) > 0; index--) {
+      sorted[index] = sorted[index - 1]!
+    }
+    sorted[index] = change
+  })
+  return sorted
+}
+
 /**
  * Applies changes to a packed state, in one pass over its bytes. The keys of the changes have a prefix of `prefixLength`
  * bytes. A row that one change sets is kept, even if another clears its key. Throws `CodecError` if the pack is damaged.
@@ -111,7 +123,7 @@ class PackBuilder {
 export const repack = (packed: PackedState, changes: ReadonlyArray<RowChange>, prefixLength: number): PackedState => {
   const row = new PackCursor(packed)
   const result = new PackBuilder()
-  for (const { end, key, value } of changes.toSorted((a, b) => Tuple.compareBytes(a.key, b.key))) {
+  for (const { end, key, value } of inKeyOrder(changes)) {
     while (row.compare(key, prefixLength) < 0) result.take(row)
     if (row.compare(key, prefixLength) === 0) row.advance()
     while (end !== undefined && row.compare(end, prefixLength) < 0) row.advance()

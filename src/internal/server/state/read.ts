@@ -24,6 +24,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { CodecError, type Path, Unstorable } from "../../base/encoding/codecError.ts"
 import { decodeMsgpack, setOwnProperty } from "../../base/encoding/msgpack.ts"
+import { packTransient } from "../../base/encoding/transientKeys.ts"
 import { decodeWtf8, encodeWtf8 } from "../../base/encoding/wtf8.ts"
 import { isBytes } from "../../base/runtime/realms.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
@@ -42,7 +43,7 @@ const MAX_DEPTH = 64
 
 // --- keys ---
 
-export const termKey = (prefix: Uint8Array): Uint8Array => Tuple.pack([TERM], prefix)
+export const termKey = (prefix: Uint8Array): Uint8Array => packTransient([TERM], prefix)
 export const assignsKey = (prefix: Uint8Array): Uint8Array => Tuple.pack([ASSIGNS], prefix)
 export const componentsKey = (prefix: Uint8Array): Uint8Array => Tuple.pack([COMPONENTS], prefix)
 
@@ -58,11 +59,11 @@ export const itemPrefix = (prefix: Uint8Array, id: string, path: Path): Uint8Arr
 export const toElement = (name: string): Tuple.Element => name.isWellFormed() ? name : encodeWtf8(name)
 
 const childPrefix = (prefix: Uint8Array, tag: number, name: string, path: Path): Uint8Array => {
-  const packed = Tuple.packResult([tag, toElement(name)], prefix)
-  if (Result.isFailure(packed)) {
-    throw new Unstorable(path, `the name cannot be used in a key: ${packed.failure.message}`)
+  try {
+    return packTransient([tag, toElement(name)], prefix)
+  } catch (cause) {
+    throw new Unstorable(path, `the name cannot be used in a key: ${(cause as Tuple.TupleError).message}`)
   }
-  return packed.success
 }
 
 /** Returns the size of a row of the state at `prefix`, whether or not it is packed. */

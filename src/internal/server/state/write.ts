@@ -19,7 +19,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { CodecError, type Path } from "../../base/encoding/codecError.ts"
 import { encodeMsgpack, setOwnProperty } from "../../base/encoding/msgpack.ts"
-import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { transientEndOf } from "../../base/encoding/transientKeys.ts"
 import { preserveUnknownFields } from "../../base/encoding/unknownFields.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { diffMap } from "./hashMapDiff.ts"
@@ -57,7 +57,9 @@ import { clearSubtree, type StateWriteSet } from "./writeSet.ts"
  */
 const MAX_CLEARED_SINGLY = 100
 
-const onlyChunkKey = (prefix: Uint8Array): Uint8Array => Chunks.chunkKey(Layout.termKey(prefix), 1, 1)
+const ONLY_CHUNK_SUFFIX = Bytes.detach(Chunks.chunkKey(Layout.termKey(new Uint8Array(0)), 1, 1))
+
+const onlyChunkKey = (prefix: Uint8Array): Uint8Array => Bytes.concat(prefix, ONLY_CHUNK_SUFFIX)
 
 const clearStored = (writes: StateWriteSet, prefix: Uint8Array, shape: StoredShape): void => {
   if (shape.kind === "absent" || shape.kind === "moved") return
@@ -143,7 +145,7 @@ const writeData = (
   const bytes = encodeMsgpack(data, path)
   const chunkCount = Chunks.countChunks(bytes.length)
   if (previous !== undefined && previous.chunkCount !== chunkCount) clearStored(writes, prefix, previous)
-  if (chunkCount === 1 && keys !== undefined) return { chunkCount, size: writes.set(keys.onlyChunk, bytes, path) }
+  if (chunkCount === 1) return { chunkCount, size: writes.set(keys?.onlyChunk ?? onlyChunkKey(prefix), bytes, path) }
   let size = 0
   Chunks.split(Layout.termKey(prefix), bytes, (key, chunk) => {
     size += writes.set(key, chunk, path)
@@ -334,7 +336,7 @@ const writeComponents = (
   const items = PersistentMap.update(before, (put) => {
     for (const id of diff.removed) {
       const childPrefix = Layout.itemPrefix(prefix, id, path)
-      writes.clearRange(childPrefix, Ranges.endOf(childPrefix))
+      writes.clearRange(childPrefix, transientEndOf(childPrefix))
       size -= itemSize(writes, childPrefix, id, PersistentMap.get(before, id))
       put(id, undefined)
     }

@@ -203,7 +203,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
 
   /** The heap that the keys take which `trim` would forget. */
   get cachedBytes(): number {
-    const eventLogKeys = this.#eventLog === undefined ? 0 : 1 + this.#eventLog.cachedCount
+    const eventLogKeys = this.#eventLog === undefined ? 0 : 2 + this.#eventLog.cachedCount
     return KEY_BYTES * (this.cachedCount + eventLogKeys)
   }
 

@@ -98,9 +98,16 @@ export class Space<Id, P extends Tuple.Tuple, K extends Tuple.Tuple> {
 
   /** Returns the constant and the variable elements of a prefix. `path` may lack the last elements of this space. */
   elements(path: Tuple.Tuple): Tuple.Tuple {
+    const elements: Array<Tuple.Element> = []
+    this.#appendElements(elements, path, path.length)
+    return elements
+  }
+
+  #appendElements(elements: Array<Tuple.Element>, path: Tuple.Tuple, end: number): void {
     const depth = this.parent?.depth ?? 0
-    const inherited = this.parent?.elements(path.slice(0, depth)) ?? []
-    return [...inherited, ...this.name, ...path.slice(depth)]
+    if (this.parent !== undefined) this.parent.#appendElements(elements, path, Math.min(depth, end))
+    for (const element of this.name) elements.push(element)
+    for (let i = depth; i < end; i++) elements.push(path[i]!)
   }
 
   /** The number of key columns, including those of the ancestors. */
