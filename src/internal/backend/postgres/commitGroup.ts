@@ -91,11 +91,13 @@ class GroupWrites {
 
   /** Whether the group's merged writes would still equal its requests in order, and hide no write from a watch. */
   canAppend({ clears, points }: ReadWriteSet): boolean {
-    for (const [key, point] of points) {
-      const addLength = this.#adds.get(key)
-      const canBeSummed = point.op === "add" && point.operand.length === addLength
-      if (addLength !== undefined && !canBeSummed) return false
+    for (const key of points.keys()) {
       if (this.#watched.has(key)) return false
+      const addLength = this.#adds.get(key)
+      if (addLength === undefined) continue
+      const point = points.get(key)!
+      const canBeSummed = point.op === "add" && point.operand.length === addLength
+      if (!canBeSummed) return false
     }
     return !clears.some((range) => this.#keys.overlaps(range) || this.#watched.overlaps(range))
   }
@@ -107,10 +109,10 @@ class GroupWrites {
 
   append({ rwSet: { clears, points, versionstampedKeys }, watchedKeys = [] }: CommitInput, minStamp: string): void {
     for (const key of watchedKeys) this.#watched.add(key)
-    for (const [key, point] of points) {
+    points.forEach((point, key) => {
       this.#keys.add(key)
       if (point.op === "add") this.#adds.set(key, point.operand.length)
-    }
+    })
     for (const mutation of versionstampedKeys) this.#keys.addRange(...versionstampedKeyRange(mutation, minStamp))
     for (const { begin, end } of clears) this.#cleared.addRange(Bytes.toLatin1(begin), Bytes.toLatin1(end))
   }

@@ -267,11 +267,10 @@ export class Snapshot {
     knownVersion: bigint
   ): void {
     // The SQL function `read` numbers the reads from 1, keys before ranges.
-    const order = [
-      ...requests.filter(({ key }) => key !== undefined),
-      ...requests.filter(({ range }) => range !== undefined)
-    ]
-    const rowsByRequest = new Map<SnapshotReadRequest, Array<KeyValue>>(order.map((request) => [request, []]))
+    const order = requests.filter(({ key }) => key !== undefined)
+    for (const request of requests) if (request.range !== undefined) order.push(request)
+    // Most reads find one row or none.
+    const rowsByRequest = new Map<SnapshotReadRequest, Array<KeyValue>>()
     const slow = new Set<SnapshotReadRequest>()
     let unconfirmed: ReadonlySet<SnapshotReadRequest | undefined> | undefined
     for (const [index, key, value] of rows) {
@@ -280,10 +279,15 @@ export class Snapshot {
       else if (Number(index) === REMOVED_ROW) this.isRemoved = true
       else if (request === undefined) this.#commitId = { version: BigInt(`0x${value}`), time: fromHex(key!) }
       else {
-        const found = rowsByRequest.get(request)!
+        const found = rowsByRequest.get(request)
         const isDurationRow = key === null && request.key === undefined
-        if (!isDurationRow) found.push({ key: request.key ?? fromHex(key!), value: fromHex(value!) })
-        else if (isSlowRead(parseInt(value!, 16), found.length)) slow.add(request)
+        if (isDurationRow) {
+          if (isSlowRead(parseInt(value!, 16), found?.length ?? 0)) slow.add(request)
+          continue
+        }
+        const row = { key: request.key ?? fromHex(key!), value: fromHex(value!) }
+        if (found === undefined) rowsByRequest.set(request, [row])
+        else found.push(row)
       }
     }
     this.#isDurable = unconfirmed === undefined
@@ -296,7 +300,7 @@ export class Snapshot {
     for (const request of new Set([...slow, ...hints.keys()])) {
       if (request.reverse || request.limit === 0 || this.#commitId === undefined) continue
       const outcome = {
-        firstKey: rowsByRequest.get(request)![0]?.key,
+        firstKey: rowsByRequest.get(request)?.[0]?.key,
         usedHint: hints.get(request) !== undefined,
         isSlow: slow.has(request)
       }

@@ -10,8 +10,9 @@ import type { KeyRange } from "../../../Tuple.ts"
  * The native functions behind `Buffer#toString`. They accept any `Uint8Array`, which avoids allocating a `Buffer` per
  * key.
  */
-const { hexSlice, latin1Slice, latin1Write } = Buffer.prototype as unknown as {
+const { hexSlice, hexWrite, latin1Slice, latin1Write } = Buffer.prototype as unknown as {
   hexSlice(this: Uint8Array, start: number, end: number): string
+  hexWrite(this: Uint8Array, text: string, start: number, length: number): number
   latin1Slice(this: Uint8Array, start: number, end: number): string
   latin1Write(this: Uint8Array, text: string, start: number, length: number): number
 }
@@ -74,7 +75,13 @@ export const toHex = (bytes: Uint8Array, length = bytes.length): string => {
 }
 
 /** Decodes a valid hexadecimal string. */
-export const fromHex = (hex: string): Uint8Array => new Uint8Array(Buffer.from(hex, "hex"))
+export const fromHex = (hex: string): Uint8Array => {
+  const length = hex.length >>> 1
+  if (length <= MAX_ON_HEAP_BYTES) return copyPrefix(scratch, hexWrite.call(scratch, hex, 0, length))
+  const bytes = new Uint8Array(length)
+  hexWrite.call(bytes, hex, 0, length)
+  return bytes
+}
 
 /** Returns a slice that may share memory with `bytes`, so the caller must modify neither. Short arrays are copied. */
 export const readonlySlice = (bytes: Uint8Array, begin: number, end = bytes.length): Uint8Array => {

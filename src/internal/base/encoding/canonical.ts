@@ -26,6 +26,7 @@ import * as Schema from "effect/Schema"
 import type * as SchemaAST from "effect/SchemaAST"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import { isBytes, isDate, isMap, isPlainObject, isSet } from "../runtime/realms.ts"
+import { sortShort } from "../runtime/sortShort.ts"
 import * as Bytes from "./bytes.ts"
 import { type Codec, getStrictCodec } from "./codec.ts"
 
@@ -59,6 +60,13 @@ export class Container {
 const ordered = (type: string, members: Iterable<unknown>): Container => new Container(type, members, "ordered")
 const unordered = (type: string, members: Iterable<unknown>): Container => new Container(type, members, "unordered")
 
+/** Several times as fast as `Reflect.ownKeys`, which has the same result. */
+const ownKeys = (value: object): ReadonlyArray<PropertyKey> => {
+  const names = Object.getOwnPropertyNames(value)
+  const symbols = Object.getOwnPropertySymbols(value)
+  return symbols.length === 0 ? names : [...names, ...symbols]
+}
+
 const ownProperties = (value: object, keys: ReadonlyArray<PropertyKey>) =>
   keys.filter((key) => Object.hasOwn(value, key)).map((key) => [key, Reflect.get(value, key)])
 
@@ -71,7 +79,7 @@ const durationToString = ({ value }: Duration.Duration): string => {
 export const toContainer = (value: object): Container | undefined => {
   if (value instanceof Container) return value
   // Effect's guards test for marker properties, which a JSON value can imitate, so plain objects are checked first.
-  if (isPlainObject(value)) return unordered("Object", ownProperties(value, Reflect.ownKeys(value)))
+  if (isPlainObject(value)) return unordered("Object", ownProperties(value, ownKeys(value)))
   const type: { readonly name?: string } | undefined = Object.getPrototypeOf(value).constructor
   if (Schema.isSchema(type) && "fields" in type && "identifier" in type) {
     const keys = Reflect.ownKeys(type.fields as object)
@@ -110,6 +118,8 @@ const NEEDS_NO_ESCAPES = /^[ !#-[\]-~]*$/
 /** `JSON.stringify` escapes lone surrogates. UTF-8 would replace all of them with the same character. */
 const quote = (text: string): string => NEEDS_NO_ESCAPES.test(text) ? `"${text}"` : JSON.stringify(text)
 
+const compareStrings = (a: string, b: string): number => a < b ? -1 : Number(a > b)
+
 const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: number): string => {
   if (typeof value === "string") return quote(value)
   if (typeof value === "bigint") return `${value}n`
@@ -118,10 +128,10 @@ const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: numbe
   if (depth > MAX_DEPTH) throw new RangeError("the value is cyclic or nested too deeply")
   if (isPlainObject(value)) {
     // Most objects are plain, so this spares them the container and the pairs that would give the same string.
-    const pairs = Reflect.ownKeys(value).map((key) =>
+    const pairs = ownKeys(value).map((key) =>
       `(${serialize(key, encodeInstance, depth)},${serialize(Reflect.get(value, key), encodeInstance, depth + 2)})`
     )
-    return `Object(${pairs.length === 1 ? pairs[0] : pairs.sort().join()})`
+    return `Object(${sortShort(pairs, compareStrings).join()})`
   }
   const container = toContainer(value)
   const serialized: Array<string> = []
@@ -129,7 +139,7 @@ const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: numbe
     serialized.push(serialize(member, encodeInstance, depth + 1))
   }
   if (container !== undefined) {
-    if (container.order === "unordered") serialized.sort()
+    if (container.order === "unordered") sortShort(serialized, compareStrings)
     return `${container.type}(${serialized.join()})`
   }
   if (serialized.length === 0) throw new TypeError("the value contains a class instance that has no encoding")

@@ -15,7 +15,7 @@ import { isInstanceOf, tryOr } from "../diagnostics/formatValue.ts"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
 import { sharedValue } from "../runtime/acrossCopies.ts"
 import { CodecError, TOO_DEEP, TooDeep } from "./codecError.ts"
-import { type ByteArrays, decodeMsgpack, encodeMsgpack } from "./msgpack.ts"
+import { type ByteArrays, decodeMsgpack, encodeMsgpack, NO_PATH } from "./msgpack.ts"
 import { getMask, hasSecret } from "./redaction.ts"
 import { child, type Mask } from "./redactionMask.ts"
 import { marksSecret } from "./storedMask.ts"
@@ -31,7 +31,7 @@ export const tryPackValue = (value: unknown): Result.Result<Uint8Array, CodecPro
 }
 
 /** Encodes a value that the library built itself, and that is therefore known to be encodable. */
-export const packValue = (value: unknown): Uint8Array => encodeMsgpack(value, [])
+export const packValue = (value: unknown): Uint8Array => encodeMsgpack(value, NO_PATH)
 
 /** Decodes MessagePack to a JSON value. Fails with a description of the problem if the bytes are malformed. */
 export const unpackValue = (bytes: Uint8Array): Result.Result<unknown, string> => unpack(bytes, "copies")
@@ -44,7 +44,7 @@ export const unpackZeroCopy = (bytes: Uint8Array): Result.Result<unknown, string
 
 const unpack = (bytes: Uint8Array, byteArrays: ByteArrays): Result.Result<unknown, string> => {
   try {
-    return Result.succeed(decodeMsgpack(bytes, [], byteArrays))
+    return Result.succeed(decodeMsgpack(bytes, NO_PATH, byteArrays))
   } catch (cause) {
     return Result.fail(thrownToProblem(cause).problem)
   }

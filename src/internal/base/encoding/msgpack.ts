@@ -30,32 +30,37 @@ const WTF8_EXTENSION = 0x57
 
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
 
-/**
- * The reusable buffer, or `undefined` while a writer uses it. A getter on the value being encoded can call the encoder
- * again, and that nested call must allocate its own buffer.
- */
-let pooledBuffer: Buffer | undefined
+export const NO_PATH: Path = []
 
-const NO_PATH: Path = []
+/**
+ * The reusable writer, or `undefined` while it is in use. A getter on the value being encoded can call the encoder
+ * again, and that nested call needs a writer of its own.
+ */
+let pooledWriter: MsgpackWriter | undefined
 
 /** Writes one value, which `finish` returns. Most code needs only `encodeMsgpack`. */
 export class MsgpackWriter {
-  buffer = pooledBuffer ?? Buffer.allocUnsafeSlow(POOLED_BUFFER_BYTES)
+  buffer = Buffer.allocUnsafeSlow(POOLED_BUFFER_BYTES)
   offset = 0
-  readonly basePath: Path
+  basePath = NO_PATH
   /** The path of the current value, relative to `basePath`, in its first `depth` elements. */
-  readonly relativePath: Array<string | number> = ["", "", ""]
+  readonly relativePath: Array<string | number> = []
   depth = 0
 
-  constructor(basePath = NO_PATH) {
-    this.basePath = basePath
-    pooledBuffer = undefined
+  /** Returns an empty writer. If writing throws, the writer is not reused. */
+  static acquire(basePath = NO_PATH): MsgpackWriter {
+    const writer = pooledWriter ?? new MsgpackWriter()
+    pooledWriter = undefined
+    writer.offset = 0
+    writer.basePath = basePath
+    return writer
   }
 
-  /** Returns a copy of the output and releases the buffer for reuse. */
+  /** Returns a copy of the output and releases the writer for reuse. */
   finish(): Uint8Array {
     const copy = Bytes.copyPrefix(this.buffer, this.offset)
-    if (this.buffer.length === POOLED_BUFFER_BYTES) pooledBuffer = this.buffer
+    // oxlint-disable-next-line typescript/no-this-alias
+    if (this.buffer.length === POOLED_BUFFER_BYTES) pooledWriter = this
     return copy
   }
 
@@ -232,7 +237,7 @@ export class MsgpackWriter {
  * without loss.
  */
 export const encodeMsgpack = (data: unknown, path: Path): Uint8Array => {
-  const writer = new MsgpackWriter(path)
+  const writer = MsgpackWriter.acquire(path)
   writer.value(data)
   return writer.finish()
 }

@@ -6,6 +6,7 @@ import { KEY_LIMIT_BYTES, type KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { MsgpackReader, MsgpackWriter } from "../../base/encoding/msgpack.ts"
+import { sortShort } from "../../base/runtime/sortShort.ts"
 import { damaged, decodeParts, isPack } from "./packs.ts"
 
 /** The bytes of the pack. A cache holds them as a latin1 string, which keeps no larger buffer alive. */
@@ -75,7 +76,7 @@ class PackCursor {
 
 /** Writes ordered rows as a pack. It runs for every change, so it does not cut ids out of values. */
 class PackBuilder {
-  readonly #writer = new MsgpackWriter()
+  readonly #writer = MsgpackWriter.acquire()
   readonly #endArray = this.#writer.beginArray()
   #count = 0
   #keyLength = 0
@@ -104,17 +105,7 @@ class PackBuilder {
   }
 }
 
-/** There are few changes, for which inserting them is far cheaper than `sort`. */
-const inKeyOrder = (changes: ReadonlyArray<RowChange>): ReadonlyArray<RowChange> => {
-  const sorted = [...changes]
-  changes.forEach((change, index) => {
-    for (; index > 0 && Tuple.compareBytes(sorted[index - 1]!.key, change.key) > 0; index--) {
-      sorted[index] = sorted[index - 1]!
-    }
-    sorted[index] = change
-  })
-  return sorted
-}
+const byKey = (a: RowChange, b: RowChange): number => Tuple.compareBytes(a.key, b.key)
 
 /**
  * Applies changes to a packed state, in one pass over its bytes. The keys of the changes have a prefix of `prefixLength`
@@ -123,7 +114,7 @@ const inKeyOrder = (changes: ReadonlyArray<RowChange>): ReadonlyArray<RowChange>
 export const repack = (packed: PackedState, changes: ReadonlyArray<RowChange>, prefixLength: number): PackedState => {
   const row = new PackCursor(packed)
   const result = new PackBuilder()
-  for (const { end, key, value } of inKeyOrder(changes)) {
+  for (const { end, key, value } of sortShort([...changes], byKey)) {
     while (row.compare(key, prefixLength) < 0) result.take(row)
     if (row.compare(key, prefixLength) === 0) row.advance()
     while (end !== undefined && row.compare(end, prefixLength) < 0) row.advance()

@@ -109,7 +109,7 @@ export const encode = (header: ServerHeader): Uint8Array => {
     packedState === undefined ? null : Bytes.fromCompact(packedState)
   ]
   while (fields.length > REQUIRED_FIELDS && fields.at(-1) === null) fields.pop()
-  const writer = new MsgpackWriter()
+  const writer = MsgpackWriter.acquire()
   writer.raw(header.version)
   writer.array(fields)
   return writer.finish()

@@ -38,6 +38,7 @@ import { addBytes } from "../../base/encoding/counters.ts"
 import type { IdentitySource } from "../../base/encoding/identity.ts"
 import type { CountingScheduler } from "../../base/runtime/countingScheduler.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import type { WorkClass } from "../../base/runtime/workClass.ts"
 import { AttemptCommitRequest } from "./commitRequest.ts"
 import { rejection } from "./failures.ts"
@@ -342,9 +343,11 @@ export class Attempt {
   prefetch(reads: () => ReadonlyArray<Read>): Effect.Effect<void> {
     if (!this.keyspace.backend.isRemote) return Effect.void
     if (this.isAborted()) return this.#die()
-    const paged = reads().map((read) => "limit" in read ? { ...read, limit: this.pageSize(read.limit) } : read)
-    const areKeysValid = paged.every((read) => "limit" in read || this.#checkKey(read))
-    if (!areKeysValid) return this.#die()
+    const all = reads()
+    for (const read of all) if (isBytes(read) && !this.#checkKey(read)) return this.#die()
+    const paged = this.history?.timeouts
+      ? all.map((read) => isBytes(read) ? read : { ...read, limit: this.pageSize(read.limit) })
+      : all
     return Effect.mapEager(this.#read(() => this.reads.fetchAll(paged)), constVoid)
   }
 
