@@ -202,22 +202,6 @@ export interface SpeculativeReads {
   readonly assume: (range: KeyRange, value: Uint8Array | undefined) => boolean
 }
 
-/** @internal */
-export interface RangeRead extends KeyRange {
-  readonly limit: number
-  readonly reverse: boolean
-}
-
-/**
- * The read of a key or of a range.
- *
- * @internal
- */
-export type Read = Uint8Array | RangeRead
-
-/** @internal */
-export type ReadResult = Uint8Array | undefined | ReadonlyArray<KeyValue>
-
 /**
  * One transaction of a driver. Its snapshot is taken at the first read, or at the commit if it reads nothing.
  *
@@ -238,14 +222,6 @@ export interface DriverTransaction {
     end: Uint8Array,
     options: { readonly limit: number; readonly reverse: boolean }
   ) => Effect.Effect<ReadonlyArray<KeyValue>, BackendError>
-  /**
-   * Makes several reads as one operation, and returns their results in order. Without it, they run in a fiber each.
-   *
-   * @internal
-   */
-  readonly readAll?:
-    | ((reads: ReadonlyArray<Read>) => Effect.Effect<ReadonlyArray<ReadResult>, BackendError>)
-    | undefined
   /**
    * Commits the transaction and returns the 10-byte versionstamp once the commit is durable.
    *

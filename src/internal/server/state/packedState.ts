@@ -43,18 +43,22 @@ class PackCursor {
   valueBegin = 0
   valueEnd = 0
   readonly #reader: MsgpackReader
+  /** The number of elements that have not been read. */
+  #remaining: number
 
   constructor(packed: PackedState) {
     this.bytes = Bytes.fromCompact(packed)
     this.#reader = new MsgpackReader(this.bytes)
-    if (packed !== NO_ROWS) this.#reader.arrayLength()
+    this.#remaining = packed === NO_ROWS ? 0 : this.#reader.arrayLength()
     this.advance()
   }
 
   advance(): void {
     const reader = this.#reader
     this.isAtEnd = reader.offset === this.bytes.length
+    if (this.isAtEnd !== (this.#remaining === 0)) throw damaged()
     if (this.isAtEnd) return
+    this.#remaining -= ELEMENTS_PER_ROW
     const shared = reader.value(0)
     if (typeof shared !== "number" || shared < 0 || shared > this.keyLength) throw damaged()
     this.keyLength = shared
