@@ -17,15 +17,7 @@
  *    is (`durability.ts`). A commit with writes needs no such wait, because it follows that data in the WAL.
  */
 import * as Effect from "effect/Effect"
-import type {
-  CommitRequest,
-  DriverTransaction,
-  KeyRange,
-  KeyValue,
-  Read,
-  ReadResult,
-  SpeculativeReads
-} from "../../../Backend.ts"
+import type { CommitRequest, DriverTransaction, KeyRange, KeyValue, SpeculativeReads } from "../../../Backend.ts"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
@@ -33,6 +25,7 @@ import { suspendEager } from "../../base/runtime/eager.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
 import type { DriverLog } from "../shared/driverLog.ts"
 import { closedError, removedError } from "../shared/errors.ts"
+import type { GroupReader, Read, ReadResult } from "../shared/reads.ts"
 import { findSpeculativeRead, isAssumedEmpty, type SpeculativeRead } from "../shared/speculation.ts"
 import type { CommitInput } from "./commitGroup.ts"
 import type { DurabilityWaits } from "./durability.ts"
@@ -73,7 +66,7 @@ export interface PostgresContext {
   isClosed: boolean
 }
 
-export class PostgresTransaction implements DriverTransaction, SpeculativeReads {
+export class PostgresTransaction implements DriverTransaction, GroupReader, SpeculativeReads {
   /** The incarnation in which the attempt began. It cannot read or commit in any other. */
   readonly incarnation: string
   readonly #context: PostgresContext

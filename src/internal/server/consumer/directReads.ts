@@ -9,7 +9,7 @@
  * 3. Nor does a definition with transactional calls. Those calls change the state, so the assumption would often be wrong.
  */
 import * as Effect from "effect/Effect"
-import type { Read } from "../../../Backend.ts"
+import type { Read } from "../../backend/shared/reads.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"

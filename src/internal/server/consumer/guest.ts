@@ -9,7 +9,7 @@
  *    header's read is speculative.
  */
 import * as Effect from "effect/Effect"
-import type { Read } from "../../../Backend.ts"
+import type { Read } from "../../backend/shared/reads.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { LARGE_STATE_BYTES } from "../dispatch/largeStates.ts"

@@ -6,8 +6,8 @@
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
-import type { Read } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
+import type { Read } from "../../backend/shared/reads.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"

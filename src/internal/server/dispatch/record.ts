@@ -8,9 +8,9 @@
  * 2. The rest of a cached header only predicts reads, because it can change without a new version.
  */
 import * as Effect from "effect/Effect"
-import type { Read } from "../../../Backend.ts"
 import type { StateError, Stored } from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
+import type { Read } from "../../backend/shared/reads.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { suspendEager } from "../../base/runtime/eager.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"

@@ -33,6 +33,7 @@ import {
   type WatchRequest
 } from "../../../Backend.ts"
 import * as BackendError from "../../../BackendError.ts"
+import type { Read } from "../../backend/shared/reads.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { addBytes } from "../../base/encoding/counters.ts"
 import type { IdentitySource } from "../../base/encoding/identity.ts"
@@ -43,7 +44,7 @@ import type { WorkClass } from "../../base/runtime/workClass.ts"
 import { AttemptCommitRequest } from "./commitRequest.ts"
 import { rejection } from "./failures.ts"
 import { Overlay } from "./overlay.ts"
-import { type Read, ReadCache } from "./readCache.ts"
+import { ReadCache } from "./readCache.ts"
 import { covers, nearestBound, toUnreadableRange, unreadableError, type UnreadableRange } from "./unreadableRanges.ts"
 
 /** Maximum number of user versions in one transaction. The user version of a versionstamp has two bytes. */

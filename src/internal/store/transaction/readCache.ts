@@ -16,15 +16,9 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Effectable from "effect/Effectable"
 import * as Fiber from "effect/Fiber"
-import {
-  type DriverTransaction,
-  type KeyValue,
-  type RangeRead,
-  type Read,
-  type ReadResult,
-  TRANSACTION_LIMIT_MILLIS
-} from "../../../Backend.ts"
+import { type DriverTransaction, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
+import type { GroupReader, RangeRead, Read, ReadResult } from "../../backend/shared/reads.ts"
 import { fromLatin1, toLatin1 } from "../../base/encoding/bytes.ts"
 import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { countBefore } from "../../base/runtime/binarySearch.ts"
@@ -37,8 +31,6 @@ const OVERHEAD_BYTES = 200
 
 /** A read with a larger result is left out of `log`, because repeating it in vain would cost more than a round trip. */
 const MAX_LOGGED_BYTES = 100_000
-
-export type { RangeRead, Read }
 
 type Rows = ReadonlyArray<KeyValue>
 
@@ -102,7 +94,7 @@ export class ReadCache {
   hasOverflowed = false
   /** The size of all results so far. */
   fetchedBytes = 0
-  readonly #driver: DriverTransaction
+  readonly #driver: DriverTransaction & Partial<GroupReader>
   readonly #startMillis: number
   readonly #values = new Map<string, Uint8Array | undefined>()
   #spans: Array<Span> = []
@@ -110,7 +102,7 @@ export class ReadCache {
   #version: bigint | undefined
   #inFlight: Map<string, PendingRead> | undefined
 
-  constructor(driver: DriverTransaction, startMillis: number) {
+  constructor(driver: DriverTransaction & Partial<GroupReader>, startMillis: number) {
     this.#driver = driver
     this.#startMillis = startMillis
   }
