@@ -27,7 +27,6 @@ import {
   KEY_PREFIX_ALLOWANCE_BYTES,
   type KeyRange,
   type KeyValue,
-  type Mutation,
   TRANSACTION_LIMIT_BYTES,
   VALUE_LIMIT_BYTES,
   type WatchRequest
@@ -45,7 +44,7 @@ import { AttemptCommitRequest } from "./commitRequest.ts"
 import { rejection } from "./failures.ts"
 import { Overlay } from "./overlay.ts"
 import { ReadCache } from "./readCache.ts"
-import { covers, nearestBound, toUnreadableRange, unreadableError, type UnreadableRange } from "./unreadableRanges.ts"
+import { nearestBound, StampedKeys, unreadableError } from "./unreadableRanges.ts"
 
 /** Maximum number of user versions in one transaction. The user version of a versionstamp has two bytes. */
 const MAX_USER_VERSIONS = 65_535
@@ -167,10 +166,7 @@ export class Attempt {
    */
   readonly onResult: Array<() => void> = []
   readonly #overlay = new Overlay()
-  readonly #versionstampedKeys: Array<Mutation> = []
-  readonly #unreadableRanges: Array<UnreadableRange> = []
-  /** The bytes before the versionstamps of those ranges, by length. They spare most reads a scan of the ranges. */
-  #stampedPrefixes: Map<number, Set<string>> | undefined
+  #stampedKeys: StampedKeys | undefined
   readonly #readKeys = new Map<string, Uint8Array>()
   #readRanges: Map<string, KeyRange> | undefined
   readonly watches: Array<WatchRequest> = []
@@ -279,7 +275,7 @@ export class Attempt {
    */
   savepoint(): () => void {
     const overlaySavepoint = this.#overlay.savepoint()
-    const versionstampedCount = this.#versionstampedKeys.length
+    const stampedCount = this.#stampedKeys?.mutations.length ?? 0
     const preCommittedHookCount = this.onPreCommitted.length
     const commitHookCount = this.onCommit.length
     const watchCount = this.watches.length
@@ -289,8 +285,7 @@ export class Attempt {
       // A participant that was registered after the savepoint returns to its initial state.
       this.#participantResets.forEach((reset, index) => (rollbacks[index] ?? reset)())
       this.#overlay.rollbackTo(overlaySavepoint)
-      this.#versionstampedKeys.length = versionstampedCount
-      this.#unreadableRanges.length = versionstampedCount
+      this.#stampedKeys?.truncate(stampedCount)
       this.onPreCommitted.length = preCommittedHookCount
       this.onCommit.length = commitHookCount
       this.writeCount = writeCount
@@ -307,7 +302,7 @@ export class Attempt {
       if (entry.op === "clear") return Effect.undefined
       return this.#abortUnreadable()
     }
-    if (this.#isUnreadable(keyString)) return this.#abortUnreadable()
+    if (this.#stampedKeys?.covers(keyString) === true) return this.#abortUnreadable()
     if (entry === undefined && this.#overlay.isCleared(keyString)) return Effect.undefined
     if (!this.#checkKey(key)) return this.#die()
     if (mode !== "snapshot") this.#addReadKey(keyString, key)
@@ -369,7 +364,7 @@ export class Attempt {
     if (limit <= 0 || low >= high) return Effect.succeed([])
     const snapshot = options.snapshot ?? false
     const overlapsWrites = this.#overlay.touches(low, high) ||
-      this.#unreadableRanges.some((range) => range.begin < high && low < range.end)
+      this.#stampedKeys?.ranges.some((range) => range.begin < high && low < range.end) === true
     if (!overlapsWrites) {
       const read = this.#read(() => this.reads.getRange({ begin, end, limit, reverse }, low, high))
       return Effect.mapEager(read, (rows) => {
@@ -411,14 +406,8 @@ export class Attempt {
 
   setVersionstampedKey(key: Uint8Array, position: number, value: Uint8Array): void {
     if (!this.#checkWrite(key, value)) return
-    const keyString = Bytes.toLatin1(key)
-    const before = keyString.slice(0, position)
-    this.#stampedPrefixes ??= new Map()
-    const prefixes = this.#stampedPrefixes.get(position) ?? new Set<string>()
-    prefixes.add(before)
-    this.#stampedPrefixes.set(position, prefixes)
-    this.#unreadableRanges.push(toUnreadableRange(keyString, before))
-    this.#versionstampedKeys.push({ op: "versionstampedKey", key, position, value })
+    this.#stampedKeys ??= new StampedKeys()
+    this.#stampedKeys.add({ op: "versionstampedKey", key, position, value })
     this.#addSize(writeSize(this, key, value))
   }
 
@@ -486,12 +475,12 @@ export class Attempt {
   }
 
   get hasWrites(): boolean {
-    return !this.#overlay.isEmpty || this.#versionstampedKeys.length > 0
+    return !this.#overlay.isEmpty || (this.#stampedKeys?.mutations.length ?? 0) > 0
   }
 
   toCommitRequest(): CommitRequest {
     const mutations = this.#overlay.mutations()
-    for (const mutation of this.#versionstampedKeys) mutations.push(mutation)
+    for (const mutation of this.#stampedKeys?.mutations ?? []) mutations.push(mutation)
     const readConflicts = this.#readRanges === undefined ? [] : [...this.#readRanges.values()]
     this.#readKeys.forEach((key, keyString) => readConflicts.push(new Bytes.SingleKeyRange(key, keyString)))
     return new AttemptCommitRequest(mutations, readConflicts, this.watches, this.isAwaited, this.mayHaveSubscribers)
@@ -548,17 +537,6 @@ export class Attempt {
   #endRead(): void {
     this.pendingReads--
     this.readListeners?.forEach((listener) => listener())
-  }
-
-  /** Returns whether a versionstamped key of this attempt can resolve to the key. */
-  #isUnreadable(keyString: string): boolean {
-    if (this.#stampedPrefixes === undefined) return false
-    for (const [length, prefixes] of this.#stampedPrefixes) {
-      if (prefixes.has(keyString.slice(0, length))) {
-        return this.#unreadableRanges.some((range) => covers(range, keyString))
-      }
-    }
-    return false
   }
 
   #abortUnreadable(): Effect.Effect<never> {
@@ -656,7 +634,7 @@ export class Attempt {
 
   /** Returns the key up to which a range can be read without reaching a versionstamped write. */
   #readableBound(low: string, high: string, reverse: boolean): Effect.Effect<string> {
-    const overlapping = this.#unreadableRanges.filter(({ begin, end }) => begin < high && end > low)
+    const overlapping = this.#stampedKeys?.ranges.filter(({ begin, end }) => begin < high && end > low) ?? []
     if (overlapping.length === 0) return Effect.succeed(reverse ? low : high)
     return Effect.map(
       this.#trackRead(this.reads.version),

@@ -1,4 +1,5 @@
 /** The keys that an attempt cannot read, because one of its versionstamped keys may resolve to them. */
+import type { Mutation } from "../../../Backend.ts"
 import * as BackendError from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 
@@ -17,17 +18,47 @@ export interface UnreadableRange {
   readonly position: number
 }
 
-/** Returns the range of a key in which the versionstamp follows `before`. */
-export const toUnreadableRange = (keyString: string, before: string): UnreadableRange => {
-  const position = before.length
+const toRange = ({ key, position }: StampedKey): UnreadableRange => {
+  const keyString = Bytes.toLatin1(key)
+  const before = keyString.slice(0, position)
   const after = keyString.slice(position + STAMP_BYTES)
-  const begin = `${before}${MIN_STAMP}${after}`
-  const end = `${before}${MAX_STAMP}${after}\0`
-  return { begin, end, position }
+  return { begin: `${before}${MIN_STAMP}${after}`, end: `${before}${MAX_STAMP}${after}\0`, position }
 }
 
-export const covers = ({ begin, end }: UnreadableRange, keyString: string): boolean =>
-  begin <= keyString && keyString < end
+type StampedKey = Extract<Mutation, { readonly op: "versionstampedKey" }>
+
+/** The versionstamped keys of an attempt. Their ranges are computed only when a read needs them. */
+export class StampedKeys {
+  readonly mutations: Array<StampedKey> = []
+  readonly #ranges: Array<UnreadableRange> = []
+  /** The bytes before the versionstamps, and their distinct lengths. They spare most reads a scan of the ranges. */
+  readonly #prefixes = new Set<string>()
+  #lengths: ReadonlyArray<number> = []
+
+  add(mutation: StampedKey): void {
+    const { key, position } = mutation
+    this.mutations.push(mutation)
+    this.#prefixes.add(Bytes.prefixToLatin1(key, position))
+    if (!this.#lengths.includes(position)) this.#lengths = this.#lengths.concat(position)
+  }
+
+  /** Forgets all but the first `count` keys. */
+  truncate(count: number): void {
+    this.mutations.length = count
+    this.#ranges.length = Math.min(count, this.#ranges.length)
+  }
+
+  get ranges(): ReadonlyArray<UnreadableRange> {
+    while (this.#ranges.length < this.mutations.length) this.#ranges.push(toRange(this.mutations[this.#ranges.length]!))
+    return this.#ranges
+  }
+
+  /** Returns whether one of the keys can resolve to this key. */
+  covers(keyString: string): boolean {
+    return this.#lengths.some((length) => this.#prefixes.has(keyString.slice(0, length))) &&
+      this.ranges.some(({ begin, end }) => begin <= keyString && keyString < end)
+  }
+}
 
 /** Returns the key at which a read at `version` reaches the first of the ranges that overlap it, or else its own end. */
 export const nearestBound = (
