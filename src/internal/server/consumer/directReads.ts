@@ -52,7 +52,8 @@ export const readServer = (
   const { keepsQueueOrder, server } = policy
   const { keys } = server
   const { begin, end } = keys.allItems
-  if (keepsQueueOrder && batch.every(({ input }) => input.key === undefined)) assumeUnchanged(server, tx)
+  const maySpeculate = keepsQueueOrder && canSpeculate(server, tx, batch)
+  if (maySpeculate) assumeUnchanged(server, tx)
   const rows = tx.prefetch(() => [
     keys.header,
     keys.backoff,
@@ -68,7 +69,8 @@ export const readServer = (
   return Effect.flatMapEager(read, ([bytes, queued]) =>
     Effect.mapEager(decodeHeader(server, bytes), (header) => {
       const queueHead = queued[0]?.key
-      if (keepsQueueOrder) server.hitStreak = isHit(server, tx, header, queueHead) ? server.hitStreak + 1 : 0
+      if (!isHit(server, tx, header, queueHead)) server.hitStreak = 0
+      else if (maySpeculate) server.hitStreak++
       return { header, queueHead }
     }))
 }
@@ -91,9 +93,13 @@ const isHit = (
   return tx.maySpeculate && header.version === cache?.header.version
 }
 
-const assumeUnchanged = ({ cache, definition, hitStreak, keys }: ServerInstance, tx: Attempt): void => {
-  if (hitStreak < MIN_HIT_STREAK || cache === undefined || definition.hasTransactionalCalls) return
-  if (tx.driver.speculativeReads === undefined) return
+const canSpeculate = ({ definition }: ServerInstance, tx: Attempt, batch: ReadonlyArray<Delivery>): boolean => {
+  if (tx.driver.speculativeReads === undefined || definition.hasTransactionalCalls) return false
+  return batch.every(({ input }) => input.key === undefined)
+}
+
+const assumeUnchanged = ({ cache, hitStreak, keys }: ServerInstance, tx: Attempt): void => {
+  if (hitStreak < MIN_HIT_STREAK || cache === undefined) return
   speculate(tx, Bytes.singleKeyRange(keys.header), Header.encode(cache.header))
   speculate(tx, keys.allItems, undefined)
   speculate(tx, Bytes.singleKeyRange(keys.backoff), undefined)

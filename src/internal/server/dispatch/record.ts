@@ -16,7 +16,7 @@ import { suspendEager } from "../../base/runtime/eager.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { Catalogs } from "../indexes/storage.ts"
-import { toRetained } from "../state/packedState.ts"
+import { NO_ROWS, toRetained } from "../state/packedState.ts"
 import * as Header from "../storage/header.ts"
 import { clearingLoadFailure, loadFailureKey } from "../storage/loadFailure.ts"
 import {
@@ -231,7 +231,9 @@ const cacheOnPreCommit = (
   state: unknown,
   stored: ServerRecord["stored"]
 ): ServerRecord => {
-  const record = { header: { ...header, packedState: toRetained(header.packedState) }, state, stored }
+  // Only a speculative read needs the bytes of the pack (`consumer/directReads.ts`).
+  const packedState = header.packedState && (server.hitStreak > 0 ? toRetained(header.packedState) : NO_ROWS)
+  const record = { header: { ...header, packedState }, state, stored }
   if (server.options.cache && stored !== undefined) tx.onPreCommitted.push(() => setCache(server, record))
   return record
 }

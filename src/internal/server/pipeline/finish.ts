@@ -46,7 +46,9 @@ const writeResult = Effect.fnUntracedEager(function*(
   const { indexes } = batch.indexWriter ?? loaded.header
   const change = headerChange(batch, lock)
   const mustCreate = needsStoredServer(batch, lock)
-  yield* enqueueDurableActions(server, tx, applied.flatMap(({ actions }) => actions.durable))
+  if (server.definition.hasDurableActions) {
+    yield* enqueueDurableActions(server, tx, applied.flatMap(({ actions }) => actions.durable))
+  }
   // The state is written after the messages' other writes, so that a migration is not blamed for those.
   if (tx.failure !== undefined) return yield* Effect.die(tx.failure)
   batch.progress.isInStateTransfer = loaded.stored instanceof OutdatedState

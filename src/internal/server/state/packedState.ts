@@ -15,8 +15,7 @@ export type PackedState = Bytes.CompactValue
 /** The packed form of a state that has no rows yet. */
 export const NO_ROWS: PackedState = ""
 
-export const toRetained = (packed: PackedState | undefined): string | undefined =>
-  typeof packed === "object" ? Bytes.toLatin1(packed) : packed
+export const toRetained = (packed: PackedState): string => typeof packed === "string" ? packed : Bytes.toLatin1(packed)
 
 /** The prefix of the keys in a packed state. */
 export const NO_PREFIX = new Uint8Array(0)
