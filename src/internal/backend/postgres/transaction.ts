@@ -151,7 +151,7 @@ export class PostgresTransaction implements DriverTransaction, GroupReader, Spec
   }
 
   get(key: Uint8Array): Effect.Effect<Uint8Array | undefined, BackendError> {
-    return Effect.mapEager(this.readAll([key]), ([value]) => value as Uint8Array | undefined)
+    return Effect.mapEager(this.#readOrAssume([key]), ([value]) => value as Uint8Array | undefined)
   }
 
   getRange(
@@ -159,11 +159,18 @@ export class PostgresTransaction implements DriverTransaction, GroupReader, Spec
     end: Uint8Array,
     { limit, reverse }: { readonly limit: number; readonly reverse: boolean }
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
-    return Effect.mapEager(this.readAll([{ begin, end, limit, reverse }]), ([rows]) => rows as ReadonlyArray<KeyValue>)
+    return Effect.mapEager(
+      this.#readOrAssume([{ begin, end, limit, reverse }]),
+      ([rows]) => rows as ReadonlyArray<KeyValue>
+    )
+  }
+
+  readAll(reads: ReadonlyArray<Read>): Effect.Effect<ReadonlyArray<ReadResult>, BackendError> {
+    return this.#readOrAssume(reads)
   }
 
   /** The first real read validates the speculative ones, so these are used only if they answer all reads. */
-  readAll(reads: ReadonlyArray<Read>): Effect.Effect<ReadonlyArray<ReadResult>, BackendError> {
+  #readOrAssume(reads: ReadonlyArray<Read>): Effect.Effect<ReadonlyArray<ReadResult>, BackendError> {
     const assumed = this.#speculativeReads
     const isAssumed = (read: Read) =>
       "limit" in read ? isAssumedEmpty(assumed, read) : findSpeculativeRead(assumed, read) !== undefined
