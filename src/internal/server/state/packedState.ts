@@ -66,6 +66,11 @@ class PackCursor {
     this.valueEnd = reader.offset
   }
 
+  /** Advances to the first row that does not precede the part of `key` from `begin` on. */
+  skipTo(key: Uint8Array, begin: number): void {
+    while (this.compare(key, begin) < 0) this.advance()
+  }
+
   /** Compares the current key with the part of `key` from `begin` on. The end of the pack follows all keys. */
   compare(key: Uint8Array, begin: number): number {
     if (this.isAtEnd) return 1
@@ -120,7 +125,7 @@ export const repack = (packed: PackedState, changes: ReadonlyArray<RowChange>, p
   for (const { end, key, value } of sortShort([...changes], byKey)) {
     while (row.compare(key, prefixLength) < 0) result.take(row)
     if (row.compare(key, prefixLength) === 0) row.advance()
-    while (end !== undefined && row.compare(end, prefixLength) < 0) row.advance()
+    if (end !== undefined) row.skipTo(end, prefixLength)
     if (value !== undefined) result.add(key, prefixLength, key.length, value, 0, value.length)
   }
   while (!row.isAtEnd) result.take(row)
