@@ -13,6 +13,9 @@ import type { SharedClass } from "../../base/runtime/workClass.ts"
 /** A queued call takes about ten round trips, which must count as fast on a store that is 20 ms away. */
 export const CALL_POLICY: LimitPolicy = { min: 8, initial: 128, max: 1_024, fastFraction: 0.4 }
 
+/** An import begins slowly, because its first calls are sent before anything is known, and ordinary calls wait behind them. */
+const BULK_POLICY: LimitPolicy = { ...CALL_POLICY, initial: 32 }
+
 /** Time without an answer to any call but a probe, after which probes are sent. */
 const STALL_MILLIS = 100
 
@@ -37,7 +40,7 @@ export class HostLoad {
   constructor(now: () => number, kind?: "bulk") {
     this.isBulk = kind === "bulk"
     this.#now = now
-    this.pool = new PermitPool(CALL_POLICY, now)
+    this.pool = new PermitPool(this.isBulk ? BULK_POLICY : CALL_POLICY, now)
   }
 
   probeIfStalled(workClass: SharedClass): void {
