@@ -1,8 +1,10 @@
 /** Tests that a server that changes its agenda with every call starves no slower transaction, and is starved by none (rule T7). */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Logger, type Scope, Stream } from "effect"
-import { Admin, type Backend, Tenant, type Transaction } from "effect-dgen"
+import { Admin, type Backend, Tenant, Transaction } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { runOnce } from "../../../src/internal/store/transaction/runAttempt.ts"
 import { seed } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
 import { inTenant, interceptedTenant } from "../support.ts"
@@ -34,6 +36,16 @@ const slowTransact = <A, E>(body: Effect.Effect<A, E, Transaction.Transaction>) 
 
 const slowClient = ({ client }: Reminders, millis = SLOW_MILLIS) =>
   Effect.flatMap(interceptedTenant({ before: () => Effect.sleep(millis) }), (tenant) => inTenant(tenant)(client))
+
+/** Repeats a caller-managed transaction, which pauses for nobody, until the test ends. */
+const keepWriting = Effect.fnUntraced(function*<E>(body: Effect.Effect<unknown, E, Transaction.Transaction>) {
+  const tenant = { ...yield* CurrentTenant, isCallerManaged: true } as const
+  const write = Effect.flatMap(tenant.backend.begin, (driver) => runOnce(tenant, driver, body))
+  return yield* Effect.forkScoped(Effect.forever(Effect.delay(Effect.ignore(write), FAST_MILLIS)))
+})
+
+const slowServer = ({ run }: Reminders) =>
+  Effect.flatMap(interceptedTenant({ before: () => Effect.sleep(SLOW_MILLIS) }), (tenant) => inTenant(tenant)(run))
 
 /** Calls a server without a pause while `work` runs. Only the commits of messages are fast, also in its own process. */
 const whileBusy = Effect.fnUntraced(function*<E, R>(
@@ -166,29 +178,53 @@ describe.each(HOSTED)("a busy server (hosted: %s)", (hosted) => {
   test(
     "a process that sets a timer without a pause does not starve the calls of a slower server",
     Effect.gen(function*() {
-      const server = yield* inTenant(yield* interceptedTenant({ before: () => Effect.sleep(SLOW_MILLIS) }))(
-        reminders.run
-      )
+      const server = yield* slowServer(reminders)
       const outside = yield* slowClient(reminders, FAST_MILLIS)
       yield* Effect.forkScoped(Effect.forever(outside.castLater("Tick", { delay: HOUR, id: "outside" })))
       for (const key of "abc") yield* server.call("Postpone", postponed(), { idempotencyKey: key })
     })
   )
+
+  test(
+    "a transaction that keeps conflicting on a key of its own does not starve the calls of a slower server",
+    Effect.gen(function*() {
+      const server = yield* slowServer(reminders)
+      const context = yield* Effect.context<Tenant.Tenant>()
+      const change = Effect.setContext(Tenant.transact(Transaction.add(["own"], 1)), context)
+      const hopeless = yield* Effect.forkScoped(Tenant.transact(Effect.all([set, Transaction.get(["own"]), change])))
+      yield* Effect.sleep("1 second")
+      for (const key of "abc") yield* server.call("Postpone", postponed(), { idempotencyKey: key })
+      assert.isUndefined(hopeless.pollUnsafe())
+    })
+  )
+
+  for (const [due, delay] of [["later", HOUR], ["due", 0]] as const) {
+    test(
+      `caller-managed transactions that keep setting ${due} timers starve neither the calls nor the timers of a slower server`,
+      Effect.gen(function*() {
+        const server = yield* slowServer(reminders)
+        for (const id of "abcde") yield* server.call("Postpone", { id, delay: 2 * HOUR })
+        yield* keepWriting(reminders.Reminders.castLaterTx("Tick", { ...address, delay }))
+        yield* server.castLater("Ring", { text: "a" }, { delay: 500 })
+        yield* server.call("Postpone", postponed(), { idempotencyKey: "a" })
+        yield* Effect.timeout(untilRung(server, 1), "8 seconds")
+      })
+    )
+  }
 })
 
 describe.each(["hosted", "started"])("the termination of a %s server", (kind) => {
   for (const [form, ids] of [["packed", "a"], ["split", "abcde"]] as const) {
     for (const queued of [0, 1]) {
       test(
-        `a nonstop timer setter does not starve the termination of a ${kind} server with a ${form} agenda and ${queued} later messages`,
+        `a nonstop caller-managed timer setter does not starve the termination of a ${kind} server with a ${form} agenda and ${queued} later messages`,
         Effect.gen(function*() {
           const reminders = makeReminders({ hosted: kind === "hosted" })
-          const slowTenant = yield* interceptedTenant({ before: () => Effect.sleep(SLOW_MILLIS) })
-          const server = yield* inTenant(slowTenant)(reminders.run)
+          const server = yield* slowServer(reminders)
           for (const id of ids) yield* server.call("Postpone", { id, delay: HOUR })
           const outside = yield* slowClient(reminders, FAST_MILLIS)
-          const set = outside.castLater("Tick", { delay: HOUR, id: "outside" })
-          const setter = yield* Effect.forkScoped(Effect.forever(set))
+          const set = reminders.Reminders.castLaterTx("Tick", { ...address, delay: HOUR, id: "outside" })
+          const setter = yield* keepWriting(set)
           const tags = queued === 0 ? ["End"] as const : ["End", "Tick"] as const
           yield* Effect.forEach(tags, (tag) => server.cast(tag), { concurrency: "unbounded" })
           yield* Effect.timeout(until(outside.timers, (timers) => timers.every(({ id }) => id !== "a")), "3 seconds")

@@ -1,6 +1,6 @@
 /** Tests that a busy server and another process that keeps writing its rows do not starve each other (rule T7). */
-import { assert, describe, it } from "@effect/vitest"
-import { Cause, Effect, Exit, Layer, Logger, Schema, Stream } from "effect"
+import { assert, it } from "@effect/vitest"
+import { Array, Cause, Effect, Exit, Layer, Logger, Schema, Stream, Struct } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
 import { inTenant, interceptedTenant } from "../../server/support.ts"
@@ -30,7 +30,10 @@ const behaviour = Session.behaviour({
 })
 
 const client = Session.client(address)
-const touch = Effect.flatMap(client, (session) => session.call("Touch"))
+const touch = Effect.flatMap(
+  client,
+  (session) => session.call("Touch").pipe(Effect.catchTag("ServerKilled", () => Effect.void))
+)
 
 const WRITERS: Record<string, Effect.Effect<unknown, unknown, Tenant.Tenant>> = {
   "resets its timer": Effect.flatMap(client, (session) => session.castLater("Expire", timer)),
@@ -40,22 +43,41 @@ const WRITERS: Record<string, Effect.Effect<unknown, unknown, Tenant.Tenant>> = 
   "emits its events": Tenant.transact(Session.emitTx("outside", address)),
   "calls it in a transaction": Tenant.transact(behaviour.callTx("Touch", undefined, address)),
   "copies its state": Tenant.transact(Effect.andThen(Session.stateTx(address.tuid), Transaction.add(["copies"], 1))),
-  "calls it as a guest": touch
+  "calls it as a guest": touch,
+  "cancels its timer as an operator": Effect.catchTag(
+    Tenant.transact(Admin.servers.cancelTimer("Session", address.tuid, timer.id)),
+    "NameNotFound",
+    () => Effect.void
+  ),
+  "kills it": Admin.servers.kill("Session", address.tuid).pipe(Effect.catchTag("NameNotFound", () => Effect.void))
 }
 
-/** The additional time that the commits of each process take, in milliseconds. */
-const DELAYS = {
-  "equally fast": { host: 0, writer: 0 },
-  slower: { host: 0, writer: 150 },
-  faster: { host: 150, writer: 0 }
+/** The latency of the store, and the additional time that the commits of each process take, in milliseconds. */
+const SPEEDS = {
+  "an equally fast process": { latency: 40, host: 0, writer: 0 },
+  "a faster process": { latency: 40, host: 150, writer: 0 },
+  // The host is idle most of the time, so a request for a pause rarely arrives during one of its attempts.
+  "a slower process": { latency: 1, host: 0, writer: 200 }
 }
+
+const CASES = byTier({
+  quick: [
+    ["an equally fast process", "resets its timer"],
+    ["a faster process", "resets its timer"],
+    ["a faster process", "calls it in a transaction"],
+    ["a faster process", "calls it as a guest"],
+    ["a slower process", "resets its timer"],
+    ["a slower process", "copies its state"]
+  ] as const,
+  full: Array.cartesian(Struct.keys(SPEEDS), Object.keys(WRITERS))
+})
 
 const OPERATIONS = byTier({ quick: 150, full: 300 })
 
 /** Starts 20 operations a second, whether or not the earlier ones have ended, and returns the failures. */
 const offer = <R>(operation: Effect.Effect<unknown, unknown, R>) =>
   Effect.forEach(
-    Array(OPERATIONS).keys(),
+    Array.range(1, OPERATIONS),
     (index) => Effect.delay(Effect.exit(Effect.timeout(operation, "5 seconds")), 1_000 + 50 * index),
     { concurrency: "unbounded" }
   ).pipe(Effect.map((exits) => exits.filter(Exit.isFailure).map(({ cause }) => String(Cause.squash(cause)))))
@@ -66,23 +88,20 @@ const inProcess = <A, E, R>(commitMillis: number, program: Effect.Effect<A, E, R
     return yield* inTenant(yield* interceptedTenant({ before: () => Effect.sleep(commitMillis) }))(program)
   }).pipe(Effect.provide(Tenant.layer(["turns"])))
 
-describe.each(Object.entries(DELAYS))("a server with 20 calls a second, and a process that is %s", (speed, delays) => {
-  it.live.each(Object.keys(WRITERS))(
-    `all calls and writes succeed while a process that is ${speed} %s 20 times a second`,
-    (name) =>
-      Simulation.run(
-        { seed, faults: { latencyMillis: 40 } },
-        Effect.fnUntraced(function*(world) {
-          const hosting = Effect.tap(offer(touch), Effect.sleep("6 seconds"))
-          const asHost = Effect.provide(hosting, Layer.fresh(Session.layerHost(behaviour)))
-          const asWriter = Effect.provide(offer(WRITERS[name]!), Layer.fresh(Session.layerInline(behaviour)))
-          const host = yield* world.spawn("host", inProcess(delays.host, asHost))
-          const writer = yield* world.spawn("writer", inProcess(delays.writer, asWriter))
-          const failures = { calls: yield* Effect.flatten(host.exit), writes: yield* Effect.flatten(writer.exit) }
-          assert.deepStrictEqual(failures, { calls: [], writes: [] })
-          const check = yield* world.spawn("check", inProcess(0, Stream.runCollect(Admin.tenants.check())))
-          assert.deepStrictEqual(yield* Effect.flatten(check.exit), [])
-        })
-      ).pipe(Effect.provide(Logger.layer([])))
-  )
-})
+for (const [speed, name] of CASES) {
+  it.live(`20 calls a second and the writes succeed while ${speed} ${name} as often`, () =>
+    Simulation.run(
+      { seed, faults: { latencyMillis: SPEEDS[speed].latency } },
+      Effect.fnUntraced(function*(world) {
+        const hosting = Effect.tap(offer(touch), Effect.sleep("6 seconds"))
+        const asHost = Effect.provide(hosting, Layer.fresh(Session.layerHost(behaviour)))
+        const asWriter = Effect.provide(offer(WRITERS[name]!), Layer.fresh(Session.layerInline(behaviour)))
+        const host = yield* world.spawn("host", inProcess(SPEEDS[speed].host, asHost))
+        const writer = yield* world.spawn("writer", inProcess(SPEEDS[speed].writer, asWriter))
+        const failures = { calls: yield* Effect.flatten(host.exit), writes: yield* Effect.flatten(writer.exit) }
+        assert.deepStrictEqual(failures, { calls: [], writes: [] })
+        const check = yield* world.spawn("check", inProcess(0, Stream.runCollect(Admin.tenants.check())))
+        assert.deepStrictEqual(yield* Effect.flatten(check.exit), [])
+      })
+    ).pipe(Effect.provide(Logger.layer([]))))
+}

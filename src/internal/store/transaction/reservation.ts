@@ -61,8 +61,9 @@ const COMMON = ""
 const MAX_DELAY_FACTOR = 32
 const MAX_DELAY_MILLIS = 500
 
-/** Number of conflicts in the store after which a transaction requests a pause. */
+/** A transaction requests a pause after this many conflicts in the store, or after fewer that have cost it this much time. */
 const STARVATION_CONFLICTS = 4
+const STARVATION_MILLIS = 200
 
 /** Number of conflicts after which pauses have evidently not helped. */
 const MAX_CONFLICTS_IN_FRONT = 3 * STARVATION_CONFLICTS
@@ -81,8 +82,6 @@ interface WaitList {
   /** The value of `admissions` at the latest conflict. */
   admissionsAtConflict: number
   resumeMillis: number
-  /** The time at which a transaction of this process has last requested a pause. */
-  requestedMillis: number
   /** The wall-clock time before which first attempts are repeated. */
   busyMillis: number
   /** Number of open reservations that have used the list. */
@@ -99,7 +98,7 @@ const getShared = memoize((_services: Keyspace["services"]) => ({
 const NO_PAUSE = Effect.succeed(0)
 
 const toPauseMillis = (value: Uint8Array | undefined): number =>
-  value === undefined ? 0 : Math.min(MAX_PAUSE_MILLIS, Counters.decode(value))
+  value === undefined ? 0 : Math.max(0, Math.min(MAX_PAUSE_MILLIS, Counters.decode(value)))
 
 const longestPause = (values: ReadonlyArray<Uint8Array | undefined>): number =>
   values.reduce((longest, value) => Math.max(longest, toPauseMillis(value)), 0)
@@ -162,7 +161,7 @@ export class Reservation implements Candidate {
     this.#join()
     const all = [...this.#objects.values()]
     const contended = all.filter(({ list }) => list.conflicts > 0)
-    if (pauseMillis > 0 && this.#pauseMillis === 0) {
+    if (pauseMillis > this.#pauseMillis) {
       // The request counts as a conflict, so that the next turn pauses. A member's turn has already begun.
       const nowMillis = monotonicMillis(this.#clock)
       for (const { list } of all) list.resumeMillis = Math.max(list.resumeMillis, nowMillis)
@@ -324,7 +323,6 @@ export class Reservation implements Candidate {
       conflicts: 0,
       admissionsAtConflict: 0,
       resumeMillis: -Infinity,
-      requestedMillis: -Infinity,
       busyMillis: 0,
       users: 0
     }
@@ -347,11 +345,9 @@ export class Reservation implements Candidate {
     return resumeMillis > monotonicMillis(this.#clock) - RECENT_MILLIS && !isManualClock(this.#clock)
   }
 
-  /** A process that has just needed a pause will lose again, so its next transactions ask after their first conflict. */
   #isStarving(): boolean {
     if (this.#conflicts >= STARVATION_CONFLICTS) return true
-    const sinceMillis = monotonicMillis(this.#clock) - RECENT_MILLIS
-    return this.#conflicts > 0 && [...this.#objects.values()].some(({ list }) => list.requestedMillis > sinceMillis)
+    return this.#conflicts > 0 && (this.latest.history?.spentMillis ?? 0) >= STARVATION_MILLIS
   }
 
   #delayMillis(): number {
@@ -360,22 +356,24 @@ export class Reservation implements Candidate {
   }
 
   /**
-   * Returns how long to wait: the pause that another transaction has requested. If there is none, a starving one
-   * requests its own.
+   * Returns how long to wait: the pause that another transaction has requested. A starving one requests its own, unless it
+   * finds one that is long enough for itself too. Quick transactions would otherwise keep a slow one from ever asking.
    */
   #findOrRequestPause(tx: Attempt): Effect.Effect<number> {
     const keys = Array.from(this.#objects.values(), ({ object }) => object.backoff)
-    return Effect.map(allReads(keys.map((key) => tx.get(key, "snapshot"))), (values) => {
+    return Effect.map(allReads(keys.map((key) => tx.get(key))), (values) => {
       const requested = longestPause(values)
+      const neededMillis = this.#isStarving() ? Math.min(MAX_PAUSE_MILLIS, Math.ceil(this.#attemptMillis)) : 0
       // The same length is this transaction's own request, or one for which it has paused already.
-      if (requested > 0 && requested !== this.#pauseMillis) {
+      if (requested > 0 && requested >= neededMillis && requested !== this.#pauseMillis) {
         this.#pauseMillis = requested
         return requested
       }
-      if (!this.#isStarving()) return 0
-      for (const { list } of this.#objects.values()) list.requestedMillis = monotonicMillis(this.#clock)
-      this.#pauseMillis = Math.min(MAX_PAUSE_MILLIS, 2 * Math.ceil(this.#attemptMillis))
-      for (const key of keys) tx.set(key, Counters.encode(this.#pauseMillis))
+      // Renewing a request would make the writers that have obeyed it conflict, although none of them has committed since.
+      const missing = keys.filter((_, index) => toPauseMillis(values[index]) < neededMillis)
+      if (missing.length === 0) return 0
+      this.#pauseMillis = Math.min(MAX_PAUSE_MILLIS, Math.max(requested, 2 * neededMillis))
+      for (const key of missing) tx.set(key, Counters.encode(this.#pauseMillis))
       // A process that read the key just before this commit makes one more attempt, which must end before this one begins.
       return this.#pauseMillis / 8
     })

@@ -1,4 +1,4 @@
-/** Tests that transactions with `callTx` make progress under contention (rule X5), on a simulated remote store. */
+/** Tests that transactions with `callTx` make progress under contention (rule T7), on a simulated remote store. */
 import { assert, it } from "@effect/vitest"
 import { Clock, Effect, Layer, Logger, Random } from "effect"
 import { type Backend, Tenant, Transaction } from "effect-dgen"
@@ -6,8 +6,12 @@ import { run, type World } from "../../../src/testing/Simulation.ts"
 import { Account, account, at, hostLayer, tenant } from "./bank.ts"
 import { type Conflicts, countConflicts } from "./contention.ts"
 
-const simulate = <A>(program: (world: World) => Effect.Effect<A, unknown, Backend.Backend>, seed = 1) =>
-  run({ seed, faults: { latencyMillis: 2 } }, program).pipe(
+const simulate = <A>(
+  program: (world: World) => Effect.Effect<A, unknown, Backend.Backend>,
+  seed = 1,
+  latencyMillis = 2
+) =>
+  run({ seed, faults: { latencyMillis } }, program).pipe(
     Effect.map(({ value }) => value),
     Effect.provide(Logger.layer([]))
   )
@@ -92,32 +96,23 @@ const keepBusy = Effect.fnUntraced(function*(
   return seen
 })
 
-it.live("a slow transaction completes while three processes share commits on its server, and delays them briefly", () =>
-  simulate(Effect.fnUntraced(function*(world) {
-    const seen = yield* keepBusy(world, 3, Effect.succeed(account.callTx("Add", 1, at(0))))
-    yield* Effect.repeat(Effect.sleep(10), { until: () => seen.runs > 100 })
-    const reads = Effect.forEach([...Array(150).keys()], (key) => Transaction.get([key]))
-    const slow = Tenant.transact(Effect.andThen(transfer(0, 1), reads))
-    const { exit } = yield* world.spawn("caller", Effect.provide(slow, tenant))
-    assert.isBelow(yield* durationOf(Effect.flatten(exit)), 4_000)
-    assert.isBelow(seen.slowestMillis, 2_000)
-  })))
-
-it.live.each([2, 6])(
-  "a commit that has just missed a request for a pause does not spoil that pause (seed %d)",
-  (seed) =>
-    simulate(
-      Effect.fnUntraced(function*(world) {
-        const seen = yield* keepBusy(world, 3, Effect.succeed(account.callTx("Add", 1, at(0))), new Map(), 3)
-        yield* Effect.repeat(Effect.sleep(10), { until: () => seen.runs > 20 })
-        const reads = Effect.forEach([...Array(150).keys()], (key) => Transaction.get([key]))
-        const slow = Tenant.transact(Effect.andThen(transfer(0, 1), reads))
-        const { exit } = yield* world.spawn("caller", Effect.provide(slow, tenant))
-        assert.isBelow(yield* durationOf(Effect.flatten(exit)), 3_000)
-      }),
-      seed
-    )
-)
+it.live("a slow transaction needs few attempts while three processes share commits on its server, and delays them briefly", () =>
+  Effect.gen(function*() {
+    const SEEDS = [1, 2, 3, 4]
+    const add = account.callTx("Add", 1, at(0))
+    let attempts = 0
+    const slow = Tenant.transact(Effect.all([Effect.sync(() => attempts++), add, Effect.sleep(300)]))
+    const program = Effect.fnUntraced(function*(world: World) {
+      const seen = yield* keepBusy(world, 3, Effect.succeed(add), new Map(), 3)
+      yield* Effect.repeat(Effect.sleep(10), { until: () => seen.runs > 20 })
+      yield* Effect.flatten((yield* world.spawn("caller", Effect.provide(slow, tenant))).exit)
+      yield* Effect.sleep("1 second")
+      assert.isBelow(seen.slowestMillis, 3_000)
+    })
+    for (const seed of SEEDS) yield* simulate(program, seed, 20)
+    // The first attempt loses, and the second has its pause. A commit that has just missed the request rarely spoils that.
+    assert.isBelow(attempts, 4 * SEEDS.length)
+  }))
 
 it.live("two processes that change the same eight servers take turns as a whole, so few commits conflict", () =>
   simulate(Effect.fnUntraced(function*(world) {

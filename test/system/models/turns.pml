@@ -1,0 +1,102 @@
+/*
+ * The request for a pause (decision 49). A host commits to a server again and again, and may be idle in between. A transaction
+ * of another process writes the same server. It may be so slow that the host commits during each of its attempts. It may also
+ * conflict on keys of its own for ever, or crash. The store may begin with a request that an earlier crash has left.
+ *
+ * Time is reduced to one assumption: a pause outlasts the first attempt after its request.
+ *
+ * Safety: the host does not spoil an attempt for which it has found a request, or whose request came during its own attempt.
+ *
+ * Not modelled: the wait lists within a process, shared commits, several hosts or objects, and the number of conflicts before
+ * a request.
+ *
+ * WITHOUT_REQUEST violates slowEnds: the host commits during every attempt.
+ * WITHOUT_READ violates slowEnds: a host that is idle when a request arrives never notices it.
+ * WITHOUT_KEY_CONFLICT violates assertion: an attempt that began before the request commits during the pause.
+ * WITHOUT_ONE_PAUSE violates hostGoesOn: a request that a crash has left stops the server.
+ * WITHOUT_KEEPING violates hostGoesOn: a transaction that cannot commit renews its request during every attempt of the host.
+ */
+
+/* The store, and whether a commit has changed what the running attempt of each process has read. */
+bool request, isHostStale, isSlowStale
+
+/* Whether the slow transaction has requested a pause for an attempt that has not ended. */
+bool isProtected
+bool hasSlowEnded, isHopeless, hasHostCommitted
+
+/* `store/transaction/reservation.ts` (readRequestedPause, admit, awaitTurn) */
+proctype host() {
+  bool hasFound, hasPaused
+  do
+  :: atomic {
+       hasHostCommitted = false; isHostStale = false
+#ifndef WITHOUT_READ
+       hasFound = request
+#endif
+     }
+     if
+     :: hasFound && !hasPaused ->
+        !isProtected
+#ifndef WITHOUT_ONE_PAUSE
+        hasPaused = true
+#endif
+     :: else ->
+        atomic {
+          if
+          :: isHostStale
+          :: else ->
+#ifndef WITHOUT_READ
+             assert(hasPaused || !isProtected)
+#endif
+             isSlowStale = true; hasHostCommitted = true
+             request = request && !hasPaused; hasPaused = false
+          fi
+        }
+     fi
+  od
+}
+
+#ifdef WITHOUT_KEEPING
+#define MAY_REQUEST true
+#else
+#define MAY_REQUEST !request
+#endif
+
+/* `store/transaction/reservation.ts` (#findOrRequestPause) */
+proctype slow() {
+  do
+  :: isSlowStale = false
+     atomic {
+       isProtected = false
+       if
+       :: !isSlowStale && !isHopeless -> isHostStale = true; request = false; break
+       :: isHopeless -> break /* The process crashes. */
+       :: isSlowStale || isHopeless
+       fi
+     }
+#ifndef WITHOUT_REQUEST
+     atomic {
+       if
+       :: MAY_REQUEST ->
+          request = true; isProtected = true
+#ifndef WITHOUT_KEY_CONFLICT
+          isHostStale = true
+#endif
+       :: else
+       fi
+     }
+#endif
+  od
+  hasSlowEnded = true
+}
+
+init {
+  atomic {
+    if :: request = true :: skip fi
+    if :: isHopeless = true :: skip fi
+    run host(); run slow()
+  }
+}
+
+ltl slowEnds { <> (hasSlowEnded || isHopeless) }
+ltl hostGoesOn { [] <> hasHostCommitted }
