@@ -15,7 +15,7 @@ import { allReads } from "../base/runtime/eager.ts"
 import type { TraceContext } from "../base/telemetry/traceContext.ts"
 import type { JobTypeModel } from "../jobs/definition/model.ts"
 import type { Job } from "../jobs/storage/job.ts"
-import { leaseRecords, Leases, ownLease } from "../jobs/storage/leaseRecords.ts"
+import { leaseRecords, ownLease } from "../jobs/storage/leaseRecords.ts"
 import { StoredSettings } from "../jobs/storage/settings.ts"
 import { startEagerly } from "../jobs/worker/eagerStart.ts"
 import type { Worker } from "../jobs/worker/worker.ts"
@@ -52,11 +52,7 @@ export interface FreshRun {
 /** Predicts the remaining reads of the transaction that ends a run. */
 export const predictEnd = (tx: Attempt, address: Address, fresh: FreshRun | undefined): void => {
   if (fresh?.lease === undefined || tx.timeMillis - fresh.payload.at > SHORT_RUN_MILLIS) return
-  speculate(
-    tx,
-    Bytes.singleKeyRange(Leases.of(Executions.jobScopeOf(tx, address).keys).pack(ownLease(address.id))),
-    fresh.lease
-  )
+  speculate(tx, Bytes.singleKeyRange(Executions.jobScopeOf(tx, address).keys.ownLease(address.id)), fresh.lease)
   expectEmpty(tx, keyOf(tx, address, "parent"))
 }
 

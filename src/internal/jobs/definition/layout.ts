@@ -132,8 +132,9 @@ export const ChangedWatch = watchKey("changed", "Changes when a job's state or d
 export const RevokedWatch = watchKey("revoked", "Changes when a lease is revoked.")
 export const SchedulesWatch = watchKey("schedules", "Changes when an admin operation changes a schedule.")
 
-/** The name of the table `JobRows`, which `storage/row.ts` declares. */
+/** The names of the tables `JobRows` and `Leases`, which `storage/row.ts` and `storage/leaseRecords.ts` declare. */
 export const JOB_ROWS = "job"
+export const LEASES = "lease"
 
 /** One job type in one tenant. It caches the keys that every operation on a job needs. */
 export class JobKeys extends Table.Instance<typeof JobType> {
@@ -141,6 +142,7 @@ export class JobKeys extends Table.Instance<typeof JobType> {
   readonly changedWatchKey = ChangedWatch.prefixOf(this)
   readonly revokedWatchKey = RevokedWatch.prefixOf(this)
   readonly #jobs = Tuple.pack([JOB_ROWS], this.prefix)
+  readonly #ownLeases = Tuple.pack([LEASES, "job"], this.prefix)
   readonly #transitionKeys: Record<string, Record<string, Uint8Array>> = {}
   /** The counters of the usual starts and ends of runs. They can stand in for the "changed" watch key. */
   readonly watchedCounters = [
@@ -151,14 +153,27 @@ export class JobKeys extends Table.Instance<typeof JobType> {
   ]
   #lastId: Tuple.Element | undefined
   #lastJob: Uint8Array | undefined
+  #lastLease: Uint8Array | undefined
 
-  /** Caches the latest key, because an operation requests that of the same job repeatedly. Object ids are mutable. */
   job(id: Tuple.Element): Uint8Array {
-    if (this.#lastJob === undefined || typeof id === "object" || !Object.is(id, this.#lastId)) {
-      this.#lastJob = Bytes.intern(Tuple.pack([id], this.#jobs))
-      this.#lastId = id
-    }
+    this.#select(id)
+    this.#lastJob ??= Bytes.intern(Tuple.pack([id], this.#jobs))
     return this.#lastJob
+  }
+
+  /** Returns the key of the lease record that a job has for itself. */
+  ownLease(id: Tuple.Element): Uint8Array {
+    this.#select(id)
+    this.#lastLease ??= Bytes.intern(Tuple.pack([id], this.#ownLeases))
+    return this.#lastLease
+  }
+
+  /** Keeps the keys of the latest job, because an operation requests them repeatedly. Object ids are mutable. */
+  #select(id: Tuple.Element): void {
+    if (typeof id !== "object" && Object.is(id, this.#lastId)) return
+    this.#lastId = id
+    this.#lastJob = undefined
+    this.#lastLease = undefined
   }
 
   transition(from: StateOrNone, to: StateOrNone): Uint8Array {

@@ -40,7 +40,7 @@ import {
 import { checkId, type JobScope, sameConcurrencyKey } from "../definition/model.ts"
 import { isPlaceholder, isSameOrder, stampEntry } from "./commitOrder.ts"
 import { deferredWrites } from "./deferredWrites.ts"
-import { hasOwnLease, leaseRecords, Leases, ownLease } from "./leaseRecords.ts"
+import { hasOwnLease, leaseRecords, ownLease } from "./leaseRecords.ts"
 import * as ReadyKeys from "./readyKeys.ts"
 import { chunkKeys, decodeRow, JobRows, sizeOf, type StoredJobRow, writeRow } from "./row.ts"
 
@@ -67,7 +67,7 @@ export const prefetchRows = ({ keys, tx }: JobScope, ids: () => ReadonlyArray<Tu
 
 /** Returns the keys that a lease owner's operation reads. Without a token, the job is taken to have its own lease record. */
 export const leasedKeys = (keys: JobKeys, id: Tuple.Element, token?: Uint8Array): ReadonlyArray<Uint8Array> =>
-  token === undefined || hasOwnLease(token) ? [keys.job(id), Leases.of(keys).pack(ownLease(id))] : [keys.job(id)]
+  token === undefined || hasOwnLease(token) ? [keys.job(id), keys.ownLease(id)] : [keys.job(id)]
 
 /** Maximum size of the data that `prefetchData` reads, in bytes. */
 const MAX_PREFETCHED_BYTES = 1_000_000

@@ -18,7 +18,7 @@ import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import { type Attempt, TRANSACTION_ID_BYTES } from "../../store/transaction/attempt.ts"
-import { type JobKeys, JobType, STAMP_BYTES } from "../definition/layout.ts"
+import { type JobKeys, JobType, LEASES, STAMP_BYTES } from "../definition/layout.ts"
 import { type JobScope, sameElement } from "../definition/model.ts"
 
 /** Offset of the user version in a versionstamp. Its two bytes order the heartbeats within one commit. */
@@ -45,7 +45,7 @@ export interface LeaseRecord {
 
 const NAME = [Key.oneOf("kind", ["job", "claim"]), Key.element("id")] as const
 
-export const Leases = Table.make(JobType, "lease", {
+export const Leases = Table.make(JobType, LEASES, {
   key: NAME,
   value: Value.custom<LeaseRecord>(({ jobIds, stamp }) => Tuple.pack(jobIds, stamp), (bytes) => {
     if (bytes.length <= STAMP_BYTES) return undefined
@@ -100,6 +100,9 @@ export const coversRun = ([kind, name]: LeaseName, token: Uint8Array | undefined
 
 // --- the buffer ---
 
+const keyOf = (keys: JobKeys, name: LeaseName): Uint8Array =>
+  name[0] === "job" ? keys.ownLease(name[1]) : Leases.of(keys).pack(name)
+
 interface Buffered {
   readonly keys: JobKeys
   readonly name: LeaseName
@@ -131,7 +134,7 @@ export class LeaseRecords {
 
   /** Reads a record with a conflict. Returns the jobs that it names now, and what was stored before this transaction. */
   load(keys: JobKeys, name: LeaseName): Effect.Effect<Pick<Buffered, "jobIds" | "stored">> {
-    const key = Leases.of(keys).pack(name)
+    const key = keyOf(keys, name)
     const mapKey = Bytes.toLatin1(key)
     const known = this.#records.get(mapKey)
     if (known !== undefined) return Effect.succeed(known)
@@ -161,7 +164,7 @@ export class LeaseRecords {
 
   /** Returns the value that the commit has given to a renewed record, if it is known. For `onCommit` hooks. */
   committedValue(keys: JobKeys, name: LeaseName): Uint8Array | undefined {
-    const mapKey = Bytes.toLatin1(Leases.of(keys).pack(name))
+    const mapKey = Bytes.toLatin1(keyOf(keys, name))
     const userVersion = this.#userVersions.get(mapKey)
     const { versionstamp } = this.#tx
     if (userVersion === undefined || versionstamp === undefined) return undefined
@@ -170,7 +173,7 @@ export class LeaseRecords {
   }
 
   #change(keys: JobKeys, name: LeaseName, jobIds: Tuple.Tuple, change: Buffered["change"]): void {
-    const key = Leases.of(keys).pack(name)
+    const key = keyOf(keys, name)
     const mapKey = Bytes.toLatin1(key)
     const known = this.#records.get(mapKey)
     if (known?.change === "renewal") change = "renewal"
