@@ -22,10 +22,13 @@ export type ArrayArguments<S extends ArraySignature> = { readonly [Name in keyof
 
 type Elements = ReadonlyArray<ElementTypes[ElementType]>
 
-const TYPE_OIDS = { bytea: 17, bigint: 20, int: 23 }
-
 /** The header of a binary array has five integers: dimensions, null flag, element type, length and lower bound. */
 const ARRAY_HEADER_BYTES = 20
+const LENGTH_OFFSET = 12
+
+const headerOf = (typeOid: number) => Uint8Array.from([1, 0, typeOid, 0, 1].flatMap((field) => [0, 0, 0, field]))
+
+const ARRAY_HEADERS = { bytea: headerOf(17), bigint: headerOf(20), int: headerOf(23) }
 
 const byteLength = (element: Elements[number]): number => {
   if (typeof element === "number") return 4
@@ -43,8 +46,9 @@ export const array = <T extends ElementType>(type: T, values: ReadonlyArray<Elem
   let size = ARRAY_HEADER_BYTES
   for (const element of elements) size += 4 + byteLength(element)
   const buffer = Buffer.allocUnsafe(size)
-  let offset = 0
-  for (const field of [1, 0, TYPE_OIDS[type], elements.length, 1]) offset = buffer.writeInt32BE(field, offset)
+  buffer.set(ARRAY_HEADERS[type])
+  Bytes.writeUint32(buffer, LENGTH_OFFSET, elements.length)
+  let offset = ARRAY_HEADER_BYTES
   for (const element of elements) {
     const length = byteLength(element)
     Bytes.writeUint32(buffer, offset, element === undefined ? NULL_LENGTH : length)

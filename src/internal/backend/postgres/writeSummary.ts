@@ -33,12 +33,16 @@ export const summarize = (rwSets: ReadonlyArray<ReadWriteSet>): WriteSummary => 
 /** Size of an AES block, and so of an initialization vector. */
 const IV_BYTES = 16
 
+/** Each request for random bytes costs as much as encrypting a summary, so one request serves many. */
+const IVS_PER_REQUEST = 256
+
 /**
  * Converts summaries to and from base64 text: a random initialization vector, then the encrypted number of hashes, the
  * hashes and the length-prefixed range bounds.
  */
 export class SummaryCodec {
   readonly #key: KeyObject
+  #unusedRandom: Buffer = Buffer.alloc(0)
 
   constructor(storeId: string) {
     this.#key = createSecretKey(hmac(storeId, "summary key"))
@@ -54,7 +58,7 @@ export class SummaryCodec {
       offset = plain.writeUint16BE(bound.length, offset)
       offset += plain.write(bound, offset, "latin1")
     }
-    const iv = randomBytes(IV_BYTES)
+    const iv = this.#takeIv()
     return Buffer.concat([iv, this.#makeCipher(iv).update(plain)]).toString("base64")
   }
 
@@ -86,6 +90,12 @@ export class SummaryCodec {
     } catch {
       return undefined
     }
+  }
+
+  #takeIv(): Buffer {
+    const random = this.#unusedRandom.length > 0 ? this.#unusedRandom : randomBytes(IVS_PER_REQUEST * IV_BYTES)
+    this.#unusedRandom = random.subarray(IV_BYTES)
+    return random.subarray(0, IV_BYTES)
   }
 
   /** In counter mode, encryption and decryption are the same operation. */
