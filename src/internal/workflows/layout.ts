@@ -71,7 +71,7 @@ export const keyOf = (
   { id, workflow }: Address,
   kind: Kind,
   path: Tuple.Tuple = []
-): Uint8Array => Tuple.pack([...Workflow.elements([workflow]), kind, fitToKey(id), ...path.map(fitToKey)], prefix)
+): Uint8Array => Tuple.pack([...WORKFLOWS, workflow, kind, fitToKey(id), ...path.map(fitToKey)], prefix)
 
 export const statusKey = (
   { prefix }: Attempt,
@@ -253,6 +253,9 @@ const ENTRY = Value.chunked(
 const ID = Key.string("id")
 
 const Workflow = Table.space(Table.Library, "f", [Key.string("workflow")], "A workflow")
+
+/** The elements that precede a workflow's name in a key. */
+const WORKFLOWS = Workflow.elements([])
 
 /** A table whose keys begin with the id of an execution. */
 export type ExecutionTable = Table.Table<typeof Workflow, any, any>

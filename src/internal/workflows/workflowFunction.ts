@@ -49,6 +49,7 @@ interface Abandonable {
 
 /** All instances share these functions. V8 keeps accessors, and whatever they close over, until a major collection. */
 const ABANDONED_ACCESSORS: PropertyDescriptor & ThisType<Abandonable> = {
+  enumerable: true,
   get() {
     return this[ABANDONMENT].assigned || this[ABANDONMENT].loop.isDropped
   },
@@ -59,9 +60,11 @@ const ABANDONED_ACCESSORS: PropertyDescriptor & ThisType<Abandonable> = {
 
 /** Returns an instance that counts as abandoned once the run is dropped, whatever Effect assigns to it. */
 export const makeInstance = ({ address, loop, owner }: Run): Instance => {
-  const instance = WorkflowInstance.initial(owner.workflow, address.id, { awaitedDeferreds: new AwaitCounts() })
-  Object.assign(instance, { [ABANDONMENT]: { assigned: false, loop } })
-  return Object.defineProperty(instance, "abandoned", ABANDONED_ACCESSORS)
+  const options = { awaitedDeferreds: new AwaitCounts() }
+  // The field is left out, because turning it into an accessor would make V8 store the instance as a hash table.
+  const { abandoned: assigned, ...fields } = WorkflowInstance.initial(owner.workflow, address.id, options)
+  Object.assign(fields, { [ABANDONMENT]: { assigned, loop } })
+  return Object.defineProperty(fields, "abandoned", ABANDONED_ACCESSORS) as Instance
 }
 
 /** Closes the scope of an instance as abandoned. If it is already closing, its remaining compensations are skipped. */

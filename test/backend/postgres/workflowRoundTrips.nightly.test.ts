@@ -3,6 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Option } from "effect"
 import { DgenWorkflow, PostgresBackend, Tenant } from "effect-dgen"
 import { DurableDeferred } from "effect/workflow"
+import { countWork } from "../../support/countWork.ts"
 import { withoutListenerChecks, withoutTimersFrom } from "../../support/fallbackTimers.ts"
 import { freezeTime } from "../../support/frozenTime.ts"
 import { byTier } from "../../support/tier.ts"
@@ -47,6 +48,17 @@ describe("round trips of workflows on PostgreSQL", () => {
       const execute = (n: number) => Effect.andThen(untilTrue(areListening), count(Flow.execute({ n: n + 1 })))
       const counts = yield* Effect.forEach(Array(30).keys(), execute)
       assert.deepStrictEqual(counts.slice(-5), [5, 5, 5, 5, 5])
+    }))
+
+  it.effect("an execution with three steps takes a bounded number of the library's function calls", () =>
+    Effect.gen(function*() {
+      yield* Effect.andThen(withoutTimersFrom(10), withoutListenerChecks)
+      const count = yield* startWorker(3)
+      const executeTwenty = (first: number) =>
+        Effect.forEach(Array(20).keys(), (n) => count(Flow.execute({ n: first + n })))
+      // The first executions read the rows that later ones predict.
+      yield* executeTwenty(1)
+      assert.isBelow((yield* countWork(executeTwenty(21))) / 20, 12_000)
     }))
 
   it.effect("an execution with three steps takes 13 round trips if its caller is in another process", () =>
