@@ -36,7 +36,6 @@ import { invalidOption, parseOptions } from "./definition/parse.ts"
 import type { Messages, Protocol } from "./definition/protocol.ts"
 import type { ActionsOf, DeadLettersOf, Hosted, LockedOf } from "./definition/requirements.ts"
 import type { CastOperations } from "./definition/serviceClass.ts"
-import { makeEventClient } from "./events/client.ts"
 import { emitTx } from "./events/emit.ts"
 import { addressOfRead, readEvents } from "./events/read.ts"
 import type { Host } from "./host/host.ts"
@@ -48,7 +47,7 @@ import { makeProjectionMethods } from "./projections/layer.ts"
 import { makeQueryMethods } from "./queries.ts"
 import { ServerKeys, serverQueueRef } from "./storage/layout.ts"
 import { checkTuidSchema } from "./storage/tuid.ts"
-import { cancelTimerTx, castLaterTx, makeTimerClient, splitCastArguments } from "./timers/client.ts"
+import { cancelTimerTx, castLaterTx, splitCastArguments } from "./timers/client.ts"
 import { callTx } from "./transactional/callTx.ts"
 import { checkBehaviour, checkHandlers, checkHostOptions, checkStartOptions, resolveTuid } from "./validation.ts"
 
@@ -123,13 +122,15 @@ const makeClient = (definition: Model.Definition, tuid: unknown) =>
     return Effect.mapEager(validated, (keys) => assembleClient({ definition, tenant, keys }))
   })
 
-/** Creates a client, including its timer and event methods. The client of a hosted server also has `kill`. */
+/** Creates a client whose calls take options. The client of a hosted server also has `kill`. */
 const assembleClient = (target: ClientTarget): Erased.Client | Erased.KillableClient => {
   // Applications make a client for each request, even under overload, and spreading would cost several times as much.
-  const client = Object.assign(Clients.make(target), makeTimerClient(target), makeEventClient(target))
+  const client = Clients.make(target)
   const call = withCallOptions(target.definition, "call", client.call)
-  if (!target.definition.hosted) return Object.assign(client, { call })
-  return Object.assign(client, { call, kill: Effect.suspend(() => remove(target)) })
+  return Object.assign(
+    client,
+    target.definition.hosted ? { call, kill: Effect.suspend(() => remove(target)) } : { call }
+  )
 }
 
 /** Runs one server with a consumer of its own until the scope closes, and returns its handle. */

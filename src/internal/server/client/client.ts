@@ -19,9 +19,12 @@ import type { CastError } from "../definition/api.ts"
 import type * as Erased from "../definition/erased.ts"
 import type { InvalidTuid } from "../definition/errors.ts"
 import type { CallMethod, CastInput, Definition } from "../definition/model.ts"
+import { emit } from "../events/emit.ts"
+import { streamEvents } from "../events/read.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { readCurrentState, readHeader, withServerIdentity } from "../storage/state.ts"
 import { encodeTuid } from "../storage/tuid.ts"
+import { cancelTimerTx, castLater, listTimers } from "../timers/client.ts"
 import { readResult } from "./awaitResult.ts"
 import type { CancelSignal } from "./cancellation.ts"
 import { changes } from "./changes.ts"
@@ -93,7 +96,7 @@ const isLocked = (keys: ServerKeys) => Effect.map(readHeader(keys), (header) => 
 export const make = (
   target: ClientTarget,
   handle?: HandleRunner
-): Omit<Erased.WithRawCalls<Erased.Client>, "castLater" | "cancelTimer" | "timers" | "emit" | "events"> => {
+): Erased.WithRawCalls<Erased.Client> => {
   const { definition, keys, tenant } = target
   return {
     call: makeCallMethod(target, "call", handle),
@@ -105,7 +108,12 @@ export const make = (
         Effect.fromResult(checkSendOptions(definition.name, { idempotencyKey: key ?? null }, 0)),
         (terms) => runTransaction(tenant, (tx) => readResult(target, tx, terms.key!), AS_REQUEST)
       ),
-    // These effects are built lazily, because most handles never use them.
+    castLater: (tag: string, ...args: ReadonlyArray<unknown>) => castLater(target, tag, args),
+    cancelTimer: (id: unknown) => transact(tenant, cancelTimerTx(definition, keys.tuid, id), AS_REQUEST),
+    emit: (event: unknown) => emit(target, event),
+    events: (options?: unknown) => streamEvents(target, options),
+    // Applications make a client for each request, so these effects are built only when they run.
+    timers: Effect.suspend(() => listTimers(target)),
     queueLength: Effect.suspend(() => runTransaction(tenant, (tx) => Queue.length(tx, keys), AS_REQUEST)),
     locked: Effect.suspend(() => withServerIdentity(target, transact(tenant, isLocked(keys), AS_REQUEST))),
     state: Effect.suspend(() =>

@@ -3,6 +3,7 @@
  * error that names the field and the problem.
  */
 import * as Clock from "effect/Clock"
+import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import * as Predicate from "effect/Predicate"
@@ -274,10 +275,11 @@ export const getSendMetadata = (fiber: Fiber.Fiber<unknown, unknown>): SendMetad
   millis: fiber.getRef(Clock.Clock).currentTimeMillisUnsafe()
 })
 
-/** The trace context of the running fiber, and the time of its transaction. */
-export const transactionSendMetadata: Effect.Effect<SendMetadata, never, Transaction> = withAttempt((tx, context) =>
-  Effect.succeed({ trace: traceToStore(tx, currentTraceContext(context)), millis: tx.timeMillis })
-)
+/** Returns the trace context of a fiber's `context`, and the time of its transaction. */
+export const metadataInTransaction = (tx: Attempt, context: Context.Context<never>): SendMetadata => ({
+  trace: traceToStore(tx, currentTraceContext(context)),
+  millis: tx.timeMillis
+})
 
 /** The trace context and the current time of the running fiber. */
 export const currentSendMetadata: Effect.Effect<SendMetadata> = Effect.withFiber((fiber) =>
@@ -335,7 +337,7 @@ export const castAllTx = Effect.fnUntraced(
   function*(definition: Definition, tuid: Tuple.Tuple, operation: string, messages: ReadonlyArray<CastInput>) {
     const tx = yield* CurrentAttempt
     const server = { definition, keys: keysInTransaction(tx, definition, tuid) }
-    const metadata = yield* transactionSendMetadata
+    const metadata = metadataInTransaction(tx, yield* Effect.context<never>())
     const identify = (cast: CheckedMessage) => identifyMessage(tx, server, cast)
     const casts = yield* Effect.fromResult(encodeCasts(server, operation, messages, metadata, identify))
     pushCasts(tx, server, yield* admitCasts(tx, server, casts))

@@ -33,10 +33,8 @@ import type * as Erased from "../definition/erased.ts"
 import { CallTimeout, type InvalidPayload, type PayloadTooLarge, ServerKilled } from "../definition/errors.ts"
 import type { MessageKind } from "../definition/model.ts"
 import { isEnded, type ServerInstance, stopKilled } from "../dispatch/instance.ts"
-import { makeEventClient } from "../events/client.ts"
 import { kill } from "../lifecycle/kill.ts"
 import { serverIdentity } from "../storage/layout.ts"
-import { makeTimerClient } from "../timers/client.ts"
 import type { DirectBatcher } from "./directBatch.ts"
 import type { DirectMessage, MessageProgress } from "./directResult.ts"
 import { guestCallsOf } from "./guestCalls.ts"
@@ -56,8 +54,6 @@ export const make = (server: ServerInstance): Erased.WithRawCalls<Erased.Handle>
   }
   return {
     ...Clients.make(server, runner),
-    ...makeTimerClient(server),
-    ...makeEventClient(server),
     tuid: server.tuid,
     priorityCall: Clients.makeCallMethod(server, "priorityCall", runner),
     priorityCast: makeOneWayMethod(server, "cast", "priorityCast"),

@@ -30,14 +30,12 @@ import type { Behaviour, CallMethod, HostOptions, SideEffectHandlers } from "../
 import { invalidOption } from "../definition/parse.ts"
 import { RegisteredBehaviours, RegisteredOutboxes } from "../definition/registries.ts"
 import { NO_SIDE_EFFECTS } from "../dispatch/instance.ts"
-import { makeEventClient } from "../events/client.ts"
 import { startEventMaintenance } from "../events/maintenance.ts"
 import { registerHostIndexes, startBackfills } from "../indexes/backfill.ts"
 import { remove } from "../lifecycle/kill.ts"
 import { acquireOutboxWorker } from "../outbox/worker.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { publishManifest } from "../storage/manifest.ts"
-import { makeTimerClient } from "../timers/client.ts"
 import { ActivationTable } from "./activationTable.ts"
 import { startBacklogSampler } from "./backlogSampler.ts"
 import { Host } from "./host.ts"
@@ -163,8 +161,6 @@ export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: un
     unlessClosed(() => host.activations.withPinned(keys.ref, (server) => send(ServerHandle.make(server))))
   return {
     ...client,
-    ...makeTimerClient(target),
-    ...makeEventClient(target),
     tuid,
     kill: remove(target),
     call: (...args: Parameters<CallMethod>) => unlessClosed(() => client.call(...args)),

@@ -2,6 +2,7 @@
 import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
@@ -9,21 +10,20 @@ import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { readAllPages } from "../../base/encoding/page.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { runTransaction, transact } from "../../store/transaction/retryLoop.ts"
-import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
+import { withAttempt } from "../../store/transaction/service.ts"
 import { AS_REQUEST } from "../../store/transaction/transactionState.ts"
 import {
   checkMessage,
   encodeMessage,
   identifyMessage,
   keysInTransaction,
-  transactionSendMetadata
+  metadataInTransaction
 } from "../client/enqueue.ts"
 import { checkSendOptions } from "../client/sendOptions.ts"
 import { inSendSpan } from "../client/sendSpan.ts"
 import type { ClientTarget } from "../client/target.ts"
 import type { TimerInfo } from "../definition/api.ts"
-import type * as Erased from "../definition/erased.ts"
-import type { InvalidOption } from "../definition/errors.ts"
+import type { InvalidOption, InvalidPayload, PayloadTooLarge, TooManyTimers } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
 import { declarePayloadSecrets } from "../storage/manifest.ts"
@@ -35,23 +35,32 @@ import type { TimerRecurrence, TimerRow } from "./storage.ts"
 /**
  * Sets a timer that casts a message, and returns the timer's id. The payload can be omitted if the message has none.
  */
-export const castLaterTx = Effect.fnUntraced(
-  function*(definition: Definition, tuid: Tuple.Tuple, operation: string, tag: string, args: ReadonlyArray<unknown>) {
-    const tx = yield* CurrentAttempt
+export const castLaterTx = (
+  definition: Definition,
+  tuid: Tuple.Tuple,
+  operation: string,
+  tag: string,
+  args: ReadonlyArray<unknown>
+) =>
+  withAttempt((tx, context): Effect.Effect<string, CastLaterFailure, Transaction> => {
     const server = { definition, keys: keysInTransaction(tx, definition, tuid) }
     const [payload, options] = splitCastArguments(definition, tag, args)
-    const validated = yield* Effect.fromResult(checkMessage(server, ["cast"], operation, tag, payload))
-    const timing = yield* Effect.fromResult(parseTimerOptions(definition.name, options))
-    const { key } = yield* Effect.fromResult(checkSendOptions(definition.name, options, tx.timeMillis))
-    const metadata = yield* transactionSendMetadata
-    const identity = identifyMessage(tx, server, validated, timing)
-    const message = yield* Effect.fromResult(
-      encodeMessage(server, identity, { ...validated, key }, undefined, metadata)
+    const terms = checkSendOptions(definition.name, options, tx.timeMillis)
+    const checked = checkMessage(server, ["cast"], operation, tag, payload, Result.getOrUndefined(terms))
+    if (Result.isFailure(checked)) return Effect.fail(checked.failure)
+    const timing = parseTimerOptions(definition.name, options)
+    if (Result.isFailure(timing)) return Effect.fail(timing.failure)
+    if (Result.isFailure(terms)) return Effect.fail(terms.failure)
+    const identity = identifyMessage(tx, server, checked.success, timing.success)
+    const message = encodeMessage(server, identity, checked.success, undefined, metadataInTransaction(tx, context))
+    if (Result.isFailure(message)) return Effect.fail(message.failure)
+    return Effect.flatMapEager(
+      declarePayloadSecrets(tx, definition),
+      () => setTimer(definition, server.keys, { identity, message: message.success, tag }, timing.success)
     )
-    yield* declarePayloadSecrets(tx, definition)
-    return yield* setTimer(definition, server.keys, { identity, message, tag }, timing)
-  }
-)
+  })
+
+type CastLaterFailure = InvalidOption | InvalidPayload | PayloadTooLarge | TooManyTimers
 
 /**
  * Splits the arguments into payload and options. For a message without a payload, the options may be the only argument.
@@ -95,7 +104,7 @@ const toTimerInfo = ({ timer }: TimerRow) => {
 const PAGE_ROWS = 500
 
 /** Lists all timers of a server in order of due time, reading one page per transaction. */
-const listTimers = ({ keys, tenant }: ClientTarget): Effect.Effect<ReadonlyArray<TimerInfo>, BackendError> =>
+export const listTimers = ({ keys, tenant }: ClientTarget): Effect.Effect<ReadonlyArray<TimerInfo>, BackendError> =>
   readAllPages((cursor) =>
     Effect.map(
       runTransaction(tenant, (tx) => readTimerPage(tx, keys, { cursor, limit: PAGE_ROWS }), {
@@ -105,18 +114,8 @@ const listTimers = ({ keys, tenant }: ClientTarget): Effect.Effect<ReadonlyArray
     )
   )
 
-/** Returns the timer methods of a client. */
-export const makeTimerClient = (target: ClientTarget): Pick<Erased.Client, "castLater" | "cancelTimer" | "timers"> => {
-  const { definition, keys, tenant } = target
-  return {
-    castLater: (tag: string, ...args: ReadonlyArray<unknown>) =>
-      inSendSpan(
-        runTransaction(tenant, () => castLaterTx(definition, keys.tuid, "castLater", tag, args), AS_REQUEST),
-        target,
-        "castLater",
-        tag
-      ),
-    cancelTimer: (id: unknown) => transact(tenant, cancelTimerTx(definition, keys.tuid, id), AS_REQUEST),
-    timers: listTimers(target)
-  }
+/** Sets a timer in a transaction of its own. */
+export const castLater = (target: ClientTarget, tag: string, args: ReadonlyArray<unknown>) => {
+  const body = castLaterTx(target.definition, target.keys.tuid, "castLater", tag, args)
+  return inSendSpan(transact(target.tenant, body, AS_REQUEST), target, "castLater", tag)
 }

@@ -98,6 +98,10 @@ const KINDS: Readonly<Record<string, Kind>> = {
   }
 }
 
+const KIND_NAMES = Object.keys(KINDS)
+
+const COMMON_OPTIONS = ["id", "ifExists", "tuid"]
+
 /** Returns the occurrences of a repeating timer, or `undefined` if the stored schedule is invalid. */
 export const toOccurrences = (recurrence: TimerRecurrence): RecurrenceRule | undefined =>
   "every" in recurrence
@@ -110,19 +114,21 @@ export const parseTimerOptions = (server: string, options: unknown): Result.Resu
   if (!Predicate.isObject(options)) {
     return invalid("options", `must specify a due time, such as { delay: "30 minutes" }, not ${formatValue(options)}`)
   }
-  const [kind, otherKind] = Object.keys(KINDS).filter((name) => options[name] !== undefined)
+  const [kind, otherKind] = KIND_NAMES.filter((name) => options[name] !== undefined)
   if (kind === undefined) return invalid("delay", "or one of at, every and cron is required")
   if (otherKind !== undefined) {
     return invalid(otherKind, `cannot be used together with ${kind}: specify only one of them`)
   }
-  const allowed = new Set([kind, "id", "ifExists", "tuid", ...KINDS[kind]!.options])
-  const unknown = Object.keys(options).find((name) => options[name] !== undefined && !allowed.has(name))
+  const { options: ownOptions, parse } = KINDS[kind]!
+  const isAllowed = (name: string) => name === kind || COMMON_OPTIONS.includes(name) || ownOptions.includes(name)
+  const unknown = Object.keys(options).find((name) => options[name] !== undefined && !isAllowed(name))
   if (unknown !== undefined) return invalid(unknown, `is not an option of a timer that uses ${kind}`)
   if (options.ifExists === "ignore" && options.id === undefined) {
     return invalid("ifExists", "requires the option id, because a timer without an id is always new")
   }
-  return Result.mapBoth(Result.all([Options.parse(ID_RULES, options), KINDS[kind]!.parse(options)]), {
-    onFailure: (problem) => new InvalidOption({ server, ...problem }),
-    onSuccess: ([identity, resolve]) => ({ ...identity, resolve })
-  })
+  const identity = Options.parse(ID_RULES, options)
+  if (Result.isFailure(identity)) return invalid(identity.failure.option, identity.failure.problem)
+  const resolve = parse(options)
+  if (Result.isFailure(resolve)) return invalid(resolve.failure.option, resolve.failure.problem)
+  return Result.succeed({ id: identity.success.id, ifExists: identity.success.ifExists, resolve: resolve.success })
 }

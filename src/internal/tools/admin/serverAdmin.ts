@@ -21,7 +21,7 @@ import * as Envelopes from "../../queue/envelope.ts"
 import { push } from "../../queue/inbox.ts"
 import * as Queue from "../../queue/queue.ts"
 import { readAgenda } from "../../server/agenda/access.ts"
-import { MAX_MESSAGE_BYTES, transactionSendMetadata } from "../../server/client/enqueue.ts"
+import { MAX_MESSAGE_BYTES, metadataInTransaction } from "../../server/client/enqueue.ts"
 import { checkSendOptions } from "../../server/client/sendOptions.ts"
 import type { PurgeOptions } from "../../server/definition/purge.ts"
 import { remove } from "../../server/lifecycle/kill.ts"
@@ -149,7 +149,7 @@ export const cast = Effect.fnUntraced(function*(
   input: Input.Server & CastOptions & { readonly tag: string; readonly payload: unknown }
 ) {
   const { create, definition: name, payload, tag, tuid, ...options } = input
-  const metadata = yield* transactionSendMetadata
+  const metadata = metadataInTransaction(yield* CurrentAttempt, yield* Effect.context<never>())
   const terms = yield* Effect.fromResult(checkSendOptions(formatValue(name), options, metadata.millis))
   const { keys, manifest, tx } = yield* resolveServer(input)
   // Only hosted servers can be created: no consumer would handle the message of a server that was never started.
