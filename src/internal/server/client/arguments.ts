@@ -6,6 +6,7 @@ import * as Predicate from "effect/Predicate"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { validateFilterOptions } from "../../base/encoding/filterOptions.ts"
 import { durationToMillis } from "../../base/encoding/timeInput.ts"
+import { isResolved } from "../../base/runtime/eager.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../../store/table/limits.ts"
 import { dieIfInHandler } from "../../store/transaction/handlerGuard.ts"
 import type { InvalidOption } from "../definition/errors.ts"
@@ -56,17 +57,16 @@ export const withCallOptions = (definition: Model.Definition, operation: string,
   const hasOptionsFirst = !takesPayload && args.length === 1 && isCallOptions(args[0])
   const [payload, options = {}] = hasOptionsFirst ? [undefined, args[0]] : args
   const timeout = checkCallTimeout(definition.name, options as CallOptions)
-  const checkTerms = (clock: Clock.Clock): Effect.Effect<Model.SendTerms | undefined, InvalidOption> =>
-    operation === "call"
-      ? Effect.fromResult(checkSendOptions(definition.name, options, clock.currentTimeMillisUnsafe()))
-      : rejectSendOptions(definition, options, `is not supported by ${operation}; use call instead`)
   return Effect.withFiber((fiber) => {
     const defect = dieIfInHandler(fiber, operation)
     if (defect !== undefined) return defect
-    return Effect.flatMapEager(timeout, (millis) => {
-      const checked = checkTerms(fiber.getRef(Clock.Clock))
-      return Effect.flatMapEager(checked, (terms) => run(tag, payload, millis, terms))
-    })
+    if (!isResolved(timeout)) return timeout
+    const terms: Effect.Effect<Model.SendTerms | undefined, InvalidOption> = operation === "call"
+      ? Effect.fromResult(
+        checkSendOptions(definition.name, options, fiber.getRef(Clock.Clock).currentTimeMillisUnsafe())
+      )
+      : rejectSendOptions(definition, options, `is not supported by ${operation}; use call instead`)
+    return isResolved(terms) ? run(tag, payload, timeout.value, terms.value) : terms
   })
 }
 

@@ -6,6 +6,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
+import * as Stream from "effect/Stream"
 import type { BackendError } from "../../../BackendError.ts"
 import { newIdentity } from "../../base/encoding/identity.ts"
 import * as Queue from "../../queue/queue.ts"
@@ -45,13 +46,13 @@ export interface HandleRunner extends CallRunner {
 export const makeCallMethod =
   (target: ClientTarget, operation: CallOperation, handle?: HandleRunner): CallMethod =>
   (tag, payload, timeoutMillis, terms) => {
-    const validated = Effect.fromResult(checkMessage(target, ["call"], operation, tag, payload, terms))
-    const reply = Effect.flatMapEager(validated, (checked) => {
-      const send = (ticket: Ticket | undefined, remainingMillis: number) =>
-        sendCall(target, operation, { checked, timeoutMillis, remainingMillis, ticket }, handle)
-      if (operation === "priorityCall") return send(undefined, timeoutMillis)
-      return withAdmission(target, checked.message, timeoutMillis, send, handle?.onStop)
-    })
+    const checked = checkMessage(target, ["call"], operation, tag, payload, terms)
+    if (Result.isFailure(checked)) return inSendSpan(Effect.fail(checked.failure), target, "call", tag)
+    const send = (ticket: Ticket | undefined, remainingMillis: number) =>
+      sendCall(target, operation, { checked: checked.success, timeoutMillis, remainingMillis, ticket }, handle)
+    const reply = operation === "priorityCall"
+      ? send(undefined, timeoutMillis)
+      : withAdmission(target, checked.success.message, timeoutMillis, send, handle?.onStop)
     return inSendSpan(reply, target, "call", tag)
   }
 
@@ -119,6 +120,6 @@ export const make = (
     state: Effect.suspend(() =>
       withServerIdentity(target, transact(tenant, readCurrentState(definition, keys), AS_REQUEST))
     ),
-    changes: changes(target)
+    changes: Stream.suspend(() => changes(target))
   }
 }

@@ -95,11 +95,9 @@ const deliverDirect = (batcher: DirectBatcher, call: PendingCall): EncodedReply 
   const { caller, checked, id, ticket } = call
   if (batcher.skipsAttempt(checked.key)) return batcher.awaitQueued(deliverQueued(server, call))
 
-  const progress = Effect.flatMapEager(
-    toDirectMessage(server, id, checked, caller),
-    (message) => batcher.send(message, ticket)
-  )
-  let reply = Effect.flatMap(progress, (progress) => replyAfter(batcher, call, progress))
+  const message = toDirectMessage(server, id, checked, caller)
+  if (Result.isFailure(message)) return Effect.fail(message.failure)
+  let reply = Effect.flatMap(batcher.send(message.success, ticket), (progress) => replyAfter(batcher, call, progress))
   if (checked.message.locks) reply = Effect.raceFirst(awaitEarlyReply(server, call), reply)
   if (server.occupancy !== undefined) reply = server.occupancy.whileInProgress(checked.key, reply)
   return reply
@@ -142,7 +140,7 @@ const makeOneWayMethod = (server: ServerInstance, kind: MessageKind, operation: 
 /** Sends an out-of-band message that has no reply. It is enqueued only if another host must handle it. */
 const sendOneWay = Effect.fnUntraced(function*(server: ServerInstance, checked: CheckedMessage) {
   const id = newIdentity(server.tenant.backend)
-  const message = yield* toDirectMessage(server, id, checked, undefined)
+  const message = yield* Effect.fromResult(toDirectMessage(server, id, checked, undefined))
   const progress = yield* outOfBandMessagesOf(server).send(message)
   if (progress._tag !== "Enqueue") return
   const bytes = yield* Effect.fromResult(encodeMessage(server, id, checked, undefined, yield* currentSendMetadata))
@@ -155,12 +153,12 @@ const toDirectMessage = (
   id: string,
   checked: CheckedMessage,
   caller: Envelopes.Caller | undefined
-): Effect.Effect<DirectMessage, InvalidPayload | PayloadTooLarge> =>
-  Effect.fromResult(Result.map(roundTripPayload(server, checked, caller), ({ data, message, payload }) => {
+): Result.Result<DirectMessage, InvalidPayload | PayloadTooLarge> =>
+  Result.map(roundTripPayload(server, checked, caller), ({ data, message, payload }) => {
     const { expiresMillis, key } = checked
     const input = { id, message, payload, caller, attempt: 1, trace: undefined, timer: undefined, key, expiresMillis }
     return { input, data }
-  }))
+  })
 
 /** Runs `effect`, or fails immediately if the handle has stopped. */
 const failIfEnded = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>) =>

@@ -239,22 +239,29 @@ const runInstrumented = <A, E>(
   handlerEffect: Effect.Effect<A, E, Transaction>,
   onSpan: (span: Tracer.AnySpan) => void
 ): Effect.Effect<A, E> => {
-  const timed = (): Effect.Effect<A, E> => {
-    const startMillis = preciseMonotonicMillis(runner.clock)
-    const recordDuration = (): undefined => {
-      runner.handlerMillis = preciseMonotonicMillis(runner.clock) - startMillis
-      record(server, server.metrics.handlerMillis, runner.handlerMillis)
-    }
-    const run = runner.run(input.message.tag, handlerEffect)
-    if (!isResolved(run)) return Effect.onExitPrimitive(run, recordDuration)
-    recordDuration()
-    return run
-  }
-  if (!runner.isTraced) return timed()
-  return traced(Effect.suspend(timed), "DgenServer.handler", () => ({
+  if (!runner.isTraced) return runTimed(server, runner, input, handlerEffect)
+  return traced(Effect.suspend(() => runTimed(server, runner, input, handlerEffect)), "DgenServer.handler", () => ({
     ...parentOption(input.trace && Tracer.externalSpan(input.trace)),
     attributes: { ...serverIdentity(server), tag: input.message.tag, messageId: input.id, attempt: input.attempt }
   }), onSpan)
+}
+
+const runTimed = <A, E>(
+  server: ServerInstance,
+  runner: PureRunner,
+  input: IncomingMessage,
+  handlerEffect: Effect.Effect<A, E, Transaction>
+): Effect.Effect<A, E> => {
+  const startMillis = preciseMonotonicMillis(runner.clock)
+  const run = runner.run(input.message.tag, handlerEffect)
+  if (!isResolved(run)) return Effect.onExitPrimitive(run, () => recordDuration(server, runner, startMillis))
+  recordDuration(server, runner, startMillis)
+  return run
+}
+
+const recordDuration = (server: ServerInstance, runner: PureRunner, startMillis: number): undefined => {
+  runner.handlerMillis = preciseMonotonicMillis(runner.clock) - startMillis
+  record(server, server.metrics.handlerMillis, runner.handlerMillis)
 }
 
 /** Returns a result that leaves the state unchanged and has no reply or actions. */

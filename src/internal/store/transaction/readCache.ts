@@ -41,21 +41,21 @@ interface Span {
   readonly rows: Rows
 }
 
-/** A read in flight. Its fiber starts when the first reader runs it. */
+/** One or several reads in flight. Their fiber starts when the first reader runs them. */
 class Flight<A> extends Effectable.Class<A, BackendError> {
+  /** It is set before the flight can run. */
+  read: Effect.Effect<A, BackendError> | undefined
   fiber: Fiber.Fiber<A, BackendError> | undefined
   readonly #cache: ReadCache
-  readonly #read: Effect.Effect<A, BackendError>
 
-  constructor(cache: ReadCache, read: Effect.Effect<A, BackendError>) {
+  constructor(cache: ReadCache) {
     super()
     this.#cache = cache
-    this.#read = read
   }
 
   asEffect(): Effect.Effect<A, BackendError> {
     return Effect.withFiber(({ context }) => {
-      this.fiber ??= runForkClean(this.#cache.context ?? context)(this.#read)
+      this.fiber ??= runForkClean(this.#cache.context ?? context)(this.read!)
       return Fiber.join(this.fiber)
     })
   }
@@ -67,21 +67,21 @@ interface PendingRead {
   readonly index: number | undefined
 }
 
-const resultOf = ({ flight, index }: PendingRead): Effect.Effect<ReadResult, BackendError> =>
+const resultOf = ({ flight, index }: PendingRead): Effect.Effect<any, BackendError> =>
   index === undefined ? flight : Effect.map(flight, (results) => results[index])
 
-const VERSION_ID = ""
+/** The id of a key's read is the key as a latin1 string. Other ids begin with a character that no such string has. */
+const VERSION_ID = "\u0100"
 
-/** Identifies a read among those in flight. `text` is its key as a latin1 string, if the caller has that. */
-const idOf = (read: Read, text?: string): string =>
+const idOf = (read: Read): string =>
   "limit" in read
-    ? `${read.reverse} ${read.limit} ${read.begin.length} ${toLatin1(read.begin)}${toLatin1(read.end)}`
-    : `k${text ?? toLatin1(read)}`
+    ? `${VERSION_ID}${read.reverse} ${read.limit} ${read.begin.length} ${toLatin1(read.begin)}${toLatin1(read.end)}`
+    : toLatin1(read)
 
 const request = (driver: DriverTransaction, read: Read): Effect.Effect<ReadResult, BackendError> =>
   "limit" in read
-    ? evaluateEager(driver.getRange(read.begin, read.end, { limit: read.limit, reverse: read.reverse }))
-    : evaluateEager(driver.get(read))
+    ? driver.getRange(read.begin, read.end, { limit: read.limit, reverse: read.reverse })
+    : driver.get(read)
 
 const rowsBefore = ({ rows }: Span, key: string): number => countBefore(rows, (row) => toLatin1(row.key) < key)
 
@@ -109,15 +109,9 @@ export class ReadCache {
 
   get version(): Effect.Effect<bigint, BackendError> {
     if (this.#version !== undefined) return Effect.succeed(this.#version)
-    const shared = this.#inFlight?.get(VERSION_ID)
-    if (shared !== undefined) return shared.flight
-    const keep = (version: bigint) => {
+    return this.#fetch(VERSION_ID, () => this.#driver.readVersion, (version) => {
       this.#version = version
-    }
-    const read = evaluateEager(this.#driver.readVersion)
-    if (!isResolved(read)) return this.#fly(VERSION_ID, read, keep)
-    keep(read.value)
-    return read
+    })
   }
 
   get(key: Uint8Array, text = toLatin1(key)): Effect.Effect<Uint8Array | undefined, BackendError> {
@@ -127,14 +121,17 @@ export class ReadCache {
       const row = span.rows[rowsBefore(span, text)]
       return Effect.succeed(row !== undefined && toLatin1(row.key) === text ? row.value : undefined)
     }
-    return this.#fetch(key, text)
+    return this.#fetch(text, () => this.#driver.get(key), (value) => this.#keep(key, text, value))
   }
 
   /** Takes the first rows from the cache, and reads only the remainder of the range. */
   getRange(read: RangeRead, low = toLatin1(read.begin), high = toLatin1(read.end)): Effect.Effect<Rows, BackendError> {
     const { limit, reverse } = read
     const span = reverse ? this.#spanBelow(high) : this.#spanAt(low)
-    if (span === undefined) return this.#fetch(read)
+    if (span === undefined) {
+      const fetch = () => this.#driver.getRange(read.begin, read.end, { limit, reverse })
+      return this.#fetch(idOf(read), fetch, (rows) => this.#addSpan(read, rows))
+    }
     const from = rowsBefore(span, low)
     const to = rowsBefore(span, high)
     const rows = reverse
@@ -149,15 +146,26 @@ export class ReadCache {
 
   /** Fills the cache with several reads at once. Those of which it knows nothing yet share one flight. */
   fetchAll(reads: ReadonlyArray<Read>): Effect.Effect<unknown, BackendError> {
-    const unknown = new Map<string, Read>()
+    this.#inFlight ??= new Map()
+    const flight = new Flight<ReadonlyArray<ReadResult>>(this)
+    const ids: Array<string> = []
+    const unknown: Array<Read> = []
     const results: Array<Effect.Effect<unknown, BackendError>> = []
     for (const read of reads) {
       const id = idOf(read)
-      if (this.#inFlight?.has(id) !== true && !this.#hasPartOf(read)) unknown.set(id, read)
-      else results.push("limit" in read ? this.getRange(read) : this.get(read))
+      const shared = this.#inFlight.get(id)
+      if (shared?.flight === flight) continue
+      if (shared !== undefined || this.#hasPartOf(read)) {
+        results.push("limit" in read ? this.getRange(read) : this.get(read))
+        continue
+      }
+      this.#inFlight.set(id, { flight, index: unknown.length })
+      ids.push(id)
+      unknown.push(read)
     }
-    if (unknown.size > 0) results.push(this.#fetchTogether(unknown))
-    return results.length === 1 ? results[0]! : allReads(results)
+    if (unknown.length === 0) return allReads(results)
+    const group = this.#fetchTogether(flight, ids, unknown)
+    return results.length === 0 ? group : allReads([...results, group])
   }
 
   close(): void {
@@ -232,50 +240,47 @@ export class ReadCache {
     if (bytes <= MAX_LOGGED_BYTES) this.log.push(read)
   }
 
-  #keep(read: Read, result: ReadResult, text?: string): void {
+  #keep(read: Read, id: string, result: ReadResult): void {
     if ("limit" in read) return this.#addSpan(read, result as Rows)
     const value = result as Uint8Array | undefined
     this.#admit(read, OVERHEAD_BYTES + read.length + (value?.length ?? 0))
-    this.#values.set(text ?? toLatin1(read), value)
+    this.#values.set(id, value)
   }
 
   /** Reads from the store, or waits for the identical read in flight. */
-  #fetch<A extends ReadResult>(read: Read, text?: string): Effect.Effect<A, BackendError> {
-    const shared = this.#inFlight?.get(idOf(read, text))
-    if (shared !== undefined) return resultOf(shared) as Effect.Effect<A, BackendError>
-    const result = request(this.#driver, read) as Effect.Effect<A, BackendError>
-    if (!isResolved(result)) return this.#fly(idOf(read, text), result, (value) => this.#keep(read, value, text))
-    this.#keep(read, result.value, text)
-    return result
-  }
-
-  #fetchTogether(byId: ReadonlyMap<string, Read>): Effect.Effect<unknown, BackendError> {
-    const driver = this.#driver
-    const reads = [...byId.values()]
-    const results = driver.readAll?.(reads) ?? allReads(reads.map((read) => request(driver, read)))
-    const keep = (values: ReadonlyArray<ReadResult>) => reads.forEach((read, index) => this.#keep(read, values[index]))
-    if (!isResolved(results)) return this.#fly([...byId.keys()], results, keep)
-    keep(results.value)
-    return results
-  }
-
-  /** Makes a flight of a pending read, or of a group of reads that has a result for each of its `ids`. */
-  #fly<A>(
-    ids: string | ReadonlyArray<string>,
-    pending: Effect.Effect<A, BackendError>,
+  #fetch<A>(
+    id: string,
+    request: () => Effect.Effect<A, BackendError>,
     keep: (result: A) => void
-  ): Flight<A> {
+  ): Effect.Effect<A, BackendError> {
+    const shared = this.#inFlight?.get(id)
+    if (shared !== undefined) return resultOf(shared)
+    const read = evaluateEager(request())
+    if (isResolved(read)) {
+      keep(read.value)
+      return read
+    }
     this.#inFlight ??= new Map()
-    const inFlight = this.#inFlight
-    const run = Effect.map(pending, (result) => {
-      if (typeof ids === "string") inFlight.delete(ids)
-      else for (const id of ids) inFlight.delete(id)
+    const flight = new Flight<A>(this)
+    flight.read = Effect.map(read, (result) => {
+      this.#inFlight!.delete(id)
       keep(result)
       return result
     })
-    const flight = new Flight(this, run)
-    if (typeof ids === "string") inFlight.set(ids, { flight, index: undefined })
-    else ids.forEach((id, index) => inFlight.set(id, { flight, index }))
+    this.#inFlight.set(id, { flight, index: undefined })
     return flight
+  }
+
+  #fetchTogether(flight: Flight<ReadonlyArray<ReadResult>>, ids: ReadonlyArray<string>, reads: ReadonlyArray<Read>) {
+    const driver = this.#driver
+    const results = driver.readAll?.(reads) ?? allReads(reads.map((read) => evaluateEager(request(driver, read))))
+    flight.read = Effect.mapEager(results, (values) => {
+      ids.forEach((id, index) => {
+        this.#inFlight!.delete(id)
+        this.#keep(reads[index]!, id, values[index])
+      })
+      return values
+    })
+    return isResolved(flight.read) ? flight.read : flight
   }
 }
