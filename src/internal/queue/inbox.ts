@@ -23,7 +23,7 @@ export interface DefinitionInfo {
 export class InboxKeys extends Table.Instance<typeof ServerSpace> {
   readonly tuid: Tuple.Tuple
   protected readonly tenantPrefix: Uint8Array
-  readonly #definition: DefinitionInfo
+  protected readonly definition: DefinitionInfo
   protected cachedRef: ServerRef | undefined
 
   /** Throws a `TupleError` if an element of the tuid cannot be packed into a key. */
@@ -31,15 +31,15 @@ export class InboxKeys extends Table.Instance<typeof ServerSpace> {
     super(ServerSpace.prefix(tenantPrefix, [definition.name, tuid]))
     this.tenantPrefix = tenantPrefix
     this.tuid = tuid
-    this.#definition = definition
+    this.definition = definition
   }
 
   get isHosted(): boolean {
-    return this.#definition.hosted
+    return this.definition.hosted
   }
 
   get historyLength(): number | undefined {
-    return this.#definition.history
+    return this.definition.history
   }
 
   get items(): Uint8Array {
@@ -52,7 +52,7 @@ export class InboxKeys extends Table.Instance<typeof ServerSpace> {
 
   /** The server's keys in the indexes of its definition. */
   get ref(): ServerRef {
-    const { name } = this.#definition
+    const { name } = this.definition
     this.cachedRef ??= new ServerRef(getIndexKeys(this.tenantPrefix, name), name, this.tuid)
     return this.cachedRef
   }
@@ -60,7 +60,7 @@ export class InboxKeys extends Table.Instance<typeof ServerSpace> {
   /** Notifies the server's consumers or hosts that it has pending work, for which a caller may wait until a given time. */
   notify(tx: Attempt, awaitedUntilMillis?: number): void {
     signalKey(tx.keyspace, tx, this.push)
-    if (this.#definition.hosted) markReady(tx, this.ref, awaitedUntilMillis)
+    if (this.definition.hosted) markReady(tx, this.ref, awaitedUntilMillis)
   }
 }
 

@@ -211,7 +211,7 @@ const onWriteError = (server: ServerInstance, error: StateError) => {
 /** Counts the cached state, and the activation of a hosted server, in the process's budget. That can evict them. */
 export const recordCacheUse = (server: ServerInstance): void => {
   if (!isEnded(server)) {
-    server.cacheEntry?.useState(server.cache, server.isHosted ? ENTRY_BYTES + server.keys.cachedBytes : 0)
+    server.cacheEntry?.useState(server.cache, server.isHosted ? ENTRY_BYTES : 0)
   }
 }
 

@@ -4,8 +4,8 @@ import { CacheEntry } from "../../base/runtime/cacheBudget.ts"
 import { valueBytes } from "../../base/runtime/valueSize.ts"
 import { OutdatedState, type ServerRecord } from "../storage/state.ts"
 
-/** What an activation, or an entry of the `callTx` cache, takes besides its state and its keys. */
-export const ENTRY_BYTES = 4_500
+/** What an activation, or an entry of the `callTx` cache, takes besides its state. */
+export const ENTRY_BYTES = 5_000
 
 /** The share by which a state's stored size must change before all its parts are measured again. */
 const REMEASURE_SHARE = 1 / 8

@@ -95,9 +95,10 @@ export const encodeRows = (
   Bytes.writeUint32(event, VERSION_OFFSET, version)
   Bytes.writeUint32(event, SIZE_OFFSET, contents.length)
   if (isInline) event.set(contents, HEADER_BYTES)
-  const order = Bytes.allocUnsafe(HEADER_BYTES + log.packedTuid.length)
-  for (let i = 0; i < HEADER_BYTES; i++) order[i] = event[i]!
-  order.set(log.packedTuid, HEADER_BYTES)
+  // The order row has the same header, and then the packed tuid, with which the prefix of the log ends.
+  const tuidOffset = log.shared.logs.length - HEADER_BYTES
+  const order = Bytes.allocUnsafe(log.prefix.length - tuidOffset)
+  for (let i = 0; i < order.length; i++) order[i] = i < HEADER_BYTES ? event[i]! : log.prefix[tuidOffset + i]!
   return { event, order }
 }
 

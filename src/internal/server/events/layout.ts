@@ -133,14 +133,16 @@ export const getEventKeys = cachePerDefinition((tenantPrefix, name) => new Defin
 export class EventLogKeys extends Table.Instance<typeof LogSpace> {
   readonly shared: DefinitionEventKeys
   readonly tuid: Tuple.Tuple
-  /** The tuid as a packed nested tuple. */
-  readonly packedTuid: Uint8Array
 
   constructor(shared: DefinitionEventKeys, tuid: Tuple.Tuple) {
     super(Tuple.pack([tuid], shared.logs))
     this.shared = shared
     this.tuid = tuid
-    this.packedTuid = Bytes.readonlySlice(this.prefix, shared.logs.length)
+  }
+
+  /** The tuid as a packed nested tuple. */
+  get packedTuid(): Uint8Array {
+    return Bytes.readonlySlice(this.prefix, this.shared.logs.length)
   }
 
   get events(): Uint8Array {

@@ -7,7 +7,7 @@
  *    `maxResident` are idle, or when the process's cache budget evicts it. An activation with an action, a call or a lock in
  *    progress is never passivated, but an eviction drops its state.
  * 2. An instance that has stopped is replaced when it is next needed. Shutdown still waits for its in-flight work.
- * 3. An idle activation keeps only the keys that its inline calls use, and they count in the cache budget.
+ * 3. An idle activation keeps only what every inline call needs, so its size does not depend on its past work.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -135,15 +135,13 @@ export class ActivationTable {
   /** Marks an activation idle and keeps its state cached. */
   markIdle(activation: Activation): void {
     const { server } = activation
-    if (activation.status !== "idle") {
-      this.workChanged.openUnsafe()
-      server?.keys.trim()
-    }
+    if (activation.status !== "idle") this.workChanged.openUnsafe()
     activation.status = "idle"
     activation.resident = undefined
     if (server === undefined) return this.#passivate(activation)
     if (isEnded(server) && !isInUse(activation)) return this.#passivate(activation)
     resetGauges(server)
+    server.keys.trim()
     activation.lastUsedMillis = monotonicMillis(this.#clock)
     this.#idle.delete(activation.id)
     this.#idle.set(activation.id, activation)

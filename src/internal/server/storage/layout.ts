@@ -113,9 +113,6 @@ export const Backoff = Table.make(DefinitionSpace, "backoff", {
   isHot: true
 })
 
-/** The heap that a cached key takes. */
-const KEY_BYTES = 250
-
 const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
   const { begin, end } = Tuple.range([], prefix)
   return { begin: Bytes.intern(begin), end: Bytes.intern(end) }
@@ -127,6 +124,8 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   #allItems: Tuple.KeyRange | undefined
   #backoff: Uint8Array | undefined
   #eventLog: EventLogKeys | undefined
+  #header: Uint8Array | undefined
+  #state: Uint8Array | undefined
   #prefixString: string | undefined
   #tuidText: string | undefined
 
@@ -136,11 +135,13 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   }
 
   get header(): Uint8Array {
-    return Headers.prefixOf(this)
+    this.#header ??= Headers.packPrefix(this)
+    return this.#header
   }
 
   get state(): Uint8Array {
-    return States.prefixOf(this)
+    this.#state ??= States.packPrefix(this)
+    return this.#state
   }
 
   get pop(): Uint8Array {
@@ -197,22 +198,18 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   }
 
   get eventLog(): EventLogKeys {
-    this.#eventLog ??= getEventLogKeys(this.tenantPrefix, this.ref.name, this.tuid)
+    this.#eventLog ??= getEventLogKeys(this.tenantPrefix, this.definition.name, this.tuid)
     return this.#eventLog
   }
 
-  /** The heap that the keys take which `trim` would forget. */
-  get cachedBytes(): number {
-    const eventLogKeys = this.#eventLog === undefined ? 0 : 2 + this.#eventLog.cachedCount
-    return KEY_BYTES * (this.cachedCount + eventLogKeys)
-  }
-
-  /** Forgets the cached keys. */
+  /** Forgets the cached keys if they are more than every turn uses, because each takes about 250 bytes. */
   trim(): void {
     this.#eventLog = undefined
+    if (this.tablePrefixes === undefined) return
+    this.#header = undefined
+    this.#state = undefined
     this.tablePrefixes = undefined
     this.cachedRef = undefined
-    this.#backoff = undefined
   }
 
   waitingKey(millis: number, caller: Uint8Array, id: number): Uint8Array {

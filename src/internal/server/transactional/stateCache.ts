@@ -51,7 +51,8 @@ class SharedCache {
     const id = state.keys.prefixString
     const entry = this.#states.get(id)?.entry ?? new StateEntry(id, this.delete)
     this.#states.set(id, { state, entry })
-    entry.useState(state.saved, ENTRY_BYTES + state.keys.cachedBytes)
+    state.keys.trim()
+    entry.useState(state.saved, ENTRY_BYTES)
   }
 
   readonly delete = (id: string): void => {

@@ -48,13 +48,6 @@ export class Instance<out S extends AnySpace> {
   constructor(prefix: Uint8Array) {
     this.prefix = prefix
   }
-
-  /** The number of cached prefixes. */
-  get cachedCount(): number {
-    let count = 0
-    for (const prefix of this.tablePrefixes ?? NO_PREFIXES) if (prefix !== undefined) count++
-    return count
-  }
 }
 
 /** An instance that a scan has found, or a row that belongs to no instance if `key` is `undefined`. */
@@ -182,11 +175,6 @@ export interface Declaration<C extends Key.Columns, V> {
   readonly isHot?: true
 }
 
-/** An instance's cache grows by this many tables. Most servers use only the tables that are declared first. */
-const CACHE_STEP = 12
-
-const NO_PREFIXES: Array<Uint8Array | undefined> = []
-
 export type AnyTable = Table<AnySpace, any, any>
 
 export class Table<S extends AnySpace, K extends Tuple.Tuple, V> implements Shape<V> {
@@ -221,18 +209,15 @@ export class Table<S extends AnySpace, K extends Tuple.Tuple, V> implements Shap
 
   /** Returns the cached prefix. In a table without key columns, it is the key of the only row. */
   prefixOf(instance: Instance<S>): Uint8Array {
-    let prefixes = instance.tablePrefixes ?? NO_PREFIXES
-    if (this.#position >= prefixes.length) {
-      const length = Math.ceil((this.#position + 1) / CACHE_STEP) * CACHE_STEP
-      prefixes = prefixes.concat(Array<undefined>(length - prefixes.length))
-      instance.tablePrefixes = prefixes
-    }
-    prefixes[this.#position] ??= this.#pack(instance.prefix)
+    instance.tablePrefixes ??= Array<undefined>(this.space.tableCount)
+    const prefixes = instance.tablePrefixes
+    prefixes[this.#position] ??= this.packPrefix(instance)
     return prefixes[this.#position]!
   }
 
-  #pack(spacePrefix: Uint8Array): Uint8Array {
-    const prefix = Tuple.pack(this.name, spacePrefix)
+  /** Like `prefixOf`, without the cache. */
+  packPrefix(instance: Instance<S>): Uint8Array {
+    const prefix = Tuple.pack(this.name, instance.prefix)
     return this.isHot && this.columns.length === 0 ? Bytes.intern(prefix) : prefix
   }
 }
