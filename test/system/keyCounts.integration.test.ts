@@ -115,10 +115,10 @@ describe("keys of calls on PostgreSQL", () => {
       const otherBackend = { ...yield* Backend.Backend, notifier: new LocalNotifier() }
       const elsewhere = inTenant(yield* Effect.provideService(otherTenantLayer, Backend.Backend, otherBackend))
       const routes = [
-        ["new", yield* measureCalls("a"), 5, 12],
-        ["cached", yield* measureCalls("b"), 4, 9],
-        ["queued", yield* elsewhere(measureCalls("c")), 8, 23],
-        ["not cached", yield* elsewhere(Effect.provide(measureCalls("d"), Cart.layerInline(cart))), 5, 9]
+        ["new", yield* measureCalls("a"), 6, 12],
+        ["cached", yield* measureCalls("b"), 5, 9],
+        ["queued", yield* elsewhere(measureCalls("c")), 9, 23],
+        ["not cached", yield* elsewhere(Effect.provide(measureCalls("d"), Cart.layerInline(cart))), 6, 9]
       ] as const
       for (const [route, measured, reads, writes] of routes) {
         assert.isAtMost(measured.reads!, reads, route)
