@@ -205,9 +205,10 @@ describe.each(HOSTED)("a busy server (hosted: %s)", (hosted) => {
         const server = yield* slowServer(reminders)
         for (const id of "abcde") yield* server.call("Postpone", { id, delay: 2 * HOUR })
         yield* keepWriting(reminders.Reminders.castLaterTx("Tick", { ...address, delay }))
-        yield* server.castLater("Ring", { text: "a" }, { delay: 500 })
-        yield* server.call("Postpone", postponed(), { idempotencyKey: "a" })
-        yield* Effect.timeout(untilRung(server, 1), "8 seconds")
+        for (const count of [1, 2, 3]) {
+          yield* server.call("Set", { id: "ring", text: "a", at: 0 }, { idempotencyKey: `${count}` })
+          yield* Effect.timeout(untilRung(server, count), "3 seconds")
+        }
       })
     )
   }

@@ -282,7 +282,7 @@ export class Agenda {
       const hasChangedMeanwhile = tx.writeCount !== writeCount
       const hasTimer = rows.some(({ value }) => value?.position !== undefined)
       if (hasChangedMeanwhile || hasTimer || rows.length === Row.MAX_PACKED_TIMERS) return
-      // A termination deletes the timers that others set in the meantime too, and must not be starved by them.
+      // A termination deletes the timers that others set in the meantime too, and caller-managed ones must not starve it.
       if (!tx.hasCleared(ids.bounds())) tx.addReadConflict(ids.bounds())
       tx.addReadConflict(Bytes.singleKeyRange(RecordCount.prefixOf(keys)))
       // The tables of the timers are adjacent.

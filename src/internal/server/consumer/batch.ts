@@ -11,7 +11,7 @@
  * 5. A batch also ends before an undecodable message (`undecodable.ts`). While that message waits for a compatible
  *    version of the application, it blocks the queue.
  * 6. A batch that fires timers takes no message. Further timers can become due during every commit, so waiting messages
- *    go first in the next batch, and in every retry.
+ *    go first in the next batch.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -63,9 +63,8 @@ const runBatch = Effect.fnUntracedEager(function*(
   consumer: ConsumerState
 ): Effect.fn.Return<BatchResult, HandlerCrash | UnreadableState, Transaction> {
   server.waitingTurn = undefined
-  // Messages go first after a batch that fired timers, and in every retry, so that timers cannot starve them.
-  const isTimerCheckDue = !consumer.hasFiredTimers && tx.attemptNumber === 1 &&
-    shouldCheckTimers(consumer, tx.timeMillis)
+  // Messages go first after a batch that fired timers, so that timers cannot starve them.
+  const isTimerCheckDue = !consumer.hasFiredTimers && shouldCheckTimers(consumer, tx.timeMillis)
   const [headerBytes, head, length] = yield* readHeaderAndQueue(server, tx, consumer, isTimerCheckDue)
   if (headerBytes === undefined && !server.isHosted) return { _tag: "Killed" }
   if (isEnded(server)) return leaveToNextConsumer(tx)

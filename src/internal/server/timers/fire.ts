@@ -10,9 +10,9 @@
  *    reschedules at most once a minute. The process whose clock is ahead sees a rescheduled timer as due, fires it and
  *    sets it too far ahead again. Without the limit, the two processes would repeat this in a busy loop.
  * 4. A repeating timer whose previous message is unhandled moves to its next due time without a message.
- * 5. In a split agenda, firing conflicts only with timers that are due before the next alarm, so a server that keeps
- *    postponing a timer does not starve the others. After `MAX_CONFLICTS` it drops that conflict too, and leaves the alarm
- *    due instead.
+ * 5. In a split agenda, firing conflicts only with timers that are due before the next alarm. Caller-managed transactions
+ *    can keep setting those, and take no turns. After `MAX_CONFLICTS`, firing therefore drops that conflict too, and leaves
+ *    the alarm due instead.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"

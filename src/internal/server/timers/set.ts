@@ -85,9 +85,9 @@ export const setTimer = Effect.fnUntraced(function*(
 
 const findTimer = (agenda: Agenda, id: string) => readCurrent(agenda.tx, () => agenda.findTimer(id))
 
-/** Returns whether a split agenda is worth packing for its only timer. Packing can conflict, so a retry does not try. */
+/** Returns whether a split agenda is worth packing for its only timer. */
 const shouldPackFor = ({ isSplit, keys, row, tx }: Agenda, { id, message }: StoredTimer): boolean => {
-  if (!isSplit || tx.attemptNumber > 1 || tx.isCallerManaged) return false
+  if (!isSplit || tx.isCallerManaged) return false
   const isSmall = keys.agenda.length + id.length + message.length < MAX_VALUE_BYTES / 2
   return isSmall && tx.timeMillis >= row.splitUntilMillis
 }
