@@ -5,7 +5,7 @@ import { logWarning } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { Agenda, type AgendaKeys, fenceKey } from "./agenda.ts"
 import { splitIfOvertaken } from "./overtaken.ts"
-import { DAMAGED } from "./row.ts"
+import { DAMAGED, isSplitComplete } from "./row.ts"
 
 /** Reads an agenda without a read conflict. The caller must not change it. */
 export const readAgenda = (tx: Attempt, keys: AgendaKeys): Effect.Effect<Agenda> =>
@@ -17,22 +17,22 @@ export const openAgenda = (tx: Attempt, keys: AgendaKeys): Effect.Effect<Agenda>
 
 /** Like `openAgenda`, for an agenda that has been read. */
 const open = (agenda: Agenda): Effect.Effect<Agenda> => {
-  const { keys, tx } = agenda
+  const { keys, row, tx } = agenda
   tx.contendFor(keys, "write")
-  if (!tx.isLookAhead) keys.wasSplit = agenda.isSplit
-  if (agenda.isSplitComplete) {
+  if (!tx.isLookAhead) keys.wasSplit = row.splits > 0
+  if (isSplitComplete(row)) {
     // A caller-managed transaction is validated by comparing values, and the fence has none.
     if (tx.isCallerManaged) agenda.addReadConflict()
     else tx.addReadConflict(Bytes.singleKeyRange(fenceKey(keys)))
     return Effect.succeed(agenda)
   }
   agenda.addReadConflict()
-  if (agenda.row === DAMAGED) {
+  if (row === DAMAGED) {
     const warning = `${keys.ref.name}: a server's agenda could not be decoded. Any timers in its row were deleted`
     return Effect.flatMap(agenda.split(), () => Effect.as(logWarning(warning), agenda))
   }
   if (tx.isCallerManaged && agenda.stored !== undefined) splitIfOvertaken(agenda)
-  return agenda.isSplit ? Effect.as(agenda.split(), agenda) : Effect.succeed(agenda)
+  return row.splits > 0 ? Effect.as(agenda.split(), agenda) : Effect.succeed(agenda)
 }
 
 /**

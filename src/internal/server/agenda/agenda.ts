@@ -78,35 +78,36 @@ export class Agenda {
   readonly keys: AgendaKeys
   /** The row in the attempt's snapshot. */
   readonly stored: Uint8Array | undefined
+  readonly #key: Uint8Array
 
   constructor(tx: Attempt, keys: AgendaKeys, stored: Uint8Array | undefined) {
     this.tx = tx
     this.keys = keys
     this.stored = stored
+    this.#key = keys.agenda
   }
 
   /** The row with this attempt's changes. */
   get row(): AgendaRow {
-    return Row.toRow(this.tx.applyWrites(this.keys.agenda, this.stored))
+    return Row.toRow(this.tx.applyWrites(this.#key, this.stored))
   }
 
   addReadConflict(): void {
-    this.tx.addReadConflict(Bytes.singleKeyRange(this.keys.agenda))
+    this.tx.addReadConflict(Bytes.singleKeyRange(this.#key))
   }
 
   /** Adds to the row's request counters, without a read conflict. */
   addRequests(requests: Partial<Row.Requests>): void {
-    this.tx.add(this.keys.agenda, Row.toOperand(requests, this.keys.agenda, this.stored))
+    this.tx.add(this.#key, Row.toOperand(requests, this.#key, this.stored))
   }
 
   /** Writes the changed row, or splits the agenda if its timers no longer fit. */
-  #update(change: Partial<AgendaRow>): void {
-    const row = { ...this.row, ...change }
-    const bytes = Row.encode(row)
+  #write(row: AgendaRow): void {
     this.addReadConflict()
-    if (!Row.fits(row, this.keys.agenda, bytes)) this.#moveToOwnRows(row)
-    else if (Row.isEmpty(bytes)) this.tx.clear(this.keys.agenda)
-    else this.tx.set(this.keys.agenda, bytes)
+    if (Row.isEmpty(row)) return this.tx.clear(this.#key)
+    const bytes = Row.encode(row)
+    if (Row.fits(row, this.#key, bytes)) this.tx.set(this.#key, bytes)
+    else this.#moveToOwnRows(row)
   }
 
   // --- The alarm ---
@@ -122,7 +123,7 @@ export class Agenda {
     this.addReadConflict()
     if (indexedMillis === row.indexedMillis && row.rechecks === 0) return
     if (row.indexedMillis !== undefined) tx.clear(alarmKey(keys.ref, row.indexedMillis))
-    this.#update({ indexedMillis, rechecks: 0 })
+    this.#write({ ...row, indexedMillis, rechecks: 0 })
     if (indexedMillis === undefined) return
     tx.set(alarmKey(keys.ref, indexedMillis), tx.attemptId)
     if (keys.isHosted) notifyAlarm(tx, keys.ref, indexedMillis)
@@ -136,37 +137,41 @@ export class Agenda {
   /** Replaces a hosted server's entry in the alarm index with a ready marker, so that its next turn checks its timers. */
   fireAlarm(): void {
     this.setAlarm(Infinity)
-    this.#update({ rechecks: 1 })
+    this.#write({ ...this.row, rechecks: 1 })
     markReady(this.tx, this.keys.ref)
   }
 
   // --- Counts, which are read without a read conflict ---
 
   countRecords(): Effect.Effect<number> {
-    return this.#count(this.row.recordCount, RecordCount)
+    const { recordCount, splits } = this.row
+    return splits > 0 ? this.#addCounter(recordCount, RecordCount) : Effect.succeed(recordCount)
   }
 
   countTimers(): Effect.Effect<number> {
-    return Effect.flatMapEager(this.#withoutReplacedTimers(), ({ timers }) => this.#count(timers.length, TimerCount))
+    const { splits, timers } = this.row
+    if (splits === 0) return Effect.succeed(timers.length)
+    return Effect.flatMapEager(this.packedTimers(), ({ length }) => this.#addCounter(length, TimerCount))
   }
 
-  #count(packed: number, counter: typeof TimerCount): Effect.Effect<number> {
-    if (!this.isSplit) return Effect.succeed(packed)
+  #addCounter(packed: number, counter: typeof TimerCount): Effect.Effect<number> {
     return Effect.mapEager(counter.of(this.keys).get(this.tx, [], "snapshot"), (count = 0) => packed + count)
   }
 
   addRecords(amount: number): void {
-    if (this.isSplit) RecordCount.of(this.keys).add(this.tx, [], amount)
-    else this.#update({ recordCount: Math.max(0, this.row.recordCount + amount) })
+    const { row } = this
+    if (row.splits > 0) RecordCount.of(this.keys).add(this.tx, [], amount)
+    else this.#write({ ...row, recordCount: Math.max(0, row.recordCount + amount) })
   }
 
   // --- Timers ---
 
   findTimer(id: string): Effect.Effect<TimerIdRecord | undefined> {
-    if (this.isSplit) return TimerIds.of(this.keys).get(this.tx, [id])
-    const timer = this.row.timers.find((timer) => timer.id === id)
+    const { row } = this
+    if (row.splits > 0) return TimerIds.of(this.keys).get(this.tx, [id])
+    const timer = row.timers.find((timer) => timer.id === id)
     if (timer !== undefined) return Effect.succeed(TimerStorage.toIdRecord(timer))
-    const fired = this.row.fired.find((timer) => timer.id === id)
+    const fired = row.fired.find((timer) => timer.id === id)
     return Effect.succeed(fired && { generation: fired.generation, position: undefined })
   }
 
@@ -174,10 +179,12 @@ export class Agenda {
   putTimer(timer: StoredTimer, previous: TimerIdRecord | undefined): void {
     const { keys, row, tx } = this
     TimerStorage.untrackMessage(tx, keys, previous, timer.generation)
-    if (!this.isSplit && timer.message.length > Row.MAX_VALUE_BYTES) this.#moveToOwnRows(row)
-    if (this.isSplit) return TimerStorage.write(tx, keys, timer, previous)
-    const timers = [...withoutId(row.timers, timer.id), timer].sort(TimerStorage.compare)
-    this.#update({ timers, fired: withoutId(row.fired, timer.id) })
+    const isTooLarge = timer.message.length > Row.MAX_VALUE_BYTES
+    if (row.splits === 0 && isTooLarge) this.#moveToOwnRows(row)
+    if (row.splits > 0 || isTooLarge) return TimerStorage.write(tx, keys, timer, previous)
+    const timers = withoutId(row.timers, timer.id)
+    timers.push(timer)
+    this.#write({ ...row, timers: timers.sort(TimerStorage.compare), fired: withoutId(row.fired, timer.id) })
   }
 
   /** Deletes a timer. With `keepsMessage`, a message that it has sent stays valid. */
@@ -187,7 +194,7 @@ export class Agenda {
     if (this.isSplit) return TimerStorage.remove(tx, keys, id, record, keepsMessage)
     const fired = withoutId(row.fired, id)
     if (keepsMessage) fired.push({ id, generation: record.generation })
-    this.#update({ timers: withoutId(row.timers, id), fired })
+    this.#write({ ...row, timers: withoutId(row.timers, id), fired })
   }
 
   removeAllTimers(): void {
@@ -196,13 +203,13 @@ export class Agenda {
       for (const table of [Timers, TimerIds, TimerMessageKeys, TimerCount]) table.of(keys).clear(tx, [])
     }
     for (const timer of row.timers) TimerStorage.untrackMessage(tx, keys, TimerStorage.toIdRecord(timer))
-    if (row.timers.length + row.fired.length > 0) this.#update({ timers: [], fired: [] })
+    if (row.timers.length + row.fired.length > 0) this.#write({ ...row, timers: [], fired: [] })
   }
 
   /** Invalidates the messages of all timers that fire no more. */
   removeFiredTimers(): Effect.Effect<void> {
     if (this.isSplit) return TimerStorage.removeFired(this.tx, this.keys)
-    if (this.row.fired.length > 0) this.#update({ fired: [] })
+    if (this.row.fired.length > 0) this.#write({ ...this.row, fired: [] })
     return Effect.void
   }
 
@@ -220,7 +227,7 @@ export class Agenda {
 
   /** Whether the agenda is split, and nothing has to move out of its row. */
   get isSplitComplete(): boolean {
-    return this.isSplit && this.row.splitUntilMillis !== 0
+    return Row.isSplitComplete(this.row)
   }
 
   /** Whether the split is complete, and no recheck of the alarm is pending. */
@@ -262,7 +269,8 @@ export class Agenda {
     for (const timer of timers) TimerStorage.write(tx, keys, timer, undefined)
     for (const { generation, id } of fired) TimerIds.of(keys).set(tx, [id], { generation, position: undefined })
     if (recordCount > 0) RecordCount.of(keys).add(tx, [], recordCount)
-    this.#update({
+    this.#write({
+      ...this.row,
       splits: 1,
       splitUntilMillis: tx.timeMillis + MIN_SPLIT_MILLIS,
       recordCount: 0,
@@ -290,13 +298,13 @@ export class Agenda {
       tx.clear(RecordCount.prefixOf(keys))
       tx.clear(fenceKey(keys))
       const fired = rows.filter(Table.isIntact).map(({ key: [id], value: { generation } }) => ({ id, generation }))
-      this.#update({ splits: 0, splitUntilMillis: 0, recordCount: Math.max(0, recordCount), fired })
+      this.#write({ ...this.row, splits: 0, splitUntilMillis: 0, recordCount: Math.max(0, recordCount), fired })
     })
   }
 
   /** Postpones the next try to pack an agenda that is in use. */
   staySplit(): void {
-    if (this.isSplitComplete) this.#update({ splitUntilMillis: this.tx.timeMillis + MIN_SPLIT_MILLIS })
+    if (this.isSplitComplete) this.#write({ ...this.row, splitUntilMillis: this.tx.timeMillis + MIN_SPLIT_MILLIS })
   }
 
   /** Like `tryPack`, for an agenda without an alarm, which no background work would visit again. */

@@ -179,8 +179,12 @@ export const alarmOf = (row: AgendaRow): number | undefined => row.rechecks > 0 
 
 export const decodeAlarm = (bytes: Uint8Array | undefined): number | undefined => alarmOf(toRow(bytes))
 
-/** Returns whether an encoded row is an empty agenda, which need not be stored. */
-export const isEmpty = (bytes: Uint8Array): boolean => bytes.every((byte) => byte === 0)
+/** Returns whether an agenda is split, and nothing has to move out of its row. */
+export const isSplitComplete = (row: AgendaRow): boolean => row.splits > 0 && row.splitUntilMillis !== 0
+
+/** Returns whether a row is an empty agenda, which need not be stored. */
+export const isEmpty = ({ fired, indexedMillis, rechecks, recordCount, splits, timers }: AgendaRow): boolean =>
+  indexedMillis === undefined && splits + rechecks + recordCount + timers.length + fired.length === 0
 
 /** Returns the size that a row with timers may have under a key. */
 const maxValueBytes = (key: Uint8Array): number => Math.min(MAX_VALUE_BYTES, MAX_ROW_BYTES - 1 - key.length)

@@ -86,8 +86,8 @@ export const setTimer = Effect.fnUntraced(function*(
 const findTimer = (agenda: Agenda, id: string) => readCurrent(agenda.tx, () => agenda.findTimer(id))
 
 /** Returns whether a split agenda is worth packing for its only timer. */
-const shouldPackFor = ({ isSplit, keys, row, tx }: Agenda, { id, message }: StoredTimer): boolean => {
-  if (!isSplit || tx.isCallerManaged) return false
+const shouldPackFor = ({ keys, row, tx }: Agenda, { id, message }: StoredTimer): boolean => {
+  if (row.splits === 0 || tx.isCallerManaged) return false
   const isSmall = keys.agenda.length + id.length + message.length < MAX_VALUE_BYTES / 2
   return isSmall && tx.timeMillis >= row.splitUntilMillis
 }
