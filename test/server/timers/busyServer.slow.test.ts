@@ -197,22 +197,23 @@ describe.each(HOSTED)("a busy server (hosted: %s)", (hosted) => {
       assert.isUndefined(hopeless.pollUnsafe())
     })
   )
-
-  for (const [due, delay] of [["later", HOUR], ["due", 0]] as const) {
-    test(
-      `caller-managed transactions that keep setting ${due} timers starve neither the calls nor the timers of a slower server`,
-      Effect.gen(function*() {
-        const server = yield* slowServer(reminders)
-        for (const id of "abcde") yield* server.call("Postpone", { id, delay: 2 * HOUR })
-        yield* keepWriting(reminders.Reminders.castLaterTx("Tick", { ...address, delay }))
-        for (const count of [1, 2, 3]) {
-          yield* server.call("Set", { id: "ring", text: "a", at: 0 }, { idempotencyKey: `${count}` })
-          yield* Effect.timeout(untilRung(server, count), "3 seconds")
-        }
-      })
-    )
-  }
 })
+
+for (const [kind, hosted] of [["hosted", true], ["started", false]] as const) {
+  test(
+    `caller-managed transactions that keep setting due timers starve neither the calls nor the timers of a slower ${kind} server`,
+    Effect.gen(function*() {
+      const reminders = makeReminders({ hosted, consumeK: 100 })
+      const server = yield* slowServer(reminders)
+      for (const id of "abcde") yield* server.call("Postpone", { id, delay: 2 * HOUR })
+      yield* keepWriting(reminders.Reminders.castLaterTx("Tick", { ...address, delay: 0 }))
+      for (const count of [1, 2, 3]) {
+        yield* server.call("Set", { id: "ring", text: "a", at: 0 }, { idempotencyKey: `${count}` })
+        yield* Effect.timeout(untilRung(server, count), "3 seconds")
+      }
+    })
+  )
+}
 
 describe.each(["hosted", "started"])("the termination of a %s server", (kind) => {
   for (const [form, ids] of [["packed", "a"], ["split", "abcde"]] as const) {

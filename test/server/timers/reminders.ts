@@ -11,7 +11,7 @@ export const address = { tuid: ["ada"] }
 export const HOUR = 3_600_000
 
 /** `version` is 1 or 2. Version 2 has a further field in the payload of its timers. */
-export const makeReminders = ({ hosted = true, retention = 24 * HOUR, version = 1 } = {}) => {
+export const makeReminders = ({ consumeK = 1, hosted = true, retention = 24 * HOUR, version = 1 } = {}) => {
   const payload = { text: Schema.String, note: Schema.optionalKey(Schema.String) }
   const Reminders = DgenServer.Service<unknown>()("Reminders", {
     hosted: hosted as true,
@@ -48,7 +48,7 @@ export const makeReminders = ({ hosted = true, retention = 24 * HOUR, version = 
     (context) => Effect.provide(client, context)
   )
   /** Runs the server, and returns a client in its process. */
-  const run: typeof host = hosted ? host : (Reminders as any).start(behaviour, address)
+  const run: typeof host = hosted ? host : (Reminders as any).start(behaviour, { ...address, consumeK })
   return { Reminders, client, run }
 }
 

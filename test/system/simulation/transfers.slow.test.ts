@@ -114,6 +114,14 @@ it.live("a slow transaction needs few attempts while three processes share commi
     assert.isBelow(attempts, 4 * SEEDS.length)
   }))
 
+it.live("six processes that change one server back off, so that fewer than three commits conflict for two that succeed", () =>
+  simulate(Effect.fnUntraced(function*(world) {
+    const conflicts: Conflicts = new Map()
+    const seen = yield* keepBusy(world, 6, Effect.succeed(account.callTx("Add", 1, at(0))), conflicts, 1)
+    yield* Effect.repeat(Effect.sleep(10), { until: () => seen.runs > 200 })
+    assert.isBelow(conflicts.get("all")!, 1.5 * seen.runs)
+  })))
+
 it.live("two processes that change the same eight servers take turns as a whole, so few commits conflict", () =>
   simulate(Effect.fnUntraced(function*(world) {
     const conflicts: Conflicts = new Map()

@@ -108,7 +108,7 @@ export const readRequestedPause = (tx: Attempt): Effect.Effect<number> => {
   if (tx.contendedObjects === undefined || !tx.hasWrites || tx.failure !== undefined) return NO_PAUSE
   const reads: Array<Effect.Effect<Uint8Array | undefined>> = []
   for (const { isWritten, object } of tx.contendedObjects.values()) if (isWritten) reads.push(tx.get(object.backoff))
-  return Effect.mapEager(allReads(reads), longestPause)
+  return reads.length === 1 ? Effect.mapEager(reads[0]!, toPauseMillis) : Effect.mapEager(allReads(reads), longestPause)
 }
 
 /** Returns whether an attempt has a reason to expect contention. Most have none, and are spared the wait lists. */
@@ -356,19 +356,20 @@ export class Reservation implements Candidate {
   }
 
   /**
-   * Returns how long to wait: the pause that another transaction has requested. A starving one requests its own, unless it
-   * finds one that is long enough for itself too. Quick transactions would otherwise keep a slow one from ever asking.
+   * Returns how long to wait: the pause that another transaction has requested. If there is none, a starving one
+   * requests its own.
    */
   #findOrRequestPause(tx: Attempt): Effect.Effect<number> {
     const keys = Array.from(this.#objects.values(), ({ object }) => object.backoff)
     return Effect.map(allReads(keys.map((key) => tx.get(key))), (values) => {
       const requested = longestPause(values)
-      const neededMillis = this.#isStarving() ? Math.min(MAX_PAUSE_MILLIS, Math.ceil(this.#attemptMillis)) : 0
       // The same length is this transaction's own request, or one for which it has paused already.
-      if (requested > 0 && requested >= neededMillis && requested !== this.#pauseMillis) {
+      if (requested > 0 && requested !== this.#pauseMillis) {
         this.#pauseMillis = requested
         return requested
       }
+      if (!this.#isStarving()) return 0
+      const neededMillis = Math.min(MAX_PAUSE_MILLIS, Math.ceil(this.#attemptMillis))
       // Renewing a request would make the writers that have obeyed it conflict, although none of them has committed since.
       const missing = keys.filter((_, index) => toPauseMillis(values[index]) < neededMillis)
       if (missing.length === 0) return 0
