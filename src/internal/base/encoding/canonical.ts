@@ -150,6 +150,19 @@ const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: numbe
 export const toCanonicalString = (value: unknown, encodeInstance: InstanceEncoder = () => []): string =>
   serialize(value, encodeInstance, 0)
 
+/** Returns whether a value is a copy of a JSON value, and so has its canonical string. It is cheaper than making that. */
+export const isCopyOfJson = (value: unknown, json: unknown): boolean => {
+  if (typeof json !== "object" || json === null) return value === json
+  if (Array.isArray(json)) {
+    if (!Array.isArray(value) || Object.getPrototypeOf(value) !== Array.prototype) return false
+    return value.length === json.length && json.every((item, index) => isCopyOfJson(value[index], item))
+  }
+  if (!isPlainObject(json) || !isPlainObject(value)) return false
+  const names = Object.keys(json)
+  if (ownKeys(value).length !== names.length) return false
+  return names.every((name) => Object.hasOwn(value, name) && isCopyOfJson(value[name], json[name]))
+}
+
 const childNodes = (ast: SchemaAST.AST): ReadonlyArray<SchemaAST.AST> => {
   switch (ast._tag) {
     case "Declaration":

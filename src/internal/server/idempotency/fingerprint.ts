@@ -11,7 +11,7 @@ import { hash, randomUUID } from "node:crypto"
 import { equalsBytes } from "../../../Tuple.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { decodedToCanonicalString, toCanonicalString } from "../../base/encoding/canonical.ts"
+import { decodedToCanonicalString, isCopyOfJson, toCanonicalString } from "../../base/encoding/canonical.ts"
 import { omitDefaults } from "../../base/encoding/omitDefaults.ts"
 import type { Message } from "../definition/model.ts"
 
@@ -25,9 +25,10 @@ const digestOf = (tag: string, text: string | undefined): string =>
 export const computeFingerprint = (message: Message, payload: unknown, encodedPayload: unknown): Uint8Array => {
   const { payload: schema, tag } = message
   const sent = decodedToCanonicalString(Schema.Never, encodedPayload ?? null)
-  const decoded = schema === undefined
-    ? ""
-    : tryOr(() => decodedToCanonicalString(schema, omitDefaults(schema.ast, payload)), undefined)
+  const decoded = schema === undefined ? "" : tryOr(() => {
+    const significant = omitDefaults(schema.ast, payload)
+    return isCopyOfJson(significant, encodedPayload ?? null) ? sent : decodedToCanonicalString(schema, significant)
+  }, undefined)
   const sentDigest = digestOf(tag, sent)
   // Most payloads decode to what was sent, and then need one hash.
   const decodedDigest = decoded === sent ? sentDigest : digestOf(tag, decoded ?? (sent && `undecoded ${sent}`))

@@ -47,7 +47,7 @@ export const deduplicate = Effect.fnUntracedEager(function*(
 ): Effect.fn.Return<DeduplicationResult> {
   const { definition, keys } = server
   const { id, message } = input
-  const storeKey = IdempotencyRecords.Records.of(keys).keyOf([key])
+  const storeKey = IdempotencyRecords.Records.keyIn(keys, [key])
   const record = IdempotencyRecords.decode(yield* tx.get(storeKey))
   const fingerprint = computeFingerprint(message, input.payload, encodedPayload)
   // The record belongs to this very message, which was requeued from a lock. Its locked handler never committed, so the
@@ -126,7 +126,7 @@ export const idempotencyPrefetchKeys = (
 ): ReadonlyArray<Uint8Array> => {
   const storeKeys: Array<Uint8Array> = []
   for (const { key } of envelopes) {
-    if (key !== undefined) storeKeys.push(IdempotencyRecords.Records.of(keys).keyOf([key]))
+    if (key !== undefined) storeKeys.push(IdempotencyRecords.Records.keyIn(keys, [key]))
   }
   if (storeKeys.length === 0) return storeKeys
   storeKeys.push(keys.agenda)

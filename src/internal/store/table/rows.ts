@@ -124,7 +124,7 @@ export class Rows<K extends Tuple.Tuple, V> {
   }
 
   /** Like `pack`, for a whole key that does not outlive its transaction. */
-  keyOf(key: K): Uint8Array {
+  #keyOf(key: K): Uint8Array {
     if (key.length === 0 || this.table.columns.at(-1)!.isRaw) return this.pack(key as Tuple.Tuple as Key.Prefix<K>)
     const packed = packTransient(key, this.prefix)
     return this.table.isHot ? Bytes.intern(packed) : packed
@@ -159,7 +159,7 @@ export class Rows<K extends Tuple.Tuple, V> {
 
   /** Reads one row. Returns `undefined` if it does not exist. */
   read(tx: Attempt, key: K, mode: ReadMode = "conflict"): Effect.Effect<Row<K, V> | undefined> {
-    const rawKey = this.keyOf(key)
+    const rawKey = this.#keyOf(key)
     return this.table.value.isChunked
       ? Effect.mapEager(
         Chunks.read(tx, rawKey, mode),
@@ -173,7 +173,7 @@ export class Rows<K extends Tuple.Tuple, V> {
     const { value } = this.table
     return value.isChunked
       ? Effect.mapEager(this.read(tx, key, mode), (row) => row?.value)
-      : Effect.mapEager(tx.get(this.keyOf(key), mode), (bytes) => bytes && value.decode(bytes))
+      : Effect.mapEager(tx.get(this.#keyOf(key), mode), (bytes) => bytes && value.decode(bytes))
   }
 
   /** Returns whether a row exists whose key begins with these elements, even a damaged one. */
@@ -232,13 +232,13 @@ export class Rows<K extends Tuple.Tuple, V> {
   /** Writes a row. A chunked value does not replace one of another length, so `clear` that one first. */
   set(tx: Attempt, key: K, value: V): void {
     const codec = this.table.value
-    if (codec.isChunked) Chunks.write(tx, this.keyOf(key), codec.encode(value))
-    else tx.set(this.keyOf(key), codec.encode(value))
+    if (codec.isChunked) Chunks.write(tx, this.#keyOf(key), codec.encode(value))
+    else tx.set(this.#keyOf(key), codec.encode(value))
   }
 
   /** Adds to a counter without reading it. */
   add(this: Rows<K, number>, tx: Attempt, key: K, amount: number): void {
-    tx.add(this.keyOf(key), Counters.encode(amount))
+    tx.add(this.#keyOf(key), Counters.encode(amount))
   }
 
   /** Deletes, without reading them, all rows whose keys begin with these elements. */
