@@ -100,7 +100,7 @@ const KINDS: Readonly<Record<string, Kind>> = {
 
 const KIND_NAMES = Object.keys(KINDS)
 
-const COMMON_OPTIONS = ["id", "ifExists", "tuid"]
+const COMMON_OPTIONS = new Set(["id", "ifExists", "tuid"])
 
 /** Returns the occurrences of a repeating timer, or `undefined` if the stored schedule is invalid. */
 export const toOccurrences = (recurrence: TimerRecurrence): RecurrenceRule | undefined =>
@@ -120,7 +120,7 @@ export const parseTimerOptions = (server: string, options: unknown): Result.Resu
     return invalid(otherKind, `cannot be used together with ${kind}: specify only one of them`)
   }
   const { options: ownOptions, parse } = KINDS[kind]!
-  const isAllowed = (name: string) => name === kind || COMMON_OPTIONS.includes(name) || ownOptions.includes(name)
+  const isAllowed = (name: string) => name === kind || COMMON_OPTIONS.has(name) || ownOptions.includes(name)
   const unknown = Object.keys(options).find((name) => options[name] !== undefined && !isAllowed(name))
   if (unknown !== undefined) return invalid(unknown, `is not an option of a timer that uses ${kind}`)
   if (options.ifExists === "ignore" && options.id === undefined) {
