@@ -199,6 +199,15 @@ describe.each(HOSTED)("a busy server (hosted: %s)", (hosted) => {
   )
 })
 
+test(
+  "a busy server does not starve its start in a slower process",
+  Effect.suspend(() => {
+    const slowTenant = interceptedTenant({ before: () => Effect.sleep(SLOW_MILLIS) })
+    const start = Effect.flatMap(slowTenant, (tenant) => inTenant(tenant)(makeReminders({ hosted: false }).run))
+    return whileBusy(makeReminders({ hosted: false }), postponed, () => Effect.scoped(start))
+  })
+)
+
 for (const [kind, hosted] of [["hosted", true], ["started", false]] as const) {
   test(
     `caller-managed transactions that keep setting due timers starve neither the calls nor the timers of a slower ${kind} server`,

@@ -73,6 +73,7 @@ const initialise = Effect.fnUntraced(function*(
   const keys = initial.tuid === undefined
     ? defaultKeys
     : yield* Clients.makeServerKeys(definition, tenant, initial.tuid)
+  tx.contendFor(keys, "read")
   const [bytes] = yield* allReads([tx.get(keys.header), tx.prefetch(() => [loadFailureKey(keys)])])
   const header = bytes === undefined ? undefined : yield* decodeHeader(bytes)
   const remember = (error: Error) => Effect.sync(() => onLoadFailure?.(keys, error, header!.version))
@@ -138,6 +139,7 @@ const restoreServer = (server: ServerInstance, options: Options) =>
   withAttempt((tx) => {
     const { behaviour, context, keys, tenant } = server
     const create = Effect.suspend(() => Effect.asVoid(Effect.orDie(initialise(behaviour, options, tenant, keys))))
+    tx.contendFor(keys, "read")
     return Effect.flatMap(tx.get(keys.header), (header) =>
       header === undefined && options.consume && !isEnded(server)
         ? Effect.setContext(create, Context.add(context, CurrentAttempt, tx))

@@ -14,7 +14,9 @@ import { endLock, LOCK_BROKEN_CAUSE } from "./requeue.ts"
 /** Returns the lock of a server, if it is held. */
 export const lock = (definition: DefinitionInfo, tuid: Tuple.Tuple) =>
   withAttempt((tx) => {
-    const header = Headers.of(new ServerKeys(tx.prefix, tuid, definition)).get(tx, [])
+    const keys = new ServerKeys(tx.prefix, tuid, definition)
+    tx.contendFor(keys, "read")
+    const header = Headers.of(keys).get(tx, [])
     return Effect.map(header, (stored) => Option.fromUndefinedOr(stored?.lock))
   })
 

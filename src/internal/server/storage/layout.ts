@@ -178,6 +178,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
    * consumer that would delete them later.
    */
   afterConsume(tx: Attempt): Effect.Effect<void> {
+    tx.contendFor(this, "write")
     return Effect.flatMap(
       tx.get(this.header),
       (header) =>
